@@ -24,8 +24,8 @@ pub(crate) const fn number(title: &'static str) -> Column {
 
 /// Lays rows out under their titles, in lines of at most [`COLUMNS`] as long as words are shorter.
 ///
-/// Cells of several words go on in the next line where there is too little room. Where that isn't enough either, the last columns
-/// follow in a table of their own, after the first column once more.
+/// Cells of several words go on in the next line where there is too little room, but for those of the first column, which say whose
+/// row it is. Where that isn't enough either, the last columns follow in a table of their own, after the first column once more.
 pub(crate) fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let rows: Vec<Vec<String>> =
         rows.into_iter().map(|row| row.iter().map(|cell| visible(cell)).collect()).collect();
@@ -35,14 +35,13 @@ pub(crate) fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<Strin
     tables.join("\n")
 }
 
-/// The width of a column that breaks no word, and no number.
+/// The width of a column that breaks no word, no number, and nothing of what rows are called.
 fn narrowest(columns: &[Column], rows: &[Vec<String>], column: usize) -> usize {
     let cells = rows.iter().filter_map(|row| row.get(column)).map(String::as_str);
     let width = |text: &str| text.chars().count();
-    let widest = |cell: &str| match columns[column].1 {
-        CellAlignment::Right => width(cell),
-        CellAlignment::Left | CellAlignment::Center => cell.split(' ').map(width).max().unwrap_or(0),
-    };
+    let is_whole = column == 0 || columns[column].1 == CellAlignment::Right;
+    let widest =
+        |cell: &str| if is_whole { width(cell) } else { cell.split(' ').map(width).max().unwrap_or(0) };
     cells.map(widest).chain([width(columns[column].0)]).max().unwrap_or(0)
 }
 

@@ -76,6 +76,17 @@ a     word word word word word word word word word word word word word  1,234
 }
 
 #[test]
+fn what_a_row_is_called_stays_in_one_line() {
+    let words = ["word"; 14].join(" ");
+    let expected = "\
+NODE                         WORDS
+node-2 (123456789012345678)  word word word word word word word word word word
+                             word word word word
+";
+    check_fits(&[text("node"), text("words")], &["node-2 (123456789012345678)", &words], expected);
+}
+
+#[test]
 fn long_text_is_wrapped_below_where_it_begins() {
     let text = "word ".repeat(20);
     let told = wrapped("next: ", &text);
