@@ -78,6 +78,10 @@ sim-planted seeds="200":
 sim-raft seeds="300" from="0":
     cd tests/raft && cargo run -- sweep --seeds {{seeds}} --from {{from}} && cargo run -- planted
 
+# Upgrades a cluster from the build of an earlier commit to this one, under load: no check may fail.
+upgrade commit:
+    tests/upgrade {{commit}}
+
 # Every decoder under a fuzzer, so many seconds each. Builds all of them with coverage counters first: minutes.
 fuzz seconds="60":
     tests/fuzz/run {{seconds}}

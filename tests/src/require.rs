@@ -20,6 +20,19 @@ pub fn require(program: &str) -> Option<PathBuf> {
     found
 }
 
+/// The `leasehold` of an earlier commit, which `LEASEHOLD_OLDER` names, or `None` after having said that the test is skipped.
+///
+/// # Panics
+/// When it isn't named and `LEASEHOLD_REQUIRE` lists `older-build`.
+#[must_use]
+pub fn older_build() -> Option<PathBuf> {
+    let named = env::var_os("LEASEHOLD_OLDER").map(PathBuf::from);
+    if named.is_none() {
+        missing("older-build");
+    }
+    named
+}
+
 /// Says that a test is skipped since something isn't there or can't be used.
 ///
 /// # Panics

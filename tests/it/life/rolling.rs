@@ -8,6 +8,7 @@ use std::path::Path;
 use leasehold_tests::clock::Timeline;
 use leasehold_tests::cluster::{Plan, Status, TestCluster};
 use leasehold_tests::load::{Fate, Recording};
+use leasehold_tests::require::older_build;
 
 use super::{MOVED_WITHIN, QUOTA, RULES, done, quota_load, refused, remaining, three, wait_until_held_by};
 
@@ -70,6 +71,26 @@ async fn upgrading_every_node_under_load_fails_no_check_and_the_level_is_raised_
     println!("{load}");
     assert_none_failed(&cluster, &load, "a").await;
     check_old_is_refused(&mut cluster).await;
+}
+
+/// `just upgrade COMMIT` builds that commit for it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_an_older_build_is_upgraded_under_load_and_no_check_fails() {
+    let Some(older) = older_build() else { return };
+    let mut cluster = TestCluster::prepare(Plan::of_three(RULES)).await;
+    for node in 0..3 {
+        cluster.set_program(node, Some(&older));
+        cluster.restart(node);
+    }
+    cluster.wait_until_all_ready().await;
+    let load = quota_load("a").start(cluster.all_clients(), Timeline::start());
+    for node in 0..3 {
+        roll(&mut cluster, node, None).await;
+    }
+    wait_until_held_by(&cluster, 3, 3).await;
+    let load = load.stop().await;
+    println!("{load}");
+    assert_none_failed(&cluster, &load, "a").await;
 }
 
 /// A program that doesn't support the level ends, says why, and its directory is as good as before.
