@@ -33,6 +33,7 @@ const FILES: &[(&str, &str)] = &[
     ("kill-all", include_str!("scenarios/kill-all.toml")),
     ("kill-edges", include_str!("scenarios/kill-edges.toml")),
     ("kill-leaders", include_str!("scenarios/kill-leaders.toml")),
+    ("lapsed-leases", include_str!("scenarios/lapsed-leases.toml")),
     ("late-rules", include_str!("scenarios/late-rules.toml")),
     ("lossy-network", include_str!("scenarios/lossy-network.toml")),
     ("partitions", include_str!("scenarios/partitions.toml")),
@@ -42,6 +43,7 @@ const FILES: &[(&str, &str)] = &[
     ("rolling-restart", include_str!("scenarios/rolling-restart.toml")),
     ("rules-midway", include_str!("scenarios/rules-midway.toml")),
     ("stopped-processes", include_str!("scenarios/stopped-processes.toml")),
+    ("surges", include_str!("scenarios/surges.toml")),
     ("windows", include_str!("scenarios/windows.toml")),
 ];
 
@@ -120,7 +122,7 @@ const fn calm_s() -> u64 {
     8
 }
 
-/// Checks that are asked all the time.
+/// Checks that are asked from the beginning of a run to its end.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LoadSpec {
@@ -142,6 +144,23 @@ pub(crate) struct LoadSpec {
     pub(crate) workers: u32,
     #[serde(default = "unit")]
     pub(crate) cost: u64,
+    /// Absent: they are asked all the time.
+    pub(crate) surges: Option<Surges>,
+}
+
+/// A load that asks only in the last `for_ms` of each `every_ms`, counted from when loads begin: 2 s before the trouble.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Surges {
+    pub(crate) every_ms: u64,
+    pub(crate) for_ms: u64,
+}
+
+impl Surges {
+    /// Whether there is one, so long after loads began.
+    pub(crate) fn is_on(self, after: Duration) -> bool {
+        after.as_millis() % u128::from(self.every_ms) >= u128::from(self.every_ms - self.for_ms)
+    }
 }
 
 const fn one() -> usize {

@@ -398,7 +398,7 @@ struct Worker {
 
 impl Worker {
     async fn run(self) {
-        let mut asker = Asker::default();
+        let (mut asker, began) = (Asker::default(), tokio::time::Instant::now());
         let between = Duration::from_secs(1) * self.load.workers / self.load.rate;
         // Not all at once.
         tokio::time::sleep(between * self.worker / self.load.workers).await;
@@ -407,6 +407,9 @@ impl Worker {
         let mut turn = usize::try_from(self.worker).unwrap_or(0);
         while !self.shared.stopped.load(Ordering::Relaxed) {
             ticks.tick().await;
+            if self.load.surges.is_some_and(|surges| !surges.is_on(began.elapsed())) {
+                continue;
+            }
             let number = self.shared.begun.fetch_add(1, Ordering::Relaxed);
             if number >= CHECKS_MAX {
                 return;

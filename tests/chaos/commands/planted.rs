@@ -25,6 +25,9 @@ const CAUGHT_BY: &[(Bug, &str)] = &[
     (Bug::RulesOutOfOrder, "late-rules"),
     (Bug::ReplyCacheNotInSnapshot, "kill-all"),
     (Bug::RefillDropped, "quiet"),
+    (Bug::UncoupledRefill, "surges"),
+    (Bug::CreditAtExpiry, "lapsed-leases"),
+    (Bug::NoExpiryCheck, "lapsed-leases"),
 ];
 
 /// What to run, and with which binary.

@@ -100,6 +100,10 @@ fn check_load(scenario: &Scenario, number: usize, load: &LoadSpec) -> Result<(),
         let message = "what became of a check without an id is never known";
         return mistake(field("give_up_ms"), message, "set ids");
     }
+    if load.surges.is_some_and(|surges| !(1..surges.every_ms).contains(&surges.for_ms)) {
+        let message = "it would ask never, or always";
+        return mistake(field("surges.for_ms"), message, "write 1 at least, and less than every_ms");
+    }
     Ok(())
 }
 

@@ -57,6 +57,11 @@ fn a_mistake_is_named_with_its_field_and_what_to_write_instead() {
         "load[0].give_up_ms: what became of a check without an id is never known; set ids",
     );
     check_refused(
+        "ids = true",
+        "surges = { every_ms = 0, for_ms = 5 }",
+        "load[0].surges.for_ms: it would ask never, or always; write 1 at least, and less than every_ms",
+    );
+    check_refused(
         "rate = 100",
         "rate = 5000",
         "load.rate: 5000 checks a second in all; ask for 2000 at most",
@@ -114,4 +119,11 @@ fn the_rules_of_every_scenario_are_rules() {
             assert!(parsed.is_ok(), "{name}: {parsed:?}\n{text}");
         }
     }
+}
+
+#[test]
+fn a_surge_comes_at_the_end_of_each_period() {
+    let surges = Surges { every_ms: 100, for_ms: 10 };
+    let on = [0, 89, 90, 99, 100, 190].map(|ms| surges.is_on(Duration::from_millis(ms)));
+    assert_eq!(on, [false, false, true, true, false, true]);
 }
