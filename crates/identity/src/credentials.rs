@@ -1,15 +1,16 @@
 //! A process's certificate, key and CA, as both ends of TLS take them; replaced while it runs.
 //!
-//! Invariant: what is in use is whole and was checked: a key that doesn't fit its certificate, or a certificate that says no
-//! role, replaces nothing. Connections that stand keep what they were made with.
+//! Invariant: what is in use is whole and was checked: a key that doesn't fit its certificate, a certificate that says no
+//! role, or one that nobody would take, replaces nothing. Connections that stand keep what they were made with.
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, InconsistentKeys, RootCertStore, ServerConfig};
@@ -64,6 +65,7 @@ pub struct Credentials(Arc<ArcSwap<Loaded>>);
 /// What is in use.
 pub(crate) struct Loaded {
     own: Option<Own>,
+    roots: Arc<RootCertStore>,
     ca_not_after: u64,
     acceptors: Option<[TlsAcceptor; 3]>,
     connectors: [TlsConnector; 3],
@@ -74,6 +76,7 @@ pub(crate) struct Loaded {
 struct Own {
     name: Arc<Name>,
     not_after: u64,
+    chain: Chain,
 }
 
 impl fmt::Debug for Pem {
@@ -97,17 +100,22 @@ impl Credentials {
         Ok(Self(Arc::new(ArcSwap::from_pointee(load(pem)?))))
     }
 
-    /// Uses others from now on.
+    /// Uses others from `now` on, in seconds since the Unix epoch.
     ///
     /// # Errors
     /// [`PemError`]; the former stay in use.
-    pub fn replace(&self, pem: &Pem) -> Result<(), PemError> {
+    pub fn replace(&self, pem: &Pem, now: u64) -> Result<(), PemError> {
         let next = load(pem)?;
         let (old, new) = (self.name(), next.own.as_ref().map(|own| Arc::clone(&own.name)));
         let kept = |name: Option<&Arc<Name>>| name.map(|name| (name.role, name.cluster.clone()));
         if kept(old.as_ref()) != kept(new.as_ref()) {
             let message = "it is of another role or cluster, which takes a restart".to_owned();
             return Err(PemError { part: Part::Certificate, message });
+        }
+        // Where the former wasn't taken even in its time, this process serves clients that trust another CA than it does.
+        let in_its_time = self.not_after().map_or(now, |end| end.min(now));
+        if self.0.load().verify_own(in_its_time).is_ok() {
+            next.verify_own(now)?;
         }
         self.0.store(Arc::new(next));
         Ok(())
@@ -143,6 +151,23 @@ impl Credentials {
     }
 }
 
+impl Loaded {
+    /// Whether a door that trusts the same CAs would let this process in at `now`.
+    fn verify_own(&self, now: u64) -> Result<(), PemError> {
+        let Some((own, between)) = self.own.as_ref().and_then(|own| own.chain.split_first()) else {
+            return Ok(());
+        };
+        let provider = Arc::new(ring::default_provider());
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider);
+        let verifier = verifier.build().map_err(|error| wrong(Part::Ca, &error))?;
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
+        verifier.verify_client_cert(own, between, now).map(drop).map_err(|error| PemError {
+            part: Part::Certificate,
+            message: format!("others would refuse it ({error}); it must be valid now, and of a trusted CA"),
+        })
+    }
+}
+
 type Chain = Vec<CertificateDer<'static>>;
 
 fn load(pem: &Pem) -> Result<Loaded, PemError> {
@@ -169,7 +194,7 @@ fn load(pem: &Pem) -> Result<Loaded, PemError> {
         )
     };
     let connectors = [callee(Callee::Peer)?, callee(Callee::Node)?, callee(Callee::Server)?];
-    Ok(Loaded { own: named, ca_not_after, acceptors: acceptors.transpose()?, connectors })
+    Ok(Loaded { own: named, roots, ca_not_after, acceptors: acceptors.transpose()?, connectors })
 }
 
 fn acceptor(
@@ -265,7 +290,7 @@ fn named(chain: &Chain) -> Result<Own, PemError> {
     let told = chain.first().and_then(told).ok_or_else(|| error("it is no X.509 certificate".to_owned()))?;
     let Told { name, not_after } = told;
     let name = name.map_err(|no_name| error(no_name.to_string()))?;
-    Ok(Own { name: Arc::new(name), not_after })
+    Ok(Own { name: Arc::new(name), not_after, chain: chain.clone() })
 }
 
 fn wrong(part: Part, error: &dyn fmt::Display) -> PemError {

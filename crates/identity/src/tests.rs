@@ -139,7 +139,7 @@ async fn an_expired_certificate_opens_no_door() {
 async fn replaced_credentials_are_used_from_the_next_connection_on() {
     let ca = make_ca();
     let (node, edge) = (holder(&ca, NODE), holder(&ca, EDGE));
-    edge.replace(&issued(&ca, "leasehold://prod/edge/e2?domain=*")).unwrap();
+    edge.replace(&issued(&ca, "leasehold://prod/edge/e2?domain=*"), now()).unwrap();
     let Ok(Shown::Name(name)) = meet((&edge, Callee::Node), (&node, Door::Clients)).await else {
         panic!("an edge is not seen");
     };
@@ -152,7 +152,7 @@ async fn bad_credentials_replace_nothing() {
     let (node, edge) = (holder(&ca, NODE), holder(&ca, EDGE));
     let good = issued(&ca, EDGE);
     let check = |pem: Pem, part: Part, words: &str| {
-        let refused = edge.replace(&pem).unwrap_err();
+        let refused = edge.replace(&pem, now()).unwrap_err();
         assert_eq!(refused.part, part, "{refused}");
         assert!(refused.message.contains(words), "{refused}");
     };
@@ -167,6 +167,10 @@ async fn bad_credentials_replace_nothing() {
     );
     check(Pem { certificate: ca.certificate.clone(), ..good.clone() }, Part::Certificate, "no URI");
     check(issued(&ca, NODE), Part::Certificate, "another role");
+    let from = |begin| pem(&ca, issue(&ca, &EDGE.parse().unwrap(), &[], days(begin, 1)).unwrap());
+    check(from(now() - 86_400 * 2), Part::Certificate, "expired");
+    check(from(now() + 86_400 * 2), Part::Certificate, "not valid yet");
+    check(Pem { ca: good.ca, ..issued(&make_ca(), EDGE) }, Part::Certificate, "others would refuse it");
     assert!(matches!(meet((&edge, Callee::Node), (&node, Door::Clients)).await, Ok(Shown::Name(_))));
 }
 

@@ -46,6 +46,20 @@ pub struct Security {
     keys: Option<SharedKeys>,
     anonymous: bool,
     files: Files,
+    first: Texts,
+}
+
+/// What the files held at start: whatever differs from it is a change, however soon it came.
+#[derive(Clone, Default)]
+struct Texts {
+    pem: Option<Pem>,
+    keys: Option<String>,
+}
+
+impl std::fmt::Debug for Texts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Texts").finish_non_exhaustive()
+    }
 }
 
 /// Where it comes from.
@@ -61,11 +75,11 @@ impl Security {
     /// # Errors
     /// [`FileError`]: the first file that can't be used.
     pub fn load(tls: Option<&TlsConfig>, access: &AccessConfig) -> Result<Self, FileError> {
-        let credentials = tls.map(credentials).transpose()?;
-        let keys = access.api_keys.as_deref().map(api_keys).transpose()?;
-        let keys = keys.map(|(_, keys)| Arc::new(ArcSwap::from_pointee(keys)));
+        let (pem, credentials) = tls.map(credentials).transpose()?.unzip();
+        let (text, keys) = access.api_keys.as_deref().map(api_keys).transpose()?.unzip();
+        let keys = keys.map(|keys| Arc::new(ArcSwap::from_pointee(keys)));
         let files = Files { tls: tls.cloned(), keys: access.api_keys.clone() };
-        Ok(Self { credentials, keys, anonymous: access.anonymous, files })
+        Ok(Self { credentials, keys, anonymous: access.anonymous, files, first: Texts { pem, keys: text } })
     }
 
     /// What the clients' door asks of whoever comes; `plaintext`: whether it is to be served unencrypted.
@@ -100,12 +114,13 @@ impl Security {
     }
 }
 
-fn credentials(tls: &TlsConfig) -> Result<Credentials, FileError> {
+fn credentials(tls: &TlsConfig) -> Result<(Pem, Credentials), FileError> {
     let pem = read_pem(tls)?;
-    Credentials::new(&pem).map_err(|error| {
+    let credentials = Credentials::new(&pem).map_err(|error| {
         let (field, path) = tls.part(error.part);
         FileError { field, path: path.to_owned(), message: error.message }
-    })
+    })?;
+    Ok((pem, credentials))
 }
 
 impl TlsConfig {

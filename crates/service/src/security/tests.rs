@@ -1,6 +1,7 @@
 //! Files of certificates and keys, good, bad and changed.
 
 use std::fs;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use leasehold_identity::issue::{Issued, Term, ca, issue};
@@ -37,8 +38,12 @@ impl Folder {
     }
 
     fn issue(&self, name: &str) {
+        self.issue_at(name, now());
+    }
+
+    fn issue_at(&self, name: &str, now: u64) {
         let name = format!("leasehold://prod/node/{name}").parse().unwrap();
-        let issued = issue(&self.ca, &name, &[], Term { now: now(), days: 30 }).unwrap();
+        let issued = issue(&self.ca, &name, &[], Term { now, days: 30 }).unwrap();
         self.write("node.pem", &issued.certificate);
         self.write("node.key", &issued.key);
     }
@@ -99,7 +104,6 @@ async fn a_new_certificate_is_used_and_a_bad_one_changes_nothing() {
     let watch = Watch::new(security, meters.clone(), Arc::new(now));
     let watching = tokio::spawn(watch.run(stop.clone()));
     let name = || credentials.name().unwrap().name.clone();
-    tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     folder.issue("node-2");
     until("the new certificate is used", || name() == "node-2").await;
     folder.write("node.key", &folder.ca.key);
@@ -110,6 +114,23 @@ async fn a_new_certificate_is_used_and_a_bad_one_changes_nothing() {
     assert_eq!(meters.refused(), 1);
     stop.cancel();
     watching.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_certificate_that_is_not_valid_yet_is_used_when_its_time_has_come() {
+    let folder = Folder::new();
+    let security = folder.load().unwrap();
+    let meters = CertificateMeters::register(&mut Registry::default());
+    let credentials = security.credentials.clone().unwrap();
+    let (clock, later) = (Arc::new(AtomicU64::new(now())), now() + 2 * 86_400);
+    let read = Arc::clone(&clock);
+    let watch = Watch::new(security, meters.clone(), Arc::new(move || read.load(Ordering::Relaxed)));
+    tokio::spawn(watch.run(CancellationToken::new()));
+    folder.issue_at("node-2", later);
+    until("it is refused", || meters.refused() == 1).await;
+    clock.store(later, Ordering::Relaxed);
+    until("it is used", || credentials.name().unwrap().name == "node-2").await;
+    assert_eq!(meters.refused(), 1);
 }
 
 #[test]
@@ -136,9 +157,9 @@ async fn a_key_that_is_taken_out_of_the_file_lets_nobody_in_any_more() {
     let keys = security.keys.clone().unwrap();
     let meters = CertificateMeters::register(&mut Registry::default());
     let stop = CancellationToken::new();
-    let watching = tokio::spawn(Watch::new(security, meters, Arc::new(now)).run(stop.clone()));
-    tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+    // While the process starts: before anybody looks.
     folder.write("keys.yaml", &format!("keys:\n{}", key_entry(&two.record)));
+    let watching = tokio::spawn(Watch::new(security, meters, Arc::new(now)).run(stop.clone()));
     until("the key is gone", || keys.load().find(one.key.as_bytes()).is_none()).await;
     assert!(keys.load().find(two.key.as_bytes()).is_some());
     stop.cancel();

@@ -33,6 +33,8 @@ pub struct Watch {
     epoch: Epoch,
     certificates: Seen<Pem>,
     keys: Seen<String>,
+    /// Whether the certificate that was judged last isn't in use. It is tried at every look: its time may not have come yet.
+    refused: bool,
     warned_at: Option<u64>,
 }
 
@@ -42,13 +44,11 @@ struct Seen<T> {
     before: Option<Result<T, String>>,
 }
 
-impl<T> Default for Seen<T> {
-    fn default() -> Self {
-        Self { judged: None, before: None }
-    }
-}
-
 impl<T: PartialEq + Clone> Seen<T> {
+    fn in_use(first: Option<T>) -> Self {
+        Self { judged: first.map(Ok), before: None }
+    }
+
     /// What is to be judged now, if anything: it changed, and is as it was at the look before.
     fn look(&mut self, now: Result<T, String>) -> Option<Result<T, String>> {
         let settled = self.before.as_ref() == Some(&now);
@@ -73,11 +73,12 @@ impl Watch {
     #[must_use]
     pub fn new(security: Security, meters: CertificateMeters, epoch: Epoch) -> Self {
         let watch = Self {
+            certificates: Seen::in_use(security.first.pem.clone()),
+            keys: Seen::in_use(security.first.keys.clone()),
             security,
             meters,
             epoch,
-            certificates: Seen::default(),
-            keys: Seen::default(),
+            refused: false,
             warned_at: None,
         };
         watch.show();
@@ -92,7 +93,6 @@ impl Watch {
         }
         let mut tick = interval(LOOK_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut first = true;
         while stop.run_until_cancelled(tick.tick()).await.is_some() {
             let (tls, keys) = (tls.clone(), keys.clone());
             let look = move || {
@@ -103,13 +103,8 @@ impl Watch {
             };
             // The runtime ends.
             let Ok((pem, keys)) = tokio::task::spawn_blocking(look).await else { return };
-            if std::mem::take(&mut first) {
-                // What start read is in use.
-                self.certificates.judged = pem.clone().filter(Result::is_ok);
-                self.keys.judged = keys.clone().filter(Result::is_ok);
-            }
-            if let Some(news) = pem.and_then(|pem| self.certificates.look(pem)) {
-                self.certificates(news);
+            if let Some(pem) = pem {
+                self.certificates(pem);
             }
             if let Some(news) = keys.and_then(|keys| self.keys.look(keys)) {
                 self.api_keys(news);
@@ -118,16 +113,25 @@ impl Watch {
         }
     }
 
-    fn certificates(&mut self, news: Result<Pem, String>) {
+    fn certificates(&mut self, seen: Result<Pem, String>) {
         let Some(credentials) = &self.security.credentials else { return };
-        let replaced = news.and_then(|pem| {
-            credentials.replace(&pem).map_err(|error| {
+        let is_news = self.certificates.look(seen.clone()).is_some();
+        let again = self.refused && self.certificates.judged.as_ref() == Some(&seen);
+        if !is_news && !again {
+            return;
+        }
+        let replaced = seen.and_then(|pem| {
+            credentials.replace(&pem, (self.epoch)()).map_err(|error| {
                 let files = self.security.files.tls.as_ref().map(|tls| tls.part(error.part));
                 let (field, path) =
                     files.map_or(("tls", String::new()), |(field, path)| (field, path.display().to_string()));
                 format!("{field} {path}: {error}")
             })
         });
+        self.refused = replaced.is_err();
+        if self.refused && !is_news {
+            return;
+        }
         self.meters.reloaded(replaced.is_ok());
         match replaced {
             Ok(()) => {
