@@ -69,6 +69,7 @@ async fn the_page_follows_a_cluster_while_nodes_die_and_shows_what_one_knows_tha
     browser.open(&url(cluster.admin(0)), WIDE).await;
     browser.wait_for("all nodes answer", &shows("Nodes", "3 of 3"), SOON).await;
     browser.wait_for("all shards are led", &shows("Shards without leader", "0 of 8"), SOON).await;
+    browser.wait_for("its region is listed", &says("#regions-rows", "(here)"), SOON).await;
     browser.wait_for("rules are counted", &says("#rules-rows", "api / login"), SOON).await;
     browser.wait_for("clocks are compared", &says("#strip", "the furthest from this node's"), SOON).await;
     browser.wait_for("events are told", &says("#feed", "this node is ready for clients"), SOON).await;
@@ -145,6 +146,15 @@ async fn a_request_that_is_tried_says_which_rules_match_and_takes_nothing() {
     try_request(&mut browser, "user=ann", "It would be refused (over limit)").await;
     try_request(&mut browser, "user=bob", "It would be allowed.").await;
     assert_fits(&mut browser, NARROW).await;
+    assert_quiet(&browser);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_page_is_shown_under_a_name_of_its_machine() {
+    let Some(mut browser) = Browser::start().await else { return };
+    let node = TestNode::start(RULES);
+    browser.open(&format!("http://limits-1.test:{}/", node.admin.port()), WIDE).await;
+    browser.wait_for("its scripts run", &shows("This process", "ready"), SOON).await;
     assert_quiet(&browser);
 }
 

@@ -66,7 +66,9 @@ impl Browser {
             "--disable-gpu",
             "--disable-dev-shm-usage",
         ]);
-        command.args(["--no-first-run", "--remote-debugging-port=0", "about:blank"]);
+        // Every name below `test` leads to this process's servers.
+        command.arg(format!("--host-resolver-rules=MAP *.test {}", crate::ports::own_address()));
+        command.args(["--no-proxy-server", "--no-first-run", "--remote-debugging-port=0", "about:blank"]);
         command.arg(format!("--user-data-dir={}", profile.path().display()));
         let mut process = Process::spawn("chromium", &mut command);
         process.wait_for_text(LISTENS, STARTS_WITHIN);

@@ -22,7 +22,7 @@ pub fn own_port() -> SocketAddr {
 }
 
 /// The whole of 127.0.0.0/8 is loopback (Linux). Process ids have 22 bits; the lowest addresses are left to others.
-fn own_address() -> Ipv4Addr {
+pub(crate) fn own_address() -> Ipv4Addr {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, 0x40 | (high & 0x3f), middle, low)
 }

@@ -1,7 +1,7 @@
 //! Keeps pages in a browser away from the operators' port.
 //!
 //! A page of any site can have its visitor's browser send requests to an address that only the visitor reaches. The browser
-//! says so in `Origin` with everything but a plain `GET`. Nothing here is known of who asks: no authentication.
+//! says so in `Origin` with everything but a plain `GET`. This is no authentication.
 
 use std::net::IpAddr;
 
@@ -10,17 +10,19 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::header::{HOST, ORIGIN};
 use http::uri::Authority;
-use http::{HeaderValue, StatusCode, Uri};
+use http::{HeaderValue, Method, StatusCode, Uri};
 
 use super::problem::Problem;
+use crate::caller::Caller;
 
-/// Answers 403 to a request whose `Origin` is not this server, under an address or a loopback name.
+/// Answers 403 to a request whose `Origin` is not this server.
 ///
-/// Under another name even the same origin is refused: a site can point its own name at this server's address.
+/// A site can point its own name at this server's address. So under a name other than loopback's, the same origin may do more
+/// than `GET`, which it could without the header, only over TLS, where the browser has held the name against the certificate.
 pub(crate) async fn refuse_other_sites(request: Request, next: Next) -> Response {
     match request.headers().get(ORIGIN) {
         Some(origin) if !is_own(origin, &request) => {
-            let detail = "a page of another site sent this; operators' requests carry no Origin header";
+            let detail = "a page of another site sent this; without TLS, open the status page by its address, not by a name";
             Problem::new(StatusCode::FORBIDDEN, detail).into_response()
         }
         Some(_) | None => next.run(request).await,
@@ -36,7 +38,9 @@ fn is_own(origin: &HeaderValue, request: &Request) -> bool {
         Some(host) => Authority::try_from(host.as_bytes()).ok(),
         None => request.uri().authority().cloned(),
     };
-    host.is_some_and(|host| host == origin) && is_address_or_loopback(origin.host())
+    let over_tls = matches!(request.extensions().get(), Some(Caller::Certified(_)));
+    host.is_some_and(|host| host == origin)
+        && (over_tls || request.method() == Method::GET || is_address_or_loopback(origin.host()))
 }
 
 fn is_address_or_loopback(host: &str) -> bool {
@@ -69,5 +73,16 @@ mod tests {
     #[test]
     fn a_name_that_a_site_points_at_this_server_is_not_its_own_origin() {
         check("http://evil.example:7071", "evil.example:7071", false);
+    }
+
+    #[test]
+    fn under_its_name_the_page_loads_its_scripts_and_over_tls_does_everything() {
+        let (own, other) =
+            ("https://limits-1:7602".parse().unwrap(), "https://evil.example".parse().unwrap());
+        let admin = Caller::Certified(std::sync::Arc::new("leasehold://prod/admin/alice".parse().unwrap()));
+        for request in [Request::get("/page/main.js"), Request::put("/v1/rules/api").extension(admin)] {
+            let request = request.header(HOST, "limits-1:7602").body(Body::empty()).unwrap();
+            assert!(is_own(&own, &request) && !is_own(&other, &request), "{request:?}");
+        }
     }
 }
