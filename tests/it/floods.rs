@@ -76,12 +76,17 @@ async fn two_thousand_connections_that_say_nothing_or_never_end_keep_nobody_out(
 async fn one_source_cannot_take_all_connections() {
     let config = "intake: { connections_max: 20, connections_per_source_max: 10 }\n";
     let node = TestNode::start_with(own_port(), RULES, config);
-    let held: Vec<TcpStream> = (0..30).map(|_| connect(node.clients)).collect();
+    assert_another_source_is_served(node.clients, 30).await;
+    assert_another_source_is_served(node.admin, 300).await;
+}
+
+/// While one source has opened so many connections.
+async fn assert_another_source_is_served(door: SocketAddr, connections: usize) {
+    let held: Vec<TcpStream> = (0..connections).map(|_| connect(door)).collect();
     // Loopback has many addresses: this one is another source.
     let other = tokio::net::TcpSocket::new_v4().expect("a socket");
     other.bind("127.0.0.77:0".parse().expect("an address")).expect("all of 127/8 is this machine's");
-    let mut stream =
-        other.connect(node.clients).await.expect("the node accepts").into_std().expect("a socket");
+    let mut stream = other.connect(door).await.expect("the node accepts").into_std().expect("a socket");
     stream.set_nonblocking(false).expect("a mode");
     stream.set_read_timeout(Some(ANSWERS_WITHIN * 5)).expect("a timeout can be set");
     stream

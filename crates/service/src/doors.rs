@@ -20,6 +20,8 @@ use crate::config::{
 
 /// Connections at the operators' door. Beyond: closed at once. A scraper, a dashboard and a few hands need far fewer.
 pub(crate) const ADMIN_CONNECTIONS_MAX: usize = 256;
+/// Of them from one source, who needs no certificate to open them: it must not keep operators and probes out.
+const ADMIN_CONNECTIONS_PER_SOURCE_MAX: usize = ADMIN_CONNECTIONS_MAX / 4;
 
 /// How long an operator's request may take to finish at shutdown.
 pub const ADMIN_DRAIN: Duration = Duration::from_secs(1);
@@ -101,7 +103,7 @@ pub fn client_limits(intake: &IntakeConfig, drain_seconds: u64) -> ServerLimits 
 pub fn admin_limits() -> ServerLimits {
     ServerLimits {
         connections_max: ADMIN_CONNECTIONS_MAX,
-        connections_per_source_max: ADMIN_CONNECTIONS_MAX,
+        connections_per_source_max: ADMIN_CONNECTIONS_PER_SOURCE_MAX,
         drain_timeout: ADMIN_DRAIN,
         ..ServerLimits::default()
     }
