@@ -64,7 +64,7 @@ async fn gossip_ip(config: &ClusterConfig, peers: &str) -> Result<IpAddr, StartE
     if !config.gossip_listen.ip().is_unspecified() {
         return Ok(config.gossip_listen.ip());
     }
-    let looked_up = match resolve(peers).await {
+    let looked_up = match resolve(peers).await.filter(|address| !address.ip().is_loopback()) {
         Some(address) => Some(address.ip()),
         None => reachable_ip(config.gossip_listen.ip(), &config.seeds).await,
     };
@@ -79,12 +79,21 @@ async fn reachable_ip(listening: IpAddr, seeds: &[String]) -> Option<IpAddr> {
     if !listening.is_unspecified() {
         return Some(listening);
     }
+    let mut sources = Vec::new();
     for seed in seeds {
-        if let Some(ip) = resolve(seed).await.and_then(source_towards) {
-            return Some(ip);
+        match resolve(seed).await.and_then(source_towards) {
+            Some(ip) if !ip.is_loopback() => return Some(ip),
+            source => sources.push(source),
         }
     }
-    source_towards(ELSEWHERE)
+    loopback_or(&sources, source_towards(ELSEWHERE))
+}
+
+/// Loopback only where every seed is there, or there is no other way: many machines find their own name on loopback, and
+/// whoever was told that address would call themselves. `None` among `sources`: a seed that can't be looked up yet.
+fn loopback_or(sources: &[Option<IpAddr>], outward: Option<IpAddr>) -> Option<IpAddr> {
+    let loopback = sources.iter().flatten().next().copied();
+    if sources.iter().all(Option::is_some) { loopback.or(outward) } else { outward.or(loopback) }
 }
 
 async fn resolve(address: &str) -> Option<SocketAddr> {
@@ -137,6 +146,15 @@ mod tests {
     fn traffic_to_loopback_leaves_from_loopback() {
         let ip = source_towards("127.0.0.1:7601".parse().unwrap());
         assert_eq!(ip, Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
+    }
+
+    #[test]
+    fn a_seed_that_finds_its_own_name_on_loopback_does_not_tell_others_that_address() {
+        let (own, outward) = (Some(IpAddr::V4(Ipv4Addr::LOCALHOST)), Some(ELSEWHERE.ip()));
+        assert_eq!(loopback_or(&[own, None], outward), outward);
+        assert_eq!(loopback_or(&[own, own], outward), own);
+        assert_eq!(loopback_or(&[own, None], None), own);
+        assert_eq!(loopback_or(&[], outward), outward);
     }
 
     #[tokio::test]
