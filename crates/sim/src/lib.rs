@@ -29,7 +29,7 @@ pub use world::Outcome;
 use plan::Plan;
 use world::World;
 
-/// Runs the world of a seed for so many simulated seconds.
+/// Runs the world of a seed for so many simulated seconds. A panic in it is what it found.
 #[must_use]
 pub fn run(seed: u64, seconds: u64) -> Outcome {
     World::new(Plan::new(seed, seconds), false).run()

@@ -12,8 +12,8 @@ use anyhow::{Context as _, ensure};
 use clap::{Args, Parser, Subcommand};
 use leasehold_sim::invariants::ALL;
 use leasehold_sim::reached::State;
-use leasehold_sim::sweep::{Swept, run_caught, sweep};
-use leasehold_sim::{Outcome, replay};
+use leasehold_sim::sweep::{Swept, sweep};
+use leasehold_sim::{Outcome, replay, run};
 
 /// Findings of a sweep that are told in full.
 const TOLD_MAX: usize = 10;
@@ -96,7 +96,7 @@ fn main() -> anyhow::Result<ExitCode> {
     std::panic::set_hook(Box::new(|_| {}));
     match Cli::parse().command {
         What::Run { seed, length } => {
-            let outcome = run_caught(seed, length.seconds);
+            let outcome = run(seed, length.seconds);
             println!("{}", line(&outcome));
             tell_findings(&outcome);
             Ok(code(outcome.findings.is_empty()))

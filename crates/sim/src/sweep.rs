@@ -2,12 +2,11 @@
 //!
 //! Invariant: how many threads there are changes nothing but how long it takes. A world that panics is a finding.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::reached::{Reached, State};
-use crate::{Finding, Outcome};
+use crate::{Outcome, run};
 
 /// What many worlds found.
 #[derive(Debug, Default)]
@@ -34,26 +33,6 @@ impl Swept {
     }
 }
 
-/// Runs a world; a panic in it is what it found.
-#[must_use]
-pub fn run_caught(seed: u64, seconds: u64) -> Outcome {
-    catch_unwind(AssertUnwindSafe(|| crate::run(seed, seconds))).unwrap_or_else(|panic| {
-        // Which assertion it was is told by its message.
-        let text = panic.downcast_ref::<String>().cloned();
-        let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        Outcome {
-            seed,
-            findings: vec![Finding { invariant: "assertion", at: 0, what: text.unwrap_or_default() }],
-            reached: Reached::default(),
-            hash: 0,
-            events: 0,
-            units: 0,
-            overshoot_per_mille: 0,
-            story: Vec::new(),
-        }
-    })
-}
-
 /// Runs the worlds of `count` seeds. With `stop_at_first`, ends soon after one has found something.
 #[must_use]
 pub fn sweep(first: u64, count: u64, seconds: u64, threads: usize, stop_at_first: bool) -> Swept {
@@ -65,7 +44,7 @@ pub fn sweep(first: u64, count: u64, seconds: u64, threads: usize, stop_at_first
             if seed >= first + count {
                 return;
             }
-            let outcome = run_caught(seed, seconds);
+            let outcome = run(seed, seconds);
             if stop_at_first && !outcome.findings.is_empty() {
                 next.store(first + count, Ordering::Relaxed);
             }

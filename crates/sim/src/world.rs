@@ -3,6 +3,7 @@
 //! Invariant: what happens is a function of the seed. A suspended machine does nothing; what came for it meanwhile waits.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -74,7 +75,31 @@ impl World {
 
     /// Runs it to its end.
     #[must_use]
-    pub(crate) fn run(mut self) -> Outcome {
+    pub(crate) fn run(self) -> Outcome {
+        self.outcome_of(Self::live)
+    }
+
+    /// A panic is a finding like any other: it has its time, and the story that led to it.
+    fn outcome_of(mut self, life: impl FnOnce(&mut Self)) -> Outcome {
+        let assertion = catch_unwind(AssertUnwindSafe(|| life(&mut self))).err().map(|panic| {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+            Finding { invariant: "assertion", at: self.ctx.now, what: text.unwrap_or_default().to_owned() }
+        });
+        let watch = &self.ctx.watch;
+        Outcome {
+            seed: self.ctx.plan.seed,
+            findings: watch.findings().iter().cloned().chain(assertion).collect(),
+            reached: watch.reached,
+            hash: self.ctx.hash(),
+            events: self.ctx.events(),
+            units: watch.units,
+            overshoot_per_mille: watch.overshoot_per_mille(),
+            story: self.ctx.take_story(),
+        }
+    }
+
+    fn live(&mut self) {
         self.begin_all();
         let end = self.ctx.plan.end_at;
         let events_max = EVENTS_A_SECOND_MAX * end / SECOND;
@@ -85,7 +110,7 @@ impl World {
                 break;
             }
         }
-        self.finish()
+        self.finish();
     }
 
     fn begin_all(&mut self) {
@@ -334,7 +359,7 @@ impl World {
         }
     }
 
-    fn finish(mut self) -> Outcome {
+    fn finish(&mut self) {
         let end = self.ctx.plan.end_at;
         let set = self.nodes[0].rules.set;
         let replicas = self.nodes.iter().flat_map(|node| {
@@ -344,17 +369,6 @@ impl World {
             })
         });
         self.ctx.watch.finish(replicas, set, end);
-        let watch = &self.ctx.watch;
-        Outcome {
-            seed: self.ctx.plan.seed,
-            findings: watch.findings().to_vec(),
-            reached: watch.reached,
-            hash: self.ctx.hash(),
-            events: self.ctx.events(),
-            units: watch.units,
-            overshoot_per_mille: watch.overshoot_per_mille(),
-            story: self.ctx.take_story(),
-        }
     }
 }
 
@@ -433,4 +447,20 @@ fn groups(plan: &Plan, map: &ShardMap) -> Vec<Vec<usize>> {
     let place = |id: &NodeId| usize::try_from(id.0 - 1).unwrap_or(0);
     let shards = map.shards.iter().map(|placement| placement.replicas.iter().map(place).collect());
     std::iter::once((0..plan.nodes).collect()).chain(shards).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_world_that_panics_still_tells_its_story() {
+        let outcome = World::new(Plan::new(0, 40), true).outcome_of(|world| {
+            world.begin_all();
+            panic!("units are missing");
+        });
+        let found: Vec<_> = outcome.findings.iter().map(|found| (found.invariant, &*found.what)).collect();
+        assert_eq!(found, [("assertion", "units are missing")]);
+        assert!(!outcome.story.is_empty());
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use leasehold_sim::sweep::{run_caught, sweep};
+use leasehold_sim::sweep::sweep;
 use leasehold_sim::{Outcome, replay, run};
 
 /// Long enough for faults, healing, and a calm time after it.
@@ -55,7 +55,7 @@ fn a_story_is_told_of_the_world_that_was_run() {
 #[test]
 fn worlds_that_found_something_once_find_nothing_now() {
     for (seed, seconds) in [(0, 120), (6, 120), (9, 120), (11, 120)] {
-        let outcome = run_caught(seed, seconds);
+        let outcome = run(seed, seconds);
         assert_eq!(outcome.findings, [], "seed {seed} of {seconds} s");
     }
 }
