@@ -59,8 +59,8 @@ bench-leases:
 
 # Breaks a real cluster in every way that the scenarios name, one after the other, and reports to target/chaos. 20 minutes.
 chaos *scenarios="all":
-    cargo build --workspace --bin leasehold-chaos
-    target/debug/leasehold-chaos run {{scenarios}}
+    cargo build --workspace --bin leasehold --bin leasehold-chaos
+    LEASEHOLD_BIN=$PWD/target/debug/leasehold target/debug/leasehold-chaos run {{scenarios}}
 
 # 2,000 seeds of whole clusters in virtual time, 120 simulated seconds each: faults, then health. Names each failing seed.
 sim seeds="2000" from="0":

@@ -37,16 +37,22 @@ fn profile_folder() -> PathBuf {
 fn build() -> Option<PathBuf> {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let folder = profile_folder();
-    // Selected as `cargo run` does it in the workspace: the features are those of the program that users get, without
-    // what tests' dependencies switch on.
     let mut command = Command::new(cargo);
     command
         .args(["build", "--quiet", "--workspace", "--bin", "leasehold"])
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .env("CARGO_TARGET_DIR", folder.parent().expect("a profile's folder lies in the target folder"))
         .stdin(Stdio::null());
+    // What cargo tells a test of its package: build scripts that watch these would run again, and all above them be built anew.
+    let of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(of_package)) {
+        command.env_remove(name);
+    }
     if is_release() {
         command.arg("--release");
+    } else {
+        // With a test among the targets features are as `cargo test --workspace` chose them, so that it is built already.
+        command.args(["--test", "commands"]);
     }
     let status = command.status().expect("cargo can be started");
     status.success().then(|| folder.join("leasehold"))
