@@ -313,3 +313,16 @@ fn on_a_terminal_top_draws_a_screen_and_gives_it_back() {
         assert_eq!(code, Some(0));
     }
 }
+
+#[test]
+fn a_terminal_gets_colours_unless_no_color_is_set() {
+    if !has_script() {
+        return;
+    }
+    for (no_color, coloured) in [("", true), ("1", false)] {
+        let failing =
+            format!("env NO_COLOR={no_color} {} rules lint /nowhere.yaml", env!("CARGO_BIN_EXE_leasehold"));
+        let (screen, _) = on_a_terminal(&failing, "nowhere", b"");
+        assert_eq!(screen.contains("\x1b["), coloured, "{screen:?}");
+    }
+}

@@ -199,6 +199,20 @@ fn a_shard_that_is_moved_twice_on_one_way_stays_spread_over_zones() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
+    #[test]
+    fn load_is_even_and_a_new_node_moves_little_whatever_the_ids(
+        ids in proptest::collection::btree_set(1u64.., 4..=50),
+        newcomer in any::<proptest::sample::Index>(),
+    ) {
+        let all: Vec<Member> = ids.into_iter().map(|id| member(id, 0)).collect();
+        let mut first = all.clone();
+        first.remove(newcomer.index(all.len()));
+        let before = fresh(64, &first);
+        let after = assign(&layout(64), &all, &before).expect("members");
+        prop_assert!(imbalance(&before, &first).max(imbalance(&after, &all)) <= 1_250);
+        prop_assert!(after.moved_since(&before) <= 13 * 192 / (10 * all.len()));
+    }
+
     /// Joins, drains, deaths and weights in any order: every map on the way is whole, spread and settled.
     #[test]
     fn every_map_of_a_changing_cluster_is_whole(
