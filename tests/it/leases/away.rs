@@ -71,7 +71,7 @@ async fn a_sidecar_that_is_cut_off_spends_its_share_or_what_a_limit_may_be_excee
     println!("own, 80/s, local: {of_own}; {} by the share", fallbacks(&own, cut_at, healed_at));
     println!("over, 80/s, max_overshoot 0.25: {of_over}; {} on top", fallbacks(&over, 0, ended_at));
     println!("not degraded {recovered:?} after the cut was healed");
-    assert_eq!((of_own.overshoot, of_over.overshoot), (0, 0));
+    assert_eq!((of_own.overshoot, of_over.overshoot), (0, 0), "beyond the limit");
     assert!(of_own.denied > 0 && of_over.denied > 0, "no counter was at its limit");
     assert!(fallbacks(&own, cut_at, healed_at) > 0, "the share wasn't used");
     assert!(fallbacks(&over, cut_at, healed_at) > 0, "nothing was taken on top");

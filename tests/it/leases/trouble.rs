@@ -210,7 +210,7 @@ async fn limits_hold_while_owners_and_sidecars_die_stop_and_are_cut_off_and_are_
     println!(
         "in trouble: hot {admitted} of {exact}, {leased} in all by leases; {hops} hops of 1000 decisions"
     );
-    assert_eq!((of_hot.overshoot, of_some.overshoot), (0, 0));
+    assert_eq!((of_hot.overshoot, of_some.overshoot), (0, 0), "beyond the limit");
     assert!(leased > 0 && lapsed > 0, "{leased} checks decided by leases, {lapsed} units lapsed");
     assert!(of_hot.longest_without_grant < WITHOUT_GRANT_MAX, "{of_hot}");
 
