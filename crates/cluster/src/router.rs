@@ -17,11 +17,11 @@ use leasehold_consensus::runner::Runner;
 use leasehold_consensus::transport::Transport;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::Control;
-use leasehold_model::{NodeId, ShardId, TraceContext};
+use leasehold_model::{BootTime, NodeId, ShardId, TraceContext};
 use leasehold_observe::TimesTaken;
 use leasehold_placement::Shards;
 use leasehold_shard::{Batch, Reply};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rand::Rng;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -39,6 +39,7 @@ use crate::machine::ShardMachine;
 use crate::planted;
 use crate::proposer::Proposer;
 use crate::sessions::Session;
+use crate::spread::Refusers;
 use crate::{Clock, Counts, Unanswered};
 
 pub(crate) use shard_ask::ShardAsk;
@@ -84,6 +85,8 @@ struct Inner {
     spreading: Arc<Semaphore>,
     returning: Arc<Semaphore>,
     asking_on: Arc<Semaphore>,
+    refusers: Mutex<Refusers>,
+    clock: Arc<dyn Clock>,
     stop: CancellationToken,
 }
 
@@ -109,7 +112,7 @@ impl Router {
     #[must_use]
     pub fn new(parts: RouterParts) -> Self {
         let RouterParts { node, runner, transport, clock, control, hint } = parts;
-        let local = Arc::new(LocalGroups { node, runner, lines: Lines::new(clock) });
+        let local = Arc::new(LocalGroups { node, runner, lines: Lines::new(Arc::clone(&clock)) });
         let meters = Arc::<Meters>::default();
         let leaders = LeaderClient {
             local: Arc::clone(&local),
@@ -128,6 +131,8 @@ impl Router {
             spreading: Arc::new(Semaphore::new(SPREAD_MAX)),
             returning: Arc::new(Semaphore::new(SPREAD_MAX)),
             asking_on: Arc::new(Semaphore::new(SPREAD_MAX)),
+            refusers: Mutex::default(),
+            clock,
             stop: CancellationToken::new(),
         }))
     }
@@ -182,6 +187,15 @@ impl Router {
     /// for an ill one.
     pub(crate) fn asking_on(&self) -> Arc<Semaphore> {
         Arc::clone(&self.0.asking_on)
+    }
+
+    /// Counters that refused such lately.
+    pub(crate) fn refusers(&self) -> MutexGuard<'_, Refusers> {
+        self.0.refusers.lock()
+    }
+
+    pub(crate) fn now(&self) -> BootTime {
+        self.0.clock.boot()
     }
 
     pub(crate) fn meters(&self) -> &Meters {

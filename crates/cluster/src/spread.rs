@@ -10,7 +10,11 @@
 //! caller's: a retry finds the same charges, the same denial and the same returns. That rests on the denial being
 //! remembered. A refusal that isn't (no room, no leader) returns nothing under a caller's id, since the retry that finds the
 //! earlier charges may be admitted after all; until then the outcome is called unknown.
+//!
+//! Without a caller's id the part that is likeliest to refuse is asked first ([`refusers`]). With one the order is fixed: a retry
+//! in another could make a charge that is returned and yet remembered for longer than the denial, and be admitted by it later.
 
+mod refusers;
 mod split;
 
 use std::time::Duration;
@@ -28,6 +32,7 @@ use tracing::Instrument as _;
 use crate::Unanswered;
 use crate::counts::Count;
 use crate::router::{Router, ShardAsk};
+pub(crate) use refusers::Refusers;
 use split::{Outcome, Part, merge_acquired, only_shard, split_acquire, split_refund, split_reset, taken};
 
 /// A return is tried for so long, and so long from its request on a shard is asked what it took; then the units are stranded.
@@ -116,7 +121,7 @@ impl Router {
         let mut replies = Vec::with_capacity(batch.commands.len());
         for command in &batch.commands {
             let answered = match command {
-                Command::Acquire(acquire) => self.acquire(&batch.limits, acquire, shards, deadline).await,
+                Command::Acquire(acquire) => self.acquire(batch, acquire, shards, deadline).await,
                 Command::Refund(refund) => self.refund(refund, shards, deadline).await,
                 Command::Reset(reset) => self.reset(reset, shards, deadline).await,
                 Command::Lease(lease) => self.lease(&batch.limits, lease, shards, deadline).await,
@@ -128,12 +133,16 @@ impl Router {
 
     async fn acquire(
         &self,
-        limits: &[LimitSpec],
+        batch: &Batch,
         acquire: &Acquire,
         shards: Shards,
         deadline: Instant,
     ) -> Result<Reply, Unanswered> {
-        let parts = split_acquire(limits, acquire, shards);
+        let mut parts = split_acquire(&batch.limits, acquire, shards);
+        // An edge's own id is of a session that says what it has settled; it isn't asked again once it was answered.
+        if acquire.id.is_none_or(|id| batch.settled.iter().any(|settled| settled.session == id.session)) {
+            self.refusers().sort(&mut parts, self.now());
+        }
         let spread = parts.len() > 1;
         if spread {
             self.meters().count(Count::Spread);
@@ -146,9 +155,9 @@ impl Router {
             match ask.reply(deadline).await {
                 Ok(Reply::Acquired(acquired)) if acquired.admitted => took.push(acquired),
                 Ok(Reply::Acquired(denied)) => {
-                    return Ok(Reply::Acquired(
-                        self.refused(&parts, took, denied, acquire.id, deadline).await,
-                    ));
+                    let refused = self.refused(&parts, took, denied, acquire.id, deadline).await;
+                    self.refusers().note(&acquire.demands, &refused, self.now());
+                    return Ok(Reply::Acquired(refused));
                 }
                 Ok(other) => {
                     if acquire.id.is_none() {

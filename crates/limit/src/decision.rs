@@ -61,3 +61,16 @@ pub struct Decision {
     /// Shaper only: how long the caller must wait before going ahead. `None` when refused and for other algorithms.
     pub wait: Option<Nanos>,
 }
+
+impl Decision {
+    /// What is said of a counter that nobody could see when the request was refused anyway: nothing that stands in the way.
+    pub const UNSEEN: Self = Self {
+        allowed: true,
+        granted: 0,
+        remaining: 0,
+        retry_after: None,
+        reset_after: Nanos::ZERO,
+        next_unit_after: Nanos::ZERO,
+        wait: None,
+    };
+}

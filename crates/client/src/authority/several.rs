@@ -49,6 +49,18 @@ impl<U: Upstream> AtHand<'_, U> {
         self.found.get(place).is_none_or(|found| found.is_none_or(|(decision, _)| !decision.allowed))
     }
 
+    /// The answer when the rest can't be asked: a refusal that is known stands, whatever the others declare for that case.
+    fn without_owners(mut self, demands: &[Demand], error: ProposeError) -> Result<Proposed, ProposeError> {
+        let mut enforced = demands.iter().zip(&self.found).filter(|(demand, _)| !demand.shadow);
+        if !enforced.any(|(_, found)| found.is_some_and(|(decision, _)| !decision.allowed)) {
+            return Err(error);
+        }
+        for found in &mut self.found {
+            found.get_or_insert((Decision::UNSEEN, Source::DenyCache));
+        }
+        Ok(self.answer(demands))
+    }
+
     /// The answer, all demands being decided.
     fn answer(mut self, demands: &[Demand]) -> Proposed {
         let passes = |(demand, found): (&Demand, &Option<(Decision, Source)>)| {
@@ -119,7 +131,10 @@ impl<U: Upstream> LeaseAuthority<U> {
         let leased = self.ways(demands, &open, &batch.limits, terms);
         let commands = vec![Command::Acquire(Acquire { demands: rest, ..acquire.clone() })];
         let batch = Batch { commands, ..batch.clone() };
-        let answered = self.exact(Proposal { batch, terms: terms.clone() }, deadline).await?;
+        let answered = match self.exact(Proposal { batch, terms: terms.clone() }, deadline).await {
+            Ok(answered) => answered,
+            Err(error) => return Ok((hand.without_owners(demands, error)?, Vec::new())),
+        };
         let Proposed { reply: Reply::Acquired(acquired), .. } = answered else {
             return Ok((answered, Vec::new()));
         };
@@ -204,12 +219,15 @@ impl<U: Upstream> LeaseAuthority<U> {
         let open: Vec<usize> = (0..demands.len()).filter(|&place| hand.found[place].is_none()).collect();
         if !open.is_empty() {
             if self.upstream().away().is_some() {
-                return Err(ProposeError::Unreachable);
+                return hand.without_owners(demands, ProposeError::Unreachable);
             }
             let rest = open.iter().map(|&place| demands[place]).collect();
             let rest = Acquire { id: *id, remember_denial: *remember_denial, demands: rest };
             self.meters.exact();
-            let reply = self.upstream().preview(limits, terms, &rest, deadline).await?;
+            let reply = match self.upstream().preview(limits, terms, &rest, deadline).await {
+                Ok(reply) => reply,
+                Err(error) => return hand.without_owners(demands, error),
+            };
             let Reply::Acquired(acquired) = reply else { return Ok(Proposed::by_owner(reply)) };
             for (&place, decision) in open.iter().zip(&acquired.decisions) {
                 hand.found[place] = Some((*decision, Source::Owner));

@@ -64,7 +64,7 @@ pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Sha
     parts
 }
 
-fn order(demands: &[Demand]) -> u8 {
+pub(super) fn order(demands: &[Demand]) -> u8 {
     let enforced = |demand: &Demand| !demand.shadow;
     let takes = |demand: &Demand| !demand.ask.is_peek();
     if demands.iter().any(|demand| enforced(demand) && takes(demand)) {
@@ -105,7 +105,7 @@ fn part(shard: ShardId, limits: &[LimitSpec], acquire: &Acquire, places: Vec<usi
 /// One answer of what came of each part, in the parts' order. `at` is the last stamp that anything was decided at.
 pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
     let demands = parts.iter().map(|part| part.places.len()).sum();
-    let mut merged = Acquired { admitted: true, at: Stamp::ZERO, decisions: vec![UNSEEN; demands] };
+    let mut merged = Acquired { admitted: true, at: Stamp::ZERO, decisions: vec![Decision::UNSEEN; demands] };
     for (part, outcome) in parts.iter().zip(outcomes) {
         let acquired = match outcome {
             Outcome::Decided(acquired) => {
@@ -131,17 +131,6 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
     }
     merged
 }
-
-/// What is said of a counter that nobody could see when the request was refused anyway: nothing that stands in the way.
-const UNSEEN: Decision = Decision {
-    allowed: true,
-    granted: 0,
-    remaining: 0,
-    retry_after: None,
-    reset_after: Nanos::ZERO,
-    next_unit_after: Nanos::ZERO,
-    wait: None,
-};
 
 /// `decision` with its grant back in the counter.
 const fn nothing_granted(decision: Decision) -> Decision {

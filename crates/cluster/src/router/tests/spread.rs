@@ -2,7 +2,7 @@
 
 use leasehold_limit::Algorithm;
 use leasehold_model::{Key, Nanos, RequestId};
-use leasehold_shard::{Acquire, Bounds, Command, LimitSpec, Refusal, Reset};
+use leasehold_shard::{Acquire, Bounds, Command, LimitSpec, Refusal, Reset, Settled};
 use tokio::task::JoinSet;
 
 use super::super::*;
@@ -69,14 +69,38 @@ async fn a_refused_request_gets_all_of_it_back_and_says_so() {
     let nodes = Nodes::of_three(4).await;
     let blocked = spec(Algorithm::FixedWindow(leasehold_limit::Window::Epoch), 0, Nanos::from_secs(3600));
     let of = [(key(3, 1), blocked), (key(0, 1), quota(10)), (key(1, 1), quota(5))];
-    for router in nodes.routers().into_iter().cycle().take(12) {
-        let refused = acquire(&router, one_each_of(None, &of)).await;
+    for (seq, router) in (0..12).zip(nodes.routers().into_iter().cycle()) {
+        // Under an id the blocked one is asked last, without one first.
+        let refused = acquire(&router, one_each_of(id(seq).filter(|_| seq % 2 == 0), &of)).await;
         assert!(!refused.admitted);
         let said: Vec<_> =
             refused.decisions.iter().map(|said| (said.allowed, said.granted, said.remaining)).collect();
         assert_eq!(said, [(false, 0, 0), (true, 0, 10), (true, 0, 5)]);
         assert_eq!(remaining(&router, &of[1].1, of[1].0).await, 10);
         assert_eq!(remaining(&router, &of[2].1, of[2].0).await, 5);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_caller_beyond_its_own_limit_drains_no_bucket_that_it_shares_with_others() {
+    let nodes = Nodes::of_three(4).await;
+    let router = nodes.router(1);
+    let bucket = |n, seconds| spec(Algorithm::TokenBucket { burst: 1_000 }, n, Nanos::from_secs(seconds));
+    // The slower of the two is asked first from the beginning, the faster once it has refused.
+    for (n, shared, returns) in [(1, bucket(1_000, 1), 0), (2, bucket(1, 86_400), 1)] {
+        let of = [(key(0, n), shared), (key(3, n), quota(1))];
+        for nth in 0..30 {
+            // As a node's own door asks, and as an edge does.
+            let of_edge = id(n * 100 + nth).filter(|_| nth % 2 == 0);
+            let settled = of_edge.iter().map(|id| Settled { session: id.session, below: id.seq }).collect();
+            let batch = Batch { settled, ..one_each_of(of_edge, &of) };
+            assert_eq!(acquire(&router, batch).await.admitted, nth == 0);
+        }
+        assert_eq!(
+            router.counts().of(Count::Returns),
+            returns,
+            "charges of the shared one for refused requests"
+        );
     }
 }
 

@@ -27,12 +27,12 @@ fn acquire(demands: Vec<Demand>) -> Acquire {
 }
 
 fn granted(remaining: u64) -> Decision {
-    Decision { granted: 1, remaining, ..UNSEEN }
+    Decision { granted: 1, remaining, ..Decision::UNSEEN }
 }
 
 fn denied() -> Decision {
     let retry_after = Some(RetryAfter::In(Nanos(9)));
-    Decision { allowed: false, retry_after, next_unit_after: Nanos(9), ..UNSEEN }
+    Decision { allowed: false, retry_after, next_unit_after: Nanos(9), ..Decision::UNSEEN }
 }
 
 fn said(at: u64, decisions: Vec<Decision>) -> Acquired {
@@ -88,8 +88,8 @@ fn what_a_refused_request_had_taken_reads_as_given_back() {
         Outcome::Looked(said(30, vec![granted(7)])),
         Outcome::Unseen,
     ];
-    let free = |remaining| Decision { granted: 0, remaining, ..UNSEEN };
-    let decisions = vec![free(4), denied(), free(8), UNSEEN];
+    let free = |remaining| Decision { granted: 0, remaining, ..Decision::UNSEEN };
+    let decisions = vec![free(4), denied(), free(8), Decision::UNSEEN];
     let expected = Acquired { admitted: false, at: Stamp(20), decisions };
     assert_eq!(merge_acquired(&parts, &outcomes), expected);
 }
