@@ -85,6 +85,7 @@ const ARROWS: &[Row] = &[
             "model",
             "observe",
             "limit",
+            "lease",
             "placement",
             "control",
             "shard",

@@ -6,6 +6,7 @@
 
 mod away;
 mod fleet;
+mod sharing;
 mod stopped;
 mod traffic;
 mod trouble;

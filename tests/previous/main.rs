@@ -1,4 +1,4 @@
-//! `leasehold-previous node --config FILE`: a node whose program supports one feature level less than `leasehold`, for tests of
+//! `leasehold-previous node --config FILE`: a node whose program supports the first feature level alone, for tests of
 //! clusters in the middle of a rolling upgrade.
 //!
 //! Invariant: beside the levels it is the same node. What a later level brought it doesn't understand: it refuses to run at
@@ -28,7 +28,7 @@ fn run() -> anyhow::Result<bool> {
     let text = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
     let mut config = Config::from_yaml(&path.display().to_string(), &text)?;
     let Some(cluster) = &mut config.cluster else { bail!("the configuration has no section `cluster:`") };
-    cluster.levels = FeatureLevels { max: FeatureLevels::THIS.max - 1, ..FeatureLevels::THIS };
+    cluster.levels = FeatureLevels::FIRST;
     logging::init(&config.log)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let finished = runtime.block_on(async {

@@ -99,6 +99,12 @@ impl<U: Upstream> LeaseAuthority<U> {
         self.holder.sub_leases()
     }
 
+    /// Shards that were asked for a share of what rules set aside and have none for this edge: all of a rule's `edges` are
+    /// taken, or it hasn't asked there for most of an hour.
+    pub fn shards_without_share(&self) -> u64 {
+        u64::try_from(self.holder.shards_without_share()).unwrap_or(u64::MAX)
+    }
+
     /// What it did so far.
     pub fn counts(&self) -> Counts {
         let (totals, keys) = self.holder.totals();

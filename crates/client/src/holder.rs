@@ -252,9 +252,23 @@ impl<U: Upstream> Holder<U> {
         for stripe in 0..STRIPES {
             self.shared.touch_stripe(stripe, now, |inside| inside.drain(now));
         }
+        // Numbers last, since an ask that is still on its way would take one anew; but a shard that doesn't answer must leave
+        // time for those of the others.
+        let halfway = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+        self.is_emptied_by(halfway).await;
+        self.shared.release_numbers(halfway, deadline).await;
+        self.is_emptied_by(deadline).await
+    }
+
+    async fn is_emptied_by(&self, deadline: Instant) -> bool {
         let mut emptied = self.shared.emptied.subscribe();
         let all = emptied.wait_for(|&stripes| stripes == STRIPES);
         tokio::time::timeout_at(deadline, all).await.is_ok_and(|all| all.is_ok())
+    }
+
+    /// Shards on which rules set something aside, and nothing of it is this edge's.
+    pub(crate) fn shards_without_share(&self) -> usize {
+        self.shared.unnumbered()
     }
 
     /// Sums over all wallets, and how many keys they hold.

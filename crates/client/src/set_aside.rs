@@ -5,6 +5,7 @@
 //! of all or of none.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use leasehold_decide::Terms;
 use leasehold_lease::{Allowances, SLOT_LIFETIME};
@@ -20,6 +21,8 @@ const KEYS_MAX: usize = 65_536;
 #[derive(Debug, Default)]
 pub(crate) struct SetAside {
     shards: Mutex<BTreeMap<ShardId, Shares>>,
+    /// Set under the lock.
+    given_up: AtomicBool,
 }
 
 /// One demand on what is set aside.
@@ -50,22 +53,37 @@ enum Kind {
 
 impl SetAside {
     /// An owner gave this edge a number, in the answer to an ask that was sent at `sent`.
-    pub(crate) fn slot(&self, shard: ShardId, number: u16, parts: u32, sent: BootTime) {
+    pub(crate) fn slot(&self, shard: ShardId, number: u16, parts: u32, sent: BootTime, now: BootTime) {
         let mut shards = self.shards.lock();
+        if self.is_given_up() {
+            return;
+        }
         let shares = shards.entry(shard).or_insert_with(|| Shares {
             parts,
             kept_back: Allowances::new(KEYS_MAX),
             on_top: Allowances::new(KEYS_MAX),
         });
         shares.parts = parts.max(1);
-        shares.kept_back.handle_slot(number, sent);
-        shares.on_top.handle_slot(number, sent);
+        shares.kept_back.handle_slot(number, sent, now);
+        shares.on_top.handle_slot(number, sent, now);
     }
 
-    /// Whether this edge has a number that holds for a while yet.
-    pub(crate) fn is_numbered(&self, shard: ShardId, now: BootTime) -> bool {
+    /// Whether this edge has a number below `edges` that holds for a while yet.
+    pub(crate) fn is_numbered(&self, shard: ShardId, edges: u16, now: BootTime) -> bool {
         let soon = BootTime(now.0.saturating_add(SLOT_LIFETIME.0 / 4));
-        self.shards.lock().get(&shard).is_some_and(|shares| shares.kept_back.slot(soon).is_some())
+        let number = self.shards.lock().get(&shard).and_then(|shares| shares.kept_back.slot(soon));
+        number.is_some_and(|number| number < edges)
+    }
+
+    /// Acts on no number any more, whatever answers are still to come.
+    pub(crate) fn give_up(&self) {
+        let mut shards = self.shards.lock();
+        self.given_up.store(true, Ordering::Relaxed);
+        shards.clear();
+    }
+
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.given_up.load(Ordering::Relaxed)
     }
 
     /// Decides without waiting, by what the limit may be exceeded by. `None`: ask, or wait.

@@ -129,7 +129,9 @@ pub enum Refusal {
     #[error("another node has this name (id {0}); names are unique")]
     NameTaken(NodeId),
     /// The node holds replicas.
-    #[error("node {0} still holds replicas; drain it and wait until they have moved")]
+    #[error(
+        "node {0} still holds replicas; decommission it, or declare it dead, and wait until they have moved"
+    )]
     StillHolds(NodeId),
     /// Another version is in force.
     #[error("another version of the rules is in force: {0}")]

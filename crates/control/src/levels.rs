@@ -17,10 +17,12 @@ pub struct FeatureLevels {
 impl FeatureLevels {
     /// Those of a node that says nothing of them.
     pub const FIRST: Self = Self { min: 1, max: 1 };
-    /// Those of this program. At 2 nodes can be decommissioned.
-    pub const THIS: Self = Self { min: 1, max: 2 };
+    /// Those of this program.
+    pub const THIS: Self = Self { min: 1, max: 3 };
     /// The first level at which nodes can be decommissioned.
     pub const DECOMMISSION: u32 = 2;
+    /// The first level at which edges say which numbers for shares they have use for, and hand them back.
+    pub const SLOT_ASKS: u32 = 3;
 
     /// Whether a cluster at `level` can have a node with such a program.
     #[must_use]

@@ -72,6 +72,11 @@ impl Collector for EdgeCollector {
         let connected = u64::from(stream.peer().is_some());
         let waiting = u64::try_from(stream.waiting()).unwrap_or(u64::MAX);
         let gauges = [
+            (
+                "leasehold_wallet_shards_without_share",
+                "Shards on which rules set something aside and this process has no share of it",
+                self.authority.shards_without_share(),
+            ),
             ("leasehold_upstream_connected", "Whether a node is at the other end now", connected),
             ("leasehold_upstream_waiting_asks", "Asks without an answer now", waiting),
         ];

@@ -80,8 +80,9 @@ impl Allowances {
         Self { slot: None, keys: BTreeMap::new(), keys_max }
     }
 
-    /// An answer to an ask that was sent at `sent` gave this edge a number, or confirmed it.
-    pub fn handle_slot(&mut self, number: u16, sent: BootTime) {
+    /// An answer to an ask that was sent at `sent` gave this edge a number, or confirmed it. Shares of a new one fill
+    /// from `now` on: while the ask was on its way the number may still have been another's.
+    pub fn handle_slot(&mut self, number: u16, sent: BootTime, now: BootTime) {
         let until = BootTime(sent.0.saturating_add(edge_lifetime(SLOT_LIFETIME).0));
         match &mut self.slot {
             Some(slot) if slot.number == number && sent <= slot.until => slot.until = slot.until.max(until),
@@ -89,7 +90,7 @@ impl Allowances {
             Some(slot) if sent < slot.since => {}
             Some(_) | None => {
                 self.keys.clear();
-                self.slot = Some(Slot { number, since: sent, until });
+                self.slot = Some(Slot { number, since: now, until });
             }
         }
     }

@@ -99,10 +99,10 @@ impl Ledger {
         held_max: usize,
     ) -> Asked {
         self.settle(ask.key, limit, state, at);
-        let slot_due = self.slots.look(ask.edge, at) == Slot::Due;
+        let slot_due = self.slots.look(ask.edge, ask.slot, at) == Slot::Due;
         let terms = Terms {
             id: LeaseId(self.next),
-            slot: self.slots.take(ask.edge, at),
+            slot: self.slots.take(ask.edge, ask.slot, at),
             room: held_max.saturating_sub(self.held),
         };
         let mut counter = Counter { limit, state, at };
@@ -124,7 +124,7 @@ impl Ledger {
         ask: &LeaseAsk,
         held_max: usize,
     ) -> Option<Leased> {
-        let slot = match self.slots.look(ask.edge, at) {
+        let slot = match self.slots.look(ask.edge, ask.slot, at) {
             Slot::Kept(slot) => Some(slot),
             Slot::None => None,
             Slot::Due => return None,

@@ -21,6 +21,6 @@ pub use cells::{Cells, Held};
 pub use ledger::{Asked, Ledger};
 pub use terms::{
     DRIFT_PER_MILLE, EdgeId, LIFETIME_DEFAULT, LIFETIME_MAX, LIFETIME_MIN, LeaseAsk, LeaseId, Leased,
-    MilliRate, SLOT_LIFETIME, Usage, edge_lifetime, owner_lifetime,
+    MilliRate, SLOT_LIFETIME, SlotAsk, Usage, edge_lifetime, owner_lifetime,
 };
 pub use wallet::{Answer, Checked, Event, Holding, Lent, Outgoing, Paid, Settings, Ticket, Totals, Wallet};

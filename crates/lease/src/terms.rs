@@ -8,7 +8,7 @@ use leasehold_model::{Key, Nanos, Stamp};
 /// Clocks run at the right speed but for one part in a thousand: ten times what crystals are off by. The edge counts a
 /// lease shorter by twice that, the owner longer.
 pub const DRIFT_PER_MILLE: u64 = 1;
-/// How long a lease lasts when nobody says otherwise: all that a dead edge strands is stranded so long.
+/// How long a lease lasts when nobody says otherwise: so long what a dead edge held keeps its counter from refilling.
 pub const LIFETIME_DEFAULT: Nanos = Nanos::from_secs(5);
 /// The longest lease. Whoever asks for a longer one gets this.
 pub const LIFETIME_MAX: Nanos = Nanos::from_secs(60);
@@ -52,6 +52,24 @@ pub struct LeaseAsk {
     pub lifetime: Nanos,
     /// What became of its leases so far. Those it doesn't name are as they were.
     pub usage: Vec<Usage>,
+    /// What it wants of the numbers that shares go by.
+    pub slot: SlotAsk,
+}
+
+/// What an edge asks about its number on a shard: see [`Leased::slot`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum SlotAsk {
+    /// One below this, a rule's `edges`, if it has none such and one is free. Else it keeps what it has.
+    Below(u16),
+    /// It has stopped acting on its numbers for good: others may have them.
+    Release,
+}
+
+impl SlotAsk {
+    /// Any that there is.
+    pub const ANY: Self = Self::Below(u16::MAX);
+    /// None is given or renewed.
+    pub const NONE: Self = Self::Below(0);
 }
 
 /// What became of one lease so far. Totals, so that a message lost, repeated or late changes nothing.
@@ -84,7 +102,7 @@ pub struct Leased {
     pub remaining: u64,
     /// Time until the counter equals a fresh one, if nothing more is taken.
     pub reset_after: Nanos,
-    /// The edge's number among those that may hold a share of what the owner keeps back; `None` when all are taken.
+    /// The edge's number among those that may hold a share of what the owner keeps back; `None`: it has or wants none.
     pub slot: Option<u16>,
     /// When it was decided, on the counter's time line.
     pub at: Stamp,

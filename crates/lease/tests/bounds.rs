@@ -6,7 +6,7 @@
 //! answer the same.
 
 use leasehold_lease::{
-    EdgeId, LeaseAsk, LeaseId, Leased, Ledger, MilliRate, Usage, edge_lifetime, owner_lifetime,
+    EdgeId, LeaseAsk, LeaseId, Leased, Ledger, MilliRate, SlotAsk, Usage, edge_lifetime, owner_lifetime,
 };
 use leasehold_limit::{Algorithm, Ask, Decision, Limit, State, Window};
 use leasehold_model::{Key, Nanos, Stamp};
@@ -167,7 +167,7 @@ impl World {
         };
         self.said.push((edge, usage.clone()));
         let (edge, rate) = (EdgeId(u128::try_from(edge).expect("small")), MilliRate(want * 500));
-        LeaseAsk { edge, key: KEY, need, want, rate, lifetime, usage }
+        LeaseAsk { edge, key: KEY, need, want, rate, lifetime, usage, slot: SlotAsk::ANY }
     }
 
     fn ask(&mut self, edge: usize, ask: &LeaseAsk, lost: bool) {

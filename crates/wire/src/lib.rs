@@ -18,6 +18,7 @@ pub mod raft;
 mod reply;
 pub mod rls;
 pub mod rpcs;
+mod slot;
 pub mod snapshot;
 pub mod status;
 #[cfg(test)]

@@ -1,14 +1,18 @@
-//! Numbers for shares, for those who hold no lease that would bring one: owners give them with any answer to an ask, and
-//! what is never leased, or always one of several limits, is never asked for.
+//! Numbers for shares: asked for along with leases, by themselves for what is never leased, and handed back at the end.
+//!
+//! Invariant: a number is asked for only under a rule that sets something aside, and released only once nothing here can act on
+//! it any more.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_lease::{LIFETIME_DEFAULT, LeaseAsk, Leased, MilliRate};
+use leasehold_lease::{LIFETIME_DEFAULT, LeaseAsk, Leased, MilliRate, SlotAsk};
 use leasehold_model::{BootTime, Key, Nanos, RequestId, ShardId};
 use leasehold_shard::Settled;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, timeout_at};
 
 use super::{Shared, Way};
 use crate::{Grant, Upstream, UpstreamAnswer, UpstreamAsk};
@@ -16,7 +20,7 @@ use crate::{Grant, Upstream, UpstreamAnswer, UpstreamAsk};
 /// How long an answer is waited for; then the next request for the shard asks anew.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// How long until a shard without a number to give is asked again: numbers are held for long.
+/// How long until a shard that has answered is asked again, if it had no number to give.
 const REST: Nanos = Nanos::from_secs(10);
 
 /// Asks for numbers that are under way, at most one a shard.
@@ -24,14 +28,17 @@ const REST: Nanos = Nanos::from_secs(10);
 pub(super) struct Numbers {
     session: u128,
     asks: Mutex<Asks>,
+    answered: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Asks {
     next: u64,
     under_way: BTreeMap<ShardId, Ask>,
-    /// Shards that had no number to give, and when to ask again.
+    /// Shards that have answered, and when to ask again.
     resting: BTreeMap<ShardId, BootTime>,
+    /// Shards that were asked for one, and with which counter last: an ask finds its shard by a key.
+    wanted: BTreeMap<ShardId, (Key, Way)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +49,7 @@ struct Ask {
 
 impl Numbers {
     pub(super) fn new(session: u128) -> Self {
-        Self { session, asks: Mutex::default() }
+        Self { session, asks: Mutex::default(), answered: Notify::new() }
     }
 
     /// The id of a new ask, and what is settled; `None` while one for the shard is under way.
@@ -65,7 +72,20 @@ impl Numbers {
         let mut asks = self.asks.lock();
         let (&shard, &Ask { sent, .. }) = asks.under_way.iter().find(|(_, ask)| ask.seq == id.seq)?;
         asks.under_way.remove(&shard);
+        self.answered.notify_one();
         Some((shard, sent))
+    }
+
+    /// For each shard that was asked for a number, an id and a counter to release it by; and what is settled.
+    fn end_all(&self) -> (Vec<(RequestId, Key, Way)>, Settled) {
+        let (mut asks, session) = (self.asks.lock(), self.session);
+        let settled = Settled { session, below: asks.next };
+        let mut all = Vec::new();
+        for (key, way) in std::mem::take(&mut asks.wanted).into_values() {
+            all.push((RequestId { session, seq: asks.next }, key, way));
+            asks.next += 1;
+        }
+        (all, settled)
     }
 
     fn rest(&self, shard: ShardId, until: BootTime) {
@@ -74,13 +94,63 @@ impl Numbers {
 }
 
 impl<U: Upstream> Shared<U> {
+    /// Has an ask bring a number, where its rule has use for one.
+    pub(super) fn want_number(&self, ask: &mut UpstreamAsk) {
+        if ask.terms.sets_aside() && !self.set_aside.is_given_up() {
+            ask.ask.slot = SlotAsk::Below(ask.terms.edges);
+            let (key, way) = (ask.ask.key, Way { spec: Arc::clone(&ask.spec), terms: ask.terms });
+            self.numbers.asks.lock().wanted.insert(self.upstream.shard(key), (key, way));
+        }
+    }
+
     /// Asks the owner of a key for a number, unless this edge has one there.
     pub(super) fn keep_number(&self, key: Key, way: &Way) {
         let (shard, now) = (self.upstream.shard(key), self.clock.boot());
-        if self.set_aside.is_numbered(shard, now) {
+        if self.set_aside.is_given_up() || self.set_aside.is_numbered(shard, way.terms.edges, now) {
             return;
         }
         let Some((id, settled)) = self.numbers.begin(shard, now) else { return };
+        let mut ask = self.bare_ask(id, key, way.clone(), SlotAsk::NONE);
+        self.want_number(&mut ask);
+        self.upstream.lease(vec![ask], settled, Instant::now() + ANSWER_MAX, &self.answers);
+    }
+
+    /// Hands all numbers back, for whoever takes this edge's place: once asks for them are answered, or at `latest`. Those that
+    /// aren't back by `deadline` end in their time.
+    pub(super) async fn release_numbers(&self, latest: Instant, deadline: Instant) {
+        if self.upstream.away().is_some() {
+            return;
+        }
+        self.set_aside.give_up();
+        let is_asking = || !self.numbers.asks.lock().under_way.is_empty();
+        while is_asking() && timeout_at(latest, self.numbers.answered.notified()).await.is_ok() {}
+        let (all, settled) = self.numbers.end_all();
+        let (answers, mut answered) = mpsc::unbounded_channel();
+        let asked = all.len();
+        for (id, key, way) in all {
+            self.upstream.lease(
+                vec![self.bare_ask(id, key, way, SlotAsk::Release)],
+                settled,
+                deadline,
+                &answers,
+            );
+        }
+        for _ in 0..asked {
+            let _ = timeout_at(deadline, answered.recv()).await;
+        }
+    }
+
+    /// Shards that were asked for a number and have given none that is of use.
+    pub(super) fn unnumbered(&self) -> usize {
+        let (wanted, now) = (self.numbers.asks.lock().wanted.clone(), self.clock.boot());
+        wanted
+            .iter()
+            .filter(|(shard, (_, way))| !self.set_aside.is_numbered(**shard, way.terms.edges, now))
+            .count()
+    }
+
+    /// An ask for no units.
+    fn bare_ask(&self, id: RequestId, key: Key, Way { spec, terms }: Way, slot: SlotAsk) -> UpstreamAsk {
         let ask = LeaseAsk {
             edge: self.upstream.edge(),
             key,
@@ -89,10 +159,9 @@ impl<U: Upstream> Shared<U> {
             rate: MilliRate(0),
             lifetime: LIFETIME_DEFAULT,
             usage: Vec::new(),
+            slot,
         };
-        let Way { spec, terms } = way.clone();
-        let ask = UpstreamAsk { id, spec, terms, ask };
-        self.upstream.lease(vec![ask], settled, Instant::now() + ANSWER_MAX, &self.answers);
+        UpstreamAsk { id, spec, terms, ask }
     }
 
     /// Takes an answer that is one to such an ask. `false`: it isn't.
@@ -101,13 +170,12 @@ impl<U: Upstream> Shared<U> {
             return false;
         }
         let Some((shard, sent)) = self.numbers.end(answer.id) else { return true };
-        match answer.outcome {
-            Ok(Grant { leased: Leased { slot: Some(slot), .. }, slot_parts }) => {
-                self.set_aside.slot(shard, slot, slot_parts, sent);
-            }
-            Ok(_) => self.numbers.rest(shard, BootTime(self.clock.boot().0.saturating_add(REST.0))),
-            Err(_) => {}
+        let Ok(Grant { leased: Leased { slot, .. }, slot_parts }) = answer.outcome else { return true };
+        let now = self.clock.boot();
+        if let Some(slot) = slot {
+            self.set_aside.slot(shard, slot, slot_parts, sent, now);
         }
+        self.numbers.rest(shard, BootTime(now.0.saturating_add(REST.0)));
         true
     }
 }

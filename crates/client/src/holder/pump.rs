@@ -83,10 +83,11 @@ impl<U: Upstream> Shared<U> {
 
     /// Acts on what came of touching a wallet.
     pub(super) fn act(&self, work: Work) {
-        let Work { tell, lent, asks, settled, slots, emptied, due } = work;
+        let Work { tell, lent, mut asks, settled, slots, emptied, due } = work;
         for Slot { key, number, parts, sent } in slots {
-            self.set_aside.slot(self.upstream.shard(key), number, parts, sent);
+            self.set_aside.slot(self.upstream.shard(key), number, parts, sent, self.clock.boot());
         }
+        asks.iter_mut().for_each(|ask| self.want_number(ask));
         if let Some(settled) = settled {
             let lifetime = asks.iter().map(|ask| edge_lifetime(ask.ask.lifetime)).max().unwrap_or_default();
             let deadline = Instant::now() + Duration::from_nanos(lifetime.0);

@@ -36,7 +36,7 @@ fn at(secs: u64) -> BootTime {
 /// An edge with a number, and a share that has had time to fill.
 fn numbered() -> SetAside {
     let set_aside = SetAside::default();
-    set_aside.slot(SHARD, 0, 1, at(0));
+    set_aside.slot(SHARD, 0, 1, at(0), at(0));
     set_aside
 }
 
@@ -95,7 +95,7 @@ fn what_is_on_top_stands_beside_what_is_kept_back() {
 fn a_broker_s_edge_has_its_part_of_the_share() {
     let one = matched("limit: 3200/s, on_unavailable: local", "a");
     let set_aside = SetAside::default();
-    set_aside.slot(SHARD, 0, 5, at(0));
+    set_aside.slot(SHARD, 0, 5, at(0), at(0));
     assert_eq!(allowed(&set_aside.stand_in(&[wanted(&one, 3)], at(9))), [Some((false, 0))]);
     assert_eq!(allowed(&set_aside.stand_in(&[wanted(&one, 2)], at(9))), [Some((true, 2))]);
 }
@@ -103,6 +103,6 @@ fn a_broker_s_edge_has_its_part_of_the_share() {
 #[test]
 fn a_number_is_to_be_renewed_before_it_ends() {
     let set_aside = numbered();
-    assert!(set_aside.is_numbered(SHARD, at(2_600)));
-    assert!(!set_aside.is_numbered(SHARD, at(2_800)));
+    assert!(set_aside.is_numbered(SHARD, 32, at(2_600)));
+    assert!(!set_aside.is_numbered(SHARD, 32, at(2_800)));
 }

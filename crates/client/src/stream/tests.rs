@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use leasehold_decide::{Proposal, Terms};
-use leasehold_lease::{LeaseAsk, LeaseId, Leased, MilliRate};
+use leasehold_lease::{LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk};
 use leasehold_limit::DomainSecret;
 use leasehold_limit::rules::parse;
 use leasehold_model::{Key, NodeId, RulesVersion, ShardId, Stamp, TenantId};
@@ -211,6 +211,7 @@ fn ask(stream: &NodeStream, seq: u64) -> UpstreamAsk {
         rate: MilliRate(5),
         lifetime: Nanos::from_secs(5),
         usage: Vec::new(),
+        slot: SlotAsk::ANY,
     };
     UpstreamAsk { id: RequestId { session: 77, seq }, spec: Arc::new(spec), terms, ask }
 }

@@ -144,3 +144,53 @@ async fn what_is_set_aside_for_several_limits_is_taken_of_all_or_of_none() {
         assert!(allowed(&client, user).await, "{user}");
     }
 }
+
+/// Whether a client that has been asked for a while goes on by a share of its own when it is cut off.
+async fn has_a_share(world: &World, client: &TestClient) -> bool {
+    for _ in 0..3 {
+        allowed(client, "warm").await;
+        tokio::time::sleep(Duration::from_secs(11)).await;
+    }
+    world.owner.set(|faults| faults.away = true);
+    let answer = check(client, "cold").await;
+    world.owner.set(|faults| faults.away = false);
+    answer.verdict == Verdict::Allowed && sources(&answer) == [Source::Fallback]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_share_passes_from_each_edge_to_the_one_that_replaces_it_and_is_never_with_both() {
+    for lease in ["auto", "never"] {
+        let rule = "name: some, per: [user], limit: 100/s, on_unavailable: local, edges: 1";
+        let world = World::new(&format!("  - {{ {rule}, lease: {lease} }}"), Faults::default());
+        let mut old = world.client(1);
+        for edge in 2..6 {
+            assert!(has_a_share(&world, &old).await, "lease: {lease}, before edge {edge}");
+            let new = world.client(edge);
+            assert!(!has_a_share(&world, &new).await);
+            assert!(old.return_all(Instant::now() + Duration::from_secs(5)).await);
+            assert!(!has_a_share(&world, &old).await);
+            old = new;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn edges_of_rules_that_set_nothing_aside_take_nobodys_share() {
+    let rules = "  - { name: some, per: [user], limit: 100/s, on_unavailable: local, edges: 1 }
+  - { name: plain, per: [ip], limit: 100/s }";
+    let world = World::new(rules, Faults::default());
+    let other = world.client(1);
+    other.check("api", &[("ip", "a")], 1).await.expect("an answer");
+    assert!(has_a_share(&world, &world.client(2)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_limit_that_is_known_to_refuse_does_so_although_another_cannot_be_asked() {
+    let rules = "  - { name: few, per: [user], limit: 1/h }\n  - { name: exact, limit: 100/s, lease: never }";
+    let world = World::new(rules, Faults::default());
+    let client = world.client(1);
+    assert_eq!([allowed(&client, "a").await, allowed(&client, "a").await], [true, false]);
+    world.owner.set(|faults| faults.away = true);
+    assert_eq!(check(&client, "a").await.verdict, Verdict::OverLimit);
+    assert!(allowed(&client, "b").await, "as both declare");
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_client::{AuthoritySettings, LeaseAuthority, NoGrant, UpstreamAsk};
 use leasehold_decide::Terms;
-use leasehold_lease::{EdgeId, LeaseAsk, Leased, MilliRate, Usage};
+use leasehold_lease::{EdgeId, LeaseAsk, Leased, MilliRate, SlotAsk, Usage};
 use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
 use leasehold_model::{Nanos, RequestId};
 use leasehold_shard::Settled;
@@ -37,7 +37,16 @@ fn session(world: &World) -> u128 {
 fn ask(world: &World, child: u128, seq: u64, units: (u64, u64), usage: Vec<Usage>) -> UpstreamAsk {
     let (key, spec) = world.counter("some", &[("user", "a")]);
     let (rate, lifetime) = (MilliRate(60_000), Nanos::from_secs(5));
-    let ask = LeaseAsk { edge: EdgeId(child), key, need: units.0, want: units.1, rate, lifetime, usage };
+    let ask = LeaseAsk {
+        edge: EdgeId(child),
+        key,
+        need: units.0,
+        want: units.1,
+        rate,
+        lifetime,
+        usage,
+        slot: SlotAsk::ANY,
+    };
     UpstreamAsk { id: RequestId { session: session(world), seq }, spec: Arc::new(spec), terms: TERMS, ask }
 }
 

@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use leasehold_control::FeatureLevels;
+use leasehold_lease::SlotAsk;
 use leasehold_model::ShardId;
 use leasehold_shard::{Batch, Command, Refusal, Reply};
 use tokio::time::Instant;
@@ -42,6 +44,7 @@ impl Router {
         let path = self.0.shard(shard);
         let mut ids = path.session.open();
         identify(&mut batch, &mut ids);
+        keep_to_level(&mut batch, || self.0.control.borrow().feature_level());
         ShardAsk { router: self.clone(), path, batch: Arc::new(batch), _ids: ids }
     }
 }
@@ -91,6 +94,41 @@ fn identify(batch: &mut Batch, ids: &mut OpenIds) {
                 lease.id.get_or_insert_with(|| ids.draw());
             }
             Command::Refund(_) | Command::Reset(_) => {}
+        }
+    }
+}
+
+/// Leaves out what replicas of an older program would pass over: their state would part from the others'.
+fn keep_to_level(batch: &mut Batch, level: impl Fn() -> u32) {
+    for command in &mut batch.commands {
+        if let Command::Lease(lease) = command
+            && level() < FeatureLevels::SLOT_ASKS
+        {
+            lease.ask.slot = SlotAsk::ANY;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate};
+    use leasehold_model::Key;
+    use leasehold_shard::LeaseCommand;
+
+    use super::*;
+
+    fn asking(slot: SlotAsk) -> Batch {
+        let (edge, rate, lifetime) = (EdgeId(1), MilliRate(0), LIFETIME_DEFAULT);
+        let ask = LeaseAsk { edge, key: Key::MIN, need: 0, want: 0, rate, lifetime, usage: Vec::new(), slot };
+        Batch { commands: vec![Command::Lease(LeaseCommand { id: None, limit: 0, ask })], ..Batch::default() }
+    }
+
+    #[test]
+    fn no_number_is_released_in_a_log_that_older_programs_may_apply() {
+        for (level, logged) in [(2, SlotAsk::ANY), (3, SlotAsk::Release)] {
+            let mut batch = asking(SlotAsk::Release);
+            keep_to_level(&mut batch, || level);
+            assert_eq!(batch, asking(logged));
         }
     }
 }

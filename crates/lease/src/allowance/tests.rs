@@ -21,7 +21,7 @@ fn secs(secs: u64) -> BootTime {
 /// With number 3 since second 0.
 fn allowances() -> Allowances {
     let mut allowances = Allowances::new(2);
-    allowances.handle_slot(3, secs(0));
+    allowances.handle_slot(3, secs(0), secs(0));
     allowances
 }
 
@@ -72,11 +72,11 @@ fn only_a_live_number_below_n_has_a_share() {
     let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(500_000, 8));
     let mut allowances = Allowances::new(1);
     assert_eq!(allowances.acquire(KEY, &limit, share, 8, 1, secs(9)), None);
-    allowances.handle_slot(3, secs(0));
+    allowances.handle_slot(3, secs(0), secs(0));
     assert!(allowances.acquire(KEY, &limit, share, 4, 1, secs(9)).is_some());
     assert_eq!(allowances.acquire(KEY, &limit, share, 3, 1, secs(9)), None);
     assert_eq!(allowances.acquire(KEY, &limit, share, 8, 1, secs(3_600)), None, "its hour is over");
-    allowances.handle_slot(3, secs(3_000));
+    allowances.handle_slot(3, secs(3_000), secs(3_000));
     assert!(allowances.acquire(KEY, &limit, share, 8, 1, secs(6_000)).is_some());
 }
 
@@ -84,11 +84,11 @@ fn only_a_live_number_below_n_has_a_share() {
 fn a_number_renewed_in_time_goes_on_and_another_begins_empty() {
     let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(800_000, 8));
     let mut allowances = allowances();
-    allowances.handle_slot(3, secs(50));
+    allowances.handle_slot(3, secs(50), secs(50));
     assert_eq!(admitted(&mut allowances, &limit, share, 20, 50), 10);
-    allowances.handle_slot(4, secs(60));
+    allowances.handle_slot(4, secs(60), secs(60));
     assert_eq!(admitted(&mut allowances, &limit, share, 20, 60), 0);
-    allowances.handle_slot(3, secs(55));
+    allowances.handle_slot(3, secs(55), secs(60));
     assert_eq!(allowances.slot(secs(60)), Some(4), "an answer that was long under way");
 }
 
@@ -102,4 +102,12 @@ fn at_the_bound_only_allowances_that_are_full_make_room() {
     }
     assert_eq!(allowances.acquire(key(2), &limit, share, 8, 1, secs(100)), None);
     assert!(allowances.acquire(key(2), &limit, share, 8, 1, secs(102)).is_some());
+}
+
+#[test]
+fn a_share_does_not_fill_while_its_number_is_on_the_way() {
+    let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(800_000, 8));
+    let mut allowances = Allowances::new(1);
+    allowances.handle_slot(3, secs(0), secs(5));
+    assert_eq!(admitted(&mut allowances, &limit, share, 20, 5), 0);
 }

@@ -114,7 +114,7 @@ pub enum LedgerError {
         /// Its position.
         index: usize,
     },
-    /// A slot is there twice, or an edge with two.
+    /// A slot is there twice, or out of bounds.
     #[error("slot {index} contradicts the others")]
     Slot {
         /// Its position.

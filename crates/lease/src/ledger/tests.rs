@@ -4,7 +4,7 @@ use leasehold_limit::{Algorithm, Ask, Limit, RetryAfter, State, Window};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::*;
-use crate::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate, Usage, owner_lifetime};
+use crate::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate, SlotAsk, Usage, owner_lifetime};
 
 const KEY: Key = Key { high: 1, low: 2 };
 const SECOND: u64 = 1_000_000_000;
@@ -74,7 +74,16 @@ impl Owner {
 
 fn wants(edge: u128, need: u64, want: u64) -> LeaseAsk {
     let rate = MilliRate(1_000);
-    LeaseAsk { edge: EdgeId(edge), key: KEY, need, want, rate, lifetime: LIFETIME_DEFAULT, usage: Vec::new() }
+    LeaseAsk {
+        edge: EdgeId(edge),
+        key: KEY,
+        need,
+        want,
+        rate,
+        lifetime: LIFETIME_DEFAULT,
+        usage: Vec::new(),
+        slot: SlotAsk::ANY,
+    }
 }
 
 fn told(lease: LeaseId, spent_total: u64, returned_total: u64) -> LeaseAsk {

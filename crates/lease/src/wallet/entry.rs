@@ -15,7 +15,7 @@ use super::leases::Leases;
 use super::sizing::{LEASES_MAX, Settings};
 use super::waiters::{Waiters, Who};
 use crate::cells::Held;
-use crate::{EdgeId, LeaseAsk, LeaseId, Leased, MilliRate};
+use crate::{EdgeId, LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk};
 
 /// A key without anything is kept for so long, so that its demand isn't forgotten between two requests.
 const KEEP: Nanos = Nanos(4 * TIME_CONSTANT.0);
@@ -331,6 +331,8 @@ impl<L> Entry<L> {
             rate: self.rate(now),
             lifetime: shared.settings.lifetime,
             usage: self.leases.tell(),
+            // Shares are not a wallet's matter: whoever keeps some asks for a number with it.
+            slot: SlotAsk::NONE,
         };
         if self.share_at.is_some() && need == 0 {
             self.refuse_until_answered(shared, now);

@@ -39,6 +39,11 @@ impl Collector for LeasesCollector {
         let (sub_leases, children) = self.leases.sub_leases();
         let count = |many: usize| u64::try_from(many).unwrap_or(u64::MAX);
         let gauges = [
+            (
+                "leasehold_wallet_shards_without_share",
+                "Shards on which rules set something aside and this process has no share of it",
+                self.leases.shards_without_share(),
+            ),
             ("leasehold_wallet_keys", "Counters of other nodes that this node holds tokens of", counts.keys),
             ("leasehold_sub_leases", "Leases that edges hold of this node's now", count(sub_leases)),
             ("leasehold_children", "Edges that hold some", count(children)),

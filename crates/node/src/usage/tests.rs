@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leasehold_decide::{Authority, Proposal, TopKeys};
 use leasehold_front::{Admin, Decider};
-use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate};
+use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate, SlotAsk};
 use leasehold_limit::KeySecret;
 use leasehold_limit::check::{Attribute, Descriptor, Request};
 use leasehold_model::Stamp;
@@ -40,7 +40,16 @@ async fn lend(core: &Core<LocalAuthority>) {
         limit: rule.limit.as_ref().clone(),
     };
     let (edge, rate) = (EdgeId(0xff), MilliRate(1_000));
-    let ask = LeaseAsk { edge, key, need: 0, want: 40, rate, lifetime: LIFETIME_DEFAULT, usage: Vec::new() };
+    let ask = LeaseAsk {
+        edge,
+        key,
+        need: 0,
+        want: 40,
+        rate,
+        lifetime: LIFETIME_DEFAULT,
+        usage: Vec::new(),
+        slot: SlotAsk::ANY,
+    };
     let commands = vec![Command::Lease(LeaseCommand { id: None, limit: 0, ask })];
     let batch = Batch { limits: vec![limit], commands, ..Batch::default() };
     core.authority.propose(Proposal { batch, terms: Vec::new() }, None).await.expect("it is here");

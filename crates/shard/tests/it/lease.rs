@@ -1,7 +1,7 @@
 //! Units on leases: what they keep from others, when they end, and that an ask is carried out once.
 
 use leasehold_lease::{
-    EdgeId, LIFETIME_DEFAULT, LeaseAsk, LeaseId, Leased, MilliRate, Usage, owner_lifetime,
+    EdgeId, LIFETIME_DEFAULT, LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk, Usage, owner_lifetime,
 };
 use leasehold_limit::{RetryAfter, Window};
 
@@ -9,7 +9,16 @@ use super::*;
 
 fn wants(n: u64, need: u64, want: u64) -> LeaseAsk {
     let rate = MilliRate(1_000);
-    LeaseAsk { edge: EdgeId(1), key: key(n), need, want, rate, lifetime: LIFETIME_DEFAULT, usage: Vec::new() }
+    LeaseAsk {
+        edge: EdgeId(1),
+        key: key(n),
+        need,
+        want,
+        rate,
+        lifetime: LIFETIME_DEFAULT,
+        usage: Vec::new(),
+        slot: SlotAsk::ANY,
+    }
 }
 
 fn told(n: u64, lease: LeaseId, spent_total: u64, returned_total: u64) -> LeaseAsk {

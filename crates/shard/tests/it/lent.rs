@@ -1,13 +1,22 @@
 //! What operators are told of leases.
 
-use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate, Usage, owner_lifetime};
+use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate, SlotAsk, Usage, owner_lifetime};
 use leasehold_shard::{LeaseNumbers, LentLease};
 
 use super::*;
 
 fn lend(bench: &mut Bench, after: Nanos, n: u64, want: u64, usage: Vec<Usage>) {
     let (edge, rate) = (EdgeId(7), MilliRate(1_000));
-    let ask = LeaseAsk { edge, key: key(n), need: 0, want, rate, lifetime: LIFETIME_DEFAULT, usage };
+    let ask = LeaseAsk {
+        edge,
+        key: key(n),
+        need: 0,
+        want,
+        rate,
+        lifetime: LIFETIME_DEFAULT,
+        usage,
+        slot: SlotAsk::ANY,
+    };
     bench.one(after, Command::Lease(LeaseCommand { id: None, limit: 0, ask }));
 }
 

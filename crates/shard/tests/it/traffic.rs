@@ -1,6 +1,6 @@
 //! Random commands for the property tests: few counters, all algorithms, stamps that also run backwards.
 
-use leasehold_lease::{EdgeId, LeaseAsk, LeaseId, MilliRate, Usage};
+use leasehold_lease::{EdgeId, LeaseAsk, LeaseId, MilliRate, SlotAsk, Usage};
 use leasehold_limit::{CalendarUnit, Window, Zone};
 use proptest::prelude::*;
 
@@ -73,7 +73,8 @@ fn lease(rules: Rules) -> impl Strategy<Value = LeaseCommand> {
     let units = prop_oneof![4 => 0u64..6, 1 => HUGE / 20..HUGE / 4, 1 => any::<u64>()];
     let usage = prop::option::weighted(0.5, (0u64..4, 0u64..3));
     let ask = (0..KEYS, 1..4u128, 0u64..3, units, 0u64..9_000_000_000, usage);
-    (ids, 0..12u32, ask).prop_map(move |(id, limit, (n, edge, need, more, lifetime, usage))| {
+    let slot = prop_oneof![Just(SlotAsk::ANY), Just(SlotAsk::Release), (0..3u16).prop_map(SlotAsk::Below)];
+    (ids, 0..12u32, slot, ask).prop_map(move |(id, limit, slot, (n, edge, need, more, lifetime, usage))| {
         let told = |(spent_total, returned_total)| {
             (0..60).map(move |lease| Usage { lease: LeaseId(lease), spent_total, returned_total }).collect()
         };
@@ -85,6 +86,7 @@ fn lease(rules: Rules) -> impl Strategy<Value = LeaseCommand> {
             rate: MilliRate(more % 5_000),
             lifetime: Nanos(lifetime),
             usage: usage.map(told).unwrap_or_default(),
+            slot,
         };
         let limit = match rules {
             Rules::Constant => u32::try_from(n).expect("small"),

@@ -62,7 +62,8 @@ pub(crate) fn acquire_from_proto(proto: storage::Acquire) -> Acquire {
 }
 
 fn lease_to_proto(lease: &LeaseCommand) -> storage::Lease {
-    let LeaseAsk { edge, key, need, want, rate, lifetime, usage } = &lease.ask;
+    let LeaseAsk { edge, key, need, want, rate, lifetime, usage, slot } = &lease.ask;
+    let (slot_below, slot_release) = crate::slot::to_proto(*slot);
     let Key { high: edge_high, low: edge_low } = Key::from_u128(edge.0);
     let usage = usage.iter().map(|&Usage { lease, spent_total, returned_total }| storage::LeaseUsage {
         lease: lease.0,
@@ -81,6 +82,8 @@ fn lease_to_proto(lease: &LeaseCommand) -> storage::Lease {
         rate: rate.0,
         lifetime: lifetime.0,
         usage: usage.collect(),
+        slot_below,
+        slot_release,
     }
 }
 
@@ -98,6 +101,7 @@ fn lease_from_proto(proto: storage::Lease) -> LeaseCommand {
         rate: MilliRate(proto.rate),
         lifetime: Nanos(proto.lifetime),
         usage: usage.collect(),
+        slot: crate::slot::from_proto(proto.slot_below, proto.slot_release),
     };
     LeaseCommand { id: proto.id.map(id_from_proto), limit: proto.limit, ask }
 }

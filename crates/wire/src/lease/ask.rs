@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_lease::{EdgeId, LeaseAsk, LeaseId, MilliRate, Usage};
+use leasehold_lease::{EdgeId, LeaseAsk, LeaseId, MilliRate, SlotAsk, Usage};
 use leasehold_limit::Ask as Units;
 use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId, TraceContext};
@@ -83,13 +83,15 @@ pub struct AskedLease {
     pub lifetime: Nanos,
     /// See [`LeaseAsk::usage`].
     pub usage: Vec<Usage>,
+    /// See [`LeaseAsk::slot`].
+    pub slot: SlotAsk,
 }
 
 impl AskedLease {
     /// This, under the limit at that position.
     #[must_use]
     pub fn new(ask: &LeaseAsk, limit: u32) -> Self {
-        let LeaseAsk { edge: _, key, need, want, rate, lifetime, usage } = ask;
+        let LeaseAsk { edge: _, key, need, want, rate, lifetime, usage, slot } = ask;
         Self {
             key: *key,
             limit,
@@ -98,14 +100,15 @@ impl AskedLease {
             rate: *rate,
             lifetime: *lifetime,
             usage: usage.clone(),
+            slot: *slot,
         }
     }
 
     /// As that edge asks it.
     #[must_use]
     pub fn by(self, edge: EdgeId) -> LeaseAsk {
-        let Self { key, limit: _, need, want, rate, lifetime, usage } = self;
-        LeaseAsk { edge, key, need, want, rate, lifetime, usage }
+        let Self { key, limit: _, need, want, rate, lifetime, usage, slot } = self;
+        LeaseAsk { edge, key, need, want, rate, lifetime, usage, slot }
     }
 }
 
@@ -237,6 +240,7 @@ fn lease_to_proto(lease: &AskedLease) -> proto::LeaseAsk {
         spent: usage.spent_total,
         returned: usage.returned_total,
     };
+    let (slot_below, slot_release) = crate::slot::to_proto(lease.slot);
     proto::LeaseAsk {
         key_high: lease.key.high,
         key_low: lease.key.low,
@@ -246,6 +250,8 @@ fn lease_to_proto(lease: &AskedLease) -> proto::LeaseAsk {
         rate_milli: lease.rate.0,
         lifetime: lease.lifetime.0,
         usage: lease.usage.iter().map(usage).collect(),
+        slot_below,
+        slot_release,
     }
 }
 
@@ -264,6 +270,7 @@ fn lease_from_proto(proto: &proto::LeaseAsk, positions: usize) -> Result<AskedLe
         rate: MilliRate(proto.rate_milli),
         lifetime: Nanos(proto.lifetime),
         usage: proto.usage.iter().map(usage).collect(),
+        slot: crate::slot::from_proto(proto.slot_below, proto.slot_release),
     })
 }
 

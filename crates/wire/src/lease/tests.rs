@@ -1,6 +1,6 @@
 //! The stream's messages there and back, ones that a later version sends, and ones that nobody should.
 
-use leasehold_lease::{EdgeId, LeaseId, Leased, MilliRate, Usage};
+use leasehold_lease::{EdgeId, LeaseId, Leased, MilliRate, SlotAsk, Usage};
 use leasehold_limit::rules::Scope;
 use leasehold_limit::{DomainSecret, RetryAfter};
 use leasehold_model::{Nanos, NodeId, RequestId, RulesVersion, ShardId, Stamp};
@@ -26,8 +26,8 @@ fn lease(limits: u32) -> impl Strategy<Value = AskedLease> {
         spent_total,
         returned_total,
     });
-    (arbitrary::key(), 0..limits, any::<[u64; 4]>(), vec(usage, 0..4)).prop_map(
-        |(key, limit, [need, want, rate, lifetime], usage)| AskedLease {
+    (arbitrary::key(), 0..limits, any::<[u64; 4]>(), vec(usage, 0..4), arbitrary::slot_ask()).prop_map(
+        |(key, limit, [need, want, rate, lifetime], usage, slot)| AskedLease {
             key,
             limit,
             need,
@@ -35,6 +35,7 @@ fn lease(limits: u32) -> impl Strategy<Value = AskedLease> {
             rate: MilliRate(rate),
             lifetime: Nanos(lifetime),
             usage,
+            slot,
         },
     )
 }
@@ -468,6 +469,7 @@ fn a_message_of_a_thousand_usual_asks_has_a_tenth_of_the_bytes_it_may() {
         rate: MilliRate(1_000_000),
         lifetime: Nanos::from_secs(5),
         usage: vec![usage(1 << 40), usage(1 << 41)],
+        slot: SlotAsk::ANY,
     };
     let ask = |seq| Ask {
         tag: seq,
@@ -500,6 +502,7 @@ fn an_ask_of_its_edge_is_the_ask_it_was() {
         rate: MilliRate(4),
         lifetime: Nanos(5),
         usage: Vec::new(),
+        slot: SlotAsk::ANY,
     };
     assert_eq!(AskedLease::new(&ask.clone().by(EdgeId(9)), 3), ask);
     assert_eq!(ask.by(EdgeId(9)).edge, EdgeId(9));

@@ -1,6 +1,6 @@
 //! Snapshots as bytes, there and back, and bytes that are none.
 
-use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, LeaseId, MilliRate, Usage};
+use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, LeaseId, MilliRate, SlotAsk, Usage};
 use leasehold_limit::{
     Algorithm, Ask, BucketState, CalendarUnit, Decision, LogState, RetryAfter, State, Window, Zone,
 };
@@ -35,7 +35,8 @@ fn lease(seq: u64, limit: u32) -> Command {
     let usage = vec![Usage { lease: LeaseId(0), spent_total: 1, returned_total: 0 }];
     let key = Key { high: u64::from(limit) << 60, low: 0 };
     let (edge, rate) = (EdgeId(1 << 100 | u128::from(seq % 2)), MilliRate(7));
-    let ask = LeaseAsk { edge, key, need: 1, want: 3, rate, lifetime: LIFETIME_DEFAULT, usage };
+    let ask =
+        LeaseAsk { edge, key, need: 1, want: 3, rate, lifetime: LIFETIME_DEFAULT, usage, slot: SlotAsk::ANY };
     Command::Lease(LeaseCommand { id: Some(RequestId { session: 3, seq }), limit, ask })
 }
 

@@ -1,6 +1,6 @@
 //! Random values of the pure crates, for round trips.
 
-use leasehold_lease::{EdgeId, LeaseAsk, LeaseId, Leased, MilliRate, Usage};
+use leasehold_lease::{EdgeId, LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk, Usage};
 use leasehold_limit::{Algorithm, Ask, CalendarUnit, Decision, Limit, RetryAfter, Window, Zone};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId, TraceContext};
 use leasehold_shard::{
@@ -60,6 +60,11 @@ pub(crate) fn acquire() -> impl Strategy<Value = Acquire> {
         .prop_map(|(id, remember_denial, demands)| Acquire { id, remember_denial, demands })
 }
 
+pub(crate) fn slot_ask() -> impl Strategy<Value = SlotAsk> {
+    let below = any::<u16>().prop_map(SlotAsk::Below);
+    prop_oneof![Just(SlotAsk::ANY), Just(SlotAsk::NONE), Just(SlotAsk::Release), below]
+}
+
 fn lease() -> impl Strategy<Value = LeaseCommand> {
     let usage = any::<(u64, u64, u64)>().prop_map(|(lease, spent_total, returned_total)| Usage {
         lease: LeaseId(lease),
@@ -67,10 +72,10 @@ fn lease() -> impl Strategy<Value = LeaseCommand> {
         returned_total,
     });
     let numbers = any::<(u128, u64, u64, u64, u64, u32)>();
-    (option::of(id()), key(), numbers, vec(usage, 0..4)).prop_map(
-        |(id, key, (edge, need, want, rate, lifetime, limit), usage)| {
+    (option::of(id()), key(), numbers, vec(usage, 0..4), slot_ask()).prop_map(
+        |(id, key, (edge, need, want, rate, lifetime, limit), usage, slot)| {
             let (edge, rate, lifetime) = (EdgeId(edge), MilliRate(rate), Nanos(lifetime));
-            LeaseCommand { id, limit, ask: LeaseAsk { edge, key, need, want, rate, lifetime, usage } }
+            LeaseCommand { id, limit, ask: LeaseAsk { edge, key, need, want, rate, lifetime, usage, slot } }
         },
     )
 }

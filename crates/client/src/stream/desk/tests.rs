@@ -1,6 +1,6 @@
 //! What is sent, sent again, and told, without a connection.
 
-use leasehold_lease::{EdgeId, LeaseAsk, MilliRate};
+use leasehold_lease::{EdgeId, LeaseAsk, MilliRate, SlotAsk};
 use leasehold_limit::rules::Scope;
 use leasehold_limit::{Algorithm, Limit};
 use leasehold_model::{Key, RulesVersion, Stamp, TenantId};
@@ -41,6 +41,7 @@ fn lease(usage: usize) -> Option<Question> {
         rate: MilliRate(u64::MAX),
         lifetime: Nanos::MAX,
         usage,
+        slot: SlotAsk::ANY,
     };
     Question::lease(Arc::new(spec(5)), Scope::Global, ask)
 }

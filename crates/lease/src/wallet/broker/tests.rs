@@ -4,8 +4,8 @@ use leasehold_limit::RetryAfter;
 use leasehold_model::{BootTime, Key, Nanos, RequestId, Stamp};
 
 use crate::{
-    Checked, EdgeId, Event, LeaseAsk, LeaseId, Leased, Lent, MilliRate, Outgoing, Settings, Usage, Wallet,
-    owner_lifetime,
+    Checked, EdgeId, Event, LeaseAsk, LeaseId, Leased, Lent, MilliRate, Outgoing, Settings, SlotAsk, Usage,
+    Wallet, owner_lifetime,
 };
 
 const KEY: Key = Key { high: 1, low: 2 };
@@ -32,7 +32,7 @@ fn from_owner(id: u64, sync: u64, granted: u64) -> Leased {
 
 fn child_ask(need: u64, want: u64, usage: Vec<Usage>) -> LeaseAsk {
     let (rate, lifetime) = (MilliRate(40_000), Nanos::from_secs(5));
-    LeaseAsk { edge: CHILD, key: KEY, need, want, rate, lifetime, usage }
+    LeaseAsk { edge: CHILD, key: KEY, need, want, rate, lifetime, usage, slot: SlotAsk::ANY }
 }
 
 struct Broker {

@@ -1,6 +1,6 @@
 //! One batch a shard, and one answer an ask.
 
-use leasehold_lease::{LeaseAsk, Leased, MilliRate};
+use leasehold_lease::{LeaseAsk, Leased, MilliRate, SlotAsk};
 use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
 use leasehold_limit::{Algorithm, Limit};
 use leasehold_model::{RulesVersion, Stamp, TenantId};
@@ -29,6 +29,7 @@ fn ask(seq: u64, burst: u64, need: u64) -> UpstreamAsk {
         rate: MilliRate(0),
         lifetime: Nanos::from_secs(5),
         usage: Vec::new(),
+        slot: SlotAsk::ANY,
     };
     UpstreamAsk { id: RequestId { session: 7, seq }, spec: Arc::new(spec), terms, ask }
 }

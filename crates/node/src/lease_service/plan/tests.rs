@@ -1,6 +1,6 @@
 //! Which asks go together, and what goes with them.
 
-use leasehold_lease::{LeaseId, MilliRate, Usage};
+use leasehold_lease::{LeaseId, MilliRate, SlotAsk, Usage};
 use leasehold_limit::{Algorithm, Ask as Units, Limit};
 use leasehold_model::{RulesVersion, Stamp, TenantId};
 
@@ -38,6 +38,7 @@ fn lease(seq: u64, low: u64, limit: u32, want: u64) -> Ask {
         rate: MilliRate(0),
         lifetime: Nanos::from_secs(5),
         usage: Vec::<Usage>::new(),
+        slot: SlotAsk::ANY,
     };
     ask(seq, What::Lease(lease))
 }

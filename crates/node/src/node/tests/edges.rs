@@ -5,7 +5,7 @@ use std::sync::Arc;
 use leasehold_client::stream::{Address, NodeStream, StreamConfig};
 use leasehold_client::{Client, Config as ClientConfig, Grant, NoGrant, Upstream, UpstreamAsk};
 use leasehold_decide::{Proposal, Terms};
-use leasehold_lease::{EdgeId, LeaseAsk, Leased, MilliRate, Usage};
+use leasehold_lease::{EdgeId, LeaseAsk, Leased, MilliRate, SlotAsk, Usage};
 use leasehold_limit::Ask as Units;
 use leasehold_limit::check::Attribute;
 use leasehold_limit::rules::Scope;
@@ -75,7 +75,7 @@ async fn counter(stream: &NodeStream, user: &str) -> Counter {
 
 fn lease_ask(edge: EdgeId, key: Key, need: u64, want: u64, usage: Vec<Usage>) -> LeaseAsk {
     let (rate, lifetime) = (MilliRate(100_000), Nanos::from_secs(5));
-    LeaseAsk { edge, key, need, want, rate, lifetime, usage }
+    LeaseAsk { edge, key, need, want, rate, lifetime, usage, slot: SlotAsk::ANY }
 }
 
 /// Asks for tokens and waits for the answer.
