@@ -2,8 +2,8 @@
 #
 # Nodes that show certificates: https:// in place of http://, and
 #   tls: { ca: /etc/leasehold/ca.pem, certificate: /etc/leasehold/edge.pem, key: /etc/leasehold/edge.key }
-#   access: { anonymous: true }      # whoever opens the socket may ask, without a certificate; so may clients on a port of
-#                                    # loopback, with plaintext: true beside its listen
+# Whoever can open the socket may ask, with or without that. Clients on a port of loopback need no certificate with
+#   access: { anonymous: true }      # and plaintext: true beside its listen
 upstreams: [http://leasehold-0:7600, http://leasehold-1:7600, http://leasehold-2:7600]
 name: shop
 clients:
