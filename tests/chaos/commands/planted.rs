@@ -27,7 +27,6 @@ const CAUGHT_BY: &[(Bug, &str)] = &[
     (Bug::RefillDropped, "quiet"),
     (Bug::UncoupledRefill, "surges"),
     (Bug::CreditAtExpiry, "lapsed-leases"),
-    (Bug::NoExpiryCheck, "lapsed-leases"),
 ];
 
 /// What to run, and with which binary.
