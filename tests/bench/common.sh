@@ -1,6 +1,16 @@
 # For the benchmarks beside it, which source it: what nodes are configured with in `$work`, waiting until a server is there,
 # for so long and no longer, and ending it.
 
+# programs: builds them, and sets `leasehold`, `load` and `floor`. `PROGRAMS` may name a folder that has them already.
+programs() {
+  if [ -z "${PROGRAMS:-}" ]; then
+    cargo build --quiet --release --bin leasehold
+    cargo build --quiet --release -p leasehold-tests --example load --example floor
+  fi
+  local folder=${PROGRAMS:-target/release}
+  leasehold=$folder/leasehold load=$folder/examples/load floor=$folder/examples/floor
+}
+
 # write_rules LIMIT [MORE]: one counter a key.
 write_rules() {
   cat >"$work/rules.yaml" <<YAML

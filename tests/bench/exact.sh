@@ -4,8 +4,6 @@
 #
 #   SECONDS_EACH=5 ROUNDS=3 tests/bench/exact.sh
 #   ONLY=memory KEYS=1000000 tests/bench/exact.sh
-#
-# `PROGRAMS` names a folder with `leasehold` and `examples/load` that were built already: for a trial, not for figures of time.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 source tests/bench/common.sh
@@ -20,12 +18,7 @@ pids=()
 stop() { end "${pids[@]}"; pids=(); }
 trap 'stop; rm -rf "$work"' EXIT
 
-if [ -z "${PROGRAMS:-}" ]; then
-  cargo build --quiet --release --bin leasehold
-  cargo build --quiet --release -p leasehold-tests --example load
-fi
-leasehold=${PROGRAMS:-target/release}/leasehold
-load=${PROGRAMS:-target/release}/examples/load
+programs
 
 # start_cluster LIMIT
 start_cluster() {

@@ -24,11 +24,7 @@ others=()
 stop() { end $server "${others[@]}"; server=; others=(); }
 trap 'stop; rm -rf "$work"' EXIT
 
-cargo build --quiet --release --bin leasehold
-cargo build --quiet --release -p leasehold-tests --example load --example floor
-leasehold=target/release/leasehold
-load=target/release/examples/load
-floor=target/release/examples/floor
+programs
 
 # One counter a key, never over its limit: what is measured is the way of a grant, not of a refusal.
 write_rules 1000000/second

@@ -15,10 +15,7 @@ server=
 stop() { end $server; server=; }
 trap 'stop; rm -rf "$work"' EXIT
 
-cargo build --quiet --release --bin leasehold
-cargo build --quiet --release -p leasehold-tests --example floor
-leasehold=target/release/leasehold
-floor=target/release/examples/floor
+programs
 
 # One counter a key, never over its limit: what is measured is the way of a decision, not of a refusal.
 write_rules 1000000/second
