@@ -20,9 +20,9 @@ lint:
 doc:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --open
 
-# A million random requests over HTTP, every status code explained.
+# A million random requests over HTTP, every status code explained; and a flood of a million keys.
 million:
-    LEASEHOLD_REQUESTS=1000000 cargo test --release -p leasehold-tests --test it -- random_requests --nocapture
+    LEASEHOLD_REQUESTS=1000000 cargo test --release -p leasehold-tests --test it -- random_requests a_flood_of_keys --nocapture
 
 # Nanoseconds a decision, bytes a key, then the node beside empty services.
 bench: && bench-node

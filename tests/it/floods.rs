@@ -125,8 +125,9 @@ async fn a_node_out_of_descriptors_pauses_and_serves_again() {
     }
 }
 
-/// Keys of the flood, and how many of them a domain may have here.
-const FLOOD: u64 = 1_000_000;
+/// Keys of the flood: a million (`just million`) take an unoptimised node five minutes.
+const FLOOD: u64 = if cfg!(debug_assertions) { 200_000 } else { 1_000_000 };
+/// How many of them a domain may have here.
 const KEYS_MAX: u64 = 50_000;
 /// Checks in a message, and who sends them at a time.
 const BATCH: u64 = 256;
@@ -178,7 +179,7 @@ async fn beside(server: SocketAddr, checks: u64, keys: u64) -> [Duration; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_million_keys_of_one_domain_cost_the_others_nothing() {
+async fn a_flood_of_keys_in_one_domain_costs_the_others_nothing() {
     let other = RULES.replace("domain: api", "domain: calm");
     // So slow that none of its counters is full again, and gone, before the end.
     let flooded = RULES.replace("domain: api", "domain: flooded").replace("100000/hour", "10/hour");

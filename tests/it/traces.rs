@@ -147,9 +147,9 @@ async fn an_edges_trace_goes_on_at_its_node() {
     collector.trace(&trace(59), |spans| is_complete(spans, &["http check", "wallet"])).await;
     let spans = collector.spans();
     let by_lease = |span: &&Span| span.attribute("leasehold.source") == Some("lease");
-    let held = spans.iter().find(by_lease).expect("an edge that is asked again and again holds some");
-    let of_trace: Vec<_> = spans.iter().filter(|span| span.trace == held.trace).cloned().collect();
-    assert!(!is_complete(&of_trace, &["lend"]), "{of_trace:#?}");
+    // The request that finds the lease running low has the ask for the next one in its trace.
+    let asked = |held: &Span| spans.iter().any(|span| span.trace == held.trace && span.name == "lend");
+    assert!(spans.iter().filter(by_lease).any(|held| !asked(held)), "{spans:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

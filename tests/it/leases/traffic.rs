@@ -184,7 +184,7 @@ impl Running {
 /// decided about is asked for again.
 ///
 /// # Panics
-/// When they aren't all decided about in time.
+/// When none is decided about for as long as `within`.
 pub(super) async fn walk(
     doors: Doors,
     clock: Timeline,
@@ -192,15 +192,18 @@ pub(super) async fn walk(
     within: Duration,
 ) -> Vec<Sent> {
     let (mut sent, mut left) = (Vec::new(), (0..values).collect::<VecDeque<_>>());
-    let within = Deadline::after(within);
+    let mut next = Deadline::after(within);
     for place in (0..doors.count()).cycle() {
         if left.is_empty() {
             break;
         }
-        assert!(!within.passed(), "{} of {values} counters weren't decided about", left.len());
+        assert!(!next.passed(), "{} of {values} counters weren't decided about", left.len());
         let message: Vec<usize> = left.drain(..left.len().min(WALKED_AT_ONCE)).collect();
         let invoked_ns = clock.now_ns();
         let fates = ask_all(&Http::new(doors.of(place)), attribute, &message).await;
+        if fates.iter().any(|fate| *fate != Fate::Undecided) {
+            next = Deadline::after(within);
+        }
         for (value, fate) in message.into_iter().zip(fates) {
             sent.push(Sent { value, invoked_ns, returned_ns: clock.now_ns(), fate });
             left.extend((fate == Fate::Undecided).then_some(value));

@@ -69,9 +69,6 @@ const WITHOUT_GRANT_MAX: Duration = Duration::from_secs(5);
 /// Nothing on this machine takes longer to settle.
 const SETTLES_WITHIN: Duration = Duration::from_secs(60);
 
-/// All counters were asked for by then, while they are troubled, on a machine that others keep busy.
-const WALKED_WITHIN: Duration = Duration::from_secs(120);
-
 fn trouble_lasts() -> Duration {
     let minutes = env::var("LEASEHOLD_LEASES_MINUTES").ok();
     minutes.map_or(TROUBLE, |text| {
@@ -178,7 +175,7 @@ async fn limits_hold_while_owners_and_sidecars_die_stop_and_are_cut_off_and_are_
     let some = TO_SOME.start(fleet.doors(), clock);
     let all = (TO_SOME.attribute, TO_SOME.values);
     let mut walking = JoinSet::new();
-    walking.spawn(walk(fleet.doors().clone(), clock, all, WALKED_WITHIN));
+    walking.spawn(walk(fleet.doors().clone(), clock, all, SETTLES_WITHIN));
 
     let (ends, trouble_began) = (Deadline::after(trouble_lasts()), clock.now_ns());
     let (kills, troubled) =

@@ -183,9 +183,12 @@ async fn what_a_request_took_comes_back_when_its_deadline_ends_before_a_shard_ha
     let of = [(key(0, 1), quota(10_000)), (key(3, 1), quota(10_000))];
     let (mut admitted, mut unanswered) = (0, 0);
     let began = Instant::now();
-    // From less than one commit takes to more than two.
-    for within in (0..40).cycle().map(|step| Duration::from_micros(250 * step)) {
-        match acquire_within(&router, one_each_of(None, &of), within).await {
+    // From less than one commit takes to more than two, however long that is on this machine.
+    let mut within = Duration::ZERO;
+    loop {
+        let outcome = acquire_within(&router, one_each_of(None, &of), within).await;
+        within = if outcome.is_ok() { Duration::ZERO } else { within * 9 / 8 + Duration::from_micros(250) };
+        match outcome {
             Ok(acquired) => admitted += u64::from(acquired.admitted),
             Err(Unanswered::Deadline) => unanswered += 1,
             Err(other) => assert_eq!(other, Unanswered::Unreached),
