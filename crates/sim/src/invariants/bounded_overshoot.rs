@@ -129,8 +129,18 @@ impl BoundedOvershoot {
         }
     }
 
-    /// An entry of a moment touched a counter, which has since these numbers, so many units out and so many used besides.
-    /// Says whether a limit was lowered to what is used or below.
+    /// A command of an entry came with these numbers and only told of leases. Whether they took hold by it isn't known, so what
+    /// the entry charges after it is held to the larger of the two.
+    pub(crate) fn reported(&mut self, key: usize, limit: &Limit) {
+        let seq = self.next();
+        let metered = &mut self.keys[key];
+        if limit.cap() > metered.limit.cap() {
+            metered.brought.push(Brought { seq, limit: limit.clone(), own: metered.own });
+        }
+    }
+
+    /// An entry of a moment touched a counter, which has since these numbers, so many units out and so many used besides, the
+    /// entry's own among them. Says whether a limit was lowered to what is used or below.
     pub(crate) fn touched(
         &mut self,
         key: usize,
@@ -143,17 +153,17 @@ impl BoundedOvershoot {
         let metered = &mut self.keys[key];
         let (own, brought) = (std::mem::take(&mut metered.own), std::mem::take(&mut metered.brought));
         // What was in use before the entry, or when other numbers took hold.
-        let mut held = (metered.begun.take().unwrap_or(last), used);
+        let mut held = (metered.begun.take().unwrap_or(last), used.saturating_sub(own));
         let mut lowered = false;
         if metered.limit != *limit {
-            lowered = limit.cap() < metered.limit.cap() && used + out >= limit.cap();
+            lowered = limit.cap() < metered.limit.cap() && held.1 + out >= limit.cap();
             let touched = metered.touched;
             // They hold from the first command on that came with them; what the entry charged before went by the old ones.
             let first = brought.iter().find(|brought| brought.limit == *limit);
             let (seq, before) = first.map_or((next, own), |first| (first.seq, first.own));
             let switch = Switch { line: at.1, limit: limit.clone(), out, touched };
             metered.record(at.0, seq, What::Switched(switch));
-            held = (seq, used + before);
+            held = (seq, used.saturating_sub(own - before));
             metered.limit = limit.clone();
             metered.switched = at.0;
         }
@@ -332,10 +342,9 @@ mod tests {
                 Consumed { at: second * SECOND, units: *units, line: Stamp(second * SECOND), of: None };
             meter.charged(0, consumed, None);
         }
-        meter.touched(0, (5 * SECOND, Stamp(5 * SECOND)), &bucket(28), 0, 0);
-        let metered = &mut meter.keys[0];
-        metered.settle(|_, _| false);
-        metered.bucket(&bucket(80)).map(|(_, beyond, _)| beyond)
+        let used: u64 = consumed.iter().filter(|(second, _)| *second == 5).map(|(_, units)| units).sum();
+        meter.touched(0, (5 * SECOND, Stamp(5 * SECOND)), &bucket(28), 0, used.min(28));
+        judged(meter, 80)
     }
 
     #[test]
@@ -351,5 +360,39 @@ mod tests {
         // One comes back in a second.
         assert_eq!(beyond(&[(5, 40), (6, 1)]), None);
         assert_eq!(beyond(&[(5, 40), (6, 2)]), Some(1));
+    }
+
+    fn units(units: u64) -> Consumed {
+        Consumed { at: SECOND, units, line: Stamp(SECOND), of: None }
+    }
+
+    fn judged(mut meter: BoundedOvershoot, first: u64) -> Option<u64> {
+        let metered = &mut meter.keys[0];
+        metered.settle(|_, _| false);
+        metered.bucket(&bucket(first)).map(|(_, beyond, _)| beyond)
+    }
+
+    /// Seed 1239.
+    #[test]
+    fn numbers_that_a_mere_report_raised_hold_for_the_rest_of_its_entry() {
+        for (taken, beyond) in [(36, None), (37, Some(1))] {
+            let mut meter = BoundedOvershoot::new(vec![bucket(10)], false);
+            meter.reported(0, &bucket(36));
+            meter.charged(0, units(taken), Some(&bucket(10)));
+            meter.touched(0, (SECOND, Stamp(SECOND)), &bucket(36), 0, taken);
+            assert_eq!(judged(meter, 10), beyond);
+        }
+    }
+
+    /// Seed 1240.
+    #[test]
+    fn what_is_out_may_be_spent_when_an_entry_charged_more_than_the_burst_that_it_then_brought() {
+        for (spent, beyond) in [(9, None), (10, Some(1))] {
+            let mut meter = BoundedOvershoot::new(vec![bucket(94)], false);
+            meter.charged(0, units(18), Some(&bucket(94)));
+            meter.touched(0, (SECOND, Stamp(SECOND)), &bucket(17), 9, 8);
+            meter.spent(0, units(spent));
+            assert_eq!(judged(meter, 94), beyond);
+        }
     }
 }

@@ -215,12 +215,12 @@ impl Watch {
         for settled in &batch.settled {
             self.once.settled(group, settled);
         }
-        let mut touched: BTreeMap<usize, u64> = BTreeMap::new();
+        let mut touched = BTreeSet::new();
         for (command, reply) in batch.commands.iter().zip(replies) {
             self.carried_out(group, entry, command, reply, shard, now, &mut touched);
         }
-        for (key, own) in touched {
-            self.touched(key, own, entry, shard, now);
+        for key in touched {
+            self.touched(key, entry, shard, now);
         }
     }
 
@@ -233,7 +233,7 @@ impl Watch {
         reply: &Reply,
         shard: &Shard,
         now: Time,
-        touched: &mut BTreeMap<usize, u64>,
+        touched: &mut BTreeSet<usize>,
     ) {
         let (index, by) = (entry.index, (entry.proposed.1, entry.proposed.2));
         let record = |at| Record { index, at, reply: reply.clone(), by };
@@ -253,7 +253,7 @@ impl Watch {
                     if units > 0 {
                         self.consume(key, (units, demand.limit), entry, Some((group, id)));
                     }
-                    *touched.entry(key).or_default() += units;
+                    touched.insert(key);
                 }
             }
             (Command::Refund(refund), Reply::Refunded(_)) => {
@@ -261,7 +261,7 @@ impl Watch {
                 self.once.answered((group, refund.id), record(shard.last()), window, now, &mut self.findings);
                 for item in &refund.items {
                     if let Some(key) = self.plan.place_of(item.key) {
-                        touched.entry(key).or_default();
+                        touched.insert(key);
                     }
                 }
                 if first {
@@ -270,14 +270,18 @@ impl Watch {
             }
             (Command::Lease(lease), Reply::Leased(leased)) => {
                 let Some(key) = self.plan.place_of(lease.ask.key) else { return };
-                touched.entry(key).or_default();
-                let Some(id) = lease.id.filter(|_| leased.granted > 0 || leased.sync > 0) else { return };
+                touched.insert(key);
+                let Some(id) = lease.id.filter(|_| leased.granted > 0 || leased.sync > 0) else {
+                    if let Some(limit) = limit_of(entry, lease.limit) {
+                        self.overshoot.reported(key, limit);
+                    }
+                    return;
+                };
                 if !self.once.answered((group, id), record(leased.at), window, now, &mut self.findings) {
                     return;
                 }
                 self.consume(key, (leased.sync, lease.limit), entry, None);
                 self.conservation.consumed(lease.ask.key, leased.sync);
-                *touched.entry(key).or_default() += leased.sync;
                 if let Some(id) = leased.lease {
                     let expires = leased.at.after(owner_lifetime(leased.lifetime));
                     self.stops.granted(group, lease.ask.key, id, expires);
@@ -318,8 +322,8 @@ impl Watch {
         self.overshoot.charged(key, consumed, limit_of(entry, limit));
     }
 
-    /// What an entry left of a counter; `own` are the units that it consumed itself.
-    fn touched(&mut self, place: usize, own: u64, entry: &Entry, shard: &Shard, now: Time) {
+    /// What an entry left of a counter.
+    fn touched(&mut self, place: usize, entry: &Entry, shard: &Shard, now: Time) {
         let key = self.plan.keys[place].key;
         let Some((under, state)) = shard.counter(key) else {
             return self.rules.counter(key, shard.last(), None, now, &mut self.findings);
@@ -336,7 +340,7 @@ impl Watch {
             }
             Counter::Queue(_) | Counter::Window(_) | Counter::Log(_) | Counter::Counter(_) => 0,
         };
-        let used = u64::try_from(used).unwrap_or(u64::MAX).saturating_sub(out).saturating_sub(own);
+        let used = u64::try_from(used).unwrap_or(u64::MAX).saturating_sub(out);
         let at = (entry.proposed.0, shard.last());
         if self.overshoot.touched(place, at, &under.spec.limit, out, used) {
             self.reached.note(State::LoweredBelowUsage);
