@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::spans::spans;
 use super::{Finding, seconds};
 use crate::history::{Call, FaultPhase, History, Name, Outcome, PhaseName, Source};
 
@@ -18,12 +19,12 @@ pub(crate) struct Regrant {
     /// When it was killed.
     pub(crate) at: u64,
     pub(crate) key: Name,
-    /// Until an owner decided a check of it that was sent after the kill, without the time in which nobody asked. `None`: none
-    /// ever did.
+    /// Until checks that were sent after the kill showed an owner at work, without the time in which nobody asked. `None`: none
+    /// ever did. Of a lent key it is an upper bound.
     pub(crate) after: Option<u64>,
     /// How long somebody waited for one in vain.
     pub(crate) waited: u64,
-    /// Whether nothing else was wrong meanwhile.
+    /// Whether nothing else was wrong until it was granted again, or should have been.
     pub(crate) alone: bool,
 }
 
@@ -53,6 +54,30 @@ struct Asked {
     idle: u64,
     /// Until an owner decided.
     after: Option<u64>,
+    /// Units that leases from before the kill may still hold.
+    lent_before: u64,
+}
+
+impl Asked {
+    /// Whether an answer can't have been given without an owner. Edges that renew their leases ahead never wait for one; they
+    /// show it by spending more than the dead one can have lent.
+    fn shows_an_owner(&mut self, call: &Call) -> bool {
+        if call.degraded {
+            return false;
+        }
+        if (call.source, call.outcome) == (Some(Source::Lease), Outcome::Allowed) {
+            let left = self.lent_before.checked_sub(call.cost);
+            self.lent_before = left.unwrap_or(0);
+            return left.is_none();
+        }
+        call.source == Some(Source::Owner) && matches!(call.outcome, Outcome::Allowed | Outcome::OverLimit)
+    }
+}
+
+/// The most that is out on leases at a moment: it could be spent at once, so P1 holds it to the burst.
+fn lent_max(history: &History, key: Name, at: u64) -> u64 {
+    let so_far = spans(history, key).into_iter().filter(|span| span.from <= at);
+    so_far.map(|span| span.bound.burst).max().unwrap_or(u64::MAX)
 }
 
 /// `later` are all calls from the kill on, by when they were first sent.
@@ -66,7 +91,8 @@ fn after_kill(history: &History, kill: u64, later: &[&Call]) -> Vec<Regrant> {
         }
         for key in history.keys(call.keys) {
             if soon && !keys.contains_key(key) {
-                keys.insert(*key, Asked { until: kill, ..Asked::default() });
+                let lent_before = lent_max(history, *key, kill);
+                keys.insert(*key, Asked { until: kill, lent_before, ..Asked::default() });
                 open += 1;
             }
             let Some(asked) = keys.get_mut(key) else { continue };
@@ -75,7 +101,7 @@ fn after_kill(history: &History, kill: u64, later: &[&Call]) -> Vec<Regrant> {
             }
             asked.idle += call.invoked.saturating_sub(asked.until);
             asked.until = asked.until.max(call.returned.unwrap_or(call.invoked));
-            if let Some(returned) = call.returned.filter(|_| is_by_owner(call)) {
+            if let Some(returned) = call.returned.filter(|_| asked.shows_an_owner(call)) {
                 open -= usize::from(asked.after.is_none());
                 let after = returned - kill - asked.idle.min(returned - kill);
                 asked.after = Some(asked.after.map_or(after, |first| first.min(after)));
@@ -83,17 +109,11 @@ fn after_kill(history: &History, kill: u64, later: &[&Call]) -> Vec<Regrant> {
         }
     }
     let regrant = |(key, asked): (Name, Asked)| {
-        let to = kill.saturating_add(asked.after.unwrap_or(history.run.regrant_ns));
+        let to = kill.saturating_add(asked.after.unwrap_or(u64::MAX).min(history.run.regrant_ns));
         let waited = (asked.until - kill).saturating_sub(asked.idle);
         Regrant { at: kill, key, after: asked.after, waited, alone: !is_troubled(history, kill, to) }
     };
     keys.into_iter().map(regrant).collect()
-}
-
-fn is_by_owner(call: &Call) -> bool {
-    !call.degraded
-        && call.source == Some(Source::Owner)
-        && matches!(call.outcome, Outcome::Allowed | Outcome::OverLimit)
 }
 
 /// Whether something else than the one kill was wrong in a stretch of time.
@@ -313,6 +333,40 @@ mod tests {
         let history = history().with(killed(SECOND)).with_checks([lent, refused]);
         let after: Vec<_> = regrants(&history).iter().map(|regrant| regrant.after).collect();
         assert_eq!(after, [Some(SECOND)]);
+    }
+
+    /// Spends from leases that follow each other closely, 50 ms each.
+    fn spends(from: u64, count: u64) -> impl Iterator<Item = Check> {
+        (0..count).map(move |number| from + number * 50 * MS).map(|at| Check {
+            source: Some(Source::Lease),
+            returned: Some(at + 50 * MS),
+            ..allowed(at, 1)
+        })
+    }
+
+    #[test]
+    fn a_key_whose_leases_go_on_being_renewed_is_granted_though_nobody_waits_for_its_owner() {
+        let history = history().with(killed(SECOND)).with_checks(spends(SECOND, 100));
+        expect(&findings(&history), 0, "");
+        assert_eq!(regrants(&history)[0].after, Some(550 * MS), "the eleventh unit of a burst of ten");
+    }
+
+    #[test]
+    fn what_the_dead_owner_lent_hides_no_late_successor() {
+        let refused = Check {
+            source: Some(Source::DenyCache),
+            returned: Some(4 * SECOND),
+            ..over_limit(1_500 * MS, 1)
+        };
+        let checks = spends(SECOND, 10).chain([refused]).chain(spends(4 * SECOND, 10));
+        expect(&findings(&history().with(killed(SECOND)).with_checks(checks)), 1, "after 3.050 s");
+    }
+
+    #[test]
+    fn a_fault_that_begins_when_a_key_is_late_already_is_no_excuse() {
+        let late = history().with(killed(SECOND)).with_checks([granted_after(7 * SECOND)]);
+        let next = fault(5 * SECOND, "cut", "node-2", FaultPhase::Begin);
+        expect(&findings(&late.with(next)), 1, "after 7.000 s");
     }
 
     #[test]
