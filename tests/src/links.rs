@@ -168,8 +168,12 @@ impl Proxy {
     /// The node that calls; `None` for whoever isn't one, as the test itself.
     async fn caller(&self, from: SocketAddr, to: SocketAddr) -> Option<usize> {
         for _ in 0..ORIGIN_TRIES {
-            let processes = self.processes.read().unwrap_or_else(PoisonError::into_inner).clone();
-            let owner = processes.iter().position(|id| id.is_some_and(|id| origin::owns(id, from, to)));
+            let processes = Arc::clone(&self.processes);
+            let look = move || {
+                let processes = processes.read().unwrap_or_else(PoisonError::into_inner).clone();
+                origin::owner(&processes, from, to)
+            };
+            let owner = tokio::task::spawn_blocking(look).await.ok()?;
             if owner.is_some() {
                 return owner;
             }

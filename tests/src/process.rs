@@ -91,7 +91,8 @@ impl Process {
         while !is_ready(address).unwrap_or(false) {
             assert!(self.is_running(), "{} ended before it was ready:\n{}", self.name, self.printed());
             assert!(!deadline.passed(), "{} isn't ready at {address}:\n{}", self.name, self.printed());
-            std::thread::sleep(Duration::from_millis(2));
+            // Ever more seldom: each look leaves a closed connection in the system's table for a minute.
+            std::thread::sleep(Duration::from_millis(2) + deadline.elapsed() / 20);
         }
     }
 

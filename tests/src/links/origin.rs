@@ -3,21 +3,19 @@
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
-/// Whether the process has the TCP connection from `local` to `remote`.
-pub(super) fn owns(process: u32, local: SocketAddr, remote: SocketAddr) -> bool {
-    let table = fs::read_to_string(format!("/proc/{process}/net/tcp")).unwrap_or_default();
-    inode_of(&table, local, remote).is_some_and(|inode| holds(process, inode))
+/// The place of the process that has the TCP connection from `local` to `remote`. Blocks: after other tests the table has
+/// tens of thousands of closed connections.
+pub(super) fn owner(processes: &[Option<u32>], local: SocketAddr, remote: SocketAddr) -> Option<usize> {
+    let inode = inode_of(&fs::read_to_string("/proc/net/tcp").ok()?, local, remote)?;
+    processes.iter().position(|process| process.is_some_and(|process| holds(process, inode)))
 }
 
 /// The inode of the connection's socket, in the text of `/proc/net/tcp`. Connections to different ends share a local port, and
 /// closed ones stay in the table for a minute: both ends have to be the ones that are looked for.
 fn inode_of(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
-    let ends = [written(local)?, written(remote)?];
-    table.lines().skip(1).find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let found = fields.get(1..3)? == ends;
-        found.then(|| fields.get(9)?.parse().ok()).flatten().filter(|inode| *inode != 0)
-    })
+    let ends = format!("{} {} ", written(local)?, written(remote)?);
+    let inodes = table.split(&ends).skip(1).map(|rest| rest.split_whitespace().nth(6)?.parse().ok());
+    inodes.flatten().find(|inode| *inode != 0)
 }
 
 /// As the machine's own number, which on every machine that Linux tests run on has the last byte first.
