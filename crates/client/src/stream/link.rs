@@ -128,7 +128,11 @@ pub(super) async fn run(shared: &Arc<Shared>) {
             return;
         }
         let address = &shared.config.addresses[place];
-        tracing::debug!(%address, reason = %ended, "no connection to a node");
+        if shared.standing.is_worth_a_warning() {
+            tracing::warn!(%address, reason = %ended, "can't connect to a node; trying on");
+        } else {
+            tracing::debug!(%address, reason = %ended, "no connection to a node");
+        }
         if shared.closing.is_cancelled() && shared.desk.lock().open() == 0 {
             return;
         }

@@ -15,6 +15,8 @@ use crate::Away;
 /// A node that can't be reached for so long is away, even while there are addresses that weren't tried yet: about the time
 /// in which a healthy one takes a connection, a few times over.
 const AWAY_AFTER: Duration = Duration::from_secs(1);
+/// Attempts in vain between two warnings: about a minute.
+const WARNS_EVERY: u64 = 40;
 
 /// The node at the other end.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,6 +102,14 @@ impl Standing {
         *state = next;
     }
 
+    /// Whether the last attempt is one to warn of: the first at each address, and then one now and then.
+    pub(super) fn is_worth_a_warning(&self) -> bool {
+        match &*self.state.lock() {
+            State::There(_) | State::Gone { in_vain: 0, .. } => false,
+            State::Gone { in_vain, .. } => *in_vain <= self.addresses || in_vain.is_multiple_of(WARNS_EVERY),
+        }
+    }
+
     pub(super) fn peer(&self) -> Option<Arc<Peer>> {
         match &*self.state.lock() {
             State::There(peer) => Some(Arc::clone(peer)),
@@ -165,6 +175,16 @@ mod tests {
         assert!(standing.away(now + AWAY_AFTER).is_some());
         standing.gone("refused as well");
         assert_eq!(standing.away(now).map(|away| away.why), Some("refused as well".into()));
+    }
+
+    #[tokio::test]
+    async fn each_address_that_fails_is_warned_of_and_then_one_attempt_of_many() {
+        let standing = Standing::new(3, Instant::now());
+        let warns = |_: &u64| {
+            standing.gone("refused");
+            standing.is_worth_a_warning()
+        };
+        assert_eq!((1..=100).filter(warns).collect::<Vec<_>>(), [1, 2, 3, 40, 80]);
     }
 
     #[tokio::test]
