@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leasehold_consensus::types::GroupId;
-use leasehold_limit::{Algorithm, Limit, Window};
-use leasehold_model::{Key, Nanos, RequestId, Stamp};
+use leasehold_limit::{Algorithm, Ask, Limit, Window};
+use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp};
+use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::node::{Asked, GROUPS, NODES, Shared, Told, WITHIN, spec};
+use crate::bucket::{Admitted, Bucket, SECOND};
+use crate::node::{Asked, Asker, GROUPS, Shared, Told, WITHIN, spec};
 use crate::observed::Breach;
 
-const SECOND: u64 = 1_000_000_000;
-/// Units at once, and a second, of the counters that refill.
-const BURST: u64 = 20;
-const RATE: u64 = 5;
+/// Of the counters that refill.
+const BUCKET: Bucket = Bucket { burst: 20, rate: 5 };
 /// Units of the counters that only count: no run uses them up, and their window outlasts it.
 const COUNTED: u64 = 1_000_000;
 /// Without a word for so long, a node is taken for gone.
@@ -45,13 +45,36 @@ struct Done {
     returned: u64,
 }
 
-/// A counter that is asked.
+/// What is asked for: a counter that only counts, alone or together with a bucket that often refuses.
 #[derive(Clone, Debug)]
 struct Counter {
     group: GroupId,
     key: Key,
-    limit: Limit,
-    refills: bool,
+    bucket: Option<Key>,
+}
+
+/// The limit of the counters that only count.
+fn counting() -> Limit {
+    Limit::new(Algorithm::FixedWindow(Window::Epoch), COUNTED, Nanos(86_400 * SECOND)).expect("a sound limit")
+}
+
+impl Op {
+    fn admitted(&self) -> Option<Admitted> {
+        self.done
+            .filter(|done| done.admitted)
+            .map(|done| Admitted { returned: done.returned, invoked: self.invoked })
+    }
+
+    /// Each second has rules of its own, with the same numbers: a late retry comes under older ones.
+    fn batch(&self, counter: &Counter) -> Batch {
+        let version = RulesVersion(1 + self.invoked / SECOND);
+        let limits = [counting(), BUCKET.limit()].map(|limit| LimitSpec { version, ..spec(limit) });
+        let keys = [counter.key].into_iter().chain(counter.bucket);
+        let demands =
+            keys.zip(0..).map(|(key, limit)| Demand { key, limit, ask: Ask::exactly(1), shadow: false });
+        let acquire = Acquire { id: Some(self.id), remember_denial: true, demands: demands.collect() };
+        Batch { limits: limits.into(), commands: vec![Command::Acquire(acquire)], ..Batch::default() }
+    }
 }
 
 /// See the module.
@@ -67,14 +90,11 @@ pub struct Clients {
 
 impl Default for Clients {
     fn default() -> Self {
-        let bucket = Limit::new(Algorithm::TokenBucket { burst: BURST }, RATE, Nanos(SECOND));
-        let window = Limit::new(Algorithm::FixedWindow(Window::Epoch), COUNTED, Nanos(86_400 * SECOND));
-        let (bucket, window) = (bucket.expect("a sound limit"), window.expect("a sound limit"));
         let mut counters = Vec::new();
         for group in GROUPS {
-            for (low, limit, refills) in [(1, &bucket, true), (2, &bucket, true), (3, &window, false)] {
-                let key = Key { high: u64::from(group.0) << 32, low };
-                counters.push(Counter { group, key, limit: limit.clone(), refills });
+            let key = |low| Key { high: u64::from(group.0) << 32, low };
+            for (low, bucket) in [(1, Some(2)), (3, Some(4)), (5, None)] {
+                counters.push(Counter { group, key: key(low), bucket: bucket.map(key) });
             }
         }
         Self { counters, ops: Vec::new(), open: Vec::new(), echoes: BTreeMap::new(), breaches: Vec::new() }
@@ -85,28 +105,20 @@ impl Clients {
     /// Someone wants a unit of some counter.
     pub fn begin(&mut self, at: u64, chance: &mut SmallRng) {
         let number = self.ops.len();
-        let id = RequestId { session: 1, seq: number as u64 };
+        let id = RequestId { session: u128::MAX, seq: number as u64 };
         let counter = chance.random_range(0..self.counters.len());
         self.ops.push(Op { counter, id, invoked: at, asked: None, again: at, unknown: false, done: None });
         self.open.push(number);
     }
 
-    /// Reads answers and asks whom it can.
-    pub fn step(&mut self, at: u64, shared: &mut Shared, chance: &mut SmallRng) {
-        for (number, node, told) in std::mem::take(&mut shared.told) {
-            self.hear(number, node, told, at, shared, chance);
-        }
+    /// Asks whom it can.
+    pub fn step(&mut self, at: u64, shared: &Shared, chance: &mut SmallRng) {
         for number in std::mem::take(&mut self.open) {
             self.ask(number, at, shared, chance);
             if self.ops[number].done.is_none() || self.echoes.contains_key(&number) {
                 self.open.push(number);
             }
         }
-    }
-
-    /// Whether everything was answered.
-    pub fn idle(&self) -> bool {
-        self.open.is_empty()
     }
 
     /// How many asks there were, and how many are unanswered.
@@ -140,27 +152,37 @@ impl Clients {
         }
     }
 
-    /// Counters that only count, whose rest is wanted at the end.
+    /// Has nodes tell of the counters that only count, from now on.
     pub fn want_left(&self, shared: &mut Shared) {
         shared.left.clear();
-        for counter in self.counters.iter().filter(|counter| !counter.refills) {
-            shared.wanted.insert(counter.key, (counter.group, spec(counter.limit.clone())));
+        for counter in &self.counters {
+            shared.wanted.insert(counter.key, (counter.group, spec(counting())));
         }
     }
 
     /// Checks all answers, once everything is over.
     pub fn judge(mut self, shared: &Shared, at: u64) -> Vec<Breach> {
-        for index in 0..self.counters.len() {
-            if self.counters[index].refills {
-                self.bounded(index, at)
-            } else {
-                self.counted(index, shared, at)
+        for (index, counter) in self.counters.iter().enumerate() {
+            let mut breach = |invariant, what| {
+                self.breaches.push(Breach { invariant, at, what: format!("counter {index}: {what}") });
+            };
+            let admitted: Vec<Admitted> =
+                self.ops.iter().filter(|op| op.counter == index).filter_map(Op::admitted).collect();
+            let (count, left) = (admitted.len() as u64, shared.left.get(&counter.key));
+            if let Some(what) = counter.bucket.and_then(|_| BUCKET.overshoot(admitted)) {
+                breach("bounded_overshoot", what);
+            }
+            // P3, P4: it was charged for each admitted id, once. P7: and for none that its bucket refused.
+            if left != Some(&(COUNTED - count)) {
+                let invariant = if counter.bucket.is_some() { "all_or_none" } else { "conservation" };
+                breach(invariant, format!("{count} admitted of {COUNTED}, left {left:?}"));
             }
         }
         self.breaches
     }
 
-    fn hear(
+    /// A node answered.
+    pub fn hear(
         &mut self,
         number: usize,
         node: u64,
@@ -201,7 +223,7 @@ impl Clients {
             Told::Unknown if awaited => {
                 (op.asked, op.again, op.unknown) = (None, at + chance.random_range(1..30) * 1_000_000, true);
             }
-            Told::Elsewhere | Told::Unknown => {}
+            Told::Elsewhere | Told::Unknown | Told::Leased(_) => {}
         }
     }
 
@@ -214,53 +236,10 @@ impl Clients {
             return;
         }
         let counter = &self.counters[op.counter];
-        let known = shared.serving.get(&counter.group).copied().filter(|_| chance.random_ratio(9, 10));
-        let node = known.unwrap_or_else(|| NODES[chance.random_range(0..NODES.len())]);
-        let asked = Asked {
-            op: number,
-            id: op.id,
-            group: counter.group,
-            key: counter.key,
-            limit: counter.limit.clone(),
-        };
-        match shared.inboxes.get(&node).map(|inbox| inbox.send(asked)) {
-            Some(Ok(())) => op.asked = Some((node, at)),
-            Some(Err(_)) | None => op.again = at + chance.random_range(1..50) * 1_000_000,
-        }
-    }
-
-    /// P1: in every interval what was admitted is at most burst + rate × its length. An ask counts in an interval that holds
-    /// all of its time.
-    fn bounded(&mut self, counter: usize, at: u64) {
-        let admitted = self.ops.iter().filter(|op| op.counter == counter);
-        let mut spans: Vec<(u64, u64)> = admitted
-            .filter_map(|op| op.done.filter(|done| done.admitted).map(|done| (done.returned, op.invoked)))
-            .collect();
-        spans.sort_unstable();
-        for (index, &(_, from)) in spans.iter().enumerate() {
-            let mut inside = 0_u64;
-            for &(until, invoked) in &spans {
-                inside += u64::from(invoked >= from && until >= from);
-                let length = until.saturating_sub(from);
-                let most = BURST + (u128::from(RATE) * u128::from(length) / u128::from(SECOND)) as u64;
-                if until >= from && inside > most {
-                    let what =
-                        format!("counter {counter}, span {index}: {inside} in {length} ns, at most {most}");
-                    self.breaches.push(Breach { invariant: "bounded_overshoot", at, what });
-                    return;
-                }
-            }
-        }
-    }
-
-    /// P3, P4: a counter that only counts was charged for each admitted id, once (`conservation`).
-    fn counted(&mut self, counter: usize, shared: &Shared, at: u64) {
-        let admitted =
-            self.ops.iter().filter(|op| op.counter == counter && op.done.is_some_and(|done| done.admitted));
-        let (admitted, left) = (admitted.count() as u64, shared.left.get(&self.counters[counter].key));
-        if left != Some(&(COUNTED - admitted)) {
-            let what = format!("counter {counter}: {admitted} admitted of {COUNTED}, left {left:?}");
-            self.breaches.push(Breach { invariant: "conservation", at, what });
+        let asked = Asked { by: Asker::Client(number), group: counter.group, batch: op.batch(counter) };
+        match shared.send(asked, chance) {
+            Some(node) => op.asked = Some((node, at)),
+            None => op.again = at + chance.random_range(1..50) * 1_000_000,
         }
     }
 }

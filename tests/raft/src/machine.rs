@@ -43,6 +43,11 @@ impl ShardMachine {
         ground.line(now(), wall())
     }
 
+    /// What is replicated.
+    pub fn shard(&self) -> &Shard {
+        &self.shard
+    }
+
     /// Units that a counter has left.
     pub fn left(&self, key: Key, spec: LimitSpec) -> u64 {
         let demand = Demand { key, limit: 0, ask: Ask::PEEK, shadow: false };

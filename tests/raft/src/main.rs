@@ -3,13 +3,16 @@
 //! Invariant: a seed decides a run. A sweep fails when a promise didn't hold in a run, and gives no result when its runs
 //! didn't visit all the states that it is for.
 
+mod bucket;
 mod clients;
+mod edges;
 mod machine;
 mod node;
 mod observed;
 mod world;
 
-use std::process::{Command, ExitCode};
+use std::cell::Cell;
+use std::process::{self, Command, ExitCode};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
@@ -33,6 +36,9 @@ enum Wanted {
     Run {
         #[arg(long)]
         seed: u64,
+        /// With a known bug put back.
+        #[arg(long)]
+        bug: Option<Bug>,
     },
     /// Many seeds; fails when a promise didn't hold, gives no result when something wasn't visited.
     Sweep {
@@ -55,21 +61,52 @@ enum Wanted {
     },
 }
 
-/// The bugs that need real Raft, disks or snapshots to show.
-const BUGS: [Bug; 4] =
-    [Bug::AckBeforeSync, Bug::VoteNotSynced, Bug::ReplyCacheNotInSnapshot, Bug::NonFreshEvicted];
+/// The bugs that need real Raft, disks or snapshots to show, and one each for the invariants over leases and rules.
+const BUGS: [Bug; 6] = [
+    Bug::AckBeforeSync,
+    Bug::VoteNotSynced,
+    Bug::ReplyCacheNotInSnapshot,
+    Bug::NonFreshEvicted,
+    Bug::TtlFromReply,
+    Bug::RulesOutOfOrder,
+];
+
+thread_local! {
+    /// The one that this thread runs.
+    static SEED: Cell<u64> = const { Cell::new(0) };
+}
+
+fn run(seed: u64) -> Outcome {
+    SEED.set(seed);
+    world::run(seed)
+}
+
+/// What `run` prints for a seed, in a process of its own.
+fn run_apart(seed: u64, bug: Option<Bug>) -> String {
+    let mut run = Command::new(std::env::current_exe().expect("this program has a path"));
+    run.args(["run", "--seed", &seed.to_string()]).args(bug.map(|bug| format!("--bug={bug}")));
+    String::from_utf8_lossy(&run.output().expect("this program can be started").stdout).into_owned()
+}
 
 fn main() -> ExitCode {
+    // A failed assertion is a finding. It can't be caught: the runtime of a simulated node aborts while it unwinds.
+    std::panic::set_hook(Box::new(|panic| {
+        println!("seed {} broke assertion {panic}", SEED.get());
+        process::exit(1);
+    }));
     match Arguments::parse().command {
-        Wanted::Run { seed } => one(seed),
+        Wanted::Run { seed, bug } => one(seed, bug),
         Wanted::Sweep { seeds, from } => sweep(from, seeds),
         Wanted::Twice { seed } => twice(seed),
         Wanted::Planted { seeds, bugs } => planted(seeds, if bugs.is_empty() { &BUGS } else { &bugs }),
     }
 }
 
-fn one(seed: u64) -> ExitCode {
-    let outcome = world::run(seed);
+fn one(seed: u64, bug: Option<Bug>) -> ExitCode {
+    if let Some(bug) = bug {
+        plant(bug);
+    }
+    let outcome = run(seed);
     for line in &outcome.story {
         println!("{line}");
     }
@@ -79,7 +116,12 @@ fn one(seed: u64) -> ExitCode {
 
 fn tell(seed: u64, outcome: &Outcome) -> ExitCode {
     for breach in &outcome.breaches {
-        println!("seed {seed}: {} at {:.3} s: {}", breach.invariant, breach.at as f64 / 1e9, breach.what);
+        println!(
+            "seed {seed} broke {} at {:.3} s: {}",
+            breach.invariant,
+            breach.at as f64 / 1e9,
+            breach.what
+        );
     }
     if outcome.breaches.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -96,7 +138,7 @@ fn sweep(from: u64, seeds: u64) -> ExitCode {
                     if seed >= from + seeds {
                         return;
                     }
-                    let outcome = world::run(seed);
+                    let outcome = run(seed);
                     tell(seed, &outcome);
                     let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
                     sum.0.add(&outcome.reached);
@@ -126,18 +168,16 @@ fn sweep(from: u64, seeds: u64) -> ExitCode {
 fn planted(seeds: u64, bugs: &[Bug]) -> ExitCode {
     let mut missed = 0;
     for bug in bugs {
-        plant(*bug);
         let began = Instant::now();
-        let caught =
-            (0..seeds).map(|seed| (seed, world::run(seed))).find(|(_, run)| !run.breaches.is_empty());
+        let caught = (0..seeds).find_map(|seed| {
+            let printed = run_apart(seed, Some(*bug));
+            let (_, finding) = printed.split_once(&format!("seed {seed} broke "))?;
+            Some((seed, finding.split(' ').next()?.to_owned()))
+        });
         let took = began.elapsed().as_secs_f64();
         match caught {
-            Some((seed, run)) => {
-                println!(
-                    "{bug:<28} caught by {} in seed {seed}, {} seeds, {took:.1} s",
-                    run.breaches[0].invariant,
-                    seed + 1
-                );
+            Some((seed, invariant)) => {
+                println!("{bug:<28} caught by {invariant} in seed {seed}, {} seeds, {took:.1} s", seed + 1);
             }
             None => {
                 println!("{bug:<28} not caught in {seeds} seeds, {took:.1} s");
@@ -149,13 +189,8 @@ fn planted(seeds: u64, bugs: &[Bug]) -> ExitCode {
 }
 
 fn twice(seed: u64) -> ExitCode {
-    let program = std::env::current_exe().expect("this program has a path");
-    let run = || {
-        let run = Command::new(&program).args(["run", "--seed", &seed.to_string()]).output();
-        run.expect("this program can be started").stdout
-    };
-    let (first, second) = (run(), run());
-    if first == second && !first.is_empty() {
+    let (first, second) = (run_apart(seed, None), run_apart(seed, None));
+    if first == second && first.contains(" events ") {
         println!("seed {seed}: the same events twice");
         return ExitCode::SUCCESS;
     }

@@ -13,10 +13,13 @@ use leasehold_consensus::machine::Machine;
 use leasehold_consensus::runner::{CreateError, ProposeError, Runner, RunnerConfig};
 use leasehold_consensus::transport::{ClusterId, Identity, Plain, Transport, TransportConfig};
 use leasehold_consensus::types::GroupId;
-use leasehold_limit::{Ask, Limit};
+use leasehold_lease::Leased;
+use leasehold_limit::Limit;
 use leasehold_model::{Key, NodeId, RequestId, RulesVersion, Stamp, TenantId};
-use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply, SteeredClock};
+use leasehold_shard::{Batch, LimitSpec, Reply, SteeredClock};
 use leasehold_wire::entry::encode_entry;
+use rand::Rng;
+use rand::rngs::SmallRng;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep};
 
@@ -36,23 +39,30 @@ const LOG: LogConfig =
     LogConfig { segment_bytes: 128 << 10, reserve_bytes: 16 << 10, tail_bytes_max: 16 << 10 };
 const SNAPSHOT_EVERY: u64 = 60;
 const KEEP_ENTRIES: u64 = 20;
+/// Entries of a log at rest. Groups spread their snapshots over less than twice the distance.
+pub const ENTRIES_MAX: u64 = 2 * SNAPSHOT_EVERY + KEEP_ENTRIES;
 
-/// One ask, as a client sends it to a node.
+/// One ask, as it is sent to a node.
 #[derive(Clone, Debug)]
 pub struct Asked {
-    /// The client's number of it.
-    pub op: usize,
-    /// Charged once under it.
-    pub id: RequestId,
+    /// Who gets the answer.
+    pub by: Asker,
     /// The shard's group.
     pub group: GroupId,
-    /// The counter.
-    pub key: Key,
-    /// Its numbers.
-    pub limit: Limit,
+    /// One command.
+    pub batch: Batch,
 }
 
-/// What a node told a client.
+/// Whose an ask is.
+#[derive(Clone, Copy, Debug)]
+pub enum Asker {
+    /// A client's, by its number.
+    Client(usize),
+    /// An edge's, of a group and under an id.
+    Edge(GroupId, RequestId),
+}
+
+/// What a node answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Told {
     /// Decided, by an entry with this stamp.
@@ -64,6 +74,8 @@ pub enum Told {
         /// By this ask's entry; otherwise by an earlier one of the same id.
         anew: bool,
     },
+    /// Decided, for an edge.
+    Leased(Leased),
     /// Not carried out: ask another.
     Elsewhere,
     /// It may have been carried out.
@@ -77,22 +89,35 @@ pub struct Shared {
     pub observed: Observed,
     /// Where asks go, of nodes that are up.
     pub inboxes: BTreeMap<u64, UnboundedSender<Asked>>,
-    /// Answers that the clients haven't read: op, node, answer.
-    pub told: Vec<(usize, u64, Told)>,
+    /// Answers that nobody has read: for whom, from which node, what.
+    pub told: Vec<(Asker, u64, Told)>,
     /// Nodes that asked for their end, and why.
     pub fatal: BTreeMap<u64, String>,
     /// Nodes that took a new term over in this step.
     pub risen: BTreeSet<u64>,
     /// Who serves a group, as it says itself.
     pub serving: BTreeMap<GroupId, u64>,
-    /// Units left of a counter at the replica that serves it, asked for at the end.
+    /// Units left of a counter at the replica that serves it.
     pub left: BTreeMap<Key, u64>,
     /// Applied index and hash of every replica.
     pub states: BTreeMap<(GroupId, u64), (u64, u64)>,
-    /// Counters whose `left` is wanted.
+    /// Counters that only count: their `left` and their rules are looked at.
     pub wanted: BTreeMap<Key, (GroupId, LimitSpec)>,
+    /// The latest stamp that any replica has applied.
+    pub lines: BTreeMap<GroupId, Stamp>,
+    /// Entries that each replica keeps beside its snapshot.
+    pub entries: BTreeMap<(GroupId, u64), u64>,
     /// The simulation's steps.
     pub tick: u64,
+}
+
+impl Shared {
+    /// Sends an ask, mostly to who serves its group. Returns the node, if that is up.
+    pub fn send(&self, asked: Asked, chance: &mut SmallRng) -> Option<u64> {
+        let known = self.serving.get(&asked.group).copied().filter(|_| chance.random_ratio(9, 10));
+        let node = known.unwrap_or_else(|| NODES[chance.random_range(0..NODES.len())]);
+        self.inboxes.get(&node)?.send(asked).ok().map(|()| node)
+    }
 }
 
 /// [`Shared`], from everywhere. One thread runs a simulation; hooks of the consensus crate have to be `Send`.
@@ -118,8 +143,8 @@ pub fn name(node: u64) -> String {
 /// # Errors
 /// When the simulated network fails at once.
 pub async fn run(me: u64, disk: SimDisk, dir: PathBuf, world: World) -> turmoil::Result {
-    let runner = match start(me, disk, dir, &world).await {
-        Ok(runner) => runner,
+    let (runner, log) = match start(me, disk, dir, &world).await {
+        Ok(started) => started,
         Err(reason) => {
             open(&world).fatal.insert(me, reason);
             return std::future::pending().await;
@@ -127,10 +152,10 @@ pub async fn run(me: u64, disk: SimDisk, dir: PathBuf, world: World) -> turmoil:
     };
     let (inbox, asks) = unbounded_channel();
     open(&world).inboxes.insert(me, inbox);
-    serve(me, runner, asks, world).await
+    serve(me, runner, log, asks, world).await
 }
 
-async fn start(me: u64, disk: SimDisk, dir: PathBuf, world: &World) -> Result<Runner, String> {
+async fn start(me: u64, disk: SimDisk, dir: PathBuf, world: &World) -> Result<(Runner, Log), String> {
     let (told, told_too) = (Arc::clone(world), Arc::clone(world));
     let on_disk_fatal = Arc::new(move |error: &std::io::Error| end(&told_too, me, error.to_string()));
     let log = Log::open_on(Arc::new(disk), LOG, on_disk_fatal).map_err(|error| error.to_string())?;
@@ -149,7 +174,8 @@ async fn start(me: u64, disk: SimDisk, dir: PathBuf, world: &World) -> Result<Ru
     config.snapshot_every = SNAPSHOT_EVERY;
     config.keep_entries = KEEP_ENTRIES;
     let machines = Arc::new(|_| -> Box<dyn Machine> { Box::new(ShardMachine::default()) });
-    let runner = Runner::open(config, log, transport, machines).await.map_err(|error| error.to_string())?;
+    let runner =
+        Runner::open(config, log.clone(), transport, machines).await.map_err(|error| error.to_string())?;
     let voters: BTreeSet<NodeId> = NODES.map(NodeId).into();
     for group in GROUPS {
         match runner.create_group(group, &voters).await {
@@ -157,25 +183,31 @@ async fn start(me: u64, disk: SimDisk, dir: PathBuf, world: &World) -> Result<Ru
             Err(error) => return Err(error.to_string()),
         }
     }
-    Ok(runner)
+    Ok((runner, log))
 }
 
 fn end(world: &World, me: u64, reason: String) {
     open(world).fatal.entry(me).or_insert(reason);
 }
 
-async fn serve(me: u64, runner: Runner, mut asks: UnboundedReceiver<Asked>, world: World) -> turmoil::Result {
+async fn serve(
+    me: u64,
+    runner: Runner,
+    log: Log,
+    mut asks: UnboundedReceiver<Asked>,
+    world: World,
+) -> turmoil::Result {
     let lines = Arc::new(Mutex::new(BTreeMap::new()));
     loop {
         while let Ok(asked) = asks.try_recv() {
             let (runner, world, lines) = (runner.clone(), Arc::clone(&world), Arc::clone(&lines));
             tokio::spawn(async move {
-                let op = asked.op;
+                let by = asked.by;
                 let told = answer(&runner, asked, &lines).await;
-                open(&world).told.push((op, me, told));
+                open(&world).told.push((by, me, told));
             });
         }
-        look(me, &runner, &world);
+        look(me, &runner, &log, &world);
         sleep(Duration::from_millis(1)).await;
     }
 }
@@ -184,20 +216,14 @@ type Lines = Mutex<BTreeMap<GroupId, (u64, SteeredClock)>>;
 
 async fn answer(runner: &Runner, asked: Asked, lines: &Lines) -> Told {
     let Some(stamp) = stamp(runner, asked.group, lines) else { return Told::Elsewhere };
-    let demand = Demand { key: asked.key, limit: 0, ask: Ask::exactly(1), shadow: false };
-    let acquire = Acquire { id: Some(asked.id), remember_denial: true, demands: vec![demand] };
-    let batch = Batch {
-        limits: vec![spec(asked.limit)],
-        commands: vec![Command::Acquire(acquire)],
-        ..Batch::default()
-    };
-    let entry = encode_entry(stamp, &batch);
+    let entry = encode_entry(stamp, &asked.batch);
     match runner.propose(asked.group, entry, Instant::now() + WITHIN).await {
         Ok(answer) => match answer.downcast::<Vec<Reply>>().expect("a shard answers so").first() {
             Some(Reply::Acquired(acquired)) => {
                 Told::Decided { admitted: acquired.admitted, at: acquired.at, anew: acquired.at >= stamp }
             }
-            other => panic!("an acquire was answered by {other:?}"),
+            Some(Reply::Leased(leased)) => Told::Leased(*leased),
+            other => panic!("an ask was answered by {other:?}"),
         },
         Err(ProposeError::Unknown { .. }) => Told::Unknown,
         Err(_) => Told::Elsewhere,
@@ -220,7 +246,7 @@ fn stamp(runner: &Runner, group: GroupId, lines: &Lines) -> Option<Stamp> {
 }
 
 /// Tells the world how this node is.
-fn look(me: u64, runner: &Runner, world: &World) {
+fn look(me: u64, runner: &Runner, log: &Log, world: &World) {
     let at = now().0;
     let mut world = open(world);
     let tick = world.tick;
@@ -236,29 +262,30 @@ fn look(me: u64, runner: &Runner, world: &World) {
                 world.risen.insert(me);
             }
         }
-        let restored =
-            runner.with_machine(group, |machine: &ShardMachine| machine.restored).unwrap_or_default();
-        world.observed.restored(me, group, restored);
+        runner.with_machine(group, |machine| look_at(machine, (group, me), serving, &mut world));
         if tick.is_multiple_of(64)
             && let Some((Some(index), hash)) = runner.state_hash(group)
         {
             world.observed.applied(me, group, index, hash, at);
             world.states.insert((group, me), (index, hash));
+            let kept = log.state(group);
+            let [last, purged] = [kept.last, kept.purged].map(|id| id.map_or(0, |id| id.index));
+            world.entries.insert((group, me), last - purged);
+        }
+    }
+}
+
+/// Tells the world what one replica holds.
+fn look_at(machine: &ShardMachine, (group, me): (GroupId, u64), serving: bool, world: &mut Shared) {
+    world.observed.restored(me, group, machine.restored);
+    let line = world.lines.entry(group).or_insert(Stamp::ZERO);
+    *line = machine.shard().last().max(*line);
+    for (&key, (_, spec)) in world.wanted.iter().filter(|(_, (of, _))| *of == group) {
+        if let Some((under, _)) = machine.shard().counter(key) {
+            world.observed.counts_under(me, key, under.spec.version, now().0);
         }
         if serving {
-            let wanted: Vec<(Key, LimitSpec)> = world
-                .wanted
-                .iter()
-                .filter(|(_, of)| of.0 == group)
-                .map(|(key, of)| (*key, of.1.clone()))
-                .collect();
-            for (key, spec) in wanted {
-                if let Some(left) =
-                    runner.with_machine(group, |machine: &ShardMachine| machine.left(key, spec))
-                {
-                    world.left.insert(key, left);
-                }
-            }
+            world.left.insert(key, machine.left(key, spec.clone()));
         }
     }
 }

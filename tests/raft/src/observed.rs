@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use leasehold_consensus::runner::Leadership;
 use leasehold_consensus::types::GroupId;
+use leasehold_model::{Key, RulesVersion};
 
 /// A promise that didn't hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +37,10 @@ pub struct Reached {
     pub crashed_disks: u64,
     /// A full disk.
     pub full_disks: u64,
+    /// An edge spent from a lease while its owner was dead.
+    pub spent_without_leader: u64,
+    /// An edge asked again under an id, and got the grant that it had missed.
+    pub granted_again: u64,
 }
 
 impl Reached {
@@ -48,10 +53,12 @@ impl Reached {
         self.snapshots_installed += other.snapshots_installed;
         self.crashed_disks += other.crashed_disks;
         self.full_disks += other.full_disks;
+        self.spent_without_leader += other.spent_without_leader;
+        self.granted_again += other.granted_again;
     }
 
     /// Name and count of each.
-    pub fn rows(&self) -> [(&'static str, u64); 7] {
+    pub fn rows(&self) -> [(&'static str, u64); 9] {
         [
             ("a leader killed while it was asked", self.killed_while_asked),
             ("a lost answer, later found committed", self.unknown_committed),
@@ -60,6 +67,8 @@ impl Reached {
             ("a snapshot installed on a running replica", self.snapshots_installed),
             ("a disk that lost what wasn't synced", self.crashed_disks),
             ("a full disk", self.full_disks),
+            ("a lease spent while its owner was dead", self.spent_without_leader),
+            ("a grant repeated under its id", self.granted_again),
         ]
     }
 }
@@ -78,6 +87,7 @@ pub struct Observed {
     leaders: BTreeMap<(GroupId, u64), u64>,
     hashes: BTreeMap<(GroupId, u64), u64>,
     snapshots: BTreeMap<(GroupId, u64), u64>,
+    versions: BTreeMap<(Key, u64), RulesVersion>,
 }
 
 impl Observed {
@@ -152,6 +162,17 @@ impl Observed {
         self.fold(&[u64::from(group.0), node, index, hash]);
     }
 
+    /// P1 rests on it: a counter never goes back to older rules, however late an ask under them comes (`rules_monotonic`).
+    pub fn counts_under(&mut self, node: u64, key: Key, version: RulesVersion, at: u64) {
+        if let Some(before) = self.versions.insert((key, node), version).filter(|before| *before > version) {
+            self.breach(
+                "rules_monotonic",
+                at,
+                format!("node {node}: {key:?} went from {before} to {version}"),
+            );
+        }
+    }
+
     /// Counts snapshots that a running replica took over.
     pub fn restored(&mut self, node: u64, group: GroupId, count: u64) {
         let known = self.snapshots.entry((group, node)).or_default();
@@ -162,6 +183,7 @@ impl Observed {
     /// The node's memory is gone.
     pub fn crashed(&mut self, node: u64) {
         self.serving.retain(|(_, other), _| *other != node);
+        self.versions.retain(|(_, other), _| *other != node);
         self.snapshots.retain(|(_, other), _| *other != node);
     }
 }

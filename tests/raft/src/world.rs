@@ -1,4 +1,4 @@
-//! One run: three nodes, clients, and faults that a seed chooses; then a healing phase in which everything must be answered.
+//! One run: three nodes, clients, edges, and faults that a seed chooses; then a healing phase in which everything must be answered.
 //!
 //! Invariant: all chance comes from the seed. Each class of faults is off in half of the runs; in some all are off.
 
@@ -12,10 +12,12 @@ use tempfile::TempDir;
 use turmoil::Sim;
 
 use crate::clients::{Clients, HEALED_WITHIN};
-use crate::node::{self, GROUPS, NODES, World, name, open};
+use crate::edges::Edges;
+use crate::node::{self, Asker, ENTRIES_MAX, GROUPS, NODES, World, name, open};
 use crate::observed::{Breach, Reached};
 
-const MS: u64 = 1_000_000;
+/// One step, in nanoseconds.
+pub const MS: u64 = 1_000_000;
 /// How long faults go on.
 const TROUBLE: u64 = 12_000 * MS;
 /// Two new asks in this many steps, on average.
@@ -77,6 +79,7 @@ struct Run<'a> {
     disks: Vec<SimDisk>,
     chance: SmallRng,
     clients: Clients,
+    edges: Edges,
     ends: Vec<(u64, Ends)>,
     /// Nodes whose disk was told to fail: their end is no surprise.
     excused: Vec<u64>,
@@ -115,6 +118,7 @@ pub fn run(seed: u64) -> Outcome {
         sim,
         world,
         disks,
+        edges: Edges::new(&mut chance),
         chance,
         clients: Clients::default(),
         ends: Vec::new(),
@@ -133,11 +137,13 @@ impl Run<'_> {
         let classes: Vec<Class> =
             CLASSES.into_iter().filter(|_| self.chance.random_bool(0.5) && !quiet).collect();
         self.tell(format!("faults: {classes:?}"));
+        self.clients.want_left(&mut open(&self.world));
         let mut next = 1_500 * MS;
         while self.now < TROUBLE {
             if self.chance.random_ratio(2, ASKS_EVERY) {
                 self.clients.begin(self.now, &mut self.chance);
             }
+            self.edges.begin(self.now, &mut open(&self.world), &mut self.chance);
             if self.now >= next && !classes.is_empty() {
                 let class = classes[self.chance.random_range(0..classes.len())];
                 self.strike(class);
@@ -150,23 +156,32 @@ impl Run<'_> {
         self.clients.echo(self.now);
         self.until_idle("repeated asks");
         self.clients.want_left(&mut open(&self.world));
-        self.until_equal();
+        // Nodes tell their state each 64 steps: what they told before the last answer counts for nothing.
+        open(&self.world).states.clear();
+        self.until_none("heals", Self::differing);
+        self.until_none("bounded_resources", Self::unpurged);
         self.end()
     }
 
-    /// All replicas come to the same state, and say what is left.
-    fn until_equal(&mut self) {
+    /// Goes on until nothing is wrong any more; what still is when the time to heal is over breaks the invariant.
+    fn until_none(&mut self, invariant: &'static str, wrong: impl Fn(&Self) -> Option<String>) {
         let until = self.now + HEALED_WITHIN.as_nanos() as u64;
-        // Nodes tell their state each 64 steps: what they told before the last answer counts for nothing.
-        open(&self.world).states.clear();
-        while self.differing().is_some() && self.now < until {
+        while wrong(self).is_some() && self.now < until {
             self.step();
         }
-        if let Some(what) = self.differing() {
-            open(&self.world).observed.breach("heals", self.now, what);
+        if let Some(what) = wrong(self) {
+            open(&self.world).observed.breach(invariant, self.now, what);
         }
     }
 
+    /// P9: no fault keeps a log from being purged for good.
+    fn unpurged(&self) -> Option<String> {
+        let shared = open(&self.world);
+        let ((group, node), entries) = shared.entries.iter().find(|(_, entries)| **entries > ENTRIES_MAX)?;
+        Some(format!("group {group}: node {node} keeps {entries} entries, at most {ENTRIES_MAX}"))
+    }
+
+    /// P5: all replicas come to the same state.
     fn differing(&self) -> Option<String> {
         let shared = open(&self.world);
         GROUPS.iter().find_map(|group| {
@@ -181,6 +196,7 @@ impl Run<'_> {
         let (asks, _) = self.clients.counts();
         self.tell("end".to_owned());
         let mut shared = open(&self.world);
+        self.edges.judge(self.now, &mut shared.observed);
         let judged = self.clients.judge(&shared, self.now);
         let mut breaches = std::mem::take(&mut shared.observed.breaches);
         breaches.extend(judged);
@@ -211,7 +227,17 @@ impl Run<'_> {
             self.mend(ends);
         }
         let mut shared = open(&self.world);
-        self.clients.step(self.now, &mut shared, &mut self.chance);
+        let (now, chance) = (self.now, &mut self.chance);
+        for (asker, node, told) in std::mem::take(&mut shared.told) {
+            match asker {
+                Asker::Client(number) => self.clients.hear(number, node, told, now, &mut shared, chance),
+                Asker::Edge(group, id) => {
+                    self.edges.hear((group, id), told, now, &mut shared.observed, chance)
+                }
+            }
+        }
+        self.clients.step(now, &shared, chance);
+        self.edges.step(now, &mut shared, chance);
     }
 
     /// Nodes that asked for their end are killed and started again, as a supervisor does.
@@ -315,14 +341,10 @@ impl Run<'_> {
     }
 
     fn until_idle(&mut self, what: &str) {
-        let until = self.now + HEALED_WITHIN.as_nanos() as u64;
-        while !self.clients.idle() && self.now < until {
-            self.step();
-        }
-        let (_, left) = self.clients.counts();
-        if left > 0 {
-            open(&self.world).observed.breach("heals", self.now, format!("{left} {what} have no answer"));
-        }
+        self.until_none("heals", |run| {
+            let (_, left) = run.clients.counts();
+            (left > 0).then(|| format!("{left} {what} have no answer"))
+        });
     }
 
     fn tell(&mut self, line: String) {

@@ -1,0 +1,63 @@
+//! A token bucket's numbers, and whether what was admitted under them keeps to P1.
+
+use leasehold_limit::{Algorithm, Limit};
+use leasehold_model::Nanos;
+
+/// In nanoseconds.
+pub const SECOND: u64 = 1_000_000_000;
+
+/// See the module.
+#[derive(Clone, Copy, Debug)]
+pub struct Bucket {
+    /// Units at once.
+    pub burst: u64,
+    /// Units a second.
+    pub rate: u64,
+}
+
+/// One unit, admitted some time between two moments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Admitted {
+    /// When it was answered.
+    pub returned: u64,
+    /// When it was first asked for.
+    pub invoked: u64,
+}
+
+impl Bucket {
+    /// As shards take it.
+    pub fn limit(self) -> Limit {
+        Limit::new(Algorithm::TokenBucket { burst: self.burst }, self.rate, Nanos(SECOND))
+            .expect("a sound limit")
+    }
+
+    /// An interval with more than burst + rate × its length, if there is one. A unit counts in an interval that holds all of its
+    /// time.
+    pub fn overshoot(self, mut admitted: Vec<Admitted>) -> Option<String> {
+        admitted.sort_unstable();
+        admitted.iter().find_map(|&Admitted { invoked: from, .. }| {
+            (1..).zip(admitted.iter().filter(|unit| unit.invoked >= from)).find_map(
+                |(inside, unit): (u64, _)| {
+                    let length = unit.returned - from;
+                    let most = self.burst + self.rate * length / SECOND;
+                    (inside > most).then(|| format!("{inside} in {length} ns from {from} on, at most {most}"))
+                },
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bound_may_be_reached_and_not_a_nanosecond_early() {
+        let third_at = |third| {
+            let admitted = [0, 0, third].map(|at| Admitted { returned: at, invoked: at });
+            Bucket { burst: 2, rate: 1 }.overshoot(admitted.into())
+        };
+        assert_eq!(third_at(SECOND), None);
+        assert!(third_at(SECOND - 1).is_some());
+    }
+}

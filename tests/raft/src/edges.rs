@@ -1,0 +1,167 @@
+//! Edges with the real wallet, which lease from the replicated shards while leaders come and go.
+//!
+//! Invariant: an edge learns only from the answers that reach it. The invariants see every answer, also one that is lost.
+
+use std::collections::BTreeMap;
+
+use leasehold_consensus::types::GroupId;
+use leasehold_lease::{
+    Answer, Checked, EdgeId, Event, LeaseId, Leased, Outgoing, Settings, Ticket, Wallet, owner_lifetime,
+};
+use leasehold_model::{BootTime, Key, Nanos, RequestId, Stamp};
+use leasehold_shard::{Batch, Command, LeaseCommand};
+use rand::Rng;
+use rand::rngs::SmallRng;
+
+use crate::bucket::{Admitted, Bucket};
+use crate::node::{Asked, Asker, GROUPS, Shared, Told, spec};
+use crate::observed::Observed;
+use crate::world::MS;
+
+const EDGES: u128 = 2;
+/// A little more than the edges ask for between surges, so that they hold some.
+const LENT: Bucket = Bucket { burst: 20, rate: 40 };
+/// One request of an edge for a counter in this many steps, on average.
+const REQUEST_EVERY: u32 = 80;
+/// One of this many requests comes with a whole burst of others.
+const SURGE_EVERY: u32 = 40;
+/// One of this many answers is lost on its way to the edge.
+const LOST_EVERY: u32 = 10;
+/// How long a request waits for an owner.
+const PATIENCE: u64 = 1_000 * MS;
+
+/// See the module.
+#[derive(Debug)]
+pub struct Edges {
+    /// An edge's place is its session, less one.
+    wallets: Vec<Wallet<GroupId>>,
+    /// Requests that wait, by edge: for which group's counter, and since when.
+    waiting: BTreeMap<(usize, Ticket), (GroupId, u64)>,
+    /// Answers on their way, with when they arrive.
+    arriving: Vec<(u64, RequestId, Leased)>,
+    /// The first answer under each id that gave anything.
+    granted: BTreeMap<RequestId, Leased>,
+    /// When owners count leases as over, on their shard's line.
+    ends: BTreeMap<(GroupId, LeaseId), Stamp>,
+    admitted: BTreeMap<GroupId, Vec<Admitted>>,
+}
+
+/// The counter of a group that is lent.
+fn key(group: GroupId) -> Key {
+    Key { high: u64::from(group.0) << 32, low: 0 }
+}
+
+impl Edges {
+    /// With leases about as long as a failover: some outlast their leader, some end under the next.
+    pub fn new(chance: &mut SmallRng) -> Self {
+        let settings =
+            Settings { lifetime: Nanos(chance.random_range(300..1_500) * MS), ..Settings::default() };
+        Self {
+            wallets: (1..=EDGES).map(|session| Wallet::new(EdgeId(session), session, settings)).collect(),
+            waiting: BTreeMap::new(),
+            arriving: Vec::new(),
+            granted: BTreeMap::new(),
+            ends: BTreeMap::new(),
+            admitted: BTreeMap::new(),
+        }
+    }
+
+    /// The requests of one step.
+    pub fn begin(&mut self, at: u64, shared: &mut Shared, chance: &mut SmallRng) {
+        for (edge, group) in (0..self.wallets.len()).flat_map(|edge| GROUPS.map(|group| (edge, group))) {
+            if chance.random_ratio(1, REQUEST_EVERY) {
+                let requests = if chance.random_ratio(1, SURGE_EVERY) { LENT.burst } else { 1 };
+                (0..requests).for_each(|_| self.request(edge, group, at, shared));
+            }
+        }
+    }
+
+    fn request(&mut self, edge: usize, group: GroupId, at: u64, shared: &mut Shared) {
+        match self.wallets[edge].handle_check(key(group), &group, 1, BootTime(at + PATIENCE), BootTime(at)) {
+            Checked::Answered(Answer::Taken { .. }) => {
+                shared.observed.reached.spent_without_leader +=
+                    u64::from(!shared.serving.contains_key(&group));
+                self.admitted.entry(group).or_default().push(Admitted { returned: at, invoked: at });
+            }
+            Checked::Waiting(ticket) => drop(self.waiting.insert((edge, ticket), (group, at))),
+            Checked::Answered(_) | Checked::NoRoom => {}
+        }
+    }
+
+    /// A node answered. P3: what was granted under an id is its answer from any leader (`lease_once`).
+    pub fn hear(
+        &mut self,
+        (group, id): (GroupId, RequestId),
+        told: Told,
+        at: u64,
+        observed: &mut Observed,
+        chance: &mut SmallRng,
+    ) {
+        // Otherwise the wallet asks again in its own time.
+        let Told::Leased(leased) = told else { return };
+        observed.fold(&[id.seq, leased.granted, leased.sync, leased.at.0]);
+        match self.granted.get(&id) {
+            Some(first) if *first == leased => observed.reached.granted_again += 1,
+            Some(first) => observed.breach("lease_once", at, format!("{id:?}: {first:?}, then {leased:?}")),
+            None if leased.granted + leased.sync > 0 => drop(self.granted.insert(id, leased)),
+            None => {}
+        }
+        if let Some(lease) = leased.lease {
+            self.ends.insert((group, lease), leased.at.after(owner_lifetime(leased.lifetime)));
+        }
+        if !chance.random_ratio(1, LOST_EVERY) {
+            self.arriving.push((at + chance.random_range(0..40) * MS, id, leased));
+        }
+    }
+
+    /// Wallets get what has arrived, and do what is due.
+    pub fn step(&mut self, at: u64, shared: &mut Shared, chance: &mut SmallRng) {
+        let now = BootTime(at);
+        for (_, id, leased) in self.arriving.extract_if(.., |(arrives, ..)| *arrives <= at) {
+            self.wallets[id.session as usize - 1].handle_leased(id, &leased, now);
+        }
+        for (edge, wallet) in self.wallets.iter_mut().enumerate() {
+            wallet.handle_timeout(now);
+            while let Some(outgoing) = wallet.poll_ask(now) {
+                shared.send(asked(outgoing), chance);
+            }
+            while let Some(event) = wallet.poll_event() {
+                if let Event::Answered { ticket, answer } = event
+                    && let Some((group, invoked)) = self.waiting.remove(&(edge, ticket))
+                    && matches!(answer, Answer::Taken { .. })
+                {
+                    self.admitted.entry(group).or_default().push(Admitted { returned: at, invoked });
+                }
+            }
+        }
+        self.stops_first(at, shared);
+    }
+
+    /// P6: no edge may spend a lease whose end a replica's time has reached (`stops_first`).
+    fn stops_first(&mut self, at: u64, shared: &mut Shared) {
+        for (&group, line) in &shared.lines {
+            let held = self.wallets.iter().flat_map(|wallet| wallet.holdings(key(group)));
+            for holding in held.filter(|holding| holding.deadline > BootTime(at)) {
+                if self.ends.get(&(group, holding.id)).is_some_and(|end| end <= line) {
+                    self.ends.remove(&(group, holding.id));
+                    shared.observed.breach("stops_first", at, format!("group {group} ended {holding:?}"));
+                }
+            }
+        }
+    }
+
+    /// P1 over what all edges admitted together (`bounded_overshoot`), once everything is over.
+    pub fn judge(self, at: u64, observed: &mut Observed) {
+        for (group, admitted) in self.admitted {
+            if let Some(what) = LENT.overshoot(admitted) {
+                observed.breach("bounded_overshoot", at, format!("lent by group {group}: {what}"));
+            }
+        }
+    }
+}
+
+fn asked(Outgoing { id, ask, limit: group, .. }: Outgoing<GroupId>) -> Asked {
+    let commands = vec![Command::Lease(LeaseCommand { id: Some(id), limit: 0, ask })];
+    let batch = Batch { limits: vec![spec(LENT.limit())], commands, ..Batch::default() };
+    Asked { by: Asker::Edge(group, id), group, batch }
+}
