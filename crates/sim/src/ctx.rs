@@ -241,7 +241,8 @@ pub(crate) enum Mend {
 struct Queued {
     at: Time,
     nth: u64,
-    event: Event,
+    /// Boxed: the heap moves what it holds at every level.
+    event: Box<Event>,
 }
 
 impl PartialEq for Queued {
@@ -303,7 +304,7 @@ impl Ctx {
     /// Has something happen.
     pub(crate) fn at(&mut self, at: Time, event: Event) {
         self.nth += 1;
-        self.queue.push(Reverse(Queued { at: at.max(self.now), nth: self.nth, event }));
+        self.queue.push(Reverse(Queued { at: at.max(self.now), nth: self.nth, event: Box::new(event) }));
     }
 
     /// Sends something.
@@ -323,7 +324,7 @@ impl Ctx {
         let Reverse(Queued { at, nth, event }) = self.queue.pop()?;
         self.now = at;
         self.mark(at ^ nth.rotate_left(32));
-        Some(event)
+        Some(*event)
     }
 
     /// Takes something into the hash of all that happened.

@@ -15,6 +15,10 @@ use leasehold_sim::reached::State;
 use leasehold_sim::sweep::{Swept, sweep};
 use leasehold_sim::{Outcome, replay, run};
 
+/// The system's takes a seventh of a sweep's time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Findings of a sweep that are told in full.
 const TOLD_MAX: usize = 10;
 
