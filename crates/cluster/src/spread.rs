@@ -9,7 +9,8 @@
 //! Under a caller's own id each shard remembers its part of the answer, denials too, and a return has an id made of the
 //! caller's: a retry finds the same charges, the same denial and the same returns. That rests on the denial being
 //! remembered. A refusal that isn't (no room, no leader) returns nothing under a caller's id, since the retry that finds the
-//! earlier charges may be admitted after all; until then the outcome is called unknown.
+//! earlier charges may be admitted after all; until then the outcome is called unknown. It also rests on an edge
+//! never settling an ask that it sent to two nodes.
 //!
 //! Without a caller's id the part that is likeliest to refuse is asked first ([`refusers`]). With one the order is fixed: a retry
 //! in another could make a charge that is returned and yet remembered for longer than the denial, and be admitted by it later.
@@ -151,7 +152,8 @@ impl Router {
         let mut took: Vec<Acquired> = Vec::with_capacity(parts.len());
         for part in &parts {
             let command = Command::Acquire(part.acquire.clone());
-            let ask = self.shard_ask(part.shard, alone(part.limits.clone(), command));
+            let settled = batch.settled.clone();
+            let ask = self.shard_ask(part.shard, Batch { settled, ..alone(part.limits.clone(), command) });
             match ask.reply(deadline).await {
                 Ok(Reply::Acquired(acquired)) if acquired.admitted => took.push(acquired),
                 Ok(Reply::Acquired(denied)) => {

@@ -178,7 +178,14 @@ impl Desk {
     }
 
     /// The connection is gone: what is open has to be sent again.
+    ///
+    /// The former node may still be at such an ask, so its session settles nothing more, and another begins. A shard that had
+    /// forgotten the ask could refuse that late copy, which would return what another shard charged for the admitted one.
     pub(super) fn lost(&mut self) {
+        if self.own.values().any(|tag| self.under_way.contains_key(tag)) {
+            self.own.clear();
+            (self.session, self.next_seq, self.told) = (self.session.wrapping_add(1), 1, 0);
+        }
         self.under_way.clear();
         self.unsent = self.open.keys().copied().collect();
     }

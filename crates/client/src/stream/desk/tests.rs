@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::*;
 
 const OWN: u128 = 1;
-const WALLET: u128 = 2;
+const WALLET: u128 = 200;
 
 fn desk() -> (Desk, Instant) {
     (Desk::new(OWN), Instant::now())
@@ -161,6 +161,26 @@ fn nothing_that_may_be_asked_again_is_told_as_settled() {
     assert_eq!(desk.fill(8, now).unwrap().settled, [Settled { session: OWN, below: 3 }]);
     put_exact(&mut desk, later(now, 5));
     assert_eq!(desk.fill(8, now).unwrap().settled, [], "told once");
+}
+
+#[test]
+fn an_ask_that_two_nodes_were_sent_is_never_told_as_settled_and_later_ones_are() {
+    let (mut desk, now) = desk();
+    put_exact(&mut desk, later(now, 5));
+    let twice = desk.fill(8, now).unwrap().asks[0].id;
+    desk.lost();
+    let (mut asked, mut settled) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        let sent = desk.fill(8, now).unwrap();
+        assert!(desk.answered(answer(sent.asks[0].tag), now).is_some());
+        asked.push(sent.asks[0].id);
+        settled.extend(sent.settled);
+        put_exact(&mut desk, later(now, 5));
+    }
+    assert_eq!(asked[0], twice);
+    let is_settled =
+        |id: &RequestId| settled.iter().any(|told| told.session == id.session && id.seq < told.below);
+    assert_eq!(asked.iter().map(is_settled).collect::<Vec<_>>(), [false, true, false]);
 }
 
 #[test]

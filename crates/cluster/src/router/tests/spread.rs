@@ -105,6 +105,23 @@ async fn a_caller_beyond_its_own_limit_drains_no_bucket_that_it_shares_with_othe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_an_edge_has_settled_takes_no_room_on_any_shard_of_its_requests() {
+    let bounds = Bounds { replies_per_tenant_max: 8, ..Bounds::default() };
+    let nodes = Nodes::of_three_within(4, bounds, |_, _| {}).await;
+    let of = [(key(0, 1), quota(100)), (key(1, 1), quota(100))];
+    for (seqs, settles) in [(0..20, true), (20..40, false)] {
+        let mut full = false;
+        for id in seqs.filter_map(id) {
+            let settled = Vec::from_iter(settles.then_some(Settled { session: id.session, below: id.seq }));
+            let batch = Batch { settled, ..one_each_of(Some(id), &of) };
+            let replies = nodes.router(1).propose(batch, Instant::now() + SOON).await.unwrap();
+            full |= matches!(replies[0], leasehold_shard::Reply::Refused(Refusal::RepliesFull(_)));
+        }
+        assert_eq!(full, !settles);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retry_over_two_shards_gets_the_same_answer_and_returns_nothing_twice() {
     let nodes = Nodes::of_three(4).await;
     let of = [(key(0, 1), quota(10)), (key(1, 1), quota(1))];
