@@ -130,6 +130,19 @@ fn two_edges_never_overshoot() {
 }
 
 #[test]
+fn what_befalls_one_of_two_edges_mints_nothing_for_the_other() {
+    let few = Left { directs: 0, ..calm() };
+    for left in [
+        Left { losses: 1, ..few },
+        Left { repeats: 1, ..few },
+        Left { crashes: 1, ..few },
+        Left { failovers: 1, ..few },
+    ] {
+        check(setup(bucket(), EDGES, left));
+    }
+}
+
+#[test]
 fn lost_and_repeated_messages_mint_nothing() {
     check(setup(bucket(), EDGE, Left { losses: 1, repeats: 1, bursts: 2, ..calm() }));
 }
