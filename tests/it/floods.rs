@@ -46,9 +46,7 @@ async fn good_client(server: SocketAddr, domain: &str, checks: usize) -> Vec<Dur
 
 /// A number that the node tells of itself.
 async fn metric(node: &TestNode, name: &str) -> u64 {
-    let page = node.admin_http().get("/metrics").await.text();
-    let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.unwrap_or_else(|| panic!("no {name} in:\n{page}")).parse().expect("a whole number")
+    node.admin_http().get("/metrics").await.metric(name)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

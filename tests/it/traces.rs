@@ -175,9 +175,7 @@ async fn a_callers_word_decides_and_without_one_chance_does() {
 
 /// The number that a page has for a metric.
 async fn counted(http: &Http, name: &str) -> u64 {
-    let page = http.get("/metrics").await.text();
-    let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.unwrap_or_else(|| panic!("{name} is not on\n{page}")).parse().expect("a number")
+    http.get("/metrics").await.metric(name)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -102,6 +102,17 @@ impl Reply {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.text()))
     }
 
+    /// A whole number on a page of metrics; `name` includes its labels.
+    ///
+    /// # Panics
+    /// When the page has none such.
+    #[must_use]
+    pub fn metric(&self, name: &str) -> u64 {
+        let page = self.text();
+        let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+        value.unwrap_or_else(|| panic!("no {name} in:\n{page}"))
+    }
+
     /// The body as text.
     #[must_use]
     pub fn text(&self) -> String {

@@ -98,8 +98,7 @@ impl Fleet {
 
     /// Units that a sidecar handed back so far, whether its owners heard of it or not.
     pub(super) async fn handed_back(&self, place: usize) -> u64 {
-        let page = self.edges[place].admin_http().get("/metrics").await.text();
-        metric(&page, "leasehold_wallet_returned_units_total")
+        self.edges[place].admin_http().get("/metrics").await.metric("leasehold_wallet_returned_units_total")
     }
 
     /// Why a sidecar doesn't ask owners, if it doesn't.
@@ -129,12 +128,5 @@ fn launch(links: &Links, link: usize, nodes: &[SocketAddr]) -> TestEdge {
 }
 
 async fn hops(edge: &TestEdge) -> u64 {
-    let page = edge.admin_http().get("/metrics").await.text();
-    metric(&page, "leasehold_wallet_hops_total")
-}
-
-/// A counter without labels.
-pub(super) fn metric(page: &str, name: &str) -> u64 {
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in {page}"))
+    edge.admin_http().get("/metrics").await.metric("leasehold_wallet_hops_total")
 }

@@ -6,7 +6,6 @@ use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::{Deadline, Http, TestEdge};
 use rustix::process::Signal;
 
-use super::fleet::metric;
 use crate::clients::check;
 
 const RULES: &str = "
@@ -21,7 +20,7 @@ limits:
 const SOON: Duration = Duration::from_secs(30);
 
 async fn shown(admin: Http, name: &str) -> u64 {
-    metric(&admin.get("/metrics").await.text(), name)
+    admin.get("/metrics").await.metric(name)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

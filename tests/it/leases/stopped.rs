@@ -7,7 +7,6 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::fleet::metric;
 use super::traffic::{Fate, Source, ask};
 
 /// It doesn't refill while the test runs: who is admitted has had one of four hundred.
@@ -44,12 +43,12 @@ async fn a_sidecar_that_was_stopped_past_its_leases_spends_nothing_of_them() {
         leased += u64::from(fate == Fate::Admitted(Source::Lease));
         admitted += u64::from(matches!(fate, Fate::Admitted(_)));
     }
-    let page = stopped.admin_http().get("/metrics").await.text();
+    let page = stopped.admin_http().get("/metrics").await;
     stopped.process.pause();
-    let of = |name| metric(&page, name);
+    let of = |name| page.metric(name);
     let held =
         of("leasehold_wallet_granted_units_total") - of("leasehold_wallet_returned_units_total") - leased;
-    assert!(held > 0, "it holds nothing that it could spend:\n{page}");
+    assert!(held > 0, "it holds nothing that it could spend:\n{}", page.text());
 
     let mut waiting = JoinSet::new();
     for _ in 0..WAITING {
