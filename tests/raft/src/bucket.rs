@@ -15,7 +15,7 @@ pub struct Bucket {
     pub rate: u64,
 }
 
-/// One unit, admitted some time between two moments.
+/// One unit, admitted some time between two moments, in simulated nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Admitted {
     /// When it was answered.

@@ -27,8 +27,10 @@ const REQUEST_EVERY: u32 = 80;
 const SURGE_EVERY: u32 = 40;
 /// One of this many answers is lost on its way to the edge.
 const LOST_EVERY: u32 = 10;
+/// No lease lasts longer.
+pub const LIFETIME_MAX_NS: u64 = 1_500 * MS;
 /// How long a request waits for an owner.
-const PATIENCE: u64 = 1_000 * MS;
+const PATIENCE_NS: u64 = 1_000 * MS;
 
 /// See the module.
 #[derive(Debug)]
@@ -43,7 +45,7 @@ pub struct Edges {
     granted: BTreeMap<RequestId, Leased>,
     /// When owners count leases as over, on their shard's line.
     ends: BTreeMap<(GroupId, LeaseId), Stamp>,
-    admitted: BTreeMap<GroupId, Vec<Admitted>>,
+    admitted: BTreeMap<(GroupId, usize), Vec<Admitted>>,
 }
 
 /// The counter of a group that is lent.
@@ -51,11 +53,18 @@ fn key(group: GroupId) -> Key {
     Key { high: u64::from(group.0) << 32, low: 0 }
 }
 
+/// Every edge with every group.
+fn pairs() -> impl Iterator<Item = (usize, GroupId)> {
+    (0..EDGES as usize).flat_map(|edge| GROUPS.map(|group| (edge, group)))
+}
+
 impl Edges {
     /// With leases about as long as a failover: some outlast their leader, some end under the next.
     pub fn new(chance: &mut SmallRng) -> Self {
-        let settings =
-            Settings { lifetime: Nanos(chance.random_range(300..1_500) * MS), ..Settings::default() };
+        let settings = Settings {
+            lifetime: Nanos(chance.random_range(300 * MS..LIFETIME_MAX_NS)),
+            ..Settings::default()
+        };
         Self {
             wallets: (1..=EDGES).map(|session| Wallet::new(EdgeId(session), session, settings)).collect(),
             waiting: BTreeMap::new(),
@@ -68,7 +77,7 @@ impl Edges {
 
     /// The requests of one step.
     pub fn begin(&mut self, at: u64, shared: &mut Shared, chance: &mut SmallRng) {
-        for (edge, group) in (0..self.wallets.len()).flat_map(|edge| GROUPS.map(|group| (edge, group))) {
+        for (edge, group) in pairs() {
             if chance.random_ratio(1, REQUEST_EVERY) {
                 let requests = if chance.random_ratio(1, SURGE_EVERY) { LENT.burst } else { 1 };
                 (0..requests).for_each(|_| self.request(edge, group, at, shared));
@@ -77,11 +86,12 @@ impl Edges {
     }
 
     fn request(&mut self, edge: usize, group: GroupId, at: u64, shared: &mut Shared) {
-        match self.wallets[edge].handle_check(key(group), &group, 1, BootTime(at + PATIENCE), BootTime(at)) {
+        match self.wallets[edge].handle_check(key(group), &group, 1, BootTime(at + PATIENCE_NS), BootTime(at))
+        {
             Checked::Answered(Answer::Taken { .. }) => {
                 shared.observed.reached.spent_without_leader +=
                     u64::from(!shared.serving.contains_key(&group));
-                self.admitted.entry(group).or_default().push(Admitted { returned: at, invoked: at });
+                self.admitted.entry((group, edge)).or_default().push(Admitted { returned: at, invoked: at });
             }
             Checked::Waiting(ticket) => drop(self.waiting.insert((edge, ticket), (group, at))),
             Checked::Answered(_) | Checked::NoRoom => {}
@@ -130,14 +140,14 @@ impl Edges {
                     && let Some((group, invoked)) = self.waiting.remove(&(edge, ticket))
                     && matches!(answer, Answer::Taken { .. })
                 {
-                    self.admitted.entry(group).or_default().push(Admitted { returned: at, invoked });
+                    self.admitted.entry((group, edge)).or_default().push(Admitted { returned: at, invoked });
                 }
             }
         }
         self.stops_first(at, shared);
     }
 
-    /// P6: no edge may spend a lease whose end a replica's time has reached (`stops_first`).
+    /// P6: no shard's line reaches a lease's end before its wallet's deadline, whoever leads meanwhile (`stops_first`).
     fn stops_first(&mut self, at: u64, shared: &mut Shared) {
         for (&group, line) in &shared.lines {
             let held = self.wallets.iter().flat_map(|wallet| wallet.holdings(key(group)));
@@ -150,9 +160,18 @@ impl Edges {
         }
     }
 
+    /// P5: an edge that got no unit of a counter which it asked for after `from` (`heals`).
+    pub fn unserved(&self, from: u64) -> Option<String> {
+        let last = |edge, group| self.admitted.get(&(group, edge))?.last().filter(|unit| unit.invoked > from);
+        let (edge, group) = pairs().find(|&(edge, group)| last(edge, group).is_none())?;
+        Some(format!("edge {edge} gets nothing of group {group}"))
+    }
+
     /// P1 over what all edges admitted together (`bounded_overshoot`), once everything is over.
     pub fn judge(self, at: u64, observed: &mut Observed) {
-        for (group, admitted) in self.admitted {
+        for group in GROUPS {
+            let of_all = self.admitted.range((group, 0)..=(group, usize::MAX));
+            let admitted = of_all.flat_map(|(_, admitted)| admitted).copied().collect();
             if let Some(what) = LENT.overshoot(admitted) {
                 observed.breach("bounded_overshoot", at, format!("lent by group {group}: {what}"));
             }

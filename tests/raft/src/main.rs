@@ -91,7 +91,7 @@ fn run_apart(seed: u64, bug: Option<Bug>) -> String {
 fn main() -> ExitCode {
     // A failed assertion is a finding. It can't be caught: the runtime of a simulated node aborts while it unwinds.
     std::panic::set_hook(Box::new(|panic| {
-        println!("seed {} broke assertion {panic}", SEED.get());
+        println!("seed {0} broke assertion {panic}\nagain: cargo run -- run --seed {0}", SEED.get());
         process::exit(1);
     }));
     match Arguments::parse().command {
@@ -172,7 +172,10 @@ fn planted(seeds: u64, bugs: &[Bug]) -> ExitCode {
         let caught = (0..seeds).find_map(|seed| {
             let printed = run_apart(seed, Some(*bug));
             let (_, finding) = printed.split_once(&format!("seed {seed} broke "))?;
-            Some((seed, finding.split(' ').next()?.to_owned()))
+            let invariant = finding.split(' ').next()?.to_owned();
+            // A panic may be the harness's own.
+            (invariant != "assertion" || !run_apart(seed, None).contains(" broke "))
+                .then_some((seed, invariant))
         });
         let took = began.elapsed().as_secs_f64();
         match caught {

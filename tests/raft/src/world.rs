@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use turmoil::Sim;
 
 use crate::clients::{Clients, HEALED_WITHIN};
-use crate::edges::Edges;
+use crate::edges::{Edges, LIFETIME_MAX_NS};
 use crate::node::{self, Asker, ENTRIES_MAX, GROUPS, NODES, World, name, open};
 use crate::observed::{Breach, Reached};
 
@@ -20,6 +20,8 @@ use crate::observed::{Breach, Reached};
 pub const MS: u64 = 1_000_000;
 /// How long faults go on.
 const TROUBLE: u64 = 12_000 * MS;
+/// What edges spend after this was lent when the faults were over.
+const LENT_ANEW: u64 = TROUBLE + LIFETIME_MAX_NS;
 /// Two new asks in this many steps, on average.
 const ASKS_EVERY: u32 = 20;
 
@@ -143,7 +145,6 @@ impl Run<'_> {
             if self.chance.random_ratio(2, ASKS_EVERY) {
                 self.clients.begin(self.now, &mut self.chance);
             }
-            self.edges.begin(self.now, &mut open(&self.world), &mut self.chance);
             if self.now >= next && !classes.is_empty() {
                 let class = classes[self.chance.random_range(0..classes.len())];
                 self.strike(class);
@@ -153,6 +154,7 @@ impl Run<'_> {
         }
         self.heal();
         self.until_idle("asks");
+        self.until_none("heals", |run| run.edges.unserved(LENT_ANEW));
         self.clients.echo(self.now);
         self.until_idle("repeated asks");
         self.clients.want_left(&mut open(&self.world));
@@ -237,6 +239,9 @@ impl Run<'_> {
             }
         }
         self.clients.step(now, &shared, chance);
+        if self.edges.unserved(LENT_ANEW).is_some() {
+            self.edges.begin(now, &mut shared, chance);
+        }
         self.edges.step(now, &mut shared, chance);
     }
 
