@@ -38,8 +38,9 @@ const UNSHARE: &[&str] = &[
 ];
 
 /// Before whatever else the machine does: processes that wait for a processor for seconds are the scheduler's trouble, not one
-/// that a scenario made.
-const BEFORE_OTHERS: &[&str] = &["chrt", "--rr", "1"];
+/// that a scenario made. Not a real-time class: there a node that replays its log keeps a core for 100 ms at a time, and the
+/// others miss their heartbeats.
+const BEFORE_OTHERS: &[&str] = &["nice", "-n", "-15"];
 
 /// Its input ends with this program; a line says that there is nothing to do. Who is being killed may still write a file.
 const GUARD: &str = r#"read -r done && exit
@@ -84,7 +85,8 @@ pub(crate) fn enter(binary: Option<&Path>, on_loopback: bool) -> io::Result<Opti
     let isolates = !on_loopback && can_isolate();
     let temporary = tempfile::tempdir()?;
     let through = if isolates { UNSHARE } else { &[] };
-    let first = if can_run(BEFORE_OTHERS, &["true"]) { BEFORE_OTHERS } else { &[] };
+    // Without the right to, `nice` complains and goes on.
+    let first = if can_run(BEFORE_OTHERS, &["sh", "-c", "[ $(nice) -lt 0 ]"]) { BEFORE_OTHERS } else { &[] };
     let mut words: Vec<OsString> = through.iter().chain(first).map(OsString::from).collect();
     words.push(env::current_exe()?.into_os_string());
     words.extend(env::args_os().skip(1));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::spans::spans;
 use super::{Finding, seconds};
-use crate::history::{Call, FaultPhase, History, Name, Outcome, PhaseName, Source};
+use crate::history::{Algorithm, Call, FaultPhase, History, Limit, Name, Outcome, PhaseName, Source};
 
 /// What a run says when somebody still didn't serve when the time to heal was over; its note says who.
 pub(crate) const NOT_HEALED: &str = "not-healed";
@@ -19,8 +19,8 @@ pub(crate) struct Regrant {
     /// When it was killed.
     pub(crate) at: u64,
     pub(crate) key: Name,
-    /// Until checks that were sent after the kill showed an owner at work, without the time in which nobody asked. `None`: none
-    /// ever did. Of a lent key it is an upper bound.
+    /// Until checks that were sent after the kill showed an owner at work, without the time in which nobody waited or was
+    /// refused. `None`: none ever did.
     pub(crate) after: Option<u64>,
     /// How long somebody waited for one in vain.
     pub(crate) waited: u64,
@@ -50,34 +50,62 @@ pub(crate) fn regrants(history: &History) -> Vec<Regrant> {
 struct Asked {
     /// Until when somebody waited for an answer, in one go since the kill but for `idle`.
     until: u64,
-    /// Time in which nobody asked.
+    /// Time in which nobody waited or was refused.
     idle: u64,
+    /// Whether the last who asked went without.
+    unserved: bool,
     /// Until an owner decided.
     after: Option<u64>,
+    /// Whether a refusal may rightly stand for long, as until the end of a window.
+    refusals_last: bool,
     /// Units that leases from before the kill may still hold.
     lent_before: u64,
+    /// When all that was spent from leases so far was answered.
+    spent_by: u64,
 }
 
 impl Asked {
-    /// Whether an answer can't have been given without an owner. Edges that renew their leases ahead never wait for one; they
-    /// show it by spending more than the dead one can have lent.
-    fn shows_an_owner(&mut self, call: &Call) -> bool {
-        if call.degraded {
-            return false;
+    fn new(history: &History, key: Name, kill: u64) -> Self {
+        // No more is out on leases than a counter holds.
+        let so_far = spans(history, key).into_iter().filter(|span| span.from <= kill);
+        let lent_before = so_far.map(|span| span.bound.burst).max().unwrap_or(u64::MAX);
+        let refills_soon = |limit: &Limit| {
+            matches!(limit.algorithm, Algorithm::TokenBucket | Algorithm::LeakyBucket)
+                && limit.period_ns <= limit.amount.saturating_mul(ASKED_WITHIN)
+        };
+        let refusals_last =
+            !history.rules.iter().filter_map(|rules| history.limit(key, rules)).all(refills_soon);
+        Self { until: kill, lent_before, refusals_last, ..Self::default() }
+    }
+
+    /// Takes in the next call after a kill.
+    fn add(&mut self, call: &Call, kill: u64) {
+        // However quick refusals are, the key is missed from one to the next.
+        let pause = call.invoked.saturating_sub(self.until);
+        if !self.unserved || pause > ASKED_WITHIN {
+            self.idle += pause;
         }
+        let rightly = self.refusals_last && call.outcome == Outcome::OverLimit;
+        self.unserved = call.degraded || !(call.outcome == Outcome::Allowed || rightly);
+        self.until = self.until.max(call.returned.unwrap_or(call.invoked));
+        if let Some(shown) = self.shows_an_owner(call) {
+            let after = (shown - kill).saturating_sub(self.idle);
+            self.after = Some(self.after.map_or(after, |first| first.min(after)));
+        }
+    }
+
+    /// By when there must have been an owner, for this answer. Edges that renew their leases ahead never wait for one; they show
+    /// it by spending more than the dead one can have lent.
+    fn shows_an_owner(&mut self, call: &Call) -> Option<u64> {
+        let returned = call.returned.filter(|_| !call.degraded)?;
         if (call.source, call.outcome) == (Some(Source::Lease), Outcome::Allowed) {
             let left = self.lent_before.checked_sub(call.cost);
-            self.lent_before = left.unwrap_or(0);
-            return left.is_none();
+            (self.lent_before, self.spent_by) = (left.unwrap_or(0), self.spent_by.max(returned));
+            return left.is_none().then_some(self.spent_by);
         }
-        call.source == Some(Source::Owner) && matches!(call.outcome, Outcome::Allowed | Outcome::OverLimit)
+        let decided = matches!(call.outcome, Outcome::Allowed | Outcome::OverLimit);
+        (decided && call.source == Some(Source::Owner)).then_some(returned)
     }
-}
-
-/// The most that is out on leases at a moment: it could be spent at once, so P1 holds it to the burst.
-fn lent_max(history: &History, key: Name, at: u64) -> u64 {
-    let so_far = spans(history, key).into_iter().filter(|span| span.from <= at);
-    so_far.map(|span| span.bound.burst).max().unwrap_or(u64::MAX)
 }
 
 /// `later` are all calls from the kill on, by when they were first sent.
@@ -91,25 +119,21 @@ fn after_kill(history: &History, kill: u64, later: &[&Call]) -> Vec<Regrant> {
         }
         for key in history.keys(call.keys) {
             if soon && !keys.contains_key(key) {
-                let lent_before = lent_max(history, *key, kill);
-                keys.insert(*key, Asked { until: kill, lent_before, ..Asked::default() });
+                keys.insert(*key, Asked::new(history, *key, kill));
                 open += 1;
             }
             let Some(asked) = keys.get_mut(key) else { continue };
             if asked.after.is_some_and(|after| kill + after <= call.invoked) {
                 continue;
             }
-            asked.idle += call.invoked.saturating_sub(asked.until);
-            asked.until = asked.until.max(call.returned.unwrap_or(call.invoked));
-            if let Some(returned) = call.returned.filter(|_| asked.shows_an_owner(call)) {
-                open -= usize::from(asked.after.is_none());
-                let after = returned - kill - asked.idle.min(returned - kill);
-                asked.after = Some(asked.after.map_or(after, |first| first.min(after)));
-            }
+            let was_open = asked.after.is_none();
+            asked.add(call, kill);
+            open -= usize::from(was_open && asked.after.is_some());
         }
     }
     let regrant = |(key, asked): (Name, Asked)| {
-        let to = kill.saturating_add(asked.after.unwrap_or(u64::MAX).min(history.run.regrant_ns));
+        let allowed = asked.after.unwrap_or(u64::MAX).min(history.run.regrant_ns);
+        let to = (kill + asked.idle).saturating_add(allowed);
         let waited = (asked.until - kill).saturating_sub(asked.idle);
         Regrant { at: kill, key, after: asked.after, waited, alone: !is_troubled(history, kill, to) }
     };
@@ -352,14 +376,22 @@ mod tests {
     }
 
     #[test]
-    fn what_the_dead_owner_lent_hides_no_late_successor() {
-        let refused = Check {
-            source: Some(Source::DenyCache),
-            returned: Some(4 * SECOND),
-            ..over_limit(1_500 * MS, 1)
-        };
-        let checks = spends(SECOND, 10).chain([refused]).chain(spends(4 * SECOND, 10));
-        expect(&findings(&history().with(killed(SECOND)).with_checks(checks)), 1, "after 3.050 s");
+    fn neither_what_the_dead_owner_lent_nor_quick_refusals_hide_a_late_successor() {
+        let refused =
+            (150..400).map(|at| Check { source: Some(Source::DenyCache), ..over_limit(at * 10 * MS, 1) });
+        let checks = spends(SECOND, 10).chain(refused).chain(spends(4 * SECOND, 10));
+        let mut history = history().with(killed(SECOND)).with_checks(checks);
+        expect(&findings(&history), 1, "after 3.050 s");
+        // A full window refuses until its end, with an owner or without.
+        history.rules[0].limits[0].algorithm = Algorithm::FixedWindow;
+        expect(&findings(&history), 0, "");
+    }
+
+    #[test]
+    fn a_unit_that_was_waited_for_counts_when_it_came() {
+        let waited = Check { source: Some(Source::Lease), ..granted_after(5 * SECOND) };
+        let checks = spends(SECOND + MS, 10).chain([waited]);
+        expect(&findings(&history().with(killed(SECOND)).with_checks(checks)), 1, "after 5.000 s");
     }
 
     #[test]
