@@ -6,6 +6,7 @@
 
 mod away;
 mod fleet;
+mod moving;
 mod sharing;
 mod stopped;
 mod traffic;

@@ -8,6 +8,7 @@ mod desk;
 mod link;
 mod pack;
 mod pause;
+mod reach;
 mod rules;
 mod standing;
 mod turns;

@@ -13,9 +13,9 @@ use tonic::transport::{Channel, Endpoint};
 /// How long a connection may take to be made; then another address is tried.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// How often a silent connection is pinged.
-const PING_EVERY: Duration = Duration::from_secs(2);
-/// How long a ping may stay unanswered. With its period, how long a dead node goes unnoticed while nothing is asked.
-const PING_MAX: Duration = Duration::from_secs(2);
+const PING_EVERY: Duration = Duration::from_secs(1);
+/// How long a ping may stay unanswered. With its period, how long a node that has fallen silent goes unnoticed.
+const PING_MAX: Duration = Duration::from_secs(1);
 /// Bytes that a node may send ahead: a message with rules at once.
 const WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes of a node's headers, decoded. More end the stream.

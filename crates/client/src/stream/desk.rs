@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use leasehold_model::{Nanos, RequestId};
 use leasehold_shard::Settled;
-use leasehold_wire::lease::{ASKS_MAX, Answer, Asks, Outcome};
+use leasehold_wire::lease::{ASKS_MAX, Answer, Asks, Outcome, Unanswered};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::pack::{Asked, Packer, Question};
+use super::reach::Reach;
 use crate::{Answers, Grant, NoGrant, UpstreamAnswer};
 
 /// Open asks. Beyond, further ones are refused as overload: a node answers some ten thousand a second, and who waits for
@@ -44,6 +45,7 @@ pub(super) struct Desk {
     untold: BTreeMap<u128, u64>,
     /// The same of this desk's own session, as it was told last.
     told: u64,
+    reach: Reach,
 }
 
 #[derive(Debug)]
@@ -78,7 +80,7 @@ impl Asker {
 }
 
 fn grant(outcome: Outcome) -> Result<Grant, NoGrant> {
-    use leasehold_wire::lease::Unanswered::{Overloaded, Unreachable};
+    use Unanswered::{Overloaded, Unreachable};
     match outcome {
         Outcome::Leased { leased, slot_parts } => Ok(Grant { leased, slot_parts }),
         Outcome::Refused(refusal) => Err(NoGrant::Refused(refusal)),
@@ -114,6 +116,7 @@ impl Desk {
             under_way: BTreeMap::new(),
             untold: BTreeMap::new(),
             told: 0,
+            reach: Reach::default(),
         }
     }
 
@@ -186,6 +189,7 @@ impl Desk {
             self.own.clear();
             (self.session, self.next_seq, self.told) = (self.session.wrapping_add(1), 1, 0);
         }
+        self.reach.lost();
         self.under_way.clear();
         self.unsent = self.open.keys().copied().collect();
     }
@@ -227,6 +231,16 @@ impl Desk {
         }
         let news = std::mem::take(&mut self.untold).into_iter();
         news.map(|(session, below)| Settled { session, below }).collect()
+    }
+
+    /// Notes what an answer says of its node. Returns whether to leave that, and to ask the next one instead.
+    pub(super) fn gives_node_up(&mut self, answer: &Answer, now: Instant) -> bool {
+        let Outcome::Unanswered(why) = &answer.outcome else {
+            self.reach.reached(now);
+            return false;
+        };
+        let sent = self.under_way.get(&answer.tag).filter(|_| *why == Unanswered::Unreachable);
+        sent.is_some_and(|&sent| self.reach.missed(sent, now))
     }
 
     /// An answer came. Returns who waits for it, and how long it took; `None` when nobody does.

@@ -62,6 +62,8 @@ enum Ended {
     Level(u32),
     #[error("the node answered nothing for {ANSWER_MAX:?}")]
     Silent,
+    #[error("the node reaches no owner")]
+    NoOwner,
     #[error("the node stops")]
     GoAway,
     #[error("a node of the own region answers again")]
@@ -77,9 +79,9 @@ impl From<tonic::Status> for Ended {
 }
 
 impl Ended {
-    /// Whether only the connection is gone: the node may well serve the next one.
+    /// Whether the node may well serve the next connection: no reason to leave its region.
     const fn is_lost(&self) -> bool {
-        matches!(self, Self::Stream | Self::Status(_))
+        matches!(self, Self::Stream | Self::Status(_) | Self::NoOwner)
     }
 }
 
@@ -128,8 +130,8 @@ pub(super) async fn run(shared: &Arc<Shared>) {
             return;
         }
         let address = &shared.config.addresses[place];
-        if shared.standing.is_worth_a_warning() {
-            tracing::warn!(%address, reason = %ended, "can't connect to a node; trying on");
+        if shared.standing.is_worth_a_warning() || matches!(ended, Ended::NoOwner) {
+            tracing::warn!(%address, reason = %ended, "no connection to a node; trying on");
         } else {
             tracing::debug!(%address, reason = %ended, "no connection to a node");
         }
@@ -327,7 +329,7 @@ impl Link<'_> {
 
     fn take(&mut self, response: LeaseResponse) -> Result<(), Ended> {
         match response {
-            LeaseResponse::Answers(answers) => self.answered(answers),
+            LeaseResponse::Answers(answers) => self.answered(answers)?,
             LeaseResponse::Rules(part) => {
                 if let Some(set) = self.parts.add(part)? {
                     self.adopt(set);
@@ -342,16 +344,22 @@ impl Link<'_> {
         Ok(())
     }
 
-    fn answered(&self, answers: Vec<Answer>) {
+    fn answered(&self, answers: Vec<Answer>) -> Result<(), Ended> {
         let now = Instant::now();
         for answer in answers {
-            let due = self.shared.desk.lock().answered(answer, now);
+            let mut desk = self.shared.desk.lock();
+            if desk.gives_node_up(&answer, now) {
+                return Err(Ended::NoOwner);
+            }
+            let due = desk.answered(answer, now);
+            drop(desk);
             if let Some((due, took)) = due {
                 self.shared.note_round_trip(took);
                 count(&self.shared.standing.meters.answers, 1);
                 due.asker.tell(due.outcome);
             }
         }
+        Ok(())
     }
 
     /// Puts rules in force, off this task: reading them takes its time.
