@@ -39,7 +39,7 @@ const LOG: LogConfig =
     LogConfig { segment_bytes: 128 << 10, reserve_bytes: 16 << 10, tail_bytes_max: 16 << 10 };
 const SNAPSHOT_EVERY: u64 = 60;
 const KEEP_ENTRIES: u64 = 20;
-/// Entries of a log at rest. Groups spread their snapshots over less than twice the distance.
+/// Entries of a log under little traffic. Groups spread their snapshots over less than twice the distance.
 pub const ENTRIES_MAX: u64 = 2 * SNAPSHOT_EVERY + KEEP_ENTRIES;
 
 /// One ask, as it is sent to a node.

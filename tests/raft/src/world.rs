@@ -228,6 +228,8 @@ impl Run<'_> {
         for (_, ends) in self.ends.extract_if(.., |(at, _)| *at <= self.now).collect::<Vec<_>>() {
             self.mend(ends);
         }
+        // Raft looks whether a snapshot is due only when it commits: a burst that came during the last one stays until then.
+        let edges_ask = self.edges.unserved(LENT_ANEW).is_some() || self.unpurged().is_some();
         let mut shared = open(&self.world);
         let (now, chance) = (self.now, &mut self.chance);
         for (asker, node, told) in std::mem::take(&mut shared.told) {
@@ -239,7 +241,7 @@ impl Run<'_> {
             }
         }
         self.clients.step(now, &shared, chance);
-        if self.edges.unserved(LENT_ANEW).is_some() {
+        if edges_ask {
             self.edges.begin(now, &mut shared, chance);
         }
         self.edges.step(now, &mut shared, chance);
