@@ -18,11 +18,14 @@ impl FeatureLevels {
     /// Those of a node that says nothing of them.
     pub const FIRST: Self = Self { min: 1, max: 1 };
     /// Those of this program.
-    pub const THIS: Self = Self { min: 1, max: 3 };
+    pub const THIS: Self = Self { min: 1, max: 4 };
     /// The first level at which nodes can be decommissioned.
     pub const DECOMMISSION: u32 = 2;
     /// The first level at which edges say which numbers for shares they have use for, and hand them back.
     pub const SLOT_ASKS: u32 = 3;
+    /// The first level with usage reports and refunds, request ids that are bound to a whole request, and the rule syntax
+    /// and lease messages that were added with them.
+    pub const USAGE_REPORTS: u32 = 4;
 
     /// Whether a cluster at `level` can have a node with such a program.
     #[must_use]
