@@ -8,6 +8,7 @@ mod algorithm;
 pub mod check;
 mod decision;
 mod key;
+mod operation;
 mod out;
 mod policy;
 pub mod rules;
@@ -17,6 +18,7 @@ mod state;
 
 pub use decision::{Ask, Decision, RetryAfter};
 pub use key::{DomainSecret, KeyBuilder, KeySecret, RuleKeys, region_bits, rule_key};
+pub use operation::Operation;
 pub use out::{Due, Out};
 pub use policy::{Algorithm, CalendarUnit, Limit, LimitError, Window, Zone};
 pub use share::Share;

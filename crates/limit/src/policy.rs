@@ -2,12 +2,19 @@
 
 use leasehold_model::Nanos;
 
+use crate::Operation;
+
 /// Rate, capacity and algorithm of one limit. Checked when it is made; everything after trusts it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Limit {
     algorithm: Algorithm,
     n: u64,
     period: Nanos,
+    /// 2 to 31, on monthly calendar windows only.
+    billing_day: Option<u8>,
+    /// Zero: no lockout.
+    block_for: Nanos,
+    operation: Operation,
 }
 
 /// How a limit counts.
@@ -179,7 +186,7 @@ impl CalendarUnit {
 }
 
 /// The slowest refill from empty to full that a limit may have: half the time line, so that no wait saturates.
-const FULL_REFILL_MAX: u128 = (u64::MAX / 2) as u128;
+pub(crate) const FULL_REFILL_MAX: u128 = (u64::MAX / 2) as u128;
 
 impl Limit {
     /// `n` units a `period` by `algorithm`. For calendar windows the period is the unit's nominal length, whatever is given.
@@ -216,7 +223,87 @@ impl Limit {
                 return Err(LimitError::TooSlow { capacity, n, period });
             }
         }
-        Ok(Self { algorithm, n, period })
+        Ok(Self {
+            algorithm,
+            n,
+            period,
+            billing_day: None,
+            block_for: Nanos::ZERO,
+            operation: Operation::Check,
+        })
+    }
+
+    /// The same limit, for a request that applies `operation` to its counters.
+    #[must_use]
+    pub fn with_operation(self, operation: Operation) -> Self {
+        Self { operation, ..self }
+    }
+
+    /// The same limit, where a refusal locks the key out for `block_for`. Zero means no lockout.
+    #[must_use]
+    pub fn with_block_for(self, block_for: Nanos) -> Self {
+        Self { block_for, ..self }
+    }
+
+    /// The same monthly quota, renewed on `day` of each month, or on the last day of a shorter month.
+    ///
+    /// `None` unless this is a fixed window of one calendar month and `day` is 1 to 31.
+    #[must_use]
+    pub fn with_billing_day(self, day: u8) -> Option<Self> {
+        let monthly = matches!(
+            self.algorithm,
+            Algorithm::FixedWindow(Window::Calendar { unit: CalendarUnit::Month, .. })
+        );
+        (monthly && (1..=31).contains(&day)).then(|| Self { billing_day: (day > 1).then_some(day), ..self })
+    }
+
+    /// The same numbers with the options of `other`, which has the same algorithm.
+    pub(crate) fn with_options_of(self, other: &Self) -> Self {
+        Self {
+            billing_day: other.billing_day,
+            block_for: other.block_for,
+            operation: other.operation,
+            ..self
+        }
+    }
+
+    /// The limit as a counter stores it: without the operation and the lockout, which each request brings along.
+    #[must_use]
+    pub fn stored(&self) -> Self {
+        self.clone().with_operation(Operation::Check).with_block_for(Nanos::ZERO)
+    }
+
+    /// Whether both are [stored](Self::stored) alike.
+    #[must_use]
+    pub fn counts_like(&self, other: &Self) -> bool {
+        (&self.algorithm, self.n, self.period, self.billing_day)
+            == (&other.algorithm, other.n, other.period, other.billing_day)
+    }
+
+    /// Whether a program that ignores operations, lockouts and billing days would count wrongly under it.
+    #[must_use]
+    pub const fn needs_options(&self) -> bool {
+        !matches!(self.operation, Operation::Check | Operation::CheckWithin(_))
+            || self.block_for().is_some()
+            || self.billing_day.is_some()
+    }
+
+    /// What a shard does with a demand under this limit. [`Self::decide`] and [`Self::acquire`] always check.
+    #[must_use]
+    pub const fn operation(&self) -> Operation {
+        self.operation
+    }
+
+    /// How long a shard locks a key out after refusing it.
+    #[must_use]
+    pub const fn block_for(&self) -> Option<Nanos> {
+        if self.block_for.0 == 0 { None } else { Some(self.block_for) }
+    }
+
+    /// The day on which a monthly quota renews, if that is not the first.
+    #[must_use]
+    pub const fn billing_day(&self) -> Option<u8> {
+        self.billing_day
     }
 
     /// How it counts.

@@ -59,7 +59,7 @@ impl Share {
     /// burst and counts are. `None`: nothing is left of it, or it is a shaper, whose turns can't be shared out.
     #[must_use]
     pub fn scale(self, limit: &Limit) -> Option<Limit> {
-        match limit.algorithm() {
+        let scaled = match limit.algorithm() {
             Algorithm::TokenBucket { burst } => {
                 self.bucket(limit, Algorithm::TokenBucket { burst: self.floor(*burst) })
             }
@@ -71,7 +71,8 @@ impl Share {
                 let n = Some(self.floor(limit.n())).filter(|&n| n > 0)?;
                 Limit::new(limit.algorithm().clone(), n, limit.period()).ok()
             }
-        }
+        };
+        scaled.map(|scaled| scaled.with_options_of(limit))
     }
 
     /// n·parts a period·of, which loses nothing; where that doesn't fit, ⌊n·parts/of⌋ a period.

@@ -93,6 +93,16 @@ impl LogState {
         taken
     }
 
+    /// Moves the units of the oldest entry into the next one.
+    pub(crate) fn merge_oldest(&mut self) {
+        let units = self.take(0, u64::MAX);
+        if let Some((_, held)) = self.entries.front_mut() {
+            let added = units.min(u64::MAX - *held);
+            *held += added;
+            self.sum += u128::from(added);
+        }
+    }
+
     pub(crate) fn drop_oldest(&mut self) {
         if let Some((_, units)) = self.entries.pop_front() {
             self.sum -= u128::from(units);

@@ -1,7 +1,7 @@
 //! Commands, one by one: look for a remembered reply, decide, commit, remember, sweep a little.
 
-use leasehold_limit::{Limit, State};
-use leasehold_model::{Key, RequestId, Stamp, TenantId};
+use leasehold_limit::{Limit, Operation, State};
+use leasehold_model::{Key, Nanos, RequestId, Stamp, TenantId};
 
 use crate::evaluate::{Evaluation, Numbers, Touched};
 use crate::hash::{fingerprint_acquire, fingerprint_refund};
@@ -13,6 +13,10 @@ use crate::{Acquire, Command, LimitSpec, Refund, RefundItem, Refusal, Reply, Res
 /// Expired replies dropped, and keys whose leases ended looked at, with each command, which adds one at most: a backlog
 /// shrinks, and no command pays for all of it.
 const EXPIRE_PER_COMMAND: usize = 16;
+
+/// A part that another shard has refused is remembered only while its tenant uses less than one in this many of its reply
+/// slots. That reply merely keeps a retry's figures the same, and a flood of refusals must not fill a shared limit's shard.
+const REFUSED_ELSEWHERE_DIVISOR: u32 = 8;
 
 /// An acquire that has no reply yet.
 pub(crate) struct Open {
@@ -41,7 +45,7 @@ impl Shard {
         if self.too_many(acquire.demands.len()) || acquire.demands.iter().any(|d| d.ask.min > d.ask.max) {
             return refused(Refusal::Malformed);
         }
-        let fingerprint = acquire.id.map_or(0, |_| fingerprint_acquire(acquire));
+        let fingerprint = acquire.id.map_or(0, |_| fingerprint_acquire(limits, acquire));
         if let Some(id) = acquire.id
             && let Some(reply) = self.replies.recall(id, fingerprint, at, self.bounds.retry_window)
         {
@@ -51,8 +55,7 @@ impl Shard {
         if let Some(id) = acquire.id
             && acquire.demands.iter().any(|demand| !demand.ask.is_peek())
         {
-            let spec = usize::try_from(acquire.demands[0].limit).ok().and_then(|i| limits.get(i));
-            let Some(spec) = spec else { return refused(Refusal::Malformed) };
+            let Some(spec) = acquire.demands[0].spec(limits) else { return refused(Refusal::Malformed) };
             // Whoever keeps count has few open at a time, and is not to suffer from those who make ids up.
             if acquire.remember_denial && self.replies_full(spec.tenant, acquire.demands.len()) {
                 return refused(Refusal::RepliesFull(spec.tenant));
@@ -61,11 +64,20 @@ impl Shard {
         }
         match self.evaluate(limits, &acquire.demands, at) {
             Ok(evaluation) => {
-                let kept = evaluation.acquired.admitted || acquire.remember_denial;
-                Ok(Open { evaluation, remember: remember.filter(|_| kept) })
+                let has_effect = evaluation.acquired.admitted || !evaluation.touched.is_empty();
+                let remember = remember
+                    .filter(|&(_, _, tenant)| has_effect || self.keeps_denial(limits, acquire, tenant));
+                Ok(Open { evaluation, remember })
             }
             Err(refusal) => refused(refusal),
         }
+    }
+
+    fn keeps_denial(&self, limits: &[LimitSpec], acquire: &Acquire, tenant: TenantId) -> bool {
+        let elsewhere =
+            acquire.demands.last().is_some_and(|last| last.operation(limits) == Operation::BindRefused);
+        let spare = self.bounds.replies_per_tenant_max / REFUSED_ELSEWHERE_DIVISOR;
+        acquire.remember_denial && (!elsewhere || self.replies.of(tenant) < spare)
     }
 
     fn acquire(&mut self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Reply {
@@ -73,9 +85,12 @@ impl Shard {
             Ok(open) => open,
             Err(reply) => return reply,
         };
-        let Evaluation { acquired, touched } = open.evaluation;
+        let Evaluation { acquired, touched, lockouts } = open.evaluation;
         for touched in touched {
             self.commit(limits, touched, at);
+        }
+        for (key, asked) in lockouts {
+            self.lock_out(key, &limits[asked], at);
         }
         let reply = Reply::Acquired(acquired);
         if let Some((id, fingerprint, tenant)) = open.remember {
@@ -98,7 +113,8 @@ impl Shard {
                 self.table.put(key, id, state);
             }
             Numbers::Asked(asked) => {
-                let id = self.limits.take(&Under { spec: limits[asked].clone(), carried });
+                let spec = LimitSpec { limit: limits[asked].limit.stored(), ..limits[asked] };
+                let id = self.limits.take(&Under { spec, carried });
                 if let Some(before) = self.table.put(key, id, state) {
                     self.limits.release(before);
                 }
@@ -115,6 +131,9 @@ impl Shard {
         let fingerprint = fingerprint_refund(refund);
         if let Some(reply) = self.replies.recall(refund.id, fingerprint, at, self.bounds.retry_window) {
             return reply;
+        }
+        if let Some(item) = refund.items.first() {
+            self.replies.revoke(Refund::rollback_id(refund.id), item.charged_at);
         }
         let Some(tenant) = refund.items.iter().find_map(|item| self.tenant_of(item.key, at)) else {
             return Reply::Refunded(vec![0; refund.items.len()]);
@@ -152,7 +171,9 @@ impl Shard {
         }
         let mut held: u32 = 0;
         for &key in &reset.keys {
-            held = held.saturating_add(u32::from(self.tenant_of(key, at).is_some()));
+            let locked = self.locked_for(key, Nanos::MAX, at).is_some();
+            held = held.saturating_add(u32::from(locked || self.tenant_of(key, at).is_some()));
+            self.unlock(key);
             let Some(id) = self.table.get(key).map(|counter| counter.limit) else { continue };
             self.ledger.drop_ended(key, at);
             let out = self.ledger.out(key, at);
@@ -223,7 +244,7 @@ impl Shard {
 
 impl Open {
     pub(crate) fn changes_nothing(&self) -> bool {
-        self.evaluation.touched.is_empty() && self.remember.is_none()
+        self.evaluation.touched.is_empty() && self.evaluation.lockouts.is_empty() && self.remember.is_none()
     }
 
     pub(crate) fn into_reply(self) -> Reply {

@@ -1,7 +1,7 @@
 //! What a shard is told and what it answers.
 
 use leasehold_lease::{LeaseAsk, Leased};
-use leasehold_limit::{Ask, Decision, Limit};
+use leasehold_limit::{Ask, Decision, Limit, Operation};
 use leasehold_model::{Key, RequestId, RulesVersion, Stamp, TenantId};
 
 /// Many commands that one log entry carries. They share `limits`, so that each carries its numbers at the cost of an index.
@@ -40,14 +40,14 @@ pub struct LimitSpec {
     /// A counter of an older rule set is carried over as of then, so that answers don't depend on when it is asked first.
     /// Not earlier than its own last change, though, nor later than now.
     pub since: Stamp,
-    /// The numbers.
+    /// The numbers, and the [`Operation`] of the demands that refer to them.
     pub limit: Limit,
 }
 
 impl LimitSpec {
     /// Whether both are one rule set's numbers for one tenant, whoever says since when.
     pub(crate) fn same_numbers(&self, other: &Self) -> bool {
-        self.version == other.version && self.tenant == other.tenant && self.limit == other.limit
+        self.version == other.version && self.tenant == other.tenant && self.limit.counts_like(&other.limit)
     }
 }
 
@@ -76,6 +76,14 @@ pub struct Acquire {
     pub demands: Vec<Demand>,
 }
 
+impl Acquire {
+    /// A hash of its counters and costs. A request id is bound to it.
+    #[must_use]
+    pub fn digest(&self, limits: &[LimitSpec]) -> u64 {
+        crate::hash::fingerprint_acquire(limits, self)
+    }
+}
+
 /// An ask of one counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Demand {
@@ -89,6 +97,20 @@ pub struct Demand {
     pub shadow: bool,
 }
 
+impl Demand {
+    /// Its limit among those of its batch. `None` in a malformed command.
+    #[must_use]
+    pub fn spec<'a>(&self, limits: &'a [LimitSpec]) -> Option<&'a LimitSpec> {
+        limits.get(usize::try_from(self.limit).ok()?)
+    }
+
+    /// What it does to its counter.
+    #[must_use]
+    pub fn operation(&self, limits: &[LimitSpec]) -> Operation {
+        self.spec(limits).map_or(Operation::Check, |spec| spec.limit.operation())
+    }
+}
+
 /// Gives back what an acquire took.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refund {
@@ -96,6 +118,15 @@ pub struct Refund {
     pub id: RequestId,
     /// What comes back.
     pub items: Vec<RefundItem>,
+}
+
+impl Refund {
+    /// The id of the refund that rolls back the acquire with this id, and the reverse. A refund under it also revokes the
+    /// acquire's cached reply, so that no retry is admitted by a charge that was returned.
+    #[must_use]
+    pub const fn rollback_id(id: RequestId) -> RequestId {
+        RequestId { session: id.session ^ u128::from_be_bytes(*b"rollback-request"), ..id }
+    }
 }
 
 /// Units of one counter that come back.

@@ -4,11 +4,12 @@
 //! fresh one counts as absent, so whether the sweep has been there yet changes no answer. Fresh is what its own numbers
 //! say, since the sweep knows no others.
 
-use leasehold_limit::{Ask, Decision, State};
+use leasehold_limit::{Ask, Decision, Operation, RetryAfter, State};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, Stamp, TenantId};
 
 use crate::intern::Under;
+use crate::lockout::locked;
 use crate::table::Held;
 use crate::{Acquired, Demand, LimitSpec, Refusal, Shard};
 
@@ -16,8 +17,10 @@ use crate::{Acquired, Demand, LimitSpec, Refusal, Shard};
 #[derive(Debug)]
 pub(crate) struct Evaluation {
     pub(crate) acquired: Acquired,
-    /// What to store, one for each distinct counter. Empty when nothing was admitted.
+    /// What to store, one for each distinct counter. Of a refused request, only what its unconditional demands changed.
     pub(crate) touched: Vec<Touched>,
+    /// Counters whose lockout starts now, each with the index of its limit.
+    pub(crate) lockouts: Vec<(Key, usize)>,
 }
 
 /// One counter as the acquire would leave it.
@@ -36,6 +39,13 @@ pub(crate) struct Touched {
     enforced: bool,
 }
 
+impl Touched {
+    fn note_grant(&mut self, demand: &Demand, decision: &Decision) {
+        self.changed |= decision.granted > 0;
+        self.enforced |= decision.granted > 0 && !demand.shadow;
+    }
+}
+
 /// Where the numbers that decide are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Numbers {
@@ -51,10 +61,11 @@ struct Evaluator<'a> {
     limits: &'a [LimitSpec],
     at: Stamp,
     touched: Vec<Touched>,
+    lockouts: Vec<(Key, usize)>,
 }
 
 impl Shard {
-    /// Decides every demand in order, each after the ones before it; all are taken or none.
+    /// Decides every demand in order, each after the ones before it; all are taken or none, except for unconditional ones.
     pub(crate) fn evaluate(
         &self,
         limits: &[LimitSpec],
@@ -62,9 +73,13 @@ impl Shard {
         at: Stamp,
     ) -> Result<Evaluation, Refusal> {
         let touched = Vec::with_capacity(demands.len());
-        let mut evaluator = Evaluator { shard: self, limits, at, touched };
+        let mut evaluator = Evaluator { shard: self, limits, at, touched, lockouts: Vec::new() };
+        let (demands, mut admitted) = match demands.split_last() {
+            Some((last, rest)) if last.operation(limits) == Operation::Bind => (rest, true),
+            Some((last, rest)) if last.operation(limits) == Operation::BindRefused => (rest, false),
+            Some(_) | None => (demands, true),
+        };
         let mut decisions = Vec::with_capacity(demands.len());
-        let mut admitted = true;
         for demand in demands {
             let decision = evaluator.demand(demand)?;
             admitted &= decision.allowed || demand.shadow;
@@ -76,7 +91,8 @@ impl Shard {
         } else {
             evaluator.take_back(demands, &mut decisions)?;
         }
-        Ok(Evaluation { acquired: Acquired { admitted, at, decisions }, touched: evaluator.touched })
+        let Evaluator { touched, lockouts, .. } = evaluator;
+        Ok(Evaluation { acquired: Acquired { admitted, at, decisions }, touched, lockouts })
     }
 
     /// The counter as a command finds it at `at`, under the numbers that hold for it. Leases that have ended by then are
@@ -109,7 +125,7 @@ impl Shard {
             return Touched { state, numbers: Numbers::Stored(counter.limit), ..stored };
         }
         let mut state = held.into_owned();
-        if under.limit == spec.limit {
+        if under.limit.counts_like(&spec.limit) {
             return Touched { state: Some(state), ..stored };
         }
         spec.limit.carry_over_beside(&under.limit, &mut state, takes_hold(under, spec, at), out);
@@ -147,12 +163,48 @@ impl<'a> Evaluator<'a> {
                 self.touched.len() - 1
             }
         };
+        let operation = spec.limit.operation();
+        let Some(block_for) = spec.limit.block_for().filter(|_| operation != Operation::Refund) else {
+            return Ok(self.perform(i, demand, operation));
+        };
+        if let Some(left) = self.shard.locked_for(demand.key, block_for, self.at) {
+            // An uncharged demand still gets the retry time of its own cost.
+            let misfit = operation == Operation::Check && !self.decide(i, demand.ask).allowed;
+            let ask = if misfit || operation.is_unconditional() { demand.ask } else { Ask::PEEK };
+            return Ok(locked(self.perform(i, &Demand { ask, ..*demand }, operation), left));
+        }
+        let decision = self.perform(i, demand, operation);
+        if demand.ask.is_peek() || !matches!(decision.retry_after, Some(RetryAfter::In(_))) {
+            return Ok(decision);
+        }
+        self.lockouts.push((demand.key, asked));
+        Ok(locked(decision, block_for))
+    }
+
+    fn perform(&mut self, i: usize, demand: &Demand, operation: Operation) -> Decision {
+        if operation == Operation::Check {
+            return self.check(i, demand);
+        }
+        let (limit, at) = (&self.spec(self.touched[i].numbers).limit, self.at);
+        let out = self.shard.ledger.out(demand.key, at);
+        let decision = limit.perform(operation, self.owned(i), at, demand.ask, out);
+        let touched = &mut self.touched[i];
+        if operation.is_unconditional() {
+            // Never `enforced`: a counter without room must not keep the usage of the others from being recorded.
+            touched.changed |= !demand.ask.is_peek() && (touched.stored || operation != Operation::Refund);
+        } else {
+            touched.note_grant(demand, &decision);
+        }
+        decision
+    }
+
+    /// Defers the charge, so that a wide state is not copied.
+    fn check(&mut self, i: usize, demand: &Demand) -> Decision {
         let decision = self.decide(i, demand.ask);
         let touched = &mut self.touched[i];
         touched.taken = decision.granted;
-        touched.changed |= decision.granted > 0;
-        touched.enforced |= decision.granted > 0 && !demand.shadow;
-        Ok(decision)
+        touched.note_grant(demand, &decision);
+        decision
     }
 
     /// A second demand on a counter finds it as the first leaves it, and may bring newer numbers.
@@ -165,7 +217,7 @@ impl<'a> Evaluator<'a> {
         let (old, at) = (under.limit.clone(), self.at);
         let out = self.shard.ledger.out(self.touched[i].key, at);
         let state = self.owned(i);
-        if old != spec.limit {
+        if !old.counts_like(&spec.limit) {
             spec.limit.carry_over_beside(&old, state, at, out);
             self.touched[i].carried = carried_at(at);
         }
@@ -234,17 +286,25 @@ impl<'a> Evaluator<'a> {
         Ok(())
     }
 
-    /// Nothing is taken: a demand that would have fitted shows its counter as it stays.
+    /// The request is refused: only unconditional demands apply. Another that would have fitted shows its counter as it
+    /// stays.
     fn take_back(&mut self, demands: &[Demand], decisions: &mut [Decision]) -> Result<(), Refusal> {
+        let mut unconditional = Vec::new();
         for (demand, decision) in demands.iter().zip(decisions) {
-            if decision.granted > 0 {
+            if demand.operation(self.limits).is_unconditional() {
+                decision.granted = 0;
+                unconditional.push(demand);
+            } else if decision.granted > 0 {
                 self.touched.clear();
                 let untouched = self.demand(&Demand { ask: Ask::PEEK, ..*demand })?;
                 *decision = nothing_granted(*decision, untouched);
             }
         }
         self.touched.clear();
-        Ok(())
+        for demand in unconditional {
+            self.demand(demand)?;
+        }
+        self.fit_bounds(&[], &mut [])
     }
 
     fn owned(&mut self, i: usize) -> &mut State {

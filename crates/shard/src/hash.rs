@@ -7,7 +7,7 @@ use std::hash::Hasher as _;
 
 use leasehold_lease::Leased;
 use leasehold_lease::ledger::{HolderRecord, LeaseRecord, LedgerRecord, SlotRecord, Totals};
-use leasehold_limit::{Algorithm, CalendarUnit, Decision, RetryAfter, State, Window};
+use leasehold_limit::{Algorithm, CalendarUnit, Decision, Operation, RetryAfter, State, Window};
 use leasehold_model::{Key, RequestId, Stamp};
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
@@ -59,7 +59,7 @@ pub fn checksum(bytes: &[u8]) -> u64 {
 
 /// What an acquire asks of which counters. Not its numbers, and not which demands are shadows: a retry after a change of
 /// rules is still the same request, and gets the answer it had, as long as the same counters stand in it.
-pub(crate) fn fingerprint_acquire(acquire: &Acquire) -> u64 {
+pub(crate) fn fingerprint_acquire(limits: &[LimitSpec], acquire: &Acquire) -> u64 {
     let mut feed = Feed::new();
     feed.u64(0);
     feed.len(acquire.demands.len());
@@ -67,6 +67,14 @@ pub(crate) fn fingerprint_acquire(acquire: &Acquire) -> u64 {
         feed.key(demand.key);
         feed.u64(demand.ask.min);
         feed.u64(demand.ask.max);
+    }
+    // The caller chooses these two; the other operations follow from the rules.
+    for (index, demand) in acquire.demands.iter().enumerate() {
+        let operation = demand.operation(limits);
+        if matches!(operation, Operation::Report | Operation::Refund) {
+            feed.len(index);
+            feed.u64(u64::from(operation == Operation::Refund));
+        }
     }
     feed.0.finish()
 }
@@ -137,7 +145,11 @@ fn feed_spec(feed: &mut Feed, spec: &LimitSpec) {
         Algorithm::Shaper { queue } => [2, *queue].map(|n| feed.u64(n)),
         Algorithm::FixedWindow(Window::Epoch) => [3, 0].map(|n| feed.u64(n)),
         Algorithm::FixedWindow(Window::Calendar { unit, zone }) => {
-            let fed = [4, unit_number(*unit)].map(|n| feed.u64(n));
+            let fed = spec
+                .limit
+                .billing_day()
+                .map_or([4, unit_number(*unit)], |day| [7, u64::from(day)])
+                .map(|n| feed.u64(n));
             feed.bytes(zone.name().as_bytes());
             fed
         }

@@ -14,6 +14,7 @@ mod hash;
 mod intern;
 mod lease;
 mod lent;
+mod lockout;
 mod pack;
 mod replies;
 mod snapshot;

@@ -92,6 +92,17 @@ impl Replies {
         self.next = self.next.wrapping_add(1);
     }
 
+    /// Marks the acquire under `id` as not admitted, if it is the one that was charged at `charged_at`. Its decisions stay,
+    /// so that a retry can be given the first answer.
+    pub(crate) fn revoke(&mut self, id: RequestId, charged_at: Stamp) {
+        let remembered = self.places.get(&id).and_then(|place| self.oldest_first.get_mut(place));
+        if let Some(Remembered { reply: Reply::Acquired(acquired), .. }) = remembered
+            && acquired.at == charged_at
+        {
+            acquired.admitted = false;
+        }
+    }
+
     /// Drops up to `most` replies whose window has passed.
     pub(crate) fn expire(&mut self, at: Stamp, window: Nanos, most: usize) {
         for _ in 0..most {

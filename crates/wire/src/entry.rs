@@ -11,7 +11,7 @@ use leasehold_model::{Nanos, RulesVersion, Stamp, TenantId, TraceContext};
 use leasehold_shard::{Batch, Bounds, LimitSpec, Reply};
 use prost::{DecodeError, Message as _};
 
-use crate::limit::LimitProtoError;
+use crate::limit::{LimitProtoError, options};
 use crate::proto::leasehold::storage::v1 as storage;
 use crate::proto::leasehold::v1;
 use crate::reply;
@@ -196,6 +196,7 @@ pub(crate) fn limits_to_proto(limits: &[LimitSpec]) -> Vec<storage::LimitSpec> {
         version: spec.version.0,
         since: spec.since.0,
         limit: Some(v1::Limit::from(&spec.limit)),
+        options: options::to_proto(&spec.limit),
     };
     limits.iter().map(spec).collect()
 }
@@ -204,7 +205,8 @@ pub(crate) fn limits_from_proto(limits: &[storage::LimitSpec]) -> Result<Vec<Lim
     let spec = |(index, proto): (usize, &storage::LimitSpec)| {
         let absent = EntryError::Absent { list: "limits", index, field: "limit" };
         let limit = proto.limit.as_ref().ok_or(absent)?;
-        let limit = Limit::try_from(limit).map_err(|error| EntryError::Limit { index, error })?;
+        let limit = Limit::try_from(limit).and_then(|limit| options::apply(limit, proto.options));
+        let limit = limit.map_err(|error| EntryError::Limit { index, error })?;
         let (tenant, version) = (TenantId(proto.tenant), RulesVersion(proto.version));
         Ok(LimitSpec { tenant, version, since: Stamp(proto.since), limit })
     };

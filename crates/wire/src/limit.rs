@@ -1,5 +1,7 @@
 //! A limit's numbers between `leasehold.v1.Limit` and [`Limit`].
 
+pub(crate) mod options;
+
 use leasehold_limit::{Algorithm, CalendarUnit, Limit, LimitError, Window, Zone};
 use leasehold_model::Nanos;
 
@@ -24,6 +26,12 @@ pub enum LimitProtoError {
     /// The numbers don't make a limit.
     #[error("{0}")]
     Limit(#[from] LimitError),
+    /// An operation that this version doesn't know.
+    #[error("options.operation: {0} is unknown; upgrade this node")]
+    Operation(i32),
+    /// A billing day that is no day, or on a limit that is no calendar month.
+    #[error("options.billing_day: {0} is invalid; use 1 to 31, on a fixed window of one calendar month")]
+    BillingDay(u32),
 }
 
 impl From<&Limit> for v1::Limit {

@@ -14,7 +14,7 @@ use leasehold_shard::{LimitSpec, Snapshot, Under};
 use prost::{DecodeError, Message as _};
 
 use crate::envelope;
-use crate::limit::LimitProtoError;
+use crate::limit::{LimitProtoError, options};
 use crate::proto::leasehold::storage::v1 as storage;
 use crate::proto::leasehold::v1;
 
@@ -154,6 +154,7 @@ fn under_to_proto(under: &Under) -> storage::Under {
         tenant: under.spec.tenant.0,
         version: under.spec.version.0,
         limit: Some(v1::Limit::from(&under.spec.limit)),
+        options: options::to_proto(&under.spec.limit),
         carried: under.carried.0,
         since: under.spec.since.0,
     }
@@ -162,7 +163,8 @@ fn under_to_proto(under: &Under) -> storage::Under {
 fn under_from_proto(index: usize, proto: &storage::Under) -> Result<Under, SnapshotError> {
     let absent = SnapshotError::Absent { list: "limits", index, field: "limit" };
     let limit = proto.limit.as_ref().ok_or(absent)?;
-    let limit = Limit::try_from(limit).map_err(|error| SnapshotError::Limit { index, error })?;
+    let limit = Limit::try_from(limit).and_then(|limit| options::apply(limit, proto.options));
+    let limit = limit.map_err(|error| SnapshotError::Limit { index, error })?;
     let (tenant, version) = (TenantId(proto.tenant), RulesVersion(proto.version));
     let spec = LimitSpec { tenant, version, since: Stamp(proto.since), limit };
     Ok(Under { spec, carried: Stamp(proto.carried) })

@@ -4,12 +4,14 @@
 //! n/period up to `burst` and draining at n/period down to 0 are the same motion, so one state and one set of functions
 //! serve both, and they can't disagree. Invariant: out ≤ used ≤ burst, where `out` is what leases hold: what they may
 //! spend doesn't refill. (After a burst was lowered below it, used = out > burst, until the leases end.)
+//! Only reported usage takes `used` beyond both. That is debt: it drains like any usage and is never clipped.
 
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Nanos, Stamp};
 
 use super::parts::{Rate, rescale_ceil};
 use super::{Counting, Want};
+use crate::policy::FULL_REFILL_MAX;
 use crate::{BucketState, Decision, Out, RetryAfter};
 
 /// The numbers of one bucket, of either name.
@@ -32,7 +34,8 @@ impl Bucket {
 
     /// Time until at most `target` of `used` parts are left.
     fn until(self, target: u128, used: u128, at: Stamp, out: Out<'_>) -> Nanos {
-        self.rate.time_to_reach(target, (used, self.capacity()), at, out)
+        let clipped_to = if self.is_in_debt(used, out.units()) { used } else { self.capacity() };
+        self.rate.time_to_reach(target, (used, clipped_to), at, out)
     }
 
     /// Time until `cost` (at most `burst`) units fit beside `used` parts.
@@ -46,12 +49,30 @@ impl Bucket {
         used.min(self.capacity().max(out)).max(out)
     }
 
+    fn is_in_debt(self, used: u128, out: u64) -> bool {
+        used > self.capacity().max(self.rate.parts(out))
+    }
+
+    /// What is used, bounded so that the time to repay a debt fits the time line.
+    fn repayable(self, used: u128, out: u64) -> u128 {
+        used.min((FULL_REFILL_MAX + 1) * u128::from(self.rate.n)).max(self.rate.parts(out))
+    }
+
+    /// Ends the lease of `units`, of which `credited` were not spent; `out` are still out.
+    fn release(self, state: &mut BucketState, units: u64, credited: u64, out: u64) {
+        let in_debt = self.is_in_debt(state.used, out.saturating_add(units));
+        let used = state.used.saturating_sub(self.rate.parts(credited));
+        state.used = if in_debt { used } else { self.clipped(used, out) };
+    }
+
     /// Takes over a state that `old` numbers kept: what is used stays used, clipped to the new burst. A begun part is
     /// counted whole, so a change of period can't mint.
     pub(super) fn change(self, old: Self, state: &mut BucketState, at: Stamp, out: u64) {
         let (used, at) = old.used(state, at, out);
+        let in_debt = old.is_in_debt(used, out);
         let used = rescale_ceil(used, old.rate.period, self.rate.period);
-        *state = BucketState { used: self.clipped(used, out), at };
+        let used = if in_debt { self.repayable(used, out) } else { self.clipped(used, out) };
+        *state = BucketState { used, at };
     }
 }
 
@@ -89,6 +110,12 @@ impl Counting for Bucket {
         *state = BucketState { used: charged.min(self.capacity().max(used)), at };
     }
 
+    fn record(&self, state: &mut BucketState, at: Stamp, cost: u64) {
+        let (used, at) = self.used(state, at, 0);
+        let recorded = self.repayable(used.saturating_add(self.rate.parts(cost)), 0);
+        *state = BucketState { used: recorded.max(used), at };
+    }
+
     /// Credits what hasn't been refilled since the charge. Without the charge at least that much more would be there
     /// now: the difference it made can shrink by refilling only, and refilling takes n parts a nanosecond at most.
     fn refund(&self, state: &mut BucketState, at: Stamp, cost: u64, charged_at: Stamp, out: u64) -> u64 {
@@ -115,13 +142,13 @@ impl Counting for Bucket {
     }
 
     /// From now on they drain like any other.
-    fn spent(&self, state: &mut BucketState, _at: Stamp, _units: u64, out: u64) {
-        state.used = self.clipped(state.used, out);
+    fn spent(&self, state: &mut BucketState, _at: Stamp, units: u64, out: u64) {
+        self.release(state, units, 0, out);
     }
 
     /// Credits all of it, however long it was out: nothing was refilled in its stead.
     fn returned(&self, state: &mut BucketState, _at: Stamp, units: u64, _granted_at: Stamp, out: u64) {
-        state.used = self.clipped(state.used.saturating_sub(self.rate.parts(units)), out);
+        self.release(state, units, units, out);
     }
 
     fn fresh_at(&self, state: &BucketState) -> Stamp {

@@ -19,17 +19,35 @@ const NANOS: u64 = 1_000_000_000;
 
 /// The calendar window that `at` lies in.
 pub(super) fn bounds(unit: CalendarUnit, zone: &TimeZone, at: Stamp) -> Bounds {
-    let second = i64::try_from(at.0 / NANOS).expect("2^64 ns are fewer than 2^63 s");
-    let (start, end) = match unit {
+    let second = second_of(at);
+    let window = match unit {
         CalendarUnit::Minute => clock_window(zone, second, 60),
         CalendarUnit::Hour => clock_window(zone, second, 3_600),
         CalendarUnit::Day | CalendarUnit::Week | CalendarUnit::Month | CalendarUnit::Year => {
-            date_window(unit, zone, second)
+            date_window(zone, second, |date| first_date(unit, date), |first| next_date(unit, first))
         }
     };
+    seen_from(at, window)
+}
+
+/// The month that `at` lies in, when months begin on `day`, or on their last day if they are shorter.
+pub(super) fn billing_month(day: u8, zone: &TimeZone, at: Stamp) -> Bounds {
+    let renewal = |date: Date, months_later: i64| {
+        let first = date.first_of_month().saturating_add(months_later.months());
+        first.saturating_add((i64::from(day) - 1).days()).min(first.last_of_month())
+    };
+    let latest = |date| renewal(date, if date < renewal(date, 0) { -1 } else { 0 });
+    seen_from(at, date_window(zone, second_of(at), latest, |first| renewal(first, 1)))
+}
+
+fn second_of(at: Stamp) -> i64 {
+    i64::try_from(at.0 / NANOS).expect("2^64 ns are fewer than 2^63 s")
+}
+
+fn seen_from(at: Stamp, (start, end): (i64, i64)) -> Bounds {
     // A window that began before the epoch is cut there: no stamp lies in the part that is lost.
     let start = u64::try_from(start).unwrap_or(0) * NANOS;
-    let whole = u64::try_from(end - second).expect("a window ends after every second in it");
+    let whole = u64::try_from(end - second_of(at)).expect("a window ends after every second in it");
     Bounds { start: Stamp(start), left: Nanos(whole * NANOS - at.0 % NANOS) }
 }
 
@@ -46,16 +64,21 @@ fn clock_window(zone: &TimeZone, second: i64, size: i64) -> (i64, i64) {
 }
 
 /// Seconds at which the day, week, month or year of `second` begins and ends.
-fn date_window(unit: CalendarUnit, zone: &TimeZone, second: i64) -> (i64, i64) {
+fn date_window(
+    zone: &TimeZone,
+    second: i64,
+    first_of: impl Fn(Date) -> Date,
+    next: impl Fn(Date) -> Date,
+) -> (i64, i64) {
     let local = zone.to_offset(timestamp(second)).to_datetime(timestamp(second)).date();
-    let first = first_date(unit, local);
-    let after = next_date(unit, first);
+    let first = first_of(local);
+    let after = next(first);
     let (start, end) = (midnight(zone, first), midnight(zone, after));
     // Where a step of the clock crosses midnight the date runs ahead of, or back behind, the boundary that counts.
     if second >= end {
-        (end, midnight(zone, next_date(unit, after)))
+        (end, midnight(zone, next(after)))
     } else if second < start {
-        (midnight(zone, first_date(unit, first.saturating_sub(1.day()))), start)
+        (midnight(zone, first_of(first.saturating_sub(1.day()))), start)
     } else {
         (start, end)
     }

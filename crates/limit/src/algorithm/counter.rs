@@ -162,6 +162,13 @@ impl Counting for Counter {
         credit
     }
 
+    fn credit(&self, state: &mut CounterState, at: Stamp, units: u64, out: u64) {
+        *state = self.view_beside(state, at, out).state;
+        let of_current = units.min(state.current - out);
+        state.current -= of_current;
+        state.previous = state.previous.saturating_sub(units - of_current);
+    }
+
     fn lease_max(&self, at: Stamp) -> Option<Nanos> {
         Some(Nanos(self.period - 1 - at.0 % self.period))
     }

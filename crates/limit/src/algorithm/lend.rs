@@ -9,10 +9,11 @@
 use leasehold_model::{Nanos, Stamp};
 
 use super::{Counting, Kind, Want, with};
-use crate::{Algorithm, Ask, Decision, Limit, Out, State};
+use crate::{Algorithm, Ask, Decision, Limit, Operation, Out, State};
 
 impl Limit {
-    /// Whether units of it can be out on leases. A shaper's can't: it tells each unit its turn.
+    /// Whether units of it can be out on leases. A shaper's can't: it tells each unit its turn. Lockouts and
+    /// operations other than a check need the owner too.
     #[must_use]
     pub const fn lends(&self) -> bool {
         match self.algorithm() {
@@ -21,7 +22,9 @@ impl Limit {
             | Algorithm::LeakyBucket { .. }
             | Algorithm::FixedWindow(_)
             | Algorithm::SlidingLog
-            | Algorithm::SlidingCounter => true,
+            | Algorithm::SlidingCounter => {
+                matches!(self.operation(), Operation::Check) && self.block_for().is_none()
+            }
         }
     }
 

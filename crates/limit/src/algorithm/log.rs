@@ -132,6 +132,23 @@ impl Counting for Log {
         }
     }
 
+    /// Keeps at most n entries by merging the oldest into the next. The newest n fill the limit by themselves, so the
+    /// merge delays no admission.
+    fn record(&self, state: &mut LogState, at: Stamp, cost: u64) {
+        self.charge(state, at, cost);
+        if u64::try_from(state.entries().len()).is_ok_and(|entries| entries > self.n.max(1)) {
+            state.merge_oldest();
+        }
+    }
+
+    fn credit(&self, state: &mut LogState, _at: Stamp, mut units: u64, _out: u64) {
+        while units > 0
+            && let Some(newest) = state.entries().len().checked_sub(1)
+        {
+            units -= state.take(newest, units);
+        }
+    }
+
     fn in_use(&self, state: &LogState, at: Stamp, out: u64) -> (u64, Stamp) {
         let at = Self::now(state, at);
         (u64::try_from(self.used(state, at) + u128::from(out)).unwrap_or(u64::MAX), at)

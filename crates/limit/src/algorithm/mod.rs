@@ -9,6 +9,7 @@ mod counter;
 mod lend;
 mod log;
 mod parts;
+mod perform;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -39,6 +40,15 @@ trait Counting {
         decision
     }
     fn refund(&self, state: &mut Self::State, at: Stamp, cost: u64, charged_at: Stamp, out: u64) -> u64;
+    /// Charges a cost that need not fit. The default suits algorithms whose charge is not clipped, and the shaper, which
+    /// has no debt: it stops at a full queue.
+    fn record(&self, state: &mut Self::State, at: Stamp, cost: u64) {
+        self.charge(state, at, cost);
+    }
+    /// Removes up to `units` of usage, newest first, whenever they were charged.
+    fn credit(&self, state: &mut Self::State, at: Stamp, units: u64, out: u64) {
+        self.refund(state, at, units, at, out);
+    }
     fn fresh_at(&self, state: &Self::State) -> Stamp;
     /// Whole units in use, those that are out among them, rounded up, and the stamp they are so at: what another
     /// algorithm takes over.
@@ -142,7 +152,9 @@ impl Limit {
                 Kind::Bucket(Bucket { rate, burst: *burst })
             }
             Algorithm::Shaper { queue } => Kind::Queue(Queue { rate, queue: *queue }),
-            Algorithm::FixedWindow(window) => Kind::Window(Windows { window, period, n }),
+            Algorithm::FixedWindow(window) => {
+                Kind::Window(Windows { window, period, n, billing_day: self.billing_day() })
+            }
             Algorithm::SlidingLog => Kind::Log(Log { n, period: self.period() }),
             Algorithm::SlidingCounter => Kind::Counter(Counter { n, period }),
         }
@@ -196,8 +208,9 @@ impl Limit {
 
     /// Moves `state` from `old` numbers to these at `at`: what is used stays used, clipped to the new capacity.
     ///
-    /// A bucket or queue that held more than the new capacity is full, not in debt; counts of windows and logs stay as
-    /// they are, so raising a limit again gives back nothing. Where the old memory can't tell how much of it lies in the
+    /// A bucket or queue that held more than the new capacity is full, unless the bucket was in debt already.
+    /// Counts of windows and logs stay as they are, so raising a limit again gives back nothing.
+    /// Where the old memory can't tell how much of it lies in the
     /// new one's reach (another length of window, another algorithm), all of it does.
     pub fn carry_over(&self, old: &Self, state: &mut State, at: Stamp) {
         self.carry_over_beside(old, state, at, Out::NONE);

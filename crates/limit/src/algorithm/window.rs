@@ -15,6 +15,7 @@ pub(super) struct Windows<'l> {
     pub(super) window: &'l Window,
     pub(super) period: u64,
     pub(super) n: u64,
+    pub(super) billing_day: Option<u8>,
 }
 
 /// The window that a stamp lies in. Its end is told as a length, since it may lie past the last stamp.
@@ -33,7 +34,10 @@ impl Windows<'_> {
                 let elapsed = at.0 % self.period;
                 Bounds { start: Stamp(at.0 - elapsed), left: Nanos(self.period - elapsed) }
             }
-            Window::Calendar { unit, zone } => calendar::bounds(*unit, zone.tz(), at),
+            Window::Calendar { unit, zone } => match self.billing_day {
+                Some(day) => calendar::billing_month(day, zone.tz(), at),
+                None => calendar::bounds(*unit, zone.tz(), at),
+            },
         }
     }
 
@@ -97,7 +101,7 @@ impl Windows<'_> {
     /// Takes over a count that `old` windows kept: it stays if any of its window lies in the new one, since how much of
     /// it does is not known.
     pub(super) fn change(&self, old: &Self, state: &mut WindowState, at: Stamp) {
-        if self.period == old.period && self.window == old.window {
+        if self.period == old.period && self.window == old.window && self.billing_day == old.billing_day {
             return;
         }
         let start = self.bounds(at.max(state.start)).start;

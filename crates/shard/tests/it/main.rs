@@ -5,6 +5,7 @@ mod bounds;
 mod golden;
 mod lease;
 mod lent;
+mod lockout;
 mod model;
 mod refund;
 mod replicas;
@@ -12,6 +13,7 @@ mod retries;
 mod rule_change;
 mod sessions;
 mod traffic;
+mod usage;
 
 use leasehold_limit::{Algorithm, Ask, Limit};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId};

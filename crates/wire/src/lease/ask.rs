@@ -9,6 +9,7 @@ use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId, Trac
 use leasehold_shard::{Demand, LimitSpec, RefundItem, Settled};
 
 use super::{ASKS_MAX, ITEMS_MAX, LeaseProtoError, USAGE_MAX, bounded, limit_from_proto};
+use crate::limit::options;
 use crate::part::{PartError, Problem, each};
 use crate::proto::leasehold::v1 as proto;
 use crate::trace;
@@ -115,7 +116,7 @@ impl AskedLease {
 impl From<Asks> for proto::Asks {
     fn from(asks: Asks) -> Self {
         let mut sessions = Sessions::default();
-        let list = asks.asks.into_iter().map(|ask| ask_to_proto(ask, &mut sessions)).collect();
+        let list = asks.asks.into_iter().map(|ask| ask_to_proto(ask, &asks.limits, &mut sessions)).collect();
         for Settled { session, below } in asks.settled {
             let at = sessions.place(session);
             sessions.list[at].settled_below = below;
@@ -173,6 +174,7 @@ impl From<&AskedLimit> for proto::AskedLimit {
             rules_version: spec.version.0,
             since: spec.since.0,
             limit: Some((&spec.limit).into()),
+            options: options::to_proto(&spec.limit),
             regional: match scope {
                 Scope::Global => false,
                 Scope::Region => true,
@@ -183,16 +185,29 @@ impl From<&AskedLimit> for proto::AskedLimit {
 
 fn asked_limit(index: usize, proto: &proto::AskedLimit) -> Result<AskedLimit, LeaseProtoError> {
     let limit = limit_from_proto(index, proto.limit.as_ref())?;
+    let limit =
+        options::apply(limit, proto.options).map_err(|error| LeaseProtoError::Limit { index, error })?;
     let (tenant, version) = (TenantId(proto.tenant), RulesVersion(proto.rules_version));
     let scope = if proto.regional { Scope::Region } else { Scope::Global };
     Ok(AskedLimit { spec: LimitSpec { tenant, version, since: Stamp(proto.since), limit }, scope })
 }
 
-fn ask_to_proto(Ask { tag, id, budget, trace, what }: Ask, sessions: &mut Sessions) -> proto::Ask {
+fn ask_to_proto(
+    Ask { tag, id, budget, trace, what }: Ask,
+    limits: &[AskedLimit],
+    sessions: &mut Sessions,
+) -> proto::Ask {
     let exact =
         |demands: &[Demand]| proto::ExactDemands { demands: demands.iter().map(demand_to_proto).collect() };
+    let needs_options = |demand: &Demand| {
+        let limit = usize::try_from(demand.limit).ok().and_then(|index| limits.get(index));
+        limit.is_some_and(|limit| limit.spec.limit.needs_options())
+    };
     let ask = match what {
         What::Lease(lease) => Some(Proto::Lease(lease_to_proto(&lease))),
+        What::Acquire(demands) if demands.iter().any(needs_options) => {
+            Some(Proto::AcquireWithOptions(exact(&demands)))
+        }
         What::Acquire(demands) => Some(Proto::Acquire(exact(&demands))),
         What::Preview(demands) => Some(Proto::Preview(exact(&demands))),
         What::Refund(items) => {
@@ -221,7 +236,9 @@ fn ask_from_proto(proto: proto::Ask, sessions: &[u128], positions: usize) -> Res
     let what = match proto.ask {
         None => What::Later,
         Some(Proto::Lease(lease)) => What::Lease(lease_from_proto(&lease, positions)?),
-        Some(Proto::Acquire(exact)) => What::Acquire(demands(&exact.demands, positions, "acquire.demands")?),
+        Some(Proto::Acquire(exact) | Proto::AcquireWithOptions(exact)) => {
+            What::Acquire(demands(&exact.demands, positions, "acquire.demands")?)
+        }
         Some(Proto::Preview(exact)) => What::Preview(demands(&exact.demands, positions, "preview.demands")?),
         Some(Proto::Refund(refund)) => {
             filled(&refund.items, "refund.items")?;

@@ -63,3 +63,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn options_are_absent_by_default_and_invalid_ones_are_named() {
+    let limit = crate::testing::window(5, Nanos::from_secs(60));
+    assert_eq!(options::to_proto(&limit), None);
+    for (operation, billing_day, message) in
+        [(99, 0, "options.operation: 99"), (0, 5, "options.billing_day: 5")]
+    {
+        let invalid = v1::LimitOptions { operation, billing_day, ..v1::LimitOptions::default() };
+        let error = options::apply(limit.clone(), Some(invalid)).unwrap_err().to_string();
+        assert!(error.starts_with(message), "{error}");
+    }
+}

@@ -1,7 +1,7 @@
 //! Random values of the pure crates, for round trips.
 
 use leasehold_lease::{EdgeId, LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk, Usage};
-use leasehold_limit::{Algorithm, Ask, CalendarUnit, Decision, Limit, RetryAfter, Window, Zone};
+use leasehold_limit::{Algorithm, Ask, CalendarUnit, Decision, Limit, Operation, RetryAfter, Window, Zone};
 use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId, TraceContext};
 use leasehold_shard::{
     Acquire, Acquired, Batch, Bounds, Command, Demand, LeaseCommand, LimitSpec, Refund, RefundItem, Refusal,
@@ -21,8 +21,9 @@ pub(crate) fn id() -> impl Strategy<Value = RequestId> {
 
 fn limit() -> impl Strategy<Value = Limit> {
     let zone = prop::sample::select(vec!["UTC", "America/New_York", "Europe/Berlin"]);
-    let calendar = (prop::sample::select(vec![CalendarUnit::Minute, CalendarUnit::Week]), zone)
-        .prop_map(|(unit, zone)| Window::Calendar { unit, zone: Zone::new(zone).unwrap() });
+    let calendar =
+        (prop::sample::select(vec![CalendarUnit::Minute, CalendarUnit::Week, CalendarUnit::Month]), zone)
+            .prop_map(|(unit, zone)| Window::Calendar { unit, zone: Zone::new(zone).unwrap() });
     let window = prop_oneof![Just(Window::Epoch), calendar];
     let algorithm = prop_oneof![
         (1..1_000u64).prop_map(|burst| Algorithm::TokenBucket { burst }),
@@ -36,13 +37,26 @@ fn limit() -> impl Strategy<Value = Limit> {
         .prop_map(|(algorithm, n, period)| Limit::new(algorithm, n, Nanos(period)).unwrap())
 }
 
+fn limit_with_options() -> impl Strategy<Value = Limit> {
+    use Operation::{Bind, BindRefused, Check, CheckWithin, Count, Overdraw, Refund, Report};
+    let operations = vec![Check, CheckWithin(Nanos(7)), Overdraw, Report, Count, Refund, Bind, BindRefused];
+    (limit(), prop::sample::select(operations), 0..3u64, 1..=31u8).prop_map(
+        |(limit, operation, block_for, day)| {
+            let limit = limit.with_operation(operation).with_block_for(Nanos(block_for));
+            limit.clone().with_billing_day(day).unwrap_or(limit)
+        },
+    )
+}
+
 pub(crate) fn spec() -> impl Strategy<Value = LimitSpec> {
-    (any::<(u64, u64, u64)>(), limit()).prop_map(|((tenant, version, since), limit)| LimitSpec {
-        tenant: TenantId(tenant),
-        version: RulesVersion(version),
-        since: Stamp(since),
-        limit,
-    })
+    (any::<(u64, u64, u64)>(), prop_oneof![limit(), limit_with_options()]).prop_map(
+        |((tenant, version, since), limit)| LimitSpec {
+            tenant: TenantId(tenant),
+            version: RulesVersion(version),
+            since: Stamp(since),
+            limit,
+        },
+    )
 }
 
 /// A demand under a limit at one of these positions.

@@ -96,3 +96,20 @@ fn windows_of_every_zone_join_without_gap_from_the_first_stamp_to_the_last() {
         }
     }
 }
+
+#[test]
+fn a_billing_month_renews_on_its_day_or_on_the_last_day_of_a_shorter_month() {
+    for (day, name, start, end) in [
+        (15, "UTC", "2026-12-15T00:00", "2027-01-15T00:00"),
+        (31, "UTC", "2026-01-31T00:00", "2026-02-28T00:00"),
+        (31, "UTC", "2026-02-28T00:00", "2026-03-31T00:00"),
+        (30, "UTC", "2028-02-29T00:00", "2028-03-30T00:00"),
+        (5, "America/New_York", "2026-03-05T05:00", "2026-04-05T04:00"),
+    ] {
+        let (start, end) = (stamp(start), stamp(end));
+        for at in [start, Stamp(start.0.midpoint(end.0)), Stamp(end.0 - 1)] {
+            let window = super::billing_month(day, &zone(name), at);
+            assert_eq!((window.start, at.after(window.left)), (start, end), "day {day} at {at}");
+        }
+    }
+}

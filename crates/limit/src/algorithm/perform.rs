@@ -1,0 +1,83 @@
+//! Applies an [`Operation`] to one counter, for every algorithm.
+//!
+//! Invariant: a counter in debt admits nothing until refill, the end of its window or a refund has cleared the debt.
+
+use leasehold_model::{Nanos, Stamp};
+
+use super::{Counting, Kind, with};
+use crate::{Ask, Decision, Limit, Operation, Out, RetryAfter, State};
+
+impl Limit {
+    /// Decides `ask` and applies it to `state`, as the only demand of a request. `out` is what leases hold.
+    ///
+    /// The decision describes the counter afterwards. Its `granted` is the cost when allowed, also for a refund, and 0
+    /// when refused, also if the cost was recorded.
+    pub fn perform(
+        &self,
+        operation: Operation,
+        state: &mut State,
+        at: Stamp,
+        ask: Ask,
+        out: Out<'_>,
+    ) -> Decision {
+        let cost = ask.max;
+        let needed = match operation {
+            Operation::Check | Operation::Bind | Operation::BindRefused => {
+                return self.check_within(Nanos::MAX, state, at, ask, out);
+            }
+            Operation::CheckWithin(wait_max) => return self.check_within(wait_max, state, at, ask, out),
+            Operation::Refund => {
+                with!(self, &mut *state, |algorithm, own| algorithm.credit(own, at, cost, out.units()));
+                return allowed(cost, None, self.decide_beside(state, at, Ask::PEEK, out));
+            }
+            Operation::Count if cost == 0 && !self.is_in_debt(state, at, out) => {
+                return allowed(0, None, self.decide_beside(state, at, Ask::PEEK, out));
+            }
+            Operation::Count => Ask::exactly(cost),
+            Operation::Overdraw | Operation::Report => Ask::PEEK,
+        };
+        let before = self.decide_beside(state, at, needed, out);
+        if cost > 0 && (before.allowed || operation.is_unconditional()) {
+            self.settle(state, at, out.units());
+            with!(self, &mut *state, |algorithm, own| algorithm.record(own, at, cost));
+        }
+        if before.allowed {
+            allowed(cost, before.wait, self.decide_beside(state, at, Ask::PEEK, out))
+        } else {
+            self.decide_beside(state, at, needed, out)
+        }
+    }
+
+    fn check_within(
+        &self,
+        wait_max: Nanos,
+        state: &mut State,
+        at: Stamp,
+        ask: Ask,
+        out: Out<'_>,
+    ) -> Decision {
+        let decision = self.decide_beside(state, at, ask, out);
+        if matches!(self.kind(), Kind::Queue(_)) {
+            let unchanged = self.decide_beside(state, at, Ask::PEEK, out);
+            // The next free slot departs when the queue has drained.
+            if let Some(excess @ 1..) = unchanged.reset_after.0.checked_sub(wait_max.0) {
+                let retry_after = decision.retry_after.max(Some(RetryAfter::In(Nanos(excess))));
+                let next_unit_after = unchanged.next_unit_after.max(Nanos(excess));
+                let refused = Decision { allowed: false, remaining: 0, wait: None, ..unchanged };
+                return Decision { retry_after, next_unit_after, ..refused };
+            }
+        }
+        if decision.granted > 0 {
+            self.charge_beside(state, at, decision.granted, out.units());
+        }
+        decision
+    }
+
+    fn is_in_debt(&self, state: &State, at: Stamp, out: Out<'_>) -> bool {
+        with!(self, state, |algorithm, own| algorithm.in_use(own, at, out.units()).0 > algorithm.cap())
+    }
+}
+
+const fn allowed(granted: u64, wait: Option<Nanos>, after: Decision) -> Decision {
+    Decision { allowed: true, granted, retry_after: None, wait, ..after }
+}

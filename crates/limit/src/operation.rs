@@ -1,0 +1,38 @@
+//! What a request does to a counter: check it, record usage on it, or refund usage.
+//!
+//! An operation travels with the limit of one request ([`Limit::with_operation`](crate::Limit::with_operation)). Counters
+//! never store it.
+
+use leasehold_model::Nanos;
+
+/// How a cost is applied to a counter. A cost of 0 changes nothing under any operation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Operation {
+    /// Allowed if the cost fits. Charged if the whole request is admitted.
+    #[default]
+    Check,
+    /// As [`Self::Check`], but a shaper refuses a request that would wait longer than this.
+    CheckWithin(Nanos),
+    /// Allowed while one unit is left. Charged in full, into debt if necessary, if the whole request is admitted.
+    Overdraw,
+    /// Always recorded, into debt if necessary. Allowed if one unit was left before.
+    Report,
+    /// Always recorded. Allowed if the counter is within its limit afterwards, as in envoyproxy/ratelimit.
+    Count,
+    /// Always credited, down to zero usage, and always allowed. Leased tokens and a shaper's slots are not credited.
+    Refund,
+    /// Marks one shard's part of a larger request. The key is the digest of the whole request, not a counter, so the
+    /// request id is bound to all parts. It gets no decision.
+    Bind,
+    /// As [`Self::Bind`], for a request that another shard has refused: this part is not admitted either.
+    BindRefused,
+}
+
+impl Operation {
+    /// Whether it changes the counter even if the request is refused. Such a change is never rolled back.
+    #[must_use]
+    pub const fn is_unconditional(self) -> bool {
+        matches!(self, Self::Report | Self::Count | Self::Refund)
+    }
+}

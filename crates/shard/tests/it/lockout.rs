@@ -1,0 +1,63 @@
+//! A refusal under `block_for` locks its key out for that long, and no longer.
+
+use leasehold_limit::RetryAfter;
+
+use super::*;
+
+fn locking(seconds: u64) -> LimitSpec {
+    LimitSpec { limit: bucket(2).limit.with_block_for(secs(seconds)), ..bucket(2) }
+}
+
+fn retry_after(bench: &mut Bench, after: u64, cost: u64) -> Option<RetryAfter> {
+    bench.acquire(secs(after), [take(1, cost)]).decisions[0].retry_after
+}
+
+/// Counter 1 is locked out from second 0 to second 900.
+fn locked_out() -> Bench {
+    let mut bench = Bench::new([locking(900)]);
+    assert_eq!(retry_after(&mut bench, 0, 2), None);
+    assert_eq!(retry_after(&mut bench, 0, 1), Some(RetryAfter::In(secs(900))));
+    bench
+}
+
+#[test]
+fn a_lockout_outlasts_the_refill_and_a_snapshot_and_is_not_extended() {
+    let mut bench = locked_out();
+    bench.restart();
+    for after in [1, 100, 899] {
+        assert_eq!(retry_after(&mut bench, after, 1), Some(RetryAfter::In(secs(900 - after))));
+        assert_eq!([1, 2].map(|n| bench.left(secs(after), n)), [0, 2]);
+    }
+    assert_eq!(retry_after(&mut bench, 900, 2), None);
+}
+
+#[test]
+fn only_the_refusal_that_starts_a_lockout_needs_a_log_entry() {
+    let check = Acquire { demands: vec![take(1, 1)], ..Acquire::default() };
+    let mut bench = Bench::new([locking(900)]);
+    retry_after(&mut bench, 0, 2);
+    assert_eq!(bench.shard.settled(&bench.limits, &check, START), None);
+    assert!(locked_out().shard.settled(&bench.limits, &check, START).is_some());
+}
+
+#[test]
+fn peeks_impossible_costs_and_refusals_by_other_limits_start_no_lockout() {
+    let mut bench = Bench::new([locking(900), spec(Algorithm::SlidingLog, 0)]);
+    assert!(!bench.acquire(secs(0), [take(1, 1), under(1, take(2, 1))]).admitted);
+    assert_eq!(retry_after(&mut bench, 0, 3), Some(RetryAfter::Never));
+    assert_eq!(retry_after(&mut bench, 0, 2), None);
+    assert_eq!(retry_after(&mut bench, 0, 0), Some(RetryAfter::In(secs(30))));
+    assert_eq!(retry_after(&mut bench, 30, 1), None);
+}
+
+#[test]
+fn a_reset_or_a_milder_rule_ends_a_lockout() {
+    let mut bench = locked_out();
+    assert_eq!(bench.one(secs(100), reset([1])), Reply::Reset(1));
+    assert_eq!(retry_after(&mut bench, 100, 2), None);
+    for (block_for, left) in [(0, None), (120, Some(20)), (9_000, Some(800))] {
+        let mut bench = locked_out();
+        bench.limits = vec![LimitSpec { version: RulesVersion(2), ..locking(block_for) }];
+        assert_eq!(retry_after(&mut bench, 100, 1), left.map(|left| RetryAfter::In(secs(left))));
+    }
+}

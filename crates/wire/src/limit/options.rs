@@ -1,0 +1,54 @@
+//! A limit's operation, lockout and billing day between `leasehold.v1.LimitOptions` and [`Limit`].
+//!
+//! Invariant: a limit without options encodes to the same bytes as before feature level 4.
+
+use leasehold_limit::{Limit, Operation};
+use leasehold_model::Nanos;
+
+use super::LimitProtoError;
+use crate::proto::leasehold::v1::{CounterOperation, LimitOptions};
+
+pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
+    let (operation, wait_max) = match limit.operation() {
+        Operation::Check => (CounterOperation::Unspecified, 0),
+        Operation::CheckWithin(wait_max) => (CounterOperation::CheckWithin, wait_max.0),
+        Operation::Overdraw => (CounterOperation::Overdraw, 0),
+        Operation::Report => (CounterOperation::Report, 0),
+        Operation::Count => (CounterOperation::Count, 0),
+        Operation::Refund => (CounterOperation::Refund, 0),
+        Operation::Bind => (CounterOperation::Bind, 0),
+        Operation::BindRefused => (CounterOperation::BindRefused, 0),
+        other => unreachable!("{other:?} was added without a wire format"),
+    };
+    let options = LimitOptions {
+        operation: operation.into(),
+        wait_max,
+        block_for: limit.block_for().map_or(0, |length| length.0),
+        billing_day: limit.billing_day().map_or(0, u32::from),
+    };
+    (options != LimitOptions::default()).then_some(options)
+}
+
+/// `limit` with the options that accompanied it.
+pub(crate) fn apply(limit: Limit, options: Option<LimitOptions>) -> Result<Limit, LimitProtoError> {
+    let Some(options) = options else { return Ok(limit) };
+    let known = CounterOperation::try_from(options.operation);
+    let operation = match known.map_err(|_| LimitProtoError::Operation(options.operation))? {
+        CounterOperation::Unspecified => Operation::Check,
+        CounterOperation::CheckWithin => Operation::CheckWithin(Nanos(options.wait_max)),
+        CounterOperation::Overdraw => Operation::Overdraw,
+        CounterOperation::Report => Operation::Report,
+        CounterOperation::Count => Operation::Count,
+        CounterOperation::Refund => Operation::Refund,
+        CounterOperation::Bind => Operation::Bind,
+        CounterOperation::BindRefused => Operation::BindRefused,
+    };
+    let limit = limit.with_operation(operation).with_block_for(Nanos(options.block_for));
+    match options.billing_day {
+        0 => Ok(limit),
+        day => u8::try_from(day)
+            .ok()
+            .and_then(|day| limit.with_billing_day(day))
+            .ok_or(LimitProtoError::BillingDay(day)),
+    }
+}
