@@ -16,8 +16,8 @@ use std::time::Duration;
 use leasehold_consensus::runner::Runner;
 use leasehold_consensus::transport::Transport;
 use leasehold_consensus::types::GroupId;
-use leasehold_control::Control;
-use leasehold_model::{BootTime, NodeId, ShardId, TraceContext};
+use leasehold_control::{Control, FeatureLevels};
+use leasehold_model::{BootTime, Nanos, NodeId, ShardId, TraceContext};
 use leasehold_observe::TimesTaken;
 use leasehold_placement::Shards;
 use leasehold_shard::{Batch, Reply};
@@ -85,6 +85,7 @@ struct Inner {
     spreading: Arc<Semaphore>,
     returning: Arc<Semaphore>,
     asking_on: Arc<Semaphore>,
+    reporting: Arc<Semaphore>,
     refusers: Mutex<Refusers>,
     clock: Arc<dyn Clock>,
     stop: CancellationToken,
@@ -131,6 +132,7 @@ impl Router {
             spreading: Arc::new(Semaphore::new(SPREAD_MAX)),
             returning: Arc::new(Semaphore::new(SPREAD_MAX)),
             asking_on: Arc::new(Semaphore::new(SPREAD_MAX)),
+            reporting: Arc::new(Semaphore::new(SPREAD_MAX)),
             refusers: Mutex::default(),
             clock,
             stop: CancellationToken::new(),
@@ -187,6 +189,34 @@ impl Router {
     /// for an ill one.
     pub(crate) fn asking_on(&self) -> Arc<Semaphore> {
         Arc::clone(&self.0.asking_on)
+    }
+
+    /// Room for usage reports to outlive their deadline. Beyond it a report ends with its deadline.
+    pub(crate) fn reporting(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.0.reporting)
+    }
+
+    pub(crate) fn node(&self) -> NodeId {
+        self.0.local.node
+    }
+
+    pub(crate) fn control(&self) -> Arc<Control> {
+        Arc::clone(&self.0.control.borrow())
+    }
+
+    /// Whether every replica applies operations other than a check, and revokes the replies that it rolls back.
+    pub(crate) fn has_operations(&self) -> bool {
+        self.0.control.borrow().feature_level() >= FeatureLevels::USAGE_REPORTS
+    }
+
+    /// How long shards remember replies, as this node is configured.
+    pub(crate) fn retry_window(&self) -> Nanos {
+        let runner = &self.0.local.runner;
+        let shard = runner.groups().into_iter().find(|group| group.shard().is_some());
+        shard
+            .and_then(|group| runner.with_machine(group, ShardMachine::bounds))
+            .unwrap_or_default()
+            .retry_window
     }
 
     /// Counters that refused such lately.

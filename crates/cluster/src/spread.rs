@@ -1,62 +1,68 @@
-//! Requests whose counters lie on several shards: all are charged or none, without a lock over shards.
+//! Routes commands to the shards of their counters, and splits those that span several.
 //!
-//! Invariant: shards are asked one after the other. What was taken before goes back when one refuses, and when one doesn't
-//! answer in time. Whether that one took anything isn't known then: it is asked on in the background, under the same ids, and
-//! what it turns out to have taken goes back as well. Only what a shard said that it took is ever returned, so a request may
-//! lose tokens but never gains any. It loses them when its node ends between two shards, which leaves the earlier ones
-//! charged, and when a shard can't be asked for longer than [`RETURN_MAX`].
-//!
-//! Under a caller's own id each shard remembers its part of the answer, denials too, and a return has an id made of the
-//! caller's: a retry finds the same charges, the same denial and the same returns. That rests on the denial being
-//! remembered. A refusal that isn't (no room, no leader) returns nothing under a caller's id, since the retry that finds the
-//! earlier charges may be admitted after all; until then the outcome is called unknown. It also rests on an edge
-//! never settling an ask that it sent to two nodes.
-//!
-//! Without a caller's id the part that is likeliest to refuse is asked first ([`refusers`]). With one the order is fixed: a retry
-//! in another could make a charge that is returned and yet remembered for longer than the denial, and be admitted by it later.
+//! Invariant: an acquire is charged on all of its shards or on none, without a lock over shards ([`acquire`]). Tokens are
+//! wasted if the node stops between two shards or a [`rollback`] cannot be delivered; none are ever gained.
 
+mod acquire;
 mod refusers;
+mod request_id;
+mod rollback;
 mod split;
 
 use std::time::Duration;
 
-use leasehold_model::{RequestId, ShardId};
+use leasehold_limit::Operation;
+use leasehold_model::ShardId;
 use leasehold_placement::Shards;
 use leasehold_shard::{
-    Acquire, Acquired, Batch, Command, LeaseCommand, LimitSpec, Refund, RefundItem, Refusal, Reply, Reset,
+    Acquire, Batch, Command, Demand, LeaseCommand, LimitSpec, Refund, Refusal, Reply, Reset,
 };
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
 use crate::Unanswered;
 use crate::counts::Count;
-use crate::router::{Router, ShardAsk};
+use crate::router::Router;
+use acquire::Spread;
 pub(crate) use refusers::Refusers;
-use split::{Outcome, Part, merge_acquired, only_shard, split_acquire, split_refund, split_reset, taken};
+use split::{Outcome, Part, merge_acquired, only_shard, split_acquire, split_refund, split_reset};
 
-/// A return is tried for so long, and so long from its request on a shard is asked what it took; then the units are stranded.
-/// Longer than a shard is without a leader, and no longer than replies are remembered.
-const RETURN_MAX: Duration = Duration::from_secs(60);
-/// A refusal waits for its returns this long, so that who is refused finds the tokens back.
-const RETURN_WAIT: Duration = Duration::from_millis(100);
-/// Pause before an overloaded shard is offered a return again.
-const RETURN_PAUSE: Duration = Duration::from_millis(100);
-/// Makes the id of a return from its request's.
-const RETURN_SALT: u128 = 0x7265_7475_726e_2d6f_662d_7265_7175_6573;
+/// A usage report or refund is retried for this long, even after its caller has gone; then it is lost. Longer than an
+/// election, and well within the default retry window.
+const REPORT_MAX: Duration = Duration::from_secs(30);
 
 /// A look at one shard that is under way.
 type Look = AbortOnDropHandle<Result<Reply, Unanswered>>;
 
 impl Router {
     /// Applies a batch to the shards of its counters; one reply a command, in order. Commands of several shards are
-    /// carried out one after the other.
+    /// carried out one after the other. A batch that needs a higher feature level is refused as malformed.
     ///
     /// # Errors
     /// [`Unanswered`] says whether anything may have been done. A retry under the same request ids is safe.
-    pub async fn propose(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, Unanswered> {
+    pub async fn propose(&self, mut batch: Batch, deadline: Instant) -> Result<Vec<Reply>, Unanswered> {
         let shards = self.shards().ok_or(Unanswered::Forming)?;
+        if !self.fit_to_level(&mut batch.limits) {
+            return Ok(vec![Reply::Refused(Refusal::Malformed); batch.commands.len()]);
+        }
+        if self.id_is_reused(&batch, deadline).await {
+            return Ok(vec![Reply::Refused(Refusal::RequestIdReused)]);
+        }
+        request_id::prepare(&mut batch);
+        if is_report(&batch)
+            && let Ok(permit) = self.reporting().try_acquire_owned()
+        {
+            let (router, until) = (self.clone(), deadline.max(Instant::now() + REPORT_MAX));
+            let report = async move {
+                let _permit = permit;
+                router.one_by_one(&batch, shards, until).await
+            };
+            let report = tokio::spawn(report.instrument(leasehold_observe::trace::here()));
+            let replies = timeout_at(deadline, report).await.ok().and_then(Result::ok);
+            return replies.unwrap_or(Err(Unanswered::Deadline));
+        }
         if let Some(shard) = only_shard(&batch, shards) {
             return self.ask_shard(shard, batch, deadline).await;
         }
@@ -105,6 +111,18 @@ impl Router {
         }
     }
 
+    /// Removes what older replicas would ignore. Returns `false` if the limits would then count differently.
+    fn fit_to_level(&self, limits: &mut [LimitSpec]) -> bool {
+        let plain =
+            |spec: &LimitSpec| spec.limit.operation() == Operation::Check && !spec.limit.needs_options();
+        if limits.iter().all(plain) || self.has_operations() {
+            return true;
+        }
+        let fits = !limits.iter().any(|spec| spec.limit.needs_options());
+        limits.iter_mut().for_each(|spec| spec.limit = spec.limit.stored());
+        fits
+    }
+
     /// A place among the requests over several shards.
     fn place(&self) -> Result<OwnedSemaphorePermit, Unanswered> {
         self.spreading().try_acquire_owned().map_err(|_| {
@@ -122,7 +140,7 @@ impl Router {
         let mut replies = Vec::with_capacity(batch.commands.len());
         for command in &batch.commands {
             let answered = match command {
-                Command::Acquire(acquire) => self.acquire(batch, acquire, shards, deadline).await,
+                Command::Acquire(acquire) => Spread::new(self, batch, acquire, shards, deadline).run().await,
                 Command::Refund(refund) => self.refund(refund, shards, deadline).await,
                 Command::Reset(reset) => self.reset(reset, shards, deadline).await,
                 Command::Lease(lease) => self.lease(&batch.limits, lease, shards, deadline).await,
@@ -130,82 +148,6 @@ impl Router {
             replies.push(answered.map_err(|error| error.of_whole(!replies.is_empty()))?);
         }
         Ok(replies)
-    }
-
-    async fn acquire(
-        &self,
-        batch: &Batch,
-        acquire: &Acquire,
-        shards: Shards,
-        deadline: Instant,
-    ) -> Result<Reply, Unanswered> {
-        let mut parts = split_acquire(&batch.limits, acquire, shards);
-        // An edge's own id is of a session that says what it has settled; it isn't asked again once it was answered.
-        if acquire.id.is_none_or(|id| batch.settled.iter().any(|settled| settled.session == id.session)) {
-            self.refusers().sort(&mut parts, self.now());
-        }
-        let spread = parts.len() > 1;
-        if spread {
-            self.meters().count(Count::Spread);
-        }
-        let known_by = Instant::now() + RETURN_MAX;
-        let mut took: Vec<Acquired> = Vec::with_capacity(parts.len());
-        for part in &parts {
-            let command = Command::Acquire(part.acquire.clone());
-            let settled = batch.settled.clone();
-            let ask = self.shard_ask(part.shard, Batch { settled, ..alone(part.limits.clone(), command) });
-            match ask.reply(deadline).await {
-                Ok(Reply::Acquired(acquired)) if acquired.admitted => took.push(acquired),
-                Ok(Reply::Acquired(denied)) => {
-                    let refused = self.refused(&parts, took, denied, acquire.id, deadline).await;
-                    self.refusers().note(&acquire.demands, &refused, self.now());
-                    return Ok(Reply::Acquired(refused));
-                }
-                Ok(other) => {
-                    if acquire.id.is_none() {
-                        self.undo(&parts, &took, None, deadline).await;
-                    }
-                    return Ok(other);
-                }
-                Err(error) => {
-                    // A router that has stopped asks nobody, for returns neither.
-                    let undone = acquire.id.is_none() && error != Unanswered::Stopping;
-                    if undone {
-                        self.undo(&parts, &took, None, deadline).await;
-                    }
-                    if undone && spread && !error.is_undone() {
-                        self.undo_unknown(part.clone(), ask, known_by);
-                    }
-                    return Err(error.of_whole(!undone && !took.is_empty()));
-                }
-            }
-        }
-        let outcomes: Vec<Outcome> = took.into_iter().map(Outcome::Decided).collect();
-        Ok(Reply::Acquired(merge_acquired(&parts, &outcomes)))
-    }
-
-    /// The answer to a request that one of its shards denied: what was taken before goes back, and the shards that weren't
-    /// asked say how they stand.
-    async fn refused(
-        &self,
-        parts: &[Part],
-        took: Vec<Acquired>,
-        denied: Acquired,
-        id: Option<RequestId>,
-        deadline: Instant,
-    ) -> Acquired {
-        let asked = took.len() + 1;
-        let looks = self.look(&parts[asked..], deadline);
-        self.undo(parts, &took, id, deadline).await;
-        let mut outcomes: Vec<Outcome> = took.into_iter().map(Outcome::Returned).collect();
-        outcomes.push(Outcome::Decided(denied));
-        for look in looks {
-            outcomes.push(match joined(look).await {
-                Ok(Reply::Acquired(acquired)) => Outcome::Looked(acquired),
-                Ok(_) | Err(_) => Outcome::Unseen,
-            });
-        }
-        merge_acquired(parts, &outcomes)
     }
 
     /// What each part would be answered, asked at the same time; nobody is asked any more once the answer is dropped.
@@ -217,66 +159,6 @@ impl Router {
             }))
         };
         parts.iter().map(look).collect()
-    }
-
-    /// Returns what was taken, in the background; waits a moment for it.
-    async fn undo(&self, parts: &[Part], took: &[Acquired], id: Option<RequestId>, deadline: Instant) {
-        let until = deadline.min(Instant::now() + RETURN_WAIT);
-        let returning = |(part, acquired): (&Part, &Acquired)| {
-            let (router, shard, items) = (self.clone(), part.shard, taken(part, acquired));
-            (!items.is_empty()).then(|| tokio::spawn(async move { router.give_back(shard, items, id).await }))
-        };
-        let returns: Vec<_> = parts.iter().zip(took).filter_map(returning).collect();
-        for returned in returns {
-            // It goes on although nobody waits for it.
-            let _ = timeout_at(until, returned).await;
-        }
-    }
-
-    /// Asks on, in the background, until it is known what a part took, and returns that.
-    fn undo_unknown(&self, part: Part, ask: ShardAsk, known_by: Instant) {
-        let Ok(place) = self.asking_on().try_acquire_owned() else {
-            return self.meters().count(Count::Stranded);
-        };
-        let router = self.clone();
-        tokio::spawn(async move {
-            let _place = place;
-            let items = match ask_on(&ask, known_by).await {
-                Ok(Reply::Acquired(acquired)) => taken(&part, &acquired),
-                // That nobody could be reached this time says nothing of the times before.
-                Err(_) => return router.meters().count(Count::Stranded),
-                Ok(_) => return,
-            };
-            if !items.is_empty() {
-                router.give_back(part.shard, items, None).await;
-            }
-        });
-    }
-
-    /// Returns until it is known to be done.
-    async fn give_back(&self, shard: ShardId, items: Vec<RefundItem>, id: Option<RequestId>) {
-        let meters = self.meters();
-        meters.count(Count::Returns);
-        let Ok(_permit) = self.returning().try_acquire_owned() else {
-            return meters.count(Count::Stranded);
-        };
-        let deadline = Instant::now() + RETURN_MAX;
-        // Not one of the sessions that say what they have settled: a copy of a return must find its reply.
-        let own = || RequestId { session: rand::random(), seq: 0 };
-        let id = id.map_or_else(own, |id| RequestId { session: id.session ^ RETURN_SALT, ..id });
-        let refund = Refund { id, items };
-        loop {
-            let command = Command::Refund(refund.clone());
-            match self.ask_one(shard, Vec::new(), command, deadline).await {
-                Ok(Reply::Refunded(_)) => return,
-                Err(Unanswered::Overloaded) | Ok(Reply::Refused(Refusal::RepliesFull(_)))
-                    if Instant::now() < deadline =>
-                {
-                    sleep(RETURN_PAUSE).await;
-                }
-                Ok(_) | Err(_) => return meters.count(Count::Stranded),
-            }
-        }
     }
 
     async fn refund(&self, refund: &Refund, shards: Shards, deadline: Instant) -> Result<Reply, Unanswered> {
@@ -333,14 +215,11 @@ impl Router {
     }
 }
 
-/// Asks until there is a reply, beyond what is too much for a moment.
-async fn ask_on(ask: &ShardAsk, deadline: Instant) -> Result<Reply, Unanswered> {
-    loop {
-        match ask.reply(deadline).await {
-            Err(Unanswered::Overloaded) if Instant::now() < deadline => sleep(RETURN_PAUSE).await,
-            answered => return answered,
-        }
-    }
+/// Whether the batch is one request that only reports or refunds usage.
+fn is_report(batch: &Batch) -> bool {
+    let reports =
+        |demand: &Demand| matches!(demand.operation(&batch.limits), Operation::Report | Operation::Refund);
+    matches!(&batch.commands[..], [Command::Acquire(Acquire { demands, .. })] if !demands.is_empty() && demands.iter().all(reports))
 }
 
 fn alone(limits: Vec<LimitSpec>, command: Command) -> Batch {

@@ -87,7 +87,6 @@ fn identify(batch: &mut Batch, ids: &mut OpenIds) {
     for command in &mut batch.commands {
         match command {
             Command::Acquire(acquire) => {
-                acquire.remember_denial = acquire.id.is_some();
                 acquire.id.get_or_insert_with(|| ids.draw());
             }
             Command::Lease(lease) => {

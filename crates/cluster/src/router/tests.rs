@@ -6,4 +6,6 @@ mod failover;
 mod hints;
 mod net;
 mod nodes;
+mod request_ids;
 mod spread;
+mod usage;

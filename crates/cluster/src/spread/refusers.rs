@@ -5,7 +5,7 @@
 //!
 //! Invariant: a hint. It changes in which order shards are asked, never what one may answer.
 
-use leasehold_limit::RetryAfter;
+use leasehold_limit::{Operation, RetryAfter};
 use leasehold_model::{BootTime, Key, Nanos};
 use leasehold_shard::{Acquired, Demand};
 
@@ -41,13 +41,14 @@ impl Refusers {
     }
 
     /// Among the parts that take: first those that refused lately, and of equals the slower limit, which runs out sooner and
-    /// loses less by a return.
+    /// loses less by a return. Refunds come last, because a request that finds no room on another shard is proposed again.
     pub(super) fn sort(&self, parts: &mut [Part], now: BootTime) {
         parts.sort_by_key(|part| {
             let enforced = part.acquire.demands.iter().filter(|demand| !demand.shadow);
             let likeliest =
                 enforced.map(|demand| (self.refuses(demand.key, now), unit_time(part, demand))).max();
-            (order(&part.acquire.demands), std::cmp::Reverse(likeliest))
+            let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
+            (refunds, order(&part.acquire.demands), std::cmp::Reverse(likeliest))
         });
     }
 
@@ -59,7 +60,7 @@ impl Refusers {
 
 /// The time in which a demand's limit earns one unit.
 fn unit_time(part: &Part, demand: &Demand) -> Option<Nanos> {
-    let limit = &part.limits.get(usize::try_from(demand.limit).ok()?)?.limit;
+    let limit = &demand.spec(&part.limits)?.limit;
     Some(limit.period().0.checked_div(limit.n()).map_or(Nanos::MAX, Nanos))
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_limit::Decision;
+use leasehold_limit::{Ask, Decision, Operation};
 use leasehold_model::{Key, Nanos, ShardId, Stamp};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refund, RefundItem, Reset};
@@ -18,6 +18,23 @@ pub(crate) struct Part {
     pub(crate) acquire: Acquire,
     /// Where each of its demands stands in the request.
     places: Vec<usize>,
+}
+
+impl Part {
+    /// Whether a refused request may still change its shard: by unconditional demands, or by starting a lockout.
+    pub(super) fn changes_when_refused(&self) -> bool {
+        self.limits
+            .iter()
+            .any(|spec| spec.limit.operation().is_unconditional() || spec.limit.block_for().is_some())
+    }
+}
+
+/// Appends the demand that binds an acquire's id to the `digest` of a whole request. See [`Operation::Bind`].
+pub(super) fn bind(limits: &mut Vec<LimitSpec>, acquire: &mut Acquire, marker: Operation, digest: u64) {
+    let (Some(first), Ok(limit)) = (limits.first(), u32::try_from(limits.len())) else { return };
+    limits.push(LimitSpec { limit: first.limit.stored().with_operation(marker), ..*first });
+    let key = Key { high: digest, low: 0 };
+    acquire.demands.push(Demand { key, limit, ask: Ask::exactly(1), shadow: false });
 }
 
 /// How far a part got.
@@ -126,20 +143,25 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
             merged.decisions[place] = decision;
         }
     }
-    if !merged.admitted {
-        merged.decisions.iter_mut().for_each(|decision| *decision = nothing_granted(*decision));
+    for part in parts.iter().filter(|_| !merged.admitted) {
+        for (&place, demand) in part.places.iter().zip(&part.acquire.demands) {
+            let decision = &mut merged.decisions[place];
+            *decision = nothing_granted(*decision, demand.operation(&part.limits));
+        }
     }
     merged
 }
 
-/// `decision` with its grant back in the counter.
-const fn nothing_granted(decision: Decision) -> Decision {
-    if decision.granted == 0 {
-        return decision;
+/// `decision` with its grant back in the counter, unless the operation is unconditional.
+fn nothing_granted(decision: Decision, operation: Operation) -> Decision {
+    if decision.granted == 0 || operation.is_unconditional() {
+        return Decision { granted: 0, ..decision };
     }
+    // Of an overdrawn counter it is only known that it had at least one unit.
+    let overdrawn = operation == Operation::Overdraw && decision.remaining == 0;
     Decision {
         granted: 0,
-        remaining: decision.remaining.saturating_add(decision.granted),
+        remaining: if overdrawn { 1 } else { decision.remaining.saturating_add(decision.granted) },
         retry_after: None,
         next_unit_after: Nanos::ZERO,
         wait: None,
@@ -151,7 +173,8 @@ const fn nothing_granted(decision: Decision) -> Decision {
 pub(crate) fn taken(part: &Part, acquired: &Acquired) -> Vec<RefundItem> {
     let granted = part.acquire.demands.iter().zip(&acquired.decisions);
     granted
-        .filter(|(_, decision)| decision.granted > 0)
+        .filter(|(_, decision)| acquired.admitted && decision.granted > 0)
+        .filter(|(demand, _)| !demand.operation(&part.limits).is_unconditional())
         .map(|(demand, decision)| RefundItem {
             key: demand.key,
             cost: decision.granted,

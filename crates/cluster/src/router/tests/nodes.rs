@@ -77,6 +77,20 @@ impl Nodes {
     }
 
     pub(super) async fn of_three_within(shards: u32, bounds: Bounds, set_clock: fn(u64, &TestClock)) -> Self {
+        let cluster = Self::at_first_level(shards, bounds, set_clock).await;
+        cluster.raise_level(FeatureLevels::THIS.max).await;
+        cluster
+    }
+
+    pub(super) async fn raise_level(&self, level: u32) {
+        let raise = ControlCommand::RaiseLevel { level, by: "a test".into() };
+        assert_eq!(self.router(2).command(raise, Instant::now() + SOON).await, Ok(ControlReply::Done));
+        for node in self.nodes.values() {
+            node.control.clone().wait_for(|control| control.feature_level() == level).await.unwrap();
+        }
+    }
+
+    pub(super) async fn at_first_level(shards: u32, bounds: Bounds, set_clock: fn(u64, &TestClock)) -> Self {
         let mut cluster = Self { dirs: BTreeMap::new(), nodes: BTreeMap::new(), shards, bounds };
         for id in 1..=3 {
             let clock = Arc::new(TestClock::default());
@@ -245,7 +259,7 @@ async fn open(id: u64, dir: &Path, bounds: Bounds, clock: Arc<TestClock>) -> Nod
     let config = RunnerConfig::new(NodeId(id), dir.join("groups"), id, on_fatal);
     let (told, control) = watch::channel(Arc::default());
     let shard_clock: Arc<dyn Clock> = clock.clone();
-    let machines = machines(bounds, leasehold_control::FeatureLevels::THIS, Arc::clone(&shard_clock), told);
+    let machines = machines(bounds, FeatureLevels::THIS, Arc::clone(&shard_clock), told);
     let runner = Runner::open(config, log.clone(), transport.clone(), machines).await.unwrap();
     let router = Router::new(RouterParts {
         node: NodeId(id),

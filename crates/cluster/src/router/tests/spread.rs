@@ -9,14 +9,14 @@ use super::super::*;
 use super::nodes::*;
 
 /// One unit of each counter, each under its own limit.
-fn one_each_of(id: Option<RequestId>, of: &[(Key, LimitSpec)]) -> Batch {
+pub(super) fn one_each_of(id: Option<RequestId>, of: &[(Key, LimitSpec)]) -> Batch {
     let demands = (0..).zip(of).map(|(limit, (key, _))| demand(*key, limit, 1)).collect();
     let acquire = Acquire { id, remember_denial: false, demands };
     let limits = of.iter().map(|(_, limit)| limit.clone()).collect();
     Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() }
 }
 
-fn id(seq: u64) -> Option<RequestId> {
+pub(super) fn id(seq: u64) -> Option<RequestId> {
     Some(RequestId { session: 77, seq })
 }
 
@@ -70,7 +70,6 @@ async fn a_refused_request_gets_all_of_it_back_and_says_so() {
     let blocked = spec(Algorithm::FixedWindow(leasehold_limit::Window::Epoch), 0, Nanos::from_secs(3600));
     let of = [(key(3, 1), blocked), (key(0, 1), quota(10)), (key(1, 1), quota(5))];
     for (seq, router) in (0..12).zip(nodes.routers().into_iter().cycle()) {
-        // Under an id the blocked one is asked last, without one first.
         let refused = acquire(&router, one_each_of(id(seq).filter(|_| seq % 2 == 0), &of)).await;
         assert!(!refused.admitted);
         let said: Vec<_> =
@@ -256,7 +255,7 @@ async fn what_never_gets_known_is_counted_as_stranded() {
 }
 
 /// Three nodes and two counters, the second on a shard that nobody leads and nobody ever will.
-async fn with_a_leaderless_shard() -> (Nodes, [(Key, LimitSpec); 2]) {
+pub(super) async fn with_a_leaderless_shard() -> (Nodes, [(Key, LimitSpec); 2]) {
     let nodes = Nodes::of_three(2).await;
     for node in nodes.nodes.values() {
         node.runner.remove_group(GroupId::of_shard(ShardId(1))).await.unwrap();

@@ -1,0 +1,92 @@
+//! Request ids over several shards: reuse, rollbacks, and what refused requests cost.
+
+use leasehold_limit::Algorithm;
+use leasehold_shard::{Bounds, Refusal, Settled};
+use tokio::task::JoinSet;
+
+use super::super::*;
+use super::nodes::*;
+use super::spread::{id, one_each_of};
+
+const REUSED: Reply = Reply::Refused(Refusal::RequestIdReused);
+
+async fn reply(router: &Router, batch: Batch) -> Reply {
+    router.propose(batch, Instant::now() + SOON).await.unwrap().remove(0)
+}
+
+/// The batch as a sidecar's session sends it. Such an id is not claimed.
+fn of_session(batch: Batch) -> Batch {
+    Batch { settled: vec![Settled { session: 77, below: 1 }], ..batch }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_id_is_refused_for_any_other_request_whichever_shards_they_share() {
+    let nodes = Nodes::of_three(4).await;
+    let counters = [(0, 5), (1, 0), (2, 5), (3, 5)].map(|(shard, n)| (key(shard, 1), quota(n)));
+    let request = |seq, of: &[usize]| {
+        one_each_of(id(seq), &of.iter().map(|&index| counters[index].clone()).collect::<Vec<_>>())
+    };
+    let requests: [&[usize]; 7] = [&[0, 1], &[0], &[1], &[0, 2], &[2, 0], &[3], &[0, 1, 2]];
+    for (seq, first) in (1..).zip(requests) {
+        let answer = acquire(&nodes.router(1), request(seq, first)).await;
+        assert_eq!(answer.admitted, !first.contains(&1));
+        for (second, router) in requests.into_iter().zip(nodes.routers().iter().cycle()) {
+            let expected = if second == first { Reply::Acquired(answer.clone()) } else { REUSED };
+            assert_eq!(reply(router, request(seq, second)).await, expected, "{first:?}, then {second:?}");
+        }
+    }
+    for ((key, limit), left) in counters.iter().zip([2, 0, 3, 4]) {
+        assert_eq!(remaining(&nodes.router(1), limit, *key).await, left);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rolled_back_charge_admits_nothing_even_without_a_claim() {
+    let nodes = Nodes::of_three(2).await;
+    let router = nodes.router(1);
+    // The slower limit is charged first, before the faster one refuses.
+    let faster = spec(Algorithm::SlidingLog, 1, Nanos::from_secs(600));
+    for (seq, sent) in [(1, std::convert::identity as fn(Batch) -> Batch), (2, of_session)] {
+        let of = [(key(0, seq), quota(5)), (key(1, seq), faster.clone())];
+        assert!(acquire(&router, one_each_of(None, &of[1..])).await.admitted);
+        let refused = acquire(&router, sent(one_each_of(id(seq), &of))).await;
+        assert!(!refused.admitted);
+        assert_eq!(once_all_is_back(&router, &of[0].1, of[0].0, 5).await, 5);
+        assert_eq!(router.counts().of(Count::Returns), seq);
+        assert_eq!(reply(&router, of_session(one_each_of(id(seq), &of[..1]))).await, REUSED);
+        assert_eq!(acquire(&nodes.router(2), sent(one_each_of(id(seq), &of))).await, refused);
+        assert_eq!(remaining(&router, &of[0].1, of[0].0).await, 5);
+    }
+    nodes.agree(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_requests_with_ids_take_neither_tokens_nor_reply_slots_from_a_shared_bucket() {
+    let bounds = Bounds { replies_per_tenant_max: 400, ..Bounds::default() };
+    let nodes = Nodes::of_three_within(4, bounds, |_, _| {}).await;
+    let shared = spec(Algorithm::TokenBucket { burst: 100 }, 1_000, Nanos::from_secs(1));
+    let of = [(key(0, 1), shared), (key(3, 1), quota(1))];
+    let mut flood = JoinSet::new();
+    for (seq, router) in (0..200).zip(nodes.routers().into_iter().cycle()) {
+        let batch = one_each_of(id(seq), &of);
+        flood.spawn(async move { u64::from(acquire(&router, batch).await.admitted) });
+    }
+    assert_eq!(flood.join_all().await.into_iter().sum::<u64>(), 1);
+    let rollbacks: u64 = nodes.routers().iter().map(|router| router.counts().of(Count::Returns)).sum();
+    assert_eq!(rollbacks, 0, "the shared bucket was charged for refused requests");
+    let (_, replies) = nodes.held(nodes.leader(0).await, 0);
+    assert!(replies <= 200 / 4 + 400 / 8 + 1, "{replies} are more than its claims and the spare slots");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn denials_for_a_sidecar_write_no_log_entries() {
+    let nodes = Nodes::of_three(2).await;
+    let of = [(key(0, 1), quota(100)), (key(1, 1), quota(1))];
+    assert!(acquire(&nodes.router(1), one_each_of(None, &of)).await.admitted);
+    let before = nodes.logged();
+    for (seq, router) in (1..=30).zip(nodes.routers().iter().cycle()) {
+        let of = if seq % 2 == 0 { &of[..] } else { &of[1..] };
+        assert!(!acquire(router, of_session(one_each_of(id(seq), of))).await.admitted);
+    }
+    assert_eq!(nodes.logged(), before);
+}
