@@ -1,9 +1,14 @@
 //! The clocks of one process, as an argument: tests bring their own.
 
+mod catch_up;
+mod majority;
+
 use std::fmt;
 
 use leasehold_model::{BootTime, WallTime};
 use rustix::time::{ClockId, Timespec, clock_gettime};
+
+pub(crate) use catch_up::{CatchUp, READING_MAX};
 
 /// Goes on in suspend, where the system has such a clock.
 #[cfg(target_os = "linux")]

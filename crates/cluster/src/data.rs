@@ -45,6 +45,7 @@ pub(crate) struct DataDir {
     path: PathBuf,
     node: NodeId,
     boot: u64,
+    first_start: bool,
     /// None once it was closed. Locked from the look at what is stored to the write that follows from it.
     open: Mutex<Option<Open>>,
 }
@@ -76,10 +77,11 @@ impl DataDir {
         let meta = Meta::open(&path.join("meta"))?;
         check_level(&meta, levels)?;
         let node = candidate(&meta)?;
+        let first_start = read_number(&meta, BOOT)?.is_none();
         let boot = next_boot(&meta, wall)?;
         check_name(&meta, path, name)?;
         let open = Mutex::new(Some(Open { meta, _lock: lock }));
-        Ok(Self { path: path.to_owned(), node, boot, open })
+        Ok(Self { path: path.to_owned(), node, boot, first_start, open })
     }
 
     /// The id of the node that this directory is.
@@ -90,6 +92,11 @@ impl DataDir {
     /// Grows from each start of the node to the next.
     pub(crate) const fn boot(&self) -> u64 {
         self.boot
+    }
+
+    /// Whether no node has run on this directory before: it is new, or freshly restored.
+    pub(crate) const fn is_first_start(&self) -> bool {
+        self.first_start
     }
 
     /// Where the replicas are.

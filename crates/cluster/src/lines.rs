@@ -49,7 +49,7 @@ impl Lines {
     }
 
     /// None: no line of this term is known. Within: none when there is one of a later term.
-    fn known(&self, group: GroupId, term: u64) -> Option<Option<Stamp>> {
+    pub(crate) fn known(&self, group: GroupId, term: u64) -> Option<Option<Stamp>> {
         let mut lines = self.lines.lock();
         let line = lines.get_mut(&group).filter(|line| line.term >= term)?;
         Some((line.term == term).then(|| line.clock.stamp(self.clock.boot(), || self.clock.wall())))

@@ -14,6 +14,7 @@ use leasehold_shard::Ground;
 use tokio::time::{Instant, sleep};
 
 use crate::attempt::AttemptError;
+use crate::clock::CatchUp;
 use crate::lines::Lines;
 use crate::machine::{ControlMachine, ShardMachine};
 
@@ -29,6 +30,7 @@ pub(crate) struct LocalGroups {
     pub(crate) node: NodeId,
     pub(crate) runner: Runner,
     pub(crate) lines: Lines,
+    pub(crate) catch_up: CatchUp,
 }
 
 impl LocalGroups {
@@ -42,21 +44,31 @@ impl LocalGroups {
         self.runner.leader(group).filter(|leader| *leader != self.node)
     }
 
-    /// The time of what is proposed or read now. None when this node doesn't serve the group.
+    /// The time of what is proposed or read now. None when this node doesn't serve the group, or is still reading
+    /// the other replicas' clocks.
     pub(crate) fn stamp(&self, group: GroupId) -> Option<Stamp> {
         let leadership = *self.runner.leadership(group)?.borrow();
         if !leadership.serving {
             return None;
         }
-        self.lines.stamp(group, leadership.term, || self.ground(group))
+        if let Some(stamp) = self.lines.known(group, leadership.term) {
+            return stamp;
+        }
+        let ground = self.ground(group)?;
+        self.lines.stamp(group, leadership.term, || ground)
     }
 
-    fn ground(&self, group: GroupId) -> Ground {
-        let ground = match group.shard() {
-            Some(_) => self.runner.with_machine(group, ShardMachine::ground),
-            None => self.runner.with_machine(group, ControlMachine::ground),
-        };
-        ground.unwrap_or(Ground { anchor: None, empty: false })
+    fn ground(&self, group: GroupId) -> Option<Ground> {
+        let (ground, live) = match group.shard() {
+            Some(_) => self
+                .runner
+                .with_machine(group, |machine: &ShardMachine| (machine.ground(), machine.is_live())),
+            None => self
+                .runner
+                .with_machine(group, |machine: &ControlMachine| (machine.ground(), machine.is_live())),
+        }?;
+        // An ordinary failover continues by the boot clock, even if every wall clock has stepped.
+        if live { Some(ground) } else { self.catch_up.resume(group, &self.runner.voters(group), ground) }
     }
 
     /// Proposes an entry, whose answer is an `A`, and gives it up early when the replica loses its lease: it may be committed

@@ -41,16 +41,18 @@ pub(crate) struct ControlMachine {
 struct Noted {
     clock: Arc<dyn Clock>,
     anchor: Option<Anchor>,
+    live: bool,
 }
 
 impl Noted {
     fn new(clock: &Arc<dyn Clock>) -> Self {
-        Self { clock: Arc::clone(clock), anchor: None }
+        Self { clock: Arc::clone(clock), anchor: None, live: false }
     }
 
     /// The line stands at `stamp` by an entry that came `age` ago.
     fn note(&mut self, stamp: Stamp, age: Nanos) {
         let received = BootTime(self.clock.boot().0.saturating_sub(age.0));
+        self.live |= age > Nanos::ZERO;
         Anchor::note(&mut self.anchor, stamp, received);
     }
 
@@ -69,6 +71,11 @@ impl ShardMachine {
     /// What this node was configured with.
     pub(crate) const fn bounds(&self) -> Bounds {
         self.bounds
+    }
+
+    /// Whether an entry has arrived since this process started. Entries read back from disk have no known age.
+    pub(crate) const fn is_live(&self) -> bool {
+        self.noted.live
     }
 
     /// What a leader's line begins from.
@@ -114,6 +121,11 @@ impl ControlMachine {
     /// See [`ShardMachine::ground`].
     pub(crate) const fn ground(&self) -> Ground {
         Ground { anchor: self.noted.anchor, empty: false }
+    }
+
+    /// See [`ShardMachine::is_live`].
+    pub(crate) const fn is_live(&self) -> bool {
+        self.noted.live
     }
 
     fn tell(&self) {

@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
 use crate::attempt::AttemptError;
+use crate::clock::CatchUp;
 use crate::counts::{Count, Meters};
 use crate::forward::Forwarder;
 use crate::lane::{Carry, IDLE_MAX, Lane, Refused};
@@ -113,7 +114,9 @@ impl Router {
     #[must_use]
     pub fn new(parts: RouterParts) -> Self {
         let RouterParts { node, runner, transport, clock, control, hint } = parts;
-        let local = Arc::new(LocalGroups { node, runner, lines: Lines::new(Arc::clone(&clock)) });
+        let catch_up = CatchUp::new(node, Arc::clone(&clock), transport.clone());
+        let local =
+            Arc::new(LocalGroups { node, runner, lines: Lines::new(catch_up.clock.clone()), catch_up });
         let meters = Arc::<Meters>::default();
         let leaders = LeaderClient {
             local: Arc::clone(&local),
@@ -194,6 +197,10 @@ impl Router {
     /// Room for usage reports to outlive their deadline. Beyond it a report ends with its deadline.
     pub(crate) fn reporting(&self) -> Arc<Semaphore> {
         Arc::clone(&self.0.reporting)
+    }
+
+    pub(crate) fn catch_up(&self) -> &CatchUp {
+        &self.0.local.catch_up
     }
 
     pub(crate) fn node(&self) -> NodeId {

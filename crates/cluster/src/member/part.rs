@@ -55,6 +55,9 @@ pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Re
         control: control.clone(),
         hint: Arc::new(move |group| hinting.upgrade()?.whereabouts.hint(group)),
     });
+    if inner.data.is_first_start() {
+        router.catch_up().disable();
+    }
     router.serve();
     let joins = Arc::new(JoinHandler {
         name: inner.config.name.clone(),

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_consensus::transport::{Access, Incoming, Refusal};
 use leasehold_model::WallTime;
 use leasehold_wire::peer::ClockReply;
 use tokio::task::spawn_blocking;
@@ -16,6 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{Cluster, Inner};
 use crate::calls::CLOCK;
+use crate::clock::READING_MAX;
 use crate::survey::{Heard, Survey, others};
 use crate::warnings::{ClockOffset, Clocks, Disk};
 
@@ -24,8 +24,6 @@ const DISK_EVERY: Duration = Duration::from_secs(10);
 /// Time between two looks at clocks: operators see the last one, of a node that has just come too. It is a short message to
 /// each node.
 const CLOCKS_EVERY: Duration = Duration::from_secs(2);
-/// How long a node may take to say what time it is. What takes longer says little of its clock.
-const CLOCK_MAX: Duration = Duration::from_secs(1);
 
 /// Looks at the disk until the node stops.
 pub(super) async fn disk(inner: Arc<Inner>) {
@@ -50,13 +48,8 @@ fn room(path: &Path) -> io::Result<Disk> {
     })
 }
 
-/// Says what time it is, and asks the others, until the node stops.
+/// Reads the other nodes' clocks until the node stops.
 pub(super) async fn clocks(inner: Arc<Inner>) {
-    let clock = Arc::clone(&inner.clock);
-    inner.transport.register(CLOCK, Access::Members, move |_: Incoming| {
-        let told = ClockReply { wall: clock.wall() }.encode();
-        std::future::ready(Ok::<_, Refusal>(told))
-    });
     let mut tick = interval(CLOCKS_EVERY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -70,10 +63,19 @@ pub(super) async fn clocks(inner: Arc<Inner>) {
 async fn look(inner: &Inner) -> Clocks {
     let names = others(&inner.control.borrow(), inner.data.node());
     let (wall, began) = (inner.clock.wall(), Instant::now());
-    let survey = Survey { kind: CLOCK, payload: Bytes::new(), within: CLOCK_MAX };
+    let survey = Survey { kind: CLOCK, payload: Bytes::new(), within: READING_MAX };
     let heard = survey.ask(&inner.transport, names.keys().copied()).await;
+    let majority = inner.part.get().map(|part| &part.router.catch_up().clock);
+    // After a restart the members are unknown until the control group has been replayed.
+    if let Some(majority) = majority.filter(|_| !names.is_empty()) {
+        majority.retain(|node| names.contains_key(node));
+    }
     let offset = |Heard { node, answer, asked_at, took }| {
         let theirs = ClockReply::decode(answer?).ok()?.wall;
+        if let Some(majority) = majority {
+            let since_reply = u64::try_from(asked_at.elapsed().saturating_sub(took).as_nanos()).ok()?;
+            majority.note(node, WallTime(theirs.0.saturating_add(since_reply)));
+        }
         let since = u64::try_from(asked_at.saturating_duration_since(began).as_nanos()).ok()?;
         let asked = WallTime(wall.0.saturating_add(since));
         Some((node, (Arc::clone(names.get(&node)?), ClockOffset::between(asked, took, theirs))))

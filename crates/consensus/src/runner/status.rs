@@ -1,5 +1,7 @@
 //! What a replica says about itself, for operators and for the planner of moves.
 
+use std::collections::BTreeSet;
+
 use leasehold_model::NodeId;
 use leasehold_wire::peer::{ReplicaStatus, Role};
 use openraft::ServerState;
@@ -50,6 +52,12 @@ impl Runner {
             hash: None,
             keys: None,
         })
+    }
+
+    /// The voters of a group as its replica here knows them, old and new during a change; none without a replica.
+    #[must_use]
+    pub fn voters(&self, group: GroupId) -> BTreeSet<NodeId> {
+        self.0.group(group).iter().flat_map(|group| group.voter_sets()).flatten().map(NodeId).collect()
     }
 
     /// The last entry applied to a group's machine, and its state after it, as its snapshots have it. Nothing is applied

@@ -154,3 +154,48 @@ async fn a_wall_clock_that_steps_under_the_leader_changes_nothing() {
     }
     load.end(&nodes, Duration::ZERO).await;
 }
+
+/// Stops all nodes and restarts those that are listed, each with its wall clock so many hours ahead.
+async fn restart_all(nodes: &mut Nodes, hours_ahead: &[i64]) {
+    for id in 1..=3 {
+        nodes.kill(id).await;
+    }
+    for (id, hours) in (1..).zip(hours_ahead) {
+        let clock = TestClock::default();
+        clock.set(hours * HOUR, 0);
+        nodes.start(id, Arc::new(clock)).await;
+    }
+    nodes.formed().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_an_outage_every_shard_refills_by_the_majority_of_wall_clocks() {
+    let mut nodes = Nodes::of_three_within(3, Bounds::default(), |id, clock| {
+        clock.set(if id == 1 { -20 * HOUR } else { 0 }, 0);
+    })
+    .await;
+    // One unit every two hours, read at odd hours.
+    let limit = spec(Algorithm::TokenBucket { burst: 50 }, 1, Nanos::from_secs(7_200));
+    for shard in 0..3 {
+        assert!(acquire(&nodes.router(1), one_of_each(None, &limit, &[key(shard, 1); 50])).await.admitted);
+        nodes.agree(shard).await;
+    }
+    for (hours_ahead, refilled) in [(&[40, 0, 0][..], 0), (&[5, -20, 5], 2), (&[9, 9], 4)] {
+        restart_all(&mut nodes, hours_ahead).await;
+        for shard in 0..3 {
+            assert_eq!(remaining(&nodes.router(2), &limit, key(shard, 1)).await, refilled, "{hours_ahead:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failover_refills_nothing_even_if_every_wall_clock_has_stepped() {
+    let nodes = Nodes::of_three(1).await;
+    assert!(acquire(&nodes.router(1), one_of_each(None, &quota(1), &[key(0, 1)])).await.admitted);
+    nodes.nodes.values().for_each(|node| node.clock.set(2 * HOUR, 0));
+    for peer in [1, 2] {
+        nodes.router(3).catch_up().clock.note(NodeId(peer), nodes.nodes[&peer].clock.wall());
+    }
+    move_leader(&nodes, 3).await;
+    assert_eq!(remaining(&nodes.router(3), &quota(1), key(0, 1)).await, 0);
+}

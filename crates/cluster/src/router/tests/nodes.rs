@@ -122,7 +122,9 @@ impl Nodes {
         assert_eq!(self.nodes[&2].router.command(create, deadline).await, Ok(ControlReply::Done));
         self.formed().await;
         for shard in 0..self.shards {
-            self.leader(shard).await;
+            let (leader, group) = (self.router(self.leader(shard).await), GroupId::of_shard(ShardId(shard)));
+            let local = &leader.0.local;
+            until("the shard clock runs", || local.stamp(group).is_some() || !local.serves(group)).await;
         }
     }
 
