@@ -112,12 +112,13 @@ async fn an_idle_shard_forgets_what_is_fresh_and_an_empty_one_gets_no_entries() 
     let bounds = Bounds { retry_window: Nanos::from_millis(50), ..Bounds::default() };
     let nodes = Nodes::of_three_within(2, bounds, |_, _| {}).await;
     let limit = spec(Algorithm::TokenBucket { burst: 1 }, 20, Nanos::from_secs(1));
-    let id = Some(RequestId { session: 1, seq: 1 });
+    // Claimed on shard 1.
+    let id = Some(RequestId { session: 1, seq: 2 });
     assert!(acquire(&nodes.router(1), one_of_each(id, &limit, &[key(0, 1)])).await.admitted);
     assert_eq!(nodes.held(1, 0), (1, 1));
     until("it is empty", || {
         nodes.routers().iter().for_each(Router::tick);
-        nodes.held(1, 0) == (0, 0)
+        (1..=3).all(|node| [nodes.held(node, 0), nodes.held(node, 1)] == [(0, 0); 2])
     })
     .await;
     sleep_until(Instant::now() + Duration::from_millis(100)).await;

@@ -170,7 +170,7 @@ async fn restart_all(nodes: &mut Nodes, hours_ahead: &[i64]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_an_outage_every_shard_refills_by_the_majority_of_wall_clocks() {
-    let mut nodes = Nodes::of_three_within(3, Bounds::default(), |id, clock| {
+    let mut nodes = Nodes::of_three_within(4, Bounds::default(), |id, clock| {
         clock.set(if id == 1 { -20 * HOUR } else { 0 }, 0);
     })
     .await;
