@@ -267,8 +267,18 @@ const TECHNOLOGIES: &[Technology] = &[
 ];
 
 /// All that pure crates may use of the outside: none of it reads a clock, draws a random number or does I/O.
-const PURE_MAY_USE: &[&str] =
-    &["thiserror", "siphasher", "ipnet", "saphyr-parser", "strsim", "jiff", "hashbrown", "bytes", "smallvec"];
+const PURE_MAY_USE: &[&str] = &[
+    "thiserror",
+    "siphasher",
+    "ipnet",
+    "saphyr-parser",
+    "strsim",
+    "regex",
+    "jiff",
+    "hashbrown",
+    "bytes",
+    "smallvec",
+];
 
 /// The short name of one of our crates.
 fn ours(package: &str) -> Option<&str> {

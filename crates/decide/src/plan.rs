@@ -364,6 +364,7 @@ fn overridden(book: &RuleBook, domain: &str, descriptor: &Descriptor<'_>, limit:
         scope: Scope::Global,
         on_unavailable: OnUnavailable::Allow,
         shadow: false,
+        options: domain.override_options(),
     };
     vec![Matched { rule: Arc::new(rule), limit, escrow: None, key: Some(key.finish()) }]
 }

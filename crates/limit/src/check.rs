@@ -16,14 +16,14 @@ pub const RETRY_UNDECIDED: Nanos = Nanos::from_secs(1);
 pub struct Attribute<'a> {
     /// As rules spell it in `when` and `per`.
     pub name: &'a str,
-    /// Never decoded, trimmed or folded.
+    /// As sent. Rule matching normalizes paths, and what the rules ask for.
     pub value: &'a [u8],
 }
 
 /// One thing to be counted: attributes, and what it costs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Descriptor<'a> {
-    /// In the caller's order. Of two with one name the first counts.
+    /// In the caller's order. Of two with one name, either can meet a condition, and the first names the counter.
     pub attributes: Vec<Attribute<'a>>,
     /// Units; 0 peeks.
     pub cost: u64,
@@ -211,6 +211,12 @@ impl DescriptorAnswer {
 }
 
 impl Answer {
+    /// Whether the request may go ahead.
+    #[must_use]
+    pub fn is_allowed(&self) -> bool {
+        self.verdict == Verdict::Allowed
+    }
+
     /// Every limit that spoke, over all descriptors.
     pub fn matched(&self) -> impl Iterator<Item = &RuleAnswer> {
         self.descriptors.iter().flat_map(|descriptor| &descriptor.matched)

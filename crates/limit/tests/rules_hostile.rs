@@ -53,7 +53,7 @@ fn the_file_that_is_mutated_below_is_good() {
 }
 
 #[test]
-fn aliases_multiply_nothing() {
+fn alias_expansion_is_bounded() {
     let mut text = "domain: api\na0: &a0 [x, x]\n".to_owned();
     for level in 1..60 {
         let below = level - 1;
@@ -76,7 +76,7 @@ fn nesting_of_any_depth_and_kind_is_refused() {
 #[test]
 fn size_is_bounded_in_every_direction() {
     let message = |text: &str| read(text).unwrap_err()[0].message.clone();
-    assert!(message(&" ".repeat((1 << 20) + 1)).contains("more than 1048576"));
+    assert!(message(&" ".repeat((3 << 20) + 1)).contains("more than 3145728"));
     let rules: String = (0..257).map(|index| format!("  - {{ name: r{index}, limit: 1/s }}\n")).collect();
     assert!(message(&format!("domain: api\nlimits:\n{rules}")).contains("more than 256"));
     let keys: String = (0..20_000).map(|index| format!("k{index}: 1\n")).collect();

@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leasehold_model::{Key, RulesVersion, Stamp};
+use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 
 use super::file::domain_place;
-use super::{Absent, Domain, Escrow, Rule, RuleError};
-use crate::Limit;
+use super::numbers::{is_blocked, is_unlimited};
+use super::options::Lookup;
+use super::{Domain, Escrow, Rule, RuleError};
 use crate::check::Attribute;
+use crate::{Decision, Limit, RetryAfter};
 
 /// All rules in force: every domain, one version.
 #[derive(Clone, Debug, Default)]
@@ -69,7 +71,20 @@ impl RuleBook {
     #[must_use]
     pub fn matching(&self, domain: &str, attributes: &[Attribute<'_>]) -> Option<Vec<Matched>> {
         let domain = self.domains.get(domain)?;
-        Some(domain.rules.iter().filter_map(|rule| Rule::matched(rule, attributes)).collect())
+        let (rules, normalizers) = (&domain.rules, &domain.options.normalizers);
+        Some(match &domain.options.lookup {
+            Lookup::Tree(tree) => {
+                tree.matched(attributes, |position| rules.get(position)).into_iter().collect()
+            }
+            // `rules` is public, so a caller may have added or removed some since the index was built.
+            Lookup::Index(index) if index.len == rules.len() => normalizers.with(attributes, |values| {
+                let candidates = index.candidates(values.all).into_iter();
+                candidates.filter_map(|position| Rule::test(&rules[position], values).ok()).collect()
+            }),
+            Lookup::Index(_) | Lookup::Scan => normalizers.with(attributes, |values| {
+                rules.iter().filter_map(|rule| Rule::test(rule, values).ok()).collect()
+            }),
+        })
     }
 }
 
@@ -79,51 +94,19 @@ impl Matched {
     pub fn owner(&self) -> &Arc<Limit> {
         self.escrow.as_ref().map_or(&self.limit, |escrow| &escrow.owner)
     }
-}
 
-impl Rule {
-    /// This rule with its counter for these attributes. `None`: it doesn't apply.
-    ///
-    /// An absent attribute that says `skip` beats one that says `deny`: what doesn't apply can't refuse.
+    /// The decision for `cost` units if it needs no counter, because the limit is `blocked` or `unlimited`.
     #[must_use]
-    pub fn matched(rule: &Arc<Self>, attributes: &[Attribute<'_>]) -> Option<Matched> {
-        if !rule.applies(attributes) {
-            return None;
+    pub fn fixed(&self, cost: u64) -> Option<Decision> {
+        self.key?;
+        if is_unlimited(&self.limit) {
+            return Some(Decision { granted: cost, remaining: u64::MAX, ..Decision::UNSEEN });
         }
-        let key = rule.key(attributes)?;
-        let special = match key {
-            Some(key) if !rule.overrides.is_empty() => rule.overrides.get(&key),
-            Some(_) | None => None,
-        };
-        let (limit, escrow) =
-            special.map_or((&rule.limit, &rule.escrow), |special| (&special.limit, &special.escrow));
-        Some(Matched { rule: rule.clone(), limit: limit.clone(), escrow: escrow.clone(), key })
-    }
-
-    fn applies(&self, attributes: &[Attribute<'_>]) -> bool {
-        self.when.iter().all(|condition| {
-            value(attributes, &condition.attribute).is_some_and(|value| condition.pattern.matches(value))
+        is_blocked(&self.limit).then_some(Decision {
+            allowed: false,
+            retry_after: Some(RetryAfter::Never),
+            next_unit_after: Nanos::MAX,
+            ..Decision::UNSEEN
         })
     }
-
-    /// `None`: an absent attribute makes it not apply. `Some(None)`: one makes it refuse.
-    fn key(&self, attributes: &[Attribute<'_>]) -> Option<Option<Key>> {
-        let mut key = self.keys.start();
-        let mut refused = false;
-        for dimension in &self.per {
-            let value = value(attributes, &dimension.attribute);
-            match (value, dimension.absent) {
-                (None, Absent::Skip) => return None,
-                (None, Absent::Deny) => refused = true,
-                (None, Absent::Share) | (Some(_), _) => key.push(value),
-            }
-        }
-        Some((!refused).then(|| key.finish()))
-    }
-}
-
-/// The value of an attribute; of two with one name the first counts.
-#[inline]
-fn value<'a>(attributes: &[Attribute<'a>], name: &str) -> Option<&'a [u8]> {
-    attributes.iter().find(|attribute| attribute.name == name).map(|attribute| attribute.value)
 }

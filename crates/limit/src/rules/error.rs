@@ -61,25 +61,45 @@ impl Place {
 pub(super) struct Report<'f> {
     file: &'f str,
     errors: Vec<RuleError>,
+    pub(super) warnings: Vec<RuleError>,
+    pub(super) level_4_syntax: Option<RuleError>,
 }
 
 impl<'f> Report<'f> {
     pub(super) fn new(file: &'f str) -> Self {
-        Self { file, errors: Vec::new() }
+        Self { file, errors: Vec::new(), warnings: Vec::new(), level_4_syntax: None }
     }
 
     /// Notes a mistake. Past [`ERRORS_MAX`] it is dropped; [`Report::into_errors`] says so.
     pub(super) fn add(&mut self, at: Place, field: &str, message: impl Into<String>, fix: impl Into<String>) {
-        if self.errors.len() <= ERRORS_MAX {
-            self.errors.push(RuleError {
-                file: self.file.to_owned(),
-                line: at.line,
-                column: at.column,
-                field: field.to_owned(),
-                message: message.into(),
-                fix: fix.into(),
-            });
+        if !self.is_full() {
+            self.errors.push(self.entry(at, field, message.into(), fix.into()));
         }
+    }
+
+    /// Notes something that is valid but probably not intended.
+    pub(super) fn warn(&mut self, at: Place, field: &str, message: String, fix: String) {
+        if self.warnings.len() < ERRORS_MAX {
+            self.warnings.push(self.entry(at, field, message, fix));
+        }
+    }
+
+    /// Notes syntax that programs below feature level 4 cannot read. Every extension of the language must call this.
+    pub(super) fn needs_level_4(&mut self, at: Place, field: &str, what: &str) {
+        if self.level_4_syntax.is_none() {
+            let fix = "upgrade all nodes and sidecars, then run `leasehold feature-level raise`; or write the rules without it";
+            let message = format!("{what} needs feature level 4, which this cluster has not reached");
+            self.level_4_syntax = Some(self.entry(at, field, message, fix.to_owned()));
+        }
+    }
+
+    fn entry(&self, Place { line, column }: Place, field: &str, message: String, fix: String) -> RuleError {
+        RuleError { file: self.file.to_owned(), line, column, field: field.to_owned(), message, fix }
+    }
+
+    /// Whether further mistakes would be dropped, so that reading on is wasted.
+    pub(super) fn is_full(&self) -> bool {
+        self.errors.len() > ERRORS_MAX
     }
 
     pub(super) fn is_empty(&self) -> bool {

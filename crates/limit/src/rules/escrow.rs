@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::OnUnavailable;
 use super::error::Report;
 use super::fields::{Fields, count};
-use super::numbers::read_share;
+use super::numbers::{is_blocked, is_unlimited, read_share};
 use crate::{Limit, Share};
 
 /// Part of a limit that is set aside under `on_unavailable: local` when its rule doesn't say, in parts per million.
@@ -59,7 +59,7 @@ impl Away {
 
     /// What is set aside of a limit, if anything is.
     pub(super) fn escrow(&self, limit: &Limit) -> Option<Escrow> {
-        if self.local_share_ppm == 0 {
+        if self.local_share_ppm == 0 || is_unlimited(limit) || is_blocked(limit) {
             return None;
         }
         let owner = Share::without(self.local_share_ppm).scale(limit)?;

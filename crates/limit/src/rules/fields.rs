@@ -3,7 +3,7 @@
 //! Invariant: `None` means "absent or reported", never "wrong and silent". A refused node is passed over without a word.
 
 use super::error::{Place, QUOTE_LEN_MAX, Report, did_you_mean, quoted};
-use super::rate::parse_count;
+use super::rate::{parse_count, spelling};
 use super::yaml::{Entry, Node, Value};
 
 /// Bytes of an attribute's name, in a rule and at a front door alike. Longer: refused as invalid.
@@ -11,6 +11,8 @@ pub const ATTRIBUTE_NAME_BYTES_MAX: usize = 128;
 
 /// Bytes of a domain's name, in a rule file and at a front door alike. Longer: refused as invalid.
 pub const DOMAIN_BYTES_MAX: usize = 128;
+
+pub(super) const BOOL: [(&str, bool); 2] = [("true", true), ("false", false)];
 
 /// A map whose keys are all known.
 pub(super) struct Fields<'n> {
@@ -21,7 +23,10 @@ pub(super) struct Fields<'n> {
 }
 
 /// Words that other limiters use for one of our fields.
-const SYNONYMS: [(&str, &str); 12] = [
+const SYNONYMS: [(&str, &str); 15] = [
+    ("except", "unless"),
+    ("exclude", "unless"),
+    ("exempt", "unless"),
     ("rate", "limit"),
     ("requests_per_unit", "limit"),
     ("unit", "limit"),
@@ -39,6 +44,17 @@ const SYNONYMS: [(&str, &str); 12] = [
 impl<'n> Fields<'n> {
     /// `node` as a map of `known` fields. Unknown ones are reported and passed over.
     pub(super) fn read(node: &'n Node, path: &str, known: &[&str], report: &mut Report<'_>) -> Option<Self> {
+        Self::read_with(node, path, known, report, |_, _| false)
+    }
+
+    /// As [`Self::read`], but an unknown field is no mistake if `tolerate` says so.
+    pub(super) fn read_with(
+        node: &'n Node,
+        path: &str,
+        known: &[&str],
+        report: &mut Report<'_>,
+        tolerate: impl Fn(&Entry, &mut Report<'_>) -> bool,
+    ) -> Option<Self> {
         let entries = match &node.value {
             Value::Map(entries) => entries,
             Value::Refused => return None,
@@ -50,6 +66,9 @@ impl<'n> Fields<'n> {
         };
         let fields = Self { at: node.at, path: path.to_owned(), entries };
         for entry in entries.iter().filter(|entry| !known.contains(&entry.key.as_str())) {
+            if tolerate(entry, report) {
+                continue;
+            }
             let synonym = SYNONYMS.iter().find(|(word, field)| *word == entry.key && known.contains(field));
             let hint = match synonym {
                 Some((_, field)) => format!("use {field}; "),
@@ -69,6 +88,11 @@ impl<'n> Fields<'n> {
     /// The value of a field, if it is there.
     pub(super) fn get(&self, name: &str) -> Option<&'n Node> {
         self.entries.iter().find(|entry| entry.key == name).map(|entry| &entry.node)
+    }
+
+    /// As [`Self::get`], for a field that exists since feature level 4.
+    pub(super) fn level_4(&self, name: &str, report: &mut Report<'_>) -> Option<&'n Node> {
+        self.get(name).inspect(|node| report.needs_level_4(node.at, &self.path(name), "this field"))
     }
 
     /// Whether the map holds nothing, not even unknown fields.
@@ -157,18 +181,40 @@ pub(super) fn list<'n>(
     }
 }
 
-/// `node` as a whole number.
-pub(super) fn count(node: &Node, path: &str, report: &mut Report<'_>) -> Option<u64> {
-    match parse_count(text(node, path, "a whole number", report)?) {
-        Ok(count) => Some(count),
-        Err(error) => {
-            report.add(node.at, path, error.to_string(), error.fix());
+/// `node` as a map with any keys.
+pub(super) fn map<'n>(node: &'n Node, path: &str, fix: &str, report: &mut Report<'_>) -> Option<&'n [Entry]> {
+    match &node.value {
+        Value::Map(entries) => Some(entries),
+        Value::Refused => None,
+        other @ (Value::Scalar(_) | Value::Null | Value::List(_)) => {
+            report.add(node.at, path, format!("expected a map, found {}", other.kind()), fix);
             None
         }
     }
 }
 
-/// `node` as one of `choices`.
+/// The items of a list, or anything else as the only item.
+pub(super) fn one_or_many(node: &Node) -> &[Node] {
+    if let Value::List(items) = &node.value { items } else { std::slice::from_ref(node) }
+}
+
+/// All items or none. It does not stop at the first failure, so every item reports its mistakes.
+pub(super) fn all<T>(items: impl Iterator<Item = Option<T>>) -> Option<Vec<T>> {
+    let items: Vec<Option<T>> = items.collect();
+    items.into_iter().collect()
+}
+
+/// `node` as a whole number.
+pub(super) fn count(node: &Node, path: &str, report: &mut Report<'_>) -> Option<u64> {
+    let given = text(node, path, "a whole number", report)?;
+    let count = parse_count(given).or_else(|error| {
+        report.needs_level_4(node.at, path, "this spelling of a number");
+        spelling::count(given).ok_or(error)
+    });
+    count.inspect_err(|error| report.add(node.at, path, error.to_string(), error.fix())).ok()
+}
+
+/// `node` as one of `choices`, in any case and with any separator between words.
 pub(super) fn choice<T: Copy>(
     node: &Node,
     path: &str,
@@ -178,12 +224,26 @@ pub(super) fn choice<T: Copy>(
     let words = || choices.iter().map(|(word, _)| *word);
     let listed = words().collect::<Vec<_>>().join(", ");
     let given = text(node, path, &format!("one of {listed}"), report)?;
-    let found = choices.iter().find(|(word, _)| *word == given);
-    if found.is_none() {
+    let folded = fold(given);
+    let Some((word, value)) = choices.iter().find(|(word, _)| fold(word) == folded) else {
         let fix = format!("{}use one of {listed}", did_you_mean(given, words()));
         report.add(node.at, path, format!("unknown value {}", quoted(given)), fix);
+        return None;
+    };
+    if *word != given {
+        report.needs_level_4(node.at, path, &format!("this spelling of {word}"));
     }
-    found.map(|(_, value)| *value)
+    Some(*value)
+}
+
+/// A keyword in lower case and without separators. The booleans of YAML 1.1 become `true` and `false`.
+pub(super) fn fold(word: &str) -> String {
+    let folded = word.to_ascii_lowercase().replace(['_', '-', ' '], "");
+    match folded.as_str() {
+        "yes" | "on" => "true".to_owned(),
+        "no" | "off" => "false".to_owned(),
+        _ => folded,
+    }
 }
 
 /// A name that follows `[A-Za-z][A-Za-z0-9_.-]{0,63}`.

@@ -1,25 +1,40 @@
-//! A domain's file as a whole: `domain`, `attributes`, `limits`, `overrides`.
+//! A domain's file as a whole: its format, its top-level fields and its size limits.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leasehold_model::TenantId;
 
+use super::conditions::read_unless;
 use super::error::{Place, Report, quoted};
 use super::escrow::Away;
-use super::fields::{Fields, domain_name, is_attribute_name, list, text};
+use super::fields::{Fields, choice, domain_name, is_attribute_name, list, text};
+use super::index::Index;
+use super::normalize::Normalizers;
+use super::options::Lookup;
 use super::overrides::{self, Target};
-use super::rule::{Declared, Draft};
-use super::yaml::{self, Node, Value};
-use super::{Domain, Rule, RuleError};
+use super::ratelimit::{self, is_ratelimit};
+use super::rule::{Context, Declared, Draft, FAILURE_MODES};
+use super::yaml::{self, Document, Node, Value};
+use super::{Domain, DomainOptions, Rule, RuleError, RuleOptions};
 use crate::{DomainSecret, KeySecret, RuleKeys};
 
-/// Most rules of one domain: as many counters as one request may ask. With more, a request that matches them all could
-/// not be decided, so the file is refused.
+/// Most rules that may match one descriptor: as many counters as one request may use. A file that allows more is
+/// refused, because such a request could not be decided.
 pub const RULES_MAX: usize = 256;
 
+/// Most rules of one domain.
+pub const DOMAIN_RULES_MAX: usize = 10_000;
+
 /// Most overrides of one domain. Past it, give the values a plan as an attribute and the plan a rule.
-pub const OVERRIDES_MAX: usize = 10_000;
+pub const OVERRIDES_MAX: usize = 100_000;
+
+/// Up to this many rules are tested one by one, without an index.
+const SCAN_RULES_MAX: usize = 8;
+
+const FIELDS: [&str; 7] =
+    ["domain", "attributes", "limits", "overrides", "on_unavailable", "normalize", "unless"];
 
 /// Most attributes that a file declares.
 const ATTRIBUTES_MAX: usize = 256;
@@ -46,37 +61,61 @@ fn parse_by(
     secret: impl FnOnce(&str) -> DomainSecret,
 ) -> Result<Domain, Vec<RuleError>> {
     let mut report = Report::new(file);
-    let domain = yaml::parse(text, &mut report).and_then(|root| read(&root, text, secret, &mut report));
+    let domain =
+        yaml::parse(text, &mut report).and_then(|documents| read(&documents, text, secret, &mut report));
     match domain {
-        Some(domain) if report.is_empty() => Ok(domain),
+        Some(mut domain) if report.is_empty() => {
+            domain.options.warnings = report.warnings;
+            domain.options.level_4_syntax = report.level_4_syntax;
+            Ok(domain)
+        }
         Some(_) | None => Err(report.into_errors()),
     }
 }
 
 /// Where a text names its domain; the beginning if it doesn't.
 pub(super) fn domain_place(text: &str) -> Place {
-    let mut report = Report::new("");
-    match yaml::parse(text, &mut report) {
-        Some(Node { value: Value::Map(entries), .. }) => {
-            entries.iter().find(|entry| entry.key == "domain").map_or(Place::START, |entry| entry.node.at)
-        }
-        Some(_) | None => Place::START,
-    }
+    let documents = yaml::parse(text, &mut Report::new("")).unwrap_or_default();
+    documents.first().and_then(|first| first.root.field("domain")).map_or(Place::START, |node| node.at)
 }
 
 fn read(
+    documents: &[Document],
+    source: &str,
+    secret: impl FnOnce(&str) -> DomainSecret,
+    report: &mut Report<'_>,
+) -> Option<Domain> {
+    let roots: Vec<_> = documents.iter().map(|document| &document.root).collect();
+    let first = roots.first()?;
+    let name = first.field("domain").and_then(Node::text);
+    if roots.iter().all(|root| is_ratelimit(root) && root.field("domain").and_then(Node::text) == name) {
+        return ratelimit::read(&roots, source, secret, report);
+    }
+    if let Some(second) = documents.get(1) {
+        let fix = "send one domain at a time, as `leasehold rules apply` does";
+        report.add(second.at, "", "a second document begins here", fix);
+        return None;
+    }
+    read_native(first, source, secret, report)
+}
+
+fn read_native(
     root: &Node,
     source: &str,
     secret: impl FnOnce(&str) -> DomainSecret,
     report: &mut Report<'_>,
 ) -> Option<Domain> {
-    let root = Fields::read(root, "", &["domain", "attributes", "limits", "overrides"], report)?;
+    // As in Compose files, fields that start with `x-` are a place for anchors.
+    let root = Fields::read_with(root, "", &FIELDS, report, |entry, report| {
+        report.needs_level_4(entry.at, "", "an x- field");
+        entry.key.starts_with("x-")
+    })?;
     let domain = root.require("domain", "name the domain in the first line, such as domain: api", report);
     let domain = domain.and_then(|node| domain_name(node, "domain", report));
-    let declared = Declared(root.get("attributes").and_then(|node| read_attributes(node, report)));
+    let context = read_context(&root, report);
     let limits = root.require("limits", "write limits: a list of rules", report);
-    let limits =
-        limits.and_then(|node| list(node, "limits", RULES_MAX, "- { name: login, limit: 5/min }", report));
+    let limits = limits
+        .and_then(|node| list(node, "limits", DOMAIN_RULES_MAX, "- { name: login, limit: 5/min }", report));
     let limits = limits.unwrap_or_default();
     let names = read_names(limits, report);
     // A domain without a good name is refused anyway; its rules are still checked.
@@ -85,33 +124,71 @@ fn read(
     let mut targets: Vec<Target> = limits
         .iter()
         .enumerate()
-        .filter_map(|(index, node)| Draft::read(node, &format!("limits[{index}]"), &declared, report))
-        .map(|draft| Target { keys: RuleKeys::new(&secret, &draft.name), draft, overrides: BTreeMap::new() })
+        .filter_map(|(index, node)| Draft::read(node, &format!("limits[{index}]"), &context, report))
+        .map(|draft| Target::new(RuleKeys::new(&secret, &draft.name), draft))
         .collect();
+    let normalizers = context.normalizers;
     if let Some(node) = root.get("overrides") {
-        read_overrides(node, &mut targets, &names, report);
+        overrides::read(node, &mut targets, &names, &normalizers, report);
     }
     let (name, tenant): (Arc<str>, _) = (domain.into(), secret.tenant());
-    let rules = targets.into_iter().map(|target| Arc::new(finish(target, &name, tenant))).collect();
-    Some(Domain { name, secret, rules, source: source.into() })
+    let rules: Vec<_> =
+        targets.into_iter().map(|target| Arc::new(finish(target, &name, tenant, &normalizers))).collect();
+    let lookup = lookup(&rules, root.place("limits"), report);
+    let options = DomainOptions { lookup, normalizers, ..DomainOptions::default() };
+    Some(Domain { name, secret, rules, source: source.into(), options })
 }
 
-fn read_overrides(node: &Node, targets: &mut [Target], names: &[&str], report: &mut Report<'_>) {
-    let example = "- { limit: login, values: [acme], set: { limit: 100/min } }";
-    let items = list(node, "overrides", OVERRIDES_MAX, example, report).unwrap_or_default();
-    for (index, item) in items.iter().enumerate() {
-        overrides::read(item, &format!("overrides[{index}]"), targets, names, report);
+fn read_context<'n>(root: &Fields<'n>, report: &mut Report<'_>) -> Context<'n> {
+    let declared = Declared(root.get("attributes").and_then(|node| read_attributes(node, report)));
+    let normalizers =
+        root.level_4("normalize", report).map(|node| Normalizers::read(node, &declared, report));
+    let failure_mode = root.level_4("on_unavailable", report);
+    let failure_mode = failure_mode.and_then(|node| choice(node, "on_unavailable", &FAILURE_MODES, report));
+    let mut context = Context {
+        declared,
+        normalizers: normalizers.unwrap_or_default(),
+        failure_mode: failure_mode.unwrap_or_default(),
+        exemptions: Vec::new(),
+        regexes: RefCell::default(),
+    };
+    context.exemptions = read_unless(root, &context, report).unwrap_or_default();
+    context
+}
+
+fn lookup(rules: &[Arc<Rule>], at: Place, report: &mut Report<'_>) -> Lookup {
+    if rules.len() <= SCAN_RULES_MAX {
+        return Lookup::Scan;
     }
+    if rules.len() > RULES_MAX {
+        report.needs_level_4(at, "limits", "a list of this length");
+    }
+    let index = Index::new(rules);
+    if index.candidates_max > RULES_MAX {
+        let message =
+            format!("up to {} rules may apply to one request, more than {RULES_MAX}", index.candidates_max);
+        report.add(at, "limits", message, "tell them apart under when by a value, prefix, route or network");
+    }
+    Lookup::Index(Arc::new(index))
 }
 
-fn finish(target: Target, domain: &Arc<str>, tenant: TenantId) -> Rule {
-    let Target { draft, keys, overrides } = target;
+fn finish(target: Target, domain: &Arc<str>, tenant: TenantId, normalizers: &Normalizers) -> Rule {
+    let Target { draft, keys, overrides, table, .. } = target;
+    let options = RuleOptions {
+        best_effort: draft.failure_mode.best_effort,
+        post_paid: draft.post_paid,
+        predicates: draft.when.predicates,
+        exemptions: draft.when.exemptions,
+        normalizers: normalizers.clone(),
+        overrides: (!overrides.is_empty()).then(|| Arc::new(table)),
+        ratelimit: None,
+    };
     let Away { local_share_ppm, edges, max_overshoot_ppm } = draft.away;
     Rule {
         name: draft.name,
         domain: domain.clone(),
         tenant,
-        when: draft.when,
+        when: draft.when.plain,
         per: draft.per,
         escrow: draft.away.escrow(&draft.limit),
         limit: Arc::new(draft.limit),
@@ -122,8 +199,9 @@ fn finish(target: Target, domain: &Arc<str>, tenant: TenantId) -> Rule {
         local_share_ppm,
         edges,
         scope: draft.scope,
-        on_unavailable: draft.on_unavailable,
+        on_unavailable: draft.failure_mode.declared,
         shadow: draft.shadow,
+        options,
     }
 }
 

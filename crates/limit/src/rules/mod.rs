@@ -1,19 +1,31 @@
 //! Rules: which requests a limit applies to and by what they are told apart.
 //!
 //! A domain's rules are one YAML file, validated as a whole; a book holds all domains and is swapped as a whole.
-//! Reading goes text → `yaml` (a tree with places) → `file`, `rule`, `numbers`, `pattern`, `overrides` (checked walks
-//! that note every mistake) → [`Domain`] → [`RuleBook`], which finds the rules of a request.
+//! Reading goes text → `yaml` (a tree with places) → `file`, `rule`, `numbers`, `conditions`, `overrides` or `ratelimit`
+//! (checked walks that note every mistake) → [`Domain`] → [`RuleBook`]. A request goes `normalize` → `index` → `matching`.
 
 mod book;
+mod comparison;
+mod conditions;
+mod documents;
 mod error;
 mod escrow;
 mod fields;
 mod file;
+mod index;
+mod matching;
+mod normalize;
 mod numbers;
+mod options;
 mod overrides;
+mod path;
 mod pattern;
 pub mod rate;
+mod ratelimit;
+mod route;
 mod rule;
+mod table;
+mod warnings;
 mod yaml;
 
 use std::collections::BTreeMap;
@@ -22,11 +34,16 @@ use std::sync::Arc;
 use leasehold_model::{Key, TenantId};
 
 pub use self::book::{Matched, RuleBook};
+pub use self::documents::{documents, join_documents, merge_ratelimit, parse_all, unsupported_at};
 pub use self::error::RuleError;
 pub use self::escrow::{EDGES_DEFAULT, EDGES_MAX, Escrow, LOCAL_SHARE_PPM_DEFAULT, LOCAL_SHARE_PPM_MAX};
 pub use self::fields::{ATTRIBUTE_NAME_BYTES_MAX, DOMAIN_BYTES_MAX, is_attribute_name, is_domain_name};
-pub use self::file::{OVERRIDES_MAX, RULES_MAX, parse, parse_one};
-pub use self::pattern::Pattern;
+pub use self::file::{DOMAIN_RULES_MAX, OVERRIDES_MAX, RULES_MAX, parse, parse_one};
+pub use self::matching::Mismatch;
+pub use self::numbers::is_unlimited;
+pub use self::options::{DomainOptions, RuleOptions};
+pub use self::pattern::{Pattern, Predicate};
+pub use self::ratelimit::{Metadata, RatelimitRule, drop_replaced};
 use self::rule::PER_MAX;
 pub use self::yaml::FILE_BYTES_MAX;
 use crate::{DomainSecret, Limit, RuleKeys, Share};
@@ -70,6 +87,8 @@ pub struct Rule {
     pub on_unavailable: OnUnavailable,
     /// Decide and record, don't enforce.
     pub shadow: bool,
+    /// Further settings, read through methods such as [`Self::best_effort`].
+    pub options: RuleOptions,
 }
 
 impl Rule {
@@ -86,7 +105,7 @@ impl Rule {
     }
 }
 
-/// A condition on one attribute. An absent attribute fulfils none.
+/// A condition on one attribute. It holds if any attribute of that name matches.
 #[derive(Clone, Debug)]
 pub struct Condition {
     /// The attribute's name.
@@ -170,4 +189,6 @@ pub struct Domain {
     pub rules: Vec<Arc<Rule>>,
     /// The text it came from, kept so that it can be handed out and compared.
     pub source: Arc<str>,
+    /// Further properties, read through methods such as [`Self::warnings`].
+    pub options: DomainOptions,
 }

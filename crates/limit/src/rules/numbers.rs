@@ -1,10 +1,12 @@
 //! The numbers of a rule as written, and the limit they make.
 //!
 //! Invariant: a [`Spec`] keeps what was written apart from what follows from it, so that an override can replace one
-//! number and the rest follows anew (no `burst` written: the burst is the new rate). Every limit made here can admit.
+//! number and the rest follows anew (no `burst` written: the burst is the new rate). Only `blocked` never admits.
+
+use leasehold_model::Nanos;
 
 use super::error::{Report, quoted};
-use super::fields::{Fields, choice, count, text};
+use super::fields::{Fields, choice, count, fold, text};
 use super::rate::{self, Period, Rate};
 use super::yaml::Node;
 use crate::{Algorithm, Limit, LimitError, Window, Zone};
@@ -42,11 +44,52 @@ impl Kind {
     }
 }
 
+/// The period that marks `unlimited` and `blocked`. Both are valid limits that decide as their names say.
+const MARKER: Nanos = Nanos(1);
+
+/// `n` in fixed windows that start at multiples of `period`.
+pub(super) fn window(n: u64, period: Nanos) -> Limit {
+    Limit::new(Algorithm::FixedWindow(Window::Epoch), n, period).expect("the period is not zero")
+}
+
+pub(super) fn unlimited() -> Limit {
+    window(u64::MAX, MARKER)
+}
+
+/// Whether a rule or an override says `unlimited`.
+#[must_use]
+pub fn is_unlimited(limit: &Limit) -> bool {
+    limit.n() == u64::MAX && *limit == unlimited()
+}
+
+pub(super) fn is_blocked(limit: &Limit) -> bool {
+    limit.n() == 0 && limit.period() == MARKER
+}
+
+/// The limit that `node` stands for if it says `unlimited` or `blocked`.
+pub(super) fn read_keyword(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Limit> {
+    let word = fold(node.text()?);
+    let limit = match word.as_str() {
+        "unlimited" => unlimited(),
+        "blocked" => window(0, MARKER),
+        _ => return None,
+    };
+    report.needs_level_4(node.at, path, &word);
+    Some(limit)
+}
+
+/// The value of `limit`.
+#[derive(Clone, Debug)]
+enum Amount {
+    Rate(Rate),
+    Keyword(Limit),
+}
+
 /// A rule's numbers as written.
 #[derive(Clone, Debug)]
 pub(super) struct Spec {
     kind: Kind,
-    rate: Rate,
+    rate: Amount,
     burst: Option<u64>,
     queue: Option<u64>,
     zone: Option<Zone>,
@@ -58,7 +101,7 @@ impl Spec {
         let rate = rule.require("limit", "write limit: units per time, such as limit: 5/min", report);
         let rate = rate.map(|_| read_rate(rule, report));
         let kind = match rule.get("algorithm") {
-            Some(node) => choice(node, &rule.path("algorithm"), &KINDS, report),
+            Some(node) => read_kind(node, &rule.path("algorithm"), report),
             None => Some(Kind::TokenBucket),
         };
         let burst = rule.get("burst").map(|node| read_count(node, rule, "burst", report));
@@ -67,6 +110,10 @@ impl Spec {
         // A field that is there and wrong ends it here: what follows from it would only be noise.
         let (burst, queue, zone) = (all_or_none(burst)?, all_or_none(queue)?, all_or_none(zone)?);
         Some(Self { kind: kind?, rate: rate??, burst, queue, zone })
+    }
+
+    pub(super) fn is_shaper(&self) -> bool {
+        self.kind == Kind::Shaper
     }
 
     /// This with the numbers that an override sets.
@@ -84,25 +131,40 @@ impl Spec {
 
     /// The limit. `from` is the map that the numbers (or the last of them) come from, for the places of mistakes.
     pub(super) fn limit(&self, from: &Fields<'_>, report: &mut Report<'_>) -> Option<Limit> {
+        let rate = match &self.rate {
+            Amount::Rate(rate) => *rate,
+            Amount::Keyword(limit) => {
+                for field in ["burst", "queue"].into_iter().filter(|field| from.get(field).is_some()) {
+                    let message = format!("a limit that is {} has no {field}", rate::describe(limit));
+                    report.add(
+                        from.place(field),
+                        &from.path(field),
+                        message,
+                        "leave it out, or write a rate",
+                    );
+                }
+                return Some(limit.clone());
+            }
+        };
         let fits = [
-            self.check_rate(from, report),
+            self.check_rate(rate, from, report),
             self.check_burst(from, report),
             self.check_queue(from, report),
-            self.check_zone(from, report),
+            self.check_zone(rate, from, report),
         ];
         if fits.contains(&false) {
             return None;
         }
-        let n = self.rate.n;
+        let n = rate.n;
         let algorithm = match self.kind {
             Kind::TokenBucket => Algorithm::TokenBucket { burst: self.burst.unwrap_or(n) },
             Kind::LeakyBucket => Algorithm::LeakyBucket { burst: self.burst.unwrap_or(n) },
             Kind::Shaper => Algorithm::Shaper { queue: self.queue? },
-            Kind::FixedWindow => Algorithm::FixedWindow(self.window()),
+            Kind::FixedWindow => Algorithm::FixedWindow(self.window(rate)),
             Kind::SlidingLog => Algorithm::SlidingLog,
             Kind::SlidingCounter => Algorithm::SlidingCounter,
         };
-        match Limit::new(algorithm, n, self.rate.per.length()) {
+        match Limit::new(algorithm, n, rate.per.length()) {
             Ok(limit) => Some(limit),
             Err(error) => {
                 let field = self.field_of(&error, from);
@@ -112,8 +174,8 @@ impl Spec {
         }
     }
 
-    fn window(&self) -> Window {
-        match self.rate.per {
+    fn window(&self, rate: Rate) -> Window {
+        match rate.per {
             Period::Calendar(unit) => {
                 Window::Calendar { unit, zone: self.zone.clone().unwrap_or_else(Zone::utc) }
             }
@@ -139,17 +201,16 @@ impl Spec {
         }
     }
 
-    fn check_rate(&self, from: &Fields<'_>, report: &mut Report<'_>) -> bool {
+    fn check_rate(&self, rate: Rate, from: &Fields<'_>, report: &mut Report<'_>) -> bool {
         let (at, path) = (from.place("limit"), from.path("limit"));
-        if self.rate.n == 0 {
-            let fix =
-                "write at least 1; to block requests for good, refuse them in the proxy or the application";
+        if rate.n == 0 {
+            let fix = "write at least 1; to refuse every request, write limit: blocked";
             report.add(at, &path, "a limit of 0 can never admit", fix);
             return false;
         }
-        if self.kind == Kind::SlidingLog && self.rate.n > SLIDING_LOG_MAX {
+        if self.kind == Kind::SlidingLog && rate.n > SLIDING_LOG_MAX {
             let message =
-                format!("sliding_log remembers every unit: {} is more than {SLIDING_LOG_MAX}", self.rate.n);
+                format!("sliding_log remembers every unit: {} is more than {SLIDING_LOG_MAX}", rate.n);
             let fix =
                 "use algorithm: sliding_counter or token_bucket, whose counters don't grow with the limit";
             report.add(at, &path, message, fix);
@@ -201,8 +262,8 @@ impl Spec {
         }
     }
 
-    fn check_zone(&self, from: &Fields<'_>, report: &mut Report<'_>) -> bool {
-        let message = match (&self.zone, self.kind, self.rate.per) {
+    fn check_zone(&self, rate: Rate, from: &Fields<'_>, report: &mut Report<'_>) -> bool {
+        let message = match (&self.zone, self.kind, rate.per) {
             (None, _, _) | (Some(_), Kind::FixedWindow, Period::Calendar(_)) => return true,
             (Some(_), Kind::FixedWindow, Period::Second) => "a second is the same in every zone",
             (Some(_), Kind::FixedWindow, Period::Length(_)) => {
@@ -231,15 +292,28 @@ fn read_count(node: &Node, from: &Fields<'_>, field: &str, report: &mut Report<'
     count(node, &from.path(field), report)
 }
 
-fn read_rate(from: &Fields<'_>, report: &mut Report<'_>) -> Option<Rate> {
-    let (node, path) = (from.get("limit")?, from.path("limit"));
-    match rate::parse(text(node, &path, "units per time, such as 5/min", report)?) {
-        Ok(rate) => Some(rate),
-        Err(error) => {
-            report.add(node.at, &path, error.to_string(), error.fix());
-            None
-        }
+fn read_kind(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Kind> {
+    if node.text().is_some_and(|word| matches!(&*fold(word), "slidingwindow" | "rollingwindow" | "sliding")) {
+        let fix = "write sliding_log (exact, for low limits) or sliding_counter (an estimate, for any limit)";
+        report.add(node.at, path, "there are two sliding window algorithms", fix);
+        return None;
     }
+    choice(node, path, &KINDS, report)
+}
+
+fn read_rate(from: &Fields<'_>, report: &mut Report<'_>) -> Option<Amount> {
+    let (node, path) = (from.get("limit")?, from.path("limit"));
+    if let Some(limit) = read_keyword(node, &path, report) {
+        return Some(Amount::Keyword(limit));
+    }
+    let given = text(node, &path, "units per time, such as 5/min", report)?;
+    let rate = rate::parse_plain(given).or_else(|_| {
+        report.needs_level_4(node.at, &path, "this spelling of a rate");
+        rate::parse(given)
+    });
+    rate.inspect_err(|error| report.add(node.at, &path, error.to_string(), error.fix()))
+        .ok()
+        .map(Amount::Rate)
 }
 
 fn read_zone(from: &Fields<'_>, report: &mut Report<'_>) -> Option<Zone> {

@@ -1,65 +1,137 @@
 //! Overrides: other numbers for particular values of a rule, without touching the rule.
 
+mod table;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leasehold_model::Key;
 
+use self::table::Numbers;
+pub(super) use self::table::OverrideTable;
 use super::error::{Report, did_you_mean, quoted};
-use super::fields::{Fields, list, text};
+use super::fields::{Fields, all, list, text};
+use super::normalize::Normalizers;
+use super::numbers::read_keyword;
 use super::rule::Draft;
 use super::yaml::Node;
-use super::{Override, PER_MAX};
-use crate::RuleKeys;
+use super::{OVERRIDES_MAX, Override};
+use crate::{Limit, RuleKeys};
+
+/// Most overrides that programs below feature level 4 read.
+const LEVEL_3_OVERRIDES_MAX: usize = 10_000;
 
 /// A rule on its way to completion, with what its overrides need of it.
 pub(super) struct Target {
-    /// The rule.
     pub(super) draft: Draft,
-    /// Keys of its counters.
     pub(super) keys: RuleKeys,
-    /// Its overrides so far.
+    /// Its overrides as written.
     pub(super) overrides: BTreeMap<Key, Override>,
+    /// The same for lookup.
+    pub(super) table: OverrideTable,
+    /// Overrides with equal numbers share them, which keeps a large table in the CPU's cache.
+    numbers: BTreeMap<Limit, Arc<Numbers>>,
 }
 
-/// Reads one override and puts it with its rule. `names` are all rules of the file, the wrong ones too.
-pub(super) fn read(node: &Node, path: &str, targets: &mut [Target], names: &[&str], report: &mut Report<'_>) {
-    let Some(fields) = Fields::read(node, path, &["limit", "values", "set"], report) else {
-        return;
-    };
-    let name = read_name(&fields, names, report);
-    let values = read_values(&fields, report);
-    let set = fields.require("set", "write set: { limit: 100/min }", report);
-    let set =
-        set.and_then(|node| Fields::read(node, &fields.path("set"), &["limit", "burst", "queue"], report));
-    if let Some(set) = &set
-        && set.is_empty()
-    {
-        report.add(set.at, &fields.path("set"), "nothing is set", "write limit, burst or queue");
+/// Reads the overrides and puts each with its rule. `names` are all rules of the file, sorted, the wrong ones too.
+pub(super) fn read(
+    node: &Node,
+    targets: &mut [Target],
+    names: &[&str],
+    normalizers: &Normalizers,
+    report: &mut Report<'_>,
+) {
+    let example = "- { limit: login, values: [acme], set: { limit: 100/min } }";
+    let items = list(node, "overrides", OVERRIDES_MAX, example, report).unwrap_or_default();
+    if items.len() > LEVEL_3_OVERRIDES_MAX {
+        report.needs_level_4(node.at, "overrides", "a list of this length");
     }
-    // A rule that is wrong itself has been reported; its overrides wait until it is mended.
-    let target = targets.iter_mut().find(|target| Some(&*target.draft.name) == name);
-    let Some(target) = target else { return };
-    let values = values.filter(|values| check_arity(values, &target.draft, &fields, report));
-    let limit = set.and_then(|set| target.draft.spec.with(&set, report)?.limit(&set, report));
-    let (Some(values), Some(limit)) = (values, limit) else {
-        return;
-    };
-    let key = target.keys.key(values.iter().map(|value| Some(&**value)));
-    if target.overrides.contains_key(&key) {
-        let message = format!("a second override of {} for these values", target.draft.name);
-        report.add(fields.place("values"), &fields.path("values"), message, "keep one of them");
-        return;
+    let mut targets: BTreeMap<_, _> =
+        targets.iter_mut().map(|target| (target.draft.name.clone(), target)).collect();
+    let mut total = 0;
+    for (index, item) in items.iter().enumerate() {
+        let path = format!("overrides[{index}]");
+        let Some(fields) = Fields::read(item, &path, &["limit", "values", "set"], report) else { continue };
+        // A rule that is wrong itself has been reported; its overrides wait until it is mended.
+        let target = read_name(&fields, names, report).and_then(|name| targets.get_mut(name));
+        let values = read_values(&fields, report);
+        let limit = read_set(&fields, target.as_ref().map(|target| &target.draft), report);
+        if let (Some(target), Some(values)) = (target, values)
+            && check_arity(&values, &target.draft, &fields, report)
+            && let Some(limit) = limit
+        {
+            total += values.len() / target.draft.per.len();
+            target.add(&values, limit, normalizers, &fields, report);
+        }
+        if total > OVERRIDES_MAX {
+            let fix = "send the plan as an attribute, and write a rule for each plan";
+            report.add(item.at, &path, format!("more than {OVERRIDES_MAX} overridden values"), fix);
+        }
+        if total > OVERRIDES_MAX || report.is_full() {
+            return;
+        }
     }
-    let escrow = target.draft.away.escrow(&limit);
-    target.overrides.insert(key, Override { values, limit: Arc::new(limit), escrow });
+}
+
+impl Target {
+    pub(super) fn new(keys: RuleKeys, draft: Draft) -> Self {
+        Self {
+            draft,
+            keys,
+            overrides: BTreeMap::new(),
+            table: OverrideTable::default(),
+            numbers: BTreeMap::new(),
+        }
+    }
+
+    fn add(
+        &mut self,
+        values: &[Box<[u8]>],
+        limit: Limit,
+        normalizers: &Normalizers,
+        fields: &Fields<'_>,
+        report: &mut Report<'_>,
+    ) {
+        let numbers = self.numbers.entry(limit).or_insert_with_key(|limit| {
+            Arc::new(Numbers { escrow: self.draft.away.escrow(limit), limit: Arc::new(limit.clone()) })
+        });
+        for values in values.chunks(self.draft.per.len()) {
+            let key = self.keys.key(values.iter().map(|value| Some(&**value)));
+            let written = Override {
+                values: values.to_vec(),
+                limit: numbers.limit.clone(),
+                escrow: numbers.escrow.clone(),
+            };
+            if self.overrides.insert(key, written).is_some() {
+                let message = format!("a second override of {} for these values", self.draft.name);
+                report.add(fields.place("values"), &fields.path("values"), message, "keep one of them");
+            }
+            let pairs = self.draft.per.iter().zip(values);
+            let normal: Vec<_> =
+                pairs.map(|(per, value)| normalizers.steps(&per.attribute).apply(value)).collect();
+            let normal: Vec<_> = normal.iter().map(|value| Some(&**value)).collect();
+            self.table.insert(&self.keys, key, &normal, numbers);
+        }
+    }
+}
+
+fn read_set(fields: &Fields<'_>, rule: Option<&Draft>, report: &mut Report<'_>) -> Option<Limit> {
+    let (node, path) = (fields.require("set", "write set: { limit: 100/min }", report)?, fields.path("set"));
+    if let Some(limit) = read_keyword(node, &path, report) {
+        return Some(limit);
+    }
+    let set = Fields::read(node, &path, &["limit", "burst", "queue"], report)?;
+    if set.is_empty() {
+        report.add(set.at, &path, "nothing is set", "write limit, burst or queue");
+    }
+    rule?.spec.with(&set, report)?.limit(&set, report)
 }
 
 fn read_name<'n>(fields: &Fields<'n>, names: &[&str], report: &mut Report<'_>) -> Option<&'n str> {
     let node = fields.require("limit", "name the rule, such as limit: login", report)?;
     let path = fields.path("limit");
     let name = text(node, &path, "the name of a rule", report)?;
-    if !names.contains(&name) {
+    if names.binary_search(&name).is_err() {
         let fix =
             format!("{}write the name of a rule of this file", did_you_mean(name, names.iter().copied()));
         report.add(node.at, &path, format!("there is no rule {}", quoted(name)), fix);
@@ -71,16 +143,22 @@ fn read_name<'n>(fields: &Fields<'n>, names: &[&str], report: &mut Report<'_>) -
 fn read_values(fields: &Fields<'_>, report: &mut Report<'_>) -> Option<Vec<Box<[u8]>>> {
     let node = fields.require("values", "write values: one for each attribute in the rule's per", report)?;
     let path = fields.path("values");
-    let items = list(node, &path, PER_MAX, "values: [acme]", report)?;
-    let values: Vec<Option<Box<[u8]>>> = items
-        .iter()
-        .enumerate()
-        .map(|(index, item)| {
-            text(item, &format!("{path}[{index}]"), "the attribute's value", report)
-                .map(|text| text.as_bytes().into())
-        })
-        .collect();
-    values.into_iter().collect()
+    let items = list(node, &path, OVERRIDES_MAX, "values: [acme]", report)?;
+    all(items.iter().enumerate().map(|(index, item)| {
+        let path = format!("{path}[{index}]");
+        let value = text(item, &path, "the attribute's value", report)?;
+        if value.contains('*') {
+            let message =
+                format!("{} probably never matches: a star is literal in an override", quoted(value));
+            report.warn(
+                item.at,
+                &path,
+                message,
+                "write a network, or a rule with the pattern under when".to_owned(),
+            );
+        }
+        Some(value.as_bytes().into())
+    }))
 }
 
 fn check_arity(values: &[Box<[u8]>], draft: &Draft, fields: &Fields<'_>, report: &mut Report<'_>) -> bool {
@@ -90,7 +168,9 @@ fn check_arity(values: &[Box<[u8]>], draft: &Draft, fields: &Fields<'_>, report:
         report.add(at, &path, message, "change the rule's own numbers, or give it a per");
         return false;
     }
-    if values.len() != draft.per.len() {
+    if draft.per.len() == 1 && values.len() > 1 {
+        report.needs_level_4(at, &path, "an override of several values");
+    } else if values.len() != draft.per.len() {
         let names: Vec<&str> = draft.per.iter().map(|dimension| &*dimension.attribute).collect();
         let message = format!("{} values, the rule has {} in per", values.len(), draft.per.len());
         report.add(

@@ -1,16 +1,17 @@
-//! What an attribute's value must look like: read from `when`, and tested on the hot path.
+//! What an attribute's value must look like, tested on the hot path.
 //!
-//! Invariant: values are bytes, compared as they are. Only a network condition reads its value as an address.
+//! Invariant: values are bytes, and every test takes time linear in the value. Only a network condition reads its value
+//! as an address.
+
+use std::sync::Arc;
 
 use ipnet::IpNet;
+use regex::bytes::Regex;
 
-use super::error::{Report, quoted};
-use super::fields::{Fields, list, text};
-use super::yaml::{Node, Value};
-use crate::address::{canonical_network, parse_network};
-
-/// Most alternatives of one condition: they are tried one after the other for every request.
-pub(super) const ALTERNATIVES_MAX: usize = 256;
+use super::normalize::{Steps, named};
+use super::route::{Route, Wildcard};
+use crate::address::parse_network;
+use crate::check::Attribute;
 
 /// What a value must look like.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,121 +35,129 @@ impl Pattern {
             Self::Prefix(bytes) => value.starts_with(bytes),
             Self::OneOf(patterns) => patterns.iter().any(|pattern| pattern.matches(value)),
             Self::Cidr(networks) => {
-                let network = std::str::from_utf8(value).ok().and_then(parse_network);
-                network.is_some_and(|network| networks.iter().any(|within| within.contains(&network)))
+                network(value).is_some_and(|network| networks.iter().any(|within| within.contains(&network)))
             }
         }
     }
 
-    /// Reads one condition's value.
-    pub(super) fn read(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Self> {
-        match &node.value {
-            Value::Scalar(given) => read_glob(given, node, path, report),
-            Value::List(_) => Self::read_alternatives(node, path, report),
-            Value::Map(_) => Self::read_literal(node, path, report),
-            Value::Refused => None,
-            Value::Null => {
-                let fix =
-                    "write a text, text*, a list, or { cidr: [..] }; '' for an empty value, '*' for any";
-                report.add(node.at, path, "there is no value to compare with", fix);
-                None
-            }
+    fn normalize(&mut self, steps: Steps) {
+        match self {
+            // Without its query, the condition would match more than it says.
+            Self::Exact(text) if !text.contains(&b'?') => *text = steps.apply(text).into(),
+            Self::Exact(text) | Self::Prefix(text) if steps.lowercase => text.make_ascii_lowercase(),
+            Self::OneOf(patterns) => patterns.iter_mut().for_each(|pattern| pattern.normalize(steps)),
+            Self::Exact(_) | Self::Prefix(_) | Self::Cidr(_) => {}
+        }
+    }
+}
+
+/// A condition of any kind on one attribute. It holds if any attribute of that name matches.
+#[derive(Clone, Debug)]
+pub struct Predicate {
+    pub(super) attribute: Box<str>,
+    pub(super) matcher: Matcher,
+    pub(super) written: Box<str>,
+}
+
+impl Predicate {
+    /// The attribute's name.
+    #[must_use]
+    pub fn attribute(&self) -> &str {
+        &self.attribute
+    }
+
+    /// The comparison as the file has it.
+    #[must_use]
+    pub fn written(&self) -> &str {
+        &self.written
+    }
+
+    /// A value that matches its route or wildcard, if it has one.
+    #[must_use]
+    pub fn example(&self) -> Option<Vec<u8>> {
+        self.matcher.example()
+    }
+
+    pub(super) fn holds(&self, attributes: &[Attribute<'_>]) -> bool {
+        named(attributes, &self.attribute).any(|value| self.matcher.matches(value))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Matcher {
+    Plain(Pattern),
+    Wildcard(Wildcard),
+    Route(Route),
+    Regex(Arc<Regex>),
+    AnyOf(Vec<Matcher>),
+}
+
+impl Matcher {
+    pub(super) fn any_of(matchers: Vec<Self>) -> Self {
+        let plain =
+            |matcher: &Self| if let Self::Plain(pattern) = matcher { Some(pattern.clone()) } else { None };
+        match matchers.iter().map(plain).collect() {
+            Some(patterns) => Self::Plain(Pattern::OneOf(patterns)),
+            None => Self::AnyOf(matchers),
         }
     }
 
-    fn read_alternatives(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Self> {
-        let items = alternatives(node, path, report)?;
-        let patterns = items.iter().enumerate().map(|(index, item)| {
-            let path = format!("{path}[{index}]");
-            read_glob(text(item, &path, "a text or text*", report)?, item, &path, report)
-        });
-        all(patterns).map(Self::OneOf)
-    }
-
-    fn read_literal(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Self> {
-        const KNOWN: [&str; 4] = ["exact", "prefix", "one_of", "cidr"];
-        let fields = Fields::read(node, path, &KNOWN, report)?;
-        let given: Vec<&str> = KNOWN.into_iter().filter(|name| fields.get(name).is_some()).collect();
-        let [name] = given[..] else {
-            // A map of unknown fields only has been reported as such.
-            if fields.is_empty() || given.len() > 1 {
-                let message = format!("{} comparisons, not one", given.len());
-                report.add(node.at, path, message, "write one of exact, prefix, one_of, cidr");
-            }
-            return None;
-        };
-        let (node, path) = (fields.get(name)?, fields.path(name));
-        match name {
-            "exact" => Some(Self::Exact(text(node, &path, "a text", report)?.as_bytes().into())),
-            "prefix" => Some(Self::Prefix(text(node, &path, "a text", report)?.as_bytes().into())),
-            "one_of" => {
-                let items = alternatives(node, &path, report)?.iter().enumerate();
-                all(items.map(|(index, item)| {
-                    let text = text(item, &format!("{path}[{index}]"), "a text", report)?;
-                    Some(Self::Exact(text.as_bytes().into()))
-                }))
-                .map(Self::OneOf)
-            }
-            _ => Self::read_networks(node, &path, report),
+    fn matches(&self, value: &[u8]) -> bool {
+        match self {
+            Self::Plain(pattern) => pattern.matches(value),
+            Self::Wildcard(wildcard) => wildcard.matches(value),
+            Self::Route(route) => route.matches(value),
+            Self::Regex(regex) => regex.is_match(value),
+            Self::AnyOf(matchers) => matchers.iter().any(|matcher| matcher.matches(value)),
         }
     }
 
-    /// One network or a list of them.
-    fn read_networks(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Self> {
-        if matches!(node.value, Value::Scalar(_)) {
-            return read_network(node, path, report).map(|network| Self::Cidr(vec![network]));
+    /// Whether it has a route parameter or a group of this name.
+    pub(super) fn captures(&self, name: &str) -> bool {
+        match self {
+            Self::Plain(_) | Self::Wildcard(_) => false,
+            Self::Route(route) => route.has_parameter(name),
+            Self::Regex(regex) => regex.capture_names().any(|group| group == Some(name)),
+            Self::AnyOf(matchers) => matchers.iter().any(|matcher| matcher.captures(name)),
         }
-        let items = alternatives(node, path, report)?.iter().enumerate();
-        all(items.map(|(index, item)| read_network(item, &format!("{path}[{index}]"), report)))
-            .map(Self::Cidr)
+    }
+
+    pub(super) fn capture<'v>(&self, value: &'v [u8], name: &str) -> Option<&'v [u8]> {
+        match self {
+            Self::Plain(_) | Self::Wildcard(_) => None,
+            Self::Route(route) => route.capture(value, name),
+            Self::Regex(regex) => Some(regex.captures(value)?.name(name)?.as_bytes()),
+            Self::AnyOf(matchers) => matchers.iter().find_map(|matcher| matcher.capture(value, name)),
+        }
+    }
+
+    /// Gives its literals the form that normalized values have.
+    pub(super) fn normalize(&mut self, steps: Steps) {
+        match self {
+            Self::Plain(pattern) => pattern.normalize(steps),
+            Self::Wildcard(wildcard) if steps.lowercase => wildcard.lowercase(),
+            Self::Route(route) => route.normalize(steps),
+            Self::AnyOf(matchers) => matchers.iter_mut().for_each(|matcher| matcher.normalize(steps)),
+            Self::Wildcard(_) | Self::Regex(_) => {}
+        }
+    }
+
+    fn example(&self) -> Option<Vec<u8>> {
+        match self {
+            Self::Plain(_) | Self::Regex(_) => None,
+            Self::Wildcard(wildcard) => Some(wildcard.example()),
+            Self::Route(route) => Some(route.example()),
+            Self::AnyOf(matchers) => matchers.iter().find_map(Self::example),
+        }
     }
 }
 
-fn alternatives<'n>(node: &'n Node, path: &str, report: &mut Report<'_>) -> Option<&'n [Node]> {
-    let items = list(node, path, ALTERNATIVES_MAX, "[a, b]", report)?;
-    if items.is_empty() {
-        report.add(
-            node.at,
-            path,
-            "an empty list matches nothing",
-            "list at least one value, or leave the condition out",
-        );
-        return None;
-    }
-    Some(items)
+/// A value as an address or a network.
+pub(super) fn network(value: &[u8]) -> Option<IpNet> {
+    std::str::from_utf8(value).ok().and_then(parse_network)
 }
 
-/// Everything or nothing, after all items have had their say.
-fn all<T>(items: impl Iterator<Item = Option<T>>) -> Option<Vec<T>> {
-    let items: Vec<Option<T>> = items.collect();
-    items.into_iter().collect()
-}
-
-/// A text, or a prefix if it ends in a star.
-fn read_glob(given: &str, node: &Node, path: &str, report: &mut Report<'_>) -> Option<Pattern> {
-    let prefix = given.strip_suffix('*');
-    if prefix.unwrap_or(given).contains('*') {
-        let fix = "a star stands at the end only; for a literal star write { exact: .. } or { prefix: .. }";
-        report.add(node.at, path, format!("star inside {}", quoted(given)), fix);
-        return None;
-    }
-    Some(match prefix {
-        Some(prefix) => Pattern::Prefix(prefix.as_bytes().into()),
-        None => Pattern::Exact(given.as_bytes().into()),
-    })
-}
-
-fn read_network(node: &Node, path: &str, report: &mut Report<'_>) -> Option<IpNet> {
-    let given = text(node, path, "a network such as 10.0.0.0/8", report)?;
-    let Some(network) = parse_network(given) else {
-        let fix = "write an address and a length, such as 10.0.0.0/8 or 2001:db8::/32";
-        report.add(node.at, path, format!("{} is no network", quoted(given)), fix);
-        return None;
-    };
-    if network.trunc() != network {
-        let message = format!("{network} has bits set beyond its length");
-        report.add(node.at, path, message, format!("did you mean {}?", network.trunc()));
-        return None;
-    }
-    Some(canonical_network(network))
+/// The network of `length` bits around `inner`. `None` if `inner` is larger.
+pub(super) fn supernet(inner: IpNet, length: u8) -> Option<IpNet> {
+    IpNet::new(inner.addr(), length).ok().filter(|_| length <= inner.prefix_len()).map(|outer| outer.trunc())
 }

@@ -1,13 +1,16 @@
 //! The text of a rate: `5/min`, `6000/hour`, `100/1h30m`; and a limit's numbers as text again.
 //!
-//! Invariant: what [`describe`] writes for a limit, [`parse`] reads as the same rate. No floats: `1.5/s` is refused, and
-//! `3/2s` says the same.
+//! Invariant: what [`describe`] writes for a limit, [`parse`] reads as the same rate. No floats: `1.5/s` is read as
+//! `3/2s`.
+
+pub(super) mod spelling;
 
 use std::borrow::Cow;
 
 use leasehold_model::Nanos;
 
 use super::error::{did_you_mean, quoted};
+use super::numbers::{is_blocked, is_unlimited};
 use crate::{Algorithm, CalendarUnit, Limit, Window};
 
 /// So many units in so much time.
@@ -46,7 +49,7 @@ impl Period {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RateError {
     /// It has no slash.
-    #[error("{0} is no rate")]
+    #[error("{0} is no rate: it has no unit of time")]
     NoSlash(String),
     /// What is before the slash is no whole number.
     #[error("{0} is no whole number")]
@@ -62,8 +65,8 @@ pub enum RateError {
         /// `did you mean X? `, or nothing.
         hint: String,
     },
-    /// `m` alone could be a minute or a month.
-    #[error("`m` may mean minute or month")]
+    /// `M` alone could be a minute or a month.
+    #[error("`M` may mean minute or month")]
     AmbiguousUnit,
     /// A duration that isn't number and unit, from the largest unit to the smallest.
     #[error("{0} is no duration")]
@@ -102,19 +105,27 @@ impl RateError {
     }
 }
 
-/// Reads `n/unit` or `n/duration`.
+/// Reads `n/unit` or `n/duration`, also in everyday spellings such as `100 per minute`, `10r/s` and `1k/s`.
 ///
 /// # Errors
 /// [`RateError`], whose message and [`RateError::fix`] are for the author of the text.
 pub fn parse(text: &str) -> Result<Rate, RateError> {
+    parse_plain(text).or_else(|error| spelling::rate(text).unwrap_or(Err(error)))
+}
+
+/// Reads the form that every feature level knows.
+pub(super) fn parse_plain(text: &str) -> Result<Rate, RateError> {
     let (count, per) = text.split_once('/').ok_or_else(|| RateError::NoSlash(quoted(text)))?;
-    let per = per.trim_ascii();
-    let per = match per {
-        "m" => return Err(RateError::AmbiguousUnit),
-        _ if per.starts_with(|first: char| first.is_ascii_digit()) => Period::Length(parse_duration(per)?),
-        _ => unit(per)?,
-    };
+    let per = parse_period(per.trim_ascii())?;
     Ok(Rate { n: parse_count(count.trim_ascii())?, per })
+}
+
+fn parse_period(text: &str) -> Result<Period, RateError> {
+    if text.starts_with(|first: char| first.is_ascii_digit()) {
+        parse_duration(text).map(Period::Length)
+    } else {
+        unit(text)
+    }
 }
 
 /// Reads a whole number.
@@ -202,6 +213,8 @@ pub fn parse_duration(text: &str) -> Result<Nanos, RateError> {
 pub fn describe(limit: &Limit) -> String {
     let n = limit.n();
     match limit.algorithm() {
+        _ if is_unlimited(limit) => "unlimited".to_owned(),
+        _ if is_blocked(limit) => "blocked".to_owned(),
         Algorithm::TokenBucket { burst } | Algorithm::LeakyBucket { burst } if *burst != n => {
             format!("{n}/{} burst {burst}", length_name(limit.period()))
         }

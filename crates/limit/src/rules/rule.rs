@@ -1,20 +1,25 @@
 //! One rule of a file, from its map to a [`Rule`] that still lacks its overrides.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use regex::bytes::Regex;
+
+use super::conditions::{Conditions, Exemption};
 use super::error::{Place, Report, did_you_mean, quoted};
 use super::escrow::Away;
-use super::fields::{Fields, choice, is_attribute_name, join, list, name, text};
+use super::fields::{BOOL, Fields, choice, is_attribute_name, list, name, text};
+use super::normalize::Normalizers;
 use super::numbers::Spec;
-use super::pattern::Pattern;
 use super::yaml::{Node, Value};
-use super::{Absent, Condition, Dimension, Lease, OnUnavailable, Scope};
+use super::{Absent, Dimension, Lease, OnUnavailable, Predicate, Scope};
 use crate::Limit;
 
 /// Most attributes that tell one rule's counters apart.
 pub(super) const PER_MAX: usize = 8;
 
-const FIELDS: [&str; 16] = [
+const FIELDS: [&str; 18] = [
     "name",
     "when",
     "per",
@@ -31,27 +36,50 @@ const FIELDS: [&str; 16] = [
     "local_share",
     "edges",
     "shadow",
+    "unless",
+    "post_paid",
 ];
 
 const ABSENT: [(&str, Absent); 3] =
     [("skip", Absent::Skip), ("share", Absent::Share), ("deny", Absent::Deny)];
 const LEASE: [(&str, Lease); 2] = [("auto", Lease::Auto), ("never", Lease::Never)];
 const SCOPE: [(&str, Scope); 2] = [("global", Scope::Global), ("region", Scope::Region)];
-const ON_UNAVAILABLE: [(&str, OnUnavailable); 3] =
-    [("allow", OnUnavailable::Allow), ("deny", OnUnavailable::Deny), ("local", OnUnavailable::Local)];
-const BOOL: [(&str, bool); 2] = [("true", true), ("false", false)];
+pub(super) const FAILURE_MODES: [(&str, FailureMode); 4] = [
+    ("allow", FailureMode { declared: OnUnavailable::Allow, best_effort: false }),
+    ("deny", FailureMode { declared: OnUnavailable::Deny, best_effort: false }),
+    ("local", FailureMode { declared: OnUnavailable::Local, best_effort: false }),
+    ("best_effort", FailureMode { declared: OnUnavailable::Allow, best_effort: true }),
+];
+
+/// The value of `on_unavailable`.
+#[derive(Clone, Copy, Default)]
+pub(super) struct FailureMode {
+    pub(super) declared: OnUnavailable,
+    pub(super) best_effort: bool,
+}
+
+/// What the rules of one file share.
+pub(super) struct Context<'n> {
+    pub(super) declared: Declared<'n>,
+    pub(super) normalizers: Normalizers,
+    pub(super) failure_mode: FailureMode,
+    pub(super) exemptions: Vec<Exemption>,
+    /// By their text, so that each is compiled once.
+    pub(super) regexes: RefCell<BTreeMap<String, Arc<Regex>>>,
+}
 
 /// A rule as read: checked by itself, its domain and overrides to follow.
 pub(super) struct Draft {
     pub(super) name: Arc<str>,
     pub(super) spec: Spec,
     pub(super) limit: Limit,
-    pub(super) when: Vec<Condition>,
+    pub(super) when: Conditions,
     pub(super) per: Vec<Dimension>,
     pub(super) lease: Lease,
     pub(super) away: Away,
     pub(super) scope: Scope,
-    pub(super) on_unavailable: OnUnavailable,
+    pub(super) failure_mode: FailureMode,
+    pub(super) post_paid: bool,
     pub(super) shadow: bool,
 }
 
@@ -60,7 +88,7 @@ pub(super) struct Declared<'n>(pub(super) Option<Vec<&'n str>>);
 
 impl Declared<'_> {
     /// Whether `name` can be an attribute here; reports why not.
-    fn check(&self, name: &str, at: Place, path: &str, report: &mut Report<'_>) -> bool {
+    pub(super) fn check(&self, name: &str, at: Place, path: &str, report: &mut Report<'_>) -> bool {
         if !is_attribute_name(name) {
             let fix = "an attribute's name has 1 to 128 bytes and no blanks";
             report.add(at, path, format!("{} is no attribute name", quoted(name)), fix);
@@ -85,22 +113,26 @@ impl Draft {
     pub(super) fn read(
         node: &Node,
         path: &str,
-        declared: &Declared<'_>,
+        context: &Context<'_>,
         report: &mut Report<'_>,
     ) -> Option<Self> {
         let rule = Fields::read(node, path, &FIELDS, report)?;
         let given = rule.require("name", "give every rule a name, such as name: login", report);
         let name = given.and_then(|node| name(node, &rule.path("name"), report));
-        let when = read_when(&rule, declared, report);
-        let per = read_per(&rule, declared, report);
+        let when = Conditions::read(&rule, context, report);
+        let predicates = when.as_ref().map_or(&[][..], |when| &when.predicates);
+        let per = read_per(&rule, &context.declared, predicates, report);
         let spec = Spec::read(&rule, report);
         let limit = spec.as_ref().and_then(|spec| spec.limit(&rule, report));
         let lease = pick(&rule, "lease", &LEASE, report);
         let scope = pick(&rule, "scope", &SCOPE, report);
-        let on_unavailable = pick(&rule, "on_unavailable", &ON_UNAVAILABLE, report);
+        let failure_mode = read_failure_mode(&rule, context.failure_mode, report);
+        let post_paid = rule
+            .level_4("post_paid", report)
+            .map_or(Some(false), |_| pick(&rule, "post_paid", &BOOL, report));
         let shadow = pick(&rule, "shadow", &BOOL, report);
-        let away = Away::read(&rule, on_unavailable, report);
-        Some(Self {
+        let away = Away::read(&rule, failure_mode.map(|mode| mode.declared), report);
+        let mut draft = Self {
             name: name?.into(),
             spec: spec?,
             limit: limit?,
@@ -109,9 +141,15 @@ impl Draft {
             lease: lease?,
             away: away?,
             scope: scope?,
-            on_unavailable: on_unavailable?,
+            failure_mode: failure_mode?,
+            post_paid: post_paid?,
             shadow: shadow?,
-        })
+        };
+        if draft.post_paid {
+            check_post_paid(&draft, &rule, report);
+            draft.lease = Lease::Never;
+        }
+        Some(draft)
     }
 }
 
@@ -128,35 +166,51 @@ fn pick<T: Copy + Default>(
     }
 }
 
-fn read_when(rule: &Fields<'_>, declared: &Declared<'_>, report: &mut Report<'_>) -> Option<Vec<Condition>> {
-    let (Some(node), path) = (rule.get("when"), rule.path("when")) else {
-        return Some(Vec::new());
+fn read_failure_mode(
+    rule: &Fields<'_>,
+    default: FailureMode,
+    report: &mut Report<'_>,
+) -> Option<FailureMode> {
+    let (Some(node), path) = (rule.get("on_unavailable"), rule.path("on_unavailable")) else {
+        return Some(default);
     };
-    let Value::Map(entries) = &node.value else {
-        if !matches!(node.value, Value::Refused) {
-            let message = format!("expected a map, found {}", node.value.kind());
-            report.add(
-                node.at,
-                &path,
-                message,
-                "write attribute: value, such as { path: /login }; leave it out to match all",
-            );
-        }
-        return None;
-    };
-    let conditions: Vec<Option<Condition>> = entries
-        .iter()
-        .map(|entry| {
-            let path = join(&path, &entry.key);
-            let known = declared.check(&entry.key, entry.at, &path, report);
-            let pattern = Pattern::read(&entry.node, &path, report);
-            known.then_some(Condition { attribute: entry.key.as_str().into(), pattern: pattern? })
-        })
-        .collect();
-    conditions.into_iter().collect()
+    let mode = choice(node, &path, &FAILURE_MODES, report)?;
+    if mode.best_effort {
+        report.needs_level_4(node.at, &path, "best_effort");
+    }
+    Some(mode)
 }
 
-fn read_per(rule: &Fields<'_>, declared: &Declared<'_>, report: &mut Report<'_>) -> Option<Vec<Dimension>> {
+/// Debt exists at the counter's owner only, so a post-paid rule has no queue and gives no tokens to sidecars.
+fn check_post_paid(draft: &Draft, rule: &Fields<'_>, report: &mut Report<'_>) {
+    let conflicts = [
+        (draft.spec.is_shaper(), "algorithm: shaper", "use another algorithm"),
+        (draft.lease == Lease::Auto && rule.get("lease").is_some(), "lease: auto", "leave lease out"),
+        (draft.away.max_overshoot_ppm > 0, "max_overshoot", "leave max_overshoot out"),
+        (draft.away.local_share_ppm > 0, "on_unavailable: local", "use allow, deny or best_effort"),
+    ];
+    for (_, setting, fix) in conflicts.into_iter().filter(|(conflicts, ..)| *conflicts) {
+        report.add(
+            rule.place("post_paid"),
+            &rule.path("post_paid"),
+            format!("it cannot be combined with {setting}"),
+            fix,
+        );
+    }
+}
+
+/// `per: ip, path` as the list that it stands for.
+fn split_names(node: &Node) -> Option<Node> {
+    let names = node.text()?.split(',').map(|name| Node::new(node.at, Value::Scalar(name.trim().to_owned())));
+    Some(Node::new(node.at, Value::List(names.collect())))
+}
+
+fn read_per(
+    rule: &Fields<'_>,
+    declared: &Declared<'_>,
+    predicates: &[Predicate],
+    report: &mut Report<'_>,
+) -> Option<Vec<Dimension>> {
     let absent = pick(rule, "absent", &ABSENT, report);
     let Some(node) = rule.get("per") else {
         if let Some(node) = rule.get("absent") {
@@ -170,12 +224,14 @@ fn read_per(rule: &Fields<'_>, declared: &Declared<'_>, report: &mut Report<'_>)
         return absent.map(|_| Vec::new());
     };
     let path = rule.path("per");
-    let items = list(node, &path, PER_MAX, "per: [ip]", report)?;
+    let split = split_names(node).inspect(|_| report.needs_level_4(node.at, &path, "per without brackets"));
+    let items = list(split.as_ref().unwrap_or(node), &path, PER_MAX, "per: [ip]", report)?;
     let mut dimensions: Vec<Dimension> = Vec::with_capacity(items.len());
     let mut good = true;
     for (index, item) in items.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        let Some(dimension) = read_dimension(item, &path, absent.unwrap_or_default(), declared, report)
+        let Some(dimension) =
+            read_dimension(item, &path, absent.unwrap_or_default(), declared, predicates, report)
         else {
             good = false;
             continue;
@@ -200,6 +256,7 @@ fn read_dimension(
     path: &str,
     default: Absent,
     declared: &Declared<'_>,
+    predicates: &[Predicate],
     report: &mut Report<'_>,
 ) -> Option<Dimension> {
     let (given, path, absent) = if matches!(node.value, Value::Map(_)) {
@@ -214,7 +271,8 @@ fn read_dimension(
         (node, path.to_owned(), Some(default))
     };
     let name = text(given, &path, "an attribute's name, such as ip", report)?;
-    let known = declared.check(name, given.at, &path, report);
+    let captured = predicates.iter().any(|predicate| predicate.matcher.captures(name));
+    let known = captured || declared.check(name, given.at, &path, report);
     let dimension = Dimension { attribute: name.into(), absent: absent? };
     known.then_some(dimension)
 }

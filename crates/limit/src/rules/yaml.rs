@@ -1,18 +1,27 @@
 //! A YAML text as a small tree in which every node knows its line and column.
 //!
-//! Invariant: a tree is at most [`DEPTH_MAX`] deep, holds no key twice in one map, and is no larger than its text: what
-//! multiplies (anchors, aliases) or changes meaning (tags, several documents) is refused. Scalars stay text; what they
-//! mean is for the reader of the field to say.
+//! Invariant: a tree is at most [`DEPTH_MAX`] deep, holds no key twice in one map, and aliases add at most
+//! [`COPIED_BYTES_MAX`] to it. Tags are refused. Scalars stay text; the reader of each field interprets them.
+
+use std::collections::BTreeMap;
+use std::fmt;
 
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle};
 
 use super::error::{Place, Report, quoted};
+use super::fields::one_or_many;
 
-/// Bytes of one rule file. A longer one is refused unread: rules are written by people, and every node keeps them.
-pub const FILE_BYTES_MAX: usize = 1 << 20;
+/// Bytes of one rule file, which must fit into one Raft entry. A longer one is refused unread.
+pub const FILE_BYTES_MAX: usize = 3 << 20;
 
-/// Deepest nesting. Rules need six levels; past it the file is refused.
-pub(super) const DEPTH_MAX: usize = 16;
+/// The same for programs below feature level 4.
+const LEVEL_3_FILE_BYTES_MAX: usize = 1 << 20;
+
+/// Memory that the copies for anchors and aliases may take. Past it the file is refused.
+const COPIED_BYTES_MAX: usize = 16 << 20;
+
+/// Deepest nesting; each level of envoyproxy/ratelimit descriptors takes two. Past it the file is refused.
+pub(super) const DEPTH_MAX: usize = 48;
 
 /// Most keys in one map. No map of a rule file needs more; a duplicate is looked for among all of them.
 pub(super) const MAP_LEN_MAX: usize = 128;
@@ -22,6 +31,14 @@ pub(super) const MAP_LEN_MAX: usize = 128;
 pub(super) struct Node {
     pub(super) at: Place,
     pub(super) value: Value,
+    /// Whether YAML takes the scalar as a string even if it looks like a number.
+    pub(super) quoted: bool,
+}
+
+/// A document that is not empty, and where it begins.
+pub(super) struct Document {
+    pub(super) at: Place,
+    pub(super) root: Node,
 }
 
 #[derive(Clone, Debug)]
@@ -57,34 +74,91 @@ impl Value {
     }
 }
 
-/// Reads one document. `None` when there is nothing to read further, with the reason in `report`.
-pub(super) fn parse(text: &str, report: &mut Report<'_>) -> Option<Node> {
+impl Node {
+    pub(super) const fn new(at: Place, value: Value) -> Self {
+        Self { at, value, quoted: false }
+    }
+
+    pub(super) fn text(&self) -> Option<&str> {
+        if let Value::Scalar(text) = &self.value { Some(text) } else { None }
+    }
+
+    fn entries(&self) -> Option<&[Entry]> {
+        if let Value::Map(entries) = &self.value { Some(entries) } else { None }
+    }
+
+    pub(super) fn field(&self, name: &str) -> Option<&Self> {
+        self.entries()?.iter().find(|entry| entry.key == name).map(|entry| &entry.node)
+    }
+
+    /// Roughly its bytes in memory, and its depth.
+    fn measure(&self) -> (usize, usize) {
+        let own = (size_of::<Entry>() + self.text().map_or(0, str::len), 0);
+        let add = |(bytes, depth): (usize, usize), (key, child): (usize, &Self)| {
+            let (child_bytes, child_depth) = child.measure();
+            (bytes + key + child_bytes, depth.max(child_depth + 1))
+        };
+        match &self.value {
+            Value::Scalar(_) | Value::Null | Value::Refused => own,
+            Value::List(items) => items.iter().map(|item| (0, item)).fold(own, add),
+            Value::Map(entries) => entries.iter().map(|entry| (entry.key.len(), &entry.node)).fold(own, add),
+        }
+    }
+}
+
+impl fmt::Display for Node {
+    /// On one line and without quotes, for people.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.value {
+            Value::Scalar(text) => f.write_str(text),
+            Value::Null | Value::Refused => f.write_str("~"),
+            Value::List(items) => {
+                write!(f, "[{}]", items.iter().map(Self::to_string).collect::<Vec<_>>().join(", "))
+            }
+            Value::Map(entries) => {
+                let pairs: Vec<_> =
+                    entries.iter().map(|entry| format!("{}: {}", entry.key, entry.node)).collect();
+                write!(f, "{{ {} }}", pairs.join(", "))
+            }
+        }
+    }
+}
+
+/// Reads the documents of a text. If there is none, or `None`, the reason is in `report`.
+pub(super) fn parse(text: &str, report: &mut Report<'_>) -> Option<Vec<Document>> {
     if text.len() > FILE_BYTES_MAX {
         let message = format!("the file has {} bytes, more than {FILE_BYTES_MAX}", text.len());
         report.add(Place::START, "", message, "split the rules over several domains");
         return None;
     }
-    let mut builder = Builder { report, open: Vec::new(), root: None, documents: 0 };
+    if text.len() > LEVEL_3_FILE_BYTES_MAX {
+        report.needs_level_4(Place::START, "", "a file of more than 1 MiB");
+    }
+    let (open, documents, anchors) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut builder = Builder { report, open, documents, begun: None, anchors, copied_bytes: 0 };
     for event in Parser::new_from_str(text) {
         match event {
             Ok((event, span)) => builder.take(event, place(&span.start))?,
             Err(error) => {
-                let fix = syntax_fix(error.info());
-                builder.report.add(place(error.marker()), "", error.info(), fix);
+                let at = place(error.marker());
+                let fix = syntax_fix(error.info(), text.lines().nth(at.line - 1).unwrap_or_default());
+                builder.report.add(at, "", error.info(), fix);
                 return None;
             }
         }
     }
-    if builder.root.is_none() && builder.report.is_empty() {
+    if builder.documents.is_empty() && builder.report.is_empty() {
         builder.report.add(Place::START, "", "the file is empty", "write at least `domain` and `limits`");
     }
-    builder.root
+    Some(builder.documents)
 }
 
 /// The parser speaks of anchors where somebody wrote a star for "any".
-fn syntax_fix(info: &str) -> &'static str {
+fn syntax_fix(info: &str, line: &str) -> &'static str {
     if info.contains("anchor") {
         "a text that begins with * or & needs quotes, such as '*'"
+    } else if line.contains("/{") {
+        "within { } or [ ], a route needs quotes, such as '/users/{id}'"
     } else {
         "rules are YAML: mend the syntax at this place or just before it"
     }
@@ -98,12 +172,17 @@ fn place(marker: &Marker) -> Place {
 struct Builder<'r, 'f> {
     report: &'r mut Report<'f>,
     open: Vec<Open>,
-    root: Option<Node>,
-    documents: usize,
+    documents: Vec<Document>,
+    /// Where the current document begins.
+    begun: Option<Place>,
+    anchors: BTreeMap<usize, Node>,
+    copied_bytes: usize,
 }
 
 struct Open {
     at: Place,
+    /// 0 if it has none.
+    anchor: usize,
     inner: Inner,
 }
 
@@ -117,23 +196,31 @@ impl Builder<'_, '_> {
     /// `None` when reading further makes no sense.
     fn take(&mut self, event: Event<'_>, at: Place) -> Option<()> {
         match event {
-            Event::DocumentStart(_) => return self.begin_document(at),
-            Event::Alias(_) => {
-                let fix = "write the value out; a text that begins with * needs quotes";
-                self.report.add(at, "", "an alias: anchors and aliases are not supported", fix);
-                self.close(Node { at, value: Value::Refused });
+            Event::DocumentStart(_) => {
+                if self.begun.replace(at).is_some() {
+                    self.report.needs_level_4(at, "", "a second `---`");
+                }
+            }
+            Event::Alias(anchor) => {
+                let Some(node) = self.anchors.get(&anchor).cloned() else {
+                    self.report.add(at, "", "an alias inside its own anchor", "write the value out");
+                    return None;
+                };
+                self.count_copy(&node, at)?;
+                self.close(Node { at, ..node });
             }
             Event::Scalar(text, style, anchor, tag) => {
-                self.refuse_decoration(anchor, tag.is_some(), at);
-                self.close(Node { at, value: scalar(&text, style) });
+                self.refuse_tag(tag.is_some(), at);
+                let quoted = style != ScalarStyle::Plain;
+                return self.finish(Node { at, value: scalar(&text, style), quoted }, anchor);
             }
             Event::SequenceStart(anchor, tag) => {
-                self.refuse_decoration(anchor, tag.is_some(), at);
-                return self.open(Open { at, inner: Inner::List(Vec::new()) });
+                self.refuse_tag(tag.is_some(), at);
+                return self.open(Open { at, anchor, inner: Inner::List(Vec::new()) });
             }
             Event::MappingStart(anchor, tag) => {
-                self.refuse_decoration(anchor, tag.is_some(), at);
-                return self.open(Open { at, inner: Inner::Map(Vec::new(), None) });
+                self.refuse_tag(tag.is_some(), at);
+                return self.open(Open { at, anchor, inner: Inner::Map(Vec::new(), None) });
             }
             Event::SequenceEnd | Event::MappingEnd => return self.end(at),
             Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => {}
@@ -141,25 +228,7 @@ impl Builder<'_, '_> {
         Some(())
     }
 
-    fn begin_document(&mut self, at: Place) -> Option<()> {
-        self.documents += 1;
-        if self.documents > 1 {
-            self.report.add(
-                at,
-                "",
-                "a second document begins here",
-                "write one domain a file, without `---`",
-            );
-            return None;
-        }
-        Some(())
-    }
-
-    fn refuse_decoration(&mut self, anchor: usize, tagged: bool, at: Place) {
-        if anchor > 0 {
-            let fix = "leave it out and write the value where it is used";
-            self.report.add(at, "", "an anchor: anchors and aliases are not supported", fix);
-        }
+    fn refuse_tag(&mut self, tagged: bool, at: Place) {
         if tagged {
             self.report.add(
                 at,
@@ -167,6 +236,45 @@ impl Builder<'_, '_> {
                 "a tag: tags are not supported",
                 "leave it out, or put the text in quotes",
             );
+        }
+    }
+
+    /// Closes a node, and keeps a copy if it has an anchor.
+    fn finish(&mut self, node: Node, anchor: usize) -> Option<()> {
+        if anchor > 0 {
+            self.report.needs_level_4(node.at, "", "a YAML anchor");
+            self.count_copy(&node, node.at)?;
+            self.anchors.insert(anchor, node.clone());
+        }
+        self.close(node);
+        Some(())
+    }
+
+    fn count_copy(&mut self, node: &Node, at: Place) -> Option<()> {
+        let (bytes, depth) = node.measure();
+        self.copied_bytes += bytes;
+        if self.copied_bytes > COPIED_BYTES_MAX || self.open.len() + depth > DEPTH_MAX {
+            let message = format!(
+                "anchors and aliases expand to more than {COPIED_BYTES_MAX} bytes or {DEPTH_MAX} levels"
+            );
+            self.report.add(at, "", message, "use fewer aliases within anchored values");
+            return None;
+        }
+        Some(())
+    }
+
+    /// Replaces a `<<` key by the entries of the maps it names. The map's own entries win, then earlier maps.
+    fn merge(&mut self, entries: &mut Vec<Entry>) {
+        let holds_maps = |entry: &Entry| one_or_many(&entry.node).iter().all(|node| node.entries().is_some());
+        let Some(position) = entries.iter().position(|entry| entry.key == "<<" && holds_maps(entry)) else {
+            return;
+        };
+        let merged = entries.remove(position);
+        self.report.needs_level_4(merged.at, "", "a YAML merge key");
+        for entry in one_or_many(&merged.node).iter().filter_map(Node::entries).flatten() {
+            if entries.len() <= MAP_LEN_MAX && entries.iter().all(|own| own.key != entry.key) {
+                entries.push(entry.clone());
+            }
         }
     }
 
@@ -181,10 +289,15 @@ impl Builder<'_, '_> {
     }
 
     fn end(&mut self, at: Place) -> Option<()> {
-        let Some(open) = self.open.pop() else {
-            self.report.add(at, "", "something ends here that never began", syntax_fix(""));
+        let Some(mut open) = self.open.pop() else {
+            self.report.add(at, "", "something ends here that never began", syntax_fix("", ""));
             return None;
         };
+        if let Inner::Map(entries, _) = &mut open.inner
+            && entries.len() <= MAP_LEN_MAX
+        {
+            self.merge(entries);
+        }
         let value = match open.inner {
             Inner::Map(entries, _) if entries.len() > MAP_LEN_MAX => {
                 let message = format!("a map of more than {MAP_LEN_MAX} keys");
@@ -194,14 +307,15 @@ impl Builder<'_, '_> {
             Inner::List(items) => Value::List(items),
             Inner::Map(entries, _) => Value::Map(entries),
         };
-        self.close(Node { at: open.at, value });
-        Some(())
+        self.finish(Node::new(open.at, value), open.anchor)
     }
 
     /// Puts a finished node where it belongs.
     fn close(&mut self, node: Node) {
         let Some(parent) = self.open.last_mut() else {
-            self.root = Some(node);
+            if !matches!(node.value, Value::Null) {
+                self.documents.push(Document { at: self.begun.unwrap_or(node.at), root: node });
+            }
             return;
         };
         match &mut parent.inner {

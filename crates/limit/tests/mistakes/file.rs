@@ -11,7 +11,7 @@ fn an_empty_file_says_what_to_write() {
 fn a_file_must_be_a_map() {
     file(
         "- domain: api\n",
-        "1:1: expected a map, found a list; write a map of the fields domain, attributes, limits, overrides",
+        "1:1: expected a map, found a list; write a map of the fields domain, attributes, limits, overrides, on_unavailable, normalize, unless",
     );
 }
 
@@ -53,7 +53,7 @@ fn limits_are_a_list() {
 fn an_unknown_field_suggests_the_nearest() {
     file(
         "domain: api\nlimits: []\noverides: []\n",
-        "3:1: overides: unknown field \"overides\"; did you mean overrides? the fields here are domain, attributes, limits, overrides",
+        "3:1: overides: unknown field \"overides\"; did you mean overrides? the fields here are domain, attributes, limits, overrides, on_unavailable, normalize, unless",
     );
 }
 
@@ -61,7 +61,7 @@ fn an_unknown_field_suggests_the_nearest() {
 fn a_word_of_other_limiters_points_to_ours() {
     file(
         "domain: api\nrules: []\nlimits: []\n",
-        "2:1: rules: unknown field \"rules\"; use limits; the fields here are domain, attributes, limits, overrides",
+        "2:1: rules: unknown field \"rules\"; use limits; the fields here are domain, attributes, limits, overrides, on_unavailable, normalize, unless",
     );
 }
 
@@ -77,7 +77,7 @@ fn syntax_errors_have_a_place() {
 fn a_second_document_is_refused() {
     file(
         "domain: api\nlimits: []\n---\ndomain: b\n",
-        "3:1: a second document begins here; write one domain a file, without `---`",
+        "3:1: a second document begins here; send one domain at a time, as `leasehold rules apply` does",
     );
 }
 
@@ -86,14 +86,6 @@ fn a_key_given_twice_is_refused() {
     file(
         "domain: api\nlimits: []\ndomain: b\n",
         "3:1: key \"domain\" is given twice, first in line 1; keep one of them",
-    );
-}
-
-#[test]
-fn anchors_and_aliases_are_refused() {
-    file(
-        "domain: api\nlimits: &all []\noverrides: *all\n",
-        "2:9: an anchor: anchors and aliases are not supported; leave it out and write the value where it is used\n3:12: an alias: anchors and aliases are not supported; write the value out; a text that begins with * needs quotes",
     );
 }
 
@@ -116,8 +108,8 @@ fn a_list_is_no_key() {
 #[test]
 fn nesting_is_bounded() {
     file(
-        "domain: api\nlimits: [[[[[[[[[[[[[[[[[[\n",
-        "2:24: nested deeper than 16 levels; no field of a rule needs that",
+        &format!("domain: api\nlimits: {}\n", "[".repeat(50)),
+        "2:56: nested deeper than 48 levels; no field of a rule needs that",
     );
 }
 
@@ -133,7 +125,7 @@ fn a_bare_star_needs_quotes() {
 fn a_rule_is_a_map() {
     file(
         "domain: api\nlimits:\n  - login\n",
-        "3:5: limits[0]: expected a map, found a single value; write a map of the fields name, when, per, limit, burst, queue, algorithm, zone, absent, lease, max_overshoot, scope, on_unavailable, local_share, edges, shadow",
+        "3:5: limits[0]: expected a map, found a single value; write a map of the fields name, when, per, limit, burst, queue, algorithm, zone, absent, lease, max_overshoot, scope, on_unavailable, local_share, edges, shadow, unless, post_paid",
     );
 }
 

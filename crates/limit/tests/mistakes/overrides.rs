@@ -13,8 +13,8 @@ fn an_override_names_a_rule_of_the_file() {
 #[test]
 fn an_override_has_a_value_for_each_attribute() {
     override_with(
-        "limit: plan, values: [acme, x], set: { limit: 9/s }",
-        "8:28: overrides[1].values: 2 values, the rule has 1 in per; write a value for each of [api_key], in this order",
+        "limit: plan, values: [], set: { limit: 9/s }",
+        "8:28: overrides[1].values: 0 values, the rule has 1 in per; write a value for each of [api_key], in this order",
     );
 }
 

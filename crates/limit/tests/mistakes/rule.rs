@@ -6,7 +6,7 @@ use crate::{rule, rule_with};
 fn a_rate_needs_a_time() {
     rule(
         "limit: 5",
-        "3:23: limits[0].limit: \"5\" is no rate; write units per time, such as 5/min or 100/90s",
+        "3:23: limits[0].limit: \"5\" is no rate: it has no unit of time; write units per time, such as 5/min or 100/90s",
     );
 }
 
@@ -19,8 +19,8 @@ fn an_unknown_unit_suggests_the_nearest() {
 }
 
 #[test]
-fn m_is_ambiguous() {
-    rule("limit: 5/m", "3:23: limits[0].limit: `m` may mean minute or month; write min or month");
+fn a_capital_m_is_ambiguous() {
+    rule("limit: 5/M", "3:23: limits[0].limit: `M` may mean minute or month; write min or month");
 }
 
 #[test]
@@ -32,10 +32,10 @@ fn a_negative_rate_is_no_number() {
 }
 
 #[test]
-fn a_rate_is_whole() {
+fn a_point_before_three_digits_is_ambiguous() {
     rule(
-        "limit: 1.5/s",
-        "3:23: limits[0].limit: \"1.5\" is no whole number; write a whole number without sign, point or separators, such as 1000",
+        "limit: 1.500/s",
+        "3:23: limits[0].limit: \"1.500\" is no whole number; write a whole number without sign, point or separators, such as 1000",
     );
 }
 
@@ -83,7 +83,7 @@ fn a_period_fits_the_time_line() {
 fn a_limit_of_nothing_is_refused() {
     rule(
         "limit: 0/s",
-        "3:23: limits[0].limit: a limit of 0 can never admit; write at least 1; to block requests for good, refuse them in the proxy or the application",
+        "3:23: limits[0].limit: a limit of 0 can never admit; write at least 1; to refuse every request, write limit: blocked",
     );
 }
 
@@ -91,7 +91,7 @@ fn a_limit_of_nothing_is_refused() {
 fn a_window_of_nothing_is_refused() {
     rule(
         "limit: 0/day, algorithm: fixed_window",
-        "3:23: limits[0].limit: a limit of 0 can never admit; write at least 1; to block requests for good, refuse them in the proxy or the application",
+        "3:23: limits[0].limit: a limit of 0 can never admit; write at least 1; to refuse every request, write limit: blocked",
     );
 }
 
@@ -170,8 +170,8 @@ fn a_sliding_log_is_bounded() {
 #[test]
 fn an_algorithm_is_one_of_six() {
     rule_with(
-        "algorithm: tokenbucket",
-        "3:39: limits[0].algorithm: unknown value \"tokenbucket\"; did you mean token_bucket? use one of token_bucket, leaky_bucket, shaper, fixed_window, sliding_log, sliding_counter",
+        "algorithm: token_buckt",
+        "3:39: limits[0].algorithm: unknown value \"token_buckt\"; did you mean token_bucket? use one of token_bucket, leaky_bucket, shaper, fixed_window, sliding_log, sliding_counter",
     );
 }
 
@@ -235,21 +235,21 @@ fn a_share_has_six_decimals() {
 fn a_choice_lists_its_words() {
     rule_with(
         "on_unavailable: fail",
-        "3:44: limits[0].on_unavailable: unknown value \"fail\"; use one of allow, deny, local",
+        "3:44: limits[0].on_unavailable: unknown value \"fail\"; use one of allow, deny, local, best_effort",
     );
 }
 
 #[test]
 fn a_choice_suggests_the_nearest() {
     rule_with(
-        "scope: Global",
-        "3:35: limits[0].scope: unknown value \"Global\"; did you mean global? use one of global, region",
+        "scope: globl",
+        "3:35: limits[0].scope: unknown value \"globl\"; did you mean global? use one of global, region",
     );
 }
 
 #[test]
 fn a_truth_is_true_or_false() {
-    rule_with("shadow: yes", "3:36: limits[0].shadow: unknown value \"yes\"; use one of true, false");
+    rule_with("shadow: maybe", "3:36: limits[0].shadow: unknown value \"maybe\"; use one of true, false");
 }
 
 #[test]
@@ -261,10 +261,18 @@ fn a_condition_is_a_map() {
 }
 
 #[test]
-fn a_star_stands_at_the_end() {
+fn a_route_has_whole_segments_as_parameters() {
     rule_with(
-        "when: { path: /users/*/posts }",
-        "3:42: limits[0].when.path: star inside \"/users/*/posts\"; a star stands at the end only; for a literal star write { exact: .. } or { prefix: .. }",
+        "when: { path: { route: '/a/:id' } }",
+        "3:51: limits[0].when.path.route: \"/a/:id\" is no route; write a path without a query, each parameter a whole segment in braces: '/users/{id}/posts'",
+    );
+}
+
+#[test]
+fn a_regular_expression_compiles() {
+    rule_with(
+        "when: { path: { regex: '(' } }",
+        "3:51: limits[0].when.path.regex: \"(\" is no regular expression: unclosed group; use RE2 syntax, without look-around or backreferences",
     );
 }
 
@@ -288,15 +296,15 @@ fn alternatives_are_not_empty() {
 fn one_comparison_at_a_time() {
     rule_with(
         "when: { path: { exact: a, prefix: b } }",
-        "3:42: limits[0].when.path: 2 comparisons, not one; write one of exact, prefix, one_of, cidr",
+        "3:42: limits[0].when.path: 2 comparisons, not one; write one of exact, prefix, one_of, cidr, route, regex, not",
     );
 }
 
 #[test]
 fn an_unknown_comparison_lists_the_known() {
     rule_with(
-        "when: { path: { regex: a } }",
-        "3:44: limits[0].when.path.regex: unknown field \"regex\"; the fields here are exact, prefix, one_of, cidr",
+        "when: { path: { suffix: a } }",
+        "3:44: limits[0].when.path.suffix: unknown field \"suffix\"; the fields here are exact, prefix, one_of, cidr, route, regex, not",
     );
 }
 
@@ -327,8 +335,8 @@ fn an_attribute_has_a_good_name() {
 #[test]
 fn per_is_a_list() {
     rule_with(
-        "per: ip",
-        "3:33: limits[0].per: expected a list, found a single value; write a list, such as per: [ip]",
+        "per: { ip: 1 }",
+        "3:33: limits[0].per: expected a list, found a map; write a list, such as per: [ip]",
     );
 }
 
@@ -422,6 +430,6 @@ fn a_limit_is_shared_by_1_to_1024_edges() {
 fn what_goes_with_a_word_that_is_none_is_no_second_mistake() {
     rule_with(
         "on_unavailable: locl, local_share: 0.2, edges: 3",
-        "3:44: limits[0].on_unavailable: unknown value \"locl\"; did you mean local? use one of allow, deny, local",
+        "3:44: limits[0].on_unavailable: unknown value \"locl\"; did you mean local? use one of allow, deny, local, best_effort",
     );
 }

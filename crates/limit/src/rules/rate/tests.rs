@@ -58,7 +58,6 @@ fn what_is_no_rate_is_refused() {
         "/s",
         "5/s/s",
         "+5/s",
-        "5_000/s",
         "5e3/s",
         "0x5/s",
         "5/1",
@@ -71,8 +70,6 @@ fn what_is_no_rate_is_refused() {
         "5/30501w",
         "5/0s",
         "5/0h0m",
-        "5/S",
-        "5/Minute",
         "٥/s",
         "5/٥s",
     ] {

@@ -1,5 +1,10 @@
 //! Rule files: what is read, and what is said of every mistake.
 
+mod conditions;
+mod normalization;
+mod ratelimit;
+mod syntax;
+
 use leasehold_limit::check::Attribute;
 use leasehold_limit::rules::rate::describe;
 use leasehold_limit::rules::{self, Absent, Lease, OnUnavailable, Pattern, RuleBook, Scope};
@@ -83,19 +88,36 @@ fn an_unknown_domain_is_told_apart_from_one_without_matches() {
     assert_eq!(names(&book, &[]), "");
 }
 
-/// A file with one rule of these fields.
+/// A file with these top-level lines and one rule of these fields.
+fn file(top: &str, fields: &str) -> String {
+    format!("{top}\ndomain: api\nlimits:\n  - {{ name: a, limit: 1/s, {fields} }}\n")
+}
+
+fn with(top: &str, fields: &str) -> RuleBook {
+    book(&file(top, fields))
+}
+
 fn one(fields: &str) -> RuleBook {
-    book(&format!("domain: api\nlimits:\n  - {{ name: a, limit: 1/s, {fields} }}\n"))
+    with("", fields)
+}
+
+/// The first mistake in a file.
+fn refusal(text: &str) -> String {
+    rules::parse("f", text, &SECRET).expect_err("a mistake")[0].to_string()
 }
 
 /// Whether the rule with this condition on `x` applies to these values of it.
 fn condition(condition: &str, applies: &[&str], not: &[&str]) {
-    let book = one(&format!("when: {{ x: {condition} }}"));
+    condition_on("x", condition, applies, not);
+}
+
+fn condition_on(name: &str, condition: &str, applies: &[&str], not: &[&str]) {
+    let book = one(&format!("when: {{ {name}: {condition} }}"));
     for value in applies {
-        assert_eq!(names(&book, &[("x", value)]), "a 1/s", "{condition} applies to {value:?}");
+        assert_eq!(names(&book, &[(name, value)]), "a 1/s", "{condition} applies to {value:?}");
     }
     for value in not {
-        assert_eq!(names(&book, &[("x", value)]), "", "{condition} doesn't apply to {value:?}");
+        assert_eq!(names(&book, &[(name, value)]), "", "{condition} doesn't apply to {value:?}");
     }
     assert_eq!(names(&book, &[("y", "")]), "", "an absent attribute fulfils no condition");
 }

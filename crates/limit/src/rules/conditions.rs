@@ -1,0 +1,115 @@
+//! Reads `when` and `unless`.
+
+use std::sync::Arc;
+
+use super::comparison::Reader;
+use super::error::Report;
+use super::fields::{Fields, all, join, map, one_or_many};
+use super::pattern::Matcher;
+use super::rule::Context;
+use super::yaml::{Entry, Node, Value};
+use super::{Condition, Predicate};
+
+/// Most entries of one `unless`. Each is tested for every request that the rule matches.
+const EXEMPTIONS_MAX: usize = 64;
+
+/// Predicates that exempt a request if all of them hold.
+pub(super) type Exemption = Arc<[Predicate]>;
+
+/// The conditions of one rule.
+#[derive(Default)]
+pub(super) struct Conditions {
+    pub(super) plain: Vec<Condition>,
+    pub(super) predicates: Vec<Predicate>,
+    pub(super) exemptions: Vec<Exemption>,
+}
+
+impl Conditions {
+    pub(super) fn read(rule: &Fields<'_>, context: &Context<'_>, report: &mut Report<'_>) -> Option<Self> {
+        let mut conditions = Self { exemptions: context.exemptions.clone(), ..Self::default() };
+        let unless = read_unless(rule, context, report);
+        if let Some(node) = rule.get("when") {
+            let fix = "write attribute: value, such as { path: /login }; leave it out to match all";
+            let path = rule.path("when");
+            let entries = map(node, &path, fix, report)?;
+            all(entries.iter().map(|entry| conditions.add(entry, &path, context, report)))?;
+        }
+        conditions.exemptions.extend(unless?);
+        Some(conditions)
+    }
+
+    fn add(
+        &mut self,
+        entry: &Entry,
+        path: &str,
+        context: &Context<'_>,
+        report: &mut Report<'_>,
+    ) -> Option<()> {
+        if let Value::Map(inner) = &entry.node.value
+            && let [not] = &inner[..]
+            && not.key == "not"
+        {
+            report.needs_level_4(not.at, path, "not");
+            self.exemptions.push(Arc::new([predicate(entry, &not.node, path, context, report)?]));
+            return Some(());
+        }
+        match predicate(entry, &entry.node, path, context, report)? {
+            Predicate { attribute, matcher: Matcher::Plain(pattern), .. } => {
+                self.plain.push(Condition { attribute, pattern });
+            }
+            other => {
+                report.needs_level_4(entry.node.at, path, "a route, wildcard or regular expression");
+                self.predicates.push(other);
+            }
+        }
+        Some(())
+    }
+}
+
+/// The `unless` of a rule or a file: one map of conditions, or a list of such maps.
+pub(super) fn read_unless(
+    owner: &Fields<'_>,
+    context: &Context<'_>,
+    report: &mut Report<'_>,
+) -> Option<Vec<Exemption>> {
+    let Some(node) = owner.level_4("unless", report) else { return Some(Vec::new()) };
+    let (items, path) = (one_or_many(node), owner.path("unless"));
+    if items.len() > EXEMPTIONS_MAX {
+        let message = format!("{} exemptions, more than {EXEMPTIONS_MAX}", items.len());
+        report.add(
+            node.at,
+            &path,
+            message,
+            "list the values of an attribute together, such as { path: [/a, /b] }",
+        );
+        return None;
+    }
+    let fix = "write attribute: value, such as { path: /health }";
+    all(items.iter().map(|item| {
+        let entries = map(item, &path, fix, report)?;
+        if entries.is_empty() {
+            report.add(item.at, &path, "an empty map would exempt every request", fix);
+        }
+        all(entries.iter().map(|entry| predicate(entry, &entry.node, &path, context, report))).map(Arc::from)
+    }))
+}
+
+fn predicate(
+    entry: &Entry,
+    value: &Node,
+    path: &str,
+    context: &Context<'_>,
+    report: &mut Report<'_>,
+) -> Option<Predicate> {
+    let path = join(path, &entry.key);
+    let known = context.declared.check(&entry.key, entry.at, &path, report);
+    let mut matcher = Reader { attribute: &entry.key, context }.read(value, &path, report)?;
+    if let Some(steps) = context.normalizers.listed(&entry.key) {
+        matcher.normalize(steps);
+    }
+    known.then(|| Predicate {
+        attribute: entry.key.as_str().into(),
+        matcher,
+        written: value.to_string().into(),
+    })
+}

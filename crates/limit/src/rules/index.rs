@@ -1,0 +1,189 @@
+//! Finds the few rules that may match a descriptor, by tuple space search.
+//!
+//! Each condition fixes a part of a value, its [`Shape`]. Rules that fix the same parts of the same attributes form a
+//! group, and a request needs one hash lookup for each group, however many rules the group has.
+//!
+//! Invariant: the candidates include every rule that matches. The caller tests each, so a hash collision is harmless.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use siphasher::sip::SipHasher13;
+
+use super::normalize::named;
+use super::pattern::{Matcher, network, supernet};
+use super::route::segments;
+use super::table::{Table, mix};
+use super::{Pattern, Rule};
+use crate::check::Attribute;
+
+/// Most conditions of one rule that are indexed. It bounds the lookups for a descriptor that repeats attributes.
+const CONDITIONS_MAX: usize = 3;
+
+/// Most index entries that combining one rule's conditions may make. Further conditions are not indexed.
+const COMBINATIONS_MAX: usize = 64;
+
+/// The part of a value that a condition fixes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Shape {
+    Whole,
+    Prefix(usize),
+    Suffix(usize),
+    /// Path segments, a bit for each position.
+    Segments(u64),
+    /// The leading bits of an address.
+    Network(u8),
+}
+
+/// One alternative of a condition: its shape, and the hash of the part it fixes.
+type Term = (Shape, u64);
+
+/// An attribute, and the alternatives of the condition on it.
+type Terms<'r> = (&'r str, Vec<Term>);
+
+#[derive(Debug)]
+pub(super) struct Index {
+    groups: Vec<Group>,
+    /// The number of rules that it was built from.
+    pub(super) len: usize,
+    /// The most candidates for a descriptor that repeats no attribute.
+    pub(super) candidates_max: usize,
+}
+
+#[derive(Debug, Default)]
+struct Group {
+    parts: Vec<(Box<str>, Shape)>,
+    rules: Table<u64, Vec<usize>>,
+    bucket_len_max: usize,
+}
+
+impl Index {
+    pub(super) fn new(rules: &[Arc<Rule>]) -> Self {
+        let conditions: Vec<_> = rules.iter().map(|rule| indexable(rule)).collect();
+        let mut distinct: BTreeMap<&str, BTreeSet<Term>> = BTreeMap::new();
+        for (attribute, terms) in conditions.iter().flatten() {
+            distinct.entry(attribute).or_default().extend(terms);
+        }
+        let mut groups: BTreeMap<Vec<(&str, Shape)>, Group> = BTreeMap::new();
+        for (position, mut conditions) in conditions.into_iter().enumerate() {
+            conditions.sort_by_key(|(attribute, _)| (Reverse(distinct[attribute].len()), *attribute));
+            for (parts, hash) in combinations(&conditions) {
+                let group = groups.entry(parts).or_default();
+                let bucket = group.rules.entry(hash).or_default();
+                bucket.push(position);
+                group.bucket_len_max = group.bucket_len_max.max(bucket.len());
+            }
+        }
+        let candidates_max =
+            groups.values().map(|group| group.bucket_len_max).sum::<usize>().min(rules.len());
+        let groups = groups.into_iter().map(|(parts, group)| Group {
+            parts: parts.into_iter().map(|(attribute, shape)| (attribute.into(), shape)).collect(),
+            ..group
+        });
+        Self { groups: groups.collect(), len: rules.len(), candidates_max }
+    }
+
+    /// Positions of the rules that may match, ascending.
+    pub(super) fn candidates(&self, attributes: &[Attribute<'_>]) -> Vec<usize> {
+        let mut found = Vec::new();
+        for group in &self.groups {
+            group.collect(0, 0, attributes, &mut found);
+        }
+        found.sort_unstable();
+        found.dedup();
+        found
+    }
+}
+
+impl Group {
+    fn collect(&self, depth: usize, hash: u64, attributes: &[Attribute<'_>], found: &mut Vec<usize>) {
+        let Some((name, shape)) = self.parts.get(depth) else {
+            found.extend(self.rules.get(&hash).into_iter().flatten());
+            return;
+        };
+        for part in named(attributes, name).filter_map(|value| shape.digest(value)) {
+            self.collect(depth + 1, mix(hash, part), attributes, found);
+        }
+    }
+}
+
+impl Shape {
+    /// The hash of this part of `value`. `None`: it has no such part.
+    fn digest(self, value: &[u8]) -> Option<u64> {
+        let mut hasher = SipHasher13::new();
+        match self {
+            Self::Whole => hasher.write(value),
+            Self::Prefix(length) => hasher.write(value.get(..length)?),
+            Self::Suffix(length) => hasher.write(&value[value.len().checked_sub(length)?..]),
+            Self::Segments(positions) => (0..u64::BITS - positions.leading_zeros())
+                .zip(segments(value))
+                .filter(|(bit, _)| (positions >> bit) & 1 == 1)
+                .for_each(|(_, segment)| segment.hash(&mut hasher)),
+            Self::Network(length) => supernet(network(value)?, length)?.hash(&mut hasher),
+        }
+        Some(hasher.finish())
+    }
+
+    fn terms(self, example: &[u8]) -> Option<Vec<Term>> {
+        Some(vec![(self, self.digest(example)?)])
+    }
+}
+
+/// The groups and hashes that a rule is filed under: one for each combination of alternatives.
+fn combinations<'r>(conditions: &[Terms<'r>]) -> BTreeSet<(Vec<(&'r str, Shape)>, u64)> {
+    let mut combined = BTreeSet::from([(Vec::new(), 0)]);
+    for (attribute, terms) in conditions.iter().take(CONDITIONS_MAX) {
+        if combined.len() * terms.len() > COMBINATIONS_MAX.max(combined.len()).max(terms.len()) {
+            continue;
+        }
+        let longer = combined.iter().flat_map(|(parts, hash)| {
+            terms
+                .iter()
+                .map(|(shape, part)| ([&parts[..], &[(*attribute, *shape)]].concat(), mix(*hash, *part)))
+        });
+        combined = longer.collect();
+    }
+    combined
+}
+
+fn indexable(rule: &Rule) -> Vec<Terms<'_>> {
+    let plain = rule.when.iter().map(|condition| (&*condition.attribute, of_pattern(&condition.pattern)));
+    let others = rule.predicates().iter().map(|one| (one.attribute(), of_matcher(&one.matcher)));
+    plain.chain(others).filter_map(|(attribute, terms)| Some((attribute, terms?))).collect()
+}
+
+fn of_pattern(pattern: &Pattern) -> Option<Vec<Term>> {
+    match pattern {
+        Pattern::Exact(text) => Shape::Whole.terms(text),
+        // Directories have few different depths but many different lengths, so segments make fewer groups.
+        Pattern::Prefix(text) if text.ends_with(b"/") => {
+            let complete = (0..u64::BITS).zip(segments(text).skip(1));
+            Shape::Segments(complete.map(|(bit, _)| 1 << bit).sum()).terms(text)
+        }
+        Pattern::Prefix(text) => Shape::Prefix(text.len()).terms(text),
+        Pattern::OneOf(patterns) => of_each(patterns, of_pattern),
+        Pattern::Cidr(networks) => of_each(networks, |one: &IpNet| {
+            Shape::Network(one.prefix_len()).terms(one.to_string().as_bytes())
+        }),
+    }
+}
+
+fn of_matcher(matcher: &Matcher) -> Option<Vec<Term>> {
+    match matcher {
+        Matcher::Plain(pattern) => of_pattern(pattern),
+        Matcher::Route(route) => Shape::Segments(route.literal_positions()).terms(&route.example()),
+        Matcher::Wildcard(wildcard) => match (wildcard.parts.first()?, wildcard.parts.last()?) {
+            (first, last) if first.len() >= last.len() => Shape::Prefix(first.len()).terms(first),
+            (_, last) => Shape::Suffix(last.len()).terms(last),
+        },
+        Matcher::Regex(_) => None,
+        Matcher::AnyOf(matchers) => of_each(matchers, of_matcher),
+    }
+}
+
+fn of_each<T>(alternatives: &[T], terms: impl Fn(&T) -> Option<Vec<Term>>) -> Option<Vec<Term>> {
+    Some(alternatives.iter().map(terms).collect::<Option<Vec<_>>>()?.concat())
+}

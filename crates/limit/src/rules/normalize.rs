@@ -1,0 +1,182 @@
+//! Attribute values in normal form: paths by default, and what a file's `normalize` section adds.
+//!
+//! Invariant: an unusual spelling can only add limits. A condition holds for the value as sent or as normalized, while
+//! exemptions and counter keys use the normal form. A request that is normal already allocates nothing.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+
+use super::error::{Report, did_you_mean, quoted};
+use super::fields::{join, map, one_or_many, text};
+use super::path;
+use super::pattern::network;
+use super::rule::Declared;
+use super::yaml::Node;
+use crate::address::network_text;
+use crate::check::Attribute;
+
+const STEPS: [&str; 7] = ["path", "raw", "lowercase", "trim", "strip_query", "strip_trailing_slash", "ip"];
+
+/// The IPv6 network that one subscriber usually has.
+const V6_PREFIX_DEFAULT: u8 = 64;
+
+/// What is done to the values of one attribute.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Steps {
+    pub(super) path: bool,
+    pub(super) lowercase: bool,
+    pub(super) strip_trailing_slash: bool,
+    trim: bool,
+    strip_query: bool,
+    /// The value is an address, and IPv6 counts by a network of this length.
+    ip: Option<u8>,
+}
+
+/// A file's `normalize` section.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Normalizers(Option<Arc<[Normalizer]>>);
+
+#[derive(Debug)]
+struct Normalizer {
+    attribute: Box<str>,
+    steps: Steps,
+    written: String,
+}
+
+/// A descriptor's attributes, ready for matching.
+#[derive(Clone, Copy)]
+pub(super) struct Values<'a> {
+    /// Normalized values, then the originals of addresses, which are more precise than their networks.
+    pub(super) normal: &'a [Attribute<'a>],
+    /// The same, then the originals of the other values that changed.
+    pub(super) all: &'a [Attribute<'a>],
+}
+
+/// The values of all attributes with this name, in order.
+pub(super) fn named<'a>(attributes: &[Attribute<'a>], name: &str) -> impl Iterator<Item = &'a [u8]> {
+    attributes.iter().filter(move |attribute| attribute.name == name).map(|attribute| attribute.value)
+}
+
+impl Normalizers {
+    pub(super) fn read(node: &Node, declared: &Declared<'_>, report: &mut Report<'_>) -> Self {
+        let fix = "write attribute: [steps], such as { path: [lowercase, strip_query] }";
+        let entries = map(node, "normalize", fix, report).unwrap_or_default();
+        let normalizers = entries.iter().map(|entry| {
+            let path = join("normalize", &entry.key);
+            declared.check(&entry.key, entry.at, &path, report);
+            let mut steps = Steps::default_for(&entry.key);
+            let items = one_or_many(&entry.node).iter();
+            let words: Vec<_> = items.filter_map(|item| steps.add(item, &path, report)).collect();
+            Normalizer { attribute: entry.key.as_str().into(), steps, written: words.join(", ") }
+        });
+        Self(Some(normalizers.collect()))
+    }
+
+    /// The steps that the file lists for an attribute.
+    pub(super) fn listed(&self, name: &str) -> Option<Steps> {
+        self.0.as_deref()?.iter().find(|one| *one.attribute == *name).map(|one| one.steps)
+    }
+
+    pub(super) fn steps(&self, name: &str) -> Steps {
+        self.listed(name).unwrap_or_else(|| Steps::default_for(name))
+    }
+
+    /// Calls `then` with the attributes normalized.
+    pub(super) fn with<T>(&self, sent: &[Attribute<'_>], then: impl FnOnce(Values<'_>) -> T) -> T {
+        let mut changed = Vec::new();
+        for (index, attribute) in sent.iter().enumerate() {
+            if self.0.is_none() && !attribute.value.starts_with(b"/") {
+                continue;
+            }
+            let steps = self.steps(attribute.name);
+            let value = steps.apply(attribute.value);
+            if *value != *attribute.value {
+                changed.push((index, value, steps.ip.is_some()));
+            }
+        }
+        if changed.is_empty() {
+            return then(Values { normal: sent, all: sent });
+        }
+        let mut all = Vec::with_capacity(sent.len() + changed.len());
+        all.extend_from_slice(sent);
+        for (index, value, _) in &changed {
+            all[*index].value = value;
+        }
+        let originals = |addresses| {
+            changed
+                .iter()
+                .filter(move |(.., is_address)| *is_address == addresses)
+                .map(|(index, ..)| sent[*index])
+        };
+        all.extend(originals(true));
+        let normal = all.len();
+        all.extend(originals(false));
+        then(Values { normal: &all[..normal], all: &all })
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let listed = self.0.as_deref().unwrap_or_default().iter();
+        listed.map(|one| format!("{}: [{}]", one.attribute, one.written)).collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl Steps {
+    fn default_for(name: &str) -> Self {
+        Self { path: path::is_path_name(name), ..Self::default() }
+    }
+
+    /// Adds the step that `node` names, and returns the name.
+    fn add<'n>(&mut self, node: &'n Node, path: &str, report: &mut Report<'_>) -> Option<&'n str> {
+        let word = text(node, path, "a step such as lowercase", report)?;
+        let v6_prefix = word.strip_prefix("ip/").and_then(|length| length.parse().ok());
+        match (word, v6_prefix) {
+            ("path", _) => self.path = true,
+            ("raw", _) => self.path = false,
+            ("lowercase", _) => self.lowercase = true,
+            ("trim", _) => self.trim = true,
+            ("strip_query", _) => self.strip_query = true,
+            ("strip_trailing_slash", _) => self.strip_trailing_slash = true,
+            ("ip", _) => self.ip = Some(V6_PREFIX_DEFAULT),
+            (_, Some(1..=128)) => self.ip = v6_prefix,
+            _ => {
+                let fix = format!("{}use {}, or ip/1 to ip/128", did_you_mean(word, STEPS), STEPS.join(", "));
+                report.add(node.at, path, format!("unknown step {}", quoted(word)), fix);
+            }
+        }
+        Some(word)
+    }
+
+    /// The normal form of a value. Steps run in a fixed order, whatever the order in the file.
+    pub(super) fn apply(self, mut value: &[u8]) -> Cow<'_, [u8]> {
+        if self.trim {
+            value = value.trim_ascii();
+        }
+        if let Some(address) = self.ip.and_then(|v6_prefix| widen(value, v6_prefix)) {
+            return Cow::Owned(network_text(address).into_bytes());
+        }
+        if self.strip_query {
+            value = path::split_query(value).0;
+        }
+        let mut value =
+            self.path.then(|| path::normalize(value)).flatten().map_or(Cow::Borrowed(value), Cow::Owned);
+        if self.strip_trailing_slash
+            && let (whole @ [_, .., b'/'], _) = path::split_query(&value)
+        {
+            let last = whole.len() - 1;
+            value.to_mut().remove(last);
+        }
+        if self.lowercase && value.iter().any(u8::is_ascii_uppercase) {
+            value.to_mut().make_ascii_lowercase();
+        }
+        value
+    }
+}
+
+fn widen(value: &[u8], v6_prefix: u8) -> Option<IpNet> {
+    match network(value)? {
+        v4 @ IpNet::V4(_) => Some(v4),
+        v6 @ IpNet::V6(_) => Some(IpNet::new(v6.addr(), v6.prefix_len().min(v6_prefix)).ok()?.trunc()),
+    }
+}

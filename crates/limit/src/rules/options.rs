@@ -1,0 +1,119 @@
+//! Settings of rules and domains that are read through methods.
+//!
+//! The two types are opaque, so a setting can be added without breaking code that builds or destructures a rule.
+
+use std::sync::Arc;
+
+use super::conditions::Exemption;
+use super::index::Index;
+use super::normalize::Normalizers;
+use super::overrides::OverrideTable;
+use super::ratelimit::{RatelimitRule, Tree};
+use super::{Domain, Predicate, Rule, RuleError};
+
+/// The first feature level whose programs read the whole rule language.
+pub(super) const SYNTAX_LEVEL: u32 = 4;
+
+/// Further settings of a [`Rule`]. The default sets none.
+#[derive(Clone, Debug, Default)]
+pub struct RuleOptions {
+    pub(super) best_effort: bool,
+    pub(super) post_paid: bool,
+    pub(super) predicates: Vec<Predicate>,
+    pub(super) exemptions: Vec<Exemption>,
+    pub(super) normalizers: Normalizers,
+    pub(super) overrides: Option<Arc<OverrideTable>>,
+    pub(super) ratelimit: Option<Arc<RatelimitRule>>,
+}
+
+/// Further properties of a [`Domain`]. The default sets none.
+#[derive(Clone, Debug, Default)]
+pub struct DomainOptions {
+    pub(super) lookup: Lookup,
+    pub(super) normalizers: Normalizers,
+    pub(super) overridden: RuleOptions,
+    pub(super) warnings: Vec<RuleError>,
+    pub(super) level_4_syntax: Option<RuleError>,
+}
+
+/// How a domain finds the rules of a descriptor.
+#[derive(Clone, Debug, Default)]
+pub(super) enum Lookup {
+    /// Test every rule.
+    #[default]
+    Scan,
+    /// Test the candidates that the index lists.
+    Index(Arc<Index>),
+    /// Walk the descriptor tree of an envoyproxy/ratelimit file.
+    Tree(Arc<Tree>),
+}
+
+impl Rule {
+    /// Whether each process enforces the limit on its own traffic while the owner is unreachable.
+    /// [`Self::on_unavailable`] is `Allow` for such a rule.
+    #[must_use]
+    pub const fn best_effort(&self) -> bool {
+        self.options.best_effort
+    }
+
+    /// Whether reported usage is always recorded, as debt if it exceeds the limit.
+    #[must_use]
+    pub const fn post_paid(&self) -> bool {
+        self.options.post_paid
+    }
+
+    /// Conditions that must hold besides [`Self::when`]: routes, wildcards and regular expressions.
+    #[must_use]
+    pub fn predicates(&self) -> &[Predicate] {
+        &self.options.predicates
+    }
+
+    /// The rule does not apply if all predicates of any one of these hold.
+    pub fn exemptions(&self) -> impl Iterator<Item = &[Predicate]> {
+        self.options.exemptions.iter().map(|exemption| &**exemption)
+    }
+
+    /// The domain's `normalize` section as one line; empty if there is none.
+    #[must_use]
+    pub fn normalization(&self) -> String {
+        self.options.normalizers.describe()
+    }
+
+    /// The settings of a limit from an envoyproxy/ratelimit file. `None` for a native rule.
+    #[must_use]
+    pub fn ratelimit(&self) -> Option<&RatelimitRule> {
+        self.options.ratelimit.as_deref()
+    }
+
+    /// Whether this rule refuses a request only when all of the request's quota-mode rules do.
+    #[must_use]
+    pub fn quota_mode(&self) -> bool {
+        self.ratelimit().is_some_and(RatelimitRule::quota_mode)
+    }
+}
+
+impl Domain {
+    /// Whether the rules come from an envoyproxy/ratelimit file, whose descriptors are counted independently.
+    #[must_use]
+    pub const fn is_ratelimit(&self) -> bool {
+        matches!(self.options.lookup, Lookup::Tree(_))
+    }
+
+    /// The options of the rule that represents a limit sent with the request.
+    #[must_use]
+    pub fn override_options(&self) -> RuleOptions {
+        self.options.overridden.clone()
+    }
+
+    /// What is valid but probably not intended, with the fix.
+    #[must_use]
+    pub fn warnings(&self) -> &[RuleError] {
+        &self.options.warnings
+    }
+
+    /// The error that a cluster at this feature level refuses the text with. `None`: all of its programs read it.
+    #[must_use]
+    pub fn unsupported_at(&self, feature_level: u32) -> Option<&RuleError> {
+        self.options.level_4_syntax.as_ref().filter(|_| feature_level < SYNTAX_LEVEL)
+    }
+}

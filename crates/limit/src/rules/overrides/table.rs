@@ -1,0 +1,110 @@
+//! Finds the override of a counter: by its key, or else by the longest network that holds its address.
+//!
+//! Invariant: an override changes a counter's numbers, never its key. Each address in a network has its own counter.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use leasehold_model::Key;
+
+use crate::rules::Escrow;
+use crate::rules::pattern::{network, supernet};
+use crate::rules::table::Table;
+use crate::{Limit, RuleKeys};
+
+/// The numbers that an override sets.
+#[derive(Debug)]
+pub(in crate::rules) struct Numbers {
+    pub(in crate::rules) limit: Arc<Limit>,
+    pub(in crate::rules) escrow: Option<Escrow>,
+}
+
+/// The overrides of one rule.
+#[derive(Debug, Default)]
+pub(in crate::rules) struct OverrideTable {
+    exact: Table<Key, Arc<Numbers>>,
+    /// Grouped by the positions in `per` that hold addresses.
+    networks: BTreeMap<Vec<usize>, Networks>,
+}
+
+/// The hash of the values that are not addresses, and the first address.
+type Slot = (Key, IpNet);
+
+#[derive(Debug, Default)]
+struct Networks {
+    lengths: BTreeSet<Reverse<u8>>,
+    entries: Table<Slot, Vec<Entry>>,
+    /// IPv6 clients count by network, so an override of one address applies to the network around it.
+    v6: BTreeSet<Slot>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    further: Vec<IpNet>,
+    numbers: Arc<Numbers>,
+}
+
+impl OverrideTable {
+    /// Adds an override of normalized `values`. Of two spellings of one value, the normal one wins, or else the first.
+    pub(super) fn insert(
+        &mut self,
+        keys: &RuleKeys,
+        written: Key,
+        values: &[Option<&[u8]>],
+        numbers: &Arc<Numbers>,
+    ) {
+        let key = keys.key(values.iter().copied());
+        if key == written || !self.exact.contains_key(&key) {
+            self.exact.insert(key, Arc::clone(numbers));
+        }
+        let addresses =
+            values.iter().enumerate().filter_map(|(at, value)| Some((at, network((*value)?)?.trunc())));
+        let (positions, addresses): (Vec<_>, Vec<_>) = addresses.unzip();
+        let Some((first, further)) = addresses.split_first() else { return };
+        let slot = (other_values(keys, values, &positions), *first);
+        let networks = self.networks.entry(positions).or_default();
+        networks.lengths.insert(Reverse(first.prefix_len()));
+        networks
+            .entries
+            .entry(slot)
+            .or_default()
+            .push(Entry { further: further.to_vec(), numbers: Arc::clone(numbers) });
+        if first.addr().is_ipv6() {
+            networks.v6.insert(slot);
+        }
+    }
+
+    pub(in crate::rules) fn find(
+        &self,
+        keys: &RuleKeys,
+        key: Key,
+        values: &[Option<&[u8]>],
+    ) -> Option<&Numbers> {
+        if let Some(numbers) = self.exact.get(&key) {
+            return Some(numbers);
+        }
+        self.networks.iter().find_map(|(positions, networks)| networks.find(keys, values, positions))
+    }
+}
+
+impl Networks {
+    fn find(&self, keys: &RuleKeys, values: &[Option<&[u8]>], positions: &[usize]) -> Option<&Numbers> {
+        let address = |at: usize| network((*values.get(at)?)?);
+        let (client, others) = (address(positions[0])?.trunc(), other_values(keys, values, positions));
+        let inside = self.v6.range((others, client)..).copied();
+        let inside = inside.take_while(|(key, listed)| *key == others && client.contains(listed));
+        let around = self.lengths.iter().filter_map(|length| Some((others, supernet(client, length.0)?)));
+        let mut entries = inside.chain(around).filter_map(|slot| self.entries.get(&slot)).flatten();
+        let found = entries.find(|entry| {
+            let mut further = entry.further.iter().zip(&positions[1..]);
+            further.all(|(listed, at)| address(*at).is_some_and(|sent| listed.contains(&sent)))
+        });
+        found.map(|entry| &*entry.numbers)
+    }
+}
+
+fn other_values(keys: &RuleKeys, values: &[Option<&[u8]>], addresses: &[usize]) -> Key {
+    keys.key(values.iter().enumerate().filter(|(at, _)| !addresses.contains(at)).map(|(_, value)| *value))
+}

@@ -1,0 +1,137 @@
+//! Routes, wildcards, regular expressions, exemptions, overrides by network, and the index over all of them.
+
+use super::*;
+
+#[test]
+fn a_condition_holds_if_any_attribute_of_its_name_matches() {
+    let book = one("when: { header_match: write }");
+    assert_eq!(names(&book, &[("header_match", "api"), ("header_match", "write")]), "a 1/s");
+}
+
+#[test]
+fn routes_match_by_segment() {
+    for route in ["'/users/{id}/posts'", "/users/*/posts"] {
+        let others = ["/users/1/2/posts", "/users/posts", "/users/1/posts/2"];
+        condition_on("path", route, &["/users/1/posts", "//users/1/posts?page=2"], &others);
+    }
+    condition_on("path", "/users/**", &["/users", "/users/1/2"], &["/usersx"]);
+    condition_on("path", "/**/a/*.png", &["/a/b.png", "/a/a/a/b.png"], &["/a/b/c.png"]);
+    condition_on("path", "'/users/{id}/*'", &["/users/1/a/b"], &["/users/1"]);
+    condition("'/users/{id}'", &["/users/{id}"], &["/users/1"]);
+    condition("{ route: '/users/{id}' }", &["/users/1"], &["/users/"]);
+}
+
+#[test]
+fn wildcards_and_regular_expressions_match() {
+    condition("['*bot*', 'ab*ba']", &["a/bot/1", "abba"], &["aba", "bo"]);
+    condition(r"{ regex: '(?i)^/v\d+/' }", &["/V12/x"], &["/x/v1/"]);
+    condition("{ regex: '^(a+)+$' }", &["aa"], &[&("a".repeat(4_000) + "b")]);
+}
+
+#[test]
+fn captured_parts_name_counters() {
+    let key = Some(rule_key(&SECRET, "api", "a", [Some(b"7".as_slice())].into_iter()));
+    for pattern in ["'/users/{id}/*'", "{ regex: '^/users/(?<id>[0-9]+)/' }"] {
+        let book = with("attributes: [path]", &format!("when: {{ path: {pattern} }}, per: [id]"));
+        assert_eq!(keys(&book, &[("id", "1"), ("path", "/users/%37/posts")]), [key]);
+    }
+    let book = one("when: { path: '/users/{id}' }, per: [id]");
+    assert_eq!(keys(&book, &[("path", "/users/{id}"), ("id", "7")]), [key], "the caller sends its template");
+}
+
+#[test]
+fn any_exemption_lifts_a_rule() {
+    let book = with(
+        "unless: { method: OPTIONS }",
+        "when: { path: { not: /health } }, unless: [{ ip: { cidr: 10.0.0.0/8 }, plan: staff }]",
+    );
+    for exempt in
+        [&[("method", "OPTIONS")][..], &[("path", "/health")], &[("ip", "10.0.0.1"), ("plan", "staff")]]
+    {
+        assert_eq!(names(&book, exempt), "");
+    }
+    assert_eq!(names(&book, &[("ip", "10.0.0.1")]), "a 1/s");
+}
+
+const NETWORKS: &str = "overrides:
+  - { limit: a, values: [10.0.0.0/8], set: { limit: 8/s } }
+  - { limit: a, values: [10.1.0.0/16], set: { limit: unlimited } }
+  - { limit: a, values: [10.1.0.2/32, '2001:DB8::7'], set: blocked }";
+
+#[test]
+fn the_longest_network_overrides_an_address_in_any_spelling() {
+    let book = with(NETWORKS, "per: [ip]");
+    let of = |ip| names(&book, &[("ip", ip)]);
+    assert_eq!(
+        [of("11.0.0.1"), of("10.2.0.1"), of("10.1.0.1"), of("2001:db8::8")],
+        ["a 1/s", "a 8/s", "", "a 1/s"]
+    );
+    for ip in ["10.1.0.2", "::ffff:10.1.0.2", "2001:db8::7", "2001:db8::/64"] {
+        assert_eq!(of(ip), "a blocked");
+        assert!(matching(&book, &[("ip", ip)])[0].fixed(1).is_some_and(|decision| !decision.allowed));
+    }
+    assert_ne!(keys(&book, &[("ip", "10.2.0.1")]), keys(&book, &[("ip", "10.2.0.2")]));
+}
+
+#[test]
+fn a_network_override_needs_its_other_values_too() {
+    let book =
+        with("overrides: [{ limit: a, values: [acme, 10.0.0.0/8], set: { limit: 8/s } }]", "per: [user, ip]");
+    assert_eq!(names(&book, &[("user", "acme"), ("ip", "10.0.0.1")]), "a 8/s");
+    assert_eq!(names(&book, &[("user", "other"), ("ip", "10.0.0.1")]), "a 1/s");
+}
+
+#[test]
+fn a_domain_holds_ten_thousand_rules_and_a_hundred_thousand_overrides() {
+    let rule = |n| {
+        format!(
+            "- {{ name: r{n}, when: {{ tenant: t{}, path: /p{}/* }}, per: [user], limit: 1/s }}\n",
+            n / 100,
+            n % 100
+        )
+    };
+    let limits: String = (0..10_000).map(rule).collect();
+    let users: Vec<_> = (0..100_000).map(|n| format!("u{n}")).collect();
+    let overrides = format!("- {{ limit: r4217, values: [{}], set: {{ limit: 2/s }} }}\n", users.join(","));
+    let text = format!("domain: api\nlimits:\n{limits}overrides:\n{overrides}");
+    assert_eq!(
+        names(&book(&text), &[("tenant", "t42"), ("path", "/p17/x"), ("user", "u99999")]),
+        "r4217 2/s"
+    );
+    let one_more = text + "- { limit: r1, values: [x], set: blocked }\n";
+    assert!(refusal(&one_more).contains("more than 100000"));
+}
+
+const PATTERNS: [&str; 14] = [
+    "/a",
+    "/a*",
+    "/a/*",
+    "'*'",
+    "'*b'",
+    "'/a/{x}'",
+    "/*/b",
+    "/**/b",
+    "[/b, /a/*]",
+    "{ regex: b$ }",
+    "{ not: /a }",
+    "'/a?/*'",
+    "{ cidr: [10.0.0.0/8, '::/8'] }",
+    "/a/**",
+];
+
+proptest! {
+    #[test]
+    fn the_index_finds_exactly_the_rules_that_match(
+        conditions in proptest::collection::vec((0..PATTERNS.len(), 0..PATTERNS.len()), 9..30),
+        sent in proptest::collection::vec(("path|x", r"(/[ab.?]{0,2}){1,3}|/a|/a/b|1[01]\.0\.0\.1|::1"), 0..5),
+    ) {
+        let rule = |(n, &(path, x)): (usize, &(usize, usize))| {
+            format!("- {{ name: r{n}, limit: 1/s, when: {{ path: {}, x: {} }} }}\n", PATTERNS[path], PATTERNS[x])
+        };
+        let book = book(&format!("domain: api\nlimits:\n{}", conditions.iter().enumerate().map(rule).collect::<String>()));
+        let sent: Vec<_> = sent.iter().map(|(name, value)| Attribute { name, value: value.as_bytes() }).collect();
+        let scanned = book.domains["api"].rules.iter().filter_map(|rule| rules::Rule::matched(rule, &sent));
+        let indexed = book.matching("api", &sent).unwrap();
+        prop_assert_eq!(indexed.iter().map(|one| one.key).collect::<Vec<_>>(), scanned.map(|one| one.key).collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,70 @@
+//! Spellings of one value count as that value.
+
+use super::*;
+
+const LOGIN: [&str; 9] = [
+    "/login",
+    "//login",
+    "/%6cogin",
+    "/%6Cogin",
+    "/./login",
+    "/x/../login",
+    "/../login",
+    "/x/%2e%2E/login",
+    "/x//..///login",
+];
+
+#[test]
+fn every_spelling_of_a_path_uses_the_counter_that_the_clean_path_always_had() {
+    let key = rule_key(&SECRET, "api", "a", [Some(b"/login".as_slice())].into_iter());
+    for name in ["path", ":path", "PATH", "request_uri"] {
+        let book = one(&format!("when: {{ '{name}': /login }}, per: ['{name}']"));
+        for path in LOGIN {
+            assert_eq!(keys(&book, &[(name, path)]), [Some(key)], "{name} {path}");
+        }
+        for path in ["/login/", "/%256cogin", "/%2Flogin", "/..login", "/x?/../login", "/%"] {
+            assert_eq!(keys(&book, &[(name, path)]), [], "{name} {path}");
+        }
+    }
+}
+
+#[test]
+fn a_condition_still_matches_the_path_as_sent() {
+    condition_on("path", "/api/*", &["/api/../x", "//api/x"], &["/x"]);
+    condition_on("path", "//*", &["//x"], &["/x"]);
+}
+
+#[test]
+fn other_attributes_and_raw_paths_are_not_normalized() {
+    condition_on("api_key", "/a/b", &["/a/b"], &["/a//b"]);
+    assert_eq!(names(&with("normalize: { path: raw }", "when: { path: /a }"), &[("path", "//a")]), "");
+}
+
+#[test]
+fn a_spelling_cannot_claim_an_exemption() {
+    let book = one("unless: { path: /static/* }");
+    assert_eq!(names(&book, &[("path", "/static/../login")]), "a 1/s");
+    assert_eq!(names(&book, &[("path", "//static/x")]), "");
+}
+
+#[test]
+fn listed_steps_apply_to_requests_and_conditions() {
+    let book = with(
+        "normalize: { path: [lowercase, strip_query, strip_trailing_slash, trim] }",
+        "when: { path: /Login/ }, per: [path]",
+    );
+    let key = rule_key(&SECRET, "api", "a", [Some(b"/login".as_slice())].into_iter());
+    for path in ["/login", "/LOGIN/", "//login//?a=b", " /%4cogin#x"] {
+        assert_eq!(keys(&book, &[("path", path)]), [Some(key)], "{path}");
+    }
+}
+
+#[test]
+fn ipv6_counts_by_network_while_conditions_see_the_address() {
+    let book = with("normalize: { peer: ip }", "per: [peer], unless: { peer: { cidr: '2001:db8::7' } }");
+    let of = |address| keys(&book, &[("peer", address)]);
+    assert_eq!(of("2001:db8::1"), of("2001:DB8:0:0:ffff::2"));
+    assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));
+    assert_eq!(of("::ffff:10.0.0.1"), of("10.0.0.1"));
+    assert_eq!((of("2001:db8::7").len(), of("2001:db8::8").len()), (0, 1));
+}
