@@ -30,4 +30,4 @@ pub use config::{ClusterConfig, Config, ConfigError, DEFAULT_CONFIG_YAML, DevOpt
 pub use leasehold_control::FeatureLevels;
 pub use leasehold_service::{files, logging, security};
 pub use node::Node;
-pub use rules::{EXAMPLE_RULES_YAML, rule_files};
+pub use rules::{EXAMPLE_RULES_YAML, parse_rule_files, rule_files};

@@ -92,7 +92,9 @@ impl Membership {
         };
         if self.awaits_first_rules(&control) {
             let why = "the cluster has not all of the rules yet that it is to be created with";
-            return Readiness::NotReady(why.to_owned());
+            return Readiness::NotReady(
+                self.first.unsupported_by(&control).map_or_else(|| why.to_owned(), |error| error.to_string()),
+            );
         }
         self.put_in_force(&control).await;
         match self.rules.in_force().active() {

@@ -16,7 +16,7 @@ use arc_swap::ArcSwapOption;
 use leasehold_decide::Region;
 use leasehold_front::{AdminError, DomainStatus, RulesStatus};
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{Domain, RuleBook, RuleError, SENT_TEXT, parse};
+use leasehold_limit::rules::{Domain, RuleBook, RuleError, SENT_TEXT, merge_ratelimit, parse, parse_all};
 use leasehold_model::{RulesVersion, Stamp};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -50,6 +50,9 @@ pub(crate) struct RulesInForce {
 
 /// One rule set, with the counters of its rules.
 pub(crate) type Active = leasehold_decide::Active<RuleMeters>;
+
+/// Each domain, with the name of its text.
+type Origins = Vec<(Arc<str>, String)>;
 
 #[derive(Debug, Default)]
 struct History {
@@ -130,16 +133,16 @@ impl RulesInForce {
         Err(AdminError::NotFound(format!("there is no domain {domain:?}; there are: {there}")))
     }
 
-    /// A set of these texts, each with the name that mistakes are reported under. Also the domains, in their order.
+    /// A set of these texts, each with the name that mistakes are reported under. Also where each domain is.
     fn build<'t>(
         &self,
         version: RulesVersion,
         since: Stamp,
         region: Option<Region>,
         texts: impl Iterator<Item = (String, &'t str)>,
-    ) -> Result<(Active, Vec<Arc<str>>), Vec<RuleError>> {
+    ) -> Result<(Active, Origins), Vec<RuleError>> {
         let domains = domains(texts, &self.secret())?;
-        let names = domains.iter().map(|(_, domain)| Arc::clone(&domain.name)).collect();
+        let names = domains.iter().map(|(file, domain)| (Arc::clone(&domain.name), file.clone())).collect();
         let book = RuleBook { since, ..RuleBook::new(version, domains)? };
         let meters = self.metrics.meters(&book);
         Ok((Active { book: Arc::new(book), meters, region }, names))
@@ -171,6 +174,15 @@ impl RulesInForce {
         self.metrics.rules_version(version);
         self.changes.send_replace(version);
         self.warn_of_missing(old.as_ref().map(|old| &*old.book), &next.book);
+        // The warnings quote attribute values, which stay out of the log.
+        for domain in next.book.domains.values().filter(|domain| !domain.warnings().is_empty()) {
+            let (warnings, domain) = (domain.warnings().len(), &*domain.name);
+            tracing::warn!(
+                domain,
+                warnings,
+                "some rules probably have no effect: run `leasehold rules lint`"
+            );
+        }
         version
     }
 
@@ -207,18 +219,34 @@ impl RulesInForce {
     }
 }
 
-/// Reads texts, each with the name that its mistakes are reported under.
+/// Reads the texts of rule files, each with the name that its mistakes are reported under: the valid domains, and the
+/// mistakes. With `MERGE_DOMAIN_CONFIG=true` in the environment, envoyproxy/ratelimit files of one domain are merged.
+pub fn parse_rule_files<'t>(
+    texts: impl Iterator<Item = (String, &'t str)>,
+    secret: &KeySecret,
+) -> (Vec<(String, Domain)>, Vec<RuleError>) {
+    let (mut domains, mut mistakes) = (Vec::new(), Vec::new());
+    for (name, text) in texts {
+        match parse_all(&name, text, secret) {
+            Ok(found) => domains.extend(found.into_iter().map(|domain| (name.clone(), domain))),
+            Err(found) => mistakes.extend(found),
+        }
+    }
+    if std::env::var("MERGE_DOMAIN_CONFIG")
+        .is_ok_and(|value| ["true", "t", "1"].contains(&&*value.to_lowercase()))
+    {
+        domains =
+            merge_ratelimit(domains, secret).map_err(|found| mistakes.extend(found)).unwrap_or_default();
+    }
+    (domains, mistakes)
+}
+
+/// As [`parse_rule_files`], all or nothing.
 fn domains<'t>(
     texts: impl Iterator<Item = (String, &'t str)>,
     secret: &KeySecret,
 ) -> Result<Vec<(String, Domain)>, Vec<RuleError>> {
-    let (mut domains, mut mistakes) = (Vec::new(), Vec::new());
-    for (name, text) in texts {
-        match parse(&name, text, secret) {
-            Ok(domain) => domains.push((name, domain)),
-            Err(found) => mistakes.extend(found),
-        }
-    }
+    let (domains, mistakes) = parse_rule_files(texts, secret);
     if mistakes.is_empty() { Ok(domains) } else { Err(mistakes) }
 }
 

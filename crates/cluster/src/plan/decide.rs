@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, RulesChange};
+use leasehold_limit::rules::unsupported_at;
 use leasehold_model::RulesVersion;
 use leasehold_wire::peer::{Change, Founding};
 
@@ -40,6 +41,9 @@ fn initial_rules(view: &View<'_>) -> Vec<Command> {
     let given = |domain: &str| view.rules.iter().find(|(name, _)| **name == *domain).map(|(_, text)| text);
     let new = known.iter().all(|(domain, rules)| given(domain) == Some(&rules.text));
     if !new || usize::try_from(version).ok() != Some(known.len()) {
+        return Vec::new();
+    }
+    if known.len() < view.rules.len() && unsupported_at(view.control.feature_level(), view.rules).is_some() {
         return Vec::new();
     }
     let missing = view.rules.iter().filter(|(domain, _)| !known.contains_key(domain));

@@ -78,6 +78,12 @@ impl Predicate {
         self.matcher.example()
     }
 
+    /// Whether its route or regular expression captures a part of this name.
+    #[must_use]
+    pub fn captures(&self, name: &str) -> bool {
+        self.matcher.captures(name)
+    }
+
     pub(super) fn holds(&self, attributes: &[Attribute<'_>]) -> bool {
         named(attributes, &self.attribute).any(|value| self.matcher.matches(value))
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use leasehold_control::{Control, RulesChange};
 use leasehold_decide::Region;
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::RuleBook;
+use leasehold_limit::rules::{RuleBook, RuleError, unsupported_at};
 use leasehold_model::{RulesVersion, ShardId};
 use tokio::sync::watch;
 
@@ -112,6 +112,11 @@ impl FirstRules {
         &self.0
     }
 
+    /// Why the cluster's feature level does not allow them, if it doesn't.
+    pub(crate) fn unsupported_by(&self, control: &Control) -> Option<RuleError> {
+        unsupported_at(control.feature_level(), &self.0)
+    }
+
     /// Whether the cluster is still about to have them: it has none or some of them, and nothing else was ever changed.
     pub(crate) fn are_awaited(&self, control: &Control) -> bool {
         let known = control.rules();
@@ -122,6 +127,9 @@ impl FirstRules {
     /// The changes that the cluster still lacks of these, one after the other. Each counts only if nobody else changed
     /// rules before it.
     pub(crate) fn missing(&self, control: &Control) -> Vec<RulesChange> {
+        if self.unsupported_by(control).is_some() {
+            return Vec::new();
+        }
         let missing = self.0.iter().filter(|(domain, _)| !control.rules().contains_key(domain));
         let change = |(expected, (domain, text)): (u64, &(Arc<str>, Arc<str>))| RulesChange {
             domain: Arc::clone(domain),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use leasehold_front::AdminError;
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::RuleError;
+use leasehold_limit::rules::{RuleError, documents, join_documents};
 use leasehold_model::{RulesVersion, Stamp};
 use parking_lot::Mutex;
 
@@ -111,9 +111,43 @@ impl FileRules {
         if held.is_some_and(|held| *held.source == *text) {
             return Ok(current);
         }
-        let files = replaced(self.others(known.seen.as_deref())?, &path, text);
+        let shared = self.shared_file(&known, &path, &domain.name, text)?;
+        self.write(&mut known, &path, shared.as_deref().unwrap_or(text))
+    }
+
+    /// The file with one domain's document replaced, if the file holds other domains too.
+    fn shared_file(
+        &self,
+        known: &Known,
+        path: &Path,
+        domain: &str,
+        text: &str,
+    ) -> Result<Option<String>, AdminError> {
+        let active = self.in_force.active();
+        let held = active.as_ref().and_then(|active| active.book.domains.get(domain));
+        let (Some(held), Some(file)) = (held, known.accepted.iter().find(|file| file.path == path)) else {
+            return Ok(None);
+        };
+        if file.text == *held.source {
+            return Ok(None);
+        }
+        let mut parts = documents(&file.text);
+        let unedited = known.seen.iter().flatten().any(|seen| seen == file);
+        let Some(part) = parts.iter_mut().find(|part| unedited && **part == &*held.source) else {
+            return Err(AdminError::ReadOnly(format!(
+                "{domain:?} is merged from several documents, or {} has changes that are not in force: edit the files",
+                path.display()
+            )));
+        };
+        *part = text;
+        Ok(Some(join_documents(parts)))
+    }
+
+    /// Writes one file, if the rules are valid with it, and puts them in force.
+    fn write(&self, known: &mut Known, path: &Path, text: &str) -> Result<RulesVersion, AdminError> {
+        let files = replaced(self.others(known.seen.as_deref())?, path, text);
         let (next, homes) = self.build(&files).map_err(AdminError::Invalid)?;
-        store::write(&path, text)?;
+        store::write(path, text)?;
         *known = Known { seen: Some(files.clone()), accepted: files, homes };
         Ok(self.accept(next))
     }
@@ -131,6 +165,10 @@ impl FileRules {
             return Err(AdminError::Conflict { expected, current });
         }
         self.in_force.knows(domain)?;
+        let home = self.source.path_for(domain, &known.homes)?;
+        if let Some(rest) = self.shared_file(&known, &home, domain, "")? {
+            return self.write(&mut known, &home, &rest);
+        }
         let path = self.source.path_to_remove(domain, &known.homes)?;
         let seen = self.others(known.seen.as_deref())?;
         let files: Vec<_> = seen.iter().filter(|file| file.path != path).cloned().collect();
@@ -210,7 +248,9 @@ fn build(
 ) -> Result<Built, Vec<RuleError>> {
     let texts = files.iter().map(|file| (file.path.display().to_string(), &*file.text));
     let (active, names) = in_force.build(version, Stamp::ZERO, None, texts)?;
-    let homes = names.into_iter().zip(files).map(|(name, file)| (name, file.path.clone()));
+    let paths: BTreeMap<_, _> =
+        files.iter().map(|file| (file.path.display().to_string(), &file.path)).collect();
+    let homes = names.into_iter().map(|(domain, file)| (domain, paths[&file].clone()));
     Ok((active, homes.collect()))
 }
 

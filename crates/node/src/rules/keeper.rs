@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_cluster::Cluster;
+use leasehold_cluster::{Cluster, Phase};
 use leasehold_control::{Command, Refusal, Reply, RulesChange};
 use leasehold_front::AdminError;
 use leasehold_limit::rules::Domain;
@@ -56,7 +56,12 @@ impl Keeper {
                 change_files(Arc::clone(files), move |files| files.put(&text, expected)).await
             }
             Self::Cluster { rules, cluster } => {
-                let parsed = rules.in_force().parse(text).map_err(AdminError::Invalid)?;
+                let (in_force, text) = (Arc::clone(rules.in_force()), text.to_owned());
+                // The largest file takes far longer to parse than a check may wait for this thread.
+                let parsed = blocking(move || in_force.parse(&text).map_err(AdminError::Invalid)).await?;
+                if let Some(mistake) = parsed.unsupported_at(feature_level(cluster)?) {
+                    return Err(AdminError::Invalid(vec![mistake.clone()]));
+                }
                 let Domain { name, source, .. } = parsed;
                 let change = RulesChange { domain: name, text: Some(source), expected, by: by.into() };
                 change_cluster(rules, cluster, change).await
@@ -89,9 +94,23 @@ async fn change_files(
     files: Arc<FileRules>,
     change: impl FnOnce(&FileRules) -> Result<RulesVersion, AdminError> + Send + 'static,
 ) -> Result<RulesVersion, AdminError> {
-    let changed = tokio::task::spawn_blocking(move || change(&files)).await;
+    blocking(move || change(&files)).await
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, AdminError> + Send + 'static,
+) -> Result<T, AdminError> {
+    let changed = tokio::task::spawn_blocking(work).await;
     let interrupted = |_| Err(AdminError::Failed("the write was interrupted; read the rules".to_owned()));
     changed.unwrap_or_else(interrupted)
+}
+
+/// The level only rises, so a stale reading can refuse a text but never admit one too early.
+fn feature_level(cluster: &Cluster) -> Result<u32, AdminError> {
+    match &*cluster.phase().borrow() {
+        Phase::Member(control) => Ok(control.feature_level()),
+        Phase::Waiting(why) => Err(AdminError::Unavailable(format!("{why}; nothing was changed"))),
+    }
 }
 
 async fn change_cluster(

@@ -27,7 +27,7 @@ const READINGS_MAX: usize = 5;
 pub(crate) enum Source {
     /// The examples in the program.
     BuiltIn,
-    /// One file, one domain.
+    /// One file, with a domain in each document.
     File(PathBuf),
     /// Every `*.yaml` and `*.yml` in it that isn't hidden.
     Folder(PathBuf),
@@ -99,7 +99,7 @@ impl Source {
             (Self::File(_) | Self::Folder(_), Some(path)) => path.clone(),
             (Self::File(path), None) => {
                 return Err(AdminError::ReadOnly(format!(
-                    "{} holds one domain, and {domain:?} is another; start with rules: FOLDER to hold several",
+                    "{} does not hold the domain {domain:?}; add it there, or start with rules: FOLDER to hold several",
                     path.display()
                 )));
             }

@@ -431,3 +431,12 @@ fn a_domain_without_rules_that_requests_fall_back_to_or_that_had_some_is_warned_
     let _rules = load_for(Source::at(Some(folder.path())), Some("aa"));
     assert!(log.text().contains("authorize.domain has no rules"), "{}", log.text());
 }
+
+#[test]
+fn changing_one_document_of_a_file_keeps_the_others() {
+    let (_folder, path, held) = one_file(&[rules("a", 1), rules("b", 2), rules("c", 3)].join("---\n"));
+    held.put(rules("b", 5).trim_end(), None).expect("accepted");
+    assert_eq!(["a", "b", "c"].map(|domain| n(&held, domain)), [1, 5, 3]);
+    held.remove("b", None).expect("removed");
+    assert_eq!(fs::read_to_string(path).expect("there"), [rules("a", 1), rules("c", 3)].join("---\n"));
+}

@@ -11,6 +11,10 @@ pub(super) fn attributes(rule: &Rule, ip: &str, other: &str) -> BTreeMap<String,
     for condition in &rule.when {
         attributes.insert(condition.attribute.to_string(), accepted(&condition.pattern));
     }
+    for predicate in rule.predicates() {
+        let example = predicate.example().unwrap_or_default();
+        attributes.insert(predicate.attribute().to_owned(), String::from_utf8_lossy(&example).into_owned());
+    }
     for dimension in &rule.per {
         let value = if &*dimension.attribute == "ip" { ip } else { other };
         attributes.entry(dimension.attribute.to_string()).or_insert_with(|| value.to_owned());

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use anyhow::anyhow;
 use leasehold_limit::check::Attribute;
 use leasehold_limit::rules::rate::describe;
-use leasehold_limit::rules::{Absent, Domain, Escrow, Matched, OnUnavailable, Rule};
+use leasehold_limit::rules::{Domain, Escrow, Matched, Mismatch, OnUnavailable, Rule};
 use leasehold_limit::{Ask, Decision};
 use leasehold_model::Stamp;
 use leasehold_wire::proto::leasehold::v1 as pb;
 use pb::limiter_client::LimiterClient;
 use serde_json::{Value, json};
 
-use super::facts::{Values, bytes, pattern};
+use super::facts::{Values, bytes, exemption, pattern};
 use super::lint;
 use super::request::Request;
 use crate::certificates::Certificates;
@@ -105,40 +105,43 @@ struct Verdict<'a> {
 fn judge<'a>(rule: &'a Arc<Rule>, request: &Request) -> Verdict<'a> {
     let attributes: Vec<_> =
         request.attributes.iter().map(|(name, value)| Attribute { name, value }).collect();
-    let result = match Rule::matched(rule, &attributes) {
-        Some(matched) => {
+    let result = match Rule::explain(rule, &attributes) {
+        Ok(matched) => {
             let decision = matched.key.map(|_| {
                 let ask = if request.cost <= 1 { Ask::PEEK } else { Ask::exactly(request.cost) };
                 matched.owner().decide(&matched.owner().fresh(), Stamp::ZERO, ask)
             });
             Ok((matched, decision))
         }
-        None => Err(why_not(rule, &attributes)),
+        Err(mismatch) => Err(why_not(mismatch, &attributes)),
     };
     Verdict { rule, result }
 }
 
-/// The first reason why a rule doesn't apply.
-fn why_not(rule: &Rule, attributes: &[Attribute<'_>]) -> String {
-    let value = |name: &str| attributes.iter().find(|attribute| attribute.name == name);
-    for condition in &rule.when {
-        let (name, wanted) = (&condition.attribute, pattern(&condition.pattern, Values::Shown));
-        match value(name) {
-            None => return format!("{name} is absent, and must be {wanted}"),
-            Some(found) if !condition.pattern.matches(found.value) => {
-                return format!("{name} is {}, and must be {wanted}", bytes(found.value));
-            }
-            Some(_) => {}
+/// Why a rule doesn't apply, in words.
+fn why_not(mismatch: Mismatch<'_>, attributes: &[Attribute<'_>]) -> String {
+    let differs = |name: &str, wanted: &str| {
+        let found = attributes.iter().find(|attribute| attribute.name == name);
+        format!(
+            "{name} is {}, and must be {wanted}",
+            found.map_or_else(|| "absent".to_owned(), |found| bytes(found.value))
+        )
+    };
+    match mismatch {
+        Mismatch::Condition(condition) => {
+            differs(&condition.attribute, &pattern(&condition.pattern, Values::Shown))
         }
+        Mismatch::Predicate(predicate) => differs(predicate.attribute(), predicate.written()),
+        Mismatch::Exempt(all) => format!("the request is exempt by {}", exemption(all, Values::Shown)),
+        Mismatch::Absent(dimension) => {
+            format!("{} is absent, and tells its counters apart", dimension.attribute)
+        }
+        Mismatch::Unlimited => "it is unlimited for these values".to_owned(),
+        Mismatch::OtherDescriptor => {
+            "the attributes, in this order, do not lead to its descriptor".to_owned()
+        }
+        _ => "it does not apply".to_owned(),
     }
-    let absent = rule
-        .per
-        .iter()
-        .find(|dimension| dimension.absent == Absent::Skip && value(&dimension.attribute).is_none());
-    absent.map_or_else(
-        || "it does not apply".to_owned(),
-        |dimension| format!("{} is absent, and tells its counters apart", dimension.attribute),
-    )
 }
 
 fn to_text(request: &Request, verdicts: &[Verdict<'_>], fresh: bool) -> String {

@@ -1,7 +1,7 @@
 //! A rule as what it says, field by field: for comparing two, and for showing one without whom it is about.
 
 use leasehold_limit::rules::rate::describe;
-use leasehold_limit::rules::{Absent, Lease, OnUnavailable, Override, Pattern, Rule, Scope};
+use leasehold_limit::rules::{Absent, Lease, OnUnavailable, Override, Pattern, Predicate, Rule, Scope};
 
 /// A field of a rule file, and what the rule says there.
 pub(in crate::commands) type Fact = (&'static str, String);
@@ -20,16 +20,27 @@ const HIDDEN: &str = "(value)";
 pub(in crate::commands) fn facts(rule: &Rule, values: Values) -> Vec<Fact> {
     vec![
         ("when", when(rule, values)),
+        (
+            "unless",
+            or_none(rule.exemptions().map(|all| exemption(all, values)).collect::<Vec<_>>().join(" or ")),
+        ),
+        ("normalize", or_none(rule.normalization())),
         ("per", per(rule)),
         ("limit", describe(&rule.limit)),
         ("algorithm", rule.limit.algorithm().name().to_owned()),
         ("lease", lease(rule.lease).to_owned()),
         ("max_overshoot", format!("{} ppm", rule.max_overshoot_ppm)),
-        ("on_unavailable", on_unavailable(rule.on_unavailable).to_owned()),
+        ("on_unavailable", on_unavailable(rule).to_owned()),
         ("local_share", format!("{} ppm", rule.local_share_ppm)),
         ("edges", rule.edges.to_string()),
         ("scope", scope(rule.scope).to_owned()),
         ("shadow", rule.shadow.to_string()),
+        ("post_paid", rule.post_paid().to_string()),
+        ("quota_mode", rule.quota_mode().to_string()),
+        (
+            "replaces",
+            or_none(rule.ratelimit().map(|settings| settings.replaces().join(", ")).unwrap_or_default()),
+        ),
         ("overrides", overrides(rule, values)),
     ]
 }
@@ -39,9 +50,22 @@ fn when(rule: &Rule, values: Values) -> String {
         .when
         .iter()
         .map(|condition| format!("{}: {}", condition.attribute, pattern(&condition.pattern, values)))
+        .chain(rule.predicates().iter().map(|one| predicate(one, values)))
         .collect();
     conditions.sort();
     if conditions.is_empty() { "always".to_owned() } else { conditions.join(", ") }
+}
+
+fn or_none(text: String) -> String {
+    if text.is_empty() { "none".to_owned() } else { text }
+}
+
+pub(super) fn exemption(all: &[Predicate], values: Values) -> String {
+    all.iter().map(|one| predicate(one, values)).collect::<Vec<_>>().join(", ")
+}
+
+fn predicate(predicate: &Predicate, values: Values) -> String {
+    format!("{}: {}", predicate.attribute(), shown(predicate.written().as_bytes(), values))
 }
 
 fn per(rule: &Rule) -> String {
@@ -114,8 +138,9 @@ const fn scope(scope: Scope) -> &'static str {
     }
 }
 
-const fn on_unavailable(mode: OnUnavailable) -> &'static str {
-    match mode {
+const fn on_unavailable(rule: &Rule) -> &'static str {
+    match rule.on_unavailable {
+        OnUnavailable::Allow if rule.best_effort() => "best_effort",
         OnUnavailable::Allow => "allow",
         OnUnavailable::Deny => "deny",
         OnUnavailable::Local => "local",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{self, Domain, FILE_BYTES_MAX, OnUnavailable, Rule, RuleBook, RuleError};
+use leasehold_limit::rules::{Domain, FILE_BYTES_MAX, OnUnavailable, Rule, RuleBook, RuleError};
 use leasehold_model::RulesVersion;
 use leasehold_node::files::read_text;
 use serde_json::{Value, json};
@@ -28,6 +28,9 @@ pub(crate) struct Args {
     /// Rule files, or folders with *.yaml and *.yml files, which are read together as a server would.
     #[arg(required = true, value_name = "FILE|DIR")]
     paths: Vec<PathBuf>,
+    /// Exit 1 on warnings too.
+    #[arg(long)]
+    strict: bool,
 }
 
 /// A domain that was read, and how its file is called.
@@ -41,19 +44,15 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
         Format::Json => output::json(&to_json(&domains, &mistakes)),
         Format::Table | Format::Svg => output::raw(&report(files.len(), &domains, &mistakes)),
     }
-    Ok(if mistakes.is_empty() { Outcome::Done } else { Outcome::MistakesFound })
+    let warned = args.strict && domains.iter().any(|(_, domain)| !domain.warnings().is_empty());
+    Ok(if mistakes.is_empty() && !warned { Outcome::Done } else { Outcome::MistakesFound })
 }
 
 /// Reads and checks `files` as one set.
 pub(in crate::commands) fn read(files: &[PathBuf]) -> Result<(Vec<Named>, Vec<RuleError>)> {
-    let (mut domains, mut mistakes) = (Vec::new(), Vec::new());
-    for path in files {
-        let name = path.display().to_string();
-        match rules::parse(&name, &read_file(path)?, &OFFLINE_SECRET) {
-            Ok(domain) => domains.push((name, domain)),
-            Err(found) => mistakes.extend(found),
-        }
-    }
+    let texts = files.iter().map(|path| read_file(path)).collect::<Result<Vec<_>>>()?;
+    let named = files.iter().zip(&texts).map(|(path, text)| (path.display().to_string(), &**text));
+    let (domains, mut mistakes) = leasehold_node::parse_rule_files(named, &OFFLINE_SECRET);
     if let Err(found) = RuleBook::new(RulesVersion(1), domains.clone()) {
         mistakes.extend(found);
     }
@@ -83,7 +82,7 @@ fn report(files: usize, domains: &[Named], mistakes: &[RuleError]) -> String {
     if mistakes.is_empty() {
         let line = |(file, domain): &Named| {
             let notes: String = notes(domain).map(|note| format!("note: {file}: {note}\n")).collect();
-            format!("ok: {file}: domain {}, {}\n{notes}", domain.name, rules(domain))
+            format!("{}ok: {file}: domain {}, {}\n{notes}", warnings(domain), domain.name, rules(domain))
         };
         return domains.iter().map(line).collect();
     }
@@ -104,6 +103,12 @@ fn notes(domain: &Domain) -> impl Iterator<Item = String> {
     })
 }
 
+/// A domain's warnings, each with its line.
+pub(super) fn warnings(domain: &Domain) -> String {
+    let source = domain.warnings().first().map(|first| local(&first.file)).unwrap_or_default();
+    domain.warnings().iter().map(|warning| render_as("warning", warning, &source) + "\n").collect()
+}
+
 fn rules(domain: &Domain) -> String {
     plural(domain.rules.len(), "rule")
 }
@@ -116,6 +121,7 @@ fn to_json(domains: &[Named], mistakes: &[RuleError]) -> Value {
     json!({
         "ok": mistakes.is_empty(),
         "domains": domains.iter().map(domain).collect::<Vec<_>>(),
+        "warnings": domains.iter().flat_map(|(_, domain)| domain.warnings()).map(mistake_json).collect::<Vec<_>>(),
         "mistakes": mistakes.iter().map(mistake_json).collect::<Vec<_>>(),
     })
 }
@@ -166,11 +172,15 @@ pub(super) fn describe(mistakes: &[RuleError], text_of: impl Fn(&str) -> String)
 
 /// One mistake: message, place, line with a caret below the column, and the fix.
 pub(super) fn render(mistake: &RuleError, source: &str) -> String {
+    render_as("error", mistake, source)
+}
+
+fn render_as(severity: &str, mistake: &RuleError, source: &str) -> String {
     let RuleError { file, line, column, field, message, fix } = mistake;
     let number = line.to_string();
     let margin = " ".repeat(number.len());
     let field = if field.is_empty() { String::new() } else { format!("{field}: ") };
-    let mut text = format!("error: {field}{message}\n{margin}--> {file}:{line}:{column}\n");
+    let mut text = format!("{severity}: {field}{message}\n{margin}--> {file}:{line}:{column}\n");
     if let Some(shown) = line.checked_sub(1).and_then(|index| source.lines().nth(index)) {
         let (shown, indent) = clip(shown, *column);
         text.push_str(&format!("{margin} |\n{number} | {shown}\n{margin} | {indent}^\n"));

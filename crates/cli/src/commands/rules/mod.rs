@@ -28,7 +28,7 @@ pub(crate) enum Command {
     Get(remote::GetArgs),
     /// Compare rule files with what a server has in force, line by line and rule by rule; exits 1 when they differ.
     Diff(diff::Args),
-    /// Put one domain's rule file in force on a server.
+    /// Put a rule file, or a folder of them, in force on a server.
     Apply(remote::ApplyArgs),
     /// Take one domain's rules out of force on a server: its requests then pass without a limit.
     Remove(remote::RemoveArgs),

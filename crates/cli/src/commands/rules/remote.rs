@@ -1,15 +1,15 @@
 //! `leasehold rules status`, `get`, `apply` and `remove`: an operator's conversation with a running server.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use leasehold_limit::rules::{RuleError, SENT_TEXT};
+use leasehold_limit::rules::{RuleError, SENT_TEXT, documents};
 use leasehold_wire::proto::leasehold::v1 as pb;
 use leasehold_wire::status::rule_errors;
 use pb::admin_client::AdminClient;
 use serde_json::json;
 
-use super::lint::{describe, mistake_json, note, read_file};
+use super::lint::{self, describe, mistake_json, note, read_file};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, number, text as word};
 use crate::remote::{AdminServer, Remote, block_on};
@@ -33,7 +33,8 @@ pub(crate) struct GetArgs {
 /// Arguments of `leasehold rules apply`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ApplyArgs {
-    /// One domain's rule file.
+    /// A rule file, or a folder of them. Domains that only the server has stay in force.
+    #[arg(value_name = "FILE|DIR")]
     file: PathBuf,
     /// Only if this version is in force now.
     #[arg(long, value_name = "VERSION")]
@@ -109,24 +110,54 @@ pub(super) fn get(args: &GetArgs, format: Format) -> Result<Outcome, Failure> {
     Ok(Outcome::Done)
 }
 
-/// Puts one domain's rules in force.
+/// Puts the domains of a file or folder in force, one after the other.
 pub(super) fn apply(args: &ApplyArgs, format: Format) -> Result<Outcome, Failure> {
-    let text = read_file(&args.file)?;
-    let file = args.file.display().to_string();
+    let texts = texts_to_apply(&args.file)?;
     let version = block_on(async {
         let remote = args.server.connect().await?;
         let mut client = AdminClient::new(remote.channel.clone());
-        let request = pb::PutRulesRequest { text: text.clone(), expected_version: args.expect };
-        match client.put_rules(remote.request(request)).await {
-            Ok(answer) => Ok(answer.into_inner().version),
-            Err(status) => Err(not_applied(&remote, &file, &text, &status)),
+        let mut version = args.expect;
+        for (name, text) in &texts {
+            let request =
+                pb::PutRulesRequest { text: text.clone(), expected_version: args.expect.and(version) };
+            let answer = client.put_rules(remote.request(request)).await;
+            let applied =
+                answer.map_err(|status| not_applied(&remote, name, text, &status))?.into_inner().version;
+            if format != Format::Json {
+                output::line(format!("{name} is in force as version {applied}"));
+            }
+            version = Some(applied);
         }
+        Ok(version)
     })?;
-    match format {
-        Format::Json => output::json(&json!({ "version": version })),
-        Format::Table | Format::Svg => output::line(format!("{file} is in force as version {version}")),
+    if format == Format::Json {
+        output::json(&json!({ "version": version }));
     }
     Ok(Outcome::Done)
+}
+
+/// A name and a text for each domain. Several are validated here first, so that a mistake in one applies none. A single
+/// one is left to the server, which may be newer than this program.
+fn texts_to_apply(path: &Path) -> Result<Vec<(String, String)>, Failure> {
+    let (domains, mistakes) = lint::read(&lint::rule_files(&[path.to_owned()])?)?;
+    for (_, domain) in domains.iter().filter(|(_, domain)| !domain.warnings().is_empty()) {
+        note(&lint::warnings(domain));
+    }
+    if !path.is_dir() {
+        let text = read_file(path)?;
+        if documents(&text).len() == 1 {
+            return Ok(vec![(path.display().to_string(), text)]);
+        }
+    }
+    if !mistakes.is_empty() {
+        lint::show_mistakes(&mistakes);
+        let count = output::plural(mistakes.len(), "mistake");
+        return Err(Failure::error(anyhow!("{count} in {}; the old rules stay in force", path.display())));
+    }
+    Ok(domains
+        .iter()
+        .map(|(file, domain)| (format!("{file} ({})", domain.name), domain.source.to_string()))
+        .collect())
 }
 
 /// Takes one domain's rules out of force.

@@ -1,13 +1,14 @@
 //! One request as a file describes it: who sent it, through which proxies, with which attributes.
 
-use std::collections::BTreeMap;
+use std::fmt;
 use std::io::Read;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use leasehold_limit::address::{TrustedProxies, client_network, network_text, parse_network};
-use serde::Deserialize;
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 
 /// Bytes of a request file; the largest request that a server takes is smaller.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -18,8 +19,8 @@ pub(super) struct Request {
     pub(super) domain: String,
     /// What the client counts by; `None` when the file names no peer.
     pub(super) client: Option<String>,
-    /// In name order; `ip` is the client unless the file gives another.
-    pub(super) attributes: BTreeMap<String, Vec<u8>>,
+    /// In file order; `ip` is the client unless the file gives another.
+    pub(super) attributes: Vec<(String, Vec<u8>)>,
     pub(super) cost: u64,
 }
 
@@ -36,18 +37,39 @@ struct File {
     header: String,
     #[serde(default = "default_v6_prefix")]
     v6_prefix: u8,
-    #[serde(default)]
-    attributes: BTreeMap<String, Option<AttributeValue>>,
+    #[serde(default, deserialize_with = "in_order")]
+    attributes: Attributes,
     #[serde(default = "default_cost")]
     cost: u64,
 }
 
-/// Text, or raw bytes in hexadecimal digits. `null` is an absent attribute.
+/// Text, an integer, a boolean, or raw bytes in hexadecimal digits. `null` is an absent attribute.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum AttributeValue {
     Text(String),
+    Integer(i64),
+    Boolean(bool),
     Raw { hex: String },
+}
+
+type Attributes = Vec<(String, Option<AttributeValue>)>;
+
+/// Keeps the order of an object's members, which decides the match in an envoyproxy/ratelimit file.
+fn in_order<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Attributes, D::Error> {
+    struct Members;
+    impl<'de> Visitor<'de> for Members {
+        type Value = Attributes;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an object of attribute names and values")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Attributes, A::Error> {
+            std::iter::from_fn(|| map.next_entry().transpose()).collect()
+        }
+    }
+    deserializer.deserialize_map(Members)
 }
 
 fn default_header() -> String {
@@ -83,20 +105,22 @@ impl Request {
     fn parse(text: &str) -> Result<Self> {
         let file: File = serde_json::from_str(text)?;
         let client = file.client()?;
-        let mut attributes = BTreeMap::new();
-        if let Some(client) = &client {
-            attributes.insert("ip".to_owned(), client.clone().into_bytes());
+        let mut attributes = Vec::new();
+        if let Some(client) = client.as_ref().filter(|_| file.attributes.iter().all(|(name, _)| name != "ip"))
+        {
+            attributes.push(("ip".to_owned(), client.clone().into_bytes()));
         }
         for (name, value) in file.attributes {
-            match value {
-                Some(AttributeValue::Text(text)) => attributes.insert(name, text.into_bytes()),
+            let value = match value {
+                Some(AttributeValue::Text(text)) => text.into_bytes(),
+                Some(AttributeValue::Integer(number)) => number.to_string().into_bytes(),
+                Some(AttributeValue::Boolean(truth)) => truth.to_string().into_bytes(),
                 Some(AttributeValue::Raw { hex }) => {
-                    let bytes = unhex(&hex)
-                        .ok_or_else(|| anyhow!("attributes.{name}.hex: write pairs of 0-9 and a-f"))?;
-                    attributes.insert(name, bytes)
+                    unhex(&hex).ok_or_else(|| anyhow!("attributes.{name}.hex: write pairs of 0-9 and a-f"))?
                 }
-                None => attributes.remove(&name),
+                None => continue,
             };
+            attributes.push((name, value));
         }
         Ok(Self { domain: file.domain, client, attributes, cost: file.cost })
     }
@@ -176,6 +200,6 @@ mod tests {
         let text = r#"{"domain": "api", "peer": "10.0.0.1", "attributes": {"x": {"hex": "ff00"}, "ip": null, "y": "é"}}"#;
         let request = Request::parse(text).unwrap();
         let expected = [("x".to_owned(), vec![0xff, 0]), ("y".to_owned(), "é".as_bytes().to_vec())];
-        assert_eq!(request.attributes.into_iter().collect::<Vec<_>>(), expected);
+        assert_eq!(request.attributes, expected);
     }
 }

@@ -153,3 +153,13 @@ fn two_files_of_one_domain_are_a_mistake_of_the_first_rules() {
     let read = FirstRules::read(&Source::at(Some(folder.path())), &KeySecret::new([1; 16]));
     assert!(matches!(read, Err(LoadError::Mistakes(mistakes)) if mistakes.len() == 1));
 }
+
+#[test]
+fn first_rules_with_new_syntax_wait_for_feature_level_4() {
+    let first = FirstRules(vec![("d".into(), (text("d", 1) + "on_unavailable: best_effort\n").into())]);
+    let mut control = control();
+    assert!(first.missing(&control).is_empty());
+    assert!(first.unsupported_by(&control).expect("level 1").fix.contains("leasehold feature-level raise"));
+    control.apply(Command::RaiseLevel { level: 4, by: "a test".into() }, Stamp(2));
+    assert_eq!(first.missing(&control).len(), 1);
+}
