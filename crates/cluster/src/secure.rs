@@ -39,7 +39,8 @@ impl Secure for Tls {
 
     fn accept(&self, stream: TcpStream) -> Wrapped<'_> {
         Box::pin(async move {
-            let accepted = self.0.accept(Door::Peers, stream).await.map_err(io::Error::other)?;
+            let peer = stream.peer_addr().ok();
+            let accepted = self.0.accept_from(Door::Peers, peer, stream).await.map_err(io::Error::other)?;
             Ok(halves(accepted.stream, accepted.valid_for))
         })
     }

@@ -4,7 +4,7 @@
 //! role, or one that nobody would take, replaces nothing. Connections that stand keep what they were made with.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -16,6 +16,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, InconsistentKeys, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use crate::failure::{HandshakeFailure, Observer};
 use crate::handshake::{Callee, Door};
 use crate::verify::{ByRole, Meant, Told, told};
 use crate::{Name, Role};
@@ -60,7 +61,10 @@ pub struct PemError {
 
 /// See the module. Clones are handles to the same ones.
 #[derive(Clone)]
-pub struct Credentials(Arc<ArcSwap<Loaded>>);
+pub struct Credentials {
+    loaded: Arc<ArcSwap<Loaded>>,
+    pub(crate) observer: Arc<OnceLock<Observer>>,
+}
 
 /// What is in use.
 pub(crate) struct Loaded {
@@ -97,7 +101,12 @@ impl Credentials {
     /// # Errors
     /// [`PemError`]: the first file that can't be used.
     pub fn new(pem: &Pem) -> Result<Self, PemError> {
-        Ok(Self(Arc::new(ArcSwap::from_pointee(load(pem)?))))
+        Ok(Self { loaded: Arc::new(ArcSwap::from_pointee(load(pem)?)), observer: Arc::default() })
+    }
+
+    /// Calls `observer` for every incoming handshake that fails, on all clones. Only the first observer is kept.
+    pub fn on_failed_handshake(&self, observer: impl Fn(&HandshakeFailure<'_>) + Send + Sync + 'static) {
+        self.observer.get_or_init(|| Box::new(observer));
     }
 
     /// Uses others from `now` on, in seconds since the Unix epoch.
@@ -114,40 +123,40 @@ impl Credentials {
         }
         // Where the former wasn't taken even in its time, this process serves clients that trust another CA than it does.
         let in_its_time = self.not_after().map_or(now, |end| end.min(now));
-        if self.0.load().verify_own(in_its_time).is_ok() {
+        if self.loaded.load().verify_own(in_its_time).is_ok() {
             next.verify_own(now)?;
         }
-        self.0.store(Arc::new(next));
+        self.loaded.store(Arc::new(next));
         Ok(())
     }
 
     /// Whose certificate it is; none without one.
     #[must_use]
     pub fn name(&self) -> Option<Arc<Name>> {
-        self.0.load().own.as_ref().map(|own| Arc::clone(&own.name))
+        self.loaded.load().own.as_ref().map(|own| Arc::clone(&own.name))
     }
 
     /// When the certificate ends, in seconds since the Unix epoch.
     #[must_use]
     pub fn not_after(&self) -> Option<u64> {
-        self.0.load().own.as_ref().map(|own| own.not_after)
+        self.loaded.load().own.as_ref().map(|own| own.not_after)
     }
 
     /// When the first of the CAs ends, in seconds since the Unix epoch.
     #[must_use]
     pub fn ca_not_after(&self) -> u64 {
-        self.0.load().ca_not_after
+        self.loaded.load().ca_not_after
     }
 
     pub(crate) fn acceptor(&self, door: Door) -> Option<(TlsAcceptor, Arc<Name>)> {
-        let loaded = self.0.load();
+        let loaded = self.loaded.load();
         let own = loaded.own.as_ref()?;
         let acceptor = loaded.acceptors.as_ref()?[door.place()].clone();
         Some((acceptor, Arc::clone(&own.name)))
     }
 
     pub(crate) fn connector(&self, callee: Callee) -> TlsConnector {
-        self.0.load().connectors[callee.place()].clone()
+        self.loaded.load().connectors[callee.place()].clone()
     }
 }
 

@@ -4,6 +4,7 @@
 //! on both ends. Clients may show none. What somebody may do is not decided here.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{client, server};
 
 use crate::credentials::{Credentials, NODES, SERVERS};
+use crate::failure::Attempt;
 use crate::verify::{Meant, Told, told};
 use crate::{Name, Role};
 
@@ -132,6 +134,32 @@ impl Credentials {
     /// # Errors
     /// [`HandshakeError`]: close it.
     pub async fn accept<S>(&self, door: Door, stream: S) -> Result<Accepted<S>, HandshakeError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        self.accept_from(door, None, stream).await
+    }
+
+    /// Like [`Self::accept`], and names `peer` when it reports a failure.
+    ///
+    /// # Errors
+    /// [`HandshakeError`]: close the connection.
+    pub async fn accept_from<S>(
+        &self,
+        listener: Door,
+        peer: Option<SocketAddr>,
+        stream: S,
+    ) -> Result<Accepted<S>, HandshakeError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let attempt = Attempt { observer: self.observer.get(), listener, peer };
+        let result = self.handshake(listener, stream).await;
+        attempt.finish(&result);
+        result
+    }
+
+    async fn handshake<S>(&self, door: Door, stream: S) -> Result<Accepted<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {

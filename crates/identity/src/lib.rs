@@ -6,6 +6,7 @@
 
 mod connector;
 mod credentials;
+mod failure;
 mod handshake;
 pub mod issue;
 mod keys;
@@ -14,6 +15,7 @@ mod verify;
 
 pub use connector::Connector;
 pub use credentials::{Credentials, Part, Pem, PemError};
+pub use failure::{FailureCause, HandshakeFailure};
 pub use handshake::{
     Accepted, Callee, ClientStream, Door, HandshakeError, ServerStream, Shown, server_valid_for,
 };

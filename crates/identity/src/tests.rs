@@ -120,6 +120,37 @@ async fn clients_may_show_nothing_and_operators_may_not() {
     assert!(meet((&mixed, Callee::Node), (&node, Door::Clients)).await.is_err());
 }
 
+#[tokio::test(start_paused = true)]
+async fn each_failed_handshake_is_reported_once_with_its_cause() {
+    let (ca, other_ca) = (make_ca(), ca("other", days(now(), 10)).unwrap());
+    let node = holder(&ca, NODE);
+    let (report, reports) = std::sync::mpsc::channel();
+    node.on_failed_handshake(move |failure| report.send(failure.cause).unwrap());
+    let reported = || reports.try_iter().collect::<Vec<_>>();
+
+    let past = issue(&ca, &NODE.parse().unwrap(), &[], days(now() - 86_400 * 2, 1)).unwrap();
+    let foreign = Pem { ca: ca.certificate.clone(), ..issued(&other_ca, NODE) };
+    for (client, expected) in [
+        (holder(&ca, NODE), vec![]),
+        (stranger(&ca), vec![FailureCause::NoCertificate]),
+        (stranger(&other_ca), vec![FailureCause::RejectedByClient]),
+        (holder(&ca, EDGE), vec![FailureCause::BadCertificate]),
+        (Credentials::new(&foreign).unwrap(), vec![FailureCause::UnknownCa]),
+        (Credentials::new(&pem(&ca, past)).unwrap(), vec![FailureCause::Expired]),
+    ] {
+        let result = meet((&client, Callee::Peer), (&node, Door::Peers)).await;
+        assert_eq!(reported(), expected, "{result:?}");
+    }
+    for (sent, expected) in [("GET / HTTP/1.1\r\n\r\n", FailureCause::NotTls), ("", FailureCause::Incomplete)]
+    {
+        let (mut near, far) = duplex(1024);
+        near.write_all(sent.as_bytes()).await.unwrap();
+        let timeout = std::time::Duration::from_secs(5);
+        drop(tokio::time::timeout(timeout, node.accept(Door::Clients, far)).await);
+        assert_eq!(reported(), [expected]);
+    }
+}
+
 #[tokio::test]
 async fn an_expired_certificate_opens_no_door() {
     let ca = make_ca();

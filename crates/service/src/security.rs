@@ -3,6 +3,7 @@
 //! Invariant: what is in use was read whole and checked. A file that can't be used changes nothing but the log and a
 //! counter. Nothing secret is logged.
 
+mod handshakes;
 mod watch;
 
 use std::net::SocketAddr;

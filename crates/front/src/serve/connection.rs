@@ -67,18 +67,10 @@ pub(super) async fn run<D: Door, S: Connection>(
             converse(watched(stream), visitor, guard, &activity, limits, &draining).await
         }
         Some((credentials, door)) => {
-            let accepting = async { Some(credentials.accept(door, watched(stream)).await) };
-            let (stream, visitor) = match in_time(accepting, limits, &draining).await {
-                Some(Ok(accepted)) => Visitor::accepted(accepted, peer),
-                Some(Err(error)) => {
-                    tracing::debug!(%peer, %error, "a handshake came to nothing");
-                    return true;
-                }
-                None => {
-                    tracing::debug!(%peer, "connection closed before its handshake was over");
-                    return true;
-                }
-            };
+            // The credentials report failures and timeouts to their observer.
+            let accepting = async { credentials.accept_from(door, Some(peer), watched(stream)).await.ok() };
+            let Some(accepted) = in_time(accepting, limits, &draining).await else { return true };
+            let (stream, visitor) = Visitor::accepted(accepted, peer);
             Box::pin(converse(stream, visitor, guard, &activity, limits, &draining)).await
         }
     };

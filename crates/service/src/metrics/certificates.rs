@@ -1,7 +1,8 @@
-//! When certificates end, and how reloading them went.
+//! TLS metrics: certificate expiry, reloads and failed handshakes.
 
 use std::sync::atomic::AtomicU64;
 
+use leasehold_identity::FailureCause;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -16,6 +17,7 @@ pub struct CertificateMeters {
     ends: Family<Labels, Gauge<u64, AtomicU64>>,
     accepted: Counter,
     refused: Counter,
+    handshake_failures: Family<FailureLabels, Counter>,
 }
 
 /// Whose certificate.
@@ -36,6 +38,11 @@ struct Labels {
     certificate: Certificate,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct FailureLabels {
+    reason: &'static str,
+}
+
 impl CertificateMeters {
     /// Registers them.
     pub fn register(registry: &mut Registry) -> Self {
@@ -44,8 +51,16 @@ impl CertificateMeters {
         registry.register("leasehold_certificate_expiry_timestamp_seconds", help, ends.clone());
         let reloads = Family::<ReloadLabels, Counter>::default();
         registry.register("leasehold_certificate_reloads", "Certificates read since start", reloads.clone());
+        let handshake_failures = Family::<FailureLabels, Counter>::default();
+        // Series start at 0, so that `increase()` sees the first failure.
+        for cause in FailureCause::ALL {
+            drop(handshake_failures.get_or_create(&FailureLabels { reason: cause.name() }));
+        }
+        let help = "Incoming TLS handshakes that failed";
+        registry.register("leasehold_tls_handshake_failures", help, handshake_failures.clone());
         Self {
             ends,
+            handshake_failures,
             accepted: reloads.get_or_create_owned(&ReloadLabels { result: ReloadResult::accepted }),
             refused: reloads.get_or_create_owned(&ReloadLabels { result: ReloadResult::refused }),
         }
@@ -59,6 +74,10 @@ impl CertificateMeters {
     /// Counts a certificate that was read anew.
     pub fn reloaded(&self, accepted: bool) {
         if accepted { &self.accepted } else { &self.refused }.inc();
+    }
+
+    pub(crate) fn handshake_failed(&self, cause: FailureCause) {
+        self.handshake_failures.get_or_create(&FailureLabels { reason: cause.name() }).inc();
     }
 
     /// Certificates that were not taken, since start.

@@ -10,6 +10,7 @@ use leasehold_identity::Pem;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use super::handshakes::FailureLog;
 use super::{Files, Security, api_keys, read_pem};
 use crate::metrics::{Certificate, CertificateMeters};
 
@@ -69,9 +70,13 @@ impl std::fmt::Debug for Watch {
 }
 
 impl Watch {
-    /// Of what was just loaded.
+    /// Watches what was just loaded, and starts to count and log its failed handshakes.
     #[must_use]
     pub fn new(security: Security, meters: CertificateMeters, epoch: Epoch) -> Self {
+        if let Some(credentials) = &security.credentials {
+            let (log, epoch) = (FailureLog::new(meters.clone()), Arc::clone(&epoch));
+            credentials.on_failed_handshake(move |failure| log.record(failure, epoch()));
+        }
         let watch = Self {
             certificates: Seen::in_use(security.first.pem.clone()),
             keys: Seen::in_use(security.first.keys.clone()),
