@@ -4,6 +4,7 @@
 mod leaving;
 mod rolling;
 mod snapshots;
+mod upgrade;
 mod warnings;
 
 use std::process::Output;
@@ -55,7 +56,7 @@ async fn remaining(cluster: &TestCluster, node: usize, attribute: &str, value: &
 }
 
 /// What a command printed, which must have done its work.
-fn done(output: &Output) -> String {
+pub(crate) fn done(output: &Output) -> String {
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}: {out}{err}", output.status);
     out.into_owned()

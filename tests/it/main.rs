@@ -5,6 +5,7 @@ mod bounds;
 mod certs;
 mod clients;
 mod cluster;
+mod compat;
 mod deploy;
 mod edge;
 mod envoy;

@@ -107,6 +107,13 @@ impl TestEdge {
         Process::spawn("edge", Command::new(leasehold()).args(["edge", "--config"]).arg(config))
     }
 
+    /// Kills it, and starts `program` with the same configuration.
+    pub fn restart_as(&mut self, program: &Path) {
+        self.process.kill();
+        self.process =
+            Process::spawn("edge", Command::new(program).args(["edge", "--config"]).arg(self.config()));
+    }
+
     /// Waits until it calls for traffic.
     ///
     /// # Panics

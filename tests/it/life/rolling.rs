@@ -8,24 +8,23 @@ use std::path::Path;
 use leasehold_tests::clock::Timeline;
 use leasehold_tests::cluster::{Plan, Status, TestCluster};
 use leasehold_tests::load::{Fate, Recording};
-use leasehold_tests::require::older_build;
 
 use super::{MOVED_WITHIN, QUOTA, RULES, done, quota_load, refused, remaining, three, wait_until_held_by};
 
 /// A program of the first feature level.
 const PREVIOUS: &str = env!("CARGO_BIN_EXE_leasehold-previous");
 
-async fn assert_none_failed(cluster: &TestCluster, load: &Recording, value: &str) {
+pub(super) async fn assert_none_failed(cluster: &TestCluster, load: &Recording, value: &str) {
     assert_eq!((load.count(Fate::Unknown), load.unavailable()), (0, 0), "{load}");
     let charged = QUOTA - remaining(cluster, 1, "quota", value).await;
     assert_eq!(charged, load.admitted_units(), "a check was charged twice, or not at all");
 }
 
-/// Restarts a node with a program, `None`: `leasehold`.
-async fn roll(cluster: &mut TestCluster, node: usize, program: Option<&str>) {
+/// Restarts a node with this commit's binary.
+pub(super) async fn roll(cluster: &mut TestCluster, node: usize) {
     let status = cluster.stop(node).await;
     assert!(status.success(), "{status}: {}", cluster.printed(node));
-    cluster.set_program(node, program.map(Path::new));
+    cluster.set_program(node, None);
     cluster.restart(node);
     cluster.wait_until_ready(node).await;
 }
@@ -35,7 +34,7 @@ async fn restarting_every_node_under_callers_that_turn_to_the_next_fails_no_chec
     let mut cluster = three().await;
     let load = quota_load("a").start(cluster.all_clients(), Timeline::start());
     for node in 0..3 {
-        roll(&mut cluster, node, None).await;
+        roll(&mut cluster, node).await;
     }
     let load = load.stop().await;
     println!("{load}");
@@ -59,7 +58,7 @@ async fn upgrading_every_node_under_load_fails_no_check_and_the_level_is_raised_
         assert!(refusal.contains("doesn't support that level"), "{refusal}");
         let refusal = refused(&cluster.operate(0, &["decommission", "n2", "--no-wait"]));
         assert!(refusal.contains("without n2") || refusal.contains("feature level 2"), "{refusal}");
-        roll(&mut cluster, node, None).await;
+        roll(&mut cluster, node).await;
     }
     wait_until_held_by(&cluster, 3, 3).await;
     // A node says what it supports a moment after it has come back.
@@ -71,26 +70,6 @@ async fn upgrading_every_node_under_load_fails_no_check_and_the_level_is_raised_
     println!("{load}");
     assert_none_failed(&cluster, &load, "a").await;
     check_old_is_refused(&mut cluster).await;
-}
-
-/// `just upgrade COMMIT` builds that commit for it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_an_older_build_is_upgraded_under_load_and_no_check_fails() {
-    let Some(older) = older_build() else { return };
-    let mut cluster = TestCluster::prepare(Plan::of_three(RULES)).await;
-    for node in 0..3 {
-        cluster.set_program(node, Some(&older));
-        cluster.restart(node);
-    }
-    cluster.wait_until_all_ready().await;
-    let load = quota_load("a").start(cluster.all_clients(), Timeline::start());
-    for node in 0..3 {
-        roll(&mut cluster, node, None).await;
-    }
-    wait_until_held_by(&cluster, 3, 3).await;
-    let load = load.stop().await;
-    println!("{load}");
-    assert_none_failed(&cluster, &load, "a").await;
 }
 
 /// A program that doesn't support the level ends, says why, and its directory is as good as before.
