@@ -145,7 +145,7 @@ const ARROWS: &[Row] = &[
     Row {
         name: "fuzz",
         layer: Layer::Test,
-        may_use: &["model", "limit", "shard", "control", "wire", "consensus", "gossip", "front"],
+        may_use: &["model", "limit", "shard", "control", "wire", "consensus", "gossip", "cluster", "front"],
     },
     Row { name: "tests", layer: Layer::Test, may_use: BELOW_CLI },
 ];

@@ -1,26 +1,32 @@
-//! Inputs that are kept: a folder a target, a file an input. They are few and small, since every test run tries all.
+//! The regression corpus: one file per target, one base64 input per line. Every test run replays all of it.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Where inputs of a target are kept.
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+/// The corpus file of a target.
 #[must_use]
 pub fn kept_in(target: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("corpus/{target}.base64"))
 }
 
-/// The inputs that are kept of a target, with their names; none if there is no folder.
+/// The inputs of a target, each named `FILE:LINE`; none if it has no corpus file.
 ///
 /// # Errors
-/// When one can't be read.
+/// The file can't be read, or a line is not base64.
 pub fn kept(target: &str) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
-    let entries = match fs::read_dir(kept_in(target)) {
+    let file = kept_in(target);
+    let text = match fs::read_to_string(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
+        text => text?,
     };
-    let mut files: Vec<PathBuf> =
-        entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
-    files.sort();
-    files.into_iter().map(|file| fs::read(&file).map(|bytes| (file, bytes))).collect()
+    let input = |(index, line): (usize, &str)| {
+        let name = format!("{}:{}", file.display(), index + 1);
+        let bytes = STANDARD.decode(line).map_err(|error| io::Error::other(format!("{name}: {error}")))?;
+        Ok((name.into(), bytes))
+    };
+    text.lines().enumerate().map(input).collect()
 }

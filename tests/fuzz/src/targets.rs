@@ -1,5 +1,6 @@
 //! The targets, by where their bytes come from.
 
+mod archive;
 mod gossip;
 mod peers;
 mod requests;
@@ -8,7 +9,7 @@ mod storage;
 /// A decoder.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// As its folder of inputs is called.
+    /// Also the name of its corpus file.
     pub name: &'static str,
     /// Decodes, and goes on with what is sound.
     pub run: fn(&[u8]),
@@ -17,7 +18,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 12] = [
+pub const TARGETS: [Target; 13] = [
     gossip::DATAGRAM,
     gossip::MESSAGE,
     peers::FRAMES,
@@ -30,4 +31,5 @@ pub const TARGETS: [Target; 12] = [
     storage::ENTRY,
     storage::CONTROL,
     storage::SNAPSHOT,
+    archive::ARCHIVE,
 ];

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use leasehold_fuzz::{TARGETS, Target};
+use leasehold_fuzz::{TARGETS, Target, kept};
 use libfuzzer_sys::fuzz_target;
 
 fn target() -> Target {
@@ -25,7 +25,8 @@ fuzz_target!(
     init: {
         let target = *TARGET.get_or_init(target);
         if let Some(folder) = std::env::var_os("LEASEHOLD_FUZZ_SEEDS").map(PathBuf::from) {
-            for (place, bytes) in (target.seeds)().into_iter().enumerate() {
+            let corpus = kept(target.name).expect("the corpus can be read").into_iter().map(|(_, bytes)| bytes);
+            for (place, bytes) in (target.seeds)().into_iter().chain(corpus).enumerate() {
                 fs::write(folder.join(format!("seed-{place}")), bytes).expect("the folder is there and can be written");
             }
         }
