@@ -7,6 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
+use leasehold_tests::machine::{Permit, speed_goal};
 use leasehold_tests::{Deadline, Http, TestNode, Timeline, own_port};
 use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::proto::leasehold::v1::limiter_client::LimiterClient;
@@ -64,7 +65,7 @@ async fn two_thousand_connections_that_say_nothing_or_never_end_keep_nobody_out(
         })
         .collect();
     let took = good_client(node.clients, "api", 20).await;
-    assert!(took.iter().all(|took| *took < ANSWERS_WITHIN), "{took:?}");
+    speed_goal(took.iter().all(|took| *took < ANSWERS_WITHIN), &format!("{took:?}"));
     let grown = metric(&node, "process_resident_memory_bytes").await.saturating_sub(before);
     assert!(grown < 2_000 * (64 << 10), "{grown} bytes for 2,000 connections");
     drop((idle, slow));
@@ -124,7 +125,7 @@ async fn a_node_out_of_descriptors_pauses_and_serves_again() {
 }
 
 /// Keys of the flood: a million (`just million`) take an unoptimised node five minutes.
-const FLOOD: u64 = if cfg!(debug_assertions) { 200_000 } else { 1_000_000 };
+const FLOOD: u64 = if cfg!(debug_assertions) { 80_000 } else { 1_000_000 };
 /// How many of them a domain may have here.
 const KEYS_MAX: u64 = 50_000;
 /// Checks in a message, and who sends them at a time.
@@ -178,6 +179,7 @@ async fn beside(server: SocketAddr, checks: u64, keys: u64) -> [Duration; 3] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_keys_in_one_domain_costs_the_others_nothing() {
+    let _permit = Permit::acquire();
     let other = RULES.replace("domain: api", "domain: calm");
     // So slow that none of its counters is full again, and gone, before the end.
     let flooded = RULES.replace("domain: api", "domain: flooded").replace("100000/hour", "10/hour");
@@ -190,9 +192,12 @@ async fn a_flood_of_keys_in_one_domain_costs_the_others_nothing() {
     println!(
         "checks of another domain, p50, p90 and slowest: {few:?} beside few keys, {many:?} beside {FLOOD}"
     );
-    assert!(many[2] < few[2] + ANSWERS_WITHIN, "{many:?} beside {FLOOD} keys, {few:?} beside few");
+    speed_goal(
+        many[2] < few[2] + ANSWERS_WITHIN,
+        &format!("{many:?} beside {FLOOD} keys, {few:?} beside few"),
+    );
     for (many, few) in many.iter().zip(&few).take(2) {
-        assert!(*many < *few * 3 + NOISE, "{many:?} beside {FLOOD} keys, {few:?} beside few");
+        speed_goal(*many < *few * 3 + NOISE, &format!("{many:?} beside {FLOOD} keys, {few:?} beside few"));
     }
     let keys = metric(&node, "leasehold_keys").await;
     assert!((KEYS_MAX..KEYS_MAX + 1_000).contains(&keys), "{keys} keys");

@@ -5,18 +5,14 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use leasehold_tests::binary::{is_release, leasehold};
+use leasehold_tests::binary::leasehold;
+use leasehold_tests::machine::speed_goal;
 use leasehold_tests::{Deadline, Http, Process, TestNode, own_port, require};
 use rustix::process::Signal;
 
 use crate::clients::check;
 
 const RULES: &str = "domain: api\nlimits:\n  - { name: per-user, per: [user], limit: 1000/hour }\n";
-
-/// The promise is a second, for the program that users run; an unoptimised one beside other tests gets more.
-fn ready_within() -> Duration {
-    Duration::from_secs(if is_release() { 1 } else { 5 })
-}
 
 /// Sends what was left of a request and returns the answer.
 fn finish(mut stream: TcpStream, rest: &[u8]) -> String {
@@ -95,9 +91,9 @@ fn dev() -> (Process, Duration) {
 }
 
 #[test]
-fn dev_is_ready_in_under_a_second_and_ctrl_c_ends_it_cleanly() {
+fn dev_becomes_ready_and_ctrl_c_ends_it_cleanly() {
     let (mut dev, took) = dev();
-    assert!(took < ready_within(), "ready after {took:?}");
+    speed_goal(took < Duration::from_secs(1), &format!("ready after {took:?}"));
     dev.signal(Signal::INT);
     assert_eq!(dev.wait(Duration::from_secs(10)).code(), Some(0), "{}", dev.printed());
 }

@@ -10,6 +10,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -19,6 +20,7 @@ use crate::binary::leasehold;
 use crate::clock::Deadline;
 use crate::http::{Http, Reply};
 use crate::links::Links;
+use crate::machine::Permit;
 use crate::seat::Seat;
 use node::Node;
 
@@ -78,6 +80,7 @@ pub struct TestCluster {
     nodes: Vec<Node>,
     links: Option<Links>,
     folder: TempDir,
+    _permit: Arc<Permit>,
 }
 
 impl TestCluster {
@@ -107,7 +110,7 @@ impl TestCluster {
         write("gossip.key", &format!("{}\n", "5a".repeat(32)));
         let links = if plan.links { Some(Links::new()) } else { None };
         let founders = plan.founders;
-        let mut cluster = Self { plan, nodes: Vec::new(), links, folder };
+        let mut cluster = Self { plan, nodes: Vec::new(), links, folder, _permit: Permit::acquire() };
         for _ in 0..founders {
             cluster.prepare_node().await;
         }

@@ -18,6 +18,7 @@ pub mod faketime;
 pub mod http;
 pub mod links;
 pub mod load;
+pub mod machine;
 pub mod metrics;
 pub mod node;
 pub mod ports;

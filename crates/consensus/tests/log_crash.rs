@@ -14,7 +14,8 @@ use leasehold_consensus::log::{Change, Entry, EntryId, GroupId, Log, LogConfig, 
 
 const DIR: &str = "LEASEHOLD_TEST_LOG_DIR";
 const GROUPS: u32 = 8;
-const KILLS: u64 = 200;
+/// `just nightly` runs the tests optimised.
+const KILLS: u64 = if cfg!(debug_assertions) { 40 } else { 200 };
 
 fn config() -> LogConfig {
     LogConfig { segment_bytes: 256 << 10, reserve_bytes: 16 << 10, tail_bytes_max: 64 << 10 }
@@ -119,7 +120,7 @@ impl Acknowledged {
 }
 
 #[test]
-fn two_hundred_kills_lose_no_acknowledged_entry_and_no_vote() {
+fn repeated_kills_lose_no_acknowledged_entry_and_no_vote() {
     let dir = tempfile::tempdir().unwrap();
     let mut acknowledged = Acknowledged::default();
     let mut chance = Chance(1);

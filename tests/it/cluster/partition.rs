@@ -5,6 +5,7 @@ use std::time::Duration;
 use leasehold_tests::clock::Timeline;
 use leasehold_tests::cluster::{Plan, Status, TestCluster};
 use leasehold_tests::load::{Fate, Load};
+use leasehold_tests::machine::speed_goal;
 
 use super::{
     HOT, REPLACED_WITHIN, RULES, SETTLES_WITHIN, assert_not_locked_out, assert_replicas_become_equal,
@@ -47,6 +48,7 @@ async fn a_minority_grants_nothing_and_the_majority_notices_no_longer_than_an_el
     let cut_off = cut_off.stop().await;
     assert!(!cluster.is_ready(minority).await, "a node without a majority says that it is ready");
     assert_gossip_hears_it(&cluster, minority).await;
+    let reconnected_at = clock.now_ns();
     cluster.links().heal();
     cluster.wait_until_all_ready().await;
     cluster.wait_until_led(SETTLES_WITHIN).await;
@@ -55,8 +57,8 @@ async fn a_minority_grants_nothing_and_the_majority_notices_no_longer_than_an_el
     assert_eq!(cut_off.count(Fate::Admitted), 0, "the minority granted");
     all.assert_within(HOT);
     let healed = all.granted_after(cut_at).expect("the majority grants");
-    println!("granted again {healed:?} after the cut");
-    assert!(healed < REPLACED_WITHIN, "{healed:?}");
+    assert!(healed < Duration::from_nanos(reconnected_at - cut_at), "no grant during the partition");
+    speed_goal(healed < REPLACED_WITHIN, &format!("granted again {healed:?} after the cut"));
     assert_not_locked_out(&all);
     assert_replicas_become_equal(&cluster).await;
 }

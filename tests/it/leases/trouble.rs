@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use leasehold_tests::bound::{Bound, charged_within};
 use leasehold_tests::cluster::{Plan, TestCluster};
+use leasehold_tests::machine::speed_goal;
 use leasehold_tests::{Deadline, Timeline};
 use tokio::task::JoinSet;
 
@@ -209,7 +210,7 @@ async fn limits_hold_while_owners_and_sidecars_die_stop_and_are_cut_off_and_are_
     );
     assert_eq!((of_hot.overshoot, of_some.overshoot), (0, 0), "beyond the limit");
     assert!(leased > 0 && lapsed > 0, "{leased} checks decided by leases, {lapsed} units lapsed");
-    assert!(of_hot.longest_without_grant < WITHOUT_GRANT_MAX, "{of_hot}");
+    speed_goal(of_hot.longest_without_grant < WITHOUT_GRANT_MAX, &format!("{of_hot}"));
 
     let (admitted, exact) = between(calm_from, calm_to);
     let hops = per_mille(hops_after - hops_before, asked_after - asked_before);

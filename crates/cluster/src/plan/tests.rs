@@ -9,7 +9,8 @@ use leasehold_placement::Standing;
 use world::World;
 
 /// Seeds of each random test.
-const SEEDS: u64 = 60;
+/// `just nightly` runs the tests optimised.
+const SEEDS: u64 = if cfg!(debug_assertions) { 12 } else { 60 };
 
 fn for_each_seed(run: impl Fn(&mut World)) {
     for seed in 0..SEEDS {

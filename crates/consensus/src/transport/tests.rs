@@ -244,7 +244,8 @@ async fn frames_that_are_held_back_keep_their_order_and_cost_no_throughput() {
     }
     let took = started.elapsed();
     assert_eq!(*arrived.lock(), payloads);
-    assert!(took >= 2 * ONE_WAY && took < 20 * ONE_WAY, "{took:?}");
+    // One call after the other would take 4,000 delays.
+    assert!(took >= 2 * ONE_WAY && took < 400 * ONE_WAY, "{took:?}");
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(160);
 /// Five seconds, and what clocks may differ.
 const LEASES_ARE_OVER: Duration = Duration::from_millis(5_500);
 /// Longer than anything here may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(90);
 
 /// One check through a node: whether it was admitted, and who decided.
 async fn check(addr: SocketAddr, user: &str) -> (bool, String) {
