@@ -16,7 +16,7 @@ use leasehold_control::{Command, Control, Reply};
 use leasehold_gossip::Members;
 use leasehold_model::{NodeId, RequestId, ShardId, TenantId, WallTime};
 use leasehold_placement::Standing;
-use leasehold_wire::peer::Founding;
+use leasehold_wire::peer::{Founding, StatusRequest};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -108,6 +108,12 @@ impl Coordinator {
     /// How the cluster stands, as all nodes that can be reached say; with the hashes of all states if they are wanted.
     pub(crate) async fn report(&self, hashes: bool) -> Report {
         report::gather(&self.0, hashes).await
+    }
+
+    /// The state of the replicas on every reachable node, this one included.
+    pub(crate) async fn statuses(&self, within: Duration) -> status::Statuses {
+        let request = StatusRequest { groups: Vec::new(), hash: false };
+        status::ask_all(&self.0, self.0.within_reach(), &request, within).await
     }
 
     /// What is out on leases, as the leaders that can be reached say.

@@ -46,12 +46,6 @@ pub(crate) enum Action {
 /// Why a node can't follow any more.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FollowError {
-    /// It was declared dead.
-    #[error(
-        "this node (id {0}) was decommissioned, or declared dead and replaced: to have its machine in the cluster again, \
-         empty the data directory and start it, it joins as a new node"
-    )]
-    Dead(NodeId),
     /// The cluster runs at a level that this program doesn't support.
     #[error("{0}")]
     Level(StartError),
@@ -121,6 +115,20 @@ pub(crate) fn may_remove(
     unwanted && answer_age <= ANSWER_AGE_MAX
 }
 
+/// Whether the node is being decommissioned and its shards have moved, or are about to finish moving.
+pub(crate) fn is_leaving_empty(control: &Control, node: NodeId) -> bool {
+    let stays = |(shard, placement): (ShardId, &placement::Placement)| {
+        placement.replicas.contains(&node)
+            && control.moves().get(&shard).is_none_or(|moving| moving.from != Some(node))
+    };
+    control.nodes().get(&node).is_some_and(|record| record.standing == Standing::Leaving)
+        && !(0..).map(ShardId).zip(&control.map().shards).any(stays)
+}
+
+fn holds_shards(control: &Control, node: NodeId) -> bool {
+    control.map().shards.iter().any(|shard| shard.replicas.contains(&node))
+}
+
 /// Where the other nodes are that aren't dead.
 pub(crate) fn addresses(control: &Control, me: NodeId) -> BTreeMap<NodeId, Arc<str>> {
     let others = control.nodes().values().filter(|node| node.id != me && node.standing != Standing::Dead);
@@ -163,7 +171,7 @@ impl Follower {
             let control = Arc::clone(&self.control.borrow_and_update());
             if control.cluster().is_some() {
                 self.keep_level(&control).await?;
-                if self.has_left(&control)? {
+                if self.has_left(&control) {
                     self.left.send_replace(true);
                     return Ok(());
                 }
@@ -197,14 +205,15 @@ impl Follower {
         Ok(())
     }
 
-    /// Whether this node was decommissioned in this life of it. Who is dead otherwise mustn't go on.
-    fn has_left(&mut self, control: &Control) -> Result<bool, FollowError> {
+    /// Whether this node's decommission has finished. A node that is dead for another reason keeps its replicas running:
+    /// it may be reinstated, or be replaying the log from before it was.
+    fn has_left(&mut self, control: &Control) -> bool {
         let standing = control.nodes().get(&self.me).map(|node| node.standing);
         if standing != Some(Standing::Dead) {
             self.leaving = standing == Some(Standing::Leaving);
-            return Ok(false);
+            return false;
         }
-        if self.leaving { Ok(true) } else { Err(FollowError::Dead(self.me)) }
+        self.leaving && !holds_shards(control, self.me)
     }
 
     async fn follow(&mut self, control: &Control) -> Result<(), FollowError> {

@@ -1,23 +1,27 @@
 //! How a node is let in: by the leader of the control group, whichever node it asks.
 //!
 //! Invariant: a node is registered under the id of its own data directory, and two living nodes never have one name. A node
-//! that lost its data comes back under a new id; the old one is declared dead first, and only when something else than it
-//! answers at its address, or nothing that could still be it.
+//! that lost its data comes back under a new id; the old one is declared dead first, and only when it is gone and no quorum
+//! depends on it. A dead node that returns with its data is reinstated, unless it was removed on purpose or has a successor.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use leasehold_consensus::runner::Runner;
 use leasehold_consensus::transport::{Access, Incoming, Refusal as Refused, Transport};
 use leasehold_consensus::types::GroupId;
-use leasehold_control::{ClusterId, Command, Control, NodeRecord, Reply};
+use leasehold_control::{ClusterId, Command, Control, NodeRecord, Refusal, Reply};
 use leasehold_model::NodeId;
 use leasehold_placement::Standing;
 use leasehold_wire::peer::{FormRequest, JoinReply, JoinRequest};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::calls::{FORM, JOIN};
+use crate::coordinator::Coordinator;
+use crate::removal::was_deliberate;
 use crate::router::Router;
 
 /// How long whoever answers at a namesake's address may take.
@@ -26,6 +30,8 @@ const ASK_MAX: Duration = Duration::from_secs(1);
 const COMMAND_MAX: Duration = Duration::from_secs(3);
 /// What is taken off the caller's patience, so that its answer still reaches it.
 const MARGIN: Duration = Duration::from_millis(100);
+/// How long an unreachable node keeps its name against a successor at another address. It may only be restarting.
+const TAKEOVER_AFTER: Duration = Duration::from_secs(10);
 /// The longest name a node may have, in bytes: gossip tells no longer ones.
 const NAME_BYTES_MAX: usize = 64;
 
@@ -40,6 +46,11 @@ pub(crate) struct JoinHandler {
     pub(crate) transport: Transport,
     pub(crate) router: Router,
     pub(crate) control: watch::Receiver<Arc<Control>>,
+    pub(crate) coordinator: Coordinator,
+    /// `replace_after_seconds`, which also bounds [`TAKEOVER_AFTER`].
+    pub(crate) replace_after: Duration,
+    /// By unreachable node: the successor that claims its name, and since when.
+    pub(crate) claims: Mutex<BTreeMap<NodeId, (NodeId, Instant)>>,
 }
 
 /// What to do with a node that wants in.
@@ -47,6 +58,8 @@ pub(crate) struct JoinHandler {
 pub(crate) enum Admission {
     /// Register it.
     Register,
+    /// It was declared dead and has returned with its data.
+    Reinstate,
     /// Its name is another's: see who answers there first.
     Namesake(NodeRecord),
     /// Never so: the reason.
@@ -70,7 +83,17 @@ pub(crate) fn consider(own: &str, control: &Control, name: &str, record: &NodeRe
         .nodes()
         .values()
         .find(|known| known.name == record.name && known.id != record.id && known.standing != Standing::Dead);
-    namesake.map_or(Admission::Register, |known| Admission::Namesake(known.clone()))
+    let dead = control.nodes().get(&record.id).is_some_and(|known| known.standing == Standing::Dead);
+    match (namesake, dead) {
+        (None, false) => Admission::Register,
+        (None, true) => Admission::Reinstate,
+        (Some(known), false) => Admission::Namesake(known.clone()),
+        (Some(known), true) => Admission::Refuse(format!(
+            "this node (id {}) was declared dead, and node {} now has the name {:?}. To rejoin with this data \
+             directory, start it under another name (--node NAME)",
+            record.id, known.id, known.name
+        )),
+    }
 }
 
 /// Has nodes let in, as long as the handler lives.
@@ -106,7 +129,8 @@ impl JoinHandler {
         }
     }
 
-    async fn admit(&self, request: JoinRequest) -> JoinReply {
+    /// Answers a join request. This node leads the control group.
+    pub(crate) async fn admit(&self, request: JoinRequest) -> JoinReply {
         let control = Arc::clone(&self.control.borrow());
         let Some(cluster) = control.cluster().map(|cluster| cluster.id) else {
             return JoinReply::Later("the cluster is just being made".to_owned());
@@ -114,15 +138,34 @@ impl JoinHandler {
         let JoinRequest { name, record } = request;
         match consider(&self.name, &control, &name, &record) {
             Admission::Refuse(why) => JoinReply::Refused(why),
-            Admission::Register => self.register(cluster, record).await,
+            Admission::Register => self.register(cluster, record.id, Command::Register(record)).await,
+            Admission::Reinstate => {
+                if was_deliberate(&control, record.id)
+                    && self.coordinator.report(false).await.check_removal(record.id).is_ok()
+                {
+                    return JoinReply::Refused(format!(
+                        "this node (id {}) was decommissioned, or declared dead while it was running. To add \
+                         this machine again, start it with a new data directory",
+                        record.id
+                    ));
+                }
+                self.register(cluster, record.id, Command::Reinstate(record)).await
+            }
             Admission::Namesake(known) => {
-                if let Some(reply) = self.is_there(&known).await {
+                if let Some(reply) = self.is_there(&known, record.id).await {
                     return reply;
                 }
+                if let Err(loss) = self.coordinator.report(false).await.check_removal(known.id) {
+                    return JoinReply::Later(format!(
+                        "this node would replace node {}, but {loss}",
+                        known.id
+                    ));
+                }
+                self.claims.lock().remove(&known.id);
                 let (node, by) = (known.id, format!("its successor {}", record.id).into());
                 tracing::info!(node = node.0, successor = record.id.0, name = %record.name, "node replaced");
                 match self.command(Command::SetStanding { node, standing: Standing::Dead, by }).await {
-                    Ok(()) => self.register(cluster, record).await,
+                    Ok(()) => self.register(cluster, record.id, Command::Register(record)).await,
                     Err(reply) => reply,
                 }
             }
@@ -130,8 +173,9 @@ impl JoinHandler {
     }
 
     /// The answer to a node whose name another has, unless that other is gone.
-    async fn is_there(&self, known: &NodeRecord) -> Option<JoinReply> {
+    async fn is_there(&self, known: &NodeRecord, successor: NodeId) -> Option<JoinReply> {
         let taken = || {
+            self.claims.lock().remove(&known.id);
             Some(JoinReply::Refused(format!(
                 "another node, at {}, is named {:?} (id {}); names are unique",
                 known.peer_address, known.name, known.id
@@ -144,17 +188,31 @@ impl JoinHandler {
         match self.transport.call_address(&known.peer_address, FORM, question, ASK_MAX).await {
             Ok((Some(answers), _)) if answers.node == known.id => taken(),
             Ok(_) => None,
-            Err(_) => Some(JoinReply::Later(format!(
-                "a node named {:?} (id {}) is known at {} and nothing answers there; it is replaced when it \
-                 has been away for long enough, or at once when the new node takes over its address",
-                known.name, known.id, known.peer_address
-            ))),
+            Err(_) => {
+                let grace = TAKEOVER_AFTER.min(self.replace_after);
+                (self.claimed_for(known.id, successor) < grace).then(|| {
+                    JoinReply::Later(format!(
+                        "a node named {:?} (id {}) is registered at {} and is unreachable; this node replaces \
+                         it unless it returns within {grace:?}",
+                        known.name, known.id, known.peer_address
+                    ))
+                })
+            }
         }
     }
 
-    async fn register(&self, cluster: ClusterId, record: NodeRecord) -> JoinReply {
-        let node = record.id;
-        if let Err(reply) = self.command(Command::Register(record)).await {
+    /// For how long `successor` has been claiming the name of an unreachable node.
+    fn claimed_for(&self, node: NodeId, successor: NodeId) -> Duration {
+        let mut claims = self.claims.lock();
+        claims.retain(|node, _| self.control.borrow().nodes().contains_key(node));
+        let earlier = claims.get(&node).filter(|(claimant, _)| *claimant == successor);
+        let since = earlier.map_or_else(Instant::now, |(_, since)| *since);
+        claims.insert(node, (successor, since));
+        since.elapsed()
+    }
+
+    async fn register(&self, cluster: ClusterId, node: NodeId, command: Command) -> JoinReply {
+        if let Err(reply) = self.command(command).await {
             return reply;
         }
         let control = Arc::clone(&self.control.borrow());
@@ -166,6 +224,7 @@ impl JoinHandler {
 
     async fn command(&self, command: Command) -> Result<(), JoinReply> {
         match self.router.command(command, Instant::now() + COMMAND_MAX).await {
+            Ok(Reply::Refused(why @ Refusal::NeedsLevel(_))) => Err(JoinReply::Later(why.to_string())),
             Ok(Reply::Refused(why)) => Err(JoinReply::Refused(why.to_string())),
             Ok(Reply::Done | Reply::Rules(_) | Reply::Map(_)) => Ok(()),
             Err(error) => Err(JoinReply::Later(error.to_string())),

@@ -3,6 +3,7 @@
 //! Invariant: until the node knows its cluster's state nothing is asked of it, and after [`Cluster::shutdown`] nothing is
 //! left of it but its data directory. What runs in between, and in which order it begins, is in `start` and `part`.
 
+mod catch_up;
 mod contact;
 mod gauges;
 mod happenings;
@@ -304,7 +305,14 @@ impl Cluster {
     /// # Errors
     /// [`Unanswered`] while the node belongs to none.
     pub async fn report(&self, hashes: bool) -> Result<Report, Unanswered> {
-        Ok(self.0.part()?.coordinator.report(hashes).await)
+        let mut report = self.0.part()?.coordinator.report(hashes).await;
+        if !self.0.vitals.rules_settled(report.rules, self.0.clock.boot()) {
+            // Gossip lags behind a change, so another version says nothing about the node yet.
+            for member in &mut report.members {
+                member.rules = member.rules.filter(|version| *version == report.rules);
+            }
+        }
+        Ok(report)
     }
 
     /// The `most` leases with the most units out, and all leases in numbers, as the leaders that can be reached say; the

@@ -147,7 +147,7 @@ fn tell(command: &Command) {
         Command::Create { cluster, nodes, .. } => {
             tracing::info!(cluster = %cluster.id, nodes = nodes.len(), "creating the cluster");
         }
-        Command::SetStanding { node, by, .. } if &**by == members::DECOMMISSIONED => {
+        Command::SetStanding { node, by, .. } if &**by == crate::removal::DECOMMISSIONED => {
             tracing::info!(%node, "a node that is decommissioned holds nothing any more and is gone");
         }
         Command::SetStanding { node, standing, .. } => {
@@ -158,7 +158,11 @@ fn tell(command: &Command) {
         }
         Command::Moved { shard } => tracing::info!(%shard, "the move is over"),
         Command::SetMap { map } => tracing::info!(epoch = %map.epoch, "the shard map changes"),
-        Command::Register(_) | Command::Forget { .. } | Command::Rules(_) | Command::RaiseLevel { .. } => {}
+        Command::Register(_)
+        | Command::Reinstate(_)
+        | Command::Forget { .. }
+        | Command::Rules(_)
+        | Command::RaiseLevel { .. } => {}
     }
 }
 

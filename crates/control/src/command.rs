@@ -21,6 +21,8 @@ pub enum Command {
     },
     /// A node registers itself, or changes what it registered. Its standing is kept if it is known.
     Register(NodeRecord),
+    /// Like [`Self::Register`], and a dead node becomes active again. For a node that returns with its data directory.
+    Reinstate(NodeRecord),
     /// A node is drained, brought back, decommissioned, or declared dead.
     SetStanding {
         /// Which.
@@ -71,6 +73,7 @@ impl Command {
     pub const fn level(&self) -> u32 {
         match self {
             Self::SetStanding { standing: Standing::Leaving, .. } => FeatureLevels::DECOMMISSION,
+            Self::Reinstate(_) => FeatureLevels::REINSTATE,
             Self::Create { .. }
             | Self::Register(_)
             | Self::SetStanding { .. }
@@ -122,8 +125,8 @@ pub enum Refusal {
     /// No such node.
     #[error("no node has the id {0}")]
     NoSuchNode(NodeId),
-    /// The id was declared dead: it comes back under a new one, with an empty data directory.
-    #[error("node {0} was declared dead and replaced; empty its data directory and let it join anew")]
+    /// The node was declared dead. Only [`Command::Reinstate`] changes that.
+    #[error("node {0} was declared dead; start it with its data directory, and it requests to rejoin")]
     Replaced(NodeId),
     /// Another node has the name.
     #[error("another node has this name (id {0}); names are unique")]

@@ -26,6 +26,8 @@ impl FeatureLevels {
     /// The first level with usage reports and refunds, request ids that are bound to a whole request, and the rule syntax
     /// and lease messages that were added with them.
     pub const USAGE_REPORTS: u32 = 4;
+    /// The first level at which a dead node can rejoin with its data.
+    pub const REINSTATE: u32 = 4;
 
     /// Whether a cluster at `level` can have a node with such a program.
     #[must_use]

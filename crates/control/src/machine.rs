@@ -49,6 +49,7 @@ impl Control {
             _ if self.cluster.is_none() => Err(Refusal::NotCreated),
             _ if command.level() > self.feature_level() => Err(Refusal::NeedsLevel(command.level())),
             Command::Register(record) => self.register(record, at),
+            Command::Reinstate(record) => self.reinstate(record, at),
             Command::SetStanding { node, standing, by } => self.set_standing(node, standing, &by, at),
             Command::Forget { node, by } => self.forget(node, &by, at),
             Command::Rules(change) => self.change_rules(change, at),
@@ -92,6 +93,20 @@ impl Control {
         if self.nodes.get(&record.id).is_some_and(|known| known.standing == Standing::Dead) {
             return Err(Refusal::Replaced(record.id));
         }
+        self.store_record(record, at)
+    }
+
+    fn reinstate(&mut self, record: NodeRecord, at: Stamp) -> Result<Reply, Refusal> {
+        let (node, name) = (record.id, Arc::clone(&record.name));
+        self.store_record(record, at)?;
+        if let Some(known) = self.nodes.get_mut(&node).filter(|known| known.standing == Standing::Dead) {
+            known.standing = Standing::Active;
+            self.record(at, &name, format!("node {node} rejoined"));
+        }
+        Ok(Reply::Done)
+    }
+
+    fn store_record(&mut self, record: NodeRecord, at: Stamp) -> Result<Reply, Refusal> {
         if !record.levels.hold(self.feature_level()) {
             return Err(Refusal::OtherLevel(self.feature_level()));
         }
@@ -128,13 +143,7 @@ impl Control {
             return Err(Refusal::Replaced(node));
         }
         known.standing = standing;
-        let word = match standing {
-            Standing::Active => "active",
-            Standing::Draining => "draining",
-            Standing::Leaving => "leaving",
-            Standing::Dead => "dead",
-        };
-        self.record(at, by, format!("node {node} is {word}"));
+        self.record(at, by, standing_text(node, standing));
         Ok(Reply::Done)
     }
 
@@ -299,11 +308,28 @@ impl Control {
         self.audit.iter()
     }
 
+    /// Who last declared the node dead, as long as the audit log has that entry.
+    #[must_use]
+    pub fn declared_dead_by(&self, node: NodeId) -> Option<&str> {
+        let what = standing_text(node, Standing::Dead);
+        self.audit.iter().rfind(|entry| *entry.what == what).map(|entry| &*entry.by)
+    }
+
     /// The latest stamp applied.
     #[must_use]
     pub const fn last(&self) -> Stamp {
         self.line.last()
     }
+}
+
+fn standing_text(node: NodeId, standing: Standing) -> String {
+    let word = match standing {
+        Standing::Active => "active",
+        Standing::Draining => "draining",
+        Standing::Leaving => "leaving",
+        Standing::Dead => "dead",
+    };
+    format!("node {node} is {word}")
 }
 
 #[cfg(test)]

@@ -160,6 +160,7 @@ const ROWS: &[Row] = &[
     rpc("/leasehold.v1.Admin/Audit", READERS),
     rpc("/leasehold.v1.Admin/MoveLeader", ADMINS),
     rpc("/leasehold.v1.Admin/SetStanding", ADMINS),
+    rpc("/leasehold.v1.Admin/ForceDead", ADMINS),
     rpc("/leasehold.v1.Admin/Forget", ADMINS),
     rpc("/leasehold.v1.Admin/RaiseFeatureLevel", ADMINS),
     rpc("/leasehold.v1.Admin/SaveSnapshot", ADMINS),

@@ -123,6 +123,15 @@ pub trait Admin: Send + Sync + 'static {
         by: &'a str,
     ) -> impl Future<Output = Result<(), AdminError>> + Send + 'a;
 
+    /// Declares a node dead even if that leaves shards without a quorum, which [`Self::set_standing`] refuses.
+    fn force_dead<'a>(
+        &'a self,
+        member: &'a str,
+        by: &'a str,
+    ) -> impl Future<Output = Result<(), AdminError>> + Send + 'a {
+        self.set_standing(member, Standing::Dead, by)
+    }
+
     /// Forgets a node that holds nothing any more. `member`: its name or id; `by`: who asks, for the audit.
     fn forget<'a>(
         &'a self,

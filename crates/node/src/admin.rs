@@ -129,6 +129,10 @@ impl<A: NodeAuthority> Admin for Core<A> {
         operate::set_standing(self.joined()?, member, standing, by).await
     }
 
+    async fn force_dead<'a>(&'a self, member: &'a str, by: &'a str) -> Result<(), AdminError> {
+        operate::force_dead(self.joined()?, member, by).await
+    }
+
     async fn forget<'a>(&'a self, member: &'a str, by: &'a str) -> Result<(), AdminError> {
         operate::forget(self.joined()?, member, by).await
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_cluster::archive::SaveError;
-use leasehold_cluster::{Cluster, Phase, RecalledPart, Unanswered};
+use leasehold_cluster::{Cluster, Phase, RecalledPart, Report, Unanswered};
 use leasehold_control::{Command, Control, Refusal, Reply};
 use leasehold_front::cluster::{AuditEntry, ClusterStatus, Standing};
 use leasehold_front::recall::{PartStatus, RecallStatus};
@@ -88,14 +88,36 @@ pub(crate) async fn set_standing(
         Standing::Active => placement::Standing::Active,
         Standing::Draining => placement::Standing::Draining,
         Standing::Leaving => placement::Standing::Leaving,
-        Standing::Dead => placement::Standing::Dead,
+        Standing::Dead => {
+            let report = check_removal(cluster, node).await?;
+            return command(cluster, report.declare_dead(node, by)).await;
+        }
     };
     command(cluster, Command::SetStanding { node, standing, by: by.into() }).await
 }
 
+/// Declares a node dead without the quorum check.
+pub(crate) async fn force_dead(cluster: &Cluster, member: &str, by: &str) -> Result<(), AdminError> {
+    let node = node(&*control(cluster)?, member)?;
+    let report = cluster.report(false).await.map_err(unanswered)?;
+    command(cluster, report.declare_dead(node, &format!("{by} (forced)"))).await
+}
+
+/// Refuses to remove a node that a quorum depends on. Returns the report that was checked.
+async fn check_removal(cluster: &Cluster, node: NodeId) -> Result<Report, AdminError> {
+    let report = cluster.report(false).await.map_err(unanswered)?;
+    report.check_removal(node).map_err(|loss| AdminError::Refused(loss.to_string()))?;
+    Ok(report)
+}
+
 /// Forgets a node that holds nothing any more.
 pub(crate) async fn forget(cluster: &Cluster, member: &str, by: &str) -> Result<(), AdminError> {
-    let node = node(&*control(cluster)?, member)?;
+    let control = control(cluster)?;
+    let node = node(&control, member)?;
+    // The state machine refuses a node that holds shards, but does not know who votes in the control group.
+    if control.map().shards.iter().all(|shard| !shard.replicas.contains(&node)) {
+        check_removal(cluster, node).await?;
+    }
     command(cluster, Command::Forget { node, by: by.into() }).await
 }
 

@@ -67,3 +67,9 @@ fn a_name_that_cant_be_shown_is_refused() {
         assert!(matches!(considered("main", &record(3, name)), Admission::Refuse(_)), "{name:?}");
     }
 }
+
+#[test]
+fn a_dead_node_is_reinstated_but_never_displaces_a_living_one() {
+    assert_eq!(considered("main", &record(2, "b")), Admission::Reinstate);
+    assert!(matches!(considered("main", &record(2, "a")), Admission::Refuse(_)));
+}

@@ -9,13 +9,14 @@ use std::time::Duration;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control, NodeRecord, Refusal, Reply};
 use leasehold_model::{Nanos, NodeId};
-use leasehold_placement::Standing;
-use leasehold_wire::peer::{ReplicaStatus, StatusReply, StatusRequest};
+use leasehold_wire::peer::{JoinReply, JoinRequest, ReplicaStatus, StatusReply, StatusRequest};
 use tokio::time::Instant;
 
+use super::catch_up::is_dead;
 use super::vitals::Word;
 use super::{Inner, Part, Phase, each_second};
-use crate::calls::{FORM, STATUS};
+use crate::calls::{FORM, JOIN, STATUS};
+use crate::follow::is_leaving_empty;
 
 /// How long the leader may take to say that it leads.
 const STATUS_MAX: Duration = Duration::from_secs(1);
@@ -31,20 +32,37 @@ const SEEK_AFTER: Nanos = Nanos::from_secs(2);
 /// What a member waits for until it knows its cluster's state.
 pub(super) const LEADERLESS: &str = "waiting for a leader of the control group";
 
+/// The control group's leader and its response.
+#[derive(Clone, Copy)]
+struct Leader {
+    node: NodeId,
+    word: Word,
+    /// `None` when this node leads.
+    committed: Option<u64>,
+}
+
 /// Goes on until the node stops.
 pub(super) async fn keep(inner: Arc<Inner>) {
     let mut tick = each_second();
+    let mut committed_before = None;
     loop {
         tick.tick().await;
         let Some(part) = inner.part.get() else { return };
-        let word = ask_leader(&inner, part).await;
+        let leader = ask_leader(&inner, part).await;
+        let word = leader.map_or(Word::Silence, |leader| leader.word);
+        // The leader sends nothing to a node that it has declared dead, even while that node is still a voter.
+        let applied = part.runner.status(GroupId::CONTROL).await.and_then(|status| status.applied);
+        let stalled = applied < committed_before && !*inner.log.full().borrow();
+        committed_before = leader.and_then(|leader| leader.committed);
         inner.vitals.take(word, inner.clock.boot());
         let control = Arc::clone(&inner.control.borrow());
         if word == Word::Outside && was_leaving(&inner) {
             // Nobody takes a node that leaves out of the group before it is done. It may be forgotten by now, and would join anew.
             inner.left.send_replace(true);
-        } else if word == Word::Outside || (word == Word::Inside && is_stale(&inner, &control)) {
-            register(&inner, part).await;
+        } else if let Some(leader) = leader
+            && (word == Word::Outside || stalled || is_stale(&inner, &control))
+        {
+            register(&inner, part, leader.node).await;
         }
         if inner.vitals.silent(inner.clock.boot()) > SEEK_AFTER {
             let strangers = seek(&inner).await;
@@ -54,10 +72,10 @@ pub(super) async fn keep(inner: Arc<Inner>) {
 }
 
 /// Asks the leader, or whoever may know it.
-async fn ask_leader(inner: &Inner, part: &Part) -> Word {
+async fn ask_leader(inner: &Inner, part: &Part) -> Option<Leader> {
     let me = inner.data.node();
     if part.runner.is_leader(GroupId::CONTROL) {
-        return Word::Inside;
+        return Some(Leader { node: me, word: Word::Inside, committed: None });
     }
     let connected = inner.transport.peers().into_iter().filter(|(_, up)| *up).map(|(node, _)| node);
     let mut ask: Vec<NodeId> =
@@ -74,11 +92,12 @@ async fn ask_leader(inner: &Inner, part: &Part) -> Word {
         if replica.serving {
             inner.vitals.note_committed(replica.committed);
             let votes = replica.voters.iter().any(|voters| voters.contains(&me));
-            return if votes || replica.learners.contains(&me) { Word::Inside } else { Word::Outside };
+            let word = if votes || replica.learners.contains(&me) { Word::Inside } else { Word::Outside };
+            return Some(Leader { node, word, committed: replica.committed });
         }
         ask.extend(replica.leader.filter(|leader| *leader != me && *leader != node));
     }
-    Word::Silence
+    None
 }
 
 async fn control_replica(inner: &Inner, node: NodeId) -> Option<ReplicaStatus> {
@@ -91,7 +110,7 @@ async fn control_replica(inner: &Inner, node: NodeId) -> Option<ReplicaStatus> {
 /// Whether something else may be registered of this node than what it is. A node that doesn't hear what the control group
 /// decides, although its leader answers, may have moved: it isn't found where it was.
 fn is_stale(inner: &Inner, control: &Control) -> bool {
-    if control.cluster().is_none() {
+    if control.cluster().is_none() || inner.vitals.is_dead() || is_dead(control, inner.data.node()) {
         return true;
     }
     let own = &inner.identity.request().record;
@@ -99,32 +118,55 @@ fn is_stale(inner: &Inner, control: &Control) -> bool {
     known.is_some_and(|known| NodeRecord { standing: own.standing, ..known.clone() } != *own)
 }
 
-async fn register(inner: &Inner, part: &Part) {
-    let record = inner.identity.request().record.clone();
-    let (id, command) = (record.id, Command::Register(record));
+async fn register(inner: &Inner, part: &Part, leader: NodeId) {
+    let command = Command::Register(inner.identity.request().record.clone());
     match part.router.command(command, Instant::now() + REGISTER_MAX).await {
         Ok(Reply::Refused(Refusal::Replaced(_))) if was_leaving(inner) => {
             // It had no part in the group any more when that was decided.
             inner.left.send_replace(true);
         }
-        Ok(Reply::Refused(Refusal::Replaced(_))) => {
-            inner.fatal.tell(&crate::follow::FollowError::Dead(id).to_string());
-        }
+        Ok(Reply::Refused(Refusal::Replaced(_))) => rejoin(inner, part, leader).await,
         Ok(Reply::Refused(Refusal::OtherLevel(level))) => {
             let supported = inner.config.levels;
             inner.fatal.tell(&crate::StartError::Level { level, supported }.to_string());
         }
         Ok(Reply::Refused(Refusal::NotCreated)) => tracing::debug!("there is nothing to register with yet"),
         Ok(Reply::Refused(why)) => tracing::warn!(%why, "this node can't register"),
-        Ok(Reply::Done | Reply::Rules(_) | Reply::Map(_)) => tracing::debug!("registered"),
+        Ok(Reply::Done | Reply::Rules(_) | Reply::Map(_)) => {
+            if inner.vitals.set_dead(None) {
+                tracing::info!("this node was declared dead and has rejoined");
+            }
+            tracing::debug!("registered");
+        }
         Err(error) => tracing::debug!(%error, "not registered yet"),
     }
 }
 
-/// Whether this node was being decommissioned when it last heard of itself.
+/// Requests that this node, which was declared dead, be reinstated. The next registration confirms it.
+async fn rejoin(inner: &Inner, part: &Part, leader: NodeId) {
+    let request =
+        JoinRequest { name: inner.config.name.clone(), record: inner.identity.request().record.clone() };
+    let reply = if leader == inner.data.node() {
+        Some(part.joins.admit(request).await)
+    } else {
+        let answer =
+            inner.transport.call(leader, JOIN, GroupId::CONTROL, request.encode(), REGISTER_MAX).await;
+        answer.ok().and_then(|answer| JoinReply::decode(answer).ok())
+    };
+    let mut text = "this node was declared dead and is rejoining; keep its data directory".to_owned();
+    match reply {
+        Some(JoinReply::Refused(why)) => return inner.fatal.tell(&why),
+        Some(JoinReply::Later(why)) => text = format!("{text}: {why}"),
+        Some(JoinReply::Welcome { .. }) | None => {}
+    }
+    if inner.vitals.set_dead(Some(text.clone())) {
+        tracing::warn!("{text}");
+    }
+}
+
+/// Whether this node's decommission had moved all its replicas when it last heard of itself.
 fn was_leaving(inner: &Inner) -> bool {
-    let standing = inner.control.borrow().nodes().get(&inner.data.node()).map(|node| node.standing);
-    *inner.left.borrow() || standing == Some(Standing::Leaving)
+    *inner.left.borrow() || is_leaving_empty(&inner.control.borrow(), inner.data.node())
 }
 
 /// Nodes may have moved while this one was away: what answers at the seeds and what gossip says of others is tried where the

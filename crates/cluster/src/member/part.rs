@@ -11,9 +11,10 @@ use leasehold_consensus::types::GroupId;
 use leasehold_control::NodeRecord;
 use leasehold_model::NodeId;
 use leasehold_wire::peer::Founding;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::{Inner, Phase, contact, happenings, load, place, standing, watched};
+use super::{Inner, Phase, catch_up, contact, happenings, load, place, standing, watched};
 use crate::StartError;
 use crate::archive::export::Exports;
 use crate::coordinator::{Coordinator, Parts};
@@ -36,7 +37,7 @@ pub(super) struct Part {
     pub(super) router: Router,
     pub(super) coordinator: Coordinator,
     /// Kept: it is answered for as long as it is there.
-    _joins: Arc<JoinHandler>,
+    pub(super) joins: Arc<JoinHandler>,
 }
 
 /// Starts the replicas and all that follows from them. `peers` are those that were told when the node was let in.
@@ -59,6 +60,7 @@ pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Re
         router.catch_up().disable();
     }
     router.serve();
+    let coordinator = coordinator(inner, &runner, &router, founding.clone());
     let joins = Arc::new(JoinHandler {
         name: inner.config.name.clone(),
         request: inner.identity.request().clone(),
@@ -66,9 +68,11 @@ pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Re
         transport: inner.transport.clone(),
         router: router.clone(),
         control,
+        coordinator: coordinator.clone(),
+        replace_after: inner.config.replace_after,
+        claims: Mutex::default(),
     });
     join::serve(&joins);
-    let coordinator = coordinator(inner, &runner, &router, founding.clone());
     coordinator.serve();
     let first = founding.as_ref().and_then(follow::first_map);
     let follower = Follower {
@@ -88,7 +92,7 @@ pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Re
         preferred: BTreeMap::new(),
     };
     coordinator.run(&inner.stop);
-    if inner.part.set(Part { runner, router, coordinator, _joins: joins }).is_err() {
+    if inner.part.set(Part { runner, router, coordinator, joins }).is_err() {
         return Ok(());
     }
     run(inner, follower);
@@ -194,6 +198,7 @@ fn run(inner: &Arc<Inner>, follower: Follower) {
     inner.spawn_until_stopped(mind_the_disk(Arc::clone(inner)));
     inner.spawn_until_stopped(load::tell(Arc::clone(inner)));
     inner.spawn_until_stopped(contact::keep(Arc::clone(inner)));
+    inner.spawn_until_stopped(catch_up::watch(Arc::clone(inner)));
     inner.spawn_until_stopped(place::watch(Arc::clone(inner)));
     inner.spawn_until_stopped(standing::mind(Arc::clone(inner)));
     inner.spawn_until_stopped(watched::clocks(Arc::clone(inner)));
@@ -232,6 +237,7 @@ async fn pass_on(inner: Arc<Inner>) {
         let control = Arc::clone(&control.borrow_and_update());
         if control.cluster().is_some() {
             inner.whereabouts.follow(&control);
+            inner.vitals.note_rules(control.rules_version(), inner.clock.boot());
             inner.phase.send_replace(Phase::Member(control));
         }
     }

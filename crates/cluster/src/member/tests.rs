@@ -4,5 +4,6 @@ mod forming;
 mod full;
 mod joining;
 mod regions;
+mod returning;
 pub(crate) mod support;
 mod trouble;

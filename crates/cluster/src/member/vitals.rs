@@ -2,13 +2,15 @@
 //!
 //! Invariant: nothing is asked here; whoever asks notes what came of it.
 
-use leasehold_model::{BootTime, Nanos};
+use leasehold_model::{BootTime, Nanos, RulesVersion};
 use parking_lot::Mutex;
 
 /// Without word of the control group's leader for so long, a node says that it isn't ready. Elections take under a second.
 const SILENT_MAX: Nanos = Nanos::from_secs(4);
 /// Gossip that is down for so long makes a line in the log.
 const GOSSIP_DOWN_MAX: Nanos = Nanos::from_secs(10);
+/// How long gossip may take to report that every node has applied a rule change.
+const RULES_SETTLE_WITHIN: Nanos = Nanos::from_secs(10);
 
 /// When this node last had word of the control group's leader.
 #[derive(Debug, Default)]
@@ -25,6 +27,12 @@ struct Heard {
     gossip_told: bool,
     /// Why the data directory doesn't belong here.
     misplaced: Option<String>,
+    /// Why this node, which was declared dead, has not been reinstated yet.
+    dead: Option<String>,
+    /// Whether the replicas have caught up since the start or the reinstatement; `None` before the first check.
+    caught_up: Option<Result<(), String>>,
+    /// The newest rules version, and when it arrived.
+    rules: Option<(RulesVersion, BootTime)>,
 }
 
 /// What the control group's leader said.
@@ -43,19 +51,54 @@ impl Vitals {
     /// Why this node isn't ready, in words.
     pub(super) fn check(&self, now: BootTime) -> Result<(), String> {
         let heard = self.0.lock().clone();
-        if let Some(why) = heard.misplaced {
+        if let Some(why) = heard.misplaced.or(heard.dead) {
             return Err(why);
         }
-        if heard.outside {
+        let silent = heard.leader_at.map_or(Nanos::MAX, |at| now.since(at));
+        // A voter that becomes a learner is outside the group for a moment, which must not affect readiness.
+        if silent > SILENT_MAX && heard.outside {
             return Err("the control group's leader says that this node has no part in the group".to_owned());
         }
-        let silent = heard.leader_at.map_or(Nanos::MAX, |at| now.since(at));
         if silent > SILENT_MAX {
             return Err("no leader of the control group is heard: this node is cut off from most others, \
                         or most of them are down"
                 .to_owned());
         }
-        Ok(())
+        heard.caught_up.unwrap_or_else(|| Err("this node's replicas are catching up".to_owned()))
+    }
+
+    pub(super) fn is_caught_up(&self) -> bool {
+        self.0.lock().caught_up == Some(Ok(()))
+    }
+
+    pub(super) fn set_caught_up(&self, state: Result<(), String>) {
+        self.0.lock().caught_up = Some(state);
+    }
+
+    pub(super) fn is_dead(&self) -> bool {
+        self.0.lock().dead.is_some()
+    }
+
+    /// Records why this node is still dead, or that it no longer is. Returns whether that is a change, after which it has
+    /// to catch up again.
+    pub(super) fn set_dead(&self, why: Option<String>) -> bool {
+        let mut heard = self.0.lock();
+        let changed = heard.dead != why;
+        if changed {
+            (heard.dead, heard.caught_up) = (why, None);
+        }
+        changed
+    }
+
+    pub(super) fn note_rules(&self, version: RulesVersion, now: BootTime) {
+        let mut heard = self.0.lock();
+        heard.rules = heard.rules.filter(|(known, _)| *known == version).or(Some((version, now)));
+    }
+
+    /// Whether `version` has been in force long enough for gossip to report it from every node.
+    pub(super) fn rules_settled(&self, version: RulesVersion, now: BootTime) -> bool {
+        let rules = self.0.lock().rules;
+        rules.is_some_and(|(known, since)| known == version && now.since(since) > RULES_SETTLE_WITHIN)
     }
 
     /// Why the data directory doesn't belong here, if that is so.
@@ -102,5 +145,35 @@ impl Vitals {
         let due = now.since(since) > GOSSIP_DOWN_MAX && !heard.gossip_told;
         heard.gossip_told |= due;
         due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn second(number: u64) -> BootTime {
+        BootTime(Nanos::from_secs(number).0)
+    }
+
+    #[test]
+    fn a_moment_outside_the_control_group_does_not_affect_readiness() {
+        let vitals = Vitals::default();
+        vitals.take(Word::Inside, second(1));
+        assert!(vitals.check(second(1)).unwrap_err().contains("catching up"));
+        vitals.set_caught_up(Ok(()));
+        vitals.take(Word::Outside, second(2));
+        assert_eq!(vitals.check(second(2)), Ok(()));
+        assert!(vitals.check(second(6)).unwrap_err().contains("no part in the group"));
+    }
+
+    #[test]
+    fn rules_settle_some_time_after_their_version_changes() {
+        let vitals = Vitals::default();
+        vitals.note_rules(RulesVersion(2), second(1));
+        vitals.note_rules(RulesVersion(2), second(9));
+        assert!(!vitals.rules_settled(RulesVersion(2), second(9)));
+        assert!(vitals.rules_settled(RulesVersion(2), second(12)));
+        assert!(!vitals.rules_settled(RulesVersion(3), second(12)));
     }
 }

@@ -15,9 +15,7 @@ use leasehold_wire::peer::Change;
 
 use super::decide::{PLANNER, ask};
 use super::view::{Action, GroupView, View};
-
-/// Who the planner is in the audit when it lets a node go.
-pub(super) const DECOMMISSIONED: &str = "the planner: it was decommissioned";
+use crate::removal::DECOMMISSIONED;
 
 /// The next changes of the control group.
 pub(super) fn control_group(view: &View<'_>) -> Vec<Action> {

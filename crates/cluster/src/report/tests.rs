@@ -109,3 +109,15 @@ fn replicas_with_different_states_at_one_place_are_told() {
     late.hash = Some(StateHash { applied: Some(9), hash: 6 });
     assert!(report(&[(1, replica(Role::Leader, 2, 5)), (2, late)]).shards[0].agrees());
 }
+
+#[test]
+fn a_node_may_be_removed_only_if_the_other_voters_are_a_quorum() {
+    let removable = |roles: &[Role]| {
+        let statuses: Vec<_> = (1..).zip(roles.iter().map(|role| replica(*role, 2, 5))).collect();
+        [1, 2, 3, 4].map(|node| report(&statuses).check_removal(NodeId(node)).is_ok())
+    };
+    assert_eq!(removable(&[Role::Leader, Role::Follower, Role::Follower]), [true; 4]);
+    assert_eq!(removable(&[Role::Leader, Role::Follower]), [false, false, true, true]);
+    assert_eq!(removable(&[Role::Follower, Role::Learner]), [false, true, false, true]);
+    assert_eq!(removable(&[]), [false, false, false, true]);
+}

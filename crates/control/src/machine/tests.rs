@@ -113,7 +113,22 @@ fn a_change_that_expects_another_version_is_refused() {
 }
 
 #[test]
-fn a_node_that_was_declared_dead_never_comes_back_under_its_id() {
+fn a_dead_node_is_reinstated_at_level_four_unless_its_name_is_taken() {
+    let mut control = created();
+    let dead = || Command::SetStanding { node: NodeId(2), standing: Standing::Dead, by: "alice".into() };
+    check(&mut control, dead(), Reply::Done);
+    assert_eq!([2, 3].map(|id| control.declared_dead_by(NodeId(id))), [Some("alice"), None]);
+    let mut old = Control { level: 3, ..control.clone() };
+    check(&mut old, Command::Reinstate(node(2)), Reply::Refused(Refusal::NeedsLevel(4)));
+    check(&mut control, Command::Reinstate(node(2)), Reply::Done);
+    assert_eq!(control.nodes()[&NodeId(2)], node(2));
+    check(&mut control, dead(), Reply::Done);
+    check(&mut control, Command::Register(NodeRecord { name: "n2".into(), ..node(9) }), Reply::Done);
+    check(&mut control, Command::Reinstate(node(2)), Reply::Refused(Refusal::NameTaken(NodeId(9))));
+}
+
+#[test]
+fn registering_or_activating_does_not_revive_a_dead_node() {
     let mut control = created();
     let standing = |standing| Command::SetStanding { node: NodeId(2), standing, by: "grace".into() };
     check(&mut control, standing(Standing::Dead), Reply::Done);

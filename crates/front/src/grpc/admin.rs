@@ -196,6 +196,16 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         Ok(Response::new(v1::SetStandingResponse {}))
     }
 
+    async fn force_dead(
+        &self,
+        request: tonic::Request<v1::ForceDeadRequest>,
+    ) -> Result<Response<v1::ForceDeadResponse>, Status> {
+        let by = by(&request);
+        let declared = self.admin.force_dead(&request.into_inner().member, &by).await;
+        declared.map_err(|error| admin_status(&error))?;
+        Ok(Response::new(v1::ForceDeadResponse {}))
+    }
+
     async fn forget(
         &self,
         request: tonic::Request<v1::ForgetRequest>,

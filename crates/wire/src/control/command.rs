@@ -18,6 +18,7 @@ pub(crate) fn to_proto(command: &Command) -> storage::ControlCommand {
             nodes: nodes.iter().map(node_to_proto).collect(),
             map: Some(map_to_proto(map)),
         }),
+        Command::Reinstate(record) => Proto::Reinstate(node_to_proto(record)),
         Command::Register(record) => Proto::Register(node_to_proto(record)),
         Command::SetStanding { node, standing, by } => Proto::SetStanding(storage::SetStanding {
             node: node.0,
@@ -46,6 +47,9 @@ pub(crate) fn to_proto(command: &Command) -> storage::ControlCommand {
 pub(crate) fn from_proto(proto: storage::ControlCommand) -> Result<Command, PartError> {
     Ok(match required(proto.command, "command")? {
         Proto::Create(create) => create_from_proto(create).map_err(|error| error.within("create"))?,
+        Proto::Reinstate(record) => {
+            Command::Reinstate(node_from_proto(record).map_err(|error| error.within("reinstate"))?)
+        }
         Proto::Register(record) => {
             Command::Register(node_from_proto(record).map_err(|error| error.within("register"))?)
         }

@@ -78,6 +78,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
             map
         }),
         record().prop_map(Command::Register),
+        record().prop_map(Command::Reinstate),
         (node(), standing(), text()).prop_map(|(node, standing, by)| Command::SetStanding {
             node,
             standing,

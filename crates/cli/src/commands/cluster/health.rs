@@ -4,6 +4,7 @@
 //! that doesn't answer is a reason of its own.
 
 mod judge;
+mod survival;
 #[cfg(test)]
 mod tests;
 
@@ -14,6 +15,8 @@ use serde_json::{Value, json};
 
 use judge::judge_alone;
 pub(in crate::commands) use judge::{Level, Reason, judge};
+use survival::Survival;
+pub(super) use survival::lacks_quorum;
 
 use super::is_alone;
 use super::names::Names;
@@ -99,7 +102,11 @@ pub(in crate::commands) fn run(args: &Args, format: Format) -> Result<Outcome, F
         let reasons = if args.this_node { judge_alone(&told) } else { judge(&told) };
         let text = match format {
             Format::Json => output::json_text(&to_json(&told, &reasons)),
-            Format::Table | Format::Svg => to_text(&told, &reasons),
+            Format::Table | Format::Svg => {
+                let intact = told.cluster.as_ref().filter(|cluster| !lacks_quorum(cluster));
+                let survives = intact.map(|cluster| Survival::of(cluster).to_text());
+                to_text(&told, &reasons) + &survives.unwrap_or_default()
+            }
         };
         Ok(Seen { text, healthy: is_healthy(&reasons), why: why(&reasons) })
     })
@@ -217,6 +224,7 @@ pub(in crate::commands) fn to_json(told: &Told, reasons: &[Reason]) -> Value {
         "ready": told.overview.ready,
         "cluster": told.cluster.as_ref().map(|cluster| &cluster.name),
         "node": told.cluster.as_ref().map(|cluster| cluster.node),
+        "survives": told.cluster.as_ref().map(Survival::of),
         "reasons": reasons_json.collect::<Vec<_>>(),
     })
 }

@@ -72,7 +72,7 @@ pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Out
 /// Has a node give up all it holds, and end.
 pub(in crate::commands) fn decommission(args: &DecommissionArgs, format: Format) -> Result<Outcome, Failure> {
     let member = &args.member;
-    check_room(member)?;
+    check_room(&cluster(&member.server, false)?, member)?;
     ask_standing(member, pb::Standing::Leaving)?;
     if args.no_wait {
         let what = "is leaving: what it holds moves to others; watch it with `leasehold members --watch`";
@@ -80,7 +80,7 @@ pub(in crate::commands) fn decommission(args: &DecommissionArgs, format: Format)
     }
     output::note("what it holds moves to others; to stop watching here stops nothing there");
     let left = |member: &pb::Member| match (member.standing(), member.replicas) {
-        (pb::Standing::Dead, _) => None,
+        (pb::Standing::Dead, 0) => None,
         (_, 0) => Some("holds nothing any more".to_owned()),
         (_, replicas) => Some(format!("holds {}", plural(count(replicas), "replica"))),
     };
@@ -89,8 +89,7 @@ pub(in crate::commands) fn decommission(args: &DecommissionArgs, format: Format)
 }
 
 /// Others must be able to take what it holds, or it would wait for ever.
-fn check_room(member: &MemberArgs) -> Result<(), Failure> {
-    let cluster = cluster(&member.server, false)?;
+pub(super) fn check_room(cluster: &pb::ClusterResponse, member: &MemberArgs) -> Result<(), Failure> {
     let others = cluster
         .members
         .iter()

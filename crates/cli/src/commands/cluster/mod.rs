@@ -47,7 +47,7 @@ pub(crate) struct MembersArgs {
 pub(crate) enum MembersChange {
     /// Let a node that was drained lead again, or keep one that is being decommissioned.
     Activate(MemberArgs),
-    /// Declare a node dead that never comes back: what it held is replaced at once. Should it come back, it ends.
+    /// Declare an unreachable node dead, so that its replicas are rebuilt now. It rejoins if it returns with its data.
     Dead(DeadArgs),
     /// Forget a node that holds nothing any more.
     Forget(MemberArgs),
@@ -68,6 +68,9 @@ pub(crate) struct DeadArgs {
     /// Declare it dead although it answers.
     #[arg(long)]
     although_it_answers: bool,
+    /// Declare it dead even if shards have no quorum without it. They stay unavailable until it returns.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     member: MemberArgs,
 }
@@ -133,13 +136,7 @@ pub(super) fn members(args: &MembersArgs, format: Format) -> Result<Outcome, Fai
             ask_standing(member, pb::Standing::Active)?;
             Ok(done(format, &member.node, "may hold replicas and lead them"))
         }
-        Some(MembersChange::Dead(DeadArgs { although_it_answers, member })) => {
-            if !although_it_answers {
-                check_silent(member)?;
-            }
-            ask_standing(member, pb::Standing::Dead)?;
-            Ok(done(format, &member.node, "is declared dead: what it held is replaced"))
-        }
+        Some(MembersChange::Dead(args)) => declare_dead(args, format),
         Some(MembersChange::Forget(member)) => {
             let request = pb::ForgetRequest { member: member.node.clone() };
             member.server.ask(request, async |client, request| client.forget(request).await)?;
@@ -171,9 +168,30 @@ fn ask_standing(member: &MemberArgs, standing: pb::Standing) -> Result<(), Failu
     member.server.ask(request, async |client, request| client.set_standing(request).await).map(drop)
 }
 
+fn declare_dead(args: &DeadArgs, format: Format) -> Result<Outcome, Failure> {
+    let member = &args.member;
+    let before = cluster(&member.server, false)?;
+    if !args.although_it_answers {
+        check_silent(&before, member)?;
+    }
+    if args.force {
+        let request = pb::ForceDeadRequest { member: member.node.clone() };
+        member.server.ask(request, async |client, request| client.force_dead(request).await)?;
+    } else {
+        ask_standing(member, pb::Standing::Dead)?;
+    }
+    let outcome = if health::lacks_quorum(&before) {
+        "no replica is rebuilt while a shard has no quorum; keep its data directory"
+    } else if life::check_room(&before, member).is_err() {
+        "its replicas are rebuilt when another node joins"
+    } else {
+        "its replicas are being rebuilt on other nodes"
+    };
+    Ok(done(format, &member.node, &format!("is declared dead: {outcome}")))
+}
+
 /// Whoever answers lives: to declare it dead is rarely what is meant.
-fn check_silent(named: &MemberArgs) -> Result<(), Failure> {
-    let cluster = cluster(&named.server, false)?;
+fn check_silent(cluster: &pb::ClusterResponse, named: &MemberArgs) -> Result<(), Failure> {
     let answers = |member: &pb::Member| {
         member.answers && (member.name == named.node || member.id.to_string() == named.node)
     };

@@ -99,6 +99,9 @@ enum NodeName {
 #[serde(deny_unknown_fields)]
 struct NewStanding {
     standing: String,
+    /// Skips the quorum check of `dead`.
+    #[serde(default)]
+    force: bool,
 }
 
 async fn lead<D: Admin>(
@@ -135,7 +138,12 @@ async fn set_standing<D: Admin>(
         let fix = r#"send {"standing": "draining"}, "leaving", "active" or "dead""#;
         let new: NewStanding = serde_json::from_slice(&body).map_err(|_| Problem::field("standing", fix))?;
         let standing = Standing::named(&new.standing).ok_or_else(|| Problem::field("standing", fix))?;
-        admin.set_standing(&member, standing, &who(&parts.extensions)).await?;
+        let by = who(&parts.extensions);
+        match (new.force, standing == Standing::Dead) {
+            (false, _) => admin.set_standing(&member, standing, &by).await?,
+            (true, true) => admin.force_dead(&member, &by).await?,
+            (true, false) => return Err(Problem::field("force", r#"it applies only to "dead"; remove it"#)),
+        }
         Ok(json(&json!({ "member": member, "standing": standing.name() })))
     };
     named(&parts.headers, work).await

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_wire::proto::leasehold::v1 as pb;
 
-use super::Told;
+use super::{Told, lacks_quorum};
 use crate::commands::cluster::names::Names;
 use crate::commands::cluster::show::{State, stalled_leave, state};
 use crate::output::plural;
@@ -112,10 +112,14 @@ fn nodes(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
         many => format!("{} do not answer", listed(many)),
     };
     let it = if away.len() == 1 { "it" } else { "them" };
-    // Nobody can be declared dead where nobody leads the group that would know.
-    let next = match control(cluster) {
-        None => format!("start {it} again; whoever never comes back: leasehold members dead {first}"),
-        Some(_) => format!("start {it} again"),
+    let active =
+        cluster.members.iter().filter(|member| member.answers && member.standing() == pb::Standing::Active);
+    let next = if lacks_quorum(cluster) {
+        format!("start {it} again with the same data: a quorum depends on it")
+    } else if active.count() < usize::try_from(cluster.replicas).unwrap_or(usize::MAX) {
+        format!("start {it} again; a node that lost its disk rejoins under the same name")
+    } else {
+        format!("start {it} again; if a node is gone for good: leasehold members dead {first}")
     };
     Some(Reason::new(Level::Ill, "nodes", says, next))
 }
@@ -197,7 +201,7 @@ fn lack_of(shard: &pb::ShardStatus, answering: &BTreeSet<u64>, replicas: u32) ->
 /// Nodes that decide by other rules than the rest.
 fn rules(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
     let apart = cluster.members.iter().filter(|member| {
-        member.answers && member.rules_version.is_some_and(|version| version != cluster.rules_version)
+        member.answers && member.rules_version.is_some_and(|version| version < cluster.rules_version)
     });
     let apart: Vec<_> = apart
         .map(|member| {
@@ -205,7 +209,7 @@ fn rules(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
         })
         .collect();
     let says = format!("version {} is in force, {}", cluster.rules_version, listed(&apart));
-    let next = "right after a change: wait a second; else: leasehold rules status on that node";
+    let next = "run `leasehold rules status` on that node";
     (!apart.is_empty()).then(|| Reason::new(Level::Ill, "rules", says, next))
 }
 

@@ -213,3 +213,42 @@ fn many_names_are_counted() {
             .ends_with("0, 0, 0, 0 and 2 more")
     );
 }
+
+/// Three voters in three zones, two of them in one region.
+fn spread() -> pb::ClusterResponse {
+    let mut cluster = three_nodes();
+    for (member, (zone, region)) in cluster.members.iter_mut().zip([("a", "eu"), ("b", "eu"), ("c", "us")]) {
+        (member.zone, member.region, member.votes) = (zone.to_owned(), region.to_owned(), true);
+    }
+    cluster
+}
+
+#[test]
+fn health_lists_the_failures_that_the_placement_survives() {
+    let mut cluster = spread();
+    assert_eq!(
+        Survival::of(&cluster).to_text(),
+        "survives the loss of: any 1 node, or any 1 zone, or region us\n\
+         can lose a quorum with the loss of: 2 nodes, or region eu\n"
+    );
+    away(&mut cluster, &[2]);
+    let expected = json!({ "nodes": 0, "zones": { "a": false, "b": false }, "regions": { "eu": false } });
+    assert_eq!(json!(Survival::of(&cluster)), expected);
+}
+
+#[test]
+fn declaring_a_node_dead_is_advised_only_if_its_replicas_can_be_rebuilt() {
+    let advised = |down: &[usize], spare_nodes: u64| {
+        let mut cluster = spread();
+        for id in 1..=spare_nodes {
+            cluster.members.push(pb::Member { id, votes: false, ..cluster.members[0].clone() });
+        }
+        away(&mut cluster, down);
+        judge(&told(|told| told.cluster = Some(cluster)))
+            .iter()
+            .any(|reason| reason.next.contains("members dead"))
+    };
+    assert!(advised(&[2], 1));
+    assert!(!advised(&[2], 0));
+    assert!(!advised(&[1, 2], 3));
+}

@@ -1,0 +1,121 @@
+//! Holds readiness back after a start until it is safe to stop the next node.
+//!
+//! Invariant: a node first becomes ready when its replicas have what their leaders had committed, and the replicas of dead
+//! nodes that can be rebuilt have been. The result is latched, so later elections and moves do not affect readiness.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_consensus::types::GroupId;
+use leasehold_control::Control;
+use leasehold_model::{NodeId, ShardId};
+use leasehold_placement::Standing;
+use tokio::time::{Instant, sleep};
+
+use super::{Inner, each_second};
+use crate::plan::GroupView;
+use crate::status::{self, Statuses};
+
+/// The pause between two checks while the node catches up.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+/// A node that takes longer to report its replicas counts as down in that check.
+const STATUS_MAX: Duration = Duration::from_secs(1);
+/// How long a shard without a quorum delays readiness. Afterwards the node serves the other shards.
+const QUORUM_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Runs until the node stops.
+pub(super) async fn watch(inner: Arc<Inner>) {
+    let Some(part) = inner.part.get() else { return };
+    let mut tick = each_second();
+    loop {
+        tick.tick().await;
+        let mut progress = Progress { me: inner.data.node(), targets: BTreeMap::new(), control_at: None };
+        while !inner.vitals.is_caught_up() && !inner.vitals.is_dead() {
+            let statuses = part.coordinator.statuses(STATUS_MAX).await;
+            let control = Arc::clone(&inner.control.borrow());
+            inner.vitals.set_caught_up(progress.check(&control, &statuses, Instant::now()));
+            sleep(CHECK_EVERY).await;
+        }
+    }
+}
+
+struct Progress {
+    me: NodeId,
+    /// Each group's commit index when it was first checked. A fixed target is reached under any load.
+    targets: BTreeMap<GroupId, u64>,
+    /// When the control group's replica had caught up.
+    control_at: Option<Instant>,
+}
+
+impl Progress {
+    /// The error says what the node is waiting for.
+    fn check(&mut self, control: &Control, statuses: &Statuses, now: Instant) -> Result<(), String> {
+        let leaders = status::of_leaders(statuses);
+        let current =
+            leaders.get(&GroupId::CONTROL).is_some_and(|view| self.follows(GroupId::CONTROL, view, statuses));
+        if !current || !control.nodes().contains_key(&self.me) || is_dead(control, self.me) {
+            return Err("this node is catching up with the control group".to_owned());
+        }
+        let waited = now.saturating_duration_since(*self.control_at.get_or_insert(now));
+        let mut behind = 0;
+        for (shard, placement) in (0..).map(ShardId).zip(&control.map().shards) {
+            let group = GroupId::of_shard(shard);
+            let may_elect = has_quorum(&placement.replicas, statuses) || waited < QUORUM_WAIT_MAX;
+            behind += usize::from(match leaders.get(&group) {
+                Some(view) => votes(view, self.me) && !self.follows(group, view, statuses),
+                None => placement.replicas.contains(&self.me) && may_elect,
+            });
+        }
+        if behind > 0 {
+            return Err(format!("this node is catching up with {behind} of its shards"));
+        }
+        let has_voter = |node: NodeId| {
+            leaders.values().any(|view| votes(view, node))
+                || control.map().shards.iter().any(|shard| shard.replicas.contains(&node))
+        };
+        match self.awaited_dead(control, statuses).find(|node| has_voter(*node)) {
+            Some(node) => Err(format!("the replicas of dead node {node} are being rebuilt")),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the local replica is in contact with the leader and has reached its target.
+    fn follows(&mut self, group: GroupId, view: &GroupView, statuses: &Statuses) -> bool {
+        let target = *self.targets.entry(group).or_insert(view.committed);
+        let mut own = statuses.get(&self.me).into_iter().flat_map(|reply| &reply.replicas);
+        own.find(|replica| replica.group == group.0).is_some_and(|replica| {
+            // A quorum needs only the log, but the shard map and the rules have to be applied.
+            let reached = if group == GroupId::CONTROL { replica.applied } else { replica.last_log };
+            replica.leader == Some(view.leader) && reached >= Some(target)
+        })
+    }
+
+    /// The dead nodes whose replacement this node waits for: its predecessors, and all others unless an outage may stall
+    /// the rebuild. None if there are too few nodes to take the replicas.
+    fn awaited_dead<'a>(
+        &self,
+        control: &'a Control,
+        statuses: &Statuses,
+    ) -> impl Iterator<Item = NodeId> + use<'a> {
+        let eligible = || control.nodes().values().filter(|node| node.member().eligible());
+        let has_room = control.layout().is_some_and(|layout| eligible().count() >= layout.replicas);
+        let no_outage = eligible().all(|node| statuses.contains_key(&node.id))
+            && control.map().shards.iter().all(|shard| has_quorum(&shard.replicas, statuses));
+        let name = control.nodes().get(&self.me).map(|node| &node.name);
+        let dead = control.nodes().values().filter(|node| node.standing == Standing::Dead);
+        dead.filter(move |node| has_room && (no_outage || Some(&node.name) == name)).map(|node| node.id)
+    }
+}
+
+fn has_quorum(replicas: &[NodeId], statuses: &Statuses) -> bool {
+    replicas.iter().filter(|node| statuses.contains_key(node)).count() * 2 > replicas.len()
+}
+
+fn votes(view: &GroupView, node: NodeId) -> bool {
+    view.voters.iter().any(|voters| voters.contains(&node))
+}
+
+pub(super) fn is_dead(control: &Control, node: NodeId) -> bool {
+    control.nodes().get(&node).is_some_and(|record| record.standing == Standing::Dead)
+}

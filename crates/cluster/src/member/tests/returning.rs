@@ -1,0 +1,102 @@
+//! Nodes that return after they were declared dead, or without their disk.
+
+use std::time::Duration;
+
+use leasehold_consensus::types::GroupId;
+use leasehold_control::{Command, Control, Reply};
+use leasehold_model::NodeId;
+use leasehold_placement::Standing;
+use tokio::time::Instant;
+
+use super::support::{SOON, healthy, member, spots, start_all, stop_all, turn, until, waits};
+use crate::Cluster;
+
+fn replicas(control: &Control, node: NodeId) -> usize {
+    control.map().loads().get(&node).copied().unwrap_or_default()
+}
+
+async fn run(node: &Cluster, command: Command) {
+    until("the command is applied", async || {
+        node.command(command.clone(), Instant::now() + SOON).await == Ok(Reply::Done)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_a_new_disk_and_address_rejoins_and_is_ready_only_when_the_next_may_stop() {
+    let _turn = turn().await;
+    let mut spots = spots(3, 1);
+    spots.iter_mut().for_each(|spot| spot.config.replace_after = Duration::from_secs(1));
+    let nodes = start_all(&spots[..3]).await;
+    healthy(&nodes).await;
+    nodes[2].0.kill().await;
+    spots[3].config.node = "n2".to_owned();
+    let rest = [nodes[0].clone(), spots[3].start().await];
+    healthy(&rest).await;
+    nodes[1].0.kill().await;
+    until("every group has a leader", async || {
+        let report = rest[0].report(false).await.unwrap();
+        report.shards.iter().chain([&report.control]).all(|group| group.leader.is_some())
+    })
+    .await;
+    stop_all(&rest).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_replaced_rejoins_but_one_that_was_removed_while_running_ends() {
+    let _turn = turn().await;
+    let spots = spots(4, 0);
+    let mut nodes = start_all(&spots).await;
+    healthy(&nodes).await;
+    let id = nodes[3].node();
+    nodes[3].0.kill().await;
+    run(&nodes[0], Command::SetStanding { node: id, standing: Standing::Dead, by: "the planner".into() })
+        .await;
+    member(&nodes[0], "its replicas are rebuilt", |control| replicas(control, id) == 0).await;
+    nodes[3] = spots[3].start().await;
+    member(&nodes[0], "it has its share", |control| replicas(control, id) == 3 && control.moves().is_empty())
+        .await;
+    healthy(&nodes).await;
+    assert_eq!(spots[3].fatal(), None);
+
+    let mut report = nodes[0].report(false).await.unwrap();
+    report.members.iter_mut().for_each(|member| member.answered = true);
+    run(&nodes[0], report.declare_dead(id, "alice")).await;
+    until("it ends", async || spots[3].fatal().is_some_and(|why| why.contains("while it was running"))).await;
+    stop_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_copy_of_a_shard_is_not_replaced_and_is_taken_back_after_a_forced_removal() {
+    let _turn = turn().await;
+    let mut spots = spots(2, 0);
+    spots.iter_mut().for_each(|spot| spot.config.replicas = 1);
+    let mut nodes = start_all(&spots).await;
+    healthy(&nodes).await;
+    let is_only_voter = async |node: &Cluster| {
+        let status = node.0.part().unwrap().runner.status(GroupId::CONTROL).await.unwrap();
+        status.serving && status.voters == [[node.node()].into()]
+    };
+    until("one node votes", async || is_only_voter(&nodes[0]).await || is_only_voter(&nodes[1]).await).await;
+    let status = nodes[0].0.part().unwrap().runner.status(GroupId::CONTROL).await.unwrap();
+    let lost = usize::from(status.voters == [[nodes[0].node()].into()]);
+    let (id, survivor) = (nodes[lost].node(), nodes[1 - lost].clone());
+    nodes[lost].0.kill().await;
+
+    let original = spots[lost].config.clone();
+    spots[lost].empty();
+    let successor = spots[lost].start().await;
+    waits(&successor, "no quorum for 2 of 4 shards").await;
+    successor.shutdown().await;
+
+    run(&survivor, survivor.report(false).await.unwrap().declare_dead(id, "alice")).await;
+    spots[lost].config = original;
+    nodes[lost] = spots[lost].start().await;
+    healthy(&nodes).await;
+    until("every shard has a leader", async || {
+        survivor.report(false).await.unwrap().shards.iter().all(|shard| shard.leader.is_some())
+    })
+    .await;
+    assert_eq!(spots[lost].fatal(), None);
+    stop_all(&nodes).await;
+}
