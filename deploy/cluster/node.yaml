@@ -9,6 +9,9 @@ admin: { listen: '0.0.0.0:7602' }
 # leasehold certs issue node NAME, on each machine its own.
 tls: { ca: /etc/leasehold/ca.pem, certificate: /etc/leasehold/node.pem, key: /etc/leasehold/node.key }
 
+# API keys, for clients without a certificate: leasehold certs key NAME. Remove this line if you use none.
+access: { api_keys: /etc/leasehold/keys }
+
 # The rules that the cluster is created with. Afterwards: leasehold rules apply FILE, on any node.
 rules: /etc/leasehold/rules.yaml
 
