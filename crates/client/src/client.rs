@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use leasehold_decide::{Active, CheckError, Decider, Engine, Host, Readiness, ResetTarget, bounds, top_keys};
+use leasehold_decide::{
+    Active, CheckError, CheckOptions, Decider, Engine, Host, Readiness, ResetTarget, Usage, bounds, top_keys,
+};
 use leasehold_identity::Credentials;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
 use leasehold_model::{Nanos, RequestId};
@@ -153,9 +155,35 @@ impl<U: Upstream> Client<U> {
         attributes: &[(&str, V)],
         cost: u64,
     ) -> Result<Answer, CheckError> {
-        let attributes: Vec<_> =
-            attributes.iter().map(|(name, value)| Attribute { name, value: value.as_ref() }).collect();
-        self.check_attributes(domain, attributes, cost).await
+        self.check_attributes(domain, borrowed(attributes), cost).await
+    }
+
+    /// Records `cost` units of usage under every matching limit, as debt if they do not fit.
+    ///
+    /// # Errors
+    /// The request is malformed, or an owner is unreachable. To retry safely, use [`Decider::check_with`] with a request id.
+    pub async fn report<V: AsRef<[u8]> + Sync>(
+        &self,
+        domain: &str,
+        attributes: &[(&str, V)],
+        cost: u64,
+    ) -> Result<Answer, CheckError> {
+        let options = CheckOptions::default().recording(Usage::Report, None);
+        self.inner.engine.check_with(&request(domain, borrowed(attributes), cost)?, options).await
+    }
+
+    /// Credits `cost` units back to every matching limit, down to zero usage.
+    ///
+    /// # Errors
+    /// The request is malformed, or an owner is unreachable. To retry safely, use [`Decider::check_with`] with a request id.
+    pub async fn refund<V: AsRef<[u8]> + Sync>(
+        &self,
+        domain: &str,
+        attributes: &[(&str, V)],
+        cost: u64,
+    ) -> Result<Answer, CheckError> {
+        let options = CheckOptions::default().recording(Usage::Refund, None).may_reset(true);
+        self.inner.engine.check_with(&request(domain, borrowed(attributes), cost)?, options).await
     }
 
     pub(crate) async fn check_attributes(
@@ -164,11 +192,7 @@ impl<U: Upstream> Client<U> {
         attributes: Vec<Attribute<'_>>,
         cost: u64,
     ) -> Result<Answer, CheckError> {
-        bounds::domain(domain)?;
-        bounds::attributes("attributes", &attributes)?;
-        let descriptor = Descriptor { attributes, cost, limit_override: None };
-        let request = Request { domain, descriptors: vec![descriptor], request_id: None };
-        self.inner.engine.check(&request, None).await
+        self.inner.engine.check(&request(domain, attributes, cost)?, None).await
     }
 
     /// The counter of requests that all have these names and values, resolved once: for a hot path.
@@ -214,6 +238,18 @@ impl<U: Upstream> Decider for Client<U> {
         self.inner.engine.check(request, budget).await
     }
 
+    async fn check_with<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> Result<Answer, CheckError> {
+        self.inner.engine.check_with(request, options).await
+    }
+
+    fn knows_domain(&self, domain: &str) -> bool {
+        self.inner.engine.knows_domain(domain)
+    }
+
     async fn reset<'a>(&'a self, target: ResetTarget<'a>) -> Result<u32, CheckError> {
         self.inner.engine.reset(target).await
     }
@@ -225,6 +261,22 @@ impl<U: Upstream> Decider for Client<U> {
     fn readiness(&self) -> Readiness {
         self.inner.engine.readiness()
     }
+}
+
+fn borrowed<'a, V: AsRef<[u8]>>(attributes: &'a [(&str, V)]) -> Vec<Attribute<'a>> {
+    attributes.iter().map(|(name, value)| Attribute { name, value: value.as_ref() }).collect()
+}
+
+/// A request with one descriptor, checked against the bounds.
+pub(crate) fn request<'a>(
+    domain: &'a str,
+    attributes: Vec<Attribute<'a>>,
+    cost: u64,
+) -> Result<Request<'a>, CheckError> {
+    bounds::domain(domain)?;
+    bounds::attributes("attributes", &attributes)?;
+    let descriptor = Descriptor { attributes, cost, limit_override: None };
+    Ok(Request { domain, descriptors: vec![descriptor], request_id: None })
 }
 
 async fn follow<U: Upstream>(

@@ -20,8 +20,8 @@ use std::time::Duration;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use leasehold_decide::headers::{self, RateLimitFields, XRateLimit};
-use leasehold_decide::{CheckError, Decider, bounds};
-use leasehold_limit::check::{self, Answer, Attribute, Descriptor, RuleAnswer, Verdict};
+use leasehold_decide::{CheckError, Decider};
+use leasehold_limit::check::{Answer, Attribute, RuleAnswer, Verdict};
 use tower_layer::Layer;
 use tower_service::Service;
 
@@ -158,11 +158,7 @@ where
 async fn decide(decider: &impl Decider, domain: &str, attributes: &Attributes) -> Result<Answer, CheckError> {
     let Attributes { named, cost } = attributes;
     let attributes: Vec<_> = named.iter().map(|(name, value)| Attribute { name, value }).collect();
-    bounds::domain(domain)?;
-    bounds::attributes("attributes", &attributes)?;
-    let descriptor = Descriptor { attributes, cost: *cost, limit_override: None };
-    let request = check::Request { domain, descriptors: vec![descriptor], request_id: None };
-    decider.check(&request, None).await
+    decider.check(&crate::client::request(domain, attributes, *cost)?, None).await
 }
 
 /// How long an admitted request waits for its turn: the longest of all shapers.

@@ -6,7 +6,8 @@ use std::time::Duration;
 use leasehold_limit::check::Source;
 use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Scope};
 use leasehold_limit::{Decision, Share};
-use leasehold_shard::{Acquire, Batch, LimitSpec, Reply};
+use leasehold_model::{Key, ShardId};
+use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use tokio::time::Instant;
 
 /// Decides commands in one order, and answers.
@@ -45,6 +46,18 @@ pub trait Authority: Send + Sync + 'static {
     fn stand_in(&self, acquire: &Acquire, limits: &[LimitSpec], terms: &[Terms]) -> Vec<Option<Decision>> {
         let _ = (acquire, limits, terms);
         Vec::new()
+    }
+
+    /// The shard of a counter. Counters of one shard share a circuit breaker.
+    fn shard(&self, key: Key) -> ShardId {
+        let _ = key;
+        ShardId(0)
+    }
+
+    /// Whether a lease or a cached denial decides a demand whose circuit breaker is open. If not, it is left undecided.
+    fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], terms: &[Terms]) -> bool {
+        let _ = (demand, limits, terms);
+        false
     }
 
     /// Why traffic should not come here although the doors are open and the rules are known.

@@ -11,7 +11,8 @@ use crate::CheckError;
 
 /// Attributes of one descriptor: matching looks through all of them for each rule. More: refused as invalid.
 pub const ATTRIBUTES_MAX: usize = 64;
-/// Bytes of an attribute's value, enough for a long URL. Longer: refused as invalid, never cut (two values could become one).
+/// Bytes of an attribute's value that every release accepts. Longer values are counted too, up to the size of a message:
+/// end users choose them, and an error could let their request pass.
 pub const ATTRIBUTE_VALUE_BYTES_MAX: usize = 4096;
 /// Descriptors of one request, which is charged as a whole. More: refused as invalid.
 pub const DESCRIPTORS_MAX: usize = 32;
@@ -43,24 +44,19 @@ pub fn request_id(text: &str) -> Result<(), CheckError> {
 /// Checks the attributes of one descriptor; `path` is how the caller knows their list, such as `attributes`.
 ///
 /// # Errors
-/// [`CheckError::Invalid`] for the first attribute that is nameless or too long, or when there are too many.
+/// [`CheckError::Invalid`] for the first name that is empty or too long, or when there are too many.
 pub fn attributes(path: impl fmt::Display, attributes: &[Attribute<'_>]) -> Result<(), CheckError> {
     if attributes.len() > ATTRIBUTES_MAX {
         return at_most(path.to_string(), attributes.len(), ATTRIBUTES_MAX, "attributes");
     }
     for (index, attribute) in attributes.iter().enumerate() {
-        let (name, value) = (attribute.name.len(), attribute.value.len());
+        let name = attribute.name.len();
         if name == 0 {
             return Err(invalid(format!("{path}[{index}]"), "its name is empty; give it a name"));
         }
         if name > ATTRIBUTE_NAME_BYTES_MAX {
             let field = format!("{path}[{index}]");
             return at_most(field, name, ATTRIBUTE_NAME_BYTES_MAX, "bytes in its name");
-        }
-        if value > ATTRIBUTE_VALUE_BYTES_MAX {
-            // The name is the rules' own and short; the value may be a secret and is not repeated.
-            let field = format!("{path}[{index}] ({:?})", attribute.name);
-            return at_most(field, value, ATTRIBUTE_VALUE_BYTES_MAX, "bytes in its value");
         }
     }
     Ok(())

@@ -8,6 +8,18 @@ use tokio::time::Instant;
 use crate::engine::overloaded;
 use crate::{CheckError, ProposeError};
 
+/// Timers fire up to a millisecond late, and the answer has yet to be written.
+const MARGIN_MIN: Duration = Duration::from_millis(3);
+/// Enough for a round trip within a region and a pause of the scheduler.
+const MARGIN_MAX: Duration = Duration::from_millis(100);
+
+/// The part of a caller's timeout that a decision may take. The rest is for the way here and back: a quarter, from 3 to
+/// 100 ms, and never more than half.
+#[must_use]
+pub fn less_margin(timeout: Duration) -> Duration {
+    timeout - (timeout / 4).clamp(MARGIN_MIN, MARGIN_MAX).min(timeout / 2)
+}
+
 /// Until when the caller waits. `None`: as long as it takes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline(pub(crate) Option<Instant>);
@@ -26,6 +38,10 @@ impl Deadline {
     pub(crate) fn within(now: Instant, budget: Option<Duration>) -> Self {
         // Beyond what the clock can tell is no deadline.
         Self(budget.and_then(|budget| now.checked_add(budget)))
+    }
+
+    pub(crate) fn left(self, now: Instant) -> Duration {
+        self.0.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(now))
     }
 
     /// What an authority answers in time. Overload is an error: to let pass by it would be to let everybody pass who sends

@@ -6,6 +6,8 @@ use std::time::Duration;
 use leasehold_limit::check::{Answer, Attribute, Request};
 use leasehold_model::{Nanos, RequestId};
 
+use crate::{CheckOptions, bounds};
+
 /// Decides requests.
 pub trait Decider: Send + Sync + 'static {
     /// Decides one request within `budget` (what is left of the caller's deadline; `None` = the server's own bound).
@@ -14,6 +16,27 @@ pub trait Decider: Send + Sync + 'static {
         request: &'a Request<'a>,
         budget: Option<Duration>,
     ) -> impl Future<Output = Result<Answer, CheckError>> + Send + 'a;
+
+    /// As [`Self::check`], with the options of the API that the request arrived on. The default uses only their budget,
+    /// and refuses reports and refunds.
+    fn check_with<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> impl Future<Output = Result<Answer, CheckError>> + Send + 'a {
+        async move {
+            if !options.only_checks() {
+                return Err(bounds::invalid("cost", "this server takes no reports or refunds; send a check"));
+            }
+            self.check(request, options.budget).await
+        }
+    }
+
+    /// Whether rules are loaded for the domain. Every request in an unknown domain is allowed.
+    fn knows_domain(&self, domain: &str) -> bool {
+        let _ = domain;
+        true
+    }
 
     /// Makes counters fresh again; returns how many held anything.
     fn reset<'a>(

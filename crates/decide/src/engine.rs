@@ -3,22 +3,28 @@
 //! Invariant: what a request is charged to is charged in one acquire, or nothing is. A limit that can't be asked is
 //! answered by what is set aside for that or by its own `on_unavailable`, marked degraded and counted, never by an error.
 
-use std::sync::Arc;
+mod outage;
+
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, Verdict};
-use leasehold_limit::rules::{Rule, RuleBook};
+use leasehold_limit::rules::{Domain, Rule, RuleBook};
 use leasehold_limit::{Decision, KeySecret};
 use leasehold_model::{Key, Nanos, RequestId};
 use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply, Reset};
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
-use crate::deadline::{Asked, Deadline};
-use crate::plan::{Plan, Told};
+use self::outage::Local;
+use crate::breaker::Breaker;
+use crate::deadline::{Asked, Deadline, less_margin};
+use crate::plan::{Plan, Planner, Told};
 use crate::region::counter;
+use crate::shaping::Holds;
 use crate::{
-    Authority, CheckError, Decider, Host, Proposal, Proposed, Readiness, Region, ResetTarget, bounds,
+    Authority, CheckError, CheckOptions, Decider, Host, Proposal, Proposed, Readiness, Region, ResetTarget,
+    Usage, bounds,
 };
 
 /// How often a request is asked anew because the counters it found were dropped before it was charged. Counters are
@@ -31,12 +37,22 @@ pub struct Engine<A, H> {
     host: H,
     authority: Arc<A>,
     demands_max: usize,
+    breaker: Breaker,
+    holds: Holds,
+    local: OnceLock<Local>,
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {
     /// An engine whose requests may be charged to `demands_max` counters each; more are refused as invalid.
     pub const fn new(host: H, authority: Arc<A>, demands_max: usize) -> Self {
-        Self { host, authority, demands_max }
+        Self {
+            host,
+            authority,
+            demands_max,
+            breaker: Breaker::new(),
+            holds: Holds::new(),
+            local: OnceLock::new(),
+        }
     }
 
     /// What it decides in.
@@ -51,10 +67,18 @@ impl<A: Authority, H: Host> Engine<A, H> {
 }
 
 impl<A: Authority, H: Host> Decider for Engine<A, H> {
-    async fn check<'a>(
+    fn check<'a>(
         &'a self,
         request: &'a Request<'a>,
         budget: Option<Duration>,
+    ) -> impl Future<Output = Result<Answer, CheckError>> + Send + 'a {
+        self.check_with(request, CheckOptions::within(budget))
+    }
+
+    async fn check_with<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
     ) -> Result<Answer, CheckError> {
         let span = leasehold_observe::child!(
             "decide",
@@ -63,16 +87,23 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
             leasehold.degraded = tracing::field::Empty,
             leasehold.limits = tracing::field::Empty,
         );
-        let decided = self.decide(request, budget).instrument(span.clone()).await;
+        let decided = self.decide(request, &options).instrument(span.clone()).await;
         if !span.is_none() {
             self.note(&span, request, &decided);
         }
         decided
     }
 
+    fn knows_domain(&self, domain: &str) -> bool {
+        self.host.active().is_some_and(|active| active.book.domains.contains_key(domain))
+    }
+
     async fn reset<'a>(&'a self, target: ResetTarget<'a>) -> Result<u32, CheckError> {
         let active = self.host.active().ok_or_else(|| self.without_rules())?;
         let keys = reset_keys(&active.book, active.region.as_ref(), target)?;
+        if let Some(local) = self.local.get() {
+            keys.iter().for_each(|&key| local.counters.forget(key));
+        }
         let deadline = Deadline::within(Instant::now(), self.authority.patience());
         let batch = Batch { commands: vec![Command::Reset(Reset { keys })], ..Batch::default() };
         let proposal = Proposal { batch, terms: Vec::new() };
@@ -103,37 +134,28 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {
-    async fn decide(&self, request: &Request<'_>, budget: Option<Duration>) -> Result<Answer, CheckError> {
+    async fn decide(&self, request: &Request<'_>, options: &CheckOptions<'_>) -> Result<Answer, CheckError> {
         let started = Instant::now();
         let active = self.host.active().ok_or_else(|| self.without_rules())?;
-        let deadline = Deadline::within(started, budget.or_else(|| self.authority.patience()));
-        let planned = || Plan::new(&active.book, active.region.as_ref(), request, self.demands_max);
-        let mut plan = planned()?;
-        let mut settled = self.settle(&mut plan, request.request_id, deadline).await?;
-        let mut rounds = 0;
-        while settled == Settled::KeysFull {
-            self.host.full(request.domain);
-            rounds += 1;
-            if rounds > ROUNDS_MAX {
-                return Err(overloaded("the domain holds as many counters as it may"));
-            }
-            plan = planned()?;
-            self.leave_out_what_has_no_room(&mut plan, deadline).await?;
-            settled = self.settle(&mut plan, request.request_id, deadline).await?;
+        if options.rule.is_some() {
+            domain_with(&active.book, request.domain, options.rule)?;
         }
-        if settled == Settled::Unreached && plan.sets_aside() {
-            // What was asked went with the asking.
-            plan = planned()?;
-            let stands_in = self.authority.stand_in(&plan.as_asked(), plan.limits(), plan.terms());
-            plan.stood_in(&stands_in);
-        }
-        let answer = plan.into_answer();
+        let hold_timeout = options.proxy_timeout.map(less_margin);
+        let planner = Planner {
+            book: &active.book,
+            region: active.region.as_ref(),
+            request,
+            options,
+            wait_max: hold_timeout.map(|timeout| nanos(self.holds.wait_max(timeout))),
+            demands_max: self.demands_max,
+        };
+        let answer = self.answer(&planner, started).await?;
         if answer.matched().next().is_none() {
             self.host.unmatched(active.book.domains.contains_key(request.domain));
         }
-        // A peek is a look, not a decision.
-        if request.descriptors.iter().any(|descriptor| descriptor.cost > 0) {
-            self.host.decided(&active.meters, &answer, since(started));
+        // Peeks, reports and refunds are no decisions.
+        if options.usage.is_none() && request.descriptors.iter().any(|descriptor| descriptor.cost > 0) {
+            self.host.decided(&active.meters, &answer, nanos(started.elapsed()));
             self.host.asked(&active, request, &answer);
         }
         tracing::trace!(
@@ -144,12 +166,81 @@ impl<A: Authority, H: Host> Engine<A, H> {
             matched = answer.matched().count(),
             "decided"
         );
+        if let Some(timeout) = hold_timeout {
+            self.holds.hold(&answer, started, timeout).await;
+        }
         Ok(answer)
+    }
+
+    /// Asks the owners that can be reached, and decides the other limits as their rules declare.
+    async fn answer(&self, planner: &Planner<'_>, started: Instant) -> Result<Answer, CheckError> {
+        let options = planner.options;
+        let timeout = options.budget.map(less_margin).or_else(|| self.authority.patience());
+        let deadline = Deadline::within(started, timeout);
+        let mut plan = planner.plan()?;
+        let down = self.known_down(planner, &plan, deadline);
+        let settled = if down.is_empty() {
+            self.settle_within_bounds(&mut plan, || planner.plan(), planner, deadline).await
+        } else if down.len() == plan.demands().len() {
+            Ok(Settled::Unreached)
+        } else {
+            // Boxed, so that the future of a healthy request does not carry its size.
+            Box::pin(self.settle_around(planner, &mut plan, &down, deadline)).await
+        };
+        match settled {
+            Ok(Settled::Done | Settled::KeysFull) => {}
+            Ok(Settled::Unreached) => {
+                plan = self.without_owners(planner)?;
+                self.suspect(&plan, started, deadline);
+            }
+            // A proxy may fail open on the error, whatever the rules declare.
+            Err(CheckError::Overloaded { .. }) if options.proxy_timeout.is_some() => {
+                plan = self.without_owners(planner)?;
+            }
+            Err(error) => return Err(error),
+        }
+        if options.usage.is_some() && plan.is_unrecorded() {
+            return Err(overloaded("the usage may not have been recorded; retry with the same request_id"));
+        }
+        if plan.has_local() {
+            let local = self.local();
+            plan.settle_locally(&local.counters, local.stamp(started), local.stamp(Instant::now()));
+        }
+        let answer = plan.into_answer();
+        match settled {
+            Err(error) if answer.verdict == Verdict::Allowed => Err(error),
+            Ok(_) | Err(_) => Ok(answer),
+        }
+    }
+
+    /// Settles `plan`. If the domain has no room for a new counter, settles a `rebuilt` one without those that need it.
+    async fn settle_within_bounds(
+        &self,
+        plan: &mut Plan,
+        rebuilt: impl Fn() -> Result<Plan, CheckError>,
+        planner: &Planner<'_>,
+        deadline: Deadline,
+    ) -> Result<Settled, CheckError> {
+        let id = planner.request.request_id.map(|id| scoped(id, planner.options.usage));
+        let mut rounds = 0;
+        loop {
+            let settled = self.settle(plan, id, deadline).await?;
+            if settled != Settled::KeysFull {
+                return Ok(settled);
+            }
+            self.host.full(planner.request.domain);
+            rounds += 1;
+            if rounds > ROUNDS_MAX {
+                return Err(overloaded("the domain holds as many counters as it may"));
+            }
+            *plan = rebuilt()?;
+            self.leave_out_what_has_no_room(plan, deadline).await?;
+        }
     }
 
     /// What a trace says of a decision. A domain is told only where there are rules of it: its name may be anything else.
     fn note(&self, span: &Span, request: &Request<'_>, decided: &Result<Answer, CheckError>) {
-        if self.host.active().is_some_and(|active| active.book.domains.contains_key(request.domain)) {
+        if self.knows_domain(request.domain) {
             span.record("leasehold.domain", request.domain);
         }
         let verdict = match decided {
@@ -188,7 +279,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if plan.demands().is_empty() {
             return Ok(Settled::Done);
         }
-        if plan.is_refused() || plan.only_peeks() {
+        if plan.only_peeks() || (plan.is_refused() && !plan.keep_unconditional()) {
             return self.look(plan, deadline).await;
         }
         self.take(plan, id, deadline).await
@@ -218,7 +309,13 @@ impl<A: Authority, H: Host> Engine<A, H> {
         id: Option<RequestId>,
         deadline: Deadline,
     ) -> Result<Settled, CheckError> {
+        let needs_options = plan.limits().iter().any(|spec| spec.limit.needs_options());
         match deadline.keep(self.authority.propose(plan.take_proposal(id), deadline.0)).await? {
+            Asked::Answered(Proposed { reply: Reply::Refused(Refusal::Malformed), .. }) if needs_options => {
+                Err(overloaded(
+                    "this request needs feature level 4; upgrade all nodes and run `leasehold feature-level raise`",
+                ))
+            }
             Asked::Answered(proposed) => settle_by(plan, proposed),
             Asked::Unreached => Ok(Settled::Unreached),
             Asked::Late => Ok(Settled::Done),
@@ -327,13 +424,36 @@ fn settle_by(plan: &mut Plan, Proposed { reply, sources }: Proposed) -> Result<S
     Ok(Settled::Done)
 }
 
-/// Time since then, as far as it can be told.
-fn since(started: Instant) -> Nanos {
-    Nanos(u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX))
+/// Saturates after 584 years.
+pub(crate) fn nanos(duration: Duration) -> Nanos {
+    Nanos(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX))
+}
+
+/// Keeps a check, a report and a refund under one request id apart.
+const fn scoped(id: RequestId, usage: Option<Usage>) -> RequestId {
+    let salt = match usage {
+        None => 0,
+        Some(Usage::Report) => u128::from_be_bytes(*b"leasehold-report"),
+        Some(Usage::Refund) => u128::from_be_bytes(*b"leasehold-refund"),
+    };
+    RequestId { session: id.session ^ salt, ..id }
 }
 
 pub(crate) fn overloaded(reason: impl ToString) -> CheckError {
     CheckError::Overloaded { reason: reason.to_string(), retry_after: RETRY_UNDECIDED }
+}
+
+/// The domain, which must have the named rule.
+fn domain_with<'a>(book: &'a RuleBook, domain: &str, rule: Option<&str>) -> Result<&'a Domain, CheckError> {
+    let Some(domain) = book.domains.get(domain) else {
+        return Err(bounds::invalid("domain", "no rules are loaded for it"));
+    };
+    if let Some(name) = rule
+        && !domain.rules.iter().any(|rule| *rule.name == *name)
+    {
+        return Err(bounds::invalid("rule", "the domain has no rule of this name"));
+    }
+    Ok(domain)
 }
 
 fn reset_keys(
@@ -341,14 +461,7 @@ fn reset_keys(
     region: Option<&Region>,
     target: ResetTarget<'_>,
 ) -> Result<Vec<Key>, CheckError> {
-    let Some(domain) = book.domains.get(target.domain) else {
-        return Err(bounds::invalid("domain", "no rules are loaded for it"));
-    };
-    if let Some(name) = target.rule
-        && !domain.rules.iter().any(|rule| *rule.name == *name)
-    {
-        return Err(bounds::invalid("rule", "the domain has no rule of this name"));
-    }
+    let domain = domain_with(book, target.domain, target.rule)?;
     let named = |rule: &&Arc<Rule>| target.rule.is_none_or(|name| *rule.name == *name);
     let matched = domain.rules.iter().filter(named).filter_map(|rule| Rule::matched(rule, target.attributes));
     Ok(matched.filter_map(|matched| Some(counter(region, &matched.rule, matched.key?))).collect())

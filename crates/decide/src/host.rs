@@ -1,11 +1,13 @@
 //! What an engine needs of the process that it decides in: the rules in force, and somebody who counts.
 
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use leasehold_limit::check::{Answer, Request};
 use leasehold_limit::rules::{Matched, RuleBook};
-use leasehold_model::{Key, Nanos};
+use leasehold_model::{Key, Nanos, WallTime};
 
+use crate::engine::nanos;
 use crate::{Readiness, Region, region};
 
 /// The process around an engine. It is on the way of every request: what takes longer than a few atomics is done when the
@@ -19,6 +21,18 @@ pub trait Host: Send + Sync + 'static {
 
     /// Whether traffic should come here, whatever the authority says.
     fn readiness(&self) -> Readiness;
+
+    /// Whether `book` names counters differently from their owners, so that no owner may be asked under it.
+    fn is_offline(&self, book: &RuleBook) -> bool {
+        let _ = book;
+        false
+    }
+
+    /// The wall clock. It is read once, to align the windows of `best_effort` counters.
+    #[expect(clippy::disallowed_methods, reason = "read once, so a later step changes nothing")]
+    fn wall(&self) -> WallTime {
+        WallTime(nanos(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()).0)
+    }
 
     /// Counts one decided request, peeks aside.
     fn decided(&self, meters: &Self::Meters, answer: &Answer, took: Nanos);

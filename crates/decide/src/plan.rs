@@ -1,25 +1,23 @@
 //! What one request asks of which counters, and what came of it. Pure: rules in, demands out, decisions in, answer out.
 
-use std::collections::BTreeMap;
+mod build;
+mod fallback;
+
 use std::mem;
 use std::sync::Arc;
 
-use leasehold_limit::check::{
-    Answer, Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source, Verdict,
-};
-use leasehold_limit::rules::{EDGES_DEFAULT, Lease, Matched, OnUnavailable, Rule, RuleBook, Scope};
-use leasehold_limit::{Ask, Decision, Limit, RuleKeys};
+use leasehold_limit::check::{Answer, DescriptorAnswer, Outcome, RuleAnswer, Source, Verdict};
+use leasehold_limit::rules::{OnUnavailable, Rule};
+use leasehold_limit::{Ask, Decision};
 use leasehold_model::{Nanos, RequestId, RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec};
 
-use crate::region::counter;
-use crate::{CheckError, Proposal, Region, Terms, bounds};
-
-/// Stands for the rule in the keys of overridden descriptors. No rule file can spell it, so no rule's counters are theirs.
-const OVERRIDE_KEYS: &str = "\0override";
+use crate::best_effort::LocalDemand;
+use crate::{Proposal, Terms};
+pub(crate) use build::Planner;
 
 /// One request on its way to an answer.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// Outcomes are `Unavailable` until the counter has answered.
     descriptors: Vec<DescriptorAnswer>,
@@ -29,6 +27,12 @@ pub(crate) struct Plan {
     demands: Vec<Demand>,
     /// Where each demand's outcome goes.
     slots: Vec<Slot>,
+    /// Matches without a demand of their own, each with the earlier match on the same counter whose outcome it shows.
+    repeats: Vec<(Slot, Slot)>,
+    /// The demands of `best_effort` rules.
+    local: Vec<(Slot, LocalDemand)>,
+    /// A local counter refuses the request, which no outcome shows yet.
+    refused: bool,
     version: RulesVersion,
     since: Stamp,
 }
@@ -59,7 +63,7 @@ impl Told {
 }
 
 /// The place of one demand in the answer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Slot {
     descriptor: usize,
     /// Among the descriptor's rules.
@@ -67,82 +71,13 @@ struct Slot {
     peek: bool,
 }
 
+impl Slot {
+    const fn position(self) -> (usize, usize) {
+        (self.descriptor, self.place)
+    }
+}
+
 impl Plan {
-    /// Every rule that matches any descriptor, with the demands on its counters.
-    ///
-    /// # Errors
-    /// The request asks more counters than `demands_max`.
-    pub(crate) fn new(
-        book: &RuleBook,
-        region: Option<&Region>,
-        request: &Request<'_>,
-        demands_max: usize,
-    ) -> Result<Self, CheckError> {
-        let mut plan = Self {
-            descriptors: Vec::with_capacity(request.descriptors.len()),
-            limits: Vec::new(),
-            terms: Vec::new(),
-            demands: Vec::new(),
-            slots: Vec::new(),
-            version: book.version,
-            since: book.since,
-        };
-        for descriptor in &request.descriptors {
-            let matched = match &descriptor.limit_override {
-                None => book.matching(request.domain, &descriptor.attributes).unwrap_or_default(),
-                Some(limit) => overridden(book, request.domain, descriptor, limit),
-            };
-            plan.add(matched, region, Ask::exactly(descriptor.cost));
-        }
-        bounds::at_most("descriptors", plan.demands.len(), demands_max, "counters")?;
-        Ok(plan)
-    }
-
-    fn add(&mut self, matched: Vec<Matched>, region: Option<&Region>, ask: Ask) {
-        let descriptor = self.descriptors.len();
-        self.limits.reserve(matched.len());
-        self.terms.reserve(matched.len());
-        self.demands.reserve(matched.len());
-        self.slots.reserve(matched.len());
-        let mut answered = Vec::with_capacity(matched.len());
-        for matched in matched {
-            let outcome = match matched.key {
-                None => Outcome::Unidentified,
-                Some(key) => {
-                    let key = counter(region, &matched.rule, key);
-                    let limit = self.limit(&matched);
-                    self.demands.push(Demand { key, limit, ask, shadow: matched.rule.shadow });
-                    self.slots.push(Slot { descriptor, place: answered.len(), peek: ask.is_peek() });
-                    Outcome::Unavailable
-                }
-            };
-            let Matched { rule, limit, .. } = matched;
-            answered.push(RuleAnswer { rule, limit, outcome, source: Source::Owner });
-        }
-        self.descriptors.push(DescriptorAnswer { matched: answered });
-    }
-
-    /// The place in the batch of the limit that its owner decides by. Few enough to look at all; those equal in numbers and
-    /// terms are one, as a batch carries each once.
-    fn limit(&mut self, matched: &Matched) -> u32 {
-        let (rule, limit, terms) = (&matched.rule, matched.owner(), Terms::of(matched));
-        let same = |(spec, of): (&LimitSpec, &Terms)| {
-            *of == terms && spec.tenant == rule.tenant && spec.limit == **limit
-        };
-        let place = self.limits.iter().zip(&self.terms).position(same).unwrap_or_else(|| {
-            self.terms.push(terms);
-            let limit = Limit::clone(limit);
-            self.limits.push(LimitSpec {
-                tenant: rule.tenant,
-                version: self.version,
-                since: self.since,
-                limit,
-            });
-            self.limits.len() - 1
-        });
-        u32::try_from(place).expect("a request has far fewer limits")
-    }
-
     pub(crate) fn limits(&self) -> &[LimitSpec] {
         &self.limits
     }
@@ -162,10 +97,40 @@ impl Plan {
 
     /// Whether it is refused whatever the counters still to be asked say.
     pub(crate) fn is_refused(&self) -> bool {
-        self.descriptors.iter().enumerate().any(|(descriptor, answer)| {
-            let asked =
-                |place| self.slots.iter().any(|slot| (slot.descriptor, slot.place) == (descriptor, place));
-            answer.matched.iter().enumerate().any(|(place, answer)| answer.violated() && !asked(place))
+        let is_pending = |position| self.slots.iter().any(|slot| slot.position() == position);
+        self.refused || self.answers().any(|(position, answer)| answer.violated() && !is_pending(position))
+    }
+
+    /// Whether no outcome so far refuses it.
+    pub(crate) fn is_admitted(&self) -> bool {
+        !self.refused && !self.answers().any(|(_, answer)| answer.violated())
+    }
+
+    /// Refuses it before its owners are asked, so that they charge nothing.
+    pub(crate) const fn refuse(&mut self) {
+        self.refused = true;
+    }
+
+    /// Of a refused request, leaves only what is recorded regardless: the other demands become peeks. Changes nothing and
+    /// returns false if there is no such demand.
+    pub(crate) fn keep_unconditional(&mut self) -> bool {
+        let is_kept = |demand: &Demand| demand.operation(&self.limits).is_unconditional();
+        let any = self.demands.iter().any(is_kept);
+        for (demand, slot) in self.demands.iter_mut().zip(&mut self.slots) {
+            if any && !is_kept(demand) {
+                (demand.ask, slot.peek) = (Ask::PEEK, true);
+            }
+        }
+        any
+    }
+
+    /// Every match with its position, repeats aside.
+    fn answers(&self) -> impl Iterator<Item = ((usize, usize), &RuleAnswer)> {
+        let all = self.descriptors.iter().enumerate().flat_map(|(descriptor, answer)| {
+            answer.matched.iter().enumerate().map(move |(place, answer)| ((descriptor, place), answer))
+        });
+        all.filter(|(position, _)| {
+            self.repeats.binary_search_by_key(position, |(slot, _)| slot.position()).is_err()
         })
     }
 
@@ -279,26 +244,6 @@ impl Plan {
         }
     }
 
-    /// Whether anything may be set aside for the limits that have not been asked.
-    pub(crate) fn sets_aside(&self) -> bool {
-        let unasked = |answer: &&RuleAnswer| answer.outcome == Outcome::Unavailable;
-        let mut answers = self.descriptors.iter().flat_map(|descriptor| &descriptor.matched).filter(unasked);
-        answers.any(|answer| answer.rule.sets_aside())
-    }
-
-    /// Notes what stands in for counters that could not be asked, a demand each, where the rule has something set aside.
-    pub(crate) fn stood_in(&mut self, decisions: &[Option<Decision>]) {
-        for (index, decision) in decisions.iter().enumerate().take(self.slots.len()) {
-            let answer = self.answer_mut(index);
-            if let Some(decision) = decision
-                && answer.rule.sets_aside()
-            {
-                answer.outcome = Outcome::Decided(*decision);
-                answer.source = Source::Fallback;
-            }
-        }
-    }
-
     fn show_as_shadow(&mut self, shadow: bool) {
         for index in 0..self.slots.len() {
             let answer = self.answer_mut(index);
@@ -309,62 +254,39 @@ impl Plan {
     }
 
     fn answer(&self, index: usize) -> &RuleAnswer {
-        let Slot { descriptor, place, .. } = self.slots[index];
-        &self.descriptors[descriptor].matched[place]
+        self.at(self.slots[index])
     }
 
     fn answer_mut(&mut self, index: usize) -> &mut RuleAnswer {
-        let Slot { descriptor, place, .. } = self.slots[index];
-        &mut self.descriptors[descriptor].matched[place]
+        self.at_mut(self.slots[index])
     }
 
-    pub(crate) fn into_answer(self) -> Answer {
-        let mut verdict = Verdict::Allowed;
+    fn at(&self, slot: Slot) -> &RuleAnswer {
+        &self.descriptors[slot.descriptor].matched[slot.place]
+    }
+
+    fn at_mut(&mut self, slot: Slot) -> &mut RuleAnswer {
+        &mut self.descriptors[slot.descriptor].matched[slot.place]
+    }
+
+    pub(crate) fn into_answer(mut self) -> Answer {
+        for (repeat, first) in mem::take(&mut self.repeats) {
+            *self.at_mut(repeat) = self.at(first).clone();
+        }
+        // Rules in quota mode are alternatives: they refuse only when all of them do.
+        let has_quota = self.answers().any(|(_, answer)| answer.rule.quota_mode() && !answer.violated());
+        // A local counter may have refilled since it refused, but the other limits were not charged.
+        let mut verdict = if self.refused { Verdict::OverLimit } else { Verdict::Allowed };
         let mut degraded = false;
-        for answer in self.descriptors.iter().flat_map(|descriptor| &descriptor.matched) {
+        for (_, answer) in self.answers() {
             let unavailable = answer.outcome == Outcome::Unavailable;
             degraded |= answer.degraded();
             // A limit that is known to be exceeded says more than one that can't be asked.
-            if answer.violated() && verdict != Verdict::OverLimit {
+            if answer.violated() && verdict != Verdict::OverLimit && !(has_quota && answer.rule.quota_mode())
+            {
                 verdict = if unavailable { Verdict::Unavailable } else { Verdict::OverLimit };
             }
         }
         Answer { verdict, descriptors: self.descriptors, degraded, rules_version: self.version }
     }
-}
-
-/// The numbers that came with a descriptor, as a nameless rule of its own that replaces the domain's. Counters of one
-/// period are no counters of another.
-///
-/// Only in a domain that has rules: else callers could open tenants, each with its own share of counters, at will.
-fn overridden(book: &RuleBook, domain: &str, descriptor: &Descriptor<'_>, limit: &Limit) -> Vec<Matched> {
-    let Some(domain) = book.domains.get(domain) else { return Vec::new() };
-    let keys = RuleKeys::new(&domain.secret, OVERRIDE_KEYS);
-    let mut key = keys.start();
-    key.push(Some(&limit.period().0.to_le_bytes()));
-    for attribute in &descriptor.attributes {
-        key.push(Some(attribute.name.as_bytes()));
-        key.push(Some(attribute.value));
-    }
-    let limit = Arc::new(limit.clone());
-    let rule = Rule {
-        name: Arc::from(""),
-        domain: Arc::clone(&domain.name),
-        tenant: domain.secret.tenant(),
-        when: Vec::new(),
-        per: Vec::new(),
-        limit: Arc::clone(&limit),
-        overrides: BTreeMap::new(),
-        keys,
-        lease: Lease::Never,
-        max_overshoot_ppm: 0,
-        local_share_ppm: 0,
-        edges: EDGES_DEFAULT,
-        escrow: None,
-        scope: Scope::Global,
-        on_unavailable: OnUnavailable::Allow,
-        shadow: false,
-        options: domain.override_options(),
-    };
-    vec![Matched { rule: Arc::new(rule), limit, escrow: None, key: Some(key.finish()) }]
 }

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_decide::{CheckError, Decider, Engine, Host, Readiness, ResetTarget, TopKeys};
+use leasehold_decide::{CheckError, CheckOptions, Decider, Engine, Host, Readiness, ResetTarget, TopKeys};
 use leasehold_limit::check::{Answer, Request};
 use leasehold_model::{BootTime, Nanos, RequestId};
 use leasehold_service::{EventLog, Fullness, Gate, TrafficLog};
@@ -122,6 +122,18 @@ impl<A: NodeAuthority> Decider for Core<A> {
         budget: Option<Duration>,
     ) -> impl Future<Output = Result<Answer, CheckError>> + Send + 'a {
         self.engine.check(request, budget)
+    }
+
+    fn check_with<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> impl Future<Output = Result<Answer, CheckError>> + Send + 'a {
+        self.engine.check_with(request, options)
+    }
+
+    fn knows_domain(&self, domain: &str) -> bool {
+        self.engine.knows_domain(domain)
     }
 
     fn reset<'a>(

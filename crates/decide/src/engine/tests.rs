@@ -1,6 +1,8 @@
 //! From a request to its answer, without a network.
 
 mod failing;
+mod options;
+mod outage;
 mod room;
 mod standing_in;
 mod support;

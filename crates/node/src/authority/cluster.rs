@@ -7,12 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use leasehold_client::{AuthoritySettings, LeaseAuthority};
 use leasehold_cluster::{Cluster, Count, Lent, Question, Told, Unanswered};
-use leasehold_decide::{Authority, Proposal, ProposeError, Proposed, Terms};
+use leasehold_decide::{Authority, Proposal, ProposeError, Proposed, Terms, less_margin};
 use leasehold_front::AdminError;
 use leasehold_lease::EdgeId;
 use leasehold_limit::Decision;
-use leasehold_model::{ShardId, TenantId};
-use leasehold_shard::{Acquire, Batch, LeaseNumbers, LimitSpec, Reply};
+use leasehold_model::{Key, ShardId, TenantId};
+use leasehold_shard::{Acquire, Batch, Demand, LeaseNumbers, LimitSpec, Reply};
 use leasehold_wire::peer::LeaseFlow;
 use tokio::time::Instant;
 
@@ -37,7 +37,7 @@ pub(crate) struct ClusterAuthority {
 impl ClusterAuthority {
     /// Of a node whose requests may take `request_timeout`.
     pub(crate) fn new(cluster: Cluster, request_timeout: Duration) -> Self {
-        Self { cluster, patience: request_timeout.min(PATIENCE_MAX), leases: None }
+        Self { cluster, patience: less_margin(request_timeout).min(PATIENCE_MAX), leases: None }
     }
 
     /// One that holds leases, as `edge`: a number drawn for this life of the process.
@@ -112,6 +112,14 @@ impl Authority for ClusterAuthority {
     fn stand_in(&self, acquire: &Acquire, limits: &[LimitSpec], terms: &[Terms]) -> Vec<Option<Decision>> {
         let leases = self.leases.as_ref();
         leases.map_or_else(Vec::new, |leases| leases.stand_in(acquire, limits, terms))
+    }
+
+    fn shard(&self, key: Key) -> ShardId {
+        self.cluster.shards().map_or(ShardId(0), |shards| shards.of(key))
+    }
+
+    fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], terms: &[Terms]) -> bool {
+        self.leases.as_ref().is_some_and(|leases| leases.decides_locally(demand, limits, terms))
     }
 
     fn health(&self) -> Result<(), String> {

@@ -79,3 +79,14 @@ async fn nothing_is_charged_for_a_caller_whose_deadline_has_passed() {
     let in_time = engine.check(&request(&[("user", "u")], 1), Some(Duration::MAX)).await.expect("an answer");
     assert_eq!((in_time.degraded, remaining(&in_time)), (false, vec![Some(9)]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn overload_is_no_error_for_a_proxy_if_a_rule_fails_closed() {
+    for (on_unavailable, verdict) in [("allow", None), ("deny", Some(Verdict::Unavailable))] {
+        let engine =
+            engine_on(Failing(ProposeError::Overloaded("too many")), &everybody_and_users(on_unavailable));
+        let options = CheckOptions::default().for_proxy(Duration::from_millis(20));
+        let answered = engine.check_with(&request(&[("user", "u")], 1), options).await;
+        assert_eq!(answered.ok().map(|answer| answer.verdict), verdict);
+    }
+}

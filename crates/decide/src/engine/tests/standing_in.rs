@@ -52,10 +52,11 @@ impl Authority for CutOff {
         });
         let decided = acquire.demands.iter().map(|demand| {
             let allowed = fits(demand.ask.min.max(1));
+            let granted = if pass && allowed { demand.ask.max } else { 0 };
             terms(demand.limit).sets_aside().then_some(Decision {
                 allowed,
-                granted: if pass && allowed { demand.ask.max } else { 0 },
-                remaining: 0,
+                granted,
+                remaining: self.units - *taken - granted,
                 retry_after: (!allowed).then_some(leasehold_limit::RetryAfter::Never),
                 reset_after: Nanos::ZERO,
                 next_unit_after: Nanos::ZERO,

@@ -1,0 +1,208 @@
+//! The counters of `on_unavailable: best_effort`: what this process admitted, enforced while the owner is unreachable.
+//!
+//! Invariant: a counter holds only usage that this process saw, which is a part of the true usage, so it refuses no caller
+//! that is within its limit. Memory is bounded by forgetting the least recently used counters. Time is an argument.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::Arc;
+
+use leasehold_limit::{Algorithm, Ask, Decision, Limit, Operation, Out, State};
+use leasehold_model::{Key, Stamp};
+use parking_lot::{Mutex, MutexGuard};
+
+/// Locks that the counters are spread over. It also keeps a generation small enough to drop within a request.
+const STRIPES: u8 = 64;
+/// Bytes of one generation of one stripe: 64 MiB in all. When it is full, the generation before it is forgotten.
+const GENERATION_BYTES_MAX: usize = 512 << 10;
+/// A counter with its share of the map.
+const COUNTER_BYTES: usize = 256;
+
+/// A charge against a local counter.
+#[derive(Clone, Debug)]
+pub(crate) struct LocalDemand {
+    pub(crate) key: Key,
+    pub(crate) limit: Arc<Limit>,
+    pub(crate) operation: Operation,
+    pub(crate) cost: u64,
+    pub(crate) shadow: bool,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct LocalCounters {
+    stripes: Vec<Mutex<Stripe>>,
+    /// Makes a decision over several stripes atomic. Taken only while an owner is unreachable.
+    deciding: Mutex<()>,
+}
+
+/// Two generations approximate least-recently-used order: using a counter moves it to `recent`.
+#[derive(Debug, Default)]
+struct Stripe {
+    recent: BTreeMap<Key, Counter>,
+    older: BTreeMap<Key, Counter>,
+    recent_bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+struct Counter {
+    limit: Arc<Limit>,
+    state: State,
+    charged_at: Stamp,
+}
+
+impl LocalCounters {
+    pub(crate) fn new() -> Self {
+        Self { stripes: (0..STRIPES).map(|_| Mutex::default()).collect(), deciding: Mutex::new(()) }
+    }
+
+    /// Whether every enforced demand fits. Charges nothing.
+    pub(crate) fn would_admit(&self, demands: &[&LocalDemand], now: Stamp) -> bool {
+        all_admit(demands, &self.preview(demands, now))
+    }
+
+    /// One decision for each demand. All are charged if the request's other limits have `admitted` it and these do too.
+    pub(crate) fn decide(&self, demands: &[&LocalDemand], admitted: bool, now: Stamp) -> Vec<Decision> {
+        let _deciding = self.deciding.lock();
+        let mut decisions = self.preview(demands, now);
+        let admitted = admitted && all_admit(demands, &decisions);
+        for (demand, decision) in demands.iter().zip(&mut decisions) {
+            let charge = admitted || demand.operation.is_unconditional();
+            if charge || decision.allowed {
+                let cost = if charge { demand.cost } else { 0 };
+                *decision = self.with(demand, now, |counter| counter.perform(demand.operation, cost, now));
+            }
+        }
+        decisions
+    }
+
+    /// Decides on copies, where a second demand on a counter sees the charge of the first.
+    fn preview(&self, demands: &[&LocalDemand], now: Stamp) -> Vec<Decision> {
+        let mut copies = BTreeMap::new();
+        let decide = |demand: &&LocalDemand| {
+            let copy =
+                copies.entry(demand.key).or_insert_with(|| self.with(demand, now, |counter| counter.clone()));
+            copy.perform(demand.operation, demand.cost, now)
+        };
+        demands.iter().map(decide).collect()
+    }
+
+    /// Records what an owner or a lease charged to a request that began at `started`.
+    pub(crate) fn record(&self, demand: &LocalDemand, decided: &Decision, started: Stamp, now: Stamp) {
+        let LocalDemand { limit, operation, .. } = demand;
+        let (operation, cost) = if operation.is_unconditional() {
+            (*operation, demand.cost)
+        } else {
+            (Operation::Report, decided.granted)
+        };
+        self.with(demand, now, |counter| {
+            let is_latest = counter.charged_at <= started;
+            if counter.perform(operation, cost, now).remaining >= decided.remaining || !is_latest {
+                return;
+            }
+            // The owner has more left: the counter was reset or refunded elsewhere, or this request was a retry.
+            let used = match limit.algorithm() {
+                Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::FixedWindow(_) => {
+                    limit.cap().saturating_sub(decided.remaining)
+                }
+                // The times of earlier charges are unknown, and dating them now would refuse for too long.
+                Algorithm::SlidingLog | Algorithm::SlidingCounter | Algorithm::Shaper { .. } => 0,
+            };
+            counter.state = limit.fresh();
+            counter.perform(Operation::Report, used, now);
+        });
+    }
+
+    pub(crate) fn forget(&self, key: Key) {
+        self.stripe(key).remove(key);
+    }
+
+    fn with<T>(&self, demand: &LocalDemand, now: Stamp, action: impl FnOnce(&mut Counter) -> T) -> T {
+        let mut stripe = self.stripe(demand.key);
+        let mut counter = stripe.remove(demand.key).unwrap_or_else(|| Counter {
+            limit: Arc::clone(&demand.limit),
+            state: demand.limit.fresh(),
+            charged_at: Stamp::ZERO,
+        });
+        if counter.limit != demand.limit {
+            demand.limit.carry_over(&counter.limit, &mut counter.state, now);
+            counter.limit = Arc::clone(&demand.limit);
+        }
+        let result = action(&mut counter);
+        // Refused requests under new keys must not displace counters that hold usage.
+        if counter.charged_at != Stamp::ZERO {
+            stripe.insert(demand.key, counter);
+        }
+        result
+    }
+
+    fn stripe(&self, key: Key) -> MutexGuard<'_, Stripe> {
+        self.stripes[usize::from(key.low.to_le_bytes()[0] % STRIPES)].lock()
+    }
+}
+
+fn all_admit(demands: &[&LocalDemand], decisions: &[Decision]) -> bool {
+    demands.iter().zip(decisions).all(|(demand, decision)| decision.allowed || demand.shadow)
+}
+
+impl Stripe {
+    fn remove(&mut self, key: Key) -> Option<Counter> {
+        let recent = self.recent.remove(&key).inspect(|counter| self.recent_bytes -= counter.bytes());
+        recent.or_else(|| self.older.remove(&key))
+    }
+
+    fn insert(&mut self, key: Key, counter: Counter) {
+        if self.recent_bytes + counter.bytes() > GENERATION_BYTES_MAX {
+            self.older = mem::take(&mut self.recent);
+            self.recent_bytes = 0;
+        }
+        self.recent_bytes += counter.bytes();
+        self.recent.insert(key, counter);
+    }
+}
+
+impl Counter {
+    fn perform(&mut self, operation: Operation, cost: u64, now: Stamp) -> Decision {
+        if cost > 0 {
+            self.charged_at = now;
+        }
+        self.limit.perform(operation, &mut self.state, now, Ask::exactly(cost), Out::NONE)
+    }
+
+    /// A very long log counts as a quarter of a generation, so that using it does not flush its neighbours.
+    fn bytes(&self) -> usize {
+        let State::Log(log) = &self.state else { return COUNTER_BYTES };
+        (COUNTER_BYTES + log.entries().capacity() * size_of::<(Stamp, u64)>()).min(GENERATION_BYTES_MAX / 4)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_model::Nanos;
+
+    use super::*;
+
+    #[test]
+    fn a_flood_of_keys_is_bounded_and_frees_no_active_caller() {
+        let limit =
+            Arc::new(Limit::new(Algorithm::TokenBucket { burst: 1 }, 1, Nanos::from_secs(60)).unwrap());
+        let counters = LocalCounters::new();
+        let admits = |high| {
+            let demand = LocalDemand {
+                key: Key { high, low: 0 },
+                limit: Arc::clone(&limit),
+                operation: Operation::Check,
+                cost: 1,
+                shadow: false,
+            };
+            counters.decide(&[&demand], true, Stamp(1))[0].allowed
+        };
+        assert!(admits(0));
+        for high in 1..10_000 {
+            assert!(admits(high), "a new caller is never refused");
+            assert!(high % 1_000 != 0 || !admits(0));
+        }
+        let stripe = counters.stripes[0].lock();
+        assert!((stripe.recent.len() + stripe.older.len()) * COUNTER_BYTES <= 2 * GENERATION_BYTES_MAX);
+    }
+}

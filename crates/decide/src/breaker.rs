@@ -1,0 +1,153 @@
+//! A circuit breaker per shard, so that requests do not wait for an owner that is known to be down.
+//!
+//! Invariant: requests never open it. A timeout only starts probes, which have their own deadline and charge nothing, so
+//! a caller with a tiny deadline cannot switch off a healthy shard. The first probe that is answered closes it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use leasehold_limit::Ask;
+use leasehold_limit::rules::Lease;
+use leasehold_model::{Key, ShardId};
+use leasehold_shard::{Acquire, Demand, LimitSpec};
+use parking_lot::Mutex;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{Authority, ProposeError, Terms};
+
+/// Probes go unanswered this long before the breaker opens: more than a round trip between regions.
+const OPEN_AFTER: Duration = Duration::from_millis(250);
+/// An outage this long is no leader election, so the breaker is open for callers with any timeout.
+const ELECTION_MAX: Duration = Duration::from_secs(3);
+/// Probes overlap, so that a lost one delays closing by this interval and not by its timeout.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// After this many probes without a request for the shard (30 s), probing stops and the breaker closes.
+const IDLE_PROBES_MAX: u32 = 150;
+
+/// The shards that are being probed.
+#[derive(Debug)]
+pub(crate) struct Breaker {
+    outages: Mutex<BTreeMap<ShardId, Outage>>,
+    /// Whether `outages` has entries: healthy requests take no lock.
+    probing: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Outage {
+    /// When the request that timed out began.
+    since: Instant,
+    opens: Instant,
+    requested: Arc<AtomicBool>,
+    /// Ends when the shard answers.
+    probes: JoinHandle<()>,
+}
+
+impl Drop for Outage {
+    fn drop(&mut self) {
+        self.probes.abort();
+    }
+}
+
+/// A peek at one counter that only its owner can answer.
+#[derive(Debug)]
+pub(crate) struct Probe {
+    limits: [LimitSpec; 1],
+    terms: [Terms; 1],
+    acquire: Acquire,
+}
+
+impl Probe {
+    pub(crate) fn new(key: Key, spec: &LimitSpec, terms: Terms) -> Self {
+        let spec = LimitSpec { limit: spec.limit.stored(), ..*spec };
+        let demands = vec![Demand { key, limit: 0, ask: Ask::PEEK, shadow: false }];
+        let terms = [Terms { lease: Lease::Never, ..terms }];
+        Self { limits: [spec], terms, acquire: Acquire { demands, ..Acquire::default() } }
+    }
+
+    async fn is_answered<A: Authority>(self: Arc<Self>, authority: Arc<A>) -> bool {
+        let deadline = Some(Instant::now() + PROBE_TIMEOUT);
+        let reply = authority.preview(&self.limits, &self.terms, &self.acquire, deadline).await;
+        // Overload is no outage: it must not let `allow` rules pass.
+        reply != Err(ProposeError::Unreachable)
+    }
+}
+
+impl Breaker {
+    pub(crate) const fn new() -> Self {
+        Self { outages: Mutex::new(BTreeMap::new()), probing: AtomicBool::new(false) }
+    }
+
+    /// Whether any breaker may be open.
+    pub(crate) fn is_probing(&self) -> bool {
+        self.probing.load(Relaxed)
+    }
+
+    /// Whether a caller that would wait for `timeout` should skip the shard.
+    ///
+    /// A caller whose timeout is longer than the outage so far still waits, and so rides out a leader election.
+    pub(crate) fn is_open(&self, shard: ShardId, timeout: Duration, now: Instant) -> bool {
+        let mut outages = self.outages.lock();
+        outages.retain(|_, outage| !outage.probes.is_finished());
+        self.probing.store(!outages.is_empty(), Relaxed);
+        outages.get(&shard).is_some_and(|outage| {
+            outage.requested.store(true, Relaxed);
+            now >= outage.opens && now >= outage.since + timeout.min(ELECTION_MAX)
+        })
+    }
+
+    /// Starts probing a shard after a request that began at `since` timed out, unless it is being probed already.
+    pub(crate) fn suspect<A: Authority>(
+        &self,
+        authority: &Arc<A>,
+        shard: ShardId,
+        probe: Probe,
+        since: Instant,
+    ) {
+        let mut outages = self.outages.lock();
+        if outages.get(&shard).is_some_and(|outage| !outage.probes.is_finished()) {
+            return;
+        }
+        let requested = Arc::new(AtomicBool::new(false));
+        let probes = probe_until_answered(Arc::clone(authority), Arc::new(probe), Arc::clone(&requested));
+        let probes = tokio::spawn(async move {
+            let mut probes = std::pin::pin!(probes);
+            if timeout(OPEN_AFTER, &mut probes).await.is_err() {
+                tracing::info!(shard = shard.0, "circuit breaker opened");
+                let answered = probes.await;
+                tracing::info!(shard = shard.0, answered, "circuit breaker closed");
+            }
+        });
+        outages.insert(shard, Outage { since, opens: Instant::now() + OPEN_AFTER, requested, probes });
+        self.probing.store(true, Relaxed);
+    }
+}
+
+/// Returns false if it stopped because no request needs the shard.
+async fn probe_until_answered<A: Authority>(
+    authority: Arc<A>,
+    probe: Arc<Probe>,
+    requested: Arc<AtomicBool>,
+) -> bool {
+    let mut pending = JoinSet::new();
+    let mut idle = 0;
+    while idle < IDLE_PROBES_MAX {
+        pending.spawn(Arc::clone(&probe).is_answered(Arc::clone(&authority)));
+        let mut next = std::pin::pin!(sleep(PROBE_INTERVAL));
+        loop {
+            tokio::select! {
+                Some(answered) = pending.join_next() => {
+                    if answered.unwrap_or(false) {
+                        return true;
+                    }
+                }
+                () = &mut next => break,
+            }
+        }
+        idle = if requested.swap(false, Relaxed) { 0 } else { idle + 1 };
+    }
+    false
+}

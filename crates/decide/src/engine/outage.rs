@@ -1,0 +1,132 @@
+//! What the engine does about unreachable owners: skip those known to be down, and decide their limits by fallback.
+//!
+//! Invariant: a fallback is charged last, and only if every reachable limit has admitted the request.
+
+use std::time::Duration;
+
+use leasehold_limit::Operation;
+use leasehold_model::{Key, Stamp};
+use leasehold_shard::Demand;
+use tokio::time::Instant;
+
+use super::{Engine, Settled, nanos};
+use crate::best_effort::LocalCounters;
+use crate::breaker::Probe;
+use crate::deadline::Deadline;
+use crate::plan::{Plan, Planner};
+use crate::{Authority, CheckError, Host};
+
+/// A failure that took less than this, and less than half its timeout, needs no breaker: the authority knows by itself.
+const SLOW_FAILURE: Duration = Duration::from_millis(100);
+
+/// The `best_effort` counters with their clock, which starts at wall time and never steps.
+#[derive(Debug)]
+pub(super) struct Local {
+    pub(super) counters: LocalCounters,
+    origin: (Instant, Stamp),
+}
+
+impl Local {
+    pub(super) fn stamp(&self, at: Instant) -> Stamp {
+        self.origin.1.after(nanos(at.saturating_duration_since(self.origin.0)))
+    }
+}
+
+impl<A: Authority, H: Host> Engine<A, H> {
+    pub(super) fn local(&self) -> &Local {
+        self.local.get_or_init(|| Local {
+            counters: LocalCounters::new(),
+            origin: (Instant::now(), Stamp(self.host.wall().0)),
+        })
+    }
+
+    /// The counters of the plan that are not worth waiting for.
+    pub(super) fn known_down(&self, planner: &Planner<'_>, plan: &Plan, deadline: Deadline) -> Vec<Key> {
+        let all = || plan.demands().iter().map(|demand| demand.key).collect();
+        if self.host.is_offline(planner.book) {
+            return all();
+        }
+        // Reports and refunds go on past their deadline, so they survive a short outage.
+        let is_usage = |demand: &Demand| {
+            matches!(demand.operation(plan.limits()), Operation::Report | Operation::Refund)
+        };
+        if !self.breaker.is_probing() || plan.demands().iter().any(is_usage) {
+            return Vec::new();
+        }
+        let now = Instant::now();
+        let timeout = deadline.left(now);
+        let is_open = |demand: &&Demand| self.breaker.is_open(self.authority.shard(demand.key), timeout, now);
+        let mut open = plan.demands().iter().filter(is_open);
+        if planner.request.request_id.is_some() {
+            // An id is bound to the whole request: a retry must not find a part of it remembered.
+            return if open.next().is_some() { all() } else { Vec::new() };
+        }
+        let is_down = |demand: &&Demand| !self.authority.decides_locally(demand, plan.limits(), plan.terms());
+        open.filter(is_down).map(|demand| demand.key).collect()
+    }
+
+    /// Decides the `down` counters by fallback and the rest by their owners.
+    pub(super) async fn settle_around(
+        &self,
+        planner: &Planner<'_>,
+        plan: &mut Plan,
+        down: &[Key],
+        deadline: Deadline,
+    ) -> Result<Settled, CheckError> {
+        let mut fallback = planner.plan()?;
+        fallback.retain(|key| down.contains(key));
+        self.spend_reserve(&mut fallback, false);
+        let is_refused = self.is_refused_locally(&fallback);
+        let reachable = || {
+            let mut plan = planner.plan()?;
+            plan.retain(|key| !down.contains(key));
+            plan.adopt(&fallback);
+            if is_refused {
+                plan.refuse();
+            }
+            Ok(plan)
+        };
+        *plan = reachable()?;
+        let settled = self.settle_within_bounds(plan, reachable, planner, deadline).await?;
+        if settled == Settled::Done && plan.is_admitted() {
+            self.spend_reserve(&mut fallback, true);
+            plan.adopt(&fallback);
+        }
+        Ok(settled)
+    }
+
+    /// The plan of a request that no owner decides.
+    pub(super) fn without_owners(&self, planner: &Planner<'_>) -> Result<Plan, CheckError> {
+        let mut plan = planner.plan()?;
+        if plan.has_reserve() && !plan.is_refused() {
+            let charge = !self.is_refused_locally(&plan);
+            self.spend_reserve(&mut plan, charge);
+        }
+        Ok(plan)
+    }
+
+    /// Starts probing the shards of a request that waited in vain.
+    pub(super) fn suspect(&self, plan: &Plan, started: Instant, deadline: Deadline) {
+        if started.elapsed() < SLOW_FAILURE.min(deadline.left(started) / 2) {
+            return;
+        }
+        for demand in plan.demands() {
+            let index = usize::try_from(demand.limit).expect("it was an index");
+            let probe = Probe::new(demand.key, &plan.limits()[index], plan.terms()[index]);
+            self.breaker.suspect(&self.authority, self.authority.shard(demand.key), probe, started);
+        }
+    }
+
+    fn spend_reserve(&self, plan: &mut Plan, charge: bool) {
+        if plan.has_reserve() {
+            let acquire = if charge { plan.as_reserve_demands() } else { plan.as_peeks() };
+            let decisions = self.authority.stand_in(&acquire, plan.limits(), plan.terms());
+            plan.decided_by_reserve(&decisions);
+        }
+    }
+
+    fn is_refused_locally(&self, plan: &Plan) -> bool {
+        plan.has_local()
+            && plan.is_refused_locally(&self.local().counters, self.local().stamp(Instant::now()))
+    }
+}

@@ -1,0 +1,109 @@
+//! Checks with options: shapers behind proxies, Envoy's hits, reports and refunds.
+
+use super::*;
+use crate::Hits;
+
+const USER: &[(&str, &str)] = &[("user", "u")];
+const TOKENS: &str = "
+domain: d
+limits:
+  - { name: tokens, per: [user], limit: 1000/day, post_paid: true }
+  - { name: calls, per: [ip], limit: 10/day }
+";
+
+/// An Envoy request with one descriptor for each (attribute name, cost, meaning).
+async fn envoy(engine: &TestEngine, sent: &[(&str, u64, Hits)]) -> Answer {
+    let descriptors = sent.iter().flat_map(|(name, cost, _)| request(&[(name, "u")], *cost).descriptors);
+    let request = Request { domain: "d", descriptors: descriptors.collect(), request_id: None };
+    let hits: Vec<_> = sent.iter().map(|(.., hits)| *hits).collect();
+    engine.check_with(&request, CheckOptions::default().with_hits(&hits)).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shaper_holds_answers_and_refuses_uncharged_what_cannot_wait() {
+    // The shard's time stands still, so these arrive at once.
+    let engine = engine("domain: d\nlimits: [{ name: a, algorithm: shaper, limit: 2/second, queue: 10 }]");
+    let held = async |cost, timeout_ms| {
+        let (started, options) =
+            (Instant::now(), CheckOptions::default().for_proxy(Duration::from_millis(timeout_ms)));
+        let answer = engine.check_with(&request(USER, cost), options).await.unwrap();
+        (answer.verdict, started.elapsed().as_millis())
+    };
+    assert_eq!(held(1, 20).await, (Verdict::Allowed, 0));
+    for turn in 1..10 {
+        assert_eq!(held(1, turn * 500).await, (Verdict::OverLimit, 0));
+        assert_eq!(held(0, 6_000).await, (Verdict::Allowed, 0));
+        assert_eq!(held(1, 6_000).await, (Verdict::Allowed, u128::from(turn) * 500));
+    }
+}
+
+#[tokio::test]
+async fn a_requests_own_hit_counts_once_and_explicit_costs_add() {
+    let engine =
+        engine("domain: d\nlimits: [{ name: a, per: [user], limit: 10/hour, on_unavailable: deny }]");
+    let (own, explicit) = (("user", 1, Hits::OfRequest), ("user", 2, Hits::OfDescriptor));
+    assert_eq!(remaining(&envoy(&engine, &[own, own]).await), [Some(9), Some(9)]);
+    assert_eq!(envoy(&engine, &[explicit, own, explicit, own]).await.verdict, Verdict::Allowed);
+    assert_eq!(remaining(&peek(&engine, USER).await), [Some(4)]);
+}
+
+#[tokio::test]
+async fn usage_that_envoy_reports_is_recorded_as_debt() {
+    let engine = engine(TOKENS);
+    let mut served = 0;
+    for _ in 0..20 {
+        if envoy(&engine, &[("user", 0, Hits::OfDescriptor)]).await.verdict == Verdict::Allowed {
+            served += 1;
+            envoy(&engine, &[("user", 300, Hits::OfDescriptor)]).await;
+        }
+    }
+    assert_eq!(served, 4);
+    assert_eq!(remaining(&envoy(&engine, &[("user", 250, Hits::Negative)]).await), [Some(50)]);
+}
+
+#[tokio::test]
+async fn one_id_serves_a_check_a_report_and_a_refund_once_each() {
+    let engine = engine(TOKENS);
+    let plain = CheckOptions::default();
+    let (report, refund) = (plain.recording(Usage::Report, None), plain.recording(Usage::Refund, None));
+    for (cost, options, left) in [(1, plain, 999), (300, report, 699), (100, refund, 799)] {
+        let request = Request { request_id: Some(engine.request_id("d", "x")), ..request(USER, cost) };
+        for _ in 0..2 {
+            assert_eq!(remaining(&engine.check_with(&request, options).await.unwrap()), [Some(left)]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn refunding_a_prepaid_rule_requires_the_right_to_reset() {
+    let (engine, both) = (engine(TOKENS), request(&[("user", "u"), ("ip", "i")], 1));
+    let refund = |rule| CheckOptions::default().recording(Usage::Refund, rule);
+    assert!(matches!(engine.check_with(&both, refund(None)).await, Err(CheckError::Forbidden(_))));
+    assert!(matches!(engine.check_with(&both, refund(Some("typo"))).await, Err(CheckError::Invalid { .. })));
+    assert_eq!(remaining(&engine.check_with(&both, refund(Some("tokens"))).await.unwrap()), [Some(1000)]);
+    assert!(engine.check_with(&both, refund(None).may_reset(true)).await.is_ok());
+}
+
+#[tokio::test]
+async fn usage_is_recorded_although_another_rule_refuses_beforehand() {
+    let engine = engine(&format!(
+        "{TOKENS}  - {{ name: keyed, when: {{ ip: u }}, per: [{{ attribute: key, absent: deny }}], limit: 1/day }}"
+    ));
+    let answer = envoy(&engine, &[("user", 300, Hits::OfDescriptor), ("ip", 1, Hits::OfRequest)]).await;
+    assert_eq!((answer.verdict, remaining(&answer)), (Verdict::OverLimit, vec![Some(700), Some(10), None]));
+}
+
+#[tokio::test]
+async fn a_ratelimit_file_counts_every_descriptor_and_refuses_when_all_quotas_do() {
+    let engine = engine(
+        "domain: d\ndescriptors:
+  - { key: a, quota_mode: true, rate_limit: { unit: day, requests_per_unit: 1 } }
+  - { key: b, quota_mode: true, rate_limit: { unit: day, requests_per_unit: 2 } }
+  - { key: c, rate_limit: { unit: day, requests_per_unit: 10 } }",
+    );
+    for verdict in [Verdict::Allowed, Verdict::Allowed, Verdict::OverLimit] {
+        let sent = ["a", "b", "c", "c"].map(|name| (name, 1, Hits::OfRequest));
+        assert_eq!(envoy(&engine, &sent).await.verdict, verdict);
+    }
+    assert_eq!(remaining(&peek(&engine, &[("c", "u")]).await), [Some(4)]);
+}

@@ -1,0 +1,232 @@
+//! Deadlines, the circuit breaker and `best_effort`, in paused time.
+
+use leasehold_limit::check::Source;
+use leasehold_shard::{Bounds, Demand, LimitSpec};
+use parking_lot::Mutex;
+use tokio::time::{sleep, sleep_until};
+
+use super::*;
+use crate::{ProposeError, Terms};
+
+const ENVOY: Duration = Duration::from_millis(20);
+const LATENCY: Duration = Duration::from_millis(2);
+
+/// One shard per counter. The shards of limits with a rate in `down` never answer.
+struct Cluster {
+    counters: Counters,
+    down: Mutex<Vec<u64>>,
+}
+
+impl Cluster {
+    async fn reach(
+        &self,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        deadline: Option<Instant>,
+    ) -> Result<(), ProposeError> {
+        let deadline = deadline.expect("a deadline");
+        let is_down = |demand: &Demand| self.down.lock().contains(&limits[demand.limit as usize].limit.n());
+        while Instant::now() + LATENCY <= deadline {
+            sleep(LATENCY).await;
+            if !acquire.demands.iter().any(is_down) {
+                return Ok(());
+            }
+        }
+        sleep_until(deadline).await;
+        Err(ProposeError::Unreachable)
+    }
+}
+
+impl Authority for Cluster {
+    fn patience(&self) -> Option<Duration> {
+        Some(Duration::from_secs(2))
+    }
+
+    async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {
+        if let Command::Acquire(acquire) = &proposal.batch.commands[0] {
+            self.reach(&proposal.batch.limits, acquire, deadline).await?;
+        }
+        self.counters.propose(proposal, deadline).await
+    }
+
+    async fn preview(
+        &self,
+        limits: &[LimitSpec],
+        terms: &[Terms],
+        acquire: &Acquire,
+        deadline: Option<Instant>,
+    ) -> Result<Proposed, ProposeError> {
+        self.reach(limits, acquire, deadline).await?;
+        self.counters.preview(limits, terms, acquire, deadline).await
+    }
+
+    fn shard(&self, key: Key) -> ShardId {
+        ShardId(u32::try_from(key.low >> 32).unwrap())
+    }
+
+    fn health(&self) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+type ClusterEngine = Engine<Cluster, TestHost>;
+
+/// Three a day for each `user`, five for each `ip`.
+fn cluster(on_unavailable: &str) -> ClusterEngine {
+    let rules = format!(
+        "domain: d\non_unavailable: {on_unavailable}\nlimits:
+  - {{ name: user, per: [user], limit: 3/day }}
+  - {{ name: ip, per: [ip], limit: 5/day }}"
+    );
+    engine_on(Cluster { counters: Counters::new(Bounds::default()), down: Mutex::default() }, &rules)
+}
+
+const USER: &[(&str, &str)] = &[("user", "u")];
+const IP: &[(&str, &str)] = &[("ip", "i")];
+const BOTH: &[(&str, &str)] = &[("user", "u"), ("ip", "i")];
+
+fn set_down(engine: &ClusterEngine, rates: &[u64]) {
+    *engine.authority().down.lock() = rates.to_vec();
+}
+
+/// The verdict and the milliseconds that it took.
+async fn timed(engine: &ClusterEngine, attributes: &[(&str, &str)], budget: Duration) -> (Verdict, u128) {
+    let started = Instant::now();
+    let answer = engine.check(&request(attributes, 1), Some(budget)).await.unwrap();
+    (answer.verdict, started.elapsed().as_millis())
+}
+
+async fn admitted(engine: &ClusterEngine, attributes: &[(&str, &str)], requests: usize) -> usize {
+    let mut admitted = 0;
+    for _ in 0..requests {
+        admitted += usize::from(timed(engine, attributes, ENVOY).await.0 == Verdict::Allowed);
+    }
+    admitted
+}
+
+/// Stops the shard of `USER`, and lets a request for both shards time out.
+async fn open_breaker(engine: &ClusterEngine) {
+    set_down(engine, &[3]);
+    engine.check(&request(BOTH, 0), Some(ENVOY)).await.unwrap();
+    sleep(Duration::from_millis(250)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_leaves_a_margin_before_the_callers_deadline() {
+    for (timeout, answered) in [(4, 2), (10, 7), (20, 15), (100, 75), (5_000, 4_900)] {
+        let engine = cluster("deny");
+        set_down(&engine, &[3]);
+        assert_eq!(
+            timed(&engine, USER, Duration::from_millis(timeout)).await,
+            (Verdict::Unavailable, answered)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_known_outage_is_answered_at_once_until_a_probe_succeeds() {
+    let engine = cluster("deny");
+    open_breaker(&engine).await;
+    for _ in 0..4 {
+        assert_eq!(timed(&engine, USER, ENVOY).await, (Verdict::Unavailable, 0));
+        sleep(Duration::from_secs(10)).await;
+    }
+    assert_eq!(timed(&engine, USER, Duration::from_secs(600)).await, (Verdict::Unavailable, 0));
+    set_down(&engine, &[]);
+    sleep(2 * LATENCY).await;
+    assert_eq!(admitted(&engine, USER, 9).await, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_with_a_long_timeout_rides_out_an_election() {
+    let engine = cluster("deny");
+    open_breaker(&engine).await;
+    let election = async {
+        sleep(Duration::from_millis(500)).await;
+        set_down(&engine, &[]);
+    };
+    assert_eq!(tokio::join!(check(&engine, USER), election).0.verdict, Verdict::Allowed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tiny_deadlines_do_not_open_the_breaker() {
+    let engine = cluster("allow");
+    for _ in 0..1_000 {
+        assert_eq!(timed(&engine, USER, LATENCY).await, (Verdict::Allowed, 1));
+    }
+    assert_eq!(admitted(&engine, USER, 9).await, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_shard_leaves_the_other_limits_of_a_request_exact() {
+    for (on_unavailable, together, left) in [("allow", 5, 0), ("deny", 0, 5), ("best_effort", 3, 2)] {
+        let engine = cluster(on_unavailable);
+        open_breaker(&engine).await;
+        assert_eq!(admitted(&engine, BOTH, 9).await, together, "{on_unavailable}");
+        assert_eq!(admitted(&engine, IP, 9).await, left, "{on_unavailable}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn best_effort_continues_from_what_this_process_admitted() {
+    let engine = cluster("best_effort");
+    assert_eq!(admitted(&engine, USER, 2).await, 2);
+    set_down(&engine, &[3]);
+    assert_eq!(admitted(&engine, USER, 30).await, 1);
+    assert_eq!(admitted(&engine, &[("user", "new")], 30).await, 3);
+    let answer = check(&engine, USER).await;
+    assert_eq!((answer.verdict, answer.degraded), (Verdict::OverLimit, true));
+    assert_eq!(answer.binding().unwrap().source, Source::Fallback);
+    sleep(Duration::from_secs(8 * 3600)).await;
+    assert_eq!(admitted(&engine, USER, 9).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn best_effort_charges_nothing_to_a_refused_request() {
+    for down in [&[3][..], &[3, 5]] {
+        let engine = cluster("best_effort");
+        assert_eq!(admitted(&engine, IP, 5).await, 5);
+        set_down(&engine, down);
+        assert_eq!(admitted(&engine, BOTH, 30).await, 0);
+        assert_eq!(admitted(&engine, USER, 9).await, 3);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn best_effort_follows_a_reset_here_or_elsewhere() {
+    let engine = cluster("best_effort");
+    let rules = engine.host().active().unwrap().book.domains["d"].source.clone();
+    let other = Engine::new(TestHost::of(&rules), Arc::clone(engine.authority()), 256);
+    let attributes = [Attribute { name: "user", value: b"u" }];
+    for (resetting, before_outage) in [(&engine, 0), (&other, 1)] {
+        set_down(&engine, &[]);
+        assert_eq!(admitted(&engine, USER, 3).await, 3);
+        resetting.reset(ResetTarget { domain: "d", attributes: &attributes, rule: None }).await.unwrap();
+        assert_eq!(admitted(&engine, USER, before_outage).await, before_outage);
+        set_down(&engine, &[3]);
+        assert_eq!(admitted(&engine, USER, 4).await, 3 - before_outage);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn best_effort_limits_new_callers_of_a_full_domain() {
+    let engine = tight_engine(
+        1,
+        1,
+        "domain: d\nlimits: [{ name: a, per: [user], limit: 1/day, on_unavailable: best_effort }]",
+    );
+    check(&engine, &[("user", "first")]).await;
+    assert_eq!(check(&engine, USER).await.verdict, Verdict::Allowed);
+    assert_eq!(check(&engine, USER).await.verdict, Verdict::OverLimit);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_report_during_an_outage_fails_unless_a_local_counter_takes_it() {
+    for (on_unavailable, recorded) in [("allow", false), ("best_effort", true)] {
+        let engine = cluster(on_unavailable);
+        set_down(&engine, &[3]);
+        let options = CheckOptions::default().recording(Usage::Report, None);
+        assert_eq!(engine.check_with(&request(USER, 7), options).await.is_ok(), recorded);
+        assert_eq!(admitted(&engine, USER, 1).await, usize::from(!recorded));
+    }
+}

@@ -1,0 +1,83 @@
+//! Settings of one check that come from the API it arrived on.
+
+use std::time::Duration;
+
+/// How [`Decider::check_with`](crate::Decider::check_with) treats a request.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CheckOptions<'a> {
+    pub(crate) budget: Option<Duration>,
+    pub(crate) proxy_timeout: Option<Duration>,
+    pub(crate) usage: Option<Usage>,
+    pub(crate) rule: Option<&'a str>,
+    pub(crate) may_reset: bool,
+    hits: &'a [Hits],
+}
+
+/// What the cost of one descriptor of an Envoy request stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Hits {
+    /// The request's own hit. A counter that several such descriptors match is charged once.
+    OfRequest,
+    /// A cost of this descriptor, which adds to the others.
+    OfDescriptor,
+    /// A refund.
+    Negative,
+}
+
+/// A change to counters that asks for no permission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Usage {
+    /// Records the cost, as debt if it does not fit.
+    Report,
+    /// Credits the cost, down to zero usage.
+    Refund,
+}
+
+impl<'a> CheckOptions<'a> {
+    /// A plain check. `budget` is the time left until the caller's deadline; `None` uses the server's timeout.
+    #[must_use]
+    pub fn within(budget: Option<Duration>) -> Self {
+        Self { budget, ..Self::default() }
+    }
+
+    /// For a proxy, which forwards the request as soon as it has an answer, an error or a timeout.
+    ///
+    /// The answer is held until a shaper's turn, and a turn beyond `timeout` is refused without a charge. Under
+    /// overload, a request that its rules' `on_unavailable` refuses gets that refusal instead of an error.
+    #[must_use]
+    pub const fn for_proxy(self, timeout: Duration) -> Self {
+        Self { proxy_timeout: Some(timeout), ..self }
+    }
+
+    /// Says what each descriptor's cost stands for, by position.
+    #[must_use]
+    pub const fn with_hits(self, hits: &'a [Hits]) -> Self {
+        Self { hits, ..self }
+    }
+
+    /// Reports or refunds the cost instead of checking it: under the named rule, or under all that match.
+    ///
+    /// The answer describes the counters afterwards. An unreachable owner is an error, unless the rule is `best_effort`.
+    #[must_use]
+    pub const fn recording(self, usage: Usage, rule: Option<&'a str>) -> Self {
+        Self { usage: Some(usage), rule, ..self }
+    }
+
+    /// Whether the caller may reset counters. A refund is a partial reset, so without this right only post-paid rules and
+    /// those of envoyproxy/ratelimit files are refunded.
+    #[must_use]
+    pub const fn may_reset(self, may_reset: bool) -> Self {
+        Self { may_reset, ..self }
+    }
+
+    pub(crate) fn hits(&self, descriptor: usize) -> Option<Hits> {
+        self.hits.get(descriptor).copied()
+    }
+
+    /// Whether it neither reports nor refunds.
+    pub(crate) fn only_checks(&self) -> bool {
+        self.usage.is_none() && !self.hits.contains(&Hits::Negative)
+    }
+}

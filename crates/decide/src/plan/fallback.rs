@@ -1,0 +1,98 @@
+//! The part of a plan whose owners are unreachable, and what decides it instead: reserved shares and local counters.
+
+use leasehold_limit::check::{Outcome, RuleAnswer, Source};
+use leasehold_limit::{Ask, Decision};
+use leasehold_model::{Key, Stamp};
+use leasehold_shard::Acquire;
+
+use super::{Plan, Slot};
+use crate::best_effort::{LocalCounters, LocalDemand};
+
+impl Plan {
+    /// Keeps the demands on the counters that `keep` selects. The outcomes of the others stay as they are.
+    pub(crate) fn retain(&mut self, keep: impl Fn(&Key) -> bool) {
+        let mut demands = self.demands.iter();
+        self.slots.retain(|_| demands.next().is_some_and(|demand| keep(&demand.key)));
+        self.demands.retain(|demand| keep(&demand.key));
+    }
+
+    /// Takes over the outcomes of the demands of `part`, another plan of the same request.
+    pub(crate) fn adopt(&mut self, part: &Self) {
+        for &slot in &part.slots {
+            self.at_mut(slot).clone_from(part.at(slot));
+        }
+    }
+
+    /// Whether any demand may have a reserved share.
+    pub(crate) fn has_reserve(&self) -> bool {
+        self.slots.iter().any(|&slot| self.at(slot).rule.sets_aside())
+    }
+
+    /// The demands on reserved shares. Those serve checks only, so reports and refunds are peeks.
+    pub(crate) fn as_reserve_demands(&self) -> Acquire {
+        let mut acquire = self.as_asked();
+        for demand in &mut acquire.demands {
+            if demand.operation(&self.limits).is_unconditional() {
+                demand.ask = Ask::PEEK;
+            }
+        }
+        acquire
+    }
+
+    /// Notes what reserved shares decided, one entry for each demand.
+    pub(crate) fn decided_by_reserve(&mut self, decisions: &[Option<Decision>]) {
+        for (index, decision) in decisions.iter().enumerate().take(self.slots.len()) {
+            let answer = self.answer_mut(index);
+            if let Some(decision) = decision
+                && answer.rule.sets_aside()
+            {
+                fall_back(answer, *decision);
+            }
+        }
+    }
+
+    /// Whether any matched rule is `best_effort`.
+    pub(crate) fn has_local(&self) -> bool {
+        !self.local.is_empty()
+    }
+
+    /// Whether an enforced demand is undecided and has no local counter either.
+    pub(crate) fn is_unrecorded(&self) -> bool {
+        let undecided =
+            |answer: &RuleAnswer| answer.degraded() && !answer.rule.shadow && !answer.rule.best_effort();
+        self.answers().any(|(_, answer)| undecided(answer))
+    }
+
+    /// Whether local counters would refuse the demands that are left in the plan.
+    pub(crate) fn is_refused_locally(&self, counters: &LocalCounters, now: Stamp) -> bool {
+        let left = self.local.iter().filter(|(slot, _)| self.slots.contains(slot));
+        !counters.would_admit(&left.map(|(_, demand)| demand).collect::<Vec<_>>(), now)
+    }
+
+    /// Decides the undecided `best_effort` demands by local counters, and records there what the others were charged.
+    pub(crate) fn settle_locally(&mut self, counters: &LocalCounters, started: Stamp, now: Stamp) {
+        let local = std::mem::take(&mut self.local);
+        let (mut slots, mut undecided): (Vec<Slot>, Vec<&LocalDemand>) = Default::default();
+        for (slot, demand) in &local {
+            let answer = self.at(*slot);
+            if answer.outcome == Outcome::Unavailable {
+                slots.push(*slot);
+                undecided.push(demand);
+            } else if let Some(decision) = answer.decision() {
+                counters.record(demand, decision, started, now);
+            }
+        }
+        if undecided.is_empty() {
+            return;
+        }
+        let decisions = counters.decide(&undecided, self.is_admitted(), now);
+        for (slot, decision) in slots.into_iter().zip(decisions) {
+            fall_back(self.at_mut(slot), decision);
+        }
+    }
+}
+
+const fn fall_back(answer: &mut RuleAnswer, decision: Decision) {
+    answer.outcome = Outcome::Decided(decision);
+    answer.source = Source::Fallback;
+}

@@ -1,0 +1,41 @@
+//! Shapers behind proxies, which cannot wait by themselves: the answer is held until the request's turn.
+//!
+//! A turn beyond the caller's deadline is refused by the owner, without a charge.
+
+use std::time::Duration;
+
+use leasehold_limit::check::{Answer, RuleAnswer, Verdict};
+use leasehold_model::Nanos;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
+
+/// Answers held at once: half of the requests that a listener takes by default, so that queues cannot crowd out other
+/// checks. Beyond, a request that would have to wait is refused.
+const HELD_MAX: usize = 4096;
+
+/// The answers that wait for their turn.
+#[derive(Debug)]
+pub(crate) struct Holds(Semaphore);
+
+impl Holds {
+    pub(crate) const fn new() -> Self {
+        Self(Semaphore::const_new(HELD_MAX))
+    }
+
+    /// The longest wait that a request may be given whose answer is due in `timeout`.
+    pub(crate) fn wait_max(&self, timeout: Duration) -> Duration {
+        if self.0.available_permits() == 0 { Duration::ZERO } else { timeout }
+    }
+
+    /// Waits for the turn of an admitted request, at most until `timeout` after `started`.
+    pub(crate) async fn hold(&self, answer: &Answer, started: Instant, timeout: Duration) {
+        let enforced = answer.matched().filter(|matched| !matched.rule.shadow);
+        let charged = enforced.filter_map(RuleAnswer::decision).filter(|decision| decision.granted > 0);
+        let wait = charged.filter_map(|decision| decision.wait).max().unwrap_or(Nanos::ZERO);
+        if wait > Nanos::ZERO && answer.verdict == Verdict::Allowed {
+            // The request is charged already, so it waits even if others took the last permit meanwhile.
+            let _permit = self.0.try_acquire();
+            sleep(Duration::from_nanos(wait.0).min(timeout.saturating_sub(started.elapsed()))).await;
+        }
+    }
+}
