@@ -14,7 +14,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     files.sort();
 
     let mut descriptors = protox::compile(&files, [&root])?;
-    tonic_prost_build::configure().bytes(".").include_file("proto.rs").compile_fds(descriptors.clone())?;
+    tonic_prost_build::configure()
+        .bytes(".")
+        .extern_path(".leasehold.v1.Attribute", "crate::attribute::Attribute")
+        .include_file("proto.rs")
+        .compile_fds(descriptors.clone())?;
 
     // Comments and positions serve the generated code only.
     for file in &mut descriptors.file {

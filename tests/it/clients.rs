@@ -115,7 +115,7 @@ pub(crate) fn check(domain: &str, attributes: &[(&str, &str)]) -> Value {
     json!({ "domain": domain, "attributes": attributes })
 }
 
-fn rls_request(domain: &str, attributes: &[(&str, &str)]) -> rls::RateLimitRequest {
+pub(crate) fn rls_request(domain: &str, attributes: &[(&str, &str)]) -> rls::RateLimitRequest {
     let entries = attributes
         .iter()
         .map(|(key, value)| rate_limit_descriptor::Entry { key: (*key).into(), value: (*value).into() })

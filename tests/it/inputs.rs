@@ -1,5 +1,8 @@
 //! Bad input: each gets the status that says what it is, and an answer that names the field.
 
+mod apis;
+mod end_users;
+
 use std::fmt::Write;
 
 use bytes::Bytes;
@@ -53,7 +56,7 @@ fn cases() -> Vec<Case> {
         case("{\"domain\":\"\",\"attributes\":{}}", 400, "domain"),
         case("{\"domain\":7,\"attributes\":{}}", 400, "domain"),
         case("{\"domain\":\"api\",\"attributes\":7}", 400, "attributes"),
-        case("{\"domain\":\"api\",\"attributes\":{\"user\":7}}", 400, "attributes"),
+        case("{\"domain\":\"api\",\"attributes\":{\"user\":7.5}}", 400, "attributes"),
         case("{\"domain\":\"api\",\"attributes\":{\"\":\"x\"}}", 400, "attributes"),
         case("{\"domain\":\"api\",\"attributes\":{\"user\":\"u\"},\"cost\":-1}", 400, "cost"),
         case("{\"domain\":\"api\",\"attributes\":{\"user\":\"u\"},\"cost\":1.5}", 400, "cost"),
@@ -64,7 +67,7 @@ fn cases() -> Vec<Case> {
         ),
         case("{\"domain\":\"api\",\"attributes\":{\"user\":\"u\"},\"hits\":1}", 400, "hits"),
         case("{\"domain\":\"api\",\"attributes\":{\"user\":\"u\"},\"request_id\":\"\"}", 400, "request_id"),
-        case(format!("{{\"domain\":\"api\",\"attributes\":{{\"user\":\"{long}\"}}}}"), 400, "attributes"),
+        case(format!("{{\"domain\":\"api\",\"attributes\":{{\"{long}\":\"u\"}}}}"), 400, "attributes"),
         case(many_attributes(65), 400, "attributes"),
         case("{\"checks\":[]}", 400, "checks"),
         case(format!("{}1{}", "[".repeat(1000), "]".repeat(1000)), 400, "body"),

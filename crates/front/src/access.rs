@@ -61,7 +61,7 @@ const KNOWN: Roles = Roles::CLIENT.and(Roles::EDGE).and(READERS);
 /// Who takes units.
 const SPENDERS: Roles = Roles::CLIENT.and(Roles::EDGE).and(Roles::ADMIN);
 /// Who makes counters fresh: that gives back what was spent.
-const RESETTERS: Roles = Roles::EDGE.and(Roles::ADMIN);
+pub(crate) const RESETTERS: Roles = Roles::EDGE.and(Roles::ADMIN);
 const EDGES: Roles = Roles::EDGE;
 /// Who looks. A node's own certificate is what its machine has, for probes and for finding faults.
 const READERS: Roles = Roles::ADMIN.and(Roles::OBSERVER).and(Roles::NODE);
@@ -114,6 +114,12 @@ const ROWS: &[Row] = &[
     post("/v1/check", SPENDERS),
     any("/v1/authorize", SPENDERS),
     any("/v1/authorize/{*rest}", SPENDERS),
+    any("/v1/authorize/", SPENDERS),
+    any("/json", SPENDERS),
+    rpc("/leasehold.v1.Limiter/Report", SPENDERS),
+    post("/v1/report", SPENDERS),
+    rpc("/leasehold.v1.Limiter/Refund", SPENDERS),
+    post("/v1/refund", SPENDERS),
     rpc("/leasehold.v1.Limiter/Peek", KNOWN),
     post("/v1/peek", KNOWN),
     rpc("/leasehold.v1.Limiter/Reset", RESETTERS),
@@ -122,6 +128,7 @@ const ROWS: &[Row] = &[
     get("/", KNOWN),
     get("/livez", ANYONE),
     get("/readyz", ANYONE),
+    get("/healthcheck", ANYONE),
     rpc("/grpc.health.v1.Health/Check", ANYONE),
     rpc("/grpc.health.v1.Health/Watch", KNOWN),
     rpc("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", KNOWN),

@@ -9,7 +9,7 @@ use http::Extensions;
 use leasehold_identity::{ApiKey, Domains, Name, Role};
 
 use crate::CheckError;
-use crate::access::Roles;
+use crate::access::{RESETTERS, Roles};
 
 /// Somebody who was let in.
 #[derive(Clone, Debug)]
@@ -64,6 +64,11 @@ pub(crate) fn may_see_values(caller: Option<&Caller>) -> Result<(), CheckError> 
         }
         Some(_) | None => Ok(()),
     }
+}
+
+/// Whether the caller's role allows resetting counters.
+pub(crate) fn may_reset(extensions: &Extensions) -> bool {
+    extensions.get::<Caller>().is_none_or(|caller| caller.roles().meets(RESETTERS))
 }
 
 /// Whether whoever sent the request may ask about a domain.

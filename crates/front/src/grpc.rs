@@ -40,7 +40,7 @@ pub use health::{HealthService, health_server};
 pub use limiter::{LimiterService, limiter_server};
 pub use metadata::budget;
 
-use crate::rls::rls_server;
+use crate::rls::RlsService;
 use crate::{Admin, CheckError, Decider};
 
 /// Services that a client may ask about.
@@ -67,7 +67,7 @@ pub fn lending_routes<D: Decider, L: LeaseService>(decider: &Arc<D>, reset: bool
 
 fn routes<D: Decider>(decider: &Arc<D>, reset: bool, services: &'static [&'static str]) -> Router {
     let router = add(Router::new(), limiter_server(Arc::clone(decider), reset));
-    let router = add(router, rls_server(Arc::clone(decider)));
+    let router = router.merge(RlsService::new(Arc::clone(decider), reset).into_routes());
     let router = add(router, health_server(Arc::clone(decider), services));
     add(router, reflection::reflection_server(services))
 }

@@ -19,6 +19,7 @@ pub mod rls;
 mod serve;
 #[cfg(test)]
 mod testing;
+mod timeout;
 pub mod top_keys;
 pub mod traffic;
 
@@ -29,3 +30,8 @@ pub use serve::{
     BodyError, ClientDoor, Connection, Door, DoorBody, Entrance, Listener, RequestBody, ServerLimits,
     SharedKeys, SocketError, SocketListener, admin_router, client_router, serve,
 };
+
+/// Whether nothing matched because no rules are loaded for the domain.
+fn is_unknown_domain(decider: &impl Decider, domain: &str, answer: &leasehold_limit::check::Answer) -> bool {
+    answer.matched().next().is_none() && !decider.knows_domain(domain)
+}

@@ -2,38 +2,51 @@
 //!
 //! | what happened | answer |
 //! |---|---|
-//! | decided | OK; `overall_code` is OVER_LIMIT when any enforced limit refused, and then nothing was charged |
+//! | decided | OK; `overall_code` is OVER_LIMIT when any enforced limit refused, with `retry-after` for the client |
 //! | could not be asked | as each limit declares: `allow` is OK, `deny` is OVER_LIMIT; the client's response is marked with `x-leasehold-degraded: true` |
-//! | a field is wrong | `INVALID_ARGUMENT` that names it |
-//! | too much is going on | `UNAVAILABLE`, so Envoy's own failure mode decides |
+//! | too large to decide | OVER_LIMIT: an end user may have caused it, and Envoy fails open on errors |
+//! | Envoy's configuration is wrong | `INVALID_ARGUMENT` that names the field |
+//! | overload, and no rule refuses | `UNAVAILABLE`, so Envoy's own failure mode decides |
 //!
-//! Statuses are always filled, one for each descriptor: Envoy builds its `x-ratelimit-*` headers from them.
+//! A decided request has one status for each descriptor: Envoy builds its `x-ratelimit-*` headers from them.
+
+mod server;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_decide::Hits;
 use leasehold_limit::check::Request;
+use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::RateLimitDescriptor;
+use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_response::Code;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_server::{
     RateLimitService, RateLimitServiceServer,
 };
 use leasehold_wire::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
-use leasehold_wire::rls;
+use leasehold_wire::rls::Call;
 use tonic::{Extensions, Response, Status};
 
-use crate::caller::may_ask;
+use crate::caller::{may_ask, may_reset};
 use crate::grpc::{budget, check_status};
-use crate::{CheckError, Decider, bounds};
+use crate::{CheckError, Decider, bounds, timeout};
+
+/// Descriptors of one call, and entries of one descriptor: they bound the work of matching. More: OVER_LIMIT.
+const ITEMS_MAX: usize = 256;
 
 /// The service over a decider.
 #[derive(Debug)]
 pub struct RlsService<D> {
     decider: Arc<D>,
+    /// Whether callers may reset counters.
+    reset: bool,
 }
 
-/// The service as the listener serves it.
+/// The service behind tonic's generated server, which rejects values that are not UTF-8.
+/// [`client_routes`](crate::grpc::client_routes) serves it without that restriction.
 #[must_use]
 pub fn rls_server<D: Decider>(decider: Arc<D>) -> RateLimitServiceServer<RlsService<D>> {
-    RateLimitServiceServer::new(RlsService { decider }).max_decoding_message_size(bounds::MESSAGE_BYTES_MAX)
+    RateLimitServiceServer::new(RlsService::new(decider, false))
+        .max_decoding_message_size(bounds::MESSAGE_BYTES_MAX)
 }
 
 #[tonic::async_trait]
@@ -42,37 +55,65 @@ impl<D: Decider> RateLimitService for RlsService<D> {
         &self,
         request: tonic::Request<RateLimitRequest>,
     ) -> Result<Response<RateLimitResponse>, Status> {
-        let (metadata, extensions, message) = request.into_parts();
-        let budget = budget(&metadata.into_headers());
-        self.decide(&message, &extensions, budget)
-            .await
-            .map(Response::new)
-            .map_err(|error| check_status(&error))
+        self.unary(request.map(Call::from)).await
     }
 }
 
 impl<D: Decider> RlsService<D> {
-    async fn decide(
+    pub(crate) const fn new(decider: Arc<D>, reset: bool) -> Self {
+        Self { decider, reset }
+    }
+
+    async fn unary(&self, request: tonic::Request<Call>) -> Result<Response<RateLimitResponse>, Status> {
+        let (metadata, extensions, call) = request.into_parts();
+        let budget = budget(&metadata.into_headers());
+        self.decide(&call, &extensions, budget).await.map(Response::new).map_err(|error| check_status(&error))
+    }
+
+    /// Answers one call, whether it came over gRPC or as JSON.
+    pub(crate) async fn decide(
         &self,
-        message: &RateLimitRequest,
+        call: &Call,
         extensions: &Extensions,
         budget: Option<Duration>,
     ) -> Result<RateLimitResponse, CheckError> {
-        let request = checked(message)?;
+        let request = checked(call)?;
         may_ask(extensions, request.domain)?;
-        Ok((&self.decider.check(&request, budget).await?).into())
+        let sent = &call.message().descriptors;
+        if sent.len() > ITEMS_MAX || sent.iter().any(|descriptor| descriptor.entries.len() > ITEMS_MAX) {
+            return Ok(too_large(&format!("more than {ITEMS_MAX} descriptors or entries")));
+        }
+        let hits: Vec<_> = sent.iter().map(hits).collect();
+        let options =
+            timeout::for_proxy(budget).with_hits(&hits).may_reset(self.reset && may_reset(extensions));
+        let answer = match self.decider.check_with(&request, options).await {
+            Err(CheckError::Invalid { field, message }) if field == "descriptors" => {
+                return Ok(too_large(&message));
+            }
+            answer => answer?,
+        };
+        Ok((&answer).into())
     }
 }
 
-/// The request, if it can be read and what it carries is within bounds.
-fn checked(message: &RateLimitRequest) -> Result<Request<'_>, CheckError> {
-    bounds::domain(&message.domain)?;
-    bounds::at_most("descriptors", message.descriptors.len(), bounds::DESCRIPTORS_MAX, "descriptors")?;
-    let request = rls::request(message).map_err(|error| bounds::invalid(error.field(), error.to_string()))?;
-    for (index, descriptor) in request.descriptors.iter().enumerate() {
-        bounds::attributes(format_args!("descriptors[{index}].entries"), &descriptor.attributes)?;
+/// The request. Only what Envoy's configuration sets can be invalid here, nothing that an end user sends.
+fn checked(call: &Call) -> Result<Request<'_>, CheckError> {
+    bounds::domain(&call.message().domain)?;
+    call.request().map_err(|error| bounds::invalid(error.field(), error.to_string()))
+}
+
+const fn hits(descriptor: &RateLimitDescriptor) -> Hits {
+    match (descriptor.is_negative_hits, descriptor.hits_addend) {
+        (true, _) => Hits::Negative,
+        (false, Some(_)) => Hits::OfDescriptor,
+        (false, None) => Hits::OfRequest,
     }
-    Ok(request)
+}
+
+/// A refusal whose body says which bound the request exceeds.
+fn too_large(bound: &str) -> RateLimitResponse {
+    let raw_body = format!("the request is too large for the rate limiter: {bound}\n").into();
+    RateLimitResponse { overall_code: Code::OverLimit.into(), raw_body, ..RateLimitResponse::default() }
 }
 
 #[cfg(test)]

@@ -89,6 +89,9 @@ pub struct AuthorizeConfig {
     /// The status of a refusal when the query names none. `None`: 429, or 503 when it could not be decided.
     #[serde(deserialize_with = "fields::deny_status")]
     pub deny_status: Option<u16>,
+    /// How long the proxy waits for an answer, when the query names no `timeout_ms`.
+    #[serde(deserialize_with = "fields::request_timeout_ms")]
+    pub timeout_ms: u64,
     /// Which headers tell the original request.
     pub forwarded_by: ForwardedBy,
     /// Request headers that become attributes: header (lower case) to attribute.
@@ -211,6 +214,7 @@ impl Default for AuthorizeConfig {
         Self {
             domain: None,
             deny_status: None,
+            timeout_ms: 100,
             forwarded_by: ForwardedBy::Either,
             headers: BTreeMap::from([("x-api-key".to_owned(), "api_key".to_owned())]),
         }
@@ -230,7 +234,7 @@ impl Default for IntakeConfig {
             connections_per_source_max: 4_096,
             requests_max: 8_192,
             streams_per_connection_max: 512,
-            header_bytes_max: 16_384,
+            header_bytes_max: 65_536,
             request_timeout_ms: 10_000,
         }
     }

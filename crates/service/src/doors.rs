@@ -92,6 +92,8 @@ pub fn client_limits(intake: &IntakeConfig, drain_seconds: u64) -> ServerLimits 
         in_flight_max: count(intake.requests_max),
         streams_per_connection_max: intake.streams_per_connection_max,
         header_bytes_max: intake.header_bytes_max,
+        // Envoy and HAProxy take 100 headers from an end user, and add their own.
+        headers_max: 200,
         request_timeout: Duration::from_millis(intake.request_timeout_ms),
         drain_timeout: Duration::from_secs(drain_seconds).max(DRAIN_MIN),
         ..ServerLimits::default()
@@ -136,6 +138,7 @@ pub fn http_door(
         authorize: door::AuthorizeConfig {
             domain: authorize.domain.clone(),
             deny_status: authorize.deny_status.and_then(|status| StatusCode::from_u16(status).ok()),
+            timeout: Some(Duration::from_millis(authorize.timeout_ms)),
             headers: headers.collect(),
             forwarded_by: match authorize.forwarded_by {
                 ForwardedBy::Either => door::ForwardedBy::Either,

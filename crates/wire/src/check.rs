@@ -33,6 +33,20 @@ pub fn peek_descriptor(request: &v1::PeekRequest) -> Descriptor<'_> {
     Descriptor { attributes: attributes(&request.attributes), cost: 0, limit_override: None }
 }
 
+/// The one descriptor of a report or refund, borrowed from the message. An absent cost is 1.
+#[must_use]
+pub fn usage_descriptor(request: &v1::UsageRequest) -> Descriptor<'_> {
+    let cost = request.cost.unwrap_or(COST_DEFAULT);
+    Descriptor { attributes: attributes(&request.attributes), cost, limit_override: None }
+}
+
+impl From<v1::CheckResponse> for v1::UsageResponse {
+    fn from(response: v1::CheckResponse) -> Self {
+        let v1::CheckResponse { matched, degraded, rules_version, unknown_domain, .. } = response;
+        Self { matched, degraded, rules_version, unknown_domain }
+    }
+}
+
 impl From<&Answer> for v1::CheckResponse {
     fn from(answer: &Answer) -> Self {
         let verdict = match answer.verdict {
@@ -45,6 +59,7 @@ impl From<&Answer> for v1::CheckResponse {
             matched: answer.matched().map(v1::MatchedRule::from).collect(),
             degraded: answer.degraded,
             rules_version: answer.rules_version.0,
+            unknown_domain: false,
         }
     }
 }
@@ -52,6 +67,7 @@ impl From<&Answer> for v1::CheckResponse {
 impl From<&RuleAnswer> for v1::MatchedRule {
     fn from(matched: &RuleAnswer) -> Self {
         let outcome = match matched.outcome {
+            Outcome::Decided(_) if matched.decision().is_none() => v1::Outcome::Unspecified,
             Outcome::Decided(_) => v1::Outcome::Decided,
             Outcome::Unavailable => v1::Outcome::Unavailable,
             Outcome::Unidentified => v1::Outcome::Unidentified,

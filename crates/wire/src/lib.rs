@@ -4,6 +4,7 @@
 //! No decision is taken here.
 
 pub mod archive;
+mod attribute;
 pub mod check;
 pub mod control;
 pub mod duration;

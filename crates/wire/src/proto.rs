@@ -1,4 +1,4 @@
-//! The generated messages, clients and servers, one module for each protobuf package. Not written by hand.
+//! The generated messages, clients and servers, one module for each protobuf package.
 
 #![allow(
     missing_docs,
@@ -10,7 +10,20 @@
     reason = "generated code"
 )]
 
-include!(concat!(env!("OUT_DIR"), "/proto.rs"));
+mod generated {
+    include!(concat!(env!("OUT_DIR"), "/proto.rs"));
+}
+
+pub use generated::{envoy, google};
+
+pub mod leasehold {
+    pub use super::generated::leasehold::{peer, storage};
+
+    pub mod v1 {
+        pub use super::super::generated::leasehold::v1::*;
+        pub use crate::attribute::Attribute;
+    }
+}
 
 /// The descriptors of every `.proto` of this crate and of what they import, encoded: what gRPC reflection serves.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

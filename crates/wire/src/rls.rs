@@ -2,11 +2,12 @@
 //!
 //! Each descriptor's entries are its attributes. Statuses stand for descriptors one to one and in order.
 
+mod call;
 mod status;
 mod unit;
 
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request, Verdict};
-use leasehold_limit::{Algorithm, Limit, LimitError, Window};
+use leasehold_limit::{Algorithm, Limit, LimitError, RetryAfter, Window};
 
 use crate::proto::envoy::config::core::v3::HeaderValue;
 use crate::proto::envoy::extensions::common::ratelimit::v3::RateLimitDescriptor;
@@ -14,6 +15,9 @@ use crate::proto::envoy::extensions::common::ratelimit::v3::rate_limit_descripto
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::Code;
 use crate::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
 
+pub use call::{Call, CallCodec};
+/// The types of a response's `dynamic_metadata`.
+pub use prost_types::{Struct, value::Kind as ValueKind};
 pub use unit::{UnitCount, unit_of};
 
 /// Response header that marks an answer in which a limit's declared failure behaviour stands in.
@@ -54,7 +58,7 @@ pub enum RlsRequestError {
         error: LimitError,
     },
     /// Units to give back.
-    #[error("giving units back is not supported yet; send hits_addend with is_negative_hits unset")]
+    #[error("a refund is not a check; send hits_addend with is_negative_hits unset")]
     NegativeHits {
         /// Position of the descriptor.
         descriptor: usize,
@@ -83,8 +87,20 @@ impl RlsRequestError {
 /// A descriptor's own `hits_addend` is its cost, 0 included (a peek). Without one the request's counts, where 0 is 1.
 ///
 /// # Errors
-/// [`RlsRequestError`] for the first field at fault.
+/// [`RlsRequestError`] for the first field at fault. A [`Request`] alone cannot express a refund: see [`Call::request`].
 pub fn request(message: &RateLimitRequest) -> Result<Request<'_>, RlsRequestError> {
+    for (descriptor, sent) in message.descriptors.iter().enumerate() {
+        if sent.entries.is_empty() {
+            return Err(RlsRequestError::NoEntries { descriptor });
+        }
+        if sent.is_negative_hits {
+            return Err(RlsRequestError::NegativeHits { descriptor });
+        }
+    }
+    borrow(message)
+}
+
+fn borrow(message: &RateLimitRequest) -> Result<Request<'_>, RlsRequestError> {
     if message.descriptors.is_empty() {
         return Err(RlsRequestError::NoDescriptors);
     }
@@ -100,12 +116,6 @@ fn descriptor(
     message: &RateLimitDescriptor,
     cost: u64,
 ) -> Result<Descriptor<'_>, RlsRequestError> {
-    if message.entries.is_empty() {
-        return Err(RlsRequestError::NoEntries { descriptor: index });
-    }
-    if message.is_negative_hits {
-        return Err(RlsRequestError::NegativeHits { descriptor: index });
-    }
     let entries = message.entries.iter();
     Ok(Descriptor {
         attributes: entries
@@ -141,12 +151,18 @@ impl From<&Answer> for RateLimitResponse {
             statuses: answer.descriptors.iter().map(status::of).collect(),
             ..Self::default()
         };
-        if answer.degraded {
+        let mut add = |key: &str, value| {
             response.response_headers_to_add.push(HeaderValue {
-                key: DEGRADED_HEADER.to_owned(),
-                value: "true".to_owned(),
+                key: key.to_owned(),
+                value,
                 ..HeaderValue::default()
             });
+        };
+        if answer.matched().any(|matched| matched.degraded() && !matched.rule.shadow) {
+            add(DEGRADED_HEADER, "true".to_owned());
+        }
+        if let Some(RetryAfter::In(wait)) = answer.retry_after() {
+            add("retry-after", wait.secs_ceil().max(1).to_string());
         }
         response
     }

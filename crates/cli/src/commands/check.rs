@@ -150,6 +150,11 @@ fn to_table(answer: &pb::CheckResponse, peek: bool) -> String {
         (pb::Verdict::Unavailable | pb::Verdict::Unspecified, _) => "denied: the limit could not be asked",
     };
     let degraded = if answer.degraded { " (degraded: a limit could not be asked)" } else { "" };
+    if answer.unknown_domain {
+        return format!(
+            "{verdict}: no rule matched, because the domain is unknown; `leasehold rules status` lists the domains\n"
+        );
+    }
     if answer.matched.is_empty() {
         return format!(
             "{verdict}{degraded}: no rule matched; `leasehold rules status` lists the domains, `rules explain` says why\n"

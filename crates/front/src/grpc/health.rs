@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_server;
 use tokio::time::{Interval, MissedTickBehavior};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
@@ -40,6 +41,8 @@ pub fn health_server<D: Decider>(
 
 impl<D: Decider> HealthService<D> {
     fn known(&self, service: &str) -> Result<(), Status> {
+        // The name under which envoyproxy/ratelimit reports its health.
+        let service = if service == "ratelimit" { rate_limit_service_server::SERVICE_NAME } else { service };
         if service.is_empty() || self.services.contains(&service) {
             return Ok(());
         }

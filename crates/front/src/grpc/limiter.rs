@@ -1,12 +1,13 @@
-//! `leasehold.v1.Limiter`: check, batch, peek and reset. Where callers may not reset, that is `PERMISSION_DENIED`.
+//! `leasehold.v1.Limiter`: check, batch, peek, reset, report and refund. Where callers may not reset, that is `PERMISSION_DENIED`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderMap;
+use leasehold_decide::{CheckOptions, Usage};
 use leasehold_limit::RetryAfter;
 use leasehold_limit::check::{Answer, Descriptor, Request, Verdict};
-use leasehold_wire::check::{attributes, descriptor, peek_descriptor};
+use leasehold_wire::check::{attributes, descriptor, peek_descriptor, usage_descriptor};
 use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::proto::leasehold::v1::limiter_server::{Limiter, LimiterServer};
 use leasehold_wire::status;
@@ -15,9 +16,9 @@ use tonic::{Code, Extensions, Response, Status};
 
 use super::check_status;
 use super::metadata::{budget, wants_status_errors};
-use crate::caller::may_ask;
+use crate::caller::{may_ask, may_reset};
 use crate::http::RESET_OFF;
-use crate::{CheckError, Decider, ResetTarget, bounds};
+use crate::{CheckError, Decider, ResetTarget, bounds, is_unknown_domain};
 
 /// The service over a decider.
 #[derive(Debug)]
@@ -81,9 +82,45 @@ impl<D: Decider> Limiter for LimiterService<D> {
         let reset = self.decider.reset(target).await.map_err(|error| check_status(&error))?;
         Ok(Response::new(v1::ResetResponse { reset }))
     }
+
+    async fn report(
+        &self,
+        request: tonic::Request<v1::UsageRequest>,
+    ) -> Result<Response<v1::UsageResponse>, Status> {
+        self.record(Usage::Report, request).await.map(Response::new).map_err(|error| check_status(&error))
+    }
+
+    async fn refund(
+        &self,
+        request: tonic::Request<v1::UsageRequest>,
+    ) -> Result<Response<v1::UsageResponse>, Status> {
+        self.record(Usage::Refund, request).await.map(Response::new).map_err(|error| check_status(&error))
+    }
 }
 
 impl<D: Decider> LimiterService<D> {
+    async fn record(
+        &self,
+        usage: Usage,
+        request: tonic::Request<v1::UsageRequest>,
+    ) -> Result<v1::UsageResponse, CheckError> {
+        let (metadata, extensions, message) = request.into_parts();
+        let request =
+            self.request(&message.domain, &extensions, usage_descriptor(&message), &message.request_id)?;
+        let options = CheckOptions::within(budget(&metadata.into_headers()))
+            .recording(usage, Some(message.rule.as_str()).filter(|rule| !rule.is_empty()))
+            .may_reset(self.reset && may_reset(&extensions));
+        let answer = self.decider.check_with(&request, options).await?;
+        Ok(self.response(&request, &answer).into())
+    }
+
+    fn response(&self, request: &Request<'_>, answer: &Answer) -> v1::CheckResponse {
+        v1::CheckResponse {
+            unknown_domain: is_unknown_domain(&*self.decider, request.domain, answer),
+            ..answer.into()
+        }
+    }
+
     async fn check_one(
         &self,
         message: &v1::CheckRequest,
@@ -159,7 +196,7 @@ impl<D: Decider> LimiterService<D> {
         let answer = self.decider.check(&request, budget).await.map_err(|error| check_status(&error))?;
         match refusal(&answer) {
             Some(refusal) if status_errors => Err(refusal),
-            Some(_) | None => Ok((&answer).into()),
+            Some(_) | None => Ok(self.response(&request, &answer)),
         }
     }
 }

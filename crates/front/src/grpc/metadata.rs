@@ -19,7 +19,7 @@ pub fn budget(headers: &HeaderMap) -> Option<Duration> {
         return None;
     }
     let number = digits.iter().fold(0_u64, |number, digit| number * 10 + u64::from(digit - b'0'));
-    match unit {
+    let timeout = match unit {
         b'H' => Some(Duration::from_secs(number * 3600)),
         b'M' => Some(Duration::from_secs(number * 60)),
         b'S' => Some(Duration::from_secs(number)),
@@ -27,7 +27,8 @@ pub fn budget(headers: &HeaderMap) -> Option<Duration> {
         b'u' => Some(Duration::from_micros(number)),
         b'n' => Some(Duration::from_nanos(number)),
         _ => None,
-    }
+    };
+    timeout.map(crate::timeout::capped)
 }
 
 /// Whether the caller wants a status when it is over the limit.

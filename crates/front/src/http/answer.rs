@@ -14,8 +14,9 @@
 //! - `matched`: every rule that applied, in rule order; `descriptor` is there when the request had several. Buckets add
 //!   `burst`, shapers `queue`; a refused one adds `retry_after_ms` and `retry_after_ns`, or `"retryable": false`.
 //!   `source` says who decided: the counter's `owner`, an edge by a `lease` or its `deny_cache`, or, when the owner could
-//!   not be asked, the `fallback` that is set aside for that. Instead `outcome` is there when nobody did: `unavailable` or
-//!   `unidentified`.
+//!   not be asked, the `fallback` that is set aside for that. Instead `outcome` is there when nobody did: `unavailable`,
+//!   `unidentified`, or `not_asked` because another limit had refused.
+//! - `unknown_domain`: present and true when no rules are loaded for the domain.
 //! - `shadow_denied`: shadow rules that would have refused.
 //! - Milliseconds are rounded up; `_ns` members are exact.
 //!
@@ -81,10 +82,10 @@ pub(super) fn insert_headers(answer: &Answer, config: &HttpConfig, headers: &mut
 }
 
 /// A whole response to a single check.
-pub(super) fn respond(answer: &Answer, is_peek: bool, config: &HttpConfig) -> Response {
+pub(super) fn respond(decision: &DecisionBody<'_>, config: &HttpConfig) -> Response {
     let mut body = Vec::with_capacity(BODY_BYTES);
-    let decision = DecisionBody::new(answer, is_peek);
-    serde_json::to_writer(&mut body, &decision).expect("a decision has only text keys and writes to memory");
+    let answer = decision.answer;
+    serde_json::to_writer(&mut body, decision).expect("a decision has only text keys and writes to memory");
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status(answer.verdict);
     let headers = response.headers_mut();
@@ -97,6 +98,7 @@ pub(super) fn respond(answer: &Answer, is_peek: bool, config: &HttpConfig) -> Re
 pub(super) struct DecisionBody<'a> {
     pub(super) answer: &'a Answer,
     pub(super) is_peek: bool,
+    pub(super) unknown_domain: bool,
     /// Items of a batch carry their status also when allowed.
     pub(super) in_batch: bool,
     /// What the problem gives as its status.
@@ -106,7 +108,7 @@ pub(super) struct DecisionBody<'a> {
 impl<'a> DecisionBody<'a> {
     /// The body of a response of its own, with the verdict's status.
     pub(super) const fn new(answer: &'a Answer, is_peek: bool) -> Self {
-        Self { answer, is_peek, in_batch: false, status: status(answer.verdict) }
+        Self { answer, is_peek, unknown_domain: false, in_batch: false, status: status(answer.verdict) }
     }
 
     fn problem<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
@@ -154,6 +156,9 @@ impl Serialize for DecisionBody<'_> {
         if let Some(wait) = wait(answer) {
             map.serialize_entry("wait_ms", &wait.millis_ceil())?;
         }
+        if self.unknown_domain {
+            map.serialize_entry("unknown_domain", &true)?;
+        }
         map.serialize_entry("matched", &Matched(answer))?;
         map.serialize_entry("shadow_denied", &Names { answer, of: |m| m.rule.shadow && m.refused() })?;
         map.serialize_entry("degraded", &answer.degraded)?;
@@ -192,7 +197,8 @@ impl Serialize for Names<'_> {
     }
 }
 
-struct Matched<'a>(&'a Answer);
+/// Every matched rule, as a list.
+pub(super) struct Matched<'a>(pub(super) &'a Answer);
 
 impl Serialize for Matched<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -223,6 +229,9 @@ impl Serialize for Rule<'_> {
         numbers(&mut map, limit)?;
         map.serialize_entry("allowed", &!self.matched.refused())?;
         match outcome {
+            Outcome::Decided(_) if self.matched.decision().is_none() => {
+                map.serialize_entry("outcome", "not_asked")?
+            }
             Outcome::Decided(decision) => {
                 map.serialize_entry("source", source.name())?;
                 decided(&mut map, decision)?;

@@ -2,28 +2,28 @@
 //! `forward_auth`, Envoy and Gateway API HTTP external authorization).
 //!
 //! The attributes are `path` (without the query), `method`, `host` (lower case, without port), `ip` (the client's network)
-//! and the configured headers. Paths and methods stay as the proxy sends them: whoever wants `%2e` and `//` resolved has
-//! the proxy do it. 200 with an empty body lets the request pass; `x-leasehold-verdict` says `allowed`, `over_limit` or
-//! `unavailable` for proxies that fold statuses. The body is never read, and no deadline is taken from the headers: both are
-//! the client's.
+//! and the configured headers, with any bytes and of any length. Rule matching normalises the path. 200 with an empty body
+//! lets the request pass, once a shaper's turn has come; `x-leasehold-verdict` says `allowed`, `over_limit` or `unavailable`
+//! for proxies that fold statuses. The body is never read, and no deadline is taken from the headers: both are the client's.
+//! The client may see the answer, so it shows no shadow rules.
 //!
-//! Query parameters: `domain`, `cost` (default 1) and `deny_status` (400 to 599; nginx needs 403). They are the proxy's,
-//! so they are taken at `/v1/authorize` alone. Below it, at `/v1/authorize/...`, the rest of the URL is the client's own
-//! (Envoy's `path_prefix`) and the configuration alone decides.
+//! Query parameters: `domain`, `cost` (default 1), `deny_status` (400 to 599; nginx needs 403) and `timeout_ms` (how long the
+//! proxy waits). They are the proxy's, so they are taken at `/v1/authorize` alone. Below it, at `/v1/authorize/...`, the rest
+//! of the URL is the client's own (Envoy's `path_prefix`) and the configuration alone decides.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Query, Request, State};
 use axum::response::{IntoResponse, Response};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HOST};
 use http::request::Parts;
-use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use leasehold_decide::headers;
 use leasehold_limit::address::{client_network, network_text};
-use leasehold_limit::check::{Answer, Attribute, Descriptor, Request as Checked, Verdict};
+use leasehold_limit::check::{Answer, Attribute, Descriptor, Request as Checked, RuleAnswer, Verdict};
 
 use super::answer::{self, DecisionBody};
 use super::config::{AuthorizeConfig, ForwardedBy};
@@ -31,9 +31,10 @@ use super::json::echo;
 use super::problem::{NO_STORE, PROBLEM_JSON, Problem};
 use super::routes::{Door, Shared, named};
 use crate::caller::may_ask;
-use crate::{CheckError, Decider, bounds};
+use crate::{CheckError, Decider, bounds, is_unknown_domain, timeout};
 
 const VERDICT: HeaderName = HeaderName::from_static("x-leasehold-verdict");
+const UNKNOWN_DOMAIN: HeaderName = HeaderName::from_static("x-leasehold-unknown-domain");
 const PREFIX: &str = "/v1/authorize";
 
 /// Headers that tell an original request: method, target and host.
@@ -59,7 +60,9 @@ pub(super) async fn authorize<D: Decider>(State(door): Shared<D>, request: Reque
     let (parts, _) = request.into_parts();
     let work = async {
         let asked = Asked::from_query(&parts.uri, &door.config.authorize)?;
-        let original = Original::told(&parts, door.config.authorize.forwarded_by)?;
+        // The client may have caused this error, so the proxy has to take it as a refusal.
+        let original = Original::told(&parts, door.config.authorize.forwarded_by)
+            .map_err(|problem| problem.status(asked.deny_status))?;
         pass(&door, &parts, &asked, &original).await
     };
     named(&parts.headers, work).await
@@ -71,7 +74,7 @@ pub(super) async fn authorize_below<D: Decider>(State(door): Shared<D>, request:
     let work = async {
         let asked = Asked::from_config(&door.config.authorize);
         let path = parts.uri.path().strip_prefix(PREFIX).unwrap_or_default();
-        let original = Original { path: Cow::Borrowed(path), ..Original::own(&parts) };
+        let original = Original { path: path.as_bytes(), ..Original::own(&parts) };
         pass(&door, &parts, &asked, &original).await
     };
     named(&parts.headers, work).await
@@ -82,11 +85,17 @@ struct Asked<'a> {
     domain: Option<Cow<'a, str>>,
     cost: u64,
     deny_status: Option<StatusCode>,
+    timeout: Option<Duration>,
 }
 
 impl<'a> Asked<'a> {
     fn from_config(config: &'a AuthorizeConfig) -> Self {
-        Self { domain: config.domain.as_deref().map(Cow::Borrowed), cost: 1, deny_status: config.deny_status }
+        Self {
+            domain: config.domain.as_deref().map(Cow::Borrowed),
+            cost: 1,
+            deny_status: config.deny_status,
+            timeout: config.timeout,
+        }
     }
 
     fn from_query(uri: &Uri, config: &'a AuthorizeConfig) -> Result<Self, Problem> {
@@ -119,6 +128,12 @@ impl<'a> Asked<'a> {
                 let fix = "it is not a whole number from 0 to 18446744073709551615";
                 self.cost = decimal(&value).ok_or_else(|| Problem::field("cost", fix))?;
             }
+            "timeout_ms" => {
+                let fix = "it is not a number of milliseconds from 1 up; send the proxy's timeout";
+                let millis = decimal(&value).filter(|millis| *millis > 0);
+                self.timeout =
+                    Some(Duration::from_millis(millis.ok_or_else(|| Problem::field("timeout_ms", fix))?));
+            }
             _ => {
                 let status = decimal::<u16>(&value).filter(|status| (400..=599).contains(status));
                 let status = status.and_then(|status| StatusCode::from_u16(status).ok());
@@ -130,7 +145,7 @@ impl<'a> Asked<'a> {
     }
 }
 
-const KNOWN: [&str; 3] = ["domain", "cost", "deny_status"];
+const KNOWN: [&str; 4] = ["domain", "cost", "deny_status", "timeout_ms"];
 
 /// Digits alone: `str::parse` would also take a plus sign.
 fn decimal<T: std::str::FromStr>(text: &str) -> Option<T> {
@@ -140,8 +155,8 @@ fn decimal<T: std::str::FromStr>(text: &str) -> Option<T> {
 /// The request that a client sent to the proxy.
 struct Original<'a> {
     method: &'a [u8],
-    path: Cow<'a, str>,
-    host: Option<String>,
+    path: &'a [u8],
+    host: Option<Vec<u8>>,
 }
 
 impl<'a> Original<'a> {
@@ -151,7 +166,7 @@ impl<'a> Original<'a> {
         let host = host.or_else(|| parts.uri.authority().map(|authority| authority.as_str().as_bytes()));
         Self {
             method: parts.method.as_str().as_bytes(),
-            path: Cow::Borrowed(parts.uri.path()),
+            path: parts.uri.path().as_bytes(),
             host: host.and_then(host_name),
         }
     }
@@ -189,7 +204,7 @@ impl Names {
 
     fn read<'a>(&self, headers: &'a HeaderMap, own: Original<'a>) -> Result<Original<'a>, Problem> {
         let path = match once(headers, &self.target)? {
-            Some(target) => path_of(target).ok_or_else(|| {
+            Some(target) => path_of(target.as_bytes()).ok_or_else(|| {
                 Problem::field(self.target.as_str(), "it is no URI; send the path or the whole URI")
             })?,
             None => own.path,
@@ -214,21 +229,27 @@ fn once<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a Head
     }
 }
 
-/// The path of a request target, which is a path with a query or a whole URI.
-fn path_of(target: &HeaderValue) -> Option<Cow<'_, str>> {
-    let text = std::str::from_utf8(target.as_bytes()).ok()?;
-    if text.starts_with('/') {
-        let end = text.find(['?', '#']).unwrap_or(text.len());
-        return Some(Cow::Borrowed(&text[..end]));
+/// The path of a request target: a path with a query, a whole URI, or the `*` of OPTIONS. Proxies pass bytes that no URI
+/// parser takes.
+fn path_of(target: &[u8]) -> Option<&[u8]> {
+    let target = target.split(|byte| matches!(byte, b'?' | b'#')).next()?;
+    if target.starts_with(b"/") || target == b"*" {
+        return Some(target);
     }
-    let uri = text.parse::<Uri>().ok()?;
-    uri.scheme()?;
-    Some(Cow::Owned(uri.path().to_owned()))
+    let after_scheme = &target[target.windows(3).position(|bytes| bytes == b"://")? + 3..];
+    Some(after_scheme.iter().position(|byte| *byte == b'/').map_or(b"/", |start| &after_scheme[start..]))
 }
 
-/// Host names are case-insensitive, attributes are not: one spelling, and no port.
-fn host_name(bytes: &[u8]) -> Option<String> {
-    Authority::try_from(bytes).ok().map(|authority| authority.host().to_ascii_lowercase())
+/// One spelling of a host: lower case, without user, port and final dot. A malformed one counts too, because an absent
+/// attribute would skip the rules that name it.
+fn host_name(authority: &[u8]) -> Option<Vec<u8>> {
+    let host = authority.rsplit(|byte| *byte == b'@').next()?;
+    let host = if host.starts_with(b"[") {
+        host.split_inclusive(|byte| *byte == b']').next()?
+    } else {
+        host.split(|byte| *byte == b':').next()?
+    };
+    (!authority.is_empty()).then(|| host.strip_suffix(b".").unwrap_or(host).to_ascii_lowercase())
 }
 
 /// Decides and renders.
@@ -245,17 +266,23 @@ async fn pass<D: Decider>(
     may_ask(&parts.extensions, domain)?;
     let ip = client(parts, config);
     let attributes = attributes(original, ip.as_deref(), &parts.headers, config);
-    bounds::attributes("attributes", &attributes)?;
     let descriptors = vec![Descriptor { attributes, cost: asked.cost, limit_override: None }];
     let request = Checked { domain, descriptors, request_id: None };
     // A deadline header here may be the client's own, forwarded: with it the client would choose how the limit fails.
-    match door.decider.check(&request, None).await {
-        Ok(answer) => Ok(respond(door, asked, &answer)),
+    match door.decider.check_with(&request, timeout::for_proxy(asked.timeout)).await {
+        Ok(answer) => {
+            let unknown_domain = is_unknown_domain(&*door.decider, domain, &answer);
+            let mut response = respond(door, asked, &without_shadow_rules(answer));
+            if unknown_domain {
+                response.headers_mut().insert(UNKNOWN_DOMAIN, HeaderValue::from_static("true"));
+            }
+            Ok(response)
+        }
         Err(error @ CheckError::Overloaded { .. }) => {
             let verdict = HeaderValue::from_static(Verdict::Unavailable.name());
             Err(Problem::from(error).header(VERDICT, verdict).status(asked.deny_status))
         }
-        Err(error) => Err(error.into()),
+        Err(error) => Err(Problem::from(error).status(asked.deny_status)),
     }
 }
 
@@ -273,10 +300,10 @@ fn attributes<'a>(
     config: &'a AuthorizeConfig,
 ) -> Vec<Attribute<'a>> {
     let mut attributes = Vec::with_capacity(4 + config.headers.len());
-    attributes.push(Attribute { name: "path", value: original.path.as_bytes() });
+    attributes.push(Attribute { name: "path", value: original.path });
     attributes.push(Attribute { name: "method", value: original.method });
     if let Some(host) = &original.host {
-        attributes.push(Attribute { name: "host", value: host.as_bytes() });
+        attributes.push(Attribute { name: "host", value: host });
     }
     if let Some(ip) = ip {
         attributes.push(Attribute { name: "ip", value: ip.as_bytes() });
@@ -287,6 +314,14 @@ fn attributes<'a>(
         }
     }
     attributes
+}
+
+fn without_shadow_rules(mut answer: Answer) -> Answer {
+    for descriptor in &mut answer.descriptors {
+        descriptor.matched.retain(|matched| !matched.rule.shadow);
+    }
+    let degraded = answer.matched().any(RuleAnswer::degraded);
+    Answer { degraded, ..answer }
 }
 
 fn respond<D>(door: &Door<D>, asked: &Asked<'_>, answer: &Answer) -> Response {

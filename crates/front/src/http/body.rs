@@ -124,7 +124,7 @@ pub(super) fn budget(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     let Some(value) = headers.get(BUDGET) else { return Ok(None) };
     let millis = value.to_str().ok().and_then(|text| text.parse().ok()).filter(|millis| *millis > 0);
     match millis {
-        Some(millis) => Ok(Some(Duration::from_millis(millis).min(BUDGET_MAX))),
+        Some(millis) => Ok(Some(crate::timeout::capped(Duration::from_millis(millis).min(BUDGET_MAX)))),
         None => Err(Problem::field(BUDGET.as_str(), "it is not a number of milliseconds from 1 up")),
     }
 }

@@ -1,5 +1,7 @@
 //! What an operator can choose about the HTTP door. Plain values, checked by whoever reads the configuration.
 
+use std::time::Duration;
+
 use http::StatusCode;
 use http::header::HeaderName;
 use leasehold_decide::headers::{RateLimitFields, XRateLimit};
@@ -49,6 +51,8 @@ pub struct AuthorizeConfig {
     pub domain: Option<String>,
     /// The status of a refusal when the query names none. `None`: 429 over the limit, 503 when it can't be decided.
     pub deny_status: Option<StatusCode>,
+    /// The proxy's timeout when the query names none. `None`: the server's own.
+    pub timeout: Option<Duration>,
     /// Request headers that become attributes: (header, attribute's name). The first line of a header counts.
     pub headers: Vec<(HeaderName, String)>,
     /// Whose word on the original method, URI and host counts.
@@ -68,6 +72,7 @@ impl Default for AuthorizeConfig {
         Self {
             domain: None,
             deny_status: None,
+            timeout: None,
             headers: Vec::new(),
             forwarded_by: ForwardedBy::Either,
             proxies: TrustedProxies::new(loopback.to_vec(), "x-forwarded-for"),

@@ -14,9 +14,9 @@ use crate::{CheckError, bounds};
 /// What was sent.
 pub(super) enum Json<'a> {
     Null,
-    Bool,
+    Bool(bool),
     Whole(u64),
-    Negative,
+    Negative(i64),
     Fraction,
     TooLarge,
     Text(Cow<'a, str>),
@@ -42,9 +42,9 @@ impl<'a> Json<'a> {
     pub(super) const fn kind(&self) -> &'static str {
         match self {
             Self::Null => "null",
-            Self::Bool => "a boolean",
+            Self::Bool(_) => "a boolean",
             Self::Whole(_) => "a number",
-            Self::Negative => "a negative number",
+            Self::Negative(_) => "a negative number",
             Self::Fraction => "a number with a fraction or exponent",
             Self::TooLarge => "a number beyond 64 bits",
             Self::Text(_) => "a string",
@@ -58,6 +58,19 @@ impl<'a> Json<'a> {
         let kind = self.kind();
         let Self::Text(text) = self else { return Err(at.wrong("a string", kind)) };
         Ok(text)
+    }
+
+    /// A string, or an integer or boolean as it is written. A fraction has several spellings, so it is refused.
+    pub(super) fn scalar(self, at: &Path<'_>) -> Result<Cow<'a, str>, CheckError> {
+        match self {
+            Self::Text(text) => Ok(text),
+            Self::Bool(flag) => Ok(flag.to_string().into()),
+            Self::Whole(number) => Ok(number.to_string().into()),
+            Self::Negative(number) => Ok(number.to_string().into()),
+            Self::Null | Self::Fraction | Self::TooLarge | Self::List(_) | Self::Object(_) => {
+                Err(at.wrong("a string, an integer or a boolean", self.kind()))
+            }
+        }
     }
 
     /// The list it must be.
@@ -188,8 +201,8 @@ impl<'de> Visitor<'de> for AnyVisitor {
         Ok(Json::Null)
     }
 
-    fn visit_bool<E: Error>(self, _: bool) -> Result<Self::Value, E> {
-        Ok(Json::Bool)
+    fn visit_bool<E: Error>(self, flag: bool) -> Result<Self::Value, E> {
+        Ok(Json::Bool(flag))
     }
 
     fn visit_u64<E: Error>(self, number: u64) -> Result<Self::Value, E> {
@@ -197,15 +210,14 @@ impl<'de> Visitor<'de> for AnyVisitor {
     }
 
     fn visit_i64<E: Error>(self, number: i64) -> Result<Self::Value, E> {
-        Ok(u64::try_from(number).map_or(Json::Negative, Json::Whole))
+        Ok(u64::try_from(number).map_or(Json::Negative(number), Json::Whole))
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Self::Value, E> {
         // serde_json reads whole numbers beyond 64 bits as floats; only what is said about them hangs on this.
         const BEYOND: f64 = 18_446_744_073_709_551_616.0;
         Ok(match number {
-            n if n < 0.0 => Json::Negative,
-            n if n >= BEYOND => Json::TooLarge,
+            n if n >= BEYOND || n <= -BEYOND / 2.0 => Json::TooLarge,
             _ => Json::Fraction,
         })
     }

@@ -22,8 +22,10 @@ mod json;
 mod origin;
 mod page;
 mod problem;
+mod ratelimit;
 mod request;
 mod routes;
+mod usage;
 
 pub use admin::admin_routes;
 pub(crate) use admin::who;

@@ -8,6 +8,8 @@
 //! bytes as `value_base64`. `descriptors` in its place is a list of `{"attributes", "cost"}` that are charged together or
 //! not at all. `{"checks": [...]}` is a batch of such bodies, each decided on its own, in order.
 //!
+//! A value is a string, an integer or a boolean: `7` and `"7"` name the same counter.
+//!
 //! What is wrong is an error that names the field; nothing is guessed, cut or ignored.
 
 use std::borrow::Cow;
@@ -79,9 +81,26 @@ pub(super) fn parse(body: &[u8], mode: Mode) -> Result<Body<'_>, CheckError> {
 
 impl<'a> Check<'a> {
     fn parse(json: Json<'a>, mode: Mode) -> Result<Self, CheckError> {
+        Self::of(
+            json.fields(&Path::Root, ["domain", "attributes", "cost", "descriptors", "request_id"])?,
+            mode,
+        )
+    }
+
+    /// Reads a body of `/v1/report` or `/v1/refund`, and the rule that it names.
+    ///
+    /// # Errors
+    /// [`CheckError::Invalid`] names the field and the fix.
+    pub(super) fn parse_usage(body: &'a [u8]) -> Result<(Self, Option<Cow<'a, str>>), CheckError> {
+        let known = ["domain", "attributes", "cost", "descriptors", "request_id", "rule"];
+        let [check @ .., rule] = Json::parse(body)?.fields(&Path::Root, known)?;
+        let rule = rule.map(|rule| rule.text(&Path::Root.field("rule"))).transpose()?;
+        Ok((Self::of(check, Mode::Check)?, rule))
+    }
+
+    fn of(fields: [Option<Json<'a>>; 5], mode: Mode) -> Result<Self, CheckError> {
         let root = Path::Root;
-        let [domain, attributes, cost, descriptors, request_id] =
-            json.fields(&root, ["domain", "attributes", "cost", "descriptors", "request_id"])?;
+        let [domain, attributes, cost, descriptors, request_id] = fields;
         let domain = domain_of(domain)?;
         let parts = match descriptors {
             None => vec![Part::parse(&root, attributes, cost, mode)?],
@@ -225,7 +244,7 @@ fn attributes_of<'a>(json: Option<Json<'a>>, at: &Path<'_>) -> Result<Attributes
     let kind = json.kind();
     let attributes: Attributes<'a> = if let Json::Object(fields) = json {
         let field = |(name, value): (Cow<'a, str>, Json<'a>)| {
-            let value = value.text(&at.field(&name))?;
+            let value = value.scalar(&at.field(&name))?;
             Ok((name, bytes_of(value)))
         };
         fields.into_iter().map(field).collect::<Result<_, CheckError>>()?
@@ -244,7 +263,7 @@ fn attributes_of<'a>(json: Option<Json<'a>>, at: &Path<'_>) -> Result<Attributes
 /// One item of an attribute list: a pair, or an object.
 fn attribute_of<'a>(item: Json<'a>, at: &Path<'_>) -> Result<(Cow<'a, str>, Cow<'a, [u8]>), CheckError> {
     let item = match item.pair() {
-        Ok([name, value]) => return Ok((name.text(&at.index(0))?, bytes_of(value.text(&at.index(1))?))),
+        Ok([name, value]) => return Ok((name.text(&at.index(0))?, bytes_of(value.scalar(&at.index(1))?))),
         Err(item @ Json::List(_)) => return Err(at.wrong("a pair [name, value]", item.kind())),
         Err(item) => item,
     };
@@ -253,7 +272,7 @@ fn attribute_of<'a>(item: Json<'a>, at: &Path<'_>) -> Result<(Cow<'a, str>, Cow<
     let name = name.ok_or_else(|| at_name.missing("the attribute's name"))?.text(&at_name)?;
     let at_encoded = at.field("value_base64");
     let value = match (value, encoded) {
-        (Some(value), None) => bytes_of(value.text(&at.field("value"))?),
+        (Some(value), None) => bytes_of(value.scalar(&at.field("value"))?),
         (None, Some(encoded)) => decode(&encoded.text(&at_encoded)?, &at_encoded)?,
         (Some(_), Some(_)) => {
             return Err(bounds::invalid(at_encoded.to_string(), "it stands beside value; send one of them"));

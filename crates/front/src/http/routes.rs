@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Request, State};
+use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, any, get, on};
 use http::header::CONTENT_TYPE;
@@ -17,13 +18,13 @@ use tracing::Instrument;
 
 use super::answer::{self, DecisionBody};
 use super::authorize::{authorize, authorize_below};
-use super::body;
 use super::config::{HttpConfig, RESET_OFF};
 use super::json::echo;
 use super::problem::Problem;
 use super::request::{self, Body, Check, Mode, Reset};
+use super::{body, ratelimit, refuse_other_sites, usage};
 use crate::caller::may_ask;
-use crate::{CheckError, Decider, Readiness, ResetTarget, bounds};
+use crate::{CheckError, Decider, Readiness, ResetTarget, bounds, is_unknown_domain};
 
 /// What every route needs.
 pub(super) struct Door<D> {
@@ -42,7 +43,13 @@ pub fn client_routes<D: Decider>(decider: Arc<D>, config: HttpConfig) -> Router 
         .route("/v1/check", on(MethodFilter::POST, check::<D>).fallback(post_only))
         .route("/v1/peek", on(MethodFilter::POST, peek::<D>).fallback(post_only))
         .route("/v1/reset", on(MethodFilter::POST, reset::<D>).fallback(post_only))
+        .route("/v1/report", on(MethodFilter::POST, usage::report::<D>).fallback(post_only))
+        .route("/v1/refund", on(MethodFilter::POST, usage::refund::<D>).fallback(post_only))
+        .route("/healthcheck", get(ratelimit::healthcheck::<D>).fallback(get_only))
+        // It takes any content type, which a browser sends across sites without asking.
+        .route("/json", any(ratelimit::should_rate_limit::<D>).layer(from_fn(refuse_other_sites)))
         .route("/v1/authorize", any(authorize::<D>))
+        .route("/v1/authorize/", any(authorize_below::<D>))
         .route("/v1/authorize/{*rest}", any(authorize_below::<D>))
         .fallback(not_found)
         .with_state(Arc::new(Door { decider, config }))
@@ -105,10 +112,8 @@ async fn decide<D: Decider>(
             if let Some(key) = key {
                 check.identify(key)?;
             }
-            let request = check.request(&*door.decider)?;
-            may_ask(&parts.extensions, request.domain)?;
-            let answer = door.decider.check(&request, budget).await?;
-            Ok(answer::respond(&answer, check.is_peek(), &door.config))
+            let decided = Decided::of(door, &parts.extensions, &check, budget).await?;
+            Ok(answer::respond(&decided.body(), &door.config))
         }
         Body::Batch(_) if key.is_some() => Err(Problem::field(
             "Idempotency-Key",
@@ -143,15 +148,33 @@ async fn item<D: Decider>(
     check: Result<Check<'_>, CheckError>,
     budget: Option<Duration>,
 ) -> Item {
-    let decided = async {
-        let check = check?;
+    let decided = async { Decided::of(door, extensions, &check?, budget).await };
+    decided.await.map_or_else(|error| Item::Refused(error.into()), Item::Decided)
+}
+
+/// The answer to one check, with what its body says besides.
+struct Decided {
+    answer: leasehold_limit::check::Answer,
+    is_peek: bool,
+    unknown_domain: bool,
+}
+
+impl Decided {
+    async fn of<D: Decider>(
+        door: &Door<D>,
+        extensions: &Extensions,
+        check: &Check<'_>,
+        budget: Option<Duration>,
+    ) -> Result<Self, CheckError> {
         let request = check.request(&*door.decider)?;
         may_ask(extensions, request.domain)?;
-        Ok::<_, CheckError>((door.decider.check(&request, budget).await?, check.is_peek()))
-    };
-    match decided.await {
-        Ok((answer, is_peek)) => Item::Decided(answer, is_peek),
-        Err(error) => Item::Refused(Problem::from(error)),
+        let answer = door.decider.check(&request, budget).await?;
+        let unknown_domain = is_unknown_domain(&*door.decider, request.domain, &answer);
+        Ok(Self { answer, is_peek: check.is_peek(), unknown_domain })
+    }
+
+    const fn body(&self) -> DecisionBody<'_> {
+        DecisionBody { unknown_domain: self.unknown_domain, ..DecisionBody::new(&self.answer, self.is_peek) }
     }
 }
 
@@ -161,14 +184,14 @@ struct Batch {
 }
 
 enum Item {
-    Decided(leasehold_limit::check::Answer, bool),
+    Decided(Decided),
     Refused(Problem),
 }
 
 impl Item {
     fn limits_told(&self) -> usize {
         match self {
-            Self::Decided(answer, _) => answer.matched().count(),
+            Self::Decided(decided) => decided.answer.matched().count(),
             Self::Refused(_) => 0,
         }
     }
@@ -185,9 +208,7 @@ impl Serialize for Batch {
 impl Serialize for Item {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Self::Decided(answer, is_peek) => {
-                DecisionBody { in_batch: true, ..DecisionBody::new(answer, *is_peek) }.serialize(serializer)
-            }
+            Self::Decided(decided) => DecisionBody { in_batch: true, ..decided.body() }.serialize(serializer),
             Self::Refused(problem) => problem.serialize(serializer),
         }
     }
@@ -222,8 +243,11 @@ leasehold: rate limits. This port answers callers and proxies.
 POST /v1/check      decide one request, or a batch
 POST /v1/peek       what a check would answer, without taking anything
 POST /v1/reset      make counters fresh again
+POST /v1/report     record usage that has happened
+POST /v1/refund     credit usage back
+POST /json          ShouldRateLimit as JSON, as in envoyproxy/ratelimit
 ANY  /v1/authorize  for nginx auth_request, Traefik ForwardAuth, Caddy forward_auth
-GET  /livez, /readyz
+GET  /livez, /readyz, /healthcheck
 
 curl -i http://HOST:PORT/v1/check -H 'content-type: application/json' \\
   -d '{\"domain\": \"DOMAIN\", \"attributes\": {\"NAME\": \"VALUE\"}, \"cost\": 1}'

@@ -27,7 +27,7 @@ async fn ask(
     given: Result<Answer, CheckError>,
     message: RateLimitRequest,
 ) -> Result<RateLimitResponse, Status> {
-    let service = RlsService { decider: Arc::new(Fake::answering(given)) };
+    let service = RlsService::new(Arc::new(Fake::answering(given)), true);
     service.should_rate_limit(tonic::Request::new(message)).await.map(Response::into_inner)
 }
 
@@ -54,11 +54,6 @@ async fn what_cannot_be_asked_is_refused_by_its_field() {
     let one = || vec![descriptor("a")];
     check_invalid(RateLimitRequest { domain: String::new(), ..message(one()) }, "domain: it is empty").await;
     check_invalid(message(Vec::new()), "descriptors: it is empty").await;
-    check_invalid(message(vec![descriptor("a"); 33]), "descriptors: at most 32 descriptors").await;
-    check_invalid(message(vec![RateLimitDescriptor::default()]), "descriptors[0].entries: it is empty").await;
-    let long = "v".repeat(bounds::ATTRIBUTE_VALUE_BYTES_MAX + 1);
-    check_invalid(message(vec![descriptor("a"), descriptor(&long)]), "descriptors[1].entries[0] (\"ip\")")
-        .await;
 }
 
 #[tokio::test]
@@ -70,7 +65,7 @@ async fn overload_is_left_to_envoys_failure_mode() {
 
 #[tokio::test]
 async fn envoys_deadline_is_the_budget() {
-    let service = RlsService { decider: Arc::new(Fake::allowing()) };
+    let service = RlsService::new(Arc::new(Fake::allowing()), true);
     let mut request = tonic::Request::new(message(vec![descriptor("a"), descriptor("b")]));
     request.set_timeout(Duration::from_millis(20));
     service.should_rate_limit(request).await.unwrap();
@@ -125,7 +120,9 @@ fn wild_message() -> impl Strategy<Value = RateLimitRequest> {
 
 /// Any message is either asked about as it stands or refused by a field that it has.
 fn check_any(message: &RateLimitRequest) -> Result<(), TestCaseError> {
-    match checked(message) {
+    let call = Call::decode(message.encode_to_vec().as_slice()).unwrap();
+    prop_assert_eq!(call.message(), message);
+    match checked(&call) {
         Ok(request) => {
             prop_assert_eq!(request.domain, &message.domain);
             prop_assert_eq!(request.descriptors.len(), message.descriptors.len());
@@ -167,8 +164,9 @@ proptest! {
                 bytes.truncate(kept.index(bytes.len()));
             }
         }
-        if let Ok(message) = RateLimitRequest::decode(bytes.as_slice()) {
-            check_any(&message)?;
+        if let Ok(call) = Call::decode(bytes.as_slice()) {
+prop_assert_eq!(call.request().is_ok(), Call::from(call.message().clone()).request().is_ok());
+check_any(call.message())?;
         }
     }
 }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use axum::Router;
 use http::{Request, Response};
 use http_body_util::Either;
-use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_server::RateLimitServiceServer;
 use leasehold_wire::proto::leasehold::v1::lease_service_server::LeaseService;
 use leasehold_wire::proto::leasehold::v1::limiter_server::LimiterServer;
 use tower::{Service, ServiceExt};
@@ -14,10 +13,9 @@ use tower::{Service, ServiceExt};
 use super::place::RequestBody;
 use crate::grpc::{LimiterService, limiter_server};
 use crate::http::HttpConfig;
-use crate::rls::{RlsService, rls_server};
+use crate::rls::RlsService;
 use crate::{Admin, Decider, grpc, http as json};
 
-const RLS_PATHS: &str = "/envoy.service.ratelimit.v3.RateLimitService/";
 const LIMITER_PATHS: &str = "/leasehold.v1.Limiter/";
 
 /// Body of a response: a gRPC service's own, or a route's.
@@ -37,7 +35,7 @@ impl Door for Router {
 
 /// The clients' port: [`client_router`], with checks over gRPC answered without a walk through the routes.
 pub struct ClientDoor<D> {
-    rls: RateLimitServiceServer<RlsService<D>>,
+    rls: RlsService<D>,
     limiter: LimiterServer<LimiterService<D>>,
     router: Router,
 }
@@ -57,15 +55,19 @@ impl<D: Decider> ClientDoor<D> {
     }
 
     fn over(decider: Arc<D>, http: &HttpConfig, router: Router) -> Self {
-        Self { rls: rls_server(Arc::clone(&decider)), limiter: limiter_server(decider, http.reset), router }
+        Self {
+            rls: RlsService::new(Arc::clone(&decider), http.reset),
+            limiter: limiter_server(decider, http.reset),
+            router,
+        }
     }
 }
 
 impl<D: Decider> Door for ClientDoor<D> {
     async fn answer(&self, request: Request<RequestBody>) -> Response<DoorBody> {
         let path = request.uri().path();
-        if path.starts_with(RLS_PATHS) {
-            always(self.rls.clone().call(request).await).map(Either::Left)
+        if path == RlsService::<D>::PATH {
+            self.rls.serve(request.map(tonic::body::Body::new)).await.map(Either::Left)
         } else if path.starts_with(LIMITER_PATHS) {
             always(self.limiter.clone().call(request).await).map(Either::Left)
         } else {

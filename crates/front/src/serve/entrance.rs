@@ -58,7 +58,7 @@ impl Entrance {
         if right == Right::Of(Roles::ANYONE) {
             return Ok(None);
         }
-        let caller = self.caller(request.headers(), shown)?;
+        let caller = self.caller(self.key(request), shown)?;
         match right {
             Right::Of(who) if who.meets(caller.roles()) => Ok(Some(caller)),
             Right::Of(who) => Err(Turned {
@@ -76,13 +76,21 @@ impl Entrance {
         }
     }
 
-    fn caller(&self, headers: &HeaderMap, shown: &Shown) -> Result<Caller, Turned> {
+    /// The API key of a request. At `/v1/authorize`, `Authorization` may be an end user's, forwarded by the proxy, so it
+    /// counts only if the request would be rejected without it.
+    fn key<'a, B>(&self, request: &'a Request<B>) -> Option<&'a [u8]> {
+        let headers = request.headers();
+        let is_end_users = self.anonymous && request.uri().path().starts_with("/v1/authorize");
+        headers.get(KEY).map(HeaderValue::as_bytes).or_else(|| bearer(headers).filter(|_| !is_end_users))
+    }
+
+    fn caller(&self, key: Option<&[u8]>, shown: &Shown) -> Result<Caller, Turned> {
         if let Shown::Name(name) = shown {
             return Ok(Caller::Certified(Arc::clone(name)));
         }
         let unknown = |message: String| Turned { status: StatusCode::UNAUTHORIZED, message };
         if let Some(keys) = &self.keys
-            && let Some(key) = key(headers)
+            && let Some(key) = key
         {
             let known = keys.load().find(key).map(Arc::clone);
             return known.map(Caller::Keyed).ok_or_else(|| unknown("the API key is not known".to_owned()));
@@ -108,11 +116,7 @@ impl Entrance {
     }
 }
 
-/// The key that a caller sent.
-fn key(headers: &HeaderMap) -> Option<&[u8]> {
-    if let Some(key) = headers.get(KEY) {
-        return Some(key.as_bytes());
-    }
+fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
     let sent = headers.get(AUTHORIZATION)?.as_bytes();
     let (scheme, key) = sent.split_at_checked(BEARER.len())?;
     scheme.eq_ignore_ascii_case(BEARER).then_some(key)

@@ -26,9 +26,10 @@ use super::place::{Place, RequestBody};
 use super::traced;
 use crate::grpc;
 use crate::http::Problem;
+use crate::timeout::REQUEST_TIMEOUT;
 
 /// Routes that answer even when no place is left: an orchestrator that hears nothing would end a process for being busy.
-const PROBES: [&str; 2] = ["/livez", "/readyz"];
+const PROBES: [&str; 3] = ["/livez", "/readyz", "/healthcheck"];
 
 const SHED: &str = "too many requests are in flight; retry later";
 const LATE: &str = "the request was not answered in time; retry later";
@@ -97,7 +98,8 @@ impl<D: Door> Guard<D> {
         if !is_grpc {
             request.extensions_mut().insert(ConnectInfo(peer));
         }
-        let answered = within(self.door.answer(request), self.request_timeout).await;
+        let answer = pin!(REQUEST_TIMEOUT.scope(self.request_timeout, self.door.answer(request)));
+        let answered = within(answer, self.request_timeout).await;
         match answered {
             _ if place.is_some_and(|place| place.is_shed()) => refuse(is_grpc, Code::Unavailable, SHED),
             Some(response) => response,

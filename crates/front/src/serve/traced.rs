@@ -8,12 +8,17 @@ use tracing::Span;
 const TRACEPARENT: &str = "traceparent";
 
 /// Paths of requests that are decided, and how their spans are called.
-const NAMES: [(&str, &str); 8] = [
+const NAMES: [(&str, &str); 13] = [
     ("/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit", "rls ShouldRateLimit"),
     ("/leasehold.v1.Limiter/Check", "grpc Check"),
     ("/leasehold.v1.Limiter/CheckBatch", "grpc CheckBatch"),
     ("/leasehold.v1.Limiter/Peek", "grpc Peek"),
     ("/leasehold.v1.Limiter/Reset", "grpc Reset"),
+    ("/leasehold.v1.Limiter/Report", "grpc Report"),
+    ("/leasehold.v1.Limiter/Refund", "grpc Refund"),
+    ("/json", "http json"),
+    ("/v1/report", "http report"),
+    ("/v1/refund", "http refund"),
     ("/v1/check", "http check"),
     ("/v1/peek", "http peek"),
     ("/v1/reset", "http reset"),

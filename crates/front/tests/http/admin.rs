@@ -302,7 +302,7 @@ async fn a_wrong_file_never_reaches_the_rules_in_force() {
     ask(&router, Method::PUT, "/v1/rules/other", "domain: api").await.is_problem(400, "domain");
     let reply = ask(&router, Method::PUT, "/v1/rules/api", "limits: []").await;
     assert_eq!((reply.status.as_u16(), &reply.json()["errors"][0]["line"]), (400, &json!(4)));
-    let large = "#".repeat(1024 * 1024 + 1);
+    let large = "#".repeat(leasehold_front::bounds::RULES_BYTES_MAX + 1);
     ask(&router, Method::PUT, "/v1/rules/api", &large).await.is_problem(413, "");
     let request = Request::put("/v1/rules/api").body(Body::from(vec![0xff])).unwrap();
     send(&router, request).await.is_problem(400, "body");

@@ -58,6 +58,9 @@ authorize:
   domain: null
   # The status of a refusal when the query names none (?deny_status=403). null: 429, or 503 when it could not be decided.
   deny_status: null
+  # How long the proxy waits, when the query does not say (?timeout_ms=100). The answer leaves a margin before that, by
+  # on_unavailable if necessary. A shaper refuses requests whose turn is later.
+  timeout_ms: 100
   # Which headers tell the original request: either, x_forwarded (Traefik, Caddy), x_original (nginx) or own (Envoy).
   # `either` refuses a request that has both pairs: one of them would be the client's invention.
   forwarded_by: either
@@ -81,7 +84,7 @@ intake:
   connections_per_source_max: 4096
   requests_max: 8192
   streams_per_connection_max: 512
-  header_bytes_max: 16384
+  header_bytes_max: 65536
   request_timeout_ms: 10000
 
 # What the counters may grow to. Nothing that is held is dropped to make room: at a bound the newcomer is refused and

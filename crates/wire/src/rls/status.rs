@@ -11,7 +11,7 @@ use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::{Code, Des
 /// The status of one descriptor. Shadow rules are not shown: nothing of them may reach a client.
 ///
 /// A descriptor that no enforced rule matches is OK without a limit, as is one whose limits could not be asked and say
-/// `allow` for that.
+/// `allow` for that. A refusal that no counter decided has no limit either: Envoy would show 0 as remaining.
 pub(super) fn of(answer: &DescriptorAnswer) -> DescriptorStatus {
     let Some(binding) = answer.binding() else {
         return DescriptorStatus { code: Code::Ok.into(), ..DescriptorStatus::default() };
@@ -19,7 +19,7 @@ pub(super) fn of(answer: &DescriptorAnswer) -> DescriptorStatus {
     let code = if binding.violated() { Code::OverLimit } else { Code::Ok };
     DescriptorStatus {
         code: code.into(),
-        current_limit: Some(rate_limit(binding)),
+        current_limit: binding.decision().map(|_| rate_limit(binding)),
         limit_remaining: u32::try_from(binding.remaining()).unwrap_or(u32::MAX),
         duration_until_reset: until_reset(binding).map(to_proto_secs),
         quota: None,
@@ -37,10 +37,19 @@ fn until_reset(matched: &RuleAnswer) -> Option<Nanos> {
     (time != Nanos::MAX).then_some(time)
 }
 
+/// A burst above the rate is shown with the time that refills it, so that what remains never exceeds the limit.
 fn rate_limit(matched: &RuleAnswer) -> RateLimit {
-    let period = unit_of(matched.limit.period());
+    let limit = &matched.limit;
+    let (quota, period) = if limit.cap() > limit.n() {
+        let refill =
+            (u128::from(limit.cap()) * u128::from(limit.period().0)).div_ceil(limit.n().max(1).into());
+        (limit.cap(), Nanos::from_secs(Nanos(u64::try_from(refill).unwrap_or(u64::MAX)).secs_ceil()))
+    } else {
+        (limit.n(), limit.period())
+    };
+    let period = unit_of(period);
     RateLimit {
-        requests_per_unit: u32::try_from(matched.limit.n()).unwrap_or(u32::MAX),
+        requests_per_unit: u32::try_from(quota).unwrap_or(u32::MAX),
         unit: period.unit.into(),
         name: matched.rule.name.as_ref().to_owned(),
         unit_multiplier: (period.count != 1).then_some(period.count),

@@ -97,7 +97,7 @@ fn a_field_at_fault_is_named_with_its_fix() {
     }
     check_refused(overriding(5, 1, Some(0)), "descriptors[1].limit.unit_multiplier", "at least 1");
     let negative = RateLimitDescriptor { is_negative_hits: true, ..one() };
-    check_refused(negative, "descriptors[1].is_negative_hits", "not supported yet");
+    check_refused(negative, "descriptors[1].is_negative_hits", "is_negative_hits unset");
 }
 
 #[test]
@@ -157,8 +157,8 @@ fn a_shadow_rule_is_never_shown() {
 fn what_could_not_be_asked_follows_its_declaration() {
     let deny = Rule { on_unavailable: OnUnavailable::Deny, ..rule("deny") };
     check_status(vec![said(rule("allow"), Outcome::Unavailable)], (Code::Ok, None, 0, None));
-    check_status(vec![said(deny.clone(), Outcome::Unavailable)], (Code::OverLimit, Some("deny"), 0, None));
-    check_status(vec![said(rule("a"), Outcome::Unidentified)], (Code::OverLimit, Some("a"), 0, None));
+    check_status(vec![said(deny.clone(), Outcome::Unavailable)], (Code::OverLimit, None, 0, None));
+    check_status(vec![said(rule("a"), Outcome::Unidentified)], (Code::OverLimit, None, 0, None));
     let response = RateLimitResponse::from(&answer(vec![vec![said(deny, Outcome::Unavailable)]]));
     assert_eq!(response.overall_code(), Code::OverLimit);
     assert_eq!(response.response_headers_to_add[0].key, DEGRADED_HEADER);
@@ -172,7 +172,24 @@ fn a_whole_refusal_leaves_each_status_its_own_code() {
     let codes: Vec<_> = response.statuses.iter().map(DescriptorStatus::code).collect();
     assert_eq!(response.overall_code(), Code::OverLimit);
     assert_eq!(codes, [Code::Ok, Code::OverLimit, Code::Ok]);
-    assert!(response.response_headers_to_add.is_empty());
+    let headers: Vec<_> =
+        response.response_headers_to_add.iter().map(|one| (&*one.key, &*one.value)).collect();
+    assert_eq!(headers, [("retry-after", "1")]);
+}
+
+#[test]
+fn what_remains_of_a_burst_never_exceeds_the_limit_shown() {
+    let limit = Limit::new(Algorithm::TokenBucket { burst: 10 }, 2, Nanos::from_secs(1)).unwrap();
+    let status = status(vec![said(Rule { limit: Arc::new(limit), ..rule("a") }, passed(9))]);
+    let shown = status.current_limit.unwrap();
+    assert_eq!((status.limit_remaining, shown.requests_per_unit), (9, 10));
+    assert_eq!((shown.unit(), shown.unit_multiplier), (Unit::Second, Some(5)));
+}
+
+#[test]
+fn a_limit_that_was_not_asked_shows_no_numbers() {
+    let unseen = Outcome::Decided(leasehold_limit::Decision::UNSEEN);
+    check_status(vec![said(rule("a"), unseen)], (Code::Ok, None, 0, None));
 }
 
 #[test]

@@ -32,8 +32,8 @@ pub(super) const HTTP: Target = Target { name: "http-json", run: body, seeds: so
 pub(super) const RULES: Target = Target { name: "rules-yaml", run: rule_file, seeds: some_rule_files };
 
 fn rate_limit(bytes: &[u8]) {
-    if let Ok(message) = RateLimitRequest::decode(bytes) {
-        let _ = rls::request(&message);
+    if let Ok(call) = rls::Call::decode(bytes) {
+        let _ = (call.request(), rls::request(call.message()));
     }
 }
 

@@ -22,7 +22,7 @@ async fn status(health: &HealthService<Fake>, service: &str) -> Result<ServingSt
 #[tokio::test]
 async fn health_follows_readiness_for_each_service_offered() {
     let health = service();
-    for name in ["", "leasehold.v1.Limiter", "envoy.service.ratelimit.v3.RateLimitService"] {
+    for name in ["", "ratelimit", "leasehold.v1.Limiter", "envoy.service.ratelimit.v3.RateLimitService"] {
         assert_eq!(status(&health, name).await, Ok(ServingStatus::Serving));
     }
     assert_eq!(status(&health, "leasehold.v1.Admin").await, Err(Code::NotFound));

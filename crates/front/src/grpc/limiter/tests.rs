@@ -67,10 +67,8 @@ async fn a_message_past_a_bound_is_refused_by_its_field() {
     check_invalid(v1::CheckRequest { domain: String::new(), ..message() }, "domain: it is empty").await;
     check_invalid(v1::CheckRequest { request_id: "i".repeat(129), ..message() }, "request_id: at most 128")
         .await;
-    let value = vec![0; bounds::ATTRIBUTE_VALUE_BYTES_MAX + 1].into();
-    let attributes = vec![v1::Attribute { name: "key".into(), value }];
-    check_invalid(v1::CheckRequest { attributes, ..message() }, "attributes[0] (\"key\"): at most 4096")
-        .await;
+    let attributes = vec![v1::Attribute { name: "n".repeat(129), value: "v".into() }];
+    check_invalid(v1::CheckRequest { attributes, ..message() }, "attributes[0]: at most 128").await;
 }
 
 #[tokio::test]

@@ -218,3 +218,20 @@ async fn a_connection_is_not_longer_than_its_certificate() {
     let closed = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
     assert!(closed.is_ok(), "it is still open");
 }
+
+#[tokio::test]
+async fn an_end_users_authorization_header_is_no_api_key_at_authorize() {
+    let key = NewKey::draw("checkout", &Domains::of(["api"]).unwrap()).unwrap();
+    for (anonymous, bearer, expected) in
+        [(true, "end-user", "200"), (false, "end-user", "401"), (false, &key.key, "200")]
+    {
+        let keys = ApiKeys::new(std::slice::from_ref(&key.record)).unwrap();
+        let entrance = Entrance { tls: None, keys: Some(Arc::new(ArcSwap::from_pointee(keys))), anonymous };
+        let server =
+            Server::behind(entrance, ClientDoor::new(Arc::new(Fake::allowing()), HttpConfig::default()))
+                .await;
+        let request = get_request("/v1/authorize?domain=api")
+            .replace("host:", &format!("authorization: Bearer {bearer}\r\nhost:"));
+        assert_eq!(status(&server.exchange(&request).await), expected);
+    }
+}

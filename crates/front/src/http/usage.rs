@@ -1,0 +1,58 @@
+//! `/v1/report` and `/v1/refund`: usage that has happened, or turned out smaller than what was charged.
+//!
+//! The body is that of one check, with an optional `rule`. The answer is 200 with the counters afterwards, also in debt.
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use leasehold_decide::{CheckOptions, Usage};
+use serde::Serialize;
+
+use super::answer::Matched;
+use super::body;
+use super::request::Check;
+use super::routes::{Door, Shared, json, named};
+use crate::caller::{may_ask, may_reset};
+use crate::{Decider, is_unknown_domain};
+
+#[derive(Serialize)]
+struct Recorded<'a> {
+    matched: Matched<'a>,
+    degraded: bool,
+    rules_version: u64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unknown_domain: bool,
+}
+
+/// `POST /v1/report`.
+pub(super) async fn report<D: Decider>(State(door): Shared<D>, request: Request) -> Response {
+    record(&door, Usage::Report, request).await
+}
+
+/// `POST /v1/refund`.
+pub(super) async fn refund<D: Decider>(State(door): Shared<D>, request: Request) -> Response {
+    record(&door, Usage::Refund, request).await
+}
+
+async fn record<D: Decider>(door: &Door<D>, usage: Usage, request: Request) -> Response {
+    let (parts, body) = request.into_parts();
+    let work = async {
+        let budget = body::budget(&parts.headers)?;
+        let bytes = body::read_json(&parts.headers, body, door.config.check_bytes_max).await?;
+        let (mut check, rule) = Check::parse_usage(&bytes)?;
+        if let Some(key) = body::idempotency_key(&parts.headers)? {
+            check.identify(key)?;
+        }
+        let request = check.request(&*door.decider)?;
+        may_ask(&parts.extensions, request.domain)?;
+        let may_reset = door.config.reset && may_reset(&parts.extensions);
+        let options = CheckOptions::within(budget).recording(usage, rule.as_deref()).may_reset(may_reset);
+        let answer = door.decider.check_with(&request, options).await?;
+        Ok(json(&Recorded {
+            matched: Matched(&answer),
+            degraded: answer.degraded,
+            rules_version: answer.rules_version.0,
+            unknown_domain: is_unknown_domain(&*door.decider, request.domain, &answer),
+        }))
+    };
+    named(&parts.headers, work).await
+}

@@ -1,0 +1,23 @@
+//! The listener's request timeout, as an upper bound on callers' deadlines.
+//!
+//! At that timeout the listener answers with an error, on which a proxy fails open. A check has to end before it.
+
+use std::time::Duration;
+
+use crate::ServerLimits;
+
+tokio::task_local! {
+    /// Set by the listener around each request. A request extension would cost every gRPC call allocations.
+    pub(crate) static REQUEST_TIMEOUT: Duration;
+}
+
+/// The caller's timeout, cut to the listener's.
+pub(crate) fn capped(timeout: Duration) -> Duration {
+    REQUEST_TIMEOUT.try_with(|listener| timeout.min(*listener)).unwrap_or(timeout)
+}
+
+/// The options of a check from a proxy that waits for `timeout`, or for as long as the listener lets it.
+pub(crate) fn for_proxy<'a>(timeout: Option<Duration>) -> leasehold_decide::CheckOptions<'a> {
+    let hold_max = capped(timeout.unwrap_or_else(|| ServerLimits::default().request_timeout));
+    leasehold_decide::CheckOptions::within(timeout.map(capped)).for_proxy(hold_max)
+}
