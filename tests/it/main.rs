@@ -8,6 +8,7 @@ mod cluster;
 mod compat;
 mod deploy;
 mod edge;
+mod edge_startup;
 mod envoy;
 mod exact;
 mod floods;

@@ -39,6 +39,8 @@ pub struct Config {
     /// What the nodes' operators see of this edge.
     #[serde(deserialize_with = "fields::name")]
     pub name: String,
+    /// The rules to start from when no node is reachable.
+    pub rules: RulesConfig,
     /// The doors for clients: HTTP, gRPC and Envoy RLS.
     pub clients: ClientsConfig,
     /// The door for operators.
@@ -64,6 +66,17 @@ pub struct Config {
     /// How long what is in flight may take to finish at shutdown, and what is held to be handed back.
     #[serde(deserialize_with = "leasehold_service::config::fields::drain_seconds")]
     pub drain_seconds: u64,
+}
+
+/// The rules to start from when no node is reachable.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RulesConfig {
+    /// The file that keeps the last rules received from a node. `None`: they are not kept.
+    pub cache: Option<PathBuf>,
+    /// Rule files, or directories of them, for when there is no cache.
+    pub files: Vec<PathBuf>,
 }
 
 /// Where clients are served: a port, a socket file, or both.
@@ -213,6 +226,7 @@ impl Default for Config {
             upstreams: vec![Address::Tcp("127.0.0.1:7600".to_owned())],
             region: None,
             name: NAME_DEFAULT.to_owned(),
+            rules: RulesConfig::default(),
             clients: ClientsConfig::default(),
             admin: DoorConfig { listen: (Ipv4Addr::LOCALHOST, 7682).into(), plaintext: false },
             tls: None,

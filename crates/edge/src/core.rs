@@ -1,25 +1,34 @@
 //! What the doors stand on: an engine over leases, the rules that nodes hand out, and what is counted.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use leasehold_client::{Clock, KnownRules, LeaseAuthority, NodeStream, SystemClock, Upstream};
+use leasehold_client::{Clock, LeaseAuthority, NodeStream, SystemClock, Upstream};
 use leasehold_decide::top_keys::asked_keys;
-use leasehold_decide::{CheckError, Decider, Engine, Host, Readiness, ResetTarget, TopKeys};
+use leasehold_decide::{
+    CheckError, CheckOptions, Decider, Engine, Host, Readiness, Region, ResetTarget, TopKeys,
+};
 use leasehold_identity::Credentials;
 use leasehold_limit::check::{Answer, Request};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::{BootTime, Nanos, RequestId};
 use leasehold_service::metrics::{Metrics, RuleMeters};
 use leasehold_service::{EventLog, Fullness, Gate, TrafficLog};
-use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
+use crate::startup_rules::{StartupRules, write_cache};
 
 /// Counters that one request may be charged to; more are refused as invalid, as a node would.
 const DEMANDS_MAX: usize = 256;
+
+/// How long a node that is not known to be down has to send its rules, before the startup rules are used.
+const FIRST_RULES_WITHIN: Duration = Duration::from_secs(1);
+/// How often the connection is checked meanwhile.
+const STARTUP_POLL: Duration = Duration::from_millis(10);
 
 type Active = leasehold_decide::Active<RuleMeters>;
 
@@ -49,6 +58,7 @@ struct Base {
     fullness: Fullness,
     top_keys: Arc<TopKeys>,
     stream: NodeStream,
+    startup: Option<StartupRules>,
 }
 
 impl Core {
@@ -58,6 +68,7 @@ impl Core {
         authority: Arc<LeaseAuthority<NodeStream>>,
         metrics: Arc<Metrics>,
         credentials: Option<Credentials>,
+        startup: Option<StartupRules>,
     ) -> Self {
         let gate = Arc::new(Gate::closed("starting"));
         let top_keys = Arc::new(TopKeys::new(false));
@@ -68,6 +79,7 @@ impl Core {
             fullness: Fullness::default(),
             top_keys: Arc::clone(&top_keys),
             stream: stream.clone(),
+            startup,
         };
         let engine = Engine::new(base, Arc::clone(&authority), DEMANDS_MAX);
         let (events, traffic) = (Arc::new(EventLog::new(clock::wall())), TrafficLog::default());
@@ -102,16 +114,30 @@ impl Core {
         self.engine.host().active().map(|active| Arc::clone(&active.book))
     }
 
-    /// Puts every rule set in force that a node hands out, until `stop`.
-    pub(crate) async fn follow(
-        self: Arc<Self>,
-        mut rules: watch::Receiver<Option<Arc<KnownRules>>>,
-        stop: CancellationToken,
-    ) {
+    /// Puts every rule set from a node in force and into the `cache`, until `stop`.
+    pub(crate) async fn follow(self: Arc<Self>, cache: Option<PathBuf>, stop: CancellationToken) {
+        let mut rules = self.stream.rules();
+        if let Some(startup) = &self.engine.host().startup {
+            let deadline = Instant::now() + FIRST_RULES_WITHIN;
+            while rules.borrow().is_none() && self.stream.away().is_none() && Instant::now() < deadline {
+                sleep(STARTUP_POLL).await;
+            }
+            if rules.borrow().is_none() {
+                let source = if startup.is_offline { "rules.files" } else { "rules.cache" };
+                tracing::warn!(source, "starting without rules from a node");
+                self.put_in_force(&startup.book, startup.region.clone());
+            }
+        }
         loop {
             let known = rules.borrow_and_update().clone();
             if let Some(known) = known {
-                self.put_in_force(&known);
+                self.put_in_force(&known.book, known.region.clone());
+                if let Some(path) = cache.clone()
+                    && let Ok(Err(error)) =
+                        tokio::task::spawn_blocking(move || write_cache(&path, &known)).await
+                {
+                    tracing::warn!(%error, "cannot write rules.cache");
+                }
             }
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -124,12 +150,12 @@ impl Core {
         }
     }
 
-    fn put_in_force(&self, known: &KnownRules) {
+    fn put_in_force(&self, book: &Arc<RuleBook>, region: Option<Region>) {
         let base = self.engine.host();
-        let book = Arc::clone(&known.book);
+        let book = Arc::clone(book);
         let meters = self.metrics.meters(&book);
         let (version, domains) = (book.version, book.domains.len());
-        let next = Arc::new(Active { book, meters, region: known.region.clone() });
+        let next = Arc::new(Active { book, meters, region });
         let old = base.active.swap(Some(Arc::clone(&next)));
         // Refusals of the old rules are none of the new ones.
         self.authority.rules_changed();
@@ -171,6 +197,10 @@ impl Host for Base {
         }
     }
 
+    fn is_offline(&self, book: &RuleBook) -> bool {
+        self.startup.as_ref().is_some_and(|startup| startup.is_offline && std::ptr::eq(&*startup.book, book))
+    }
+
     fn decided(&self, meters: &RuleMeters, answer: &Answer, took: Nanos) {
         self.metrics.decided(meters, answer, took);
     }
@@ -202,6 +232,19 @@ impl Decider for Core {
     ) -> Result<Answer, CheckError> {
         self.may_spend(request.domain)?;
         self.engine.check(request, budget).await
+    }
+
+    async fn check_with<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> Result<Answer, CheckError> {
+        self.may_spend(request.domain)?;
+        self.engine.check_with(request, options).await
+    }
+
+    fn knows_domain(&self, domain: &str) -> bool {
+        self.engine.knows_domain(domain)
     }
 
     async fn reset<'a>(&'a self, target: ResetTarget<'a>) -> Result<u32, CheckError> {

@@ -24,6 +24,7 @@ use crate::config::Config;
 use crate::core::Core;
 use crate::metrics::metrics;
 use crate::observe::observe;
+use crate::startup_rules::StartupRules;
 
 /// How long goodbye to the node may take once everything is handed back.
 const GOODBYE_WITHIN: Duration = Duration::from_secs(1);
@@ -41,7 +42,7 @@ pub enum StartError {
         /// What the system said.
         source: std::io::Error,
     },
-    /// Certificates or API keys could not be read, or aren't any.
+    /// Certificates, API keys or rules could not be read, or aren't any.
     #[error(transparent)]
     File(#[from] FileError),
     /// A certificate that isn't an edge's.
@@ -83,7 +84,8 @@ struct Ports {
 }
 
 impl Edge {
-    /// Binds the ports, serves, and begins to connect to a node. It is ready as soon as one has handed out its rules.
+    /// Binds the ports, serves, and begins to connect to a node. It is ready as soon as one has handed out its rules,
+    /// or none is reachable and it has cached or local ones.
     ///
     /// # Errors
     /// [`StartError`] names the field to mend.
@@ -91,6 +93,8 @@ impl Edge {
         let (tls, access) = (config.tls.clone(), config.access.clone());
         let security = tokio::task::spawn_blocking(move || Security::load(tls.as_ref(), &access)).await??;
         check_certificate(&security)?;
+        let rules = config.rules.clone();
+        let startup = tokio::task::spawn_blocking(move || StartupRules::load(&rules)).await??;
         let ports = Ports::bind(&config).await?;
         let credentials = security.credentials.clone();
         let (addresses, region, name) =
@@ -103,12 +107,12 @@ impl Edge {
             Arc::new(LeaseAuthority::start(Arc::new(stream.clone()), Arc::new(SystemClock), settings));
         let metrics = Arc::new(metrics(&authority));
         let watch = Watch::new(security.clone(), metrics.certificates(), Arc::new(clock::epoch_seconds));
-        let core = Core::new(stream, Arc::clone(&authority), metrics, security.credentials.clone());
+        let core = Core::new(stream, Arc::clone(&authority), metrics, security.credentials.clone(), startup);
         let core = Arc::new(core);
         core.gate.set(Readiness::Ready);
         let stop = CancellationToken::new();
         let observing = tokio::spawn(observe(Arc::clone(&core), stop.clone()));
-        let follow = tokio::spawn(Arc::clone(&core).follow(core.stream.rules(), stop.clone()));
+        let follow = tokio::spawn(Arc::clone(&core).follow(config.rules.cache.clone(), stop.clone()));
         tokio::spawn(watch.run(stop.clone()));
         let http = || {
             let epoch = Arc::new(clock::epoch_seconds);

@@ -10,6 +10,7 @@ mod edge;
 mod metrics;
 mod observe;
 mod operate;
+mod startup_rules;
 
 pub use config::{Config, DEFAULT_CONFIG_YAML};
 pub use edge::{Edge, StartError};

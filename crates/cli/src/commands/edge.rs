@@ -44,6 +44,12 @@ pub(crate) struct Args {
     /// What the nodes' operators see of this edge.
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
+    /// A file that keeps the last rules received from a node, to start from during an outage.
+    #[arg(long, value_name = "FILE")]
+    rules_cache: Option<PathBuf>,
+    /// A rule file or directory to start from when there is neither a node nor a cache; may be repeated.
+    #[arg(long, value_name = "PATH")]
+    rules: Vec<PathBuf>,
     #[command(flatten)]
     certificates: OwnCertificates,
     /// Check the configuration, say so, and exit.
@@ -61,7 +67,7 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
         return Ok(Outcome::Done);
     }
     let config = args.config.as_deref().map_or_else(|| Ok(Config::default()), read_config)?;
-    let config = config
+    let mut config = config
         .with(Flags {
             upstreams: args.upstream.clone(),
             region: args.region.clone(),
@@ -72,6 +78,10 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
             tls: args.certificates.tls()?,
         })
         .map_err(|message| Failure::usage(anyhow!(message)))?;
+    config.rules.cache = args.rules_cache.clone().or(config.rules.cache);
+    if !args.rules.is_empty() {
+        config.rules.files.clone_from(&args.rules);
+    }
     if args.check_config {
         output::line(super::CONFIG_IS_RIGHT);
         return Ok(Outcome::Done);

@@ -3,6 +3,8 @@
 //! Invariant: a set is put in force whole or not at all; one that isn't understood leaves the old one in force, and an older
 //! one of the same cluster never replaces a newer.
 
+mod cache;
+
 use std::sync::Arc;
 
 use leasehold_decide::Region;
@@ -26,6 +28,8 @@ pub struct KnownRules {
     pub shards: u32,
     /// Of the secret that their counters' names follow from.
     origin: [u8; 16],
+    /// The set as a node sent it, and that node's region.
+    received: Option<Arc<(RuleSet, String)>>,
 }
 
 impl KnownRules {
@@ -41,7 +45,7 @@ impl KnownRules {
         let secret = KeySecret::new(secret);
         let domains = read(domains.into_iter().map(|text| parse(SENT_TEXT, &text, &secret)))?;
         let book = Arc::new(RuleBook::new(version, domains)?);
-        Ok(Self { book, region: None, shards: 0, origin: secret.origin() })
+        Ok(Self { book, region: None, shards: 0, origin: secret.origin(), received: None })
     }
 
     /// Reads a whole set, which a node in `region` handed out.
@@ -51,8 +55,9 @@ impl KnownRules {
     pub(super) fn read(set: &RuleSet, region: &str) -> Result<Self, Vec<RuleError>> {
         let domains = read(set.domains.iter().map(|one| parse_one(SENT_TEXT, &one.text, &one.secret)))?;
         let book = RuleBook { since: set.since, ..RuleBook::new(set.version, domains)? };
+        let received = Some(Arc::new((set.clone(), region.to_owned())));
         let region = Region::new(region, set.shards, set.home_shards.iter().copied());
-        Ok(Self { book: Arc::new(book), region, shards: set.shards, origin: set.origin })
+        Ok(Self { book: Arc::new(book), region, shards: set.shards, origin: set.origin, received })
     }
 
     /// Whether these replace those that are known.

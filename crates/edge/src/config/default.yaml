@@ -14,6 +14,14 @@ region: null
 # What the nodes' operators see of this edge.
 name: edge
 
+# The rules to start from when no node is reachable. The sidecar is then ready and answers as their on_unavailable declares,
+# until a node sends its own. With neither field it is not ready before that.
+rules:
+  # A file that keeps the last rules received from a node, such as /var/lib/leasehold-edge/rules.cache.
+  cache: null
+  # Rule files, or directories of them, for when there is no cache yet.
+  files: []
+
 # The doors for clients: HTTP, gRPC and Envoy RLS, as a node has them.
 clients:
   # null: no port.
@@ -67,6 +75,9 @@ authorize:
   domain: null
   # The status of a refusal when the query names none (?deny_status=403). null: 429, or 503 when it could not be decided.
   deny_status: null
+  # How long the proxy waits, when the query does not say (?timeout_ms=100). The answer leaves a margin before that, by
+  # on_unavailable if necessary. A shaper refuses requests whose turn is later.
+  timeout_ms: 100
   # Which headers tell the original request: either, x_forwarded (Traefik, Caddy), x_original (nginx) or own (Envoy).
   # `either` refuses a request that has both pairs: one of them would be the client's invention.
   forwarded_by: either
@@ -90,7 +101,7 @@ intake:
   connections_per_source_max: 4096
   requests_max: 8192
   streams_per_connection_max: 512
-  header_bytes_max: 16384
+  header_bytes_max: 65536
   request_timeout_ms: 10000
 
 # What is held, and how long a request waits for more.

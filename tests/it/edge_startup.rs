@@ -1,0 +1,73 @@
+//! A sidecar that starts during an outage is ready, and answers as its cached or local rules declare.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
+
+use leasehold_tests::{Deadline, Http, Reply, TestEdge, TestNode, own_port};
+
+use crate::clients::check;
+
+const RULES: &str = "
+domain: api
+limits:
+  - { name: closed, when: { user: closed }, limit: 2/day, on_unavailable: deny }
+  - { name: open, when: { user: open }, limit: 2/day }
+  - { name: best, when: { user: best }, limit: 2/day, on_unavailable: best_effort }
+";
+const WITHIN: Duration = Duration::from_secs(30);
+
+async fn post(http: &Http, user: &str) -> Reply {
+    http.post("/v1/check", &check("api", &[("user", user)])).await
+}
+
+async fn starts_without_a_node(node: SocketAddr, config: &str) -> TestEdge {
+    let mut edge = TestEdge::launch(&[node], config);
+    edge.wait_until_ready();
+    for (user, statuses) in [("closed", [503; 3]), ("open", [200; 3]), ("best", [200, 200, 429])] {
+        for status in statuses {
+            let reply = post(&edge.http(), user).await;
+            assert_eq!(
+                (reply.status.as_u16(), reply.header("x-leasehold-degraded")),
+                (status, Some("true")),
+                "{user}"
+            );
+        }
+    }
+    edge
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sidecar_starts_from_files_then_follows_a_node_then_restarts_from_its_cache() {
+    let folder = tempfile::tempdir().unwrap();
+    let (file, cache) = (folder.path().join("api.yaml"), folder.path().join("rules.cache"));
+    let config = format!(
+        "rules: {{ cache: {cache:?}, files: [{:?}] }}\nwallet: {{ patience_ms: 9000 }}",
+        folder.path()
+    );
+    let damaged = b"leasehold rule cache 1\ndamaged beyond repair";
+    fs::write(&file, RULES).unwrap();
+    fs::write(&cache, damaged).unwrap();
+    let address = own_port();
+    let mut edge = starts_without_a_node(address, &config).await;
+
+    let mut node = TestNode::start_with(address, RULES, "");
+    Deadline::after(WITHIN)
+        .poll(|| (fs::read(&cache).unwrap() != damaged).then_some(()))
+        .expect("a new cache");
+    assert_eq!(fs::metadata(&cache).unwrap().permissions().mode() & 0o077, 0);
+    for (http, status) in [(node.http(), 200), (edge.http(), 200), (edge.http(), 429)] {
+        assert_eq!(post(&http, "closed").await.status, status);
+    }
+
+    node.process.kill();
+    edge.process.kill();
+    fs::write(&file, RULES.replace("deny", "allow")).unwrap();
+    starts_without_a_node(address, &config).await;
+
+    fs::write(&file, "domain: api\nlimits: [{ name: a, limit: often }]").unwrap();
+    let mut edge = TestEdge::launch(&[address], &config);
+    assert_eq!(edge.process.wait(WITHIN).code(), Some(2));
+    assert!(edge.process.printed().contains("rules.files"), "{}", edge.process.printed());
+}
