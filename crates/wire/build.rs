@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use prost::Message;
+use prost_build::{Config, Service, ServiceGenerator};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let root = Path::new(&env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
@@ -14,8 +15,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     files.sort();
 
     let mut descriptors = protox::compile(&files, [&root])?;
-    tonic_prost_build::configure()
-        .bytes(".")
+    Config::new()
+        .service_generator(Box::new(Services))
+        .bytes(["."])
         .extern_path(".leasehold.v1.Attribute", "crate::attribute::Attribute")
         .include_file("proto.rs")
         .compile_fds(descriptors.clone())?;
@@ -27,6 +29,20 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     Ok(())
+}
+
+/// Gives the methods of server traits defaults, so that a new call breaks no implementation. Services with streamed responses
+/// get none, because tonic would drop their associated types.
+struct Services;
+
+impl ServiceGenerator for Services {
+    fn generate(&mut self, service: Service, code: &mut String) {
+        let defaults = service.methods.iter().all(|method| !method.server_streaming);
+        tonic_prost_build::configure()
+            .generate_default_stubs(defaults)
+            .service_generator()
+            .generate(service, code);
+    }
 }
 
 /// Every `.proto` below `folder`; folders are reported too, so that a new file is noticed.

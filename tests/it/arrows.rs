@@ -171,7 +171,7 @@ const TECHNOLOGIES: &[Technology] = &[
         why: "counter keys, rendezvous scores, the hash that compares replicas' states, a snapshot's checksum",
     },
     Technology {
-        crates: &["prost", "prost-types", "tonic-prost", "tonic-prost-build", "protox"],
+        crates: &["prost", "prost-build", "prost-types", "tonic-prost", "tonic-prost-build", "protox"],
         known_by: &["wire"],
         why: "protobuf messages become checked types in one place",
     },
