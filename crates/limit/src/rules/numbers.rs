@@ -93,10 +93,12 @@ pub(super) struct Spec {
     burst: Option<u64>,
     queue: Option<u64>,
     zone: Option<Zone>,
+    block_for: Option<Nanos>,
+    billing_day: Option<u64>,
 }
 
 impl Spec {
-    /// Reads `limit`, `algorithm`, `burst`, `queue` and `zone` of a rule.
+    /// Reads the algorithm and the numbers of a rule.
     pub(super) fn read(rule: &Fields<'_>, report: &mut Report<'_>) -> Option<Self> {
         let rate = rule.require("limit", "write limit: units per time, such as limit: 5/min", report);
         let rate = rate.map(|_| read_rate(rule, report));
@@ -107,9 +109,11 @@ impl Spec {
         let burst = rule.get("burst").map(|node| read_count(node, rule, "burst", report));
         let queue = rule.get("queue").map(|node| read_count(node, rule, "queue", report));
         let zone = rule.get("zone").map(|_| read_zone(rule, report));
+        let timing = read_timing(rule, report);
         // A field that is there and wrong ends it here: what follows from it would only be noise.
         let (burst, queue, zone) = (all_or_none(burst)?, all_or_none(queue)?, all_or_none(zone)?);
-        Some(Self { kind: kind?, rate: rate??, burst, queue, zone })
+        let (block_for, billing_day) = timing?;
+        Some(Self { kind: kind?, rate: rate??, burst, queue, zone, block_for, billing_day })
     }
 
     pub(super) fn is_shaper(&self) -> bool {
@@ -122,10 +126,13 @@ impl Spec {
         let rate = set.get("limit").map(|_| read_rate(set, report));
         let burst = set.get("burst").map(|node| read_count(node, set, "burst", report));
         let queue = set.get("queue").map(|node| read_count(node, set, "queue", report));
+        let (block_for, billing_day) = read_timing(set, report)?;
         let (rate, burst, queue) = (all_or_none(rate)?, all_or_none(burst)?, all_or_none(queue)?);
         spec.rate = rate.unwrap_or(spec.rate);
         spec.burst = burst.or(spec.burst);
         spec.queue = queue.or(spec.queue);
+        spec.block_for = block_for.or(spec.block_for);
+        spec.billing_day = billing_day.or(spec.billing_day);
         Some(spec)
     }
 
@@ -134,7 +141,10 @@ impl Spec {
         let rate = match &self.rate {
             Amount::Rate(rate) => *rate,
             Amount::Keyword(limit) => {
-                for field in ["burst", "queue"].into_iter().filter(|field| from.get(field).is_some()) {
+                for field in ["burst", "queue", "block_for", "billing_day"]
+                    .into_iter()
+                    .filter(|field| from.get(field).is_some())
+                {
                     let message = format!("a limit that is {} has no {field}", rate::describe(limit));
                     report.add(
                         from.place(field),
@@ -165,13 +175,29 @@ impl Spec {
             Kind::SlidingCounter => Algorithm::SlidingCounter,
         };
         match Limit::new(algorithm, n, rate.per.length()) {
-            Ok(limit) => Some(limit),
+            Ok(limit) => self.with_timing(limit, from, report),
             Err(error) => {
                 let field = self.field_of(&error, from);
                 report.add(from.place(field), &from.path(field), error.to_string(), "");
                 None
             }
         }
+    }
+
+    fn with_timing(&self, limit: Limit, from: &Fields<'_>, report: &mut Report<'_>) -> Option<Limit> {
+        let limit = limit.with_block_for(self.block_for.unwrap_or(Nanos::ZERO));
+        let Some(day) = self.billing_day else { return Some(limit) };
+        let billed = u8::try_from(day).ok().and_then(|day| limit.with_billing_day(day));
+        if billed.is_none() {
+            let fix = "write a day from 1 to 31, with algorithm: fixed_window and a limit such as 1000/month";
+            report.add(
+                from.place("billing_day"),
+                &from.path("billing_day"),
+                format!("this limit cannot renew on day {day}"),
+                fix,
+            );
+        }
+        billed
     }
 
     fn window(&self, rate: Rate) -> Window {
@@ -290,6 +316,23 @@ fn all_or_none<T>(field: Option<Option<T>>) -> Option<Option<T>> {
 
 fn read_count(node: &Node, from: &Fields<'_>, field: &str, report: &mut Report<'_>) -> Option<u64> {
     count(node, &from.path(field), report)
+}
+
+/// Reads `block_for` and `billing_day`.
+fn read_timing(from: &Fields<'_>, report: &mut Report<'_>) -> Option<(Option<Nanos>, Option<u64>)> {
+    let block_for = from.level_4("block_for", report).map(|node| {
+        let path = from.path("block_for");
+        let given = text(node, &path, "a duration such as 15m", report)?;
+        let length = rate::spelling::duration(given);
+        if length.is_none() {
+            let fix = "write a number above 0 with its unit, such as 90s, 15m or 1h30m";
+            report.add(node.at, &path, format!("{} is no duration", quoted(given)), fix);
+        }
+        length
+    });
+    let billing_day =
+        from.level_4("billing_day", report).map(|node| read_count(node, from, "billing_day", report));
+    Some((all_or_none(block_for)?, all_or_none(billing_day)?))
 }
 
 fn read_kind(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Kind> {

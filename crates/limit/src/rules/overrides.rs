@@ -120,9 +120,12 @@ fn read_set(fields: &Fields<'_>, rule: Option<&Draft>, report: &mut Report<'_>) 
     if let Some(limit) = read_keyword(node, &path, report) {
         return Some(limit);
     }
-    let set = Fields::read(node, &path, &["limit", "burst", "queue"], report)?;
+    let set = Fields::read(node, &path, &["limit", "burst", "queue", "block_for", "billing_day"], report)?;
     if set.is_empty() {
         report.add(set.at, &path, "nothing is set", "write limit, burst or queue");
+    }
+    if set.get("block_for").is_some() {
+        rule?.check_owner_only("block_for", &set, report);
     }
     rule?.spec.with(&set, report)?.limit(&set, report)
 }

@@ -211,6 +211,12 @@ pub fn parse_duration(text: &str) -> Result<Nanos, RateError> {
 /// A burst that equals the rate isn't named, nor is the zone UTC.
 #[must_use]
 pub fn describe(limit: &Limit) -> String {
+    let billing_day = limit.billing_day().map(|day| format!(" from day {day}")).unwrap_or_default();
+    let block_for = limit.block_for().map(|length| format!(" block for {length}")).unwrap_or_default();
+    describe_rate(limit) + &billing_day + &block_for
+}
+
+fn describe_rate(limit: &Limit) -> String {
     let n = limit.n();
     match limit.algorithm() {
         _ if is_unlimited(limit) => "unlimited".to_owned(),

@@ -19,7 +19,7 @@ use crate::Limit;
 /// Most attributes that tell one rule's counters apart.
 pub(super) const PER_MAX: usize = 8;
 
-const FIELDS: [&str; 18] = [
+const FIELDS: [&str; 20] = [
     "name",
     "when",
     "per",
@@ -38,6 +38,8 @@ const FIELDS: [&str; 18] = [
     "shadow",
     "unless",
     "post_paid",
+    "block_for",
+    "billing_day",
 ];
 
 const ABSENT: [(&str, Absent); 3] =
@@ -145,11 +147,32 @@ impl Draft {
             post_paid: post_paid?,
             shadow: shadow?,
         };
-        if draft.post_paid {
-            check_post_paid(&draft, &rule, report);
+        if let Some(field) =
+            rule.get("block_for").map(|_| "block_for").or(draft.post_paid.then_some("post_paid"))
+        {
+            draft.check_owner_only(field, &rule, report);
             draft.lease = Lease::Never;
         }
         Some(draft)
+    }
+
+    /// Checks `field` of `from`, which only the counter's owner can enforce: sidecars may then hold no tokens.
+    pub(super) fn check_owner_only(&self, field: &str, from: &Fields<'_>, report: &mut Report<'_>) {
+        let conflicts = [
+            (self.spec.is_shaper(), "algorithm: shaper", "use another algorithm"),
+            (self.post_paid && field != "post_paid", "post_paid", "write two rules"),
+            (self.lease == Lease::Auto && from.get("lease").is_some(), "lease: auto", "leave lease out"),
+            (self.away.max_overshoot_ppm > 0, "max_overshoot", "leave max_overshoot out"),
+            (self.away.local_share_ppm > 0, "on_unavailable: local", "use allow, deny or best_effort"),
+        ];
+        for (_, setting, fix) in conflicts.into_iter().filter(|(conflicts, ..)| *conflicts) {
+            report.add(
+                from.place(field),
+                &from.path(field),
+                format!("it cannot be combined with {setting}"),
+                fix,
+            );
+        }
     }
 }
 
@@ -179,24 +202,6 @@ fn read_failure_mode(
         report.needs_level_4(node.at, &path, "best_effort");
     }
     Some(mode)
-}
-
-/// Debt exists at the counter's owner only, so a post-paid rule has no queue and gives no tokens to sidecars.
-fn check_post_paid(draft: &Draft, rule: &Fields<'_>, report: &mut Report<'_>) {
-    let conflicts = [
-        (draft.spec.is_shaper(), "algorithm: shaper", "use another algorithm"),
-        (draft.lease == Lease::Auto && rule.get("lease").is_some(), "lease: auto", "leave lease out"),
-        (draft.away.max_overshoot_ppm > 0, "max_overshoot", "leave max_overshoot out"),
-        (draft.away.local_share_ppm > 0, "on_unavailable: local", "use allow, deny or best_effort"),
-    ];
-    for (_, setting, fix) in conflicts.into_iter().filter(|(conflicts, ..)| *conflicts) {
-        report.add(
-            rule.place("post_paid"),
-            &rule.path("post_paid"),
-            format!("it cannot be combined with {setting}"),
-            fix,
-        );
-    }
 }
 
 /// `per: ip, path` as the list that it stands for.

@@ -2,6 +2,7 @@
 
 mod conditions;
 mod normalization;
+mod published;
 mod ratelimit;
 mod syntax;
 

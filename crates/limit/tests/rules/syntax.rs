@@ -91,6 +91,7 @@ fn only_new_syntax_needs_feature_level_4() {
     for fields in [
         "on_unavailable: best_effort",
         "post_paid: false",
+        "block_for: 1h",
         "unless: { x: a }",
         "when: { x: { not: a } }",
         "when: { x: [a, b**] }",
@@ -114,5 +115,22 @@ fn only_new_syntax_needs_feature_level_4() {
         "overrides: [{ limit: a, values: [a], set: blocked }]",
     ] {
         assert!(is_new(with(top, "per: [x]")), "{top}");
+    }
+}
+
+#[test]
+fn a_rule_locks_out_and_an_override_has_its_own_billing_day() {
+    assert_eq!(limit("limit: 5/min, block_for: 15 minutes"), "token_bucket 5/min block for 15min");
+    let overrides = "overrides: [{ limit: a, values: [acme], set: { limit: 9/month, billing_day: 17 } }]";
+    assert_eq!(
+        names(&with(overrides, "per: [x], algorithm: fixed_window"), &[("x", "acme")]),
+        "a 9/month from day 17"
+    );
+    for (fields, message) in [
+        ("billing_day: 17", "algorithm: fixed_window"),
+        ("block_for: 900", "is no duration"),
+        ("block_for: 1h, on_unavailable: local", "cannot be combined"),
+    ] {
+        assert!(refusal(&file("", fields)).contains(message), "{fields}");
     }
 }

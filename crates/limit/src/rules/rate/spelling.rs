@@ -44,6 +44,11 @@ pub(in crate::rules) fn count(text: &str) -> Option<u64> {
     fraction(text).filter(|(_, divisor)| *divisor == 1).map(|(n, _)| n)
 }
 
+/// Reads a length such as `15m` or `15 minutes`.
+pub(in crate::rules) fn duration(text: &str) -> Option<Nanos> {
+    period(text).filter(|_| !text.ends_with('M')).map(Period::length)
+}
+
 fn split(text: &str) -> Option<(&str, &str)> {
     let lower = text.to_ascii_lowercase();
     let at_word = |word: &str| lower.find(word).map(|at| (&text[..at], &text[at + word.len()..]));
