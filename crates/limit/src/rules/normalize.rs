@@ -50,7 +50,7 @@ struct Normalizer {
 pub(super) struct Values<'a> {
     /// Normalized values, then the originals of addresses, which are more precise than their networks.
     pub(super) normal: &'a [Attribute<'a>],
-    /// The same, then the originals of the other values that changed.
+    /// The same, then the originals of the other values that changed, and other readings of paths.
     pub(super) all: &'a [Attribute<'a>],
 }
 
@@ -85,18 +85,21 @@ impl Normalizers {
 
     /// Calls `then` with the attributes normalized.
     pub(super) fn with<T>(&self, sent: &[Attribute<'_>], then: impl FnOnce(Values<'_>) -> T) -> T {
-        let mut changed = Vec::new();
+        let (mut changed, mut readings) = (Vec::new(), Vec::new());
         for (index, attribute) in sent.iter().enumerate() {
             if self.0.is_none() && !attribute.value.starts_with(b"/") {
                 continue;
             }
             let steps = self.steps(attribute.name);
+            for reading in path::readings(attribute.value).filter(|_| steps.path).into_iter().flatten() {
+                readings.push((attribute.name, Steps { path: false, ..steps }.apply(&reading).into_owned()));
+            }
             let value = steps.apply(attribute.value);
             if *value != *attribute.value {
                 changed.push((index, value, steps.ip.is_some()));
             }
         }
-        if changed.is_empty() {
+        if changed.is_empty() && readings.is_empty() {
             return then(Values { normal: sent, all: sent });
         }
         let mut all = Vec::with_capacity(sent.len() + changed.len());
@@ -113,6 +116,7 @@ impl Normalizers {
         all.extend(originals(true));
         let normal = all.len();
         all.extend(originals(false));
+        all.extend(readings.iter().map(|(name, value)| Attribute { name, value }));
         then(Values { normal: &all[..normal], all: &all })
     }
 

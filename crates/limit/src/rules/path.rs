@@ -1,6 +1,12 @@
 //! The normal form of a URL path: RFC 3986, section 6.2.2, with repeated slashes merged.
 //!
-//! Invariant: normalizing twice changes nothing. Reserved characters such as `%2F` stay encoded, and the query is kept.
+//! Invariant: normalizing twice changes nothing. Reserved characters stay encoded, and the query is kept.
+//!
+//! Servers disagree on `%2F`: nginx and WSGI applications route it as a slash, and others keep it within its segment. The
+//! normal form keeps it, unless it hides a dot segment.
+
+const UNRESERVED: &[u8] = b"-._~";
+const UNRESERVED_AND_SLASH: &[u8] = b"-._~/";
 
 /// Whether an attribute holds a URL path, going by the end of its name: `path`, `:path`, `request_uri`, `fullUrl`.
 pub(super) fn is_path_name(name: &str) -> bool {
@@ -24,17 +30,31 @@ pub(super) fn normalize(target: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let (path, query) = split_query(target);
-    let mut normal = remove_dot_segments(&decode_unreserved(path));
-    normal.extend_from_slice(query);
+    let kept = remove_dot_segments(&decode(path, UNRESERVED));
+    let hides_dots =
+        decode(&kept, b"/").split(|byte| *byte == b'/').any(|segment| matches!(segment, b"." | b".."));
+    let normal = if hides_dots { resolve(target, UNRESERVED_AND_SLASH) } else { [&kept, query].concat() };
     (normal != target).then_some(normal)
 }
 
-fn decode_unreserved(mut rest: &[u8]) -> Vec<u8> {
+/// Both readings of a path that contains `%2F`.
+pub(super) fn readings(target: &[u8]) -> Option<[Vec<u8>; 2]> {
+    let encoded = target.starts_with(b"/") && target.windows(3).any(|text| matches!(text, b"%2f" | b"%2F"));
+    encoded.then(|| [UNRESERVED, UNRESERVED_AND_SLASH].map(|signs| resolve(target, signs)))
+}
+
+fn resolve(target: &[u8], signs: &[u8]) -> Vec<u8> {
+    let (path, query) = split_query(target);
+    [&remove_dot_segments(&decode(path, signs)), query].concat()
+}
+
+/// Decodes the escapes of letters, digits and `signs`.
+fn decode(mut rest: &[u8], signs: &[u8]) -> Vec<u8> {
     let mut decoded = Vec::with_capacity(rest.len());
     while let Some(&first) = rest.first() {
         let escaped = escaped_byte(rest);
         match escaped {
-            Some(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => decoded.push(byte),
+            Some(byte) if byte.is_ascii_alphanumeric() || signs.contains(&byte) => decoded.push(byte),
             Some(_) => decoded.extend(rest[..3].iter().map(u8::to_ascii_uppercase)),
             // Left alone, a stray percent sign could form a new escape with the digits decoded after it.
             None if first == b'%' => decoded.extend_from_slice(b"%25"),

@@ -2,7 +2,8 @@
 
 use super::*;
 
-const LOGIN: [&str; 9] = [
+const LOGIN: [&str; 10] = [
+    "/x/..%2flogin",
     "/login",
     "//login",
     "/%6cogin",
@@ -22,7 +23,7 @@ fn every_spelling_of_a_path_uses_the_counter_that_the_clean_path_always_had() {
         for path in LOGIN {
             assert_eq!(keys(&book, &[(name, path)]), [Some(key)], "{name} {path}");
         }
-        for path in ["/login/", "/%256cogin", "/%2Flogin", "/..login", "/x?/../login", "/%"] {
+        for path in ["/login/", "/%256cogin", "/..login", "/x?/../login", "/%"] {
             assert_eq!(keys(&book, &[(name, path)]), [], "{name} {path}");
         }
     }
@@ -35,6 +36,14 @@ fn a_condition_still_matches_the_path_as_sent() {
 }
 
 #[test]
+fn an_encoded_slash_meets_a_condition_in_either_reading() {
+    condition_on("path", "/api/login", &["/api%2flogin", "/%2Fapi/login"], &["/api%252Flogin"]);
+    condition_on("path", "'/projects/{id}'", &["//projects/a%2Fb", "//projects/..%2Fb"], &[]);
+    let key = rule_key(&SECRET, "api", "a", [Some(b"/a%2Fb".as_slice())].into_iter());
+    assert_eq!(keys(&one("per: [path]"), &[("path", "/a%2Fb")]), [Some(key)]);
+}
+
+#[test]
 fn other_attributes_and_raw_paths_are_not_normalized() {
     condition_on("api_key", "/a/b", &["/a/b"], &["/a//b"]);
     assert_eq!(names(&with("normalize: { path: raw }", "when: { path: /a }"), &[("path", "//a")]), "");
@@ -44,6 +53,7 @@ fn other_attributes_and_raw_paths_are_not_normalized() {
 fn a_spelling_cannot_claim_an_exemption() {
     let book = one("unless: { path: /static/* }");
     assert_eq!(names(&book, &[("path", "/static/../login")]), "a 1/s");
+    assert_eq!(names(&book, &[("path", "/static/..%2Flogin")]), "a 1/s");
     assert_eq!(names(&book, &[("path", "//static/x")]), "");
 }
 
