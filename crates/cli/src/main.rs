@@ -9,6 +9,7 @@ mod failure;
 mod metrics;
 mod output;
 mod remote;
+mod replay;
 mod simulate;
 
 use std::process::ExitCode;

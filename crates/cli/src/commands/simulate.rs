@@ -1,4 +1,6 @@
-//! `leasehold simulate`: replays events in virtual time, under one policy or under all six algorithms.
+//! `leasehold simulate`: replays logs against rules, or events against one counter under one or all six algorithms.
+
+mod logs;
 
 use std::fs::File;
 use std::io::{self, BufReader};
@@ -19,31 +21,39 @@ use crate::simulate::svg;
 /// Arguments of `leasehold simulate`. `--output` also takes `svg`.
 #[derive(Debug, clap::Args)]
 #[command(
-    override_usage = "leasehold simulate [--output table|json|svg] POLICY.json EVENTS.jsonl\n       \
+    override_usage = "leasehold simulate [--output table|json|svg] --rules RULES.yaml [OPTIONS] LOG...\n       \
+                      leasehold simulate [--output table|json|svg] POLICY.json EVENTS.jsonl\n       \
                       leasehold simulate [--output table|json|svg] --compare EVENTS.jsonl [--limit RATE]",
     after_help = "A policy: {\"algorithm\": \"token_bucket\", \"n\": 5, \"p\": 60000000000}, p in nanoseconds; also burst, queue, \
                   unit and zone.\nAn event: {\"t_ns\": 59000000000, \"cost\": 1} or {\"t_ns\": 60000000000, \"set_policy\": {...}}, \
                   one a line.\n\
-                  It decides as a counter's owner does that can always be asked, by all of the limit: nothing is leased, and nothing \
-                  is set aside for edges (on_unavailable: local)."
+                  A policy is simulated as one exact counter, without leases or a fallback reserve."
 )]
 pub(crate) struct Args {
-    /// The policy, as JSON.
-    #[arg(value_name = "POLICY.json", required_unless_present = "compare", requires = "events")]
+    /// The policy, as JSON. With --rules, all files are logs.
+    #[arg(value_name = "POLICY.json", required_unless_present_any = ["compare", "rules"])]
     policy: Option<PathBuf>,
     /// The events, one JSON object a line; `-` reads standard input.
-    #[arg(value_name = "EVENTS.jsonl")]
+    #[arg(value_name = "EVENTS.jsonl", required_unless_present_any = ["compare", "rules"])]
     events: Option<PathBuf>,
+    #[arg(value_name = "LOG", hide = true, requires = "rules")]
+    more_logs: Vec<PathBuf>,
     /// Run these events under all six algorithms side by side.
     #[arg(long, value_name = "EVENTS.jsonl", conflicts_with_all = ["policy", "events"])]
     compare: Option<PathBuf>,
     /// The rate to compare under.
     #[arg(long, value_name = "RATE", default_value = "5/min", conflicts_with_all = ["policy", "events"])]
     limit: Rate,
+    #[command(flatten)]
+    logs: logs::LogArgs,
 }
 
 /// Runs the command.
 pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
+    if args.logs.rules.is_some() {
+        let paths: Vec<_> = args.policy.iter().chain(&args.events).chain(&args.more_logs).cloned().collect();
+        return logs::run(&args.logs, &paths, format);
+    }
     match (&args.compare, &args.policy, &args.events) {
         (Some(events), _, _) => compare(&read_events(events)?, &args.limit, format)?,
         (None, Some(policy), Some(events)) => replay(policy, &read_events(events)?, format)?,
@@ -63,7 +73,8 @@ fn read_events(path: &Path) -> Result<Vec<Event>> {
         return events::read(io::stdin().lock()).context("standard input: not a list of events");
     }
     let file = File::open(path).with_context(|| format!("cannot read {name}"))?;
-    events::read(BufReader::new(file)).with_context(|| format!("{name}: not a list of events"))
+    events::read(BufReader::new(file))
+        .with_context(|| format!("{name}: not a list of events (logs, CSV and keys need --rules)"))
 }
 
 fn replay(policy: &Path, events: &[Event], format: Format) -> Result<()> {

@@ -4,6 +4,7 @@
 
 mod endpoints;
 mod operate;
+mod replay;
 mod shapes;
 
 use std::io::{BufRead, BufReader, Read};

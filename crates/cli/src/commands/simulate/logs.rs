@@ -1,0 +1,100 @@
+//! `leasehold simulate --rules`: replays access logs against one or two rule sets.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::anyhow;
+use jiff::tz::TimeZone;
+
+use crate::commands::rules::lint;
+use crate::failure::{Failure, Outcome};
+use crate::output::{self, Format};
+use crate::remote::block_on;
+use crate::replay::fields::Fields;
+use crate::replay::input::Logs;
+use crate::replay::limiter::Limiter;
+use crate::replay::time::TimeFormat;
+use crate::replay::{self, Detail};
+
+/// The arguments for replaying logs.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Replaying logs")]
+#[group(requires = "rules", conflicts_with_all = ["compare", "limit"])]
+pub(super) struct LogArgs {
+    /// Replay logs against these rules: nginx, Apache, Envoy, CSV or JSON Lines, plain or gzipped.
+    #[arg(long, value_name = "FILE|DIR")]
+    pub(super) rules: Option<PathBuf>,
+    /// Replay against these rules too, and count the requests that they decide differently.
+    #[arg(long, value_name = "FILE|DIR")]
+    against: Option<PathBuf>,
+    /// The domain to use, if the rules have several.
+    #[arg(long, value_name = "NAME")]
+    domain: Option<String>,
+    /// Take an attribute, `time` or `cost` from this field of the log. Repeatable.
+    #[arg(long, value_name = "NAME=FIELD", value_parser = pair)]
+    map: Vec<(String, String)>,
+    /// Give an attribute this value where the log has none. Repeatable.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    set: Vec<(String, String)>,
+    /// The strptime layout of timestamps that are not detected, such as '%m/%d/%Y %H:%M:%S'.
+    #[arg(long, value_name = "LAYOUT")]
+    time_format: Option<String>,
+    /// The IANA time zone of timestamps without an offset.
+    #[arg(long, value_name = "ZONE", default_value = "UTC", value_parser = TimeZone::get)]
+    time_zone: TimeZone,
+    /// How many lines a request may be out of order and still be replayed at its own time.
+    #[arg(long, value_name = "LINES", default_value_t = 100_000)]
+    sort_buffer: usize,
+    /// How many of the most limited keys to list.
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    top: usize,
+    /// Print one JSON line for each limited request instead of the report.
+    #[arg(long)]
+    each: bool,
+}
+
+fn pair(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty());
+    pair.map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .ok_or("write two parts joined by =, such as ip=client")
+}
+
+pub(super) fn run(args: &LogArgs, paths: &[PathBuf], format: Format) -> Result<Outcome, Failure> {
+    if paths.is_empty() {
+        return Err(
+            Failure::usage(anyhow!("no log to replay")).next("name a log file, or - for standard input")
+        );
+    }
+    let limiters = args.rules.iter().chain(&args.against).map(|path| limiter(path, args.domain.as_deref()));
+    let limiters = limiters.collect::<Result<Vec<_>, _>>()?;
+    let attributes = limiters.iter().flat_map(Limiter::attributes).collect();
+    let time = TimeFormat { layout: args.time_format.clone(), zone: args.time_zone.clone() };
+    let fields =
+        Fields::new(&attributes, &args.map, &args.set, time).map_err(|why| Failure::usage(anyhow!(why)))?;
+    let logs = Logs::open(paths, fields, args.sort_buffer)?;
+    let detail = Detail { top: args.top, each: args.each };
+    let report = block_on(async { Ok(replay::run(logs, &limiters, detail).await?) })?;
+    if !args.each {
+        output::raw(&output::visible(&match format {
+            Format::Json => output::json_text(&report),
+            Format::Table => report.to_text(),
+            Format::Svg => report.to_svg(),
+        }));
+    }
+    report.warnings().iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
+    Ok(Outcome::Done)
+}
+
+fn limiter(path: &Path, wanted: Option<&str>) -> Result<Limiter, Failure> {
+    let (mut domains, mistakes) = lint::read(&lint::rule_files(&[path.to_owned()])?)?;
+    if !mistakes.is_empty() {
+        lint::show_mistakes(&mistakes);
+        return Err(Failure::usage(anyhow!("{} in the rules", output::plural(mistakes.len(), "mistake"))));
+    }
+    let names = domains.iter().map(|(_, domain)| &*domain.name).collect::<Vec<_>>().join(", ");
+    domains.retain(|(_, domain)| wanted.is_none_or(|wanted| *domain.name == *wanted));
+    match <[_; 1]>::try_from(domains) {
+        Ok([(_, domain)]) => Ok(Limiter::new(path.display().to_string(), domain)),
+        Err(_) => Err(Failure::usage(anyhow!("the domains in {} are: {names}", path.display()))
+            .next("choose one with --domain NAME")),
+    }
+}
