@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_decide::{Authority, Proposal, ProposeError, Proposed, Terms};
+use leasehold_lease::recall::{Notice, Pace};
 use leasehold_lease::{Answer, Held, KeyCell, Known, Leased, Paid, Settings as WalletSettings};
 use leasehold_limit::check::Source;
 use leasehold_limit::rules::Lease;
-use leasehold_limit::{Algorithm, Decision, Limit};
-use leasehold_model::{BootTime, Key, Stamp};
+use leasehold_limit::{Decision, Limit, Operation};
+use leasehold_model::{BootTime, Key, ShardId, Stamp};
 use leasehold_shard::{Acquire, Acquired, Command, Demand, LimitSpec, Reply, Settled};
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -67,6 +68,11 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// Other rules hold: refusals are forgotten. What is held stays, and goes back as it isn't used any more.
     pub fn rules_changed(&self) {
         self.holder.forget_refusals();
+    }
+
+    /// Acts on an owner's notice, and returns the recalls to pass on to the children that hold sub-leases.
+    pub fn notify(&self, notice: Notice) -> Vec<Notice> {
+        self.holder.notify(notice)
     }
 
     /// Hands back everything that is held, and holds nothing from here on; requests are decided by the owners. Returns
@@ -127,9 +133,7 @@ impl<U: Upstream> LeaseAuthority<U> {
 
     /// Whether units of the counter may be held here.
     pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &Terms) -> bool {
-        terms.lease == Lease::Auto
-            && !matches!(limit.algorithm(), Algorithm::Shaper { .. })
-            && !self.upstream().is_here(key)
+        terms.lease == Lease::Auto && limit.lends() && !self.upstream().is_here(key)
     }
 
     /// The units that a demand asks of a counter that may be held here.
@@ -164,8 +168,11 @@ impl<U: Upstream> LeaseAuthority<U> {
         let leased = |demand: &Demand| {
             self.leased_cost(demand, &proposal.batch.limits, &proposal.terms).filter(|&cost| cost > 0)
         };
+        let limits = &proposal.batch.limits;
         match acquire.demands[..] {
-            _ if acquire.id.is_some() => {}
+            // `several` may submit a request twice, which would record its usage twice.
+            _ if acquire.id.is_some()
+                || limits.iter().any(|spec| spec.limit.operation().is_unconditional()) => {}
             [demand] => {
                 if let Some(cost) = leased(&demand) {
                     return self.single(proposal, demand, cost, deadline).await;
@@ -188,29 +195,38 @@ impl<U: Upstream> LeaseAuthority<U> {
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
         let now = self.holder.now();
-        let limit = || &proposal.batch.limits[0].limit;
+        let (spec, terms) =
+            at(&demand, &proposal.batch.limits, &proposal.terms).expect("a leased demand has a limit");
+        let limit = &spec.limit;
+        // A lease request can be met in part, which wastes that part, and it tells when one unit is back, not `cost` of them.
+        if cost > 1 && Pace::of(limit) == Pace::Slow {
+            return self.several(proposal, deadline).await;
+        }
         if let Some(spent) = self.holder.spend(demand.key, cost, now) {
             self.note(demand.key, &spent, now);
             match spent {
                 Spent::Taken { left, known: Known { beside, reset_after }, .. } => {
-                    let decision = taken(limit(), cost, left.saturating_add(beside), reset_after);
+                    let decision = taken(limit, cost, left.saturating_add(beside), reset_after);
                     return Ok(proposed(&demand, decision, Source::Lease));
                 }
-                Spent::Denied(denial) => return Ok(proposed(&demand, denied(denial), Source::DenyCache)),
+                Spent::Denied(denial) => {
+                    return Ok(proposed(&demand, denied(limit, cost, denial), Source::DenyCache));
+                }
                 Spent::No => {}
             }
         }
-        self.wait(proposal, demand, cost, deadline).await
+        let way = Way { spec: Arc::new(spec.clone()), terms: *terms };
+        self.wait(proposal, demand, way, cost, deadline).await
     }
 
     async fn wait(
         &self,
         proposal: Proposal,
         demand: Demand,
+        way: Way,
         cost: u64,
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
-        let way = Way { spec: Arc::new(proposal.batch.limits[0].clone()), terms: proposal.terms[0] };
         let patience =
             if self.upstream().away().is_some() { Patience::None } else { Patience::Until(deadline) };
         let started = self.holder.now();
@@ -233,6 +249,14 @@ impl<U: Upstream> LeaseAuthority<U> {
                 heard
             }
         };
+        // The owner has not seen this cost, so it has recalled nothing for it. A cached denial shows that it would not.
+        if cost > 1
+            && matches!(heard, Some(Heard::Answer(Answer::Denied { asked: true, .. })))
+            && !matches!(self.holder.spend(demand.key, 0, self.holder.now()), Some(Spent::Denied(_)))
+            && let Ok(proposed) = self.several(proposal, deadline).await
+        {
+            return Ok(proposed);
+        }
         self.heard(&demand, &way.spec.limit, cost, heard)
     }
 
@@ -276,7 +300,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             Some(Command::Acquire(acquire)) => acquire.demands.len(),
             Some(Command::Lease(_) | Command::Refund(_) | Command::Reset(_)) | None => 0,
         };
-        let resets = matches!(proposal.batch.commands.first(), Some(Command::Reset(_)));
+        let credited = credited(&proposal);
         if self.upstream().away().is_some() {
             self.meters.undecided(demands);
             return Err(ProposeError::Unreachable);
@@ -284,8 +308,11 @@ impl<U: Upstream> LeaseAuthority<U> {
         self.meters.exact();
         self.keep_numbers(&proposal);
         let reply = self.upstream().propose(proposal, deadline).await;
+        // The owner's notice may arrive after this caller's next check.
+        for key in credited.into_iter().filter(|_| reply.is_ok()) {
+            self.holder.notify(Notice::Credit { key_high: key.high });
+        }
         match &reply {
-            Ok(_) if resets => self.holder.forget_refusals(),
             Ok(Reply::Acquired(_)) => (0..demands).for_each(|_| self.meters.decided(Source::Owner)),
             Ok(_) | Err(ProposeError::Overloaded(_)) => {}
             Err(ProposeError::Unreachable) => self.meters.undecided(demands),
@@ -349,6 +376,16 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         self.look(limits, terms, acquire, self.until(deadline)).await
     }
 
+    fn shard(&self, key: Key) -> ShardId {
+        self.upstream().shard(key)
+    }
+
+    fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], terms: &[Terms]) -> bool {
+        let decides = self.seen(demand, limits, terms).is_some();
+        self.meters.undecided(usize::from(!decides));
+        decides
+    }
+
     fn stand_in(&self, acquire: &Acquire, limits: &[LimitSpec], terms: &[Terms]) -> Vec<Option<Decision>> {
         let wanted: Option<Vec<_>> = acquire
             .demands
@@ -375,6 +412,19 @@ fn at<'a>(
 ) -> Option<(&'a LimitSpec, &'a Terms)> {
     let place = usize::try_from(demand.limit).ok()?;
     limits.get(place).zip(terms.get(place))
+}
+
+/// The counters that a proposal resets or refunds.
+fn credited(Proposal { batch, .. }: &Proposal) -> Vec<Key> {
+    match batch.commands.first() {
+        Some(Command::Reset(reset)) => reset.keys.clone(),
+        Some(Command::Refund(refund)) => refund.items.iter().map(|item| item.key).collect(),
+        Some(Command::Acquire(acquire)) => {
+            let is_refund = |demand: &&Demand| demand.operation(&batch.limits) == Operation::Refund;
+            acquire.demands.iter().filter(is_refund).map(|demand| demand.key).collect()
+        }
+        Some(Command::Lease(_)) | None => Vec::new(),
+    }
 }
 
 /// The answer to a single demand.

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use leasehold_decide::Terms;
+use leasehold_lease::recall::{Notice, Pace};
 use leasehold_lease::{
     Answer, Cells, Checked, Denial, Generation, Held, KeyCell, Known, Settings, Spend, Totals, Wallet,
 };
@@ -120,7 +121,9 @@ impl<U: Upstream> Holder<U> {
             ..settings
         };
         let edge = upstream.edge();
-        let wallet = |number: u128| Wallet::new(edge, session | number, each);
+        let wallet = |number: u128| {
+            Wallet::new(edge, session | number, each).shrinking(|way: &Way| Pace::of(&way.spec.limit))
+        };
         let wallets: Vec<_> = (0..=STRIPES_MASK).map(wallet).collect();
         let shared = Arc::new(Shared {
             upstream,
@@ -236,7 +239,12 @@ impl<U: Upstream> Holder<U> {
         }
     }
 
-    /// Forgets refusals: other rules hold, or counters were made fresh. Leases stay.
+    /// See [`Wallet::handle_notice`].
+    pub(crate) fn notify(&self, notice: Notice) -> Vec<Notice> {
+        self.shared.notify(notice)
+    }
+
+    /// Forgets refusals: other rules hold. Leases stay.
     pub(crate) fn forget_refusals(&self) {
         let now = self.now();
         for stripe in 0..STRIPES {
@@ -320,6 +328,16 @@ impl<U: Upstream> Shared<U> {
     #[inline]
     fn cells(&self, key: Key) -> &Cells {
         &self.cells[Self::stripe_of(key)]
+    }
+
+    fn notify(&self, notice: Notice) -> Vec<Notice> {
+        let key = match notice {
+            Notice::Recall { key, .. } => key,
+            // The high half selects the stripe.
+            Notice::Credit { key_high } => Key { high: key_high, low: 0 },
+        };
+        let now = self.clock.boot();
+        self.touch(key, now, |inside| inside.wallet.handle_notice(notice, now))
     }
 
     /// Does something to the wallet of a key's stripe, and acts on what came of it.

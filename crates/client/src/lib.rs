@@ -16,6 +16,7 @@ pub mod layer;
 mod set_aside;
 pub mod stream;
 mod upstream;
+mod wait;
 
 pub use asked::AskedKeys;
 pub use authority::{AuthoritySettings, LeaseAuthority};
@@ -23,6 +24,23 @@ pub use client::{Client, Config, ConnectError};
 pub use clock::{Clock, SystemClock};
 pub use counts::Counts;
 pub use handle::{AtOnce, Handle};
+pub use leasehold_decide::top_keys::AskedKey;
+pub use leasehold_decide::{
+    Authority, CheckError, CheckOptions, Decider, Hits, Proposal, ProposeError, Proposed, Readiness, Region,
+    ResetTarget, Terms, Usage,
+};
 pub use leasehold_identity::{Credentials, Pem, PemError};
+pub use leasehold_lease::recall::Notice;
+pub use leasehold_lease::{
+    EdgeId, LeaseAsk, LeaseId, Leased, MilliRate, Settings as WalletSettings, SlotAsk,
+    Totals as WalletTotals, Usage as LeaseUsage,
+};
+pub use leasehold_limit::check::{
+    Answer, Attribute, Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source, Verdict,
+};
+pub use leasehold_limit::rules::{self, OnUnavailable, Rule, RuleBook, RuleError};
+pub use leasehold_limit::{Algorithm, Ask, Decision, Limit, LimitError, RetryAfter, Window};
+pub use leasehold_model::{BootTime, Key, Nanos, NodeId, RequestId, RulesVersion, ShardId, Stamp, TenantId};
+pub use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refusal, Reply, Settled};
 pub use stream::{KnownRules, NodeStream};
 pub use upstream::{Answers, Away, Grant, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk};

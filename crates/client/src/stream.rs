@@ -21,13 +21,14 @@ use std::time::Duration;
 use leasehold_decide::{Proposal, ProposeError, Terms};
 use leasehold_identity::Credentials;
 use leasehold_lease::EdgeId;
+use leasehold_lease::recall::Notice;
 use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, Nanos, RequestId, ShardId};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Command, LimitSpec, Refusal, Reply, Settled};
 use leasehold_wire::lease::{Outcome, Unanswered};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, broadcast, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -40,6 +41,8 @@ pub use rules::KnownRules;
 use standing::Standing;
 pub use standing::{Counts, Peer};
 
+/// Notices that wait for the wallet: as many as one message holds. Beyond, the oldest are lost.
+const NOTICES_MAX: usize = 4 << 10;
 /// Too much waits already.
 const FULL: &str = "more asks wait for the node than may";
 /// The stream is closed.
@@ -80,6 +83,7 @@ struct Shared {
     standing: Standing,
     round_trip_ns: AtomicU64,
     asked: Arc<AskedKeys>,
+    notices: broadcast::Sender<Notice>,
     rules: watch::Sender<Option<Arc<KnownRules>>>,
     /// No more asks are taken; what is on the desk is finished.
     closing: CancellationToken,
@@ -105,6 +109,7 @@ impl NodeStream {
             nearer: Notify::new(),
             round_trip_ns: AtomicU64::new(0),
             asked: Arc::default(),
+            notices: broadcast::Sender::new(NOTICES_MAX),
             rules: watch::Sender::new(None),
             closing: CancellationToken::new(),
             stop: stop.clone(),
@@ -314,6 +319,10 @@ impl Upstream for NodeStream {
 
     fn asked_keys(&self) -> Option<Arc<AskedKeys>> {
         Some(Arc::clone(&self.shared.asked))
+    }
+
+    fn notices(&self) -> Option<broadcast::Receiver<Notice>> {
+        Some(self.shared.notices.subscribe())
     }
 
     fn round_trip(&self) -> Nanos {

@@ -4,10 +4,11 @@ use std::future::Future;
 use std::sync::Arc;
 
 use leasehold_decide::{Proposal, ProposeError, Terms};
+use leasehold_lease::recall::Notice;
 use leasehold_lease::{EdgeId, LeaseAsk, Leased};
 use leasehold_model::{Key, Nanos, RequestId, ShardId};
 use leasehold_shard::{Acquire, LimitSpec, Refusal, Reply, Settled};
-use tokio::sync::mpsc;
+use tokio::sync::{broadcast, mpsc};
 use tokio::time::Instant;
 
 use crate::AskedKeys;
@@ -69,6 +70,12 @@ pub trait Upstream: Send + Sync + 'static {
 
     /// Where to note what is asked for here, for the operators of whoever is asked. `None`: they know.
     fn asked_keys(&self) -> Option<Arc<AskedKeys>> {
+        None
+    }
+
+    /// Subscribes to the owners' notices. `None`: there are none, or they are passed to
+    /// [`LeaseAuthority::notify`](crate::LeaseAuthority::notify).
+    fn notices(&self) -> Option<broadcast::Receiver<Notice>> {
         None
     }
 

@@ -18,6 +18,8 @@ pub(crate) const PREVIEW: Kind = Kind::app(6);
 pub(crate) const STATUS: Kind = Kind::app(7);
 /// A change of a group's members or leader, by its leader.
 pub(crate) const CHANGE: Kind = Kind::app(8);
+/// Notices for the lease holders at the receiver.
+pub(crate) const NOTICES: Kind = Kind::app(24);
 /// What is out on leases of the shards that the receiver leads.
 pub(crate) const LEASES: Kind = Kind::app(9);
 /// Who edges are that are connected to the receiver.

@@ -6,6 +6,7 @@
 
 pub mod archive;
 mod attempt;
+pub mod await_recall;
 mod balance;
 mod calls;
 mod change;
@@ -36,6 +37,7 @@ mod questions;
 mod recall;
 mod removal;
 mod report;
+mod reviewer;
 mod route;
 mod router;
 mod secure;

@@ -203,6 +203,12 @@ impl Cluster {
         self.0.part()?.router.preview(limits, acquire, deadline).await
     }
 
+    /// Subscribes to the notices of all owners to lease holders; `None` until this node is a member.
+    #[must_use]
+    pub fn notices(&self) -> Option<tokio::sync::broadcast::Receiver<leasehold_lease::recall::Notice>> {
+        Some(self.0.part.get()?.router.notices())
+    }
+
     /// How counters are spread over shards; `None` while that isn't known here.
     #[must_use]
     pub fn shards(&self) -> Option<Shards> {

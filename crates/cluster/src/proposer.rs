@@ -19,6 +19,7 @@ use crate::lane::{Carry, Item, answer_all};
 use crate::local_groups::LocalGroups;
 use crate::machine::ShardMachine;
 use crate::merge::{Part, merge};
+use crate::reviewer::Reviewer;
 use crate::sessions::Session;
 
 /// What one lane of a led shard needs.
@@ -28,6 +29,7 @@ pub(crate) struct Proposer {
     pub(crate) local: Arc<LocalGroups>,
     pub(crate) session: Arc<Session>,
     pub(crate) meters: Arc<Meters>,
+    pub(crate) reviewer: Arc<Reviewer>,
     /// What this node's machines are bounded by, once one was looked at.
     pub(crate) bounds: OnceLock<Bounds>,
 }
@@ -81,7 +83,13 @@ impl Proposer {
         let at = self.local.stamp(self.group)?;
         let known = self.local.runner.with_machine(self.group, |machine: &ShardMachine| {
             self.bounds.get_or_init(|| machine.bounds());
-            items.iter().map(|item| settled(machine, &item.batch, at)).collect()
+            let mut known: Vec<_> = items.iter().map(|item| settled(machine, &item.batch, at)).collect();
+            self.reviewer.review(|recalls| {
+                for (item, known) in items.iter().zip(&mut known) {
+                    machine.shard.review_unlogged(recalls, &item.batch, known, at);
+                }
+            });
+            known
         });
         let known: Vec<Vec<Option<Reply>>> = known.filter(|_| self.local.serves(self.group))?;
         self.meters.count_all(Count::Unlogged, known.iter().flatten().flatten().count());
@@ -92,11 +100,14 @@ impl Proposer {
         let at = self.local.stamp(self.group).ok_or(AttemptError::NotLeader)?;
         let entry = entry::encode_entry(at, batch);
         let proposed = Instant::now();
-        let replies: Vec<Reply> = self.local.propose(self.group, entry, deadline).await?;
+        let mut replies: Vec<Reply> = self.local.propose(self.group, entry, deadline).await?;
         let took = u64::try_from(proposed.elapsed().as_nanos()).unwrap_or(u64::MAX);
         self.meters.commits.observe(Nanos(took));
         self.meters.count(Count::Entries);
         self.meters.count_all(Count::Commands, batch.commands.len());
+        self.local.runner.with_machine(self.group, |machine: &ShardMachine| {
+            self.reviewer.review(|recalls| machine.shard.review(recalls, batch, &mut replies, at));
+        });
         Ok(replies)
     }
 }

@@ -17,13 +17,14 @@ use leasehold_consensus::runner::Runner;
 use leasehold_consensus::transport::Transport;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Control, FeatureLevels};
+use leasehold_lease::recall::Notice;
 use leasehold_model::{BootTime, Nanos, NodeId, ShardId, TraceContext};
 use leasehold_observe::TimesTaken;
 use leasehold_placement::Shards;
 use leasehold_shard::{Batch, Reply};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use rand::Rng;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, broadcast, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::Span;
@@ -39,6 +40,7 @@ use crate::local_groups::LocalGroups;
 use crate::machine::ShardMachine;
 use crate::planted;
 use crate::proposer::Proposer;
+use crate::reviewer::{Notifier, Reviewer};
 use crate::sessions::Session;
 use crate::spread::Refusers;
 use crate::{Clock, Counts, Unanswered};
@@ -80,6 +82,7 @@ pub struct Router(Arc<Inner>);
 struct Inner {
     local: Arc<LocalGroups>,
     leaders: Arc<LeaderClient>,
+    notifier: Arc<Notifier>,
     meters: Arc<Meters>,
     control: watch::Receiver<Arc<Control>>,
     shards: RwLock<BTreeMap<ShardId, Arc<ShardPath>>>,
@@ -97,6 +100,7 @@ struct Inner {
 struct ShardPath {
     group: GroupId,
     session: Arc<Session>,
+    reviewer: Arc<Reviewer>,
     /// Into this node's log.
     log: Mutex<Option<Lane>>,
     /// To the leader.
@@ -118,6 +122,7 @@ impl Router {
         let local =
             Arc::new(LocalGroups { node, runner, lines: Lines::new(catch_up.clock.clone()), catch_up });
         let meters = Arc::<Meters>::default();
+        let notifier = Arc::new(Notifier::new(node, transport.clone(), control.clone()));
         let leaders = LeaderClient {
             local: Arc::clone(&local),
             transport,
@@ -129,6 +134,7 @@ impl Router {
         Self(Arc::new(Inner {
             local,
             leaders: Arc::new(leaders),
+            notifier,
             meters,
             control,
             shards: RwLock::default(),
@@ -176,6 +182,10 @@ impl Router {
     /// How keys map to shards; none until the cluster is made.
     pub(crate) fn shards(&self) -> Option<Shards> {
         Some(self.0.control.borrow().layout()?.shards)
+    }
+
+    pub(crate) fn notices(&self) -> broadcast::Receiver<Notice> {
+        self.0.notifier.subscribe()
     }
 
     /// Room for requests over several shards.
@@ -307,6 +317,7 @@ impl Inner {
             Arc::new(ShardPath {
                 group: GroupId::of_shard(shard),
                 session: Session::new(rand::random()),
+                reviewer: Arc::new(Reviewer::new(Arc::clone(&self.notifier))),
                 log: Mutex::default(),
                 leader: Mutex::default(),
             })
@@ -327,6 +338,7 @@ impl ShardPath {
             local: Arc::clone(&inner.local),
             session: Arc::clone(&self.session),
             meters: Arc::clone(&inner.meters),
+            reviewer: Arc::clone(&self.reviewer),
             bounds: OnceLock::new(),
         })
     }

@@ -201,6 +201,18 @@ impl Ledger {
         self.keys.iter().flat_map(|(&key, held)| held.leases(key))
     }
 
+    /// The leases of one key that last beyond `at`.
+    pub(crate) fn live_leases(&self, key: Key, at: Stamp) -> impl Iterator<Item = LeaseRecord> {
+        let leases = self.keys.get(&key).into_iter().flat_map(move |held| held.leases(key));
+        leases.filter(move |lease| lease.expires > at)
+    }
+
+    /// Whether the holders of a key together have reported a demand of at least the limit's rate.
+    pub(crate) fn demand_reaches_rate(&self, key: Key, limit: &Limit) -> bool {
+        let holders = self.keys.get(&key).into_iter().flat_map(|held| held.holders(key));
+        holders.map(|holder| u128::from(holder.rate.0)).sum::<u128>() >= sizing::rate(limit)
+    }
+
     /// Changes one key, and keeps count.
     fn change<R>(&mut self, key: Key, change: impl FnOnce(&mut Held, &mut Totals) -> R) -> R {
         let held = self.keys.entry(key).or_default();

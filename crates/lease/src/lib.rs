@@ -9,6 +9,7 @@ pub mod cell;
 pub mod cells;
 mod fair;
 pub mod ledger;
+pub mod recall;
 mod sync;
 mod terms;
 #[cfg(test)]

@@ -32,6 +32,7 @@ mod flight;
 #[cfg(test)]
 mod fork;
 mod leases;
+mod notice;
 mod replies;
 mod serve;
 mod sizing;
@@ -53,6 +54,7 @@ pub use self::waiters::Ticket;
 use self::waiters::{Waiter, Who};
 use crate::cell::{Generation, KeyCell};
 use crate::cells::{Cells, Slab};
+use crate::recall::Pace;
 use crate::{EdgeId, LeaseAsk, LeaseId, Leased};
 
 /// What a process holds of every key. `L` is what the shell needs to send a key's ask: its limit, its way.
@@ -71,6 +73,8 @@ pub struct Wallet<L> {
     /// Asks under way.
     flights: BTreeMap<u64, Key>,
     replies: Replies,
+    /// See [`Wallet::shrinking`].
+    pace: fn(&L) -> Pace,
 }
 
 impl<L: Clone> Wallet<L> {
@@ -100,7 +104,15 @@ impl<L: Clone> Wallet<L> {
             ready: VecDeque::new(),
             flights: BTreeMap::new(),
             replies: Replies::default(),
+            pace: |_| Pace::Fast,
         }
+    }
+
+    /// Sizes leases by what their counter has left, also before any recall: always for [`Pace::Slow`], and for
+    /// [`Pace::Medium`] while a key is so new that its demand may be a single burst.
+    #[must_use]
+    pub fn shrinking(self, pace: fn(&L) -> Pace) -> Self {
+        Self { pace, ..self }
     }
 
     /// A request for `cost` units (0: a look) that its cell couldn't serve; it waits until `deadline` at the latest.
@@ -138,6 +150,7 @@ impl<L: Clone> Wallet<L> {
                 exact: cost <= 1,
                 deadline,
                 asked: false,
+                recall: None,
             });
             Checked::Waiting(ticket)
         };
@@ -211,6 +224,7 @@ impl<L: Clone> Wallet<L> {
                 deadline,
                 // That ask's answer is all that it waits for.
                 asked: true,
+                recall: None,
             });
             Checked::Waiting(ticket)
         } else {
@@ -275,10 +289,7 @@ impl<L: Clone> Wallet<L> {
         let keys: Vec<Key> = self.keys.keys().copied().collect();
         for key in keys {
             let entry = self.keys.get_mut(&key).expect("no key goes while they are walked");
-            entry.denied_until = BootTime(0);
-            entry.quiet_until = BootTime(0);
-            entry.share_at = None;
-            entry.lends = true;
+            entry.forget_denial();
             match replace(key, &entry.limit) {
                 Some(limit) => entry.limit = limit,
                 None => {
@@ -349,7 +360,15 @@ impl<L: Clone> Wallet<L> {
             return Lent::NoRoom;
         }
         let who = Who::Child { id, edge: ask.edge, lifetime: ask.lifetime };
-        entry.waiters.push(Waiter { who, need, extra: want - need, exact: true, deadline, asked: false });
+        entry.waiters.push(Waiter {
+            who,
+            need,
+            extra: want - need,
+            exact: true,
+            deadline,
+            asked: false,
+            recall: None,
+        });
         Lent::Waiting
     }
 
@@ -459,15 +478,23 @@ impl<L: Clone> Wallet<L> {
 
     /// Makes sure that the key is held under these numbers. `false`: there is no room.
     fn open(&mut self, key: Key, limit: &L, now: BootTime) -> bool {
+        let pace = (self.pace)(limit);
+        let slow = pace == Pace::Slow;
         if let Some(entry) = self.keys.get_mut(&key) {
             entry.limit = limit.clone();
+            entry.slow = slow;
             return true;
         }
         if self.keys.len() >= self.shared.settings.keys_max {
             return false;
         }
         let Some(held) = self.slab.open(key) else { return false };
-        self.keys.insert(key, Entry::new(limit.clone(), held, now));
+        let mut entry = Entry::new(limit.clone(), held, now);
+        entry.slow = slow;
+        if pace == Pace::Medium {
+            entry.expect_scarcity(now);
+        }
+        self.keys.insert(key, entry);
         true
     }
 

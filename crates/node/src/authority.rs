@@ -5,20 +5,22 @@
 mod cluster;
 mod upstream;
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_cluster::{Lent, Question, Told};
+use leasehold_cluster::{Lent, Question, Told, await_recall};
 use leasehold_decide::{Authority, Proposal, ProposeError, Proposed, Terms};
 use leasehold_front::AdminError;
+use leasehold_lease::recall::{Notice, Recalls};
 use leasehold_model::{ShardId, Stamp, TenantId};
 use leasehold_shard::{
     Acquire, Batch, Bounds, LeaseNumbers, LentLeases, LimitSpec, Reply, Shard, SteeredClock,
 };
 use leasehold_wire::peer::LeaseFlow;
 use parking_lot::Mutex;
+use tokio::sync::broadcast;
 use tokio::time::Instant;
 
 use crate::clock;
@@ -57,6 +59,9 @@ pub(crate) trait NodeAuthority: Authority {
 /// The shard of a node that runs alone.
 const ONLY: ShardId = ShardId(0);
 
+/// Notices that wait to be relayed. Beyond, the oldest are lost.
+const NOTICES_MAX: usize = 4 << 10;
+
 /// A shard in numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Holdings {
@@ -68,18 +73,21 @@ pub(crate) struct Holdings {
 #[derive(Debug)]
 pub(crate) struct LocalAuthority {
     owner: Arc<Mutex<Owner>>,
+    notices: broadcast::Sender<Notice>,
 }
 
 #[derive(Debug)]
 struct Owner {
     shard: Shard,
+    recalls: Recalls,
     line: SteeredClock,
 }
 
 impl LocalAuthority {
     pub(crate) fn new(bounds: Bounds) -> Self {
-        let owner = Owner { shard: Shard::new(bounds), line: clock::start_line() };
-        Self { owner: Arc::new(Mutex::new(owner)) }
+        let owner =
+            Owner { shard: Shard::new(bounds), recalls: Recalls::default(), line: clock::start_line() };
+        Self { owner: Arc::new(Mutex::new(owner)), notices: broadcast::Sender::new(NOTICES_MAX) }
     }
 
     /// What tells the time that commands are stamped with.
@@ -92,18 +100,49 @@ impl LocalAuthority {
         self.apply(&Batch::default());
     }
 
-    /// Applies a batch; one reply a command.
-    pub(crate) fn apply(&self, batch: &Batch) -> Vec<Reply> {
-        let mut owner = self.owner.lock();
-        let at = clock::stamp(&mut owner.line);
-        owner.shard.apply(batch, at)
+    /// The shard's notices to lease holders.
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Notice> {
+        self.notices.subscribe()
     }
 
-    /// What an acquire would be answered now.
-    pub(crate) fn look(&self, limits: &[LimitSpec], acquire: &Acquire) -> Reply {
-        let mut owner = self.owner.lock();
-        let at = clock::stamp(&mut owner.line);
-        owner.shard.preview(limits, acquire, at)
+    /// Applies a batch, after a recall if it needs one; one reply a command.
+    pub(crate) async fn submit(
+        &self,
+        batch: &Batch,
+        deadline: Option<Instant>,
+    ) -> Result<Vec<Reply>, ProposeError> {
+        let preview = |acquire| ready(Ok(self.preview_now(&batch.limits, acquire)));
+        await_recall::submit(batch, deadline, || ready(Ok(self.apply(batch))), preview).await
+    }
+
+    /// What an acquire would be answered, after a recall if it needs one.
+    pub(crate) async fn look(
+        &self,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        deadline: Option<Instant>,
+    ) -> Result<Reply, ProposeError> {
+        let preview = || ready(Ok(self.preview_now(limits, acquire)));
+        await_recall::preview(deadline, preview, |reply| !reply.is_provisional(limits, acquire)).await
+    }
+
+    fn apply(&self, batch: &Batch) -> Vec<Reply> {
+        self.with_shard(|shard, recalls, at| shard.apply_reviewed(recalls, batch, at))
+    }
+
+    fn preview_now(&self, limits: &[LimitSpec], acquire: &Acquire) -> Reply {
+        self.with_shard(|shard, recalls, at| shard.reviewed_preview(recalls, limits, acquire, at))
+    }
+
+    /// Runs `decide` at the shard's current time, and sends the notices that result.
+    fn with_shard<R>(&self, decide: impl FnOnce(&mut Shard, &mut Recalls, Stamp) -> R) -> R {
+        let Owner { shard, recalls, line } = &mut *self.owner.lock();
+        let result = decide(shard, recalls, clock::stamp(line));
+        for notice in recalls.take_notices() {
+            // Nothing is leased before the relay has subscribed.
+            let _ = self.notices.send(notice);
+        }
+        result
     }
 }
 
@@ -122,9 +161,13 @@ impl Authority for LocalAuthority {
         None
     }
 
-    async fn propose(&self, proposal: Proposal, _: Option<Instant>) -> Result<Proposed, ProposeError> {
+    async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {
         // A proposal has one command, and so one reply.
-        self.apply(&proposal.batch).pop().map(Proposed::by_owner).ok_or(ProposeError::Unreachable)
+        self.submit(&proposal.batch, deadline)
+            .await?
+            .pop()
+            .map(Proposed::by_owner)
+            .ok_or(ProposeError::Unreachable)
     }
 
     async fn preview(
@@ -132,9 +175,9 @@ impl Authority for LocalAuthority {
         limits: &[LimitSpec],
         _: &[Terms],
         acquire: &Acquire,
-        _: Option<Instant>,
+        deadline: Option<Instant>,
     ) -> Result<Proposed, ProposeError> {
-        Ok(Proposed::by_owner(self.look(limits, acquire)))
+        self.look(limits, acquire, deadline).await.map(Proposed::by_owner)
     }
 
     fn health(&self) -> Result<(), String> {

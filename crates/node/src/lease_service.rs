@@ -13,6 +13,7 @@ mod meters;
 mod names;
 mod owners;
 mod plan;
+mod relay;
 mod traces;
 
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub(crate) use lender::{ChildAsk, Lender, NoLender};
 pub(crate) use meters::LeaseMeters;
 pub(crate) use names::{EdgeNames, printable};
 pub(crate) use owners::{Home, Owners};
+use relay::Relay;
 
 /// Streams at once. Beyond, an edge is told to try another node. Each costs some 50 KB while nothing is asked.
 const STREAMS_MAX: usize = 4 << 10;
@@ -82,6 +84,7 @@ struct Shared<O, L> {
     greeter: Greeter,
     owners: Arc<O>,
     lender: L,
+    relay: Relay,
     rules: Arc<RulesInForce>,
     meters: Arc<LeaseMeters>,
     names: Arc<EdgeNames>,
@@ -108,6 +111,7 @@ impl<O: Owners, L: Lender> LeaseService<O, L> {
             greeter,
             owners,
             lender,
+            relay: Relay::default(),
             rules,
             meters,
             names,
@@ -116,6 +120,14 @@ impl<O: Owners, L: Lender> LeaseService<O, L> {
             asks: Arc::new(Semaphore::new(ASKS_OF_ALL_MAX)),
             draining,
         }))
+    }
+
+    /// Passes the owners' notices on to lease holders until `stop`.
+    pub(crate) async fn relay_notices(self, stop: CancellationToken) {
+        let Shared { owners, lender, relay, .. } = &*self.0;
+        if let Some(Some(notices)) = stop.run_until_cancelled(owners.notices()).await {
+            stop.run_until_cancelled(relay.run(notices, lender)).await;
+        }
     }
 }
 

@@ -176,6 +176,7 @@ impl Node {
             (core.metrics.leases(), Arc::clone(&core.names), Arc::clone(&core.top_keys)),
             draining.clone(),
         );
+        let relay = leases.clone().relay_notices(stop.clone());
         let door = ClientDoor::lending(Arc::clone(core), boot::http_door(config), leases);
         let limits = doors::client_limits(&config.intake, config.drain_seconds);
         let drain = limits.drain_timeout;
@@ -187,6 +188,7 @@ impl Node {
         let admin = admin_router(Arc::clone(core));
         let admin = Served::open(ports.admin, admin, entrance, doors::admin_limits(), &stop);
         let background = TaskTracker::new();
+        background.spawn(relay);
         let meters = core.metrics.certificates();
         let watch = leasehold_service::security::Watch::new(security.clone(), meters, boot::epoch());
         background.spawn(watch.run(stop.clone()));

@@ -17,6 +17,7 @@ mod lent;
 mod lockout;
 mod pack;
 mod replies;
+mod review;
 mod snapshot;
 mod sweep;
 mod table;

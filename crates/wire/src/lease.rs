@@ -8,7 +8,9 @@ mod answer;
 mod ask;
 mod asked;
 mod greeting;
+mod notice;
 
+use leasehold_lease::recall::Notice;
 use leasehold_limit::Limit;
 
 use crate::limit::LimitProtoError;
@@ -19,6 +21,7 @@ pub use answer::{Answer, Outcome, Unanswered};
 pub use ask::{Ask, AskedLease, AskedLimit, Asks, What};
 pub use asked::AskedKey;
 pub use greeting::{DomainRules, Hello, RuleSet, Welcome};
+pub use notice::{decode_notices, encode_notices};
 
 /// The highest feature level that this version speaks. Both sides use what the lower one of theirs has.
 pub const FEATURE_LEVEL: u32 = 1;
@@ -33,7 +36,7 @@ pub const ITEMS_MAX: usize = 256;
 /// Bytes of a message with asks, at which a node stops reading. A full one of the usual asks has a tenth of it.
 pub const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Bytes of a message from a node: a rule file of the largest size, with the rest of its message.
-pub const RESPONSE_BYTES_MAX: usize = (1 << 20) + (256 << 10);
+pub const RESPONSE_BYTES_MAX: usize = leasehold_limit::rules::FILE_BYTES_MAX + (256 << 10);
 /// Bytes of rule files that a node puts into one message, unless one file alone has more; those that are left go into the
 /// next.
 pub const RULES_PER_MESSAGE_BYTES_MAX: usize = 256 << 10;
@@ -70,6 +73,8 @@ pub enum LeaseResponse {
     Answers(Vec<Answer>),
     /// It stops: connect to another.
     GoAway,
+    /// Recalls of leases, and counters whose cached denials are void.
+    Notices(Vec<Notice>),
     /// Something that a later version added: to be skipped.
     Later,
 }
@@ -147,6 +152,7 @@ impl From<LeaseResponse> for proto::LeaseResponse {
                 Some(Message::Answers(proto::Answers { answers }))
             }
             LeaseResponse::GoAway => Some(Message::GoAway(proto::GoAway {})),
+            LeaseResponse::Notices(notices) => Some(Message::Notices(notice::to_proto(&notices))),
             LeaseResponse::Later => None,
         };
         Self { message }
@@ -165,6 +171,7 @@ impl TryFrom<proto::LeaseResponse> for LeaseResponse {
                 Self::Answers(crate::part::each(answers.answers, "answers", Answer::try_from)?)
             }
             Some(Message::GoAway(_)) => Self::GoAway,
+            Some(Message::Notices(notices)) => Self::Notices(notice::from_proto(notices)),
             None => Self::Later,
         })
     }

@@ -18,17 +18,31 @@ pub(super) fn taken(limit: &Limit, granted: u64, left: u64, reset_after: Nanos) 
     }
 }
 
-/// A refusal that is known from before.
-pub(super) fn denied(denial: Denial) -> Decision {
-    let Denial { retry_after, reset_after } = denial;
+/// A cached denial, for a request of `cost` units. Where [`further_wait`] is unknown its retry time is a lower bound.
+pub(super) fn denied(limit: &Limit, cost: u64, denial: Denial) -> Decision {
+    let Denial { retry_after: next_unit_after, reset_after } = denial;
+    let retry_after =
+        Nanos(next_unit_after.0.saturating_add(further_wait(limit, cost).unwrap_or_default().0));
     Decision {
         allowed: false,
         granted: 0,
         remaining: 0,
         retry_after: Some(RetryAfter::In(retry_after)),
         reset_after,
-        next_unit_after: retry_after,
+        next_unit_after,
         wait: None,
+    }
+}
+
+/// How long after its first unit an empty counter has `cost` units. `None`: only its owner knows.
+pub(super) fn further_wait(limit: &Limit, cost: u64) -> Option<Nanos> {
+    match limit.algorithm() {
+        Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
+            let parts = u128::from(cost.saturating_sub(1)) * u128::from(limit.period().0);
+            Some(Nanos(u64::try_from(parts.div_ceil(limit.n().max(1).into())).unwrap_or(u64::MAX)))
+        }
+        Algorithm::FixedWindow(_) => Some(Nanos::ZERO),
+        Algorithm::SlidingLog | Algorithm::SlidingCounter => (cost <= 1).then_some(Nanos::ZERO),
     }
 }
 

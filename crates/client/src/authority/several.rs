@@ -4,18 +4,23 @@
 //! away meanwhile.
 
 use leasehold_decide::{Proposal, ProposeError, Proposed, Terms};
+use leasehold_lease::recall::{self, Pace};
 use leasehold_lease::{Answer, Generation, Known};
 use leasehold_limit::Decision;
 use leasehold_limit::check::Source;
 use leasehold_model::Key;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 
-use super::decision::{denied, taken, untaken};
+use super::decision::{denied, further_wait, taken, untaken};
 use super::{LeaseAuthority, UNKNOWN, at};
 use crate::Upstream;
 use crate::holder::{Begun, Heard, Spent, Way};
+
+/// Further attempts after provisional denials. Each waits for the recall at the node; after the last, the denial stands.
+const RETRIES_MAX: usize = 3;
 
 /// What is at hand for the demands of one request, a place each.
 #[derive(Debug)]
@@ -88,7 +93,18 @@ impl<U: Upstream> LeaseAuthority<U> {
         proposal: Proposal,
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
-        let (proposed, refused) = self.acquire(&proposal, deadline).await?;
+        let started = Instant::now();
+        let (mut proposed, mut refused) = self.acquire(&proposal, deadline).await?;
+        // The owner has recorded this denial under the attempt's id, so it takes a new attempt to wait for the recall.
+        let retry_until = started
+            + (deadline.saturating_duration_since(started) / 2).min(Duration::from_nanos(recall::WAIT_MAX.0));
+        for _ in 0..RETRIES_MAX {
+            if !is_provisional(&proposal, &proposed) || Instant::now() >= retry_until {
+                break;
+            }
+            let Ok(attempt) = self.acquire(&proposal, deadline).await else { return Ok(proposed) };
+            (proposed, refused) = attempt;
+        }
         for key in refused {
             if self.has_come(key, deadline).await {
                 return Ok(self.acquire(&proposal, deadline).await?.0);
@@ -120,7 +136,12 @@ impl<U: Upstream> LeaseAuthority<U> {
         };
         let demands = &acquire.demands;
         let mut hand = self.take(demands, &batch.limits, terms);
-        if hand.found.iter().all(Option::is_some) {
+        let is_complete = |(demand, found): (&Demand, &Option<(Decision, Source)>)| {
+            found.is_some_and(|(decision, _)| {
+                decision.allowed || !needs_owners_retry_time(demand, &batch.limits)
+            })
+        };
+        if demands.iter().zip(&hand.found).all(is_complete) {
             for (_, source) in hand.found.iter().flatten() {
                 self.meters.decided(*source);
             }
@@ -180,7 +201,9 @@ impl<U: Upstream> LeaseAuthority<U> {
                         self.holder.low(demand.key, now);
                     }
                 }
-                Some(Spent::Denied(denial)) => *found = Some((denied(denial), Source::DenyCache)),
+                Some(Spent::Denied(denial)) => {
+                    *found = Some((denied(&spec.limit, cost, denial), Source::DenyCache))
+                }
                 Some(Spent::No) | None => {}
             }
         }
@@ -237,7 +260,12 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// What is known of a counter without asking.
-    fn seen(&self, demand: &Demand, limits: &[LimitSpec], terms: &[Terms]) -> Option<(Decision, Source)> {
+    pub(super) fn seen(
+        &self,
+        demand: &Demand,
+        limits: &[LimitSpec],
+        terms: &[Terms],
+    ) -> Option<(Decision, Source)> {
         let cost = self.leased_cost(demand, limits, terms)?;
         let (spec, _) = at(demand, limits, terms)?;
         match self.holder.spend(demand.key, 0, self.holder.now())? {
@@ -245,8 +273,19 @@ impl<U: Upstream> LeaseAuthority<U> {
                 let left = (left - cost).saturating_add(beside);
                 Some((taken(&spec.limit, cost, left, reset_after), Source::Lease))
             }
-            Spent::Denied(denial) => Some((denied(denial), Source::DenyCache)),
+            Spent::Denied(denial) => Some((denied(&spec.limit, cost, denial), Source::DenyCache)),
             Spent::Taken { .. } | Spent::No => None,
         }
     }
+}
+
+fn is_provisional(Proposal { batch, .. }: &Proposal, proposed: &Proposed) -> bool {
+    matches!(batch.commands.last(), Some(Command::Acquire(acquire)) if proposed.reply.is_provisional(&batch.limits, acquire))
+}
+
+/// Whether a cached denial could understate the retry time of this demand by much.
+fn needs_owners_retry_time(demand: &Demand, limits: &[LimitSpec]) -> bool {
+    demand.spec(limits).is_some_and(|spec| {
+        Pace::of(&spec.limit) == Pace::Slow && further_wait(&spec.limit, demand.ask.max).is_none()
+    })
 }

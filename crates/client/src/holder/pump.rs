@@ -1,4 +1,4 @@
-//! The task that brings the upstream's answers into the wallets and looks at them when their time comes.
+//! The task that brings the upstream's answers and notices into the wallets and looks at them when their time comes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leasehold_lease::edge_lifetime;
 use leasehold_model::BootTime;
+use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -23,10 +24,16 @@ pub(super) async fn run<U: Upstream>(
     mut answered: mpsc::UnboundedReceiver<UpstreamAnswer>,
 ) {
     let mut answers = Vec::with_capacity(ANSWERS_MAX);
+    let mut notices = shared.upstream.notices();
     loop {
         let sleep_for = shared.rest();
         tokio::select! {
             _ = answered.recv_many(&mut answers, ANSWERS_MAX) => {}
+            Some(notice) = async { Some(notices.as_mut()?.recv().await) } => match notice {
+                Ok(notice) => drop(shared.notify(notice)),
+                Err(RecvError::Lagged(lost)) => tracing::debug!(lost, "notices from owners were dropped"),
+                Err(RecvError::Closed) => notices = None,
+            },
             () = shared.poke.notified() => {}
             () = sleep(sleep_for) => {}
         }

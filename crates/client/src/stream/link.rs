@@ -335,6 +335,12 @@ impl Link<'_> {
                     self.adopt(set);
                 }
             }
+            LeaseResponse::Notices(notices) => {
+                for notice in notices {
+                    // Without a wallet nothing is leased or cached.
+                    let _ = self.shared.notices.send(notice);
+                }
+            }
             LeaseResponse::GoAway => {
                 self.leaving.get_or_insert((Instant::now() + LEAVING_MAX, Ended::GoAway));
             }

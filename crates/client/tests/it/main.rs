@@ -5,6 +5,7 @@ mod away;
 mod children;
 mod close;
 mod exact;
+mod false_denials;
 mod handle;
 mod hot;
 mod owner;

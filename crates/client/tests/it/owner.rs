@@ -9,12 +9,14 @@ use leasehold_client::{
 };
 use leasehold_decide::{Proposal, ProposeError, Terms};
 use leasehold_lease::EdgeId;
+use leasehold_lease::recall::{Notice, Recalls};
 use leasehold_limit::Decision;
 use leasehold_model::{BootTime, Key, Nanos, Stamp};
 use leasehold_shard::{
     Acquire, Batch, Bounds, Command, Demand, LeaseCommand, LimitSpec, Refusal, Reply, Settled, Shard,
 };
 use parking_lot::Mutex;
+use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// Where the shard's time line begins: the middle of a year, so that no window ends during a test.
@@ -63,6 +65,8 @@ pub(crate) struct Faults {
 #[derive(Debug)]
 pub(crate) struct Owner {
     shard: Mutex<Shard>,
+    recalls: Mutex<Recalls>,
+    notices: broadcast::Sender<Notice>,
     pub(crate) clock: TestClock,
     faults: Mutex<Faults>,
     messages: Mutex<u64>,
@@ -73,6 +77,8 @@ impl Owner {
     pub(crate) fn new(faults: Faults) -> Arc<Self> {
         Arc::new(Self {
             shard: Mutex::new(Shard::new(Bounds::default())),
+            recalls: Mutex::default(),
+            notices: broadcast::Sender::new(64),
             clock: TestClock::start(),
             faults: Mutex::new(faults),
             messages: Mutex::default(),
@@ -114,7 +120,13 @@ impl Owner {
 
     fn apply(&self, batch: &Batch) -> Vec<Reply> {
         let mut shard = self.shard.lock();
-        shard.apply(batch, self.stamp())
+        let (at, mut recalls) = (self.stamp(), self.recalls.lock());
+        let mut replies = shard.apply(batch, at);
+        shard.review(&mut recalls, batch, &mut replies, at);
+        for notice in recalls.take_notices() {
+            let _ = self.notices.send(notice);
+        }
+        replies
     }
 
     fn faults(&self) -> Faults {
@@ -238,6 +250,10 @@ impl Upstream for Edge {
     /// As a node does, it wants to know what is asked for.
     fn asked_keys(&self) -> Option<Arc<AskedKeys>> {
         Some(Arc::default())
+    }
+
+    fn notices(&self) -> Option<broadcast::Receiver<Notice>> {
+        Some(self.owner.notices.subscribe())
     }
 
     fn round_trip(&self) -> Nanos {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Attempts, Inner, Router};
 use crate::attempt::AttemptError;
 use crate::machine::ShardMachine;
-use crate::{Unanswered, calls};
+use crate::{Unanswered, await_recall, calls};
 
 impl Router {
     /// What one shard would answer an acquire now. Takes and records nothing.
@@ -28,7 +28,18 @@ impl Router {
         acquire: &Acquire,
         deadline: Instant,
     ) -> Result<Reply, Unanswered> {
-        let group = GroupId::of_shard(shard);
+        let preview = || self.preview_group(GroupId::of_shard(shard), limits, acquire, deadline);
+        await_recall::preview(Some(deadline), preview, |reply| !reply.is_provisional(limits, acquire)).await
+    }
+
+    /// The same without waiting for a recall.
+    pub(super) async fn preview_group(
+        &self,
+        group: GroupId,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        deadline: Instant,
+    ) -> Result<Reply, Unanswered> {
         let mut attempts = Attempts::new(&self.0, group, deadline);
         let mut payload = None;
         loop {
@@ -124,7 +135,12 @@ impl Inner {
         acquire: &Acquire,
     ) -> Result<Reply, AttemptError> {
         let at = self.local.stamp(group).ok_or(AttemptError::NotLeader)?;
-        let read = |machine: &ShardMachine| machine.shard.preview(limits, acquire, at);
+        let path = self.shard(group.shard().ok_or(AttemptError::NotLeader)?);
+        let read = |ShardMachine { shard, .. }: &ShardMachine| {
+            let reviewed =
+                path.reviewer.review(|recalls| shard.reviewed_preview(recalls, limits, acquire, at));
+            reviewed.unwrap_or_else(|| shard.preview(limits, acquire, at))
+        };
         let reply = self.local.runner.with_machine(group, read);
         // The lease has to hold after the reading: before it, the process may have been stopped in between.
         reply.filter(|_| self.local.serves(group)).ok_or(AttemptError::NotLeader)

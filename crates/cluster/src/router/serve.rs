@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use leasehold_consensus::transport::{Access, Incoming, Kind, Refusal};
 use leasehold_consensus::types::GroupId;
+use leasehold_wire::lease::decode_notices;
 use leasehold_wire::peer::{AskRequest, CommandRequest, PreviewRequest};
 
 use super::{Inner, Router};
@@ -21,6 +22,7 @@ impl Router {
         self.on(calls::ASK, ask);
         self.on(calls::PREVIEW, |inner, call| std::future::ready(preview(&inner, call)));
         self.on(calls::COMMAND, command);
+        self.on(calls::NOTICES, |inner, call| std::future::ready(notices(&inner, call)));
     }
 
     fn on<F, A>(&self, kind: Kind, serve: F)
@@ -76,6 +78,11 @@ fn preview(inner: &Inner, call: Incoming) -> Served {
         Err(AttemptError::NotLeader)
     };
     Ok(AttemptError::told(outcome, inner.local.hint(call.group)).encode())
+}
+
+fn notices(inner: &Inner, call: Incoming) -> Served {
+    inner.notifier.deliver(&decode_notices(call.payload).map_err(|_| Refusal::Malformed)?);
+    Ok(Bytes::new())
 }
 
 async fn command(inner: Arc<Inner>, call: Incoming) -> Served {

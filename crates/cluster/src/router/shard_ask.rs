@@ -12,9 +12,9 @@ use leasehold_shard::{Batch, Command, Refusal, Reply};
 use tokio::time::Instant;
 
 use super::{Router, ShardPath};
-use crate::Unanswered;
 use crate::lane::fits;
 use crate::sessions::OpenIds;
+use crate::{Unanswered, await_recall};
 
 /// See the module.
 #[derive(Debug)]
@@ -64,7 +64,10 @@ impl ShardAsk {
             leasehold.attempts = tracing::field::Empty,
             leasehold.outcome = tracing::field::Empty,
         );
-        let answered = self.router.0.ask(&self.path, &self.batch, deadline, &span).await;
+        let submit = || self.router.0.ask(&self.path, &self.batch, deadline, &span);
+        let preview =
+            |acquire| self.router.preview_group(self.path.group, &self.batch.limits, acquire, deadline);
+        let answered = await_recall::submit(&self.batch, Some(deadline), submit, preview).await;
         if !span.is_none() {
             let outcome = answered.as_ref().err().copied().map_or("answered", Unanswered::name);
             span.record("leasehold.outcome", outcome);

@@ -120,7 +120,7 @@ fn out_max(limit: &Limit) -> u64 {
 }
 
 /// The limit's rate in thousandths of a unit a second.
-fn rate(limit: &Limit) -> u128 {
+pub(super) fn rate(limit: &Limit) -> u128 {
     u128::from(limit.n()) * MILLI * NANOS_PER_SECOND / u128::from(limit.period().0)
 }
 

@@ -33,11 +33,13 @@ impl<L> Entry<L> {
     ) -> Option<Leased> {
         let want = ask.want.max(ask.need);
         if want == 0 {
-            return Some(self.leased_nothing(None, now));
+            return Some(self.leased_nothing(now));
         }
         let held = self.leases.held(now);
         if held == 0 && self.is_denied(now) {
-            return Some(self.leased_nothing(Some(self.denied_until.since(now)), now));
+            let gate = (!self.slow).then(|| self.denied_until.since(now));
+            let retry_after = Some(RetryAfter::In(self.admits_at().since(now)));
+            return Some(Leased { gate, retry_after, ..self.leased_nothing(now) });
         }
         if held < ask.need || held == 0 {
             return None;
@@ -48,7 +50,7 @@ impl<L> Entry<L> {
         if ask.need == 0 && lease.is_none() {
             return None;
         }
-        Some(Leased { lease, granted, lifetime, sync: ask.need, ..self.leased_nothing(None, now) })
+        Some(Leased { lease, granted, lifetime, sync: ask.need, ..self.leased_nothing(now) })
     }
 
     /// What a child that waited gets from an answer of the owner; `None`: it goes on waiting.
@@ -73,7 +75,7 @@ impl<L> Entry<L> {
         let given = consumed + more;
         let gate = from_owner.gate.filter(|_| lease.is_none());
         let retry_after = from_owner.retry_after.filter(|_| given < waiter.need);
-        let base = self.leased_nothing(None, now);
+        let base = self.leased_nothing(now);
         Some(Leased { lease, granted, lifetime, sync: given, gate, retry_after, ..base })
     }
 
@@ -106,15 +108,15 @@ impl<L> Entry<L> {
         child.extra.min(share)
     }
 
-    /// An answer that brings nothing; with a wait, one that says when to come back.
-    fn leased_nothing(&self, wait: Option<Nanos>, now: BootTime) -> Leased {
+    /// An answer that brings nothing.
+    fn leased_nothing(&self, now: BootTime) -> Leased {
         Leased {
             lease: None,
             granted: 0,
             sync: 0,
             lifetime: Nanos::ZERO,
-            gate: wait,
-            retry_after: wait.map(RetryAfter::In),
+            gate: None,
+            retry_after: None,
             remaining: self.heard.remaining.saturating_add(self.leases.held(now)),
             reset_after: self.heard.reset_at.since(now),
             slot: None,

@@ -12,9 +12,11 @@ use super::children::Children;
 use super::demand::{self, Demand, TIME_CONSTANT};
 use super::flight::Flight;
 use super::leases::Leases;
-use super::sizing::{LEASES_MAX, Settings};
+use super::serve::after;
+use super::sizing::{LEASES_MAX, SCARCE_DIVISOR, SCARCE_FOR, Settings};
 use super::waiters::{Waiters, Who};
 use crate::cells::Held;
+use crate::recall::PROVISIONAL;
 use crate::{EdgeId, LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk};
 
 /// A key without anything is kept for so long, so that its demand isn't forgotten between two requests.
@@ -79,6 +81,14 @@ pub(super) struct Entry<L> {
     pub(super) round_trip: Option<Nanos>,
     /// Nothing is to be had until then.
     pub(super) denied_until: BootTime,
+    /// When the counter has a unit again, which may be long after the cached denial expires.
+    pub(super) retry_at: BootTime,
+    /// The limit refills slowly, so its tokens are always scarce.
+    pub(super) slow: bool,
+    /// Until when the tokens of any other limit are scarce.
+    pub(super) scarce_until: BootTime,
+    /// No new lease until then, so that recalled tokens go to the request that waits for them.
+    pub(super) yields_until: BootTime,
     /// When this edge's share comes, by the owner's word: ask then, unbidden.
     pub(super) share_at: Option<BootTime>,
     /// Units are asked for past this wallet: hold some.
@@ -112,6 +122,10 @@ impl<L> Entry<L> {
             heard: Heard { remaining: 0, reset_at: now, at: Stamp::ZERO, when: now },
             round_trip: None,
             denied_until: BootTime(0),
+            retry_at: BootTime(0),
+            slow: false,
+            scarce_until: BootTime(0),
+            yields_until: BootTime(0),
             share_at: None,
             wished: false,
             quiet_until: BootTime(0),
@@ -132,6 +146,23 @@ impl<L> Entry<L> {
 
     pub(super) fn is_denied(&self, now: BootTime) -> bool {
         now < self.denied_until
+    }
+
+    /// The time that a cached denial reports.
+    pub(super) fn admits_at(&self) -> BootTime {
+        self.denied_until.max(self.retry_at)
+    }
+
+    pub(super) fn forget_denial(&mut self) {
+        self.denied_until = BootTime(0);
+        self.retry_at = BootTime(0);
+        self.quiet_until = BootTime(0);
+        self.share_at = None;
+        self.lends = true;
+    }
+
+    pub(super) fn expect_scarcity(&mut self, now: BootTime) {
+        self.scarce_until = after(now, SCARCE_FOR);
     }
 
     /// Demand of this process's requests and of all children.
@@ -201,19 +232,28 @@ impl<L> Entry<L> {
     fn end_waits(&mut self, shared: &mut Shared, now: BootTime) {
         for waiter in self.waiters.overdue(now) {
             shared.events.push_back(match waiter.who {
+                Who::Request(ticket) if waiter.recall.is_some() => {
+                    let reset_after = self.heard.reset_at.since(now);
+                    let answer = Answer::Denied { retry_after: PROVISIONAL, reset_after, asked: true };
+                    Event::Answered { ticket, answer }
+                }
                 Who::Request(ticket) => Event::Answered { ticket, answer: Answer::Undecided },
                 Who::Child { id, .. } => Event::Lent { id, leased: None },
             });
         }
     }
 
-    /// Hands back what isn't used: everything when idle or on the way out, what is above the mark otherwise.
+    /// Hands back what isn't used: everything when recalled, idle or on the way out, what is above the mark otherwise.
     fn hand_back(&mut self, shared: &mut Shared, now: BootTime) {
+        if self.waiters.is_empty() && self.leases.holds_recalled() {
+            self.withdraw(now);
+            shared.totals.returned += self.leases.return_recalled();
+        }
         let held = self.leases.held(now);
         if held == 0 || !self.waiters.is_empty() {
             return;
         }
-        let target = self.target(self.rate(now), shared);
+        let target = self.target(self.rate(now), shared, now);
         let idle = now.since(self.used_at) >= shared.settings.idle && self.children.rate(now) == MilliRate(0);
         let keep = if shared.draining || idle {
             0
@@ -229,7 +269,7 @@ impl<L> Entry<L> {
 
     /// What to ask for now, if anything: (need, want).
     fn intent(&self, shared: &Shared, now: BootTime) -> Option<(u64, u64)> {
-        if self.flight.is_some() {
+        if self.flight.is_some() || self.waiters.paused_until(now).is_some() {
             return None;
         }
         let hold = self.to_hold(shared, now);
@@ -241,8 +281,10 @@ impl<L> Entry<L> {
         if hold > 0 && self.may_prefetch(shared, now) {
             return Some((0, hold));
         }
-        let report = now.since(self.told_at) >= self.report_every(shared);
-        let tells = self.leases.has_untold_return() || (report && self.leases.has_news());
+        // Spent tokens refill only once they are reported, so the end of a burst does not wait for the next interval.
+        let ended = self.used_at > self.told_at && now.since(self.used_at) >= shared.settings.idle;
+        let report = ended || now.since(self.told_at) >= self.report_every(shared);
+        let tells = self.leases.has_urgent_report() || (report && self.leases.has_news());
         // The next ask waits until this one is answered, so it takes along what is wanted.
         let rides = self.may_hold(shared, now) && self.in_use(shared, now);
         tells.then_some((0, if rides { hold } else { 0 }))
@@ -252,8 +294,13 @@ impl<L> Entry<L> {
         shared.settings.report_every(self.short, self.round_trip(shared))
     }
 
-    fn target(&self, rate: MilliRate, shared: &Shared) -> u64 {
-        shared.settings.target(rate, self.round_trip(shared), !self.children.is_empty())
+    fn target(&self, rate: MilliRate, shared: &Shared, now: BootTime) -> u64 {
+        if now < self.yields_until {
+            return 0;
+        }
+        let target = shared.settings.target(rate, self.round_trip(shared), !self.children.is_empty());
+        let scarce = self.slow || now < self.scarce_until;
+        if scarce { target.min(self.heard.remaining / SCARCE_DIVISOR) } else { target }
     }
 
     /// Units short of the target, but for those that end before an answer could come. The request that waits first
@@ -264,7 +311,7 @@ impl<L> Entry<L> {
             Who::Child { .. } => MilliRate(0),
         });
         let rate = MilliRate(self.rate(now).0.saturating_sub(first.0));
-        let target = self.target(rate, shared);
+        let target = self.target(rate, shared, now);
         target.saturating_sub(self.useful(shared, now))
     }
 
@@ -309,7 +356,12 @@ impl<L> Entry<L> {
         self.leases.cell().set_low(low(held.saturating_sub(inside), inside));
         let beside = self.heard.remaining.saturating_add(held.saturating_sub(inside));
         self.leases.cell().inform(beside, self.heard.reset_at);
-        self.leases.cell().deny(if held == 0 { self.denied_until } else { BootTime(0) });
+        // The cell has room for one time only. It gets the one to report, and a timer clears it at `denied_until`.
+        self.leases.cell().deny(if held == 0 && self.is_denied(now) {
+            self.admits_at()
+        } else {
+            BootTime(0)
+        });
     }
 
     /// The ask to send, under an id of its own; it is under way from here on.
@@ -371,9 +423,10 @@ impl<L> Entry<L> {
         let later = |at: BootTime, by: Nanos| BootTime(at.0.saturating_add(by.0));
         // A gate that opened while nothing is wanted waits for the next request, not for the next nanosecond.
         let opens = self.share_at.map(|_| self.asks_from(shared)).filter(|&opens| opens > now);
+        let expires = Some(self.denied_until).filter(|&until| now < until && until < self.retry_at);
         if self.is_empty() {
             let kept = later(self.used_at, KEEP);
-            return opens.into_iter().chain([BootTime(kept.0.max(self.denied_until.0))]).min();
+            return opens.into_iter().chain(expires).chain([BootTime(kept.0.max(self.denied_until.0))]).min();
         }
         let held = !self.leases.is_empty();
         let ahead = self.round_trip(shared).0.saturating_mul(2);
@@ -388,6 +441,8 @@ impl<L> Entry<L> {
             before_end,
             quiet_ends,
             opens,
+            expires,
+            self.waiters.paused_until(now),
             held.then(|| later(self.looked_at, shared.settings.look_every().min(self.report_every(shared)))),
         ]
         .into_iter()

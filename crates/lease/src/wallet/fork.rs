@@ -12,8 +12,19 @@ use super::leases::Leases;
 
 impl<L: Clone> Clone for Wallet<L> {
     fn clone(&self) -> Self {
-        let Self { shared, session, next_seq, next_ticket, keys, timers, ready, flights, replies, slab } =
-            self;
+        let Self {
+            shared,
+            session,
+            next_seq,
+            next_ticket,
+            keys,
+            timers,
+            ready,
+            flights,
+            replies,
+            slab,
+            pace,
+        } = self;
         let slab = slab.clone();
         let copied = |(&key, entry): (&Key, &Entry<L>)| {
             let mut entry = entry.clone();
@@ -31,6 +42,7 @@ impl<L: Clone> Clone for Wallet<L> {
             flights: flights.clone(),
             replies: replies.clone(),
             slab,
+            pace: *pace,
         }
     }
 }

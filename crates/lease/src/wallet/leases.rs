@@ -29,6 +29,8 @@ pub(super) struct Lease {
     /// What the owner said it has.
     known: (u64, u64),
     fillings: Vec<Generation>,
+    /// The owner wants it back.
+    recalled: bool,
 }
 
 impl Lease {
@@ -100,6 +102,7 @@ impl Leases {
             told: (0, 0),
             known: (0, 0),
             fillings: Vec::new(),
+            recalled: false,
         };
         let place = self.all.partition_point(|other| other.deadline <= deadline);
         self.all.insert(place, lease);
@@ -190,8 +193,26 @@ impl Leases {
     /// Hands back whatever the leases that ended still hold: this side has stopped spending them, and their owner hasn't
     /// counted them as spent yet.
     pub(super) fn expire(&mut self, now: BootTime) -> u64 {
+        self.return_where(|lease| !lease.lives(now))
+    }
+
+    /// Marks every lease as recalled. The mark stays, since children return their parts later.
+    pub(super) fn recall(&mut self) {
+        self.all.iter_mut().for_each(|lease| lease.recalled = true);
+    }
+
+    pub(super) fn holds_recalled(&self) -> bool {
+        self.all.iter().any(|lease| lease.recalled && lease.held() > 0)
+    }
+
+    /// Returns what recalled leases hold. Withdraw first.
+    pub(super) fn return_recalled(&mut self) -> u64 {
+        self.return_where(|lease| lease.recalled)
+    }
+
+    fn return_where(&mut self, applies: impl Fn(&Lease) -> bool) -> u64 {
         let mut units = 0;
-        for lease in self.all.iter_mut().filter(|lease| !lease.lives(now)) {
+        for lease in self.all.iter_mut().filter(|lease| applies(lease)) {
             let part = lease.held();
             lease.returned += part;
             units += part;
@@ -234,9 +255,11 @@ impl Leases {
         }
     }
 
-    /// Whether units were handed back of which the owner hasn't been told.
-    pub(super) fn has_untold_return(&self) -> bool {
-        self.all.iter().any(|lease| lease.returned > lease.known.1)
+    /// Whether the owner has yet to learn of a return, or of the usage of a recalled lease.
+    pub(super) fn has_urgent_report(&self) -> bool {
+        self.all
+            .iter()
+            .any(|lease| lease.returned > lease.known.1 || (lease.recalled && lease.spent > lease.known.0))
     }
 
     /// Whether anything happened that the owner doesn't know, as of the last withdrawal.

@@ -11,6 +11,7 @@ use super::answer::{Answer, Event, Paid};
 use super::entry::{Entry, Heard, Shared};
 use super::flight::Flight;
 use super::waiters::{Waiter, Who};
+use crate::recall::PROVISIONAL;
 use crate::{LIFETIME_MAX, Leased, edge_lifetime};
 
 /// The longest that a denial is kept. A quota of a day that is used up is asked for once a minute, so that a change is seen
@@ -77,17 +78,27 @@ impl<L> Entry<L> {
         }
         let refused = got < wanted;
         self.short = refused || leased.remaining < wanted;
+        if leased.retry_after == Some(PROVISIONAL) {
+            self.forget_denial();
+            self.expect_scarcity(now);
+            return;
+        }
+        if leased.gate.is_some() {
+            // The owner divides the rate itself now.
+            self.scarce_until = BootTime(0);
+        }
         if leased.lease.is_some() {
             self.lends = true;
         } else if wanted > flight.ask.need && leased.gate.is_none() && leased.remaining > 0 {
             // Units to hold were wanted, there are some, and none were lent: this limit isn't lent.
             self.lends = false;
         }
-        let wait = leased.gate.or(match leased.retry_after {
+        let empty_for = match leased.retry_after {
             Some(RetryAfter::In(wait)) if leased.remaining == 0 => Some(wait),
             Some(RetryAfter::In(_) | RetryAfter::Never) | None => None,
-        });
-        let wait = wait.filter(|_| refused).map(|wait| wait.min(DENIED_MAX));
+        };
+        self.retry_at = empty_for.map_or(BootTime(0), |wait| after(when, wait));
+        let wait = leased.gate.or(empty_for).filter(|_| refused).map(|wait| wait.min(DENIED_MAX));
         self.denied_until = wait.map_or(BootTime(0), |wait| after(when, wait));
         self.share_at = leased.gate.and(wait).map(|wait| after(when, wait));
         if self.share_at.is_some() && self.asks_from(shared) <= now {
@@ -122,6 +133,10 @@ impl<L> Entry<L> {
             let served = match waiter.who {
                 Who::Request(ticket) => {
                     let answer = self.answer(&waiter, leased, &mut sync, blocked, now);
+                    let retries = leased.retry_after == Some(PROVISIONAL)
+                        && matches!(answer, Some(Answer::Denied { .. }))
+                        && waiter.await_recall(self.round_trip(shared), now);
+                    let answer = answer.filter(|_| !retries);
                     answer.map(|answer| shared.events.push_back(Event::Answered { ticket, answer }))
                 }
                 Who::Child { id, .. } => {
@@ -191,7 +206,7 @@ impl<L> Entry<L> {
 
     /// A refusal that was heard of before.
     pub(super) fn denied_before(&self, now: BootTime) -> Answer {
-        let retry_after = self.denied_until.since(now);
+        let retry_after = self.admits_at().since(now);
         let reset_after = self.heard.reset_at.since(now).max(retry_after);
         Answer::Denied { retry_after: RetryAfter::In(retry_after), reset_after, asked: false }
     }
@@ -210,9 +225,14 @@ impl<L> Entry<L> {
         self.used_at = now;
         let (remaining, reset_at) = (decision.remaining, after(now, decision.reset_after));
         self.heard = Heard { remaining, reset_at, ..self.heard };
-        if let Some(RetryAfter::In(wait)) = decision.retry_after
+        if decision.retry_after == Some(PROVISIONAL) {
+            self.expect_scarcity(now);
+        } else if let Some(RetryAfter::In(wait)) = decision.retry_after
             && remaining == 0
         {
+            // The cached denial applies to cheaper requests too.
+            let wait = if cost > 1 { wait.min(decision.next_unit_after) } else { wait };
+            self.retry_at = after(now, wait);
             self.denied_until = after(now, wait.min(DENIED_MAX));
         }
     }

@@ -3,7 +3,7 @@
 use leasehold_model::{BootTime, Nanos};
 
 use super::demand;
-use crate::{LIFETIME_DEFAULT, MilliRate};
+use crate::{LIFETIME_DEFAULT, MilliRate, recall};
 
 /// How a wallet behaves. The defaults are those that a simulation of three regions measured best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +47,10 @@ impl Default for Settings {
 
 /// Leases a key. At the bound a key asks only for what it needs at once, until one of them ends.
 pub(super) const LEASES_MAX: usize = 8;
+/// While tokens are scarce, a holder keeps at most this fraction (1/n) of what the owner has left.
+pub(super) const SCARCE_DIVISOR: u64 = 8;
+/// How long tokens count as scarce after a sign of it.
+pub(super) const SCARCE_FOR: Nanos = Nanos::from_millis(250);
 /// The longest time whose demand is held.
 const HORIZON_MAX: Nanos = Nanos::from_secs(1);
 /// An ask without an answer is sent again after so long at least, and twice as long each time.
@@ -106,4 +110,9 @@ pub(super) fn resend_at(sent: BootTime, tries: u32, round_trip: Nanos) -> BootTi
     let first = round_trip.0.saturating_mul(4).max(RESEND_MIN.0);
     let wait = first.saturating_mul(1 << tries.min(16)).min(RESEND_MAX.0.max(first));
     BootTime(sent.0.saturating_add(wait))
+}
+
+/// How long a recalled holder takes no new lease: until the request that waits has polled and been decided.
+pub(super) fn yield_for(round_trip: Nanos) -> Nanos {
+    Nanos(round_trip.0.saturating_mul(3).saturating_add(recall::backoff(Nanos::MAX).0)).min(recall::WAIT_MAX)
 }

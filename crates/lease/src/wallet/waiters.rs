@@ -5,9 +5,10 @@
 
 use std::collections::VecDeque;
 
-use leasehold_model::{BootTime, RequestId};
+use leasehold_model::{BootTime, Nanos, RequestId};
 
-use crate::EdgeId;
+use super::serve::after;
+use crate::{EdgeId, recall};
 
 /// One request that waits; its wallet's own number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -18,7 +19,7 @@ pub struct Ticket(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Who {
     Request(Ticket),
-    Child { id: RequestId, edge: EdgeId, lifetime: leasehold_model::Nanos },
+    Child { id: RequestId, edge: EdgeId, lifetime: Nanos },
 }
 
 #[cfg_attr(test, derive(Hash))]
@@ -36,6 +37,16 @@ pub(super) struct Waiter {
     pub(super) deadline: BootTime,
     /// Whether the ask under way counts it.
     pub(super) asked: bool,
+    /// Set by its first provisional denial.
+    pub(super) recall: Option<RecallWait>,
+}
+
+/// A request's wait for tokens that the owner is recalling.
+#[cfg_attr(test, derive(Hash))]
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RecallWait {
+    since: BootTime,
+    retry_at: BootTime,
 }
 
 #[cfg_attr(test, derive(Clone, Hash))]
@@ -45,6 +56,18 @@ pub(super) struct Waiters {
 }
 
 impl Waiter {
+    /// Schedules another attempt after a provisional denial, and returns whether there is time for it.
+    pub(super) fn await_recall(&mut self, round_trip: Nanos, now: BootTime) -> bool {
+        if self.recall.is_none() {
+            // The denial has to reach the caller before its timeout, which might fail open.
+            self.deadline = after(now, Nanos(self.deadline.since(now).0 / 4 * 3).min(recall::WAIT_MAX));
+        }
+        let since = self.recall.map_or(now, |wait| wait.since);
+        let retry_at = after(now, recall::backoff(now.since(since)));
+        self.recall = Some(RecallWait { since, retry_at });
+        after(retry_at, round_trip) < self.deadline
+    }
+
     fn is_child(&self) -> bool {
         matches!(self.who, Who::Child { .. })
     }
@@ -77,6 +100,13 @@ impl Waiters {
         let need = single.saturating_add(several.saturating_sub(held));
         let lent = sum(&|waiter| if waiter.exact { waiter.extra } else { waiter.need });
         (need, lent.saturating_sub(held))
+    }
+
+    /// When the owner is to be asked next, if every waiter is backing off at `now`.
+    pub(super) fn paused_until(&self, now: BootTime) -> Option<BootTime> {
+        let mut pauses = self.queue.iter().map(|waiter| waiter.recall.map(|wait| wait.retry_at));
+        let first = pauses.next()??;
+        pauses.try_fold(first, |first, pause| Some(first.min(pause?))).filter(|&until| until > now)
     }
 
     /// From here on they are part of an ask under way.

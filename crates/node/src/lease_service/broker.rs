@@ -11,6 +11,7 @@ use std::sync::Arc;
 use leasehold_client::{NoGrant, UpstreamAsk};
 use leasehold_cluster::{Cluster, Phase};
 use leasehold_decide::Terms;
+use leasehold_lease::recall::Notice;
 use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
 use leasehold_model::Key;
 use leasehold_shard::Settled;
@@ -76,6 +77,10 @@ impl Lender for Broker {
             Err(NoGrant::Overloaded) => Outcome::Unanswered(Unanswered::Overloaded),
             Err(NoGrant::Refused(refusal)) => Outcome::Refused(refusal),
         }
+    }
+
+    fn notify(&self, notice: Notice) -> Vec<Notice> {
+        self.leases.as_ref().map_or_else(Vec::new, |leases| leases.notify(notice))
     }
 
     fn settled(&self, settled: Settled) {

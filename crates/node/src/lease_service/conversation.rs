@@ -13,6 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use leasehold_decide::{ProposeError, top_keys};
 use leasehold_lease::EdgeId;
+use leasehold_lease::recall::Notice;
 use leasehold_model::RulesVersion;
 use leasehold_shard::Reply;
 use leasehold_wire::lease::{
@@ -30,6 +31,7 @@ use crate::clock;
 use super::bound::Bound;
 use super::handout::Handout;
 use super::plan::{Sessions, Terms, Work, plan};
+use super::relay::NOTICES_MAX;
 use super::traces::Traces;
 use super::{ASKS_MAX, Greeter, Lender, Owners, PATIENCE_MAX, Shared};
 
@@ -113,6 +115,7 @@ impl<O: Owners, L: Lender> Conversation<O, L> {
             under_way: FuturesUnordered::new(),
             open: 0,
             answers: VecDeque::new(),
+            notices: Vec::new(),
             rules: None,
             rules_due: false,
             go_away: false,
@@ -149,6 +152,8 @@ struct Talk<O, L> {
     open: usize,
     /// To be written.
     answers: VecDeque<Answer>,
+    /// To be written.
+    notices: Vec<Notice>,
     /// To be written: what is left of a rule set.
     rules: Option<Handout>,
     /// There are newer rules than those written, or being written.
@@ -169,7 +174,9 @@ impl<O: Owners, L: Lender> Talk<O, L> {
         mut rules: watch::Receiver<RulesVersion>,
     ) -> Result<(), Status> {
         let draining = self.shared.draining.clone();
+        let mut notices = self.shared.relay.subscribe(self.edge);
         while !self.is_over() {
+            let takes_notices = self.notices.is_empty();
             let writes = self.has_something_to_say();
             let leaving = self.leaving;
             let left = async {
@@ -190,6 +197,7 @@ impl<O: Owners, L: Lender> Talk<O, L> {
                     // The edge is gone.
                     (Err(_), _) => return Ok(()),
                 },
+                1.. = notices.recv_many(&mut self.notices, NOTICES_MAX), if takes_notices => {}
                 Ok(()) = rules.changed() => {
                     rules.mark_unchanged();
                     self.rules_due = true;
@@ -318,11 +326,18 @@ impl<O: Owners, L: Lender> Talk<O, L> {
     }
 
     fn has_something_to_say(&self) -> bool {
-        !self.answers.is_empty() || self.go_away || self.rules_due || self.rules.is_some()
+        !self.notices.is_empty()
+            || !self.answers.is_empty()
+            || self.go_away
+            || self.rules_due
+            || self.rules.is_some()
     }
 
-    /// Answers first: somebody waits for them.
+    /// Notices and answers first: requests wait for both.
     fn next_message(&mut self) -> Option<LeaseResponse> {
+        if !self.notices.is_empty() {
+            return Some(LeaseResponse::Notices(std::mem::take(&mut self.notices)));
+        }
         if !self.answers.is_empty() {
             return Some(LeaseResponse::Answers(self.next_answers()));
         }

@@ -3,6 +3,7 @@
 use std::future::Future;
 
 use leasehold_lease::LeaseAsk;
+use leasehold_lease::recall::Notice;
 use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, RequestId};
 use leasehold_shard::{LimitSpec, Settled};
@@ -19,6 +20,9 @@ pub(crate) trait Lender: Send + Sync + 'static {
 
     /// A session asks none of its sequences below a number again.
     fn settled(&self, settled: Settled);
+
+    /// Applies a notice to the node's own leases, and returns the recalls of their sub-leases.
+    fn notify(&self, notice: Notice) -> Vec<Notice>;
 }
 
 /// What an edge asks of a node in its owner's place.
@@ -46,4 +50,8 @@ impl Lender for NoLender {
     }
 
     fn settled(&self, _: Settled) {}
+
+    fn notify(&self, _: Notice) -> Vec<Notice> {
+        Vec::new()
+    }
 }

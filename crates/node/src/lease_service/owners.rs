@@ -4,9 +4,11 @@ use std::future::Future;
 
 use leasehold_cluster::Phase;
 use leasehold_decide::ProposeError;
+use leasehold_lease::recall::Notice;
 use leasehold_model::ShardId;
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Batch, LimitSpec, Reply};
+use tokio::sync::broadcast;
 use tokio::time::Instant;
 
 use crate::authority::{ClusterAuthority, LocalAuthority};
@@ -18,6 +20,9 @@ pub(crate) trait Owners: Send + Sync + 'static {
 
     /// What edges are told of the shards around them.
     fn home(&self) -> Home;
+
+    /// Subscribes to their notices, as soon as there can be any. `None`: the node stopped first.
+    fn notices(&self) -> impl Future<Output = Option<broadcast::Receiver<Notice>>> + Send;
 
     /// Has a batch applied; one reply a command, in order. It ends by `deadline`.
     ///
@@ -59,17 +64,21 @@ impl Owners for LocalAuthority {
         Home::default()
     }
 
-    async fn apply(&self, batch: Batch, _: Instant) -> Result<Vec<Reply>, ProposeError> {
-        Ok(Self::apply(self, &batch))
+    async fn notices(&self) -> Option<broadcast::Receiver<Notice>> {
+        Some(self.subscribe())
+    }
+
+    async fn apply(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {
+        self.submit(&batch, Some(deadline)).await
     }
 
     async fn look(
         &self,
         limits: Vec<LimitSpec>,
         acquire: Acquire,
-        _: Instant,
+        deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        Ok(Self::look(self, &limits, &acquire))
+        Self::look(self, &limits, &acquire, Some(deadline)).await
     }
 }
 
@@ -93,6 +102,11 @@ impl Owners for ClusterAuthority {
             shards: control.layout().map_or(0, |layout| layout.shards.count()),
             here: here.map(|(shard, _)| shard).collect(),
         }
+    }
+
+    async fn notices(&self) -> Option<broadcast::Receiver<Notice>> {
+        self.cluster().phase().wait_for(|phase| matches!(phase, Phase::Member(_))).await.ok()?;
+        self.cluster().notices()
     }
 
     async fn apply(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {

@@ -3,6 +3,7 @@
 mod cluster;
 mod edges;
 mod leases;
+mod recalls;
 mod regions;
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

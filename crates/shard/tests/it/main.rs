@@ -10,6 +10,7 @@ mod model;
 mod refund;
 mod replicas;
 mod retries;
+mod review;
 mod rule_change;
 mod sessions;
 mod traffic;

@@ -37,7 +37,7 @@ async fn within<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// A node alone with these rules.
-async fn alone(rules: &str) -> (Node, tempfile::TempDir) {
+pub(super) async fn alone(rules: &str) -> (Node, tempfile::TempDir) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("rules.yaml");
     std::fs::write(&path, rules).expect("written");
@@ -46,7 +46,7 @@ async fn alone(rules: &str) -> (Node, tempfile::TempDir) {
     (Node::start(config).await.expect("it starts"), folder)
 }
 
-fn edge_of(nodes: &[&Node]) -> NodeStream {
+pub(super) fn edge_of(nodes: &[&Node]) -> NodeStream {
     let address = |node: &&Node| Address::Tcp(node.client_addr().to_string());
     let addresses = nodes.iter().map(address).collect();
     NodeStream::open(StreamConfig { addresses, region: None, name: "test".into(), credentials: None })
@@ -105,6 +105,13 @@ async fn lease(
             Err(refused) => panic!("{refused:?}"),
         }
     }
+}
+
+/// Takes a lease on a user's counter that is never returned.
+pub(super) async fn hold(stream: &NodeStream, user: u64) -> Key {
+    let counter = counter(stream, &user.to_string()).await;
+    assert!(lease(stream, &counter, user, 0, 10, Vec::new()).await.granted > 0);
+    counter.key
 }
 
 /// Units that the counter has left, as its owner says.

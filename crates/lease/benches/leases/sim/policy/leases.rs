@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use leasehold_lease::recall::Notice;
 use leasehold_lease::{
     Answer, Checked, EdgeId, Event, LeaseAsk, Leased, Lent, Paid, Settings, Spend, Ticket, Wallet,
 };
@@ -30,11 +31,14 @@ pub(crate) struct Leases {
     edges: Vec<Holder>,
     brokers: Option<Vec<Holder>>,
     lives: u128,
+    /// Where each holder has asked from.
+    places: BTreeMap<EdgeId, Place>,
 }
 
 pub(crate) enum Message {
     Ask(RequestId, LeaseAsk),
     Leased(RequestId, Leased),
+    Notice(Notice),
 }
 
 impl Holder {
@@ -89,6 +93,7 @@ impl Leases {
         let life = |index: usize| Holder::new(u128::try_from(index + 1).expect("few"));
         Self {
             owners,
+            places: BTreeMap::new(),
             edges: (0..EDGES).map(life).collect(),
             brokers: brokers.then(|| (EDGES..EDGES + REGIONS).map(life).collect()),
             lives: u128::try_from(EDGES + REGIONS + 1).expect("few"),
@@ -113,10 +118,13 @@ impl Leases {
 
     fn asked(&mut self, at: Place, from: Place, id: RequestId, ask: &LeaseAsk, net: &mut Net<Message>) {
         let key = index(ask.key);
+        self.places.insert(ask.edge, from);
         if at == owner(key) {
             let (leased, consumed) = self.owners.ask(id, ask, Stamp(net.now()));
             net.spend(key, consumed);
             net.reply_committed(at, from, Message::Leased(id, leased));
+            let notices = self.owners.take_notices();
+            self.notify(at, notices, net);
             return;
         }
         let now = boot(net);
@@ -130,6 +138,15 @@ impl Leases {
                 broker.children.insert(id, from);
             }
             Lent::NoRoom => unreachable!("no bound is reached"),
+        }
+    }
+
+    /// Each recall counts as a call.
+    fn notify(&self, from: Place, notices: Vec<Notice>, net: &mut Net<Message>) {
+        for notice in notices {
+            if let Notice::Recall { holder, .. } = notice {
+                net.call(from, self.places[&holder], Message::Notice(notice));
+            }
         }
     }
 
@@ -183,6 +200,11 @@ impl Policy for Leases {
         match message {
             Message::Ask(id, ask) => self.asked(at, from, id, &ask, net),
             Message::Leased(id, leased) => self.leased(at, id, &leased, net),
+            Message::Notice(notice) => {
+                let holder = self.holder(at).expect("a recall goes to a holder");
+                let for_children = holder.wallet.handle_notice(notice, boot(net));
+                self.notify(at, for_children, net);
+            }
         }
         self.go_on(at, net);
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use leasehold_lease::recall::{Counter, Notice, Recalls};
 use leasehold_lease::{LeaseAsk, LeaseId, Leased, Ledger};
 use leasehold_limit::{Ask, Limit, State};
 use leasehold_model::{Key, RequestId, Stamp};
@@ -15,6 +16,7 @@ pub(crate) struct Owners {
     limit: Limit,
     counters: Vec<State>,
     lending: Lending,
+    recalls: Recalls,
     /// Answers by ask, as a majority keeps them: an ask that comes again is not carried out again.
     answered: BTreeMap<RequestId, Leased>,
 }
@@ -36,7 +38,9 @@ impl Owners {
     }
 
     fn new(limit: Limit, keys: usize, lending: Lending) -> Self {
-        Self { counters: vec![limit.fresh(); keys], limit, lending, answered: BTreeMap::new() }
+        let mut recalls = Recalls::default();
+        recalls.set_spans_regions(true);
+        Self { counters: vec![limit.fresh(); keys], limit, lending, recalls, answered: BTreeMap::new() }
     }
 
     /// Answers an ask at `at`; says besides how many units are consumed by it now.
@@ -48,13 +52,21 @@ impl Owners {
         let counter = &mut self.counters[key];
         let leased = match (&mut self.lending, owner(key)) {
             (Lending::Coupled(ledgers), Place::Node(region)) => {
-                ledgers[region].ask(&self.limit, counter, at, ask, ROOM).leased
+                let (limit, ledger) = (&self.limit, &mut ledgers[region]);
+                let mut leased = ledger.ask(limit, counter, at, ask, ROOM).leased;
+                let counter = Counter { key: ask.key, limit, left: leased.remaining, ledger, at };
+                self.recalls.review_lease(counter, ask.need, &mut leased);
+                leased
             }
             (Lending::Uncoupled(leases), _) => lend_uncoupled(&self.limit, counter, leases, ask, at),
             (Lending::Coupled(_), Place::Edge(_)) => unreachable!("nodes own keys"),
         };
         self.answered.insert(id, leased);
         (leased, leased.sync)
+    }
+
+    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
+        self.recalls.take_notices()
     }
 
     /// Another leader goes on from what a majority has: the record of the ledger, and the counters.

@@ -1,0 +1,93 @@
+//! Holds an exact check back while its owner recalls leased tokens.
+//!
+//! Invariant: a check is submitted again only after a denial that changed nothing. It waits at the node that received it,
+//! by polling with previews: waiting at the owner would block the batch queue that the tokens come back through.
+
+use std::time::Duration;
+
+use leasehold_lease::recall;
+use leasehold_model::Nanos;
+use leasehold_shard::{Acquire, Batch, Command, Reply};
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// The replies to `batch`. If it is one acquire and gets a provisional denial, it is submitted again after the recall.
+///
+/// # Errors
+/// Those of `submit`.
+pub async fn submit<'a, E, S, P>(
+    batch: &'a Batch,
+    deadline: Option<Instant>,
+    submit: impl Fn() -> S,
+    preview: impl Fn(&'a Acquire) -> P,
+) -> Result<Vec<Reply>, E>
+where
+    S: Future<Output = Result<Vec<Reply>, E>>,
+    P: Future<Output = Result<Reply, E>>,
+{
+    let mut wait = None;
+    loop {
+        let replies = submit().await?;
+        let ([Command::Acquire(acquire)], [reply]) = (&batch.commands[..], &replies[..]) else {
+            return Ok(replies);
+        };
+        let recorded = acquire.id.is_some() && acquire.remember_denial && !reply.is_deferred();
+        if recorded || !reply.is_provisional(&batch.limits, acquire) {
+            return Ok(replies);
+        }
+        let wait = wait.get_or_insert_with(|| Wait::new(deadline));
+        let is_final = |reply: &Reply| !reply.is_provisional(&batch.limits, acquire);
+        if Box::pin(wait.poll(|| preview(acquire), is_final)).await.is_none() && !reply.is_deferred() {
+            return Ok(replies);
+        }
+    }
+}
+
+/// The first preview that `is_final`, or the first of all if the recall takes too long.
+///
+/// # Errors
+/// Those of the first `preview`.
+pub async fn preview<E, P: Future<Output = Result<Reply, E>>>(
+    deadline: Option<Instant>,
+    preview: impl Fn() -> P,
+    is_final: impl Fn(&Reply) -> bool,
+) -> Result<Reply, E> {
+    let first = preview().await?;
+    if is_final(&first) {
+        return Ok(first);
+    }
+    Ok(Box::pin(Wait::new(deadline).poll(preview, is_final)).await.unwrap_or(first))
+}
+
+/// The time that one check may spend waiting.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    since: Instant,
+    until: Instant,
+}
+
+impl Wait {
+    /// Leaves half of the remaining time for the last attempt and the response.
+    fn new(deadline: Option<Instant>) -> Self {
+        let since = Instant::now();
+        let half = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(since) / 2);
+        Self { since, until: since + half.min(Duration::from_nanos(recall::WAIT_MAX.0)) }
+    }
+
+    async fn poll<E, P: Future<Output = Result<Reply, E>>>(
+        self,
+        preview: impl Fn() -> P,
+        is_final: impl Fn(&Reply) -> bool,
+    ) -> Option<Reply> {
+        let polling = async move {
+            loop {
+                let waited = Nanos(u64::try_from(self.since.elapsed().as_nanos()).unwrap_or(u64::MAX));
+                sleep(Duration::from_nanos(recall::backoff(waited).0)).await;
+                let reply = preview().await.ok()?;
+                if is_final(&reply) {
+                    return Some(reply);
+                }
+            }
+        };
+        timeout_at(self.until, polling).await.ok().flatten()
+    }
+}

@@ -1,0 +1,107 @@
+//! Reviews the replies of the shards that this node leads, and sends the resulting notices to every node.
+//!
+//! Invariant: no reply waits for a notice. A lost recall is repeated when the denied request polls again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_consensus::transport::Transport;
+use leasehold_control::{Control, FeatureLevels};
+use leasehold_lease::recall::{Notice, Recalls};
+use leasehold_model::NodeId;
+use leasehold_wire::lease::encode_notices;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, broadcast, watch};
+use tokio::time::{Instant, sleep_until};
+
+use crate::calls;
+use crate::survey::{Survey, others};
+
+/// Notices that wait for this node's subscribers. Beyond, the oldest are lost.
+const QUEUED_MAX: usize = 4 << 10;
+/// Messages that are being sent. Beyond, notices reach this node only.
+const SENDING_MAX: usize = 4 << 10;
+/// How often a message is sent to a node that does not confirm it.
+const ATTEMPTS_MAX: usize = 3;
+/// The time between those attempts: longer than a round trip between regions.
+const ATTEMPT: Duration = Duration::from_millis(400);
+
+/// The notices of one node.
+#[derive(Debug)]
+pub(crate) struct Notifier {
+    node: NodeId,
+    transport: Transport,
+    control: watch::Receiver<Arc<Control>>,
+    local: broadcast::Sender<Notice>,
+    sending: Arc<Semaphore>,
+}
+
+/// The reviews of one shard.
+#[derive(Debug)]
+pub(crate) struct Reviewer {
+    recalls: Mutex<Recalls>,
+    notifier: Arc<Notifier>,
+}
+
+impl Reviewer {
+    pub(crate) fn new(notifier: Arc<Notifier>) -> Self {
+        Self { recalls: Mutex::default(), notifier }
+    }
+
+    /// Runs a review and sends its notices. Does nothing while the cluster may have nodes that predate recalls.
+    pub(crate) fn review<R>(&self, review: impl FnOnce(&mut Recalls) -> R) -> Option<R> {
+        let control = Arc::clone(&self.notifier.control.borrow());
+        if control.feature_level() < FeatureLevels::USAGE_REPORTS {
+            return None;
+        }
+        let mut regions = control.nodes().values().map(|node| &node.region);
+        let spans_regions = regions.next().is_some_and(|first| regions.any(|region| region != first));
+        let mut recalls = self.recalls.lock();
+        recalls.set_spans_regions(spans_regions);
+        let (result, notices) = (review(&mut recalls), recalls.take_notices());
+        drop(recalls);
+        if !notices.is_empty() {
+            self.notifier.deliver(&notices);
+            self.notifier.send_to_peers(&notices);
+        }
+        Some(result)
+    }
+}
+
+impl Notifier {
+    pub(crate) fn new(node: NodeId, transport: Transport, control: watch::Receiver<Arc<Control>>) -> Self {
+        let (local, sending) = (broadcast::Sender::new(QUEUED_MAX), Arc::new(Semaphore::new(SENDING_MAX)));
+        Self { node, transport, control, local, sending }
+    }
+
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Notice> {
+        self.local.subscribe()
+    }
+
+    /// Hands notices to this node's subscribers, if it has any.
+    pub(crate) fn deliver(&self, notices: &[Notice]) {
+        for &notice in notices {
+            let _ = self.local.send(notice);
+        }
+    }
+
+    /// An owner does not know which node a holder is connected to, so all of them get every notice.
+    fn send_to_peers(&self, notices: &[Notice]) {
+        let Ok(permit) = Arc::clone(&self.sending).try_acquire_owned() else { return };
+        let survey = Survey { kind: calls::NOTICES, payload: encode_notices(notices), within: ATTEMPT };
+        let mut nodes: Vec<_> = others(&self.control.borrow(), self.node).into_keys().collect();
+        let transport = self.transport.clone();
+        tokio::spawn(async move {
+            for _ in 0..ATTEMPTS_MAX {
+                let next = Instant::now() + ATTEMPT;
+                let responses = survey.ask(&transport, nodes).await;
+                nodes = responses.iter().filter(|peer| peer.answer.is_none()).map(|peer| peer.node).collect();
+                if nodes.is_empty() {
+                    break;
+                }
+                sleep_until(next).await;
+            }
+            drop(permit);
+        });
+    }
+}

@@ -1,0 +1,44 @@
+//! The holder's side of a [`Notice`]: returning recalled tokens, and dropping cached denials.
+//!
+//! Invariant: a notice only makes the wallet return tokens or ask the owner again, so a late or repeated one is harmless.
+
+use std::collections::BTreeSet;
+
+use leasehold_model::{BootTime, Key};
+
+use super::serve::after;
+use super::{Wallet, sizing};
+use crate::recall::Notice;
+
+impl<L: Clone> Wallet<L> {
+    /// Acts on an owner's notice, and returns the recalls that a broker has to pass on to its children.
+    pub fn handle_notice(&mut self, notice: Notice, now: BootTime) -> Vec<Notice> {
+        match notice {
+            Notice::Recall { key, holder } if holder == self.shared.edge => return self.recall(key, now),
+            Notice::Recall { .. } => {}
+            Notice::Credit { key_high } => self.credit(key_high, now),
+        }
+        Vec::new()
+    }
+
+    fn recall(&mut self, key: Key, now: BootTime) -> Vec<Notice> {
+        let Some(entry) = self.keys.get_mut(&key) else { return Vec::new() };
+        entry.leases.recall();
+        entry.expect_scarcity(now);
+        entry.yields_until = after(now, sizing::yield_for(entry.round_trip(&self.shared)));
+        let children: BTreeSet<_> = entry.children.holders().collect();
+        self.review(key, now);
+        children.into_iter().map(|holder| Notice::Recall { key, holder }).collect()
+    }
+
+    fn credit(&mut self, high: u64, now: BootTime) {
+        let mut credited = Vec::new();
+        for (&key, entry) in self.keys.range_mut(Key { high, low: 0 }..=Key { high, low: u64::MAX }) {
+            entry.forget_denial();
+            credited.push(key);
+        }
+        for key in credited {
+            self.review(key, now);
+        }
+    }
+}

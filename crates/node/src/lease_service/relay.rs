@@ -1,0 +1,119 @@
+//! Passes the owners' notices on to this node's own wallet and to the edges that are connected to it.
+//!
+//! Invariant: a recall goes to its holder only. An edge that does not read loses its own notices and delays nobody.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use leasehold_lease::EdgeId;
+use leasehold_lease::recall::Notice;
+use parking_lot::Mutex;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{broadcast, mpsc};
+use tokio::time::{Instant, sleep_until};
+
+use super::Lender;
+
+/// Notices in each queue here, and so in one message. A credit lost beyond it leaves a cached denial to expire.
+pub(super) const NOTICES_MAX: usize = 4 << 10;
+/// A credit is sent a second time after this long, since it may have overtaken the denial that it voids.
+const REPEAT_AFTER: Duration = Duration::from_millis(400);
+/// How long a credit is kept for edges that reconnect: as long as they cache a denial.
+const REPLAY_FOR: Duration = Duration::from_secs(60);
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Relay(Mutex<Subscribers>);
+
+#[derive(Debug, Default)]
+struct Subscribers {
+    edges: BTreeMap<EdgeId, mpsc::Sender<Notice>>,
+    /// The latest credits, oldest first.
+    credits: VecDeque<(Instant, Notice)>,
+}
+
+impl Relay {
+    /// The notices for an edge, beginning with the credits that it may have missed. Replaces its earlier subscription.
+    pub(super) fn subscribe(&self, edge: EdgeId) -> mpsc::Receiver<Notice> {
+        let (sender, receiver) = mpsc::channel(NOTICES_MAX);
+        let mut subscribers = self.0.lock();
+        for &(_, credit) in subscribers.credits.iter().filter(|(at, _)| at.elapsed() < REPLAY_FOR) {
+            let _ = sender.try_send(credit);
+        }
+        subscribers.edges.retain(|_, sender| !sender.is_closed());
+        subscribers.edges.insert(edge, sender);
+        receiver
+    }
+
+    /// Relays until the owners are gone.
+    pub(super) async fn run(&self, mut notices: broadcast::Receiver<Notice>, lender: &impl Lender) {
+        let mut repeats = VecDeque::<(Instant, Notice)>::new();
+        loop {
+            let due = repeats.front().map(|&(due, _)| due);
+            let notice = tokio::select! {
+                received = notices.recv() => match received {
+                    Ok(credit @ Notice::Credit { .. }) => {
+                        push(&mut repeats, (Instant::now() + REPEAT_AFTER, credit));
+                        push(&mut self.0.lock().credits, (Instant::now(), credit));
+                        credit
+                    }
+                    Ok(recall @ Notice::Recall { .. }) => recall,
+                    Err(RecvError::Lagged(lost)) => {
+                        tracing::debug!(lost, "notices to lease holders were dropped");
+                        continue;
+                    }
+                    Err(RecvError::Closed) => return,
+                },
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
+                    repeats.pop_front().expect("a repeat is due").1
+                }
+            };
+            // The broker first, or its children could fetch the void denial from it again.
+            lender.notify(notice).into_iter().chain([notice]).for_each(|notice| self.send(notice));
+        }
+    }
+
+    fn send(&self, notice: Notice) {
+        let subscribers = self.0.lock();
+        let recipients = match notice {
+            Notice::Recall { holder, .. } => subscribers.edges.range(holder..=holder),
+            Notice::Credit { .. } => subscribers.edges.range(..),
+        };
+        for (_, sender) in recipients {
+            let _ = sender.try_send(notice);
+        }
+    }
+}
+
+fn push<T>(queue: &mut VecDeque<T>, item: T) {
+    if queue.len() == NOTICES_MAX {
+        queue.pop_front();
+    }
+    queue.push_back(item);
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_model::Key;
+
+    use super::*;
+    use crate::lease_service::NoLender;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_recall_reaches_its_holder_and_a_credit_reaches_everybody_twice_and_after_a_reconnect() {
+        let (relay, (owner, notices)) = (Relay::default(), broadcast::channel(4));
+        let (holder, other) = (relay.subscribe(EdgeId(1)), relay.subscribe(EdgeId(2)));
+        let (recall, credit) =
+            (Notice::Recall { key: Key::MIN, holder: EdgeId(1) }, Notice::Credit { key_high: 7 });
+        owner.send(recall).unwrap();
+        owner.send(credit).unwrap();
+        tokio::time::timeout(Duration::from_secs(1), relay.run(notices, &NoLender)).await.unwrap_err();
+        let all =
+            |mut queue: mpsc::Receiver<_>| std::iter::from_fn(|| queue.try_recv().ok()).collect::<Vec<_>>();
+        assert_eq!(all(holder), [recall, credit, credit]);
+        assert_eq!(all(other), [credit, credit]);
+        assert_eq!(all(relay.subscribe(EdgeId(2))), [credit]);
+        tokio::time::sleep(REPLAY_FOR).await;
+        assert_eq!(all(relay.subscribe(EdgeId(2))), []);
+    }
+}

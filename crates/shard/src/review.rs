@@ -1,0 +1,207 @@
+//! What the owner does with replies before it sends them: see [`leasehold_lease::recall`].
+//!
+//! Invariant: a review only reads the shard. It is no part of `apply`, so replicas and replays do not depend on it.
+
+use std::collections::BTreeMap;
+
+use leasehold_lease::recall::{Counter, PROVISIONAL, Recalls};
+use leasehold_limit::{Ask, Decision, Operation};
+use leasehold_model::{Key, Stamp};
+
+use crate::evaluate::Numbers;
+use crate::{Acquire, Batch, Command, LimitSpec, Reply, Shard};
+
+/// The timestamp of a deferred denial, which decides nothing.
+const DEFERRED: Stamp = Stamp::ZERO;
+
+impl Shard {
+    /// Reviews the replies to a batch that was applied at `at`.
+    pub fn review(&self, recalls: &mut Recalls, batch: &Batch, replies: &mut [Reply], at: Stamp) {
+        let mut refunded = BTreeMap::<Key, (u64, Option<&LimitSpec>)>::new();
+        for (command, reply) in batch.commands.iter().zip(replies) {
+            for (key, units, spec) in refunds(&batch.limits, command, reply) {
+                let (sum, _) = refunded.entry(key).or_insert((0, spec));
+                *sum = sum.saturating_add(units);
+            }
+            self.review_reply(recalls, &batch.limits, command, reply, at);
+        }
+        for (key, (units, spec)) in refunded {
+            // Only an empty counter has cached denials. Both figures are rounded down, hence the extra unit.
+            let spec = self.table.get(key).map(|counter| &self.limits.get(counter.limit).spec).or(spec);
+            let left = spec.and_then(|spec| self.counter_at(key, spec, at)).map(|(counter, _)| counter.left);
+            if units > 0 && left.is_some_and(|left| left <= units.saturating_add(1)) {
+                recalls.refunded(key, at);
+            }
+        }
+    }
+
+    /// Reviews the replies that are `known` without a log entry, one place a command, and adds those of [`Shard::defer`].
+    pub fn review_unlogged(
+        &self,
+        recalls: &mut Recalls,
+        batch: &Batch,
+        known: &mut [Option<Reply>],
+        at: Stamp,
+    ) {
+        for (command, known) in batch.commands.iter().zip(known) {
+            match known {
+                Some(reply) => self.review_reply(recalls, &batch.limits, command, reply, at),
+                None => *known = self.defer(recalls, &batch.limits, command, at),
+            }
+        }
+    }
+
+    /// Applies and reviews a batch in one step, for an owner without a log. A lone command may be [deferred](Shard::defer).
+    pub fn apply_reviewed(&mut self, recalls: &mut Recalls, batch: &Batch, at: Stamp) -> Vec<Reply> {
+        if let [command] = &batch.commands[..]
+            && let Some(reply) = self.defer(recalls, &batch.limits, command, at)
+        {
+            return vec![reply];
+        }
+        let mut replies = self.apply(batch, at);
+        self.review(recalls, batch, &mut replies, at);
+        replies
+    }
+
+    /// Reviews one reply that was decided at `at`.
+    pub fn review_reply(
+        &self,
+        recalls: &mut Recalls,
+        limits: &[LimitSpec],
+        command: &Command,
+        reply: &mut Reply,
+        at: Stamp,
+    ) {
+        match (command, reply) {
+            (Command::Acquire(acquire), reply) => self.review_acquire(recalls, limits, acquire, reply, at),
+            (Command::Lease(lease), Reply::Leased(leased))
+                if leased.sync < lease.ask.need || leased.gate.is_some() =>
+            {
+                let spec = usize::try_from(lease.limit).ok().and_then(|index| limits.get(index));
+                if let Some((counter, peek)) = spec.and_then(|spec| self.counter_at(lease.ask.key, spec, at))
+                {
+                    // A request that was cut to its fair share has the gate as its retry time, and others have taken the rest.
+                    if leased.retry_after.is_some() && !peek.allowed {
+                        (leased.retry_after, leased.remaining) = (peek.retry_after, 0);
+                    }
+                    recalls.review_lease(counter, lease.ask.need, leased);
+                }
+            }
+            (Command::Reset(reset), Reply::Reset(_)) => reset.keys.iter().for_each(|&key| recalls.reset(key)),
+            _ => {}
+        }
+    }
+
+    /// [`Shard::preview`], reviewed.
+    pub fn reviewed_preview(
+        &self,
+        recalls: &mut Recalls,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        at: Stamp,
+    ) -> Reply {
+        let mut reply = self.preview(limits, acquire, at);
+        self.review_acquire(recalls, limits, acquire, &mut reply, at);
+        reply
+    }
+
+    /// The reply to send instead of applying a command whose request id would record a provisional denial for good.
+    /// The sender has to submit the command again: see [`Reply::is_deferred`].
+    pub fn defer(
+        &self,
+        recalls: &mut Recalls,
+        limits: &[LimitSpec],
+        command: &Command,
+        at: Stamp,
+    ) -> Option<Reply> {
+        let Command::Acquire(acquire) = command else { return None };
+        let id = acquire.id.filter(|_| acquire.remember_denial)?;
+        if !acquire.demands.iter().any(|demand| self.ledger.holds(demand.key)) {
+            return None;
+        }
+        let mut reply = self.reviewed_preview(recalls, limits, acquire, at);
+        if let Reply::Acquired(acquired) = &mut reply {
+            acquired.at = DEFERRED;
+        }
+        (reply.is_provisional(limits, acquire) && recalls.defer(id, at)).then_some(reply)
+    }
+
+    fn review_acquire(
+        &self,
+        recalls: &mut Recalls,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        reply: &mut Reply,
+        at: Stamp,
+    ) {
+        let Reply::Acquired(acquired) = reply else { return };
+        // A retry gets the recorded reply, whatever has become of the counter since.
+        if acquired.at < at {
+            return;
+        }
+        let decided = acquire.demands.iter().zip(&mut acquired.decisions);
+        for (demand, decision) in decided.filter(|(_, decision)| !decision.allowed) {
+            let spec = demand.spec(limits).filter(|spec| spec.limit.lends());
+            if let Some((counter, _)) = spec.and_then(|spec| self.counter_at(demand.key, spec, at)) {
+                let same = acquire.demands.iter().filter(|other| other.key == demand.key);
+                let need = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min.max(1)));
+                recalls.review_denial(counter, need, decision);
+            }
+        }
+    }
+
+    /// The counter as a command under `spec` finds it, and the answer to a peek.
+    fn counter_at<'a>(&'a self, key: Key, spec: &'a LimitSpec, at: Stamp) -> Option<(Counter<'a>, Decision)> {
+        let at = self.time.read(at);
+        let loaded = self.load(key, 0, spec, at);
+        let limit = match loaded.numbers {
+            Numbers::Stored(id) => &self.limits.get(id).spec.limit,
+            Numbers::Asked(_) => &spec.limit,
+        };
+        let peek = match &loaded.state {
+            Some(state) => limit.decide_beside(state, at, Ask::PEEK, self.ledger.out(key, at)),
+            None => limit.decide(self.table.get(key)?.state.get(), at, Ask::PEEK),
+        };
+        Some((Counter { key, limit, left: peek.remaining, ledger: &self.ledger, at }, peek))
+    }
+}
+
+impl Reply {
+    /// Whether this denies `acquire` only for lack of tokens that are being recalled, and recorded no usage.
+    #[must_use]
+    pub fn is_provisional(&self, limits: &[LimitSpec], acquire: &Acquire) -> bool {
+        let Self::Acquired(acquired) = self else { return false };
+        let mut decided = acquire.demands.iter().zip(&acquired.decisions);
+        !acquired.admitted
+            && !acquire.demands.iter().any(|demand| demand.operation(limits).is_unconditional())
+            && acquired.decisions.iter().any(|decision| decision.retry_after == Some(PROVISIONAL))
+            && decided.all(|(demand, decision)| {
+                demand.shadow || decision.allowed || decision.retry_after == Some(PROVISIONAL)
+            })
+    }
+
+    /// Whether this came from [`Shard::defer`], so that nothing is recorded under the request id yet.
+    #[must_use]
+    pub fn is_deferred(&self) -> bool {
+        matches!(self, Self::Acquired(acquired) if !acquired.admitted && acquired.at == DEFERRED)
+    }
+}
+
+/// The units that a command gave back, by counter, with its limit if the command names it.
+fn refunds<'a>(
+    limits: &'a [LimitSpec],
+    command: &Command,
+    reply: &Reply,
+) -> Vec<(Key, u64, Option<&'a LimitSpec>)> {
+    match (command, reply) {
+        (Command::Refund(refund), Reply::Refunded(units)) => {
+            refund.items.iter().zip(units).map(|(item, &units)| (item.key, units, None)).collect()
+        }
+        (Command::Acquire(acquire), Reply::Acquired(_)) => {
+            let refunds =
+                acquire.demands.iter().filter(|demand| demand.operation(limits) == Operation::Refund);
+            refunds.map(|demand| (demand.key, demand.ask.max, demand.spec(limits))).collect()
+        }
+        _ => Vec::new(),
+    }
+}
