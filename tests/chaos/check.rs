@@ -17,6 +17,7 @@ mod hold;
 mod isolation;
 mod lease_once;
 mod monotonic;
+mod no_false_denials;
 mod one_granter;
 mod quota;
 pub(crate) mod reached;
@@ -89,6 +90,7 @@ pub(crate) const INVARIANTS: &[Invariant] = &[
     Invariant { name: "stops_first", promise: "P6", findings: stops_first::findings },
     Invariant { name: "all_or_none", promise: "P7", findings: all_or_none::findings },
     Invariant { name: "bounded_resources", promise: "P9", findings: bounded_resources::findings },
+    Invariant { name: "no_false_denials", promise: "P10", findings: no_false_denials::findings },
 ];
 
 /// What came of every promise.

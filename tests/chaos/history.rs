@@ -66,6 +66,7 @@ pub(crate) struct Call {
     pub(crate) degraded: bool,
     pub(crate) source: Option<Source>,
     pub(crate) remaining: Option<u64>,
+    pub(crate) retry_after_ns: Option<u64>,
     pub(crate) hasty: bool,
 }
 
@@ -188,6 +189,7 @@ impl History {
             degraded: check.degraded,
             source: check.source,
             remaining: check.remaining,
+            retry_after_ns: check.retry_after_ns,
             hasty: check.hasty,
         })
     }

@@ -42,6 +42,7 @@ const FILES: &[(&str, &str)] = &[
     ("replaced-node", include_str!("scenarios/replaced-node.toml")),
     ("rolling-restart", include_str!("scenarios/rolling-restart.toml")),
     ("rules-midway", include_str!("scenarios/rules-midway.toml")),
+    ("spread-quotas", include_str!("scenarios/spread-quotas.toml")),
     ("stopped-processes", include_str!("scenarios/stopped-processes.toml")),
     ("surges", include_str!("scenarios/surges.toml")),
     ("windows", include_str!("scenarios/windows.toml")),

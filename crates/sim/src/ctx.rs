@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::rc::Rc;
 
+use leasehold_lease::recall::Notice;
 use leasehold_lease::{LeaseAsk, Leased};
 use leasehold_model::{Key, RequestId, RulesVersion, Stamp};
 use leasehold_shard::{Command, LimitSpec, Reply, Settled};
@@ -75,6 +76,8 @@ pub(crate) enum Message {
         /// None: it won't be carried out.
         leased: Option<Leased>,
     },
+    /// From a leader to every node, and from a node to a holder.
+    Notice(Notice),
     /// An edge wants to know the rules.
     WantRules,
     /// They are these.
@@ -201,6 +204,13 @@ pub(crate) enum Event {
     },
     /// The client that probes asks once more.
     Probe,
+    /// The caller that stays within its limit sends a request.
+    Legal {
+        /// To which edge.
+        edge: usize,
+        /// Requests that it has yet to send, with this one.
+        left: u64,
+    },
     /// A client's request has waited.
     Patience {
         /// Which.

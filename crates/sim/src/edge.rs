@@ -4,6 +4,7 @@
 
 use std::rc::Rc;
 
+use leasehold_lease::recall::Notice;
 use leasehold_lease::{Leased, Settings};
 use leasehold_model::{BootTime, Key, RequestId};
 
@@ -85,7 +86,7 @@ impl Edge {
         let (key, now) = (ctx.plan.keys[key].key, self.boot(ctx.now));
         let spec = Rc::new(spec(key, &self.rules, &ctx.plan));
         let fate = self.holder.request(&spec, key, cost, now, ctx);
-        note(fate, ctx);
+        note(key, fate, ctx);
         self.go_on(Wants::default(), ctx);
     }
 
@@ -98,6 +99,12 @@ impl Edge {
         let mut wants = Wants::default();
         self.holder.leased(id, leased, now, &mut wants, ctx);
         self.go_on(wants, ctx);
+    }
+
+    /// A notice arrives.
+    pub(crate) fn notify(&mut self, notice: Notice, ctx: &mut Ctx) {
+        self.holder.notify(notice, self.boot(ctx.now));
+        self.go_on(Wants::default(), ctx);
     }
 
     /// The wallet wanted to be called.
@@ -141,7 +148,7 @@ impl Edge {
     fn go_on(&mut self, mut wants: Wants, ctx: &mut Ctx) {
         let now = self.boot(ctx.now);
         self.holder.poll(now, &mut wants, ctx);
-        wants.fates.iter().for_each(|(_, fate)| note(*fate, ctx));
+        wants.fates.iter().for_each(|&(key, fate)| note(key, fate, ctx));
         for outgoing in wants.asks {
             if !self.asking {
                 (self.heard, self.asking) = (ctx.now, true);
@@ -169,14 +176,15 @@ impl Edge {
     }
 }
 
-fn note(fate: Fate, ctx: &mut Ctx) {
+fn note(key: Key, fate: Fate, ctx: &mut Ctx) {
+    ctx.watch.decided(key, fate, ctx.now);
     match fate {
-        Fate::Passed | Fate::Refused | Fate::Undecided if ctx.is_calm() => {
+        Fate::Passed | Fate::Refused(_) | Fate::Undecided if ctx.is_calm() => {
             ctx.watch.heals.answered(fate != Fate::Undecided);
             if fate == Fate::Undecided {
                 ctx.tell(|| "an edge has no answer for a request although it is calm".to_owned());
             }
         }
-        Fate::Passed | Fate::Refused | Fate::Undecided | Fate::Waits | Fate::Elsewhere => {}
+        Fate::Passed | Fate::Refused(_) | Fate::Undecided | Fate::Waits | Fate::Elsewhere => {}
     }
 }

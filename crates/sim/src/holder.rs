@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use leasehold_lease::recall::{Notice, Pace};
 use leasehold_lease::{
     Answer, Checked, EdgeId, Event, Holding, LeaseAsk, Leased, Lent, Outgoing, Settings, Spend, Ticket,
     Wallet,
 };
+use leasehold_limit::RetryAfter;
 use leasehold_model::{BootTime, Key, Nanos, RequestId};
 use leasehold_shard::{LimitSpec, Settled};
 
@@ -45,7 +47,7 @@ pub(crate) enum Fate {
     /// It passed.
     Passed,
     /// It was refused.
-    Refused,
+    Refused(RetryAfter),
     /// Nobody could say.
     Undecided,
     /// It waits.
@@ -70,7 +72,8 @@ impl Holder {
     #[must_use]
     pub(crate) fn new(session: u128, settings: Settings, broker_of: Option<usize>) -> Self {
         Self {
-            wallet: Wallet::new(EdgeId(session), session, settings),
+            wallet: Wallet::new(EdgeId(session), session, settings)
+                .shrinking(|spec: &Rc<LimitSpec>| Pace::of(&spec.limit)),
             waiting: BTreeMap::new(),
             children: BTreeMap::new(),
             given: BTreeMap::new(),
@@ -119,8 +122,8 @@ impl Holder {
                 }
                 return Fate::Passed;
             }
-            if cell.refuse(cost, now).is_some() {
-                return Fate::Refused;
+            if let Some(denial) = cell.refuse(cost, now) {
+                return Fate::Refused(RetryAfter::In(denial.retry_after));
             }
         }
         let deadline = BootTime(now.0 + BUDGET.0);
@@ -140,7 +143,7 @@ impl Holder {
                 self.passed += cost;
                 Fate::Passed
             }
-            Answer::Denied { .. } => Fate::Refused,
+            Answer::Denied { retry_after, .. } => Fate::Refused(*retry_after),
             Answer::Undecided => Fate::Undecided,
         }
     }
@@ -216,6 +219,11 @@ impl Holder {
             ctx.watch.sub_lent(key, (sub_lease, parent), leased.granted, self.broker_of.unwrap_or(0));
         }
         leased.sync
+    }
+
+    /// Acts on a notice, and returns those for its children.
+    pub(crate) fn notify(&mut self, notice: Notice, now: BootTime) -> Vec<Notice> {
+        self.wallet.handle_notice(notice, now)
     }
 
     /// Other rules hold.

@@ -141,7 +141,8 @@ impl Plan {
         let rule_sets = 6;
         let count = chance.within(4, 8);
         let keys = (0..count).map(|place| key_plan(place, place + 1 == count, rule_sets, &mut chance));
-        let keys = keys.collect();
+        let mut keys: Vec<_> = keys.collect();
+        keys.insert(keys.len() - 1, legal_key_plan(rule_sets, &mut Chance::new(!seed)));
         let end_at = seconds * SECOND;
         let calm = (seconds / 6).max(8) * SECOND;
         Self {
@@ -175,6 +176,18 @@ impl Plan {
     #[must_use]
     pub(crate) fn has(&self, class: Class) -> bool {
         self.classes.contains(&class)
+    }
+
+    /// The place of the counter whose caller stays within its limit. Those before it get random traffic.
+    #[must_use]
+    pub(crate) fn legal_place(&self) -> usize {
+        self.keys.len() - 2
+    }
+
+    /// That counter.
+    #[must_use]
+    pub(crate) fn legal(&self) -> &KeyPlan {
+        &self.keys[self.legal_place()]
     }
 
     /// A key's place in [`Plan::keys`].
@@ -212,4 +225,14 @@ fn key_plan(place: u64, probe: bool, rule_sets: usize, chance: &mut Chance) -> K
     }
     let milli_rate = if probe { 0 } else { chance.within(1_000, 16_000) };
     KeyPlan { key, tenant: TENANT, limits, milli_rate }
+}
+
+/// A fast or slow limit that no rule set changes.
+fn legal_key_plan(rule_sets: usize, chance: &mut Chance) -> KeyPlan {
+    let key = Key { high: chance.below(u64::MAX), low: chance.below(u64::MAX) | 0xff };
+    let n = *chance.pick(&[5, 40, 100, 200]);
+    let algorithms =
+        [Algorithm::TokenBucket { burst: n }, Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog];
+    let limit = Limit::new(chance.pick(&algorithms).clone(), n, Nanos::from_secs(*chance.pick(&[4, 900])));
+    KeyPlan { key, tenant: TENANT, limits: vec![limit.expect("a valid limit"); rule_sets], milli_rate: 0 }
 }

@@ -136,6 +136,7 @@ impl World {
         self.ctx.at(5 * SECOND, Event::Fault);
         self.ctx.at(plan.heal_at, Event::Heal);
         self.ctx.at(plan.calm_at, Event::Probe);
+        self.ctx.at(plan.calm_at, Event::Legal { edge: 0, left: plan.legal().limits[0].cap() });
     }
 
     fn happen(&mut self, event: Event) {
@@ -172,6 +173,7 @@ impl World {
                 }
             }
             Event::Probe => self.probe(),
+            Event::Legal { edge, left } => self.legal_request(edge, left),
             Event::Patience { client, id, attempt } => self.clients[client].patience(id, attempt, ctx),
             Event::Fault => self.fault(),
             Event::Mend(mend) => self.mend(mend),
@@ -201,6 +203,7 @@ impl World {
                     (Place::Edge(edge), Message::Ask { id, ask, spec, settled }) => {
                         node.asked(edge, id, &ask, &spec, settled, ctx);
                     }
+                    (Place::Node(_), Message::Notice(notice)) => node.relay(notice, ctx),
                     (Place::Edge(_), Message::WantRules) => {
                         let message = Message::Rules(node.rules);
                         ctx.send(Place::Node(to), from, message);
@@ -212,6 +215,7 @@ impl World {
                 let Some(edge) = self.edges.get_mut(to).filter(|edge| edge.up) else { return };
                 match message {
                     Message::Leased { id, leased } => edge.leased(from, id, leased.as_ref(), ctx),
+                    Message::Notice(notice) => edge.notify(notice, ctx),
                     Message::Rules(rules) => edge.adopt(rules, ctx),
                     Message::Log { .. }
                     | Message::Route { .. }
@@ -243,6 +247,17 @@ impl World {
         let cost = if ctx.chance.per_mille(100) { ctx.chance.within(2, 3) } else { 1 };
         if self.edges[edge].up {
             self.edges[edge].arrive(key, cost, ctx);
+        }
+    }
+
+    /// The caller changes edges now and then, which leaves leased tokens behind.
+    fn legal_request(&mut self, edge: usize, left: u64) {
+        let ctx = &mut self.ctx;
+        self.edges[edge].arrive(ctx.plan.legal_place(), 1, ctx);
+        if left > 1 {
+            let edge = if ctx.chance.per_mille(200) { ctx.chance.place(ctx.plan.edges) } else { edge };
+            let next = ctx.now + ctx.chance.below(10 * MILLI);
+            ctx.at(next, Event::Legal { edge, left: left - 1 });
         }
     }
 
@@ -390,6 +405,7 @@ fn whose(event: &Event) -> Option<Place> {
         Event::Arrive { edge, .. } | Event::Poll { edge } => Some(Place::Edge(*edge)),
         Event::Think { .. }
         | Event::Probe
+        | Event::Legal { .. }
         | Event::Patience { .. }
         | Event::Fault
         | Event::Mend(_)

@@ -12,6 +12,7 @@ mod epoch_monotonic;
 mod equal_prefix_equal_hash;
 mod heals;
 mod lease_once;
+mod no_false_denials;
 mod one_granter;
 mod rules_monotonic;
 mod stops_first;
@@ -23,7 +24,7 @@ pub(crate) use watch::{Applied, Watch};
 use crate::clocks::Time;
 
 /// All invariants, with the promises that they defend.
-pub const ALL: [(&str, &str); 12] = [
+pub const ALL: [(&str, &str); 13] = [
     ("conservation", "P2"),
     ("bounded_overshoot", "P1"),
     ("lease_once", "P3"),
@@ -36,6 +37,7 @@ pub const ALL: [(&str, &str); 12] = [
     ("rules_monotonic", "P1"),
     ("bounded_resources", "P9"),
     ("heals", "P5"),
+    ("no_false_denials", "P10"),
 ];
 
 /// Findings of one world that are kept: one tells as much as a thousand.

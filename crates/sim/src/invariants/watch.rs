@@ -17,12 +17,14 @@ use super::epoch_monotonic::EpochMonotonic;
 use super::equal_prefix_equal_hash::EqualPrefixEqualHash;
 use super::heals::Heals;
 use super::lease_once::{LeaseOnce, Record};
+use super::no_false_denials::NoFalseDenials;
 use super::one_granter::OneGranter;
 use super::rules_monotonic::RulesMonotonic;
 use super::stops_first::StopsFirst;
 use super::{Finding, Findings};
 use crate::clocks::Time;
 use crate::ctx::Verdict;
+use crate::holder::Fate;
 use crate::log::{Body, Entry};
 use crate::machine::{Machine, Replies};
 use crate::plan::{Class, Plan};
@@ -64,6 +66,7 @@ pub(crate) struct Watch {
     all: AllOrNone,
     rules: RulesMonotonic,
     resources: BoundedResources,
+    denials: NoFalseDenials,
     /// P5.
     pub(crate) heals: Heals,
     /// The last entry that anybody applied, a group.
@@ -101,6 +104,7 @@ impl Watch {
             all: AllOrNone::default(),
             rules: RulesMonotonic::default(),
             resources: BoundedResources,
+            denials: NoFalseDenials::default(),
             heals: Heals::default(),
             newest: BTreeMap::new(),
             lives: BTreeMap::new(),
@@ -413,6 +417,13 @@ impl Watch {
         self.all.told(id, verdict, groups);
     }
 
+    /// What became of a request at an edge.
+    pub(crate) fn decided(&mut self, key: Key, fate: Fate, now: Time) {
+        if key == self.plan.legal().key {
+            self.denials.observe(fate, &self.plan, now, &mut self.findings);
+        }
+    }
+
     /// A client gives a request up.
     pub(crate) fn gave_up(&mut self, id: RequestId, groups: BTreeSet<usize>) {
         self.unknown.insert(id, groups);
@@ -467,6 +478,7 @@ impl Watch {
         if !self.plan.has(Class::BrokenClocks) {
             self.stops.finish(&mut self.findings);
         }
+        self.denials.finish(&self.plan, now, &mut self.findings);
         self.conservation.finish(now, &mut self.findings);
         self.all.finish(&self.once, now, &mut self.findings);
         let n = self.plan.keys.last().map_or(0, |key| key.limits[rule_set].n());

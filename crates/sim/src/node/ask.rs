@@ -31,6 +31,7 @@ impl Node {
         let here = ctx.net.region(Place::Node(self.id));
         let leader = self.leader(group);
         let far = leader.is_some_and(|leader| ctx.net.region(Place::Node(leader)) != here);
+        self.edges.insert(ask.edge, edge);
         self.broker.child_settled(settled);
         if far {
             let now = self.boot(ctx);

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use leasehold_lease::recall::Recalls;
 use leasehold_model::RequestId;
 use leasehold_model::planted::{self, Bug};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, LeaseCommand, LimitSpec, Reply};
@@ -30,6 +31,7 @@ pub(crate) struct Seat {
     pub(crate) replica: Replica,
     /// What it applies to.
     pub(crate) machine: Machine,
+    pub(super) recalls: Recalls,
     waiting: VecDeque<(Rc<Asked>, Back)>,
     /// The entry under way.
     pub(super) flying: Option<Flying>,
@@ -41,7 +43,7 @@ pub(crate) struct Seat {
 pub(super) struct Flying {
     pub(super) index: u64,
     pub(super) term: u64,
-    pub(super) backs: Vec<(Back, Option<RequestId>)>,
+    pub(super) backs: Vec<(Back, Rc<Asked>)>,
 }
 
 /// Who is to be answered.
@@ -55,7 +57,14 @@ pub(crate) enum Back {
 
 impl Seat {
     pub(super) fn new(replica: Replica, machine: Machine) -> Self {
-        Self { replica, machine, waiting: VecDeque::new(), flying: None, since_snapshot: 0 }
+        Self {
+            replica,
+            machine,
+            recalls: Recalls::default(),
+            waiting: VecDeque::new(),
+            flying: None,
+            since_snapshot: 0,
+        }
     }
 }
 
@@ -63,11 +72,11 @@ impl Node {
     /// Somebody takes this node for a group's leader.
     pub(crate) fn serve(&mut self, group: usize, asked: Rc<Asked>, back: Back, ctx: &mut Ctx) {
         if let Some(outcome) = self.look_up(group, &asked, ctx) {
-            return self.answer(group, back, id_of(&asked), outcome, ctx);
+            return self.answer(group, back, &asked, outcome, ctx);
         }
         let Some(seat) = self.seats.get_mut(&group) else { return };
         if seat.waiting.len() >= WAITING_MAX {
-            return self.answer(group, back, None, Outcome::Overloaded, ctx);
+            return self.answer(group, back, &asked, Outcome::Overloaded, ctx);
         }
         seat.waiting.push_back((asked, back));
         self.pump(group, ctx);
@@ -110,8 +119,8 @@ impl Node {
             // What is under way may still be committed: nobody knows.
             seat.flying = None;
             let leader = seat.replica.leader();
-            for (_, back) in std::mem::take(&mut seat.waiting) {
-                self.answer(group, back, None, Outcome::NotLeader(leader), ctx);
+            for (asked, back) in std::mem::take(&mut seat.waiting) {
+                self.answer(group, back, &asked, Outcome::NotLeader(leader), ctx);
             }
             return;
         }
@@ -127,7 +136,7 @@ impl Node {
             What::Control(command) => Body::Control(command.clone()),
             What::Shard(_) => Body::Shard(gather(&taken, ctx)),
         };
-        let backs = taken.into_iter().map(|(asked, back)| (back, id_of(&asked))).collect();
+        let backs = taken.into_iter().map(|(asked, back)| (back, asked)).collect();
         self.propose(group, body, backs, ctx);
     }
 
@@ -143,7 +152,7 @@ impl Node {
         }
     }
 
-    fn propose(&mut self, group: usize, body: Body, backs: Vec<(Back, Option<RequestId>)>, ctx: &mut Ctx) {
+    fn propose(&mut self, group: usize, body: Body, backs: Vec<(Back, Rc<Asked>)>, ctx: &mut Ctx) {
         let now = self.boot(ctx);
         let Some(seat) = self.seats.get_mut(&group) else { return };
         let term = seat.replica.term();
@@ -161,13 +170,14 @@ impl Node {
         &mut self,
         group: usize,
         back: Back,
-        id: Option<RequestId>,
-        outcome: Outcome,
+        asked: &Asked,
+        mut outcome: Outcome,
         ctx: &mut Ctx,
     ) {
-        if let (Some(id), Outcome::Reply(reply)) = (id, &outcome) {
+        if let (Some(id), Outcome::Reply(reply)) = (id_of(asked), &mut outcome) {
             let restored = self.seats.get(&group).map_or(0, |seat| seat.machine.restored_at);
             ctx.watch.telling((group, self.id), id, reply, restored, ctx.now);
+            self.review(group, asked, reply, ctx);
         }
         match back {
             Back::Here(job, attempt) => self.job_answered(job, attempt, outcome, ctx),

@@ -6,11 +6,12 @@ mod ask;
 mod check;
 mod job;
 mod lead;
+mod notice;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use leasehold_lease::Settings;
+use leasehold_lease::{EdgeId, Settings};
 use leasehold_model::{BootTime, Key};
 use leasehold_shard::LimitSpec;
 
@@ -59,6 +60,8 @@ pub(crate) struct Node {
     checks: BTreeMap<u64, Check>,
     next: u64,
     broker: Holder,
+    /// The edges that have sent it lease requests.
+    edges: BTreeMap<EdgeId, usize>,
     /// The rules that it goes by.
     pub(crate) rules: Rules,
     /// Whom it heard to lead each group: hints.
@@ -83,6 +86,7 @@ impl Node {
             next: 0,
             broker: Holder::new(0, Settings::default(), Some(id)),
             rules: Rules::default(),
+            edges: BTreeMap::new(),
             hints: BTreeMap::new(),
             ticks: 0,
         }
@@ -125,6 +129,7 @@ impl Node {
             ctx.watch.lost_return(check.id);
         }
         self.hints.clear();
+        self.edges.clear();
         if self.disk.crash(torn, &mut ctx.chance) {
             ctx.watch.reached.note(State::TornTail);
         }
@@ -264,8 +269,8 @@ impl Node {
             Replies::Shard(replies) => replies.into_iter().map(Outcome::Reply).collect(),
             Replies::Control(reply) => vec![Outcome::Control(reply)],
         };
-        for ((back, id), outcome) in flying.backs.into_iter().zip(outcomes) {
-            self.answer(group, back, id, outcome, ctx);
+        for ((back, asked), outcome) in flying.backs.into_iter().zip(outcomes) {
+            self.answer(group, back, &asked, outcome, ctx);
         }
     }
 

@@ -1,0 +1,49 @@
+//! P10, no false denials: once faults are over, a caller that sends no more than its counter's capacity is admitted,
+//! however it spreads its requests over edges.
+//!
+//! Between regions a recall can take longer than requests wait. A denial is accepted there if it says to retry at once.
+
+use leasehold_limit::RetryAfter;
+use leasehold_model::Nanos;
+
+use super::Findings;
+use crate::clocks::Time;
+use crate::holder::Fate;
+use crate::plan::Plan;
+
+/// The longest retry time of a denial that only leased tokens cause.
+const RETRY_MAX: RetryAfter = RetryAfter::In(Nanos::from_millis(100));
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct NoFalseDenials {
+    answered: u64,
+}
+
+impl NoFalseDenials {
+    /// What became of a request of the legal caller.
+    pub(crate) fn observe(&mut self, fate: Fate, plan: &Plan, now: Time, findings: &mut Findings) {
+        self.answered += u64::from(fate != Fate::Waits);
+        if let Fate::Refused(retry) = fate
+            && (plan.regions == 1 || retry > RETRY_MAX)
+        {
+            findings.add("no_false_denials", now, || {
+                format!(
+                    "request {} under {:?} was refused: retry {retry:?}",
+                    self.answered,
+                    plan.legal().limits[0]
+                )
+            });
+        }
+    }
+
+    /// The caller must have used its whole capacity, or nothing was shown.
+    pub(crate) fn finish(&self, plan: &Plan, now: Time, findings: &mut Findings) {
+        let sent = plan.legal().limits[0].cap();
+        if self.answered != sent {
+            findings.add("no_false_denials", now, || {
+                format!("{} of {sent} legal requests were answered", self.answered)
+            });
+        }
+    }
+}
