@@ -122,7 +122,9 @@ impl<U: Upstream> Holder<U> {
         };
         let edge = upstream.edge();
         let wallet = |number: u128| {
-            Wallet::new(edge, session | number, each).shrinking(|way: &Way| Pace::of(&way.spec.limit))
+            Wallet::new(edge, session | number, each)
+                .shrinking(|way: &Way| Pace::of(&way.spec.limit))
+                .without_partial_charges()
         };
         let wallets: Vec<_> = (0..=STRIPES_MASK).map(wallet).collect();
         let shared = Arc::new(Shared {

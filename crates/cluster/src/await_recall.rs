@@ -36,8 +36,12 @@ where
         }
         let wait = wait.get_or_insert_with(|| Wait::new(deadline));
         let is_final = |reply: &Reply| !reply.is_provisional(&batch.limits, acquire);
-        if Box::pin(wait.poll(|| preview(acquire), is_final)).await.is_none() && !reply.is_deferred() {
-            return Ok(replies);
+        match Box::pin(wait.poll(|| preview(acquire), is_final)).await {
+            _ if reply.is_deferred() => {}
+            // Another attempt could only turn this denial into a timeout, which may fail open.
+            Some(Reply::Acquired(denied)) if !denied.admitted => return Ok(vec![Reply::Acquired(denied)]),
+            Some(_) => {}
+            None => return Ok(replies),
         }
     }
 }

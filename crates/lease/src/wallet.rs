@@ -89,6 +89,7 @@ impl<L: Clone> Wallet<L> {
             events: VecDeque::new(),
             round_trip: None,
             draining: false,
+            charges_in_part: true,
             answered: Vec::new(),
             sub_leases: 0,
             sub_lease_base: Key::from_u128(session).low,
@@ -113,6 +114,14 @@ impl<L: Clone> Wallet<L> {
     #[must_use]
     pub fn shrinking(self, pace: fn(&L) -> Pace) -> Self {
         Self { pace, ..self }
+    }
+
+    /// Denies a request for several units that no lease covers, for a shell that then makes an exact check. Otherwise the
+    /// owner is asked to consume them, and wastes them if it has only a part.
+    #[must_use]
+    pub const fn without_partial_charges(mut self) -> Self {
+        self.shared.charges_in_part = false;
+        self
     }
 
     /// A request for `cost` units (0: a look) that its cell couldn't serve; it waits until `deadline` at the latest.

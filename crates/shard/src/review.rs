@@ -173,7 +173,10 @@ impl Reply {
         let Self::Acquired(acquired) = self else { return false };
         let mut decided = acquire.demands.iter().zip(&acquired.decisions);
         !acquired.admitted
-            && !acquire.demands.iter().any(|demand| demand.operation(limits).is_unconditional())
+            && !acquire.demands.iter().any(|demand| {
+                let operation = demand.operation(limits);
+                operation.is_unconditional() || operation == Operation::BindRefused
+            })
             && acquired.decisions.iter().any(|decision| decision.retry_after == Some(PROVISIONAL))
             && decided.all(|(demand, decision)| {
                 demand.shadow || decision.allowed || decision.retry_after == Some(PROVISIONAL)

@@ -8,19 +8,16 @@ use leasehold_lease::recall::{self, Pace};
 use leasehold_lease::{Answer, Generation, Known};
 use leasehold_limit::Decision;
 use leasehold_limit::check::Source;
-use leasehold_model::Key;
+use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Reply};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::decision::{denied, further_wait, taken, untaken};
 use super::{LeaseAuthority, UNKNOWN, at};
 use crate::Upstream;
 use crate::holder::{Begun, Heard, Spent, Way};
-
-/// Further attempts after provisional denials. Each waits for the recall at the node; after the last, the denial stands.
-const RETRIES_MAX: usize = 3;
 
 /// What is at hand for the demands of one request, a place each.
 #[derive(Debug)]
@@ -95,13 +92,16 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) -> Result<Proposed, ProposeError> {
         let started = Instant::now();
         let (mut proposed, mut refused) = self.acquire(&proposal, deadline).await?;
-        // The owner has recorded this denial under the attempt's id, so it takes a new attempt to wait for the recall.
+        // The owner may have recorded this denial under the attempt's id, so it takes a new attempt to wait for the recall.
         let retry_until = started
             + (deadline.saturating_duration_since(started) / 2).min(Duration::from_nanos(recall::WAIT_MAX.0));
-        for _ in 0..RETRIES_MAX {
-            if !is_provisional(&proposal, &proposed) || Instant::now() >= retry_until {
+        while is_provisional(&proposal, &proposed) {
+            let waited = Nanos(u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX));
+            let retry_at = Instant::now() + Duration::from_nanos(recall::backoff(waited).0);
+            if retry_at >= retry_until {
                 break;
             }
+            sleep_until(retry_at).await;
             let Ok(attempt) = self.acquire(&proposal, deadline).await else { return Ok(proposed) };
             (proposed, refused) = attempt;
         }

@@ -176,3 +176,15 @@ async fn a_refund_of_reported_usage_clears_the_cached_denials_of_every_sidecar()
         assert!(!allowed(&clients[1], "a").await, "{algorithm}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_large_requests_wastes_no_tokens() {
+    for (limit, cost, count) in [("100/s", 25, 4), ("100/s", 5, 8), ("100/min", 5, 8)] {
+        let (_world, clients) = sidecars(limit, "sliding_log", count);
+        let mut burst = JoinSet::new();
+        for (_, client) in (0..100 / cost).zip(clients.iter().cloned().cycle()) {
+            burst.spawn(async move { client.check("api", &USER, cost).await.unwrap().is_allowed() });
+        }
+        assert!(!burst.join_all().await.contains(&false), "{limit}, cost {cost}, {count} sidecars");
+    }
+}

@@ -33,7 +33,7 @@ impl Router {
     }
 
     /// The same without waiting for a recall.
-    pub(super) async fn preview_group(
+    pub(crate) async fn preview_group(
         &self,
         group: GroupId,
         limits: &[LimitSpec],

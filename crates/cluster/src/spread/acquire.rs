@@ -11,6 +11,7 @@
 //! Below feature level 4 there is no digest and no revocation, and a caller's id keeps the order by shard.
 
 use futures_util::future::join_all;
+use leasehold_consensus::types::GroupId;
 use leasehold_limit::Operation;
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Reply};
@@ -147,7 +148,9 @@ impl<'a> Spread<'a> {
         let reply = if writes {
             self.ask(part, Operation::BindRefused, false).reply(self.deadline).await
         } else {
-            self.router.preview_shard(part.shard, &part.limits, &part.acquire, self.deadline).await
+            self.router
+                .preview_group(GroupId::of_shard(part.shard), &part.limits, &part.acquire, self.deadline)
+                .await
         };
         match reply {
             Ok(Reply::Acquired(acquired)) if writes => Outcome::Returned(acquired),

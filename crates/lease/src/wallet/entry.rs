@@ -14,7 +14,7 @@ use super::flight::Flight;
 use super::leases::Leases;
 use super::serve::after;
 use super::sizing::{LEASES_MAX, SCARCE_DIVISOR, SCARCE_FOR, Settings};
-use super::waiters::{Waiters, Who};
+use super::waiters::{Waiter, Waiters, Who};
 use crate::cells::Held;
 use crate::recall::PROVISIONAL;
 use crate::{EdgeId, LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk};
@@ -35,6 +35,8 @@ pub(super) struct Shared {
     /// Smoothed over all keys: what a key starts from.
     pub(super) round_trip: Option<Nanos>,
     pub(super) draining: bool,
+    /// See [`Wallet::without_partial_charges`](super::Wallet::without_partial_charges).
+    pub(super) charges_in_part: bool,
     /// Answers to children that waited, to be remembered.
     pub(super) answered: Vec<(RequestId, Leased)>,
     pub(super) sub_leases: u64,
@@ -231,15 +233,20 @@ impl<L> Entry<L> {
 
     fn end_waits(&mut self, shared: &mut Shared, now: BootTime) {
         for waiter in self.waiters.overdue(now) {
-            shared.events.push_back(match waiter.who {
-                Who::Request(ticket) if waiter.recall.is_some() => {
-                    let reset_after = self.heard.reset_at.since(now);
-                    let answer = Answer::Denied { retry_after: PROVISIONAL, reset_after, asked: true };
-                    Event::Answered { ticket, answer }
-                }
-                Who::Request(ticket) => Event::Answered { ticket, answer: Answer::Undecided },
-                Who::Child { id, .. } => Event::Lent { id, leased: None },
-            });
+            shared.events.push_back(self.unanswered(&waiter, now));
+        }
+    }
+
+    /// The end of a wait without a response. A provisional denial stands, so that it cannot fail open.
+    pub(super) fn unanswered(&self, waiter: &Waiter, now: BootTime) -> Event {
+        match waiter.who {
+            Who::Request(ticket) if waiter.recall.is_some() => {
+                let reset_after = self.heard.reset_at.since(now);
+                let answer = Answer::Denied { retry_after: PROVISIONAL, reset_after, asked: true };
+                Event::Answered { ticket, answer }
+            }
+            Who::Request(ticket) => Event::Answered { ticket, answer: Answer::Undecided },
+            Who::Child { id, .. } => Event::Lent { id, leased: None },
         }
     }
 

@@ -133,7 +133,11 @@ impl<L> Entry<L> {
             let served = match waiter.who {
                 Who::Request(ticket) => {
                     let answer = self.answer(&waiter, leased, &mut sync, blocked, now);
-                    let retries = leased.retry_after == Some(PROVISIONAL)
+                    let gives_up = waiter.asked && !waiter.exact && !shared.charges_in_part;
+                    let answer = answer.or_else(|| gives_up.then(|| self.denied(leased, now)));
+                    // Each attempt of a larger request could waste a part of it.
+                    let retries = waiter.need <= 1
+                        && leased.retry_after == Some(PROVISIONAL)
                         && matches!(answer, Some(Answer::Denied { .. }))
                         && waiter.await_recall(self.round_trip(shared), now);
                     let answer = answer.filter(|_| !retries);
@@ -241,10 +245,7 @@ impl<L> Entry<L> {
     pub(super) fn refused(&mut self, shared: &mut Shared, now: BootTime) {
         self.quiet_until = after(now, shared.settings.quiet(self.round_trip(shared)));
         for waiter in self.waiters.take_all() {
-            shared.events.push_back(match waiter.who {
-                Who::Request(ticket) => Event::Answered { ticket, answer: Answer::Undecided },
-                Who::Child { id, .. } => Event::Lent { id, leased: None },
-            });
+            shared.events.push_back(self.unanswered(&waiter, now));
         }
     }
 }
