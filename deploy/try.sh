@@ -351,12 +351,11 @@ kill_one() {
   end_traffic
 }
 
-# The new one has the old one's name. What the dead one held is copied after replace_after_seconds, and its entry stays until
-# it is forgotten, by the number that stands there.
+# The replacement has the old node's name, and is ready once the replicas are rebuilt. The dead entry is forgotten by its id.
 replace_it() {
   rm -rf "$folder/node-2"
   start_node 2
-  within 60 ready "$(clients 2)" || return 1
+  within 180 ready "$(clients 2)" || return 1
   asks_login "$(clients 2)" ann
   [ $? = 3 ] || { echo "the replaced node lets a sixth login pass" >&2; return 1; }
   within 180 holds_replicas 2 || return 1

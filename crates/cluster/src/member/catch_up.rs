@@ -21,7 +21,7 @@ use crate::status::{self, Statuses};
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// A node that takes longer to report its replicas counts as down in that check.
 const STATUS_MAX: Duration = Duration::from_secs(1);
-/// How long a shard without a quorum delays readiness. Afterwards the node serves the other shards.
+/// How long a shard without a quorum, or a rebuild on other nodes, delays readiness. Afterwards the node serves what it can.
 const QUORUM_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops.
@@ -30,7 +30,8 @@ pub(super) async fn watch(inner: Arc<Inner>) {
     let mut tick = each_second();
     loop {
         tick.tick().await;
-        let mut progress = Progress { me: inner.data.node(), targets: BTreeMap::new(), control_at: None };
+        let mut progress =
+            Progress { me: inner.data.node(), targets: BTreeMap::new(), control_at: None, was_empty: false };
         while !inner.vitals.is_caught_up() && !inner.vitals.is_dead() {
             let statuses = part.coordinator.statuses(STATUS_MAX).await;
             let control = Arc::clone(&inner.control.borrow());
@@ -46,6 +47,8 @@ struct Progress {
     targets: BTreeMap<GroupId, u64>,
     /// When the control group's replica had caught up.
     control_at: Option<Instant>,
+    /// Whether the node has been without shards since then, as a new node is at first.
+    was_empty: bool,
 }
 
 impl Progress {
@@ -58,13 +61,14 @@ impl Progress {
             return Err("this node is catching up with the control group".to_owned());
         }
         let waited = now.saturating_duration_since(*self.control_at.get_or_insert(now));
+        let may_elect = |replicas: &[NodeId]| has_quorum(replicas, statuses) || waited < QUORUM_WAIT_MAX;
+        self.was_empty |= control.map().shards.iter().all(|shard| !shard.replicas.contains(&self.me));
         let mut behind = 0;
         for (shard, placement) in (0..).map(ShardId).zip(&control.map().shards) {
             let group = GroupId::of_shard(shard);
-            let may_elect = has_quorum(&placement.replicas, statuses) || waited < QUORUM_WAIT_MAX;
             behind += usize::from(match leaders.get(&group) {
                 Some(view) => votes(view, self.me) && !self.follows(group, view, statuses),
-                None => placement.replicas.contains(&self.me) && may_elect,
+                None => placement.replicas.contains(&self.me) && may_elect(&placement.replicas),
             });
         }
         if behind > 0 {
@@ -72,9 +76,13 @@ impl Progress {
         }
         let has_voter = |node: NodeId| {
             leaders.values().any(|view| votes(view, node))
-                || control.map().shards.iter().any(|shard| shard.replicas.contains(&node))
+                || control
+                    .map()
+                    .shards
+                    .iter()
+                    .any(|shard| shard.replicas.contains(&node) && may_elect(&shard.replicas))
         };
-        match self.awaited_dead(control, statuses).find(|node| has_voter(*node)) {
+        match self.awaited_dead(control, statuses, waited).find(|node| has_voter(*node)) {
             Some(node) => Err(format!("the replicas of dead node {node} are being rebuilt")),
             None => Ok(()),
         }
@@ -97,14 +105,17 @@ impl Progress {
         &self,
         control: &'a Control,
         statuses: &Statuses,
+        waited: Duration,
     ) -> impl Iterator<Item = NodeId> + use<'a> {
         let eligible = || control.nodes().values().filter(|node| node.member().eligible());
         let has_room = control.layout().is_some_and(|layout| eligible().count() >= layout.replicas);
         let no_outage = eligible().all(|node| statuses.contains_key(&node.id))
             && control.map().shards.iter().all(|shard| has_quorum(&shard.replicas, statuses));
+        // Without a bound, restarting all nodes during a rebuild would leave none of them ready.
+        let awaits_all = no_outage && (self.was_empty || waited < QUORUM_WAIT_MAX);
         let name = control.nodes().get(&self.me).map(|node| &node.name);
         let dead = control.nodes().values().filter(|node| node.standing == Standing::Dead);
-        dead.filter(move |node| has_room && (no_outage || Some(&node.name) == name)).map(|node| node.id)
+        dead.filter(move |node| has_room && (awaits_all || Some(&node.name) == name)).map(|node| node.id)
     }
 }
 

@@ -152,6 +152,10 @@ impl Inner {
         command: &control::Command,
         deadline: Instant,
     ) -> Result<control::Reply, AttemptError> {
+        // An older replica cannot decode the entry, so the state machine's own check would come too late.
+        if command.level() > self.control.borrow().feature_level() {
+            return Ok(control::Reply::Refused(control::Refusal::NeedsLevel(command.level())));
+        }
         let at = self.local.stamp(GroupId::CONTROL).ok_or(AttemptError::NotLeader)?;
         let entry = leasehold_wire::control::encode_command(at, command);
         self.local.propose(GroupId::CONTROL, entry, deadline).await

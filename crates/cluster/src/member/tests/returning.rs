@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_consensus::types::GroupId;
-use leasehold_control::{Command, Control, Reply};
+use leasehold_control::{Command, Control, Refusal, Reply};
 use leasehold_model::NodeId;
 use leasehold_placement::Standing;
 use tokio::time::Instant;
@@ -98,5 +98,18 @@ async fn the_last_copy_of_a_shard_is_not_replaced_and_is_taken_back_after_a_forc
     })
     .await;
     assert_eq!(spots[lost].fatal(), None);
+    stop_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_above_the_feature_level_never_reaches_the_log_of_an_older_node() {
+    let _turn = turn().await;
+    let mut spots = spots(1, 0);
+    spots[0].config.levels.max = 3;
+    let nodes = start_all(&spots).await;
+    healthy(&nodes).await;
+    let reinstate = Command::Reinstate(nodes[0].0.identity.request().record.clone());
+    let reply = nodes[0].command(reinstate, Instant::now() + SOON).await;
+    assert_eq!((reply, spots[0].fatal()), (Ok(Reply::Refused(Refusal::NeedsLevel(4))), None));
     stop_all(&nodes).await;
 }
