@@ -119,7 +119,7 @@ const ARROWS: &[Row] = &[
     Row {
         name: "service",
         layer: Layer::Library,
-        may_use: &["model", "observe", "limit", "decide", "identity", "front"],
+        may_use: &["model", "observe", "limit", "wire", "decide", "identity", "front"],
     },
     Row { name: "node", layer: Layer::Process, may_use: BELOW_PROCESSES },
     Row {

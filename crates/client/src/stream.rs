@@ -26,7 +26,7 @@ use leasehold_limit::rules::Scope;
 use leasehold_model::{Key, Nanos, RequestId, ShardId};
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Command, LimitSpec, Refusal, Reply, Settled};
-use leasehold_wire::lease::{Outcome, Unanswered};
+use leasehold_wire::lease::{Decisions, Outcome, Unanswered};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -84,6 +84,8 @@ struct Shared {
     round_trip_ns: AtomicU64,
     asked: Arc<AskedKeys>,
     notices: broadcast::Sender<Notice>,
+    /// The report that waits to be sent.
+    decisions: Mutex<Option<Decisions>>,
     rules: watch::Sender<Option<Arc<KnownRules>>>,
     /// No more asks are taken; what is on the desk is finished.
     closing: CancellationToken,
@@ -110,6 +112,7 @@ impl NodeStream {
             round_trip_ns: AtomicU64::new(0),
             asked: Arc::default(),
             notices: broadcast::Sender::new(NOTICES_MAX),
+            decisions: Mutex::new(None),
             rules: watch::Sender::new(None),
             closing: CancellationToken::new(),
             stop: stop.clone(),
@@ -132,6 +135,15 @@ impl NodeStream {
     #[must_use]
     pub fn rules(&self) -> watch::Receiver<Option<Arc<KnownRules>>> {
         self.shared.rules.subscribe()
+    }
+
+    /// Sends the node a report for its operators, at most once. `report` is not called while the previous one is unsent.
+    pub fn report_decisions(&self, report: impl FnOnce() -> Option<Decisions>) {
+        let is_free = self.shared.decisions.lock().is_none();
+        if is_free && let Some(decisions) = report() {
+            *self.shared.decisions.lock() = Some(decisions);
+            self.shared.wake.notify_one();
+        }
     }
 
     /// Who is at the other end; `None` while nobody is.

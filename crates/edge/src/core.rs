@@ -14,6 +14,7 @@ use leasehold_identity::Credentials;
 use leasehold_limit::check::{Answer, Request};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::{BootTime, Nanos, RequestId};
+use leasehold_service::decisions::Reported;
 use leasehold_service::metrics::{Metrics, RuleMeters};
 use leasehold_service::{EventLog, Fullness, Gate, TrafficLog};
 use tokio::time::{Instant, sleep};
@@ -168,9 +169,11 @@ impl Core {
     }
 
     /// Notes what the rules said since the last step of time.
-    pub(crate) fn note_traffic(&self) {
+    pub(crate) fn note_traffic(&self, reported: &mut Reported) {
         if let Some(active) = self.engine.host().active() {
-            self.traffic.note(SystemClock.boot(), || active.meters.tallies(&active.book));
+            let tallies = || active.meters.tallies(&active.book);
+            self.traffic.note(SystemClock.boot(), tallies);
+            self.stream.report_decisions(|| reported.next_report(self.metrics.totals(), tallies));
         }
     }
 

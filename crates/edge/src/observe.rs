@@ -8,6 +8,7 @@ use leasehold_client::{Clock as _, SystemClock};
 use leasehold_decide::{Decider as _, Readiness};
 use leasehold_front::events::EventKind;
 use leasehold_model::RulesVersion;
+use leasehold_service::decisions::Reported;
 use leasehold_service::{FallbackWatch, Happened};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -33,10 +34,11 @@ pub(crate) async fn observe(core: Arc<Core>, stop: CancellationToken) {
     let text = format!("leasehold {} started as an edge", env!("CARGO_PKG_VERSION"));
     core.events.record(clock::wall(), Happened::new(EventKind::Started, text));
     let mut seen = Seen::default();
+    let mut reported = Reported::default();
     let mut tick = interval(LOOK_EVERY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while stop.run_until_cancelled(tick.tick()).await.is_some() {
-        core.note_traffic();
+        core.note_traffic(&mut reported);
         let node = core.stream.peer().map(|peer| match &*peer.name {
             "" => peer.address.to_string(),
             name => name.to_owned(),

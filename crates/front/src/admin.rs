@@ -1,5 +1,6 @@
 //! What a door for operators needs of the process behind it.
 
+use std::collections::BTreeMap;
 use std::future::{self, Future};
 use std::pin::Pin;
 
@@ -7,6 +8,7 @@ use bytes::Bytes;
 use leasehold_decide::Readiness;
 use leasehold_limit::rules::RuleError;
 use leasehold_model::{Nanos, RequestId, RulesVersion, ShardId};
+use leasehold_wire::lease::Verdicts;
 use tokio::sync::watch;
 use tokio_stream::Stream;
 
@@ -71,6 +73,11 @@ pub trait Admin: Send + Sync + 'static {
 
     /// The process and its nodes at a glance. Walks over no counters.
     fn overview(&self) -> impl Future<Output = Overview> + Send;
+
+    /// The requests that each reachable node and its sidecars have decided, by the node's name. Empty on a sidecar.
+    fn decisions(&self) -> impl Future<Output = BTreeMap<String, Verdicts>> + Send {
+        future::ready(BTreeMap::new())
+    }
 
     /// What the rules said over the last minutes, the `most` with the most requests of late. `this_node`: of this process
     /// alone.

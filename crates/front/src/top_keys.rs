@@ -48,7 +48,7 @@ pub struct TopKey {
     pub values: Vec<(String, String)>,
     /// Requests.
     pub requests: u64,
-    /// Of those, as many as this may be another key's.
+    /// The margin of `requests`: the sampling error at 95 % confidence, plus what may be another key's.
     pub error: u64,
     /// Of the requests, those that the rule refused.
     pub refused: u64,

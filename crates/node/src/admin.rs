@@ -1,5 +1,6 @@
 //! What an operator can ask of the process.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leasehold_cluster::Cluster;
@@ -13,6 +14,7 @@ use leasehold_front::traffic::TrafficStatus;
 use leasehold_front::{Admin, AdminError, RulesStatus, SnapshotStream, Status};
 use leasehold_limit::rules::RuleError;
 use leasehold_model::{RequestId, RulesVersion, ShardId};
+use leasehold_wire::lease::Verdicts;
 use tokio::sync::watch;
 
 use crate::authority::NodeAuthority;
@@ -80,6 +82,10 @@ impl<A: NodeAuthority> Admin for Core<A> {
 
     async fn overview(&self) -> Overview {
         self.glance().await
+    }
+
+    async fn decisions(&self) -> BTreeMap<String, Verdicts> {
+        self.verdicts_by_node().await
     }
 
     async fn traffic(&self, most: u32, this_node: bool) -> TrafficStatus {

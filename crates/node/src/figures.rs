@@ -18,6 +18,7 @@ use leasehold_front::{AdminError, Status};
 use leasehold_model::{BootTime, Nanos, NodeId};
 use leasehold_placement::Standing;
 use leasehold_service::busiest_first;
+use leasehold_wire::lease::Verdicts;
 use leasehold_wire::peer::{FiguresReply, FiguresRequest};
 
 use crate::authority::NodeAuthority;
@@ -51,12 +52,25 @@ impl<A: NodeAuthority> Core<A> {
 
     fn own_figures(&self, rules_max: u32) -> FiguresReply {
         let (rules, more_rules) = self.traffic.read(usize::try_from(rules_max).unwrap_or(usize::MAX));
+        let verdicts = self.verdicts();
         FiguresReply {
+            verdicts,
             rules_version: self.rules.version(),
-            flow: LeaseFlow { decisions: decisions(self.metrics.totals()), ..self.authority.flow() },
+            flow: LeaseFlow { decisions: decisions(verdicts), ..self.authority.flow() },
             rules,
             more_rules,
         }
+    }
+
+    fn verdicts(&self) -> Verdicts {
+        self.metrics.leases().decisions.lock().verdicts_with(self.metrics.totals())
+    }
+
+    /// What each reachable node and its sidecars have decided, by the node's name.
+    pub(crate) async fn verdicts_by_node(&self) -> BTreeMap<String, Verdicts> {
+        let others =
+            self.others().await.into_iter().filter_map(|member| Some((member.name, member.said?.verdicts)));
+        others.chain([(self.own_name().1, self.verdicts())]).collect()
     }
 
     /// What the other nodes count.
@@ -162,7 +176,7 @@ impl<A: NodeAuthority> Core<A> {
     }
 }
 
-fn decisions(Totals { allowed, over_limit, unavailable }: Totals) -> u64 {
+fn decisions(Verdicts { allowed, over_limit, unavailable }: Verdicts) -> u64 {
     allowed.saturating_add(over_limit).saturating_add(unavailable)
 }
 

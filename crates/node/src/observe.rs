@@ -118,7 +118,10 @@ impl<A: NodeAuthority> Observer<A> {
     /// Looks at what nobody tells.
     fn look(&mut self) {
         if let Some(active) = self.core.rules.active() {
-            self.core.traffic.note(clock::boot(), || active.meters.tallies(&active.book));
+            self.core.traffic.note(clock::boot(), || {
+                let own = active.meters.tallies(&active.book);
+                self.core.metrics.leases().decisions.lock().added_to(own)
+            });
         }
         let readiness = self.core.readiness();
         let disk_full = self.cluster.as_ref().is_some_and(|watched| watched.cluster.gauges().log_full);

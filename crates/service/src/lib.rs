@@ -3,6 +3,7 @@
 //! Invariant: it is the same for a node and for a sidecar; what differs is in them. Nothing is decided here.
 
 pub mod config;
+pub mod decisions;
 pub mod descriptors;
 pub mod doors;
 mod events;

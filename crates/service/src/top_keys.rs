@@ -30,9 +30,23 @@ fn top_key(heavy: HeavyKey, show_values: bool) -> TopKey {
         key,
         values: values.map(|(name, value)| (name.to_string(), value.to_string())).collect(),
         requests,
-        error,
+        error: error.saturating_add(sampling_error(requests)),
         refused,
         rule_requests,
         unlisted_max,
+    }
+}
+
+/// The 95 % margin of a count estimated from n sampled requests: a Poisson mean is below about n + 2√n + 2.
+fn sampling_error(requests: u64) -> u64 {
+    let one_in = u64::from(SAMPLED_ONE_IN);
+    ((requests / one_in * 4).isqrt() + 3) * one_in
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_sampled_count_has_a_margin_that_shrinks_relative_to_it() {
+        assert_eq!([64, 6_400, 640_000].map(super::sampling_error), [320, 1_472, 12_992]);
     }
 }

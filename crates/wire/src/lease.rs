@@ -7,6 +7,7 @@
 mod answer;
 mod ask;
 mod asked;
+mod decisions;
 mod greeting;
 mod notice;
 
@@ -20,6 +21,7 @@ use crate::proto::leasehold::v1 as proto;
 pub use answer::{Answer, Outcome, Unanswered};
 pub use ask::{Ask, AskedLease, AskedLimit, Asks, What};
 pub use asked::AskedKey;
+pub use decisions::{Decisions, RuleCounts, Verdicts};
 pub use greeting::{DomainRules, Hello, RuleSet, Welcome};
 pub use notice::{decode_notices, encode_notices};
 
@@ -58,6 +60,8 @@ pub enum LeaseRequest {
     Bye,
     /// What it was asked for itself.
     Asked(Vec<AskedKey>),
+    /// What a sidecar has decided, for operators.
+    Decisions(Decisions),
     /// Something that a later version added: to be skipped.
     Later,
 }
@@ -117,6 +121,7 @@ impl From<LeaseRequest> for proto::LeaseRequest {
                 let keys = keys.into_iter().map(proto::AskedKey::from).collect();
                 Some(Message::Asked(proto::AskedKeys { keys }))
             }
+            LeaseRequest::Decisions(decisions) => Some(Message::Decisions(decisions.into())),
             LeaseRequest::Later => None,
         };
         Self { message }
@@ -132,6 +137,10 @@ impl TryFrom<proto::LeaseRequest> for LeaseRequest {
             Some(Message::Hello(hello)) => Self::Hello(hello.try_into()?),
             Some(Message::Asks(asks)) => Self::Asks(asks.try_into()?),
             Some(Message::Bye(_)) => Self::Bye,
+            Some(Message::Decisions(decisions)) => {
+                bounded(&decisions.rules, ASKS_MAX, "decisions.rules")?;
+                Self::Decisions(decisions.into())
+            }
             Some(Message::Asked(asked)) => {
                 bounded(&asked.keys, ASKS_MAX, "asked.keys")?;
                 Self::Asked(asked.keys.into_iter().map(AskedKey::from).collect())

@@ -104,7 +104,7 @@ fn as_text(told: &pb::TopKeysResponse, show_values: bool) -> String {
     });
     let unlisted = told.keys.iter().map(|key| key.unlisted_max).max().unwrap_or_default();
     format!(
-        "{}{looked_at}\nrequests may be too high by the error; a key that isn't tracked had {} at most\n{missing}",
+        "{}{looked_at}\nrequests are estimates, ± error (95 %); an untracked key had {} at most\n{missing}",
         table(&columns, rows),
         count(unlisted)
     )
@@ -183,7 +183,7 @@ DOMAIN    RULE      KEY       REQUESTS  ERROR  REFUSED  SHARE
 checkout  per-user  00112233    64,000    640    1,280    50%
 checkout  all       00112233    64,000    640    1,280    50%
 in the last 1m 30s, at 2 nodes, from one request in 64
-requests may be too high by the error; a key that isn't tracked had 640 at most
+requests are estimates, ± error (95 %); an untracked key had 640 at most
 missing, as they did not answer: us-2
 "
         );

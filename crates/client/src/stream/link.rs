@@ -259,7 +259,8 @@ impl Link<'_> {
                 return Err(ended);
             }
             let has_unsent = self.shared.desk.lock().has_unsent(self.asks_max);
-            let sendable = self.leaving.is_none() && (has_unsent || self.tells_asked());
+            let sendable = self.leaving.is_none()
+                && (has_unsent || self.tells_asked() || self.shared.decisions.lock().is_some());
             let closing = self.shared.closing.clone();
             let closes = closing.is_cancelled();
             let patience_ends = self.patience_ends();
@@ -287,6 +288,9 @@ impl Link<'_> {
     }
 
     fn next_message(&mut self) -> Option<proto::LeaseRequest> {
+        if let Some(decisions) = self.shared.decisions.lock().take() {
+            return Some(LeaseRequest::Decisions(decisions).into());
+        }
         if self.tells_asked() {
             self.told = Instant::now();
             let asked = self.shared.asked.take().into_iter().map(told);

@@ -20,7 +20,13 @@ fn rule(name: &str, steps: &[(u32, u32)]) -> RuleTraffic {
 
 fn said(rules: Vec<RuleTraffic>) -> FiguresReply {
     let flow = LeaseFlow { granted: 5, far_messages: 1, ..LeaseFlow::default() };
-    FiguresReply { rules_version: RulesVersion(1), flow, rules, more_rules: false }
+    FiguresReply {
+        rules_version: RulesVersion(1),
+        flow,
+        rules,
+        more_rules: false,
+        verdicts: Verdicts::default(),
+    }
 }
 
 fn other(node: u64, name: &str, said: Option<FiguresReply>) -> MemberFigures {

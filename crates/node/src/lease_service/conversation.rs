@@ -230,6 +230,11 @@ impl<O: Owners, L: Lender> Talk<O, L> {
                 self.note_asked(keys);
                 Ok(())
             }
+            LeaseRequest::Decisions(mut report) => {
+                report.rules.retain(|((domain, _), _)| self.bound.has(domain));
+                self.shared.meters.decisions.lock().add(report);
+                Ok(())
+            }
             LeaseRequest::Later => Ok(()),
         }
     }

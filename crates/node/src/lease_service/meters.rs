@@ -2,6 +2,8 @@
 
 use std::sync::atomic::AtomicI64;
 
+use leasehold_service::decisions::Reported;
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -27,6 +29,8 @@ pub(crate) struct LeaseMeters {
     pub(crate) sync_units: Counter,
     /// Asks that nobody could answer, or that came when too much was going on.
     pub(crate) unanswered: Counter,
+    /// What sidecars have decided. Not on the metrics page.
+    pub(crate) decisions: Mutex<Reported>,
 }
 
 impl LeaseMeters {
@@ -41,6 +45,7 @@ impl LeaseMeters {
         };
         Self {
             streams,
+            decisions: Mutex::default(),
             refused: counter("leasehold_edge_streams_refused", "Streams refused for want of a place"),
             malformed: counter(
                 "leasehold_edge_streams_malformed",

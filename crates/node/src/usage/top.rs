@@ -1,6 +1,6 @@
 //! The keys that all nodes together were asked for most often, from what each says of itself.
 //!
-//! Invariant: as of one node, a count is never too low, and too high by its error at most: of a key that a node doesn't list
+//! Invariant: as of one node, and sampling aside, a count is too high by its error at most: of a key that a node doesn't list
 //! it may have been asked as often as it says of the rule's unlisted keys, or as of the last one that it had room to list.
 
 use std::cmp::Reverse;

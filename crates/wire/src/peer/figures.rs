@@ -5,6 +5,7 @@ use leasehold_model::RulesVersion;
 use prost::Message as _;
 
 use super::PeerError;
+use crate::lease::Verdicts;
 use crate::proto::leasehold::peer::v1 as proto;
 
 /// Asks what the receiver counts.
@@ -25,6 +26,8 @@ pub struct FiguresReply {
     pub rules: Vec<RuleTraffic>,
     /// Whether there are more.
     pub more_rules: bool,
+    /// Requests decided by the node and by the sidecars connected to it, since it started.
+    pub verdicts: Verdicts,
 }
 
 /// What a node, or several together, hold of counters that others lead, and what they lend of it: counts since they started.
@@ -127,6 +130,9 @@ impl FiguresReply {
             flow: Some(flow_to_proto(self.flow)),
             rules: self.rules.into_iter().map(rule_to_proto).collect(),
             more_rules: self.more_rules,
+            allowed: self.verdicts.allowed,
+            over_limit: self.verdicts.over_limit,
+            unavailable: self.verdicts.unavailable,
         };
         reply.encode_to_vec().into()
     }
@@ -142,6 +148,11 @@ impl FiguresReply {
             flow: proto.flow.map(flow_from_proto).unwrap_or_default(),
             rules: proto.rules.into_iter().map(rule_from_proto).collect(),
             more_rules: proto.more_rules,
+            verdicts: Verdicts {
+                allowed: proto.allowed,
+                over_limit: proto.over_limit,
+                unavailable: proto.unavailable,
+            },
         })
     }
 }

@@ -8,6 +8,8 @@ mod survival;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use leasehold_wire::proto::leasehold::v1 as pb;
 use leasehold_wire::proto::leasehold::v1::admin_client::AdminClient;
 use serde::Deserialize;
@@ -73,6 +75,8 @@ pub(in crate::commands) struct Overview {
     pub(in crate::commands) over_limit: u64,
     pub(in crate::commands) unavailable: u64,
     pub(in crate::commands) nodes: Vec<Glance>,
+    /// By node, its sidecars included. Only the counts by verdict are set.
+    pub(in crate::commands) decisions: BTreeMap<String, Overview>,
 }
 
 /// One node, as another finds it.

@@ -16,7 +16,7 @@ const HISTORY: usize = 200;
 pub(super) struct Look {
     pub(super) taken: Instant,
     pub(super) told: Told,
-    /// By the address that was asked. `None`: it didn't answer.
+    /// By node. `None`: it didn't answer.
     pub(super) decided: Vec<(String, Option<Overview>)>,
     /// Or why they are not told.
     pub(super) keys: Result<pb::TopKeysResponse, String>,
@@ -65,7 +65,7 @@ pub(super) struct Model {
     pub(super) reasons: Vec<Reason>,
     /// All nodes that were asked together. `None` before the second look.
     pub(super) rates: Option<Rates>,
-    /// By the address that was asked.
+    /// By node.
     pub(super) by_node: Vec<(String, Option<Rates>)>,
     /// Decisions a second, oldest first.
     pub(super) history: VecDeque<u64>,

@@ -1,5 +1,6 @@
 //! Asks, again and again, on a thread of its own: a server that is slow holds up no key.
 
+use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::model::{Look, Update};
 use crate::bench::clock::now;
-use crate::commands::cluster::health;
+use crate::commands::cluster::health::{self, Overview};
 use crate::commands::events;
 use crate::failure::Failure;
 use crate::output;
@@ -86,10 +87,10 @@ async fn look(servers: &[AdminServer], wanted: Wanted) -> Result<Look, Failure> 
     let (first, others) = servers.split_first().expect("there is the one that was named");
     let remote = first.connect().await?;
     let told = health::ask(&remote).await?;
-    let mut decided = vec![(first.named().to_owned(), Some(told.overview.clone()))];
+    let mut decided: BTreeMap<_, _> = counts(first, Some(told.overview.clone())).into_iter().collect();
     for other in others {
         let overview = async { health::overview(&other.connect().await?).await };
-        decided.push((other.named().to_owned(), overview.await.ok()));
+        decided.extend(counts(other, overview.await.ok()));
     }
     let mut client = AdminClient::new(remote.channel.clone());
     let keys = pb::TopKeysRequest { limit: KEYS, show_values: wanted.show_values, ..Default::default() };
@@ -99,10 +100,21 @@ async fn look(servers: &[AdminServer], wanted: Wanted) -> Result<Look, Failure> 
     Ok(Look {
         taken: now(),
         told,
-        decided,
+        decided: decided.into_iter().collect(),
         keys: keys.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned()),
         leases: leases.ok().and_then(|leases| leases.into_inner().totals),
         // An older server has none.
         events: events::latest(&remote, EVENTS).await.map(|feed| feed.events).unwrap_or_default(),
     })
+}
+
+/// The decision counts that a server reports, by node name. A process without one goes by its address.
+fn counts(server: &AdminServer, overview: Option<Overview>) -> Vec<(String, Option<Overview>)> {
+    let named = |name: String| if name.is_empty() { server.named().to_owned() } else { name };
+    match overview {
+        Some(Overview { decisions, .. }) if !decisions.is_empty() => {
+            decisions.into_iter().map(|(name, counts)| (named(name), Some(counts))).collect()
+        }
+        own => vec![(server.named().to_owned(), own)],
+    }
 }

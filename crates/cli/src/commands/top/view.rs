@@ -135,7 +135,10 @@ fn decisions(model: &Model) -> Vec<String> {
             .iter()
             .map(|(_, rates)| rates.map_or_else(|| "?".to_owned(), |rates| count(rates.total())))
             .collect();
-        let _ = write!(first, "  ({} by node)", nodes.join(" + "));
+        let by_node = format!("  ({} by node)", nodes.join(" + "));
+        if first.len() + by_node.len() <= crate::output::COLUMNS {
+            first.push_str(&by_node);
+        }
     }
     vec![first, model.last.as_ref().map_or_else(String::new, held)]
 }

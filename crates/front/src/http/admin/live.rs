@@ -157,7 +157,7 @@ impl Panel {
     /// What its route answers.
     async fn json<D: Admin>(self, admin: &D) -> Value {
         let told = match self {
-            Self::Overview => Ok(panels::overview_json(&admin.overview().await)),
+            Self::Overview => Ok(panels::overview_of(admin).await),
             Self::Cluster => admin.cluster(false).await.map(|status| cluster::status_json(&status)),
             Self::Traffic => Ok(panels::traffic_json(&admin.traffic(TRAFFIC_DEFAULT, false).await)),
             Self::Regions => admin.regions().await.map(|status| panels::regions_json(&status)),

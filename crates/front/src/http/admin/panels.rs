@@ -36,7 +36,7 @@
 //! ```
 //!
 //! of all nodes, or with `this_node=true` of the one that answers. Steps are oldest first, up to the last whole one; all
-//! other counts are since each node started. What edges decide by themselves they tell at their own ports.
+//! other counts are since each node started. A node's counts include those of the sidecars connected to it.
 //!
 //! `GET /v1/regions` answers what the nodes of each region hold of counters that others lead, and what they lend of it:
 //!
@@ -90,7 +90,15 @@ struct TrafficQuery {
 }
 
 async fn overview<D: Admin>(State(admin): State<Arc<D>>) -> Response {
-    json(&overview_json(&admin.overview().await))
+    json(&overview_of(&*admin).await)
+}
+
+pub(super) async fn overview_of(admin: &impl Admin) -> Value {
+    let mut overview = overview_json(&admin.overview().await);
+    for (node, counts) in admin.decisions().await {
+        overview["decisions"][node] = json!({ "allowed": counts.allowed, "over_limit": counts.over_limit, "unavailable": counts.unavailable });
+    }
+    overview
 }
 
 async fn traffic<D: Admin>(
@@ -107,7 +115,7 @@ async fn regions<D: Admin>(State(admin): State<Arc<D>>) -> Result<Response, Prob
     Ok(json(&regions_json(&admin.regions().await?)))
 }
 
-pub(super) fn overview_json(overview: &Overview) -> Value {
+fn overview_json(overview: &Overview) -> Value {
     let Status { version, readiness, uptime, keys, allowed, over_limit, unavailable, degraded, .. } =
         &overview.status;
     let (ready, reason) = match readiness {

@@ -13,7 +13,7 @@ export function showKeys({ keys }) {
       { text: `${key.domain} / ${key.rule}`, kind: "name" },
       { text: shortKey(key.key), kind: "key", title: key.key },
       { text: `≈ ${count(key.requests)}` },
-      { text: count(key.error) },
+      { text: `± ${count(key.error)}` },
       { text: count(key.refused) },
     ],
   }));

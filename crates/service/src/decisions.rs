@@ -1,0 +1,91 @@
+//! Carries a sidecar's decision counts to its node, for the status page and `leasehold top`.
+//!
+//! Invariant: reports are increments, so a decision is counted at most once, whichever nodes a sidecar connects to. They
+//! stay out of the node's metrics, because Prometheus scrapes sidecars too.
+
+use std::collections::BTreeMap;
+
+use leasehold_wire::lease::{ASKS_MAX, Decisions, RuleCounts, Verdicts};
+
+use crate::metrics::{RuleTally, Totals};
+use crate::traffic::RULES_KEPT;
+
+/// Bytes of a domain and a rule name together. Longer ones are not reported, so a full report fits a message.
+const NAME_BYTES_MAX: usize = 512;
+
+/// The sum of all reports: those that a sidecar has sent, or those that a node has received.
+#[derive(Debug, Default)]
+pub struct Reported {
+    verdicts: Verdicts,
+    rules: BTreeMap<(String, String), RuleCounts>,
+}
+
+impl Reported {
+    /// On a sidecar: the report of what its counters have gained, if anything.
+    pub fn next_report(
+        &mut self,
+        totals: Totals,
+        tallies: impl FnOnce() -> Vec<RuleTally>,
+    ) -> Option<Decisions> {
+        // A counter that fell belongs to a rule that was removed and added again.
+        let gain = |now: u64, before: u64| now.checked_sub(before).unwrap_or(now);
+        let verdicts = verdicts_of(totals).zip(self.verdicts, gain);
+        if verdicts == Verdicts::default() {
+            return None;
+        }
+        self.verdicts = verdicts_of(totals);
+        let (sent, mut rules) = (std::mem::take(&mut self.rules), Vec::new());
+        for RuleTally { domain, rule, allowed, denied, degraded, .. } in
+            tallies().into_iter().take(RULES_KEPT)
+        {
+            let (name, now) = ((domain, rule), RuleCounts { allowed, denied, degraded });
+            let mut reported = sent.get(&name).copied().unwrap_or_default();
+            if now != reported && rules.len() < ASKS_MAX && is_short(&name) {
+                rules.push((name.clone(), now.zip(reported, gain)));
+                reported = now;
+            }
+            self.rules.insert(name, reported);
+        }
+        Some(Decisions { verdicts, rules })
+    }
+
+    /// On a node: adds a report. Beyond the bounds on names, only its verdicts count.
+    pub fn add(&mut self, report: Decisions) {
+        self.verdicts = self.verdicts.zip(report.verdicts, u64::saturating_add);
+        for (name, counts) in report.rules {
+            let has_room = self.rules.len() < 2 * RULES_KEPT && is_short(&name);
+            if has_room || self.rules.contains_key(&name) {
+                let sum = self.rules.entry(name).or_default();
+                *sum = sum.zip(counts, u64::saturating_add);
+            }
+        }
+    }
+
+    /// On a node: its own totals plus the reported ones.
+    #[must_use]
+    pub fn verdicts_with(&self, own: Totals) -> Verdicts {
+        self.verdicts.zip(verdicts_of(own), u64::saturating_add)
+    }
+
+    /// On a node: its own tallies plus the reported ones. Other rules are forgotten.
+    pub fn added_to(&mut self, mut own: Vec<RuleTally>) -> Vec<RuleTally> {
+        let received = std::mem::take(&mut self.rules);
+        for tally in own.iter_mut().take(RULES_KEPT) {
+            let name = (tally.domain.clone(), tally.rule.clone());
+            let counts = received.get(&name).copied().unwrap_or_default();
+            tally.allowed = tally.allowed.saturating_add(counts.allowed);
+            tally.denied = tally.denied.saturating_add(counts.denied);
+            tally.degraded = tally.degraded.saturating_add(counts.degraded);
+            self.rules.insert(name, counts);
+        }
+        own
+    }
+}
+
+fn is_short((domain, rule): &(String, String)) -> bool {
+    domain.len() + rule.len() <= NAME_BYTES_MAX
+}
+
+const fn verdicts_of(Totals { allowed, over_limit, unavailable }: Totals) -> Verdicts {
+    Verdicts { allowed, over_limit, unavailable }
+}
