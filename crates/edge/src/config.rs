@@ -17,6 +17,8 @@ use leasehold_service::config::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use fields::parse_upstream;
+
 /// The default configuration, every field with its comment. Reading it gives `Config::default()`.
 pub const DEFAULT_CONFIG_YAML: &str = include_str!("config/default.yaml");
 

@@ -1,6 +1,7 @@
 //! From a configuration to the parts of a node. Nothing is served yet.
 
 pub(crate) mod cluster;
+pub(crate) mod durable;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

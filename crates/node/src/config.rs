@@ -56,6 +56,9 @@ pub struct Config {
     pub drain_seconds: u64,
     /// File with the secret that keys counter names. `None`: random at each start. In a cluster it is the cluster's own.
     pub key_secret_file: Option<PathBuf>,
+    /// The directory in which a standalone node stores its counters. `None`: a restart resets them.
+    #[serde(deserialize_with = "fields::optional_directory")]
+    pub data: Option<PathBuf>,
     /// The cluster that this node is a part of. `None`: it runs alone.
     pub cluster: Option<ClusterConfig>,
 }
@@ -118,16 +121,16 @@ impl Config {
     /// This, with what differs from machine to machine when the file is the same on all: the node's name and directory.
     ///
     /// # Errors
-    /// There is no cluster, or the name is none.
+    /// The name is invalid, or is given to a standalone node.
     pub fn on_this_machine(mut self, node: Option<String>, data: Option<PathBuf>) -> Result<Self, String> {
-        if node.is_none() && data.is_none() {
-            return Ok(self);
-        }
         let Some(cluster) = &mut self.cluster else {
-            return Err(
-                "the configuration has no section `cluster:`, and a node that runs alone has neither"
-                    .to_owned(),
-            );
+            return match node {
+                None => Ok(Self { data: data.or(self.data), ..self }),
+                Some(_) => {
+                    Err("the configuration has no section `cluster:`, and a standalone node has no name"
+                        .to_owned())
+                }
+            };
         };
         node.as_deref().map_or(Ok(()), check_node_name)?;
         cluster.node = node.or(cluster.node.take());
@@ -174,6 +177,7 @@ impl Default for Config {
             traces: TracesConfig::default(),
             drain_seconds: 10,
             key_secret_file: None,
+            data: None,
             cluster: None,
         }
     }

@@ -24,7 +24,7 @@ use crate::core::Core;
 use crate::lease_service::{Broker, Greeter, LeaseService, Lender, NoLender, Owners};
 use crate::membership::Membership;
 use crate::observe::Observer;
-use crate::rules::{self, Keeper, Watch};
+use crate::rules::{self, FileRules, Keeper, Watch};
 use crate::{clock, usage};
 
 /// How often time moves on when nothing is asked, so that counters that equal fresh ones are dropped.
@@ -49,6 +49,8 @@ const LEAVE_AFTER: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Node {
     keeper: Keeper,
+    /// The stored counters of a standalone node with `data:`.
+    store: Option<Cluster>,
     gate: Arc<Gate>,
     events: Arc<EventLog>,
     /// What is held of counters that others lead.
@@ -94,16 +96,47 @@ impl Node {
 
     async fn start_alone(config: Config) -> Result<Self, StartError> {
         let (config, security) = read(config, boot::security).await?;
-        let (config, (core, rules)) = read(config, boot::core).await?;
+        let Some(data) = config.data.clone() else {
+            let (config, (core, rules)) = read(config, boot::core).await?;
+            let core = Arc::new(core);
+            tracing::warn!(
+                target: "leasehold_node::durability",
+                "counters are in memory only, so a restart resets every quota; set `data: DIR` to keep them"
+            );
+            let node = Self::serve_alone(config, security, Arc::clone(&core), rules).await?;
+            node.background.spawn(sweep(core, node.stop.clone()));
+            return Ok(node);
+        };
+        let (store, secret) =
+            Box::pin(boot::durable::open(&config, &data, security.credentials.clone())).await?;
+        let counters = store.clone();
+        let started = async {
+            let assemble = move |config: &Config| boot::durable::core(config, &data, counters, secret);
+            let (config, (core, rules)) = read(config, assemble).await?;
+            Self::serve_alone(config, security, Arc::new(core), rules).await
+        };
+        match Box::pin(started).await {
+            Ok(node) => Ok(Self { store: Some(store), ..node }),
+            Err(error) => {
+                store.shutdown().await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn serve_alone<A: NodeAuthority + Owners>(
+        config: Config,
+        security: Security,
+        core: Arc<Core<A>>,
+        rules: Arc<FileRules>,
+    ) -> Result<Self, StartError> {
         let watch = Watch::new(Arc::clone(&rules));
         let ports = Ports::bind(&config).await?;
-        let core = Arc::new(core);
         // Connections that wait in the ports' queues already are answered by a node that says it is ready.
         core.gate.set(Readiness::Ready);
         let node = Self::serve(&config, ports, &core, &security, (boot::greeter(&config), NoLender));
         node.background.spawn(watch.run(node.stop.clone()));
         node.background.spawn(Observer::new(&core).run(node.stop.clone()));
-        node.background.spawn(sweep(core, node.stop.clone()));
         let version = rules.in_force().version();
         let (clients, admin) = (node.clients.addr, node.admin.addr);
         tracing::info!(%clients, %admin, rules = %rules.source(), %version, "serving");
@@ -196,6 +229,7 @@ impl Node {
             keeper: core.keeper.clone(),
             gate: Arc::clone(&core.gate),
             events: Arc::clone(&core.events),
+            store: None,
             leases: None,
             draining,
             clients,
@@ -220,11 +254,13 @@ impl Node {
     }
 
     fn readiness(&self) -> Readiness {
-        match (self.gate.get(), &self.keeper) {
-            (Readiness::Ready, Keeper::Cluster { cluster, .. }) => {
-                cluster.health().map_or_else(Readiness::NotReady, |()| Readiness::Ready)
-            }
-            (readiness, Keeper::Files(_) | Keeper::Cluster { .. }) => readiness,
+        let counters = match &self.keeper {
+            Keeper::Files(_) => self.store.as_ref(),
+            Keeper::Cluster { cluster, .. } => Some(cluster),
+        };
+        match (self.gate.get(), counters.map(Cluster::health)) {
+            (Readiness::Ready, Some(Err(why))) => Readiness::NotReady(why),
+            (readiness, _) => readiness,
         }
     }
 
@@ -314,7 +350,7 @@ impl Node {
         if timeout(BACKGROUND_WITHIN, self.background.wait()).await.is_err() {
             tracing::warn!("reading the rules takes long, and is left behind");
         }
-        if let Some(cluster) = cluster {
+        if let Some(cluster) = self.store.as_ref().or(cluster) {
             cluster.shutdown().await;
         }
         match clients {

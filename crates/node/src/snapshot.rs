@@ -16,7 +16,7 @@ use crate::config::Config;
 #[derive(Debug, thiserror::Error)]
 pub enum NotRestored {
     /// The configuration is of a node that runs alone.
-    #[error("the configuration has no section `cluster:`, and a node that runs alone keeps nothing")]
+    #[error("the configuration has no section `cluster:`, and snapshots are restored only into a cluster")]
     Alone,
     /// The configuration doesn't say who the node is.
     #[error("{0}")]

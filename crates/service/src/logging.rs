@@ -108,6 +108,7 @@ fn level(config: &LogConfig) -> Result<EnvFilter, LogError> {
 
 fn filter(level: &str) -> Result<EnvFilter, LogError> {
     let unknown = || LogError::Filter { level: level.to_owned() };
+    let level = &level.split(',').map(standard_level).collect::<Vec<_>>().join(",");
     // A lone word that is no level would be taken for a target's name and turn everything on for it.
     let is_level =
         |word: &str| !word.is_empty() && word.parse::<tracing_subscriber::filter::LevelFilter>().is_ok();
@@ -120,6 +121,17 @@ fn filter(level: &str) -> Result<EnvFilter, LogError> {
     // What is said later of the same target counts.
     let asked: Vec<_> = level.split(',').filter(|part| !part.trim().starts_with(STORE)).collect();
     EnvFilter::try_new(format!("{QUIET},{},{STORE}=info", asked.join(","))).map_err(|_| unknown())
+}
+
+/// One directive, with a level that other programs spell differently translated.
+fn standard_level(directive: &str) -> String {
+    let directive = directive.trim();
+    let (target, level) = directive.split_at(directive.rfind('=').map_or(0, |at| at + 1));
+    match &*level.to_ascii_lowercase() {
+        "warning" => format!("{target}warn"),
+        "err" | "critical" | "fatal" => format!("{target}error"),
+        _ => directive.to_owned(),
+    }
 }
 
 /// A panic ends its task, not the process: it must leave a line where the other lines are.
@@ -142,6 +154,7 @@ mod tests {
         assert!(level("debug,openraft=debug").contains("openraft=debug"));
         assert!(!level("debug,openraft=debug").contains("openraft=off"));
         assert_eq!(level("off"), "off");
+        assert_eq!(level("WARNING, openraft=fatal"), level("warn,openraft=error"));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use anyhow::anyhow;
 use leasehold_limit::rules::RuleBook;
 use leasehold_limit::rules::rate::describe;
 use leasehold_node::{Config, DevOptions, Node};
+use leasehold_service::config::fields::parse_listen;
 
 use super::node::serve;
 use crate::failure::{Failure, Outcome};
@@ -45,10 +46,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Where to serve clients: HTTP, gRPC and Envoy. Port 0 takes any free one.
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7600")]
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen, default_value = "127.0.0.1:7600")]
     http: SocketAddr,
     /// Where to serve operators: metrics, status and rules.
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7602")]
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen, default_value = "127.0.0.1:7602")]
     admin: SocketAddr,
     /// Log more: -v what an operator wants in a timeline, -vv details, -vvv every request.
     #[arg(short, long, action = clap::ArgAction::Count)]
@@ -67,7 +68,7 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
         // That gossip is as good as open is as it should be here.
         0 if is_cluster => "warn,leasehold_node::boot=error",
         // What became of an edited rule file belongs into the terminal it is watched from.
-        0 => "warn,leasehold_node::rules=info",
+        0 => "warn,leasehold_node::rules=info,leasehold_node::durability=off",
         1 => "info",
         2 => "debug",
         3.. => "trace",
@@ -76,8 +77,11 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
         return cluster::run(args, regions.as_ref(), level);
     }
     if args.data.is_some() {
-        let failure = Failure::usage(anyhow!("--data: a single node keeps nothing"));
-        return Err(failure.next("add --nodes 3"));
+        let failure =
+            Failure::usage(anyhow!("--data: a single development node keeps its counters in memory"));
+        return Err(
+            failure.next("add --nodes 3, or run `leasehold node` with `data: DIR` in its configuration")
+        );
     }
     let mut config = Config::dev(DevOptions {
         rules: args.rules.clone(),
@@ -97,7 +101,8 @@ fn banner(node: &Node) -> String {
         "leasehold {version} is ready\n\n\
          \x20 clients    http://{clients}   HTTP, gRPC, Envoy RLS\n\
          \x20 operators  http://{admin}   /metrics, /v1/status\n\
-         \x20 rules      {source}\n\n\
+         \x20 rules      {source}\n\
+         \x20 counters   in memory: a restart resets them\n\n\
          {rules}\n\
          Try it:\n\n{curl}\n\n\
          Ctrl-C ends it.\n",

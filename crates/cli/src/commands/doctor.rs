@@ -117,6 +117,9 @@ fn examine(read: &Read, patience: Duration, findings: &mut Findings) -> Result<(
     machine::descriptors(read, findings);
     if let Read::Node(node) = read {
         files::rules(node, findings);
+        if let Some(path) = &node.data {
+            data::directory(path, findings);
+        }
         if let Some(cluster) = &node.cluster {
             files::gossip_key(cluster, findings);
             data::directory(&cluster.data, findings);

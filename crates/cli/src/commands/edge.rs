@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
-use leasehold_client::stream::Address;
-use leasehold_edge::config::Flags;
+use leasehold_edge::config::{Flags, parse_upstream};
 use leasehold_edge::{Config, DEFAULT_CONFIG_YAML, Edge, StartError};
+use leasehold_service::config::fields::parse_listen;
 use leasehold_service::files::{CONFIG_BYTES_MAX, read_text};
 use leasehold_service::traces::Origin;
 use leasehold_service::{descriptors, logging};
@@ -26,20 +26,20 @@ pub(crate) struct Args {
     /// The configuration, as YAML. Without one the defaults hold, and what the other flags say.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// A node to lease from, where its clients are served; repeat it for others of its cluster.
-    #[arg(long, value_name = "https://HOST:PORT|http://HOST:PORT|unix:/PATH")]
-    upstream: Vec<Address>,
+    /// A node's client address. Repeat it for more nodes. Without a scheme, TLS is used if there are certificates.
+    #[arg(long, value_name = "HOST:PORT|URL|unix:/PATH")]
+    upstream: Vec<String>,
     /// The region that this edge is in: of the nodes those of it are leased from, others only while none of them answers.
     #[arg(long, value_name = "NAME")]
     region: Option<String>,
     /// Where to serve clients: HTTP, gRPC and Envoy. Port 0 takes any free one.
-    #[arg(long, value_name = "ADDR")]
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     http: Option<SocketAddr>,
     /// A socket file to serve clients on, instead of a port or, with --http, beside it.
     #[arg(long, value_name = "PATH")]
     unix: Option<PathBuf>,
     /// Where to serve operators: metrics, status and readiness.
-    #[arg(long, value_name = "ADDR")]
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     admin: Option<SocketAddr>,
     /// What the nodes' operators see of this edge.
     #[arg(long, value_name = "NAME")]
@@ -52,6 +52,9 @@ pub(crate) struct Args {
     rules: Vec<PathBuf>,
     #[command(flatten)]
     certificates: OwnCertificates,
+    /// Serve loopback listeners without TLS, even with certificates. Other listeners and upstreams are not affected.
+    #[arg(long)]
+    plaintext: bool,
     /// Check the configuration, say so, and exit.
     #[arg(long)]
     check_config: bool,
@@ -67,20 +70,29 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
         return Ok(Outcome::Done);
     }
     let config = args.config.as_deref().map_or_else(|| Ok(Config::default()), read_config)?;
+    let tls = args.certificates.tls()?;
+    let upstreams =
+        args.upstream.iter().map(|text| parse_upstream(text, tls.is_some() || config.tls.is_some()));
+    let upstreams =
+        upstreams.collect::<Result<_, _>>().map_err(|why| Failure::usage(anyhow!("--upstream: {why}")))?;
     let mut config = config
         .with(Flags {
-            upstreams: args.upstream.clone(),
+            upstreams,
             region: args.region.clone(),
             name: args.name.clone(),
             http: args.http,
             unix: args.unix.clone(),
             admin: args.admin,
-            tls: args.certificates.tls()?,
+            tls,
         })
         .map_err(|message| Failure::usage(anyhow!(message)))?;
     config.rules.cache = args.rules_cache.clone().or(config.rules.cache);
     if !args.rules.is_empty() {
         config.rules.files.clone_from(&args.rules);
+    }
+    if args.plaintext {
+        config.clients.plaintext |= config.clients.listen.is_some_and(|listen| listen.ip().is_loopback());
+        config.admin.plaintext |= config.admin.listen.ip().is_loopback();
     }
     if args.check_config {
         output::line(super::CONFIG_IS_RIGHT);

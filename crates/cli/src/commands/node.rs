@@ -30,7 +30,7 @@ pub(crate) struct Args {
     /// What this node is called in its cluster, instead of what the file or the machine's host name says.
     #[arg(long, value_name = "NAME", requires = "config")]
     node: Option<String>,
-    /// The directory of everything that this node of a cluster keeps, instead of the file's.
+    /// The data directory. Overrides `data` or `cluster.data`.
     #[arg(long, value_name = "DIR", requires = "config")]
     data: Option<PathBuf>,
 }

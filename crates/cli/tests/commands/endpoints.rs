@@ -14,7 +14,7 @@ const DOCUMENT: &str = include_str!("../../../front/ADMIN.md");
 const WITHOUT: [&str; 3] = ["GET /v1/live", "GET /v1/events/stream", "GET /v1/rules/DOMAIN"];
 
 /// The JSON that is answered.
-fn asked(admin: &str, method: &str, path: &str, body: &str) -> Value {
+pub(super) fn asked(admin: &str, method: &str, path: &str, body: &str) -> Value {
     let address = admin.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).unwrap();
     // By HTTP/1.0, so that the answer comes in one piece and ends with the connection.

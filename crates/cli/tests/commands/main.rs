@@ -2,9 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a helper of a test fails as the test does")]
 
+mod configuration;
 mod endpoints;
 mod operate;
+mod processes;
 mod replay;
+mod schemas;
 mod shapes;
 
 use std::io::{BufRead, BufReader, Read};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use leasehold_client::stream::Address;
 use leasehold_lease::{LIFETIME_MAX, LIFETIME_MIN};
-use leasehold_service::config::fields::within;
+use leasehold_service::config::fields::{millis, parse_listen};
 use serde::de::{Deserialize, Deserializer, Error};
 use serde::ser::{Serialize, Serializer};
 
@@ -30,13 +30,20 @@ struct Upstream(Address);
 impl<'de> Deserialize<'de> for Upstream {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        text.parse().map(Self).map_err(|_| {
-            D::Error::custom(format!(
-                "{text:?} is no node's address; write https://HOST:PORT, http://HOST:PORT or unix:/PATH, as \
-                 the node's clients reach it"
-            ))
-        })
+        // The scheme of a bare address is settled once `tls` has been read.
+        parse_upstream(&text, false).map(Self).map_err(D::Error::custom)
     }
+}
+
+/// A node's address. A bare `HOST:PORT` uses TLS if the sidecar has certificates.
+///
+/// # Errors
+/// What is wrong and what to write instead.
+pub fn parse_upstream(text: &str, has_certificates: bool) -> Result<Address, String> {
+    let scheme = if has_certificates { "https" } else { "http" };
+    text.parse().or_else(|_| format!("{scheme}://{text}").parse()).map_err(|_| {
+        format!("{text:?} is not a node's address; write HOST:PORT, https://HOST:PORT, http://HOST:PORT or unix:/PATH")
+    })
 }
 
 pub(super) fn upstreams<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Address>, D::Error> {
@@ -84,7 +91,7 @@ pub(super) fn socket_addr<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<SocketAddr>, D::Error> {
     let Some(text) = Option::<String>::deserialize(deserializer)? else { return Ok(None) };
-    text.parse().map(Some).map_err(|_| {
+    parse_listen(&text).map(Some).map_err(|_| {
         D::Error::custom(format!(
             "{text:?} is not an address with a port; write for example 127.0.0.1:7680, or null for no port"
         ))
@@ -130,13 +137,13 @@ impl Serialize for Mode {
 }
 
 pub(super) fn patience_ms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    within(deserializer, 1, PATIENCE_MS_MAX)
+    millis(deserializer, 1, PATIENCE_MS_MAX)
 }
 
 pub(super) fn horizon_ms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    within(deserializer, 1, HORIZON_MS_MAX)
+    millis(deserializer, 1, HORIZON_MS_MAX)
 }
 
 pub(super) fn lifetime_ms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    within(deserializer, LIFETIME_MIN.millis_ceil(), LIFETIME_MAX.millis_ceil())
+    millis(deserializer, LIFETIME_MIN.millis_ceil(), LIFETIME_MAX.millis_ceil())
 }

@@ -1,14 +1,22 @@
 //! From YAML text to a checked configuration, or to the mistake with its place and its fix.
 
 use leasehold_service::config::ConfigError;
-use leasehold_service::config::read::{DoorPlace, Location, Mistake, check_door, parse, places, same};
+use leasehold_service::config::read::{
+    DoorPlace, Location, Mistake, check_door, expand, parse, places, same,
+};
 use serde::Deserialize;
 
-use super::Config;
+use super::{Config, parse_upstream};
 
 pub(super) fn config(file: &str, text: &str) -> Result<Config, ConfigError> {
-    let config = parse(file, text, "upstreams: [http://127.0.0.1:7600]")?;
+    let text = &expand(file, text)?;
+    let mut config: Config = parse(file, text, "upstreams: [http://127.0.0.1:7600]")?;
     let places: Places = places(text);
+    for (address, written) in config.upstreams.iter_mut().zip(&places.upstreams) {
+        if let Ok(settled) = parse_upstream(written, config.tls.is_some()) {
+            *address = settled;
+        }
+    }
     let (clients, admin) = (listen(places.clients), listen(places.admin));
     check(&config, clients, admin).map_err(|mistake| mistake.in_file(file))?;
     Ok(config)
@@ -54,6 +62,7 @@ fn check(config: &Config, clients: Option<Location>, admin: Option<Location>) ->
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Places {
+    upstreams: Vec<String>,
     clients: Option<DoorPlace>,
     admin: Option<DoorPlace>,
 }

@@ -22,8 +22,8 @@ fn an_edge_leases_from_somebody() {
         ":1:12: upstreams: no node to lease from; write for example [http://127.0.0.1:7600]",
     );
     check(
-        "upstreams:\n  - http://a:1\n  - a:1\n",
-        ":3:5: upstreams[1]: \"a:1\" is no node's address; write https://HOST:PORT, http://HOST:PORT or unix:/PATH, as the node's clients reach it",
+        "upstreams:\n  - http://a:1\n  - a\n",
+        ":3:5: upstreams[1]: \"a\" is not a node's address; write HOST:PORT, https://HOST:PORT, http://HOST:PORT or unix:/PATH",
     );
 }
 

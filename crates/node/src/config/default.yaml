@@ -88,8 +88,7 @@ intake:
   request_timeout_ms: 10000
 
 # What the counters may grow to. Nothing that is held is dropped to make room: at a bound the newcomer is refused and
-# its rule's on_unavailable stands in. Counters of a node that runs alone don't outlive the process. In a cluster each
-# shard may hold this much.
+# its rule's on_unavailable stands in. In a cluster each shard may hold this much.
 counters:
   keys_per_domain_max: 1000000
   keys_max: 10000000
@@ -117,9 +116,13 @@ traces:
 # At SIGTERM: not ready first, then no new connections, then what is in flight may take this long to finish.
 drain_seconds: 10
 
-# A file with 32 hexadecimal digits (openssl rand -hex 16) that key the counters' names. null: random at each start,
-# which one node is well served with, since its counters don't outlive the process either. A cluster has its own.
+# A file with 32 hexadecimal digits (openssl rand -hex 16) that key the counters' hashes. null: a random secret, which is
+# stored with `data`. A cluster has its own.
 key_secret_file: null
+
+# The directory in which a standalone node stores its counters, such as /var/lib/leasehold. Each charge is then on disk
+# before it is answered. null: counters are in memory only, and a restart resets every quota.
+data: null
 
 # Several nodes that keep the counters together, each counter on the disks of a majority of its replicas before an answer.
 # Without this section the node runs alone. It is the same on every node: what differs from machine to machine can be given

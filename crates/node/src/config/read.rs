@@ -1,13 +1,14 @@
 //! From YAML text to a checked configuration, or to the mistake with its place and its fix.
 
 use leasehold_service::config::read::{
-    DoorPlace, Location, Mistake, Placed, check_door, parse, place, places, same,
+    DoorPlace, Location, Mistake, Placed, check_door, expand, parse, place, places, same,
 };
 use serde::Deserialize;
 
 use super::{ClusterConfig, Config, ConfigError};
 
 pub(super) fn config(file: &str, text: &str) -> Result<Config, ConfigError> {
+    let text = &expand(file, text)?;
     let config = parse(file, text, "rules: rules.yaml")?;
     check(&config, &Places::find(text)).map_err(|mistake| mistake.in_file(file))?;
     Ok(config)
@@ -48,6 +49,14 @@ fn check_cluster(config: &Config, cluster: &ClusterConfig, places: &ClusterPlace
             message: "gossip between machines is sealed with a key that only the nodes have".to_owned(),
             fix: "make one by openssl rand -hex 32 > gossip.key, copy it to every node and name it here"
                 .to_owned(),
+        });
+    }
+    if config.data.is_some() {
+        return Err(Mistake {
+            field: "data",
+            place: None,
+            message: "it is for a standalone node".to_owned(),
+            fix: "remove it: a node of a cluster uses cluster.data".to_owned(),
         });
     }
     if config.key_secret_file.is_some() {

@@ -111,7 +111,10 @@ fn numbers_keep_their_ranges() {
         ":1:27: authorize.deny_status: 70000 refuses nothing; use 400 to 599",
     );
     check("authorize: { deny_status: no }\n", ":1:27: authorize.deny_status: not a whole number");
-    check("drain_seconds: soon\n", ":1:16: drain_seconds: not a whole number");
+    check(
+        "drain_seconds: soon\n",
+        ":1:16: drain_seconds: not a whole number of seconds; write a number, or a duration such as 30s or 2m",
+    );
 }
 
 #[test]

@@ -4,6 +4,8 @@
 //! SIGHUP, operator) holds `change` meanwhile, so that no change is lost and an operator's own write is not taken for
 //! somebody else's.
 
+mod versions;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,14 +20,14 @@ use super::source::{ReadError, RuleFile, Source};
 use super::{Active, RulesInForce, store};
 use crate::authority::Line;
 use crate::metrics::Metrics;
+use versions::Versions;
 
 /// The rules of a node that runs alone, and how they change.
 #[derive(Debug)]
 pub(crate) struct FileRules {
     in_force: Arc<RulesInForce>,
     source: Source,
-    /// Tells since when a rule set is in force. `None`: each always was.
-    line: Option<Line>,
+    versions: Versions,
     /// Held by whoever changes rules.
     change: Mutex<Known>,
 }
@@ -68,17 +70,32 @@ impl FileRules {
         metrics: Arc<Metrics>,
         fallback_domain: Option<String>,
     ) -> Result<Self, LoadError> {
+        Self::resume(source, secret, metrics, fallback_domain, None)
+    }
+
+    /// Like [`Self::load`], continuing the versions that a data directory has seen.
+    pub(crate) fn resume(
+        source: Source,
+        secret: KeySecret,
+        metrics: Arc<Metrics>,
+        fallback_domain: Option<String>,
+        data: Option<&Path>,
+    ) -> Result<Self, LoadError> {
+        let versions =
+            data.map_or(Ok(Versions::InMemory(None)), Versions::stored_in).map_err(LoadError::Read)?;
         let files = source.read().map_err(LoadError::Read)?;
         let in_force = RulesInForce::unknown(source.to_string(), secret, metrics, fallback_domain);
-        let (first, homes) = build(&in_force, &files, RulesVersion(1)).map_err(LoadError::Mistakes)?;
+        let (mut first, homes) = build(&in_force, &files, versions.first()).map_err(LoadError::Mistakes)?;
+        versions.reserve(versions.first()).map_err(LoadError::Mistakes)?;
+        Arc::make_mut(&mut first.book).since = versions.now();
         in_force.begin(first);
         let known = Known { seen: Some(files.clone()), accepted: files, homes };
-        Ok(Self { in_force: Arc::new(in_force), source, line: None, change: Mutex::new(known) })
+        Ok(Self { in_force: Arc::new(in_force), source, versions, change: Mutex::new(known) })
     }
 
     /// These, with later sets in force since what `line` says when they are swapped in.
     pub(crate) fn since_by(self, line: Line) -> Self {
-        Self { line: Some(line), ..self }
+        Self { versions: Versions::InMemory(Some(line)), ..self }
     }
 
     /// The rules in force.
@@ -226,11 +243,13 @@ impl FileRules {
 
     fn build(&self, files: &[RuleFile]) -> Result<Built, Vec<RuleError>> {
         let version = RulesVersion(self.in_force.version().0.saturating_add(1));
-        build(&self.in_force, files, version)
+        let built = build(&self.in_force, files, version)?;
+        self.versions.reserve(version)?;
+        Ok(built)
     }
 
     fn accept(&self, mut next: Active) -> RulesVersion {
-        Arc::make_mut(&mut next.book).since = self.line.as_ref().map_or(Stamp::ZERO, Line::now);
+        Arc::make_mut(&mut next.book).since = self.versions.now();
         self.in_force.accept(next)
     }
 

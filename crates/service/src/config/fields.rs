@@ -1,11 +1,13 @@
 //! Values of single fields: from text to a checked value, with the fix in the message (after the semicolon).
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use ipnet::IpNet;
+use leasehold_limit::rules::rate::{RateError, parse_duration};
 use leasehold_limit::rules::{is_attribute_name, is_domain_name};
+use leasehold_model::Nanos;
 use serde::de::{Deserialize, Deserializer, Error};
 use serde::ser::Serializer;
 
@@ -29,12 +31,24 @@ const AUTHORIZE_HEADERS_MAX: usize = leasehold_front::bounds::ATTRIBUTES_MAX - A
 /// # Errors
 /// What is wrong and what to write instead.
 pub fn socket_addr<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    text.parse().map_err(|_| {
-        D::Error::custom(format!(
-            "{text:?} is not an address with a port; write for example 127.0.0.1:7600 or [::1]:7600"
-        ))
-    })
+    parse_listen(&String::deserialize(deserializer)?).map_err(D::Error::custom)
+}
+
+/// An address to listen on. `localhost` is 127.0.0.1; other names are not resolved.
+///
+/// # Errors
+/// What is wrong and what to write instead.
+pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
+    let (host, port) = text.rsplit_once(':').unwrap_or(("", text));
+    match port.parse::<u16>() {
+        Ok(port) if host.eq_ignore_ascii_case("localhost") => Ok((Ipv4Addr::LOCALHOST, port).into()),
+        Ok(port) if host.is_empty() => Err(format!(
+            "{text:?} names no address; write 127.0.0.1:{port} for this machine only, or 0.0.0.0:{port} for all"
+        )),
+        Ok(_) | Err(_) => text.parse().map_err(|_| {
+            format!("{text:?} is not an address with a port; write for example 127.0.0.1:7600 or [::1]:7600")
+        }),
+    }
 }
 
 /// The path of a file.
@@ -92,7 +106,7 @@ pub fn v6_prefix<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::Er
 /// # Errors
 /// What is wrong and what to write instead.
 pub fn drain_seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    within(deserializer, 0, DRAIN_SECONDS_MAX)
+    seconds(deserializer, 0, DRAIN_SECONDS_MAX)
 }
 
 /// How long a request may take.
@@ -100,7 +114,7 @@ pub fn drain_seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, 
 /// # Errors
 /// What is wrong and what to write instead.
 pub fn request_timeout_ms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    within(deserializer, 1, REQUEST_TIMEOUT_MS_MAX)
+    millis(deserializer, 1, REQUEST_TIMEOUT_MS_MAX)
 }
 
 /// Bytes of a request's headers.
@@ -155,11 +169,44 @@ where
     D: Deserializer<'de>,
     T: TryFrom<i128> + Into<i128> + Copy + std::fmt::Display,
 {
-    let number = i128::deserialize(deserializer)?;
-    if !(least.into()..=most.into()).contains(&number) {
-        return Err(D::Error::custom(format!("{number} is out of range; use {least} to {most}")));
-    }
-    T::try_from(number).map_err(|_| D::Error::custom("not a number of this size"))
+    in_range(i128::deserialize(deserializer)?, least, most).map_err(D::Error::custom)
+}
+
+fn in_range<T>(number: i128, least: T, most: T) -> Result<T, String>
+where
+    T: TryFrom<i128> + Into<i128> + Copy + std::fmt::Display,
+{
+    let value = T::try_from(number).ok().filter(|_| (least.into()..=most.into()).contains(&number));
+    value.ok_or_else(|| format!("{number} is out of range; use {least} to {most}"))
+}
+
+/// Seconds from `least` to `most`: a number, or a duration such as `90s` or `5m`.
+///
+/// # Errors
+/// What is wrong and what to write instead.
+pub fn seconds<'de, D: Deserializer<'de>>(deserializer: D, least: u64, most: u64) -> Result<u64, D::Error> {
+    let number = duration(&String::deserialize(deserializer)?, Nanos::from_secs(1), "seconds");
+    number.and_then(|number| in_range(number, least, most)).map_err(D::Error::custom)
+}
+
+/// Milliseconds from `least` to `most`: a number, or a duration such as `250ms` or `2s`.
+///
+/// # Errors
+/// What is wrong and what to write instead.
+pub fn millis<'de, D: Deserializer<'de>>(deserializer: D, least: u64, most: u64) -> Result<u64, D::Error> {
+    let number = duration(&String::deserialize(deserializer)?, Nanos::from_millis(1), "milliseconds");
+    number.and_then(|number| in_range(number, least, most)).map_err(D::Error::custom)
+}
+
+fn duration(text: &str, unit: Nanos, units: &str) -> Result<i128, String> {
+    // YAML has more spellings of an integer than `str::parse`.
+    serde_saphyr::from_str(text).or_else(|_| match parse_duration(&text.replace(' ', "")) {
+        Ok(length) if length.0 % unit.0 == 0 => Ok((length.0 / unit.0).into()),
+        Err(RateError::ZeroDuration) => Ok(0),
+        Ok(_) | Err(_) => {
+            Err(format!("not a whole number of {units}; write a number, or a duration such as 30s or 2m"))
+        }
+    })
 }
 
 /// Headers and the attributes they become.

@@ -1,5 +1,7 @@
 //! From YAML text to a configuration that is yet to be checked, or to the mistake with its place and its fix.
 
+mod variables;
+
 use std::net::SocketAddr;
 
 use serde::Deserialize;
@@ -34,6 +36,18 @@ impl Mistake {
 #[must_use]
 pub fn same(one: SocketAddr, other: SocketAddr) -> bool {
     one == other && one.port() != 0
+}
+
+/// Replaces `${NAME}` and `${NAME:-default}` with the values of environment variables. Line numbers stay the same.
+///
+/// # Errors
+/// A variable is not set, or its value cannot stand in that place.
+pub fn expand(file: &str, text: &str) -> Result<String, ConfigError> {
+    variables::expand(text, |name| std::env::var(name).ok()).map_err(|error| ConfigError {
+        line: error.line,
+        column: error.column,
+        ..located(file, None, "", error.message, String::new())
+    })
 }
 
 /// Reads a file's fields, each checked by itself. An empty file is the default. `example` is a field that a file may have.

@@ -54,7 +54,8 @@ pub(super) struct SyncTimes {
 
 /// Looks at a data directory, or where it will be made.
 pub(super) fn directory(path: &Path, findings: &mut Findings) {
-    let Some(there) = path.ancestors().find(|ancestor| ancestor.is_dir()) else {
+    let working = path.is_relative().then_some(Path::new("."));
+    let Some(there) = path.ancestors().chain(working).find(|ancestor| ancestor.exists()) else {
         let says = format!("{}: neither it nor a folder above it is there", path.display());
         return findings.fail("data", says, "name another with cluster.data, or --data");
     };

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use leasehold_placement::Shards;
 use serde::de::{Deserialize, Deserializer, Error};
 
-use super::within;
+use super::{millis, parse_listen, seconds, within};
 
 /// Bytes of a name of a cluster, a node, a zone or a region: it stands in every gossip message.
 const NAME_BYTES_MAX: usize = 64;
@@ -149,7 +149,7 @@ pub(in crate::config) fn socket_addr_or_none<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<SocketAddr>, D::Error> {
     let Some(text) = Option::<String>::deserialize(deserializer)? else { return Ok(None) };
-    match text.parse::<SocketAddr>() {
+    match parse_listen(&text) {
         Ok(address) if address.port() != 0 && !address.ip().is_unspecified() => Ok(Some(address)),
         Ok(_) | Err(_) => Err(D::Error::custom(format!(
             "{text:?} is no address and port that others reach; write for example 10.0.0.1:7603"
@@ -176,7 +176,7 @@ pub(in crate::config) fn replicas<'de, D: Deserializer<'de>>(deserializer: D) ->
 pub(in crate::config) fn replace_after_seconds<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<u64, D::Error> {
-    within(deserializer, REPLACE_AFTER_SECONDS.0, REPLACE_AFTER_SECONDS.1)
+    seconds(deserializer, REPLACE_AFTER_SECONDS.0, REPLACE_AFTER_SECONDS.1)
 }
 
 pub(in crate::config) fn snapshot_every<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
@@ -192,5 +192,5 @@ pub(in crate::config) fn disk_free_min_mib<'de, D: Deserializer<'de>>(
 pub(in crate::config) fn clock_offset_max_ms<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<u64, D::Error> {
-    within(deserializer, CLOCK_OFFSET_MAX_MS.0, CLOCK_OFFSET_MAX_MS.1)
+    millis(deserializer, CLOCK_OFFSET_MAX_MS.0, CLOCK_OFFSET_MAX_MS.1)
 }
