@@ -17,10 +17,10 @@ const PEM_BYTES_MAX: usize = 256 << 10;
 /// Certificates.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct Certificates {
-    /// Take only servers whose certificate is of this CA (a PEM file), over TLS.
+    /// Connect over TLS and trust this CA (PEM).
     #[arg(long, env = "LEASEHOLD_CA", hide_env_values = true, value_name = "FILE")]
     ca: Option<PathBuf>,
-    /// The certificate to show (a PEM file).
+    /// The certificate for mTLS (PEM).
     #[arg(long, env = "LEASEHOLD_CERT", hide_env_values = true, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
     /// Its private key (a PEM file).
@@ -31,10 +31,10 @@ pub(crate) struct Certificates {
 /// Certificates of a process that serves. They never come from the environment, where those of its operator stand.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct OwnCertificates {
-    /// Take only nodes whose certificate is of this CA (a PEM file), over TLS.
+    /// The CA to trust (PEM). Turns on TLS for upstreams and listeners; see --plaintext.
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
-    /// The certificate to show (a PEM file).
+    /// The certificate for mTLS (PEM).
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
     /// Its private key (a PEM file).
@@ -58,7 +58,7 @@ impl OwnCertificates {
 /// An API key, for checks without a certificate.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ApiKey {
-    /// The API key to check with. Other users of this machine see arguments; the variable they don't.
+    /// The API key. Prefer the environment variable: arguments are visible to other users.
     #[arg(long, env = "LEASEHOLD_API_KEY", hide_env_values = true, value_name = "KEY")]
     pub(crate) api_key: Option<Secret>,
 }

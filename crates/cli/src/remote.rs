@@ -17,7 +17,7 @@ use crate::failure::Failure;
 /// Where a server is and how long to wait for it.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Server {
-    /// The server's address for clients.
+    /// The server's client address.
     #[arg(
         long,
         env = "LEASEHOLD_SERVER",
@@ -37,7 +37,7 @@ pub(crate) struct Server {
 /// Where a server's operators' port is and how long to wait for it.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct AdminServer {
-    /// The server's address for operators.
+    /// The server's admin address.
     #[arg(
         long,
         env = "LEASEHOLD_ADMIN",
@@ -55,7 +55,7 @@ pub(crate) struct AdminServer {
 /// How long to wait for a server.
 #[derive(Clone, Copy, Debug, clap::Args)]
 struct Patience {
-    /// How long to wait for the answer, in all: 500ms, 2s.
+    /// The total timeout, such as 500ms or 2s.
     #[arg(long, default_value = "5s", value_parser = parse_duration, value_name = "TIME")]
     timeout: Duration,
 }

@@ -14,17 +14,16 @@ use crate::remote::parse_duration;
 /// Arguments of `leasehold bench`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Without --rate each stream sends its next request when the last was answered (closed loop). With --rate \
-                  requests are due at fixed moments and latency counts from those (open loop), so a server that stalls \
-                  is charged for everybody who would have waited."
+    after_help = "Without --rate, each stream sends a request when the previous one is answered (closed loop). With --rate, \
+                  latency counts from each request's scheduled time (open loop), which avoids coordinated omission."
 )]
 pub(crate) struct Args {
     /// The server, for example http://127.0.0.1:7600.
     target: String,
-    /// How requests are carried.
+    /// The protocol to use.
     #[arg(long, value_enum, default_value_t = Protocol::Grpc)]
     protocol: Protocol,
-    /// Open loop: so many requests a second in all.
+    /// Open loop: total requests per second.
     #[arg(long, value_name = "N")]
     rate: Option<u64>,
     /// Connections.
@@ -50,31 +49,31 @@ pub(crate) struct Args {
         default_values = ["path=/api/v1/items", "ip=bench-{key}"]
     )]
     attributes: Vec<(String, String)>,
-    /// Units each check takes; 0 only looks.
+    /// The cost of a check; 0 peeks.
     #[arg(long, default_value_t = 1, value_name = "N")]
     cost: u32,
     /// Distinct keys.
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     keys: u64,
-    /// How often each key is asked: uniform, zipf, zipf:S.
+    /// The key distribution: uniform, zipf or zipf:S.
     #[arg(long, default_value = "uniform", value_name = "SHAPE")]
     distribution: Distribution,
-    /// Equal seeds ask for equal keys.
+    /// The random seed for keys.
     #[arg(long, default_value_t = 1, value_name = "N")]
     seed: u64,
-    /// Load before anything is measured.
+    /// How long to send load before measuring.
     #[arg(long, default_value = "1s", value_parser = parse_duration, value_name = "TIME")]
     warmup: Duration,
     /// How long to measure.
     #[arg(long, default_value = "10s", value_parser = parse_duration, value_name = "TIME")]
     duration: Duration,
-    /// Measure so many requests instead.
+    /// Measure this many requests instead.
     #[arg(long, value_name = "N", conflicts_with = "duration")]
     requests: Option<u64>,
-    /// Charge the processor time of this process, the server, to the decisions.
+    /// The server's process id, to report its CPU time per decision.
     #[arg(long, value_name = "PID")]
     cpu_of: Option<u32>,
-    /// Put load on another machine.
+    /// Allow a target that is not on this machine.
     #[arg(long)]
     allow_remote: bool,
 }

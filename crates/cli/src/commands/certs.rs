@@ -27,11 +27,11 @@ const CA_KEY: &str = "ca.key";
 /// What can be made.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a CA for a cluster: ca.pem for everybody, ca.key for nobody else.
+    /// Create a CA for a cluster. Distribute ca.pem and keep ca.key secret.
     Init(InitArgs),
     /// Issue a certificate for a node, an edge, an admin or an observer.
     Issue(IssueArgs),
-    /// Make an API key for clients without a certificate, and add it to a file of keys.
+    /// Create an API key and add it to the file that `access.api_keys` names.
     Key(key::Args),
 }
 
@@ -44,10 +44,10 @@ pub(crate) struct InitArgs {
     /// Where the files are written.
     #[arg(long, default_value = "certs", value_name = "DIR")]
     dir: PathBuf,
-    /// For how long the CA holds.
+    /// How many days it is valid.
     #[arg(long, default_value_t = 3_650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
-    /// Replace a CA that is there: what it issued is then worth nothing.
+    /// Overwrite an existing CA. The new one does not trust the old one's certificates.
     #[arg(long)]
     force: bool,
 }
@@ -59,16 +59,15 @@ pub(crate) struct InitArgs {
                   leasehold certs issue edge gateway-1 --domain api --domain web"
 )]
 pub(crate) struct IssueArgs {
-    /// What its holder is for.
+    /// The holder's role.
     role: IssuedRole,
-    /// What its holder is called.
+    /// The holder's name.
     #[arg(value_parser = parse_name)]
     name: String,
-    /// A DNS name or an address under which curl and the like reach its holder; repeat it for others. Leasehold itself doesn't
-    /// look at them.
+    /// A DNS name or IP address (SAN) for clients that verify host names, such as curl and Envoy. Repeatable.
     #[arg(long = "address", value_name = "NAME|IP")]
     addresses: Vec<String>,
-    /// A domain whose limits an edge may spend; repeat it for others. `*`: every domain.
+    /// A domain that the holder may use, or `*` for all. Repeatable.
     #[arg(long = "domain", value_name = "DOMAIN")]
     domains: Vec<String>,
     /// Where the CA is, and where the files are written.
@@ -77,10 +76,10 @@ pub(crate) struct IssueArgs {
     /// The cluster, for a CA that `leasehold certs init` didn't make.
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     cluster: Option<String>,
-    /// For how long it holds.
+    /// How many days it is valid.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
-    /// Replace files that are there: to renew a certificate.
+    /// Overwrite existing files, to renew a certificate.
     #[arg(long)]
     force: bool,
 }
@@ -92,9 +91,9 @@ pub(crate) enum IssuedRole {
     Node,
     /// A sidecar, or a service with the client library.
     Edge,
-    /// Who may change everything.
+    /// An operator with full access.
     Admin,
-    /// Who only looks: people, and scrapers of metrics.
+    /// Read-only access, for people and Prometheus.
     Observer,
 }
 

@@ -30,10 +30,10 @@ struct Descriptor {
 pub(crate) struct CheckArgs {
     #[command(flatten)]
     descriptor: Descriptor,
-    /// Units to take; 0 only looks.
+    /// The cost of a check; 0 peeks.
     #[arg(long, default_value_t = 1)]
     cost: u64,
-    /// Repeated under one id, the request is charged once and gets the same answer.
+    /// An idempotency key: retries with the same id are charged once and get the same answer.
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     request_id: Option<String>,
 }

@@ -21,7 +21,7 @@ use crate::output::{self, Format};
 /// What can be done with configurations.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Print a configuration as it takes effect: what the file says, and the default of everything else. Secrets are left out.
+    /// Print the effective configuration, with defaults filled in and secrets redacted.
     Print(PrintArgs),
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct PrintArgs {
     /// The configuration of a node or of an edge. Without one: the defaults.
     #[arg(value_name = "CONFIG")]
     file: Option<PathBuf>,
-    /// Whose it is, where the file doesn't tell.
+    /// The kind of configuration, if it cannot be detected.
     #[arg(long = "as", value_name = "PROCESS")]
     kind: Option<Kind>,
 }

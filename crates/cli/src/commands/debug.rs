@@ -28,37 +28,37 @@ use archive::Bundle;
 /// What can be done to find a fault.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Gather what there is to know of a cluster into one file, without keys, secrets and values of attributes.
+    /// Collect diagnostics into one archive, without keys, secrets or attribute values.
     Bundle(BundleArgs),
 }
 
 /// Arguments of `leasehold debug bundle`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "In it, for each node: status, health, members and shards, metrics, events, audit, leases in numbers, and rules \
-                  without the values that they compare with. Beside it: this machine, and what is named here. \
-                  Exits 1 when no node answered; what there is is written all the same."
+    after_help = "The archive has each node's status, health, members, shards, metrics, events, audit log, lease totals and \
+                  redacted rules, and facts about this machine. If no node answers, it is still written and the exit code \
+                  is 1."
 )]
 pub(crate) struct BundleArgs {
     /// The file to write; `-` is standard output.
     #[arg(value_name = "OUT.tar.gz")]
     out: PathBuf,
-    /// Write over a file that is there.
+    /// Overwrite an existing file.
     #[arg(long)]
     force: bool,
-    /// Ask another node too: its address for operators. Repeat it for more.
+    /// The admin address of another node to include. Repeatable.
     #[arg(long, value_name = "URL")]
     also: Vec<String>,
-    /// Add this process's configuration as it takes effect, without secrets, and what `leasehold doctor` says of it.
+    /// Include this configuration, redacted, and the `leasehold doctor` report on it.
     #[arg(long, value_name = "CONFIG")]
     config: Option<PathBuf>,
-    /// Add the end of a log file: lines of INFO and above, as keys may be in others.
+    /// Include the end of a log file. Lines below INFO are dropped, because they may contain keys.
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
-    /// Add rule files as they are written. They name values: paths, plans, customers with limits of their own.
+    /// Include the rules unredacted. They may name paths, plans and customers.
     #[arg(long)]
     rules_as_written: bool,
-    /// Stop asking after this time, and write what there is.
+    /// Stop collecting after this time and write the archive.
     #[arg(long, default_value = "60s", value_parser = parse_duration, value_name = "TIME")]
     within: Duration,
     #[command(flatten)]

@@ -34,24 +34,23 @@ pub(crate) struct Args {
     /// Regions of a cluster, each with its own nodes.
     #[arg(long, value_name = "A,B,...", value_delimiter = ',')]
     regions: Vec<String>,
-    /// How far regions are apart: messages between them are held back for half of the round trip. 0 where it isn't said.
+    /// Simulated round-trip times between regions [default: 0].
     #[arg(long, value_name = "A-B=TIME,...", value_delimiter = ',')]
     rtt: Vec<String>,
-    /// Have the edge of each region asked so many times a second, and show each second what decided and how often somebody
-    /// farther away was asked. 0 only shows. Without a number: 100.
+    /// Send each region's sidecar N requests per second (100 without N) and show live statistics. 0 sends none.
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "100", requires = "regions",
           value_parser = clap::value_parser!(u32).range(0..=10_000))]
     load: Option<u32>,
-    /// Where a cluster keeps its data, for the next time; without it the data goes with the process.
+    /// Keep a cluster's data in this directory instead of a temporary one.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Where to serve clients: HTTP, gRPC and Envoy. Port 0 takes any free one.
+    /// The client listener: HTTP, gRPC and Envoy RLS. Port 0 picks a free port.
     #[arg(long, value_name = "ADDR", value_parser = parse_listen, default_value = "127.0.0.1:7600")]
     http: SocketAddr,
-    /// Where to serve operators: metrics, status and rules.
+    /// The admin listener: metrics, status page and admin API.
     #[arg(long, value_name = "ADDR", value_parser = parse_listen, default_value = "127.0.0.1:7602")]
     admin: SocketAddr,
-    /// Log more: -v what an operator wants in a timeline, -vv details, -vvv every request.
+    /// Log more: -v state changes, -vv details, -vvv every request.
     #[arg(short, long, action = clap::ArgAction::Count)]
     verbose: u8,
 }

@@ -31,23 +31,23 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// Arguments of `leasehold doctor`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Run it on the machine and as the user that the process runs on and as, before it starts or while it runs. \
-                  Exits 1 when something is wrong; warnings don't count."
+    after_help = "Run it on the same machine and as the same user as the process, before or after it starts. Exits 1 on a \
+                  failure; warnings do not count."
 )]
 pub(crate) struct Args {
     /// The configuration of a node or of an edge. Without one: a node's defaults.
     #[arg(value_name = "CONFIG")]
     file: Option<PathBuf>,
-    /// Whose configuration it is, where the file doesn't tell.
+    /// The kind of configuration, if it cannot be detected.
     #[arg(long = "as", value_name = "PROCESS")]
     kind: Option<Kind>,
-    /// What this node is called, as for `leasehold node`.
+    /// The node's name, as for `leasehold node`.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Where this node keeps its data, as for `leasehold node`.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// How long to wait for each neighbour.
+    /// How long to wait for each peer.
     #[arg(long, default_value = "1s", value_parser = parse_duration, value_name = "TIME")]
     timeout: Duration,
 }

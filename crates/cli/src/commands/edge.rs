@@ -23,25 +23,25 @@ use crate::output;
                   --unix /run/leasehold/edge.sock"
 )]
 pub(crate) struct Args {
-    /// The configuration, as YAML. Without one the defaults hold, and what the other flags say.
+    /// The YAML configuration. Flags override it.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// A node's client address. Repeat it for more nodes. Without a scheme, TLS is used if there are certificates.
     #[arg(long, value_name = "HOST:PORT|URL|unix:/PATH")]
     upstream: Vec<String>,
-    /// The region that this edge is in: of the nodes those of it are leased from, others only while none of them answers.
+    /// This sidecar's region. Nodes in other regions are used only while none in it answers.
     #[arg(long, value_name = "NAME")]
     region: Option<String>,
-    /// Where to serve clients: HTTP, gRPC and Envoy. Port 0 takes any free one.
+    /// The client listener: HTTP, gRPC and Envoy RLS. Port 0 picks a free port.
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     http: Option<SocketAddr>,
-    /// A socket file to serve clients on, instead of a port or, with --http, beside it.
+    /// A Unix socket for clients. It replaces the port unless --http is given too.
     #[arg(long, value_name = "PATH")]
     unix: Option<PathBuf>,
-    /// Where to serve operators: metrics, status and readiness.
+    /// The admin listener: metrics, status page and admin API.
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     admin: Option<SocketAddr>,
-    /// What the nodes' operators see of this edge.
+    /// This sidecar's name in `leasehold leases ls`.
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// A file that keeps the last rules received from a node, to start from during an outage.
@@ -55,7 +55,7 @@ pub(crate) struct Args {
     /// Serve loopback listeners without TLS, even with certificates. Other listeners and upstreams are not affected.
     #[arg(long)]
     plaintext: bool,
-    /// Check the configuration, say so, and exit.
+    /// Validate the configuration and exit.
     #[arg(long)]
     check_config: bool,
     /// Print the default configuration, every field with its comment, and exit.

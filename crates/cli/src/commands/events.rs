@@ -15,12 +15,12 @@ const EVERY: Duration = Duration::from_millis(500);
 
 /// Arguments of `leasehold events`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "An event is what the node saw that is asked: other nodes tell their own (--admin).")]
+#[command(after_help = "Each node records its own events. Choose the node with --admin.")]
 pub(crate) struct Args {
-    /// Go on with what happens next, until Ctrl-C.
+    /// Keep printing new events until Ctrl-C.
     #[arg(short, long)]
     follow: bool,
-    /// How many of the latest to begin with, at most 1000.
+    /// How many recent events to print, at most 1000.
     #[arg(short = 'n', long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(0..=1000), value_name = "N")]
     limit: u32,
     #[command(flatten)]

@@ -18,7 +18,7 @@ const SECOND: u64 = 1_000_000_000;
 /// What can be done with keys.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the keys that all nodes together were asked for most often in the last minute or two, from a sample of requests.
+    /// List the cluster's hot keys of the last minute or two, estimated from a sample.
     Top(TopArgs),
 }
 
@@ -31,10 +31,10 @@ pub(crate) struct TopArgs {
     /// How many to list, at most 1000.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000), value_name = "N")]
     limit: u32,
-    /// Show whose keys they are, where the node keeps that (admin.show_key_values), instead of hashes.
+    /// Show attribute values instead of hashes. Requires admin.show_key_values.
     #[arg(long)]
     show_values: bool,
-    /// Only what the node was asked that answers.
+    /// Count only this node's requests.
     #[arg(long)]
     this_node: bool,
     #[command(flatten)]

@@ -15,7 +15,7 @@ const DIGITS: usize = 8;
 /// What can be done with leases.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the leases with the most units out, and all of them in numbers.
+    /// List the leases with the most outstanding tokens, and totals.
     Ls(LsArgs),
 }
 

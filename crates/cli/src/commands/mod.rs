@@ -44,13 +44,13 @@ fn version() -> &'static str {
     })
 }
 
-/// A rate limiter that decides exactly, over HTTP, gRPC and Envoy's protocol, on one node or on several.
+/// A distributed rate limiter for HTTP, gRPC and Envoy.
 ///
 /// Start with `leasehold dev`. Exit codes: 0 ok, 1 error, 2 usage or bad configuration, 3 denied, 10 unhealthy.
 #[derive(Debug, Parser)]
 #[command(name = "leasehold", version = version(), propagate_version = true, max_term_width = 100)]
 pub(crate) struct Cli {
-    /// How answers are printed.
+    /// The output format.
     #[arg(long, global = true, value_enum, default_value_t = Format::Table, value_name = "FORMAT")]
     output: Format,
 
@@ -60,61 +60,61 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Start a node, or a cluster of them, here and now, with example rules.
+    /// Start a local node or cluster with example rules.
     Dev(dev::Args),
     /// Run a node from a configuration file.
     Node(node::Args),
-    /// Run a sidecar that decides from leases, beside the services that ask.
+    /// Run a sidecar that decides locally from leased tokens.
     Edge(edge::Args),
-    /// Take from every limit that applies, or from none; exits 3 when denied.
+    /// Charge a request to every matching limit, or to none; exits 3 when denied.
     Check(check::CheckArgs),
-    /// Look at what a check would answer, taking nothing; exits 3 when it would be denied.
+    /// Show what a check would answer without charging; exits 3 when it would be denied.
     Peek(check::PeekArgs),
-    /// Make the counters of these attributes fresh again.
+    /// Reset the counters that match these attributes.
     Reset(check::ResetArgs),
     /// Check, explain and change rules.
     #[command(subcommand)]
     Rules(rules::Command),
-    /// Show how a node and its cluster are.
+    /// Show the status of a node and its cluster.
     Status(cluster::StatusArgs),
-    /// Say whether all is well, and why not; exits 10 when it isn't.
+    /// Report problems and which failures the cluster survives; exits 10 when unhealthy.
     Health(cluster::health::Args),
-    /// Show the nodes of a cluster; drain, bring back or forget one.
+    /// List a cluster's nodes; activate one, declare it dead or forget it.
     Members(cluster::MembersArgs),
-    /// Show where counters live and who leads them; have another node lead some.
+    /// List shards with their replicas and leaders, or move a leader.
     Shards(cluster::ShardsArgs),
-    /// Have a node lead nothing and say that it isn't ready, before work on its machine. Its next start ends that.
+    /// Move leadership and traffic away from a node until its next start.
     Drain(cluster::DrainArgs),
-    /// Have everything that a node holds moved to others; then it ends, for good.
+    /// Move a node's replicas to other nodes and remove it permanently.
     Decommission(cluster::DecommissionArgs),
-    /// Show the feature level that a cluster runs at, and raise it when every node was upgraded.
+    /// Show the cluster's feature level, or raise it after an upgrade.
     #[command(subcommand)]
     FeatureLevel(cluster::LevelCommand),
-    /// Save a cluster into a file, look at one, and begin a new cluster with it.
+    /// Back up a cluster, inspect a backup or restore one.
     #[command(subcommand)]
     Snapshot(snapshot::Command),
-    /// Show what is lent to edges.
+    /// Show the tokens leased to sidecars and clients.
     #[command(subcommand)]
     Leases(leases::Command),
-    /// Show which keys are asked for most often.
+    /// Show hot keys.
     #[command(subcommand)]
     Keys(keys::Command),
-    /// Show what happened at a node of late.
+    /// Show a node's recent events.
     Events(events::Args),
     /// Watch a node and its cluster on one screen: decisions, leaders, hot keys, events.
     Top(top::Args),
-    /// Check what a node or an edge needs: configuration, ports, disk, clock, certificates, neighbours.
+    /// Check a node's or sidecar's configuration, ports, disk, clock, certificates and peers.
     Doctor(doctor::Args),
     /// Show a configuration.
     #[command(subcommand)]
     Config(config::Command),
-    /// Gather what somebody needs who helps from afar.
+    /// Collect diagnostics for a bug report.
     #[command(subcommand)]
     Debug(debug::Command),
-    /// Make a CA, certificates and API keys, for those who have no other.
+    /// Create a CA, mTLS certificates and API keys.
     #[command(subcommand)]
     Certs(certs::Command),
-    /// Replay events in virtual time through the code that decides in production.
+    /// Replay access logs against rules, or compare algorithms, without a server.
     Simulate(simulate::Args),
     /// Put load on a server and measure it.
     Bench(bench::Args),

@@ -21,13 +21,13 @@ pub(crate) struct Args {
     /// The configuration, as YAML.
     #[arg(long, value_name = "FILE", required_unless_present = "print_default_config")]
     config: Option<PathBuf>,
-    /// Check the configuration, say so, and exit.
+    /// Validate the configuration and exit.
     #[arg(long, requires = "config")]
     check_config: bool,
     /// Print the default configuration, every field with its comment, and exit.
     #[arg(long, conflicts_with = "config")]
     print_default_config: bool,
-    /// What this node is called in its cluster, instead of what the file or the machine's host name says.
+    /// The node's name. Overrides `cluster.node` and the host name.
     #[arg(long, value_name = "NAME", requires = "config")]
     node: Option<String>,
     /// The data directory. Overrides `data` or `cluster.data`.

@@ -24,7 +24,7 @@ pub(crate) enum Command {
     ///
     /// The file holds the secret that names counters. It is made readable for its owner only; keep it so.
     Save(SaveArgs),
-    /// Read a file to its end, check its hashes, and show what it holds. Needs no cluster.
+    /// Verify a snapshot's checksums and show its contents. Needs no cluster.
     Status {
         /// The file.
         file: PathBuf,
@@ -39,7 +39,7 @@ pub(crate) enum Command {
 /// Arguments of `leasehold snapshot save`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SaveArgs {
-    /// The file to write. It must not be there yet.
+    /// The file to write. It must not exist.
     file: PathBuf,
     #[command(flatten)]
     server: AdminServer,
@@ -50,16 +50,16 @@ pub(crate) struct SaveArgs {
 pub(crate) struct RestoreArgs {
     /// The file.
     file: PathBuf,
-    /// The configuration of the node that shall begin the new cluster.
+    /// The configuration of the new cluster's first node.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// What the node is called, instead of what the configuration or the machine's host name says.
+    /// The node's name. Overrides `cluster.node` and the host name.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// The data directory, absent or empty, instead of the configuration's.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Go on from the moment of the snapshot: the time since refills no limit.
+    /// Resume at the snapshot's time, so that the time since then refills no limit.
     #[arg(long)]
     as_saved: bool,
 }

@@ -27,23 +27,23 @@ const KEY_WITHIN: Duration = Duration::from_millis(100);
 /// Arguments of `leasehold top`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "q or Ctrl-C ends it. Decisions are those of the nodes that are asked; nodes, keys and leases are all of the cluster's. \
-                  Without a terminal, or with --plain, it prints some lines each time; with --output json one object a line."
+    after_help = "Quit with q or Ctrl-C. Decisions include those of all nodes and their sidecars. Without a terminal, or \
+                  with --plain, each refresh prints lines; with --output json, one object."
 )]
 pub(crate) struct Args {
-    /// How often to look.
+    /// The refresh interval.
     #[arg(long, default_value = "1s", value_parser = parse_every, value_name = "TIME")]
     every: Duration,
-    /// End after so many looks.
+    /// Exit after N refreshes.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Show whose keys they are, where the node keeps that (admin.show_key_values), instead of hashes.
+    /// Show attribute values instead of hashes. Requires admin.show_key_values.
     #[arg(long)]
     show_values: bool,
-    /// Print lines, on a terminal as well.
+    /// Print lines even on a terminal.
     #[arg(long)]
     plain: bool,
-    /// Count the decisions of another node too: its address for operators. Repeat it for more.
+    /// Add the decisions of a server that is not counted yet, by its admin address. Repeatable.
     #[arg(long, value_name = "URL")]
     also: Vec<String>,
     #[command(flatten)]

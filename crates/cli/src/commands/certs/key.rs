@@ -20,13 +20,13 @@ const FILE_BYTES_MAX: usize = 4 << 20;
 /// Arguments of `leasehold certs key`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Whose key it is, for people.
+    /// A name for the key.
     #[arg(value_parser = parse_name)]
     name: String,
-    /// A domain that it may ask about; repeat it for others. `*`: every domain.
+    /// A domain that the holder may use, or `*` for all. Repeatable.
     #[arg(long = "domain", value_name = "DOMAIN", required = true)]
     domains: Vec<String>,
-    /// The file of keys, as `access.api_keys` names it. Made if it isn't there.
+    /// The key file that `access.api_keys` names. It is created if necessary.
     #[arg(long, value_name = "FILE")]
     file: PathBuf,
 }

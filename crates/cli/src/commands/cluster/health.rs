@@ -38,7 +38,7 @@ const EDGE: &str = "edge";
                   leasehold health --exit-when-healthy --within 60s"
 )]
 pub(crate) struct Args {
-    /// Judge only the process that is asked: that others are away is no reason. For whoever restarts what is unhealthy.
+    /// Check only this process and ignore failures of other nodes. Use it for container health checks.
     #[arg(long)]
     this_node: bool,
     #[command(flatten)]

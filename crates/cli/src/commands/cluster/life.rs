@@ -20,7 +20,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Arguments of `leasehold drain`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DrainArgs {
-    /// Don't wait until it leads nothing any more.
+    /// Return without waiting for leadership to move.
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -30,7 +30,7 @@ pub(crate) struct DrainArgs {
 /// Arguments of `leasehold decommission`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DecommissionArgs {
-    /// Don't wait until it is gone.
+    /// Return without waiting for the replicas to move.
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -45,7 +45,7 @@ pub(crate) enum LevelCommand {
         #[command(flatten)]
         server: AdminServer,
     },
-    /// Raise it. Nodes of older programs can't come back after that.
+    /// Raise the feature level. Nodes cannot be downgraded afterwards.
     Raise {
         /// To this level, instead of the highest that all nodes support.
         #[arg(long, value_name = "LEVEL")]

@@ -35,7 +35,7 @@ pub(crate) struct StatusArgs {
 pub(crate) struct MembersArgs {
     #[command(subcommand)]
     change: Option<MembersChange>,
-    /// Show them again every second, until Ctrl-C.
+    /// Refresh every second until Ctrl-C.
     #[arg(long)]
     watch: bool,
     #[command(flatten)]
@@ -45,11 +45,11 @@ pub(crate) struct MembersArgs {
 /// What can be done with members.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MembersChange {
-    /// Let a node that was drained lead again, or keep one that is being decommissioned.
+    /// Undo a drain, or cancel a decommission.
     Activate(MemberArgs),
     /// Declare an unreachable node dead, so that its replicas are rebuilt now. It rejoins if it returns with its data.
     Dead(DeadArgs),
-    /// Forget a node that holds nothing any more.
+    /// Remove a node without replicas from the member list.
     Forget(MemberArgs),
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct MemberArgs {
 /// One node, taken for dead.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DeadArgs {
-    /// Declare it dead although it answers.
+    /// Declare it dead even if it is running. It then exits.
     #[arg(long)]
     although_it_answers: bool,
     /// Declare it dead even if shards have no quorum without it. They stay unavailable until it returns.
@@ -81,10 +81,10 @@ pub(crate) struct DeadArgs {
 pub(crate) struct ShardsArgs {
     #[command(subcommand)]
     change: Option<ShardsChange>,
-    /// Show them again every second, until Ctrl-C.
+    /// Refresh every second until Ctrl-C.
     #[arg(long)]
     watch: bool,
-    /// Compare the state of replicas too. That reads all counters: seconds, at millions of them.
+    /// Also compare the replicas' state hashes. This takes seconds with millions of counters.
     #[arg(long)]
     hashes: bool,
     #[command(flatten)]
@@ -94,7 +94,7 @@ pub(crate) struct ShardsArgs {
 /// What can be done with shards.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ShardsChange {
-    /// Have another replica of a shard lead it. The cluster may lead it back when it balances its leaders.
+    /// Transfer a shard's leadership to another replica. Rebalancing may move it back.
     MoveLeader {
         /// The shard's number.
         shard: u32,

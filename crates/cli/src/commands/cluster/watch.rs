@@ -20,10 +20,10 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 /// How often to look, and until when.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Watch {
-    /// Show it again every second, until Ctrl-C.
+    /// Refresh every second until Ctrl-C.
     #[arg(long)]
     watch: bool,
-    /// Look every second until it is healthy, then exit 0.
+    /// Wait until healthy, then exit 0.
     #[arg(long)]
     exit_when_healthy: bool,
     /// With --exit-when-healthy: give up after this time.
