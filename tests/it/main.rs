@@ -17,6 +17,7 @@ mod inputs;
 mod leases;
 mod life;
 mod lifecycle;
+mod llm_budget;
 mod nginx;
 mod operators;
 mod page;
