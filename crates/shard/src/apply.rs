@@ -17,6 +17,8 @@ const EXPIRE_PER_COMMAND: usize = 16;
 /// A part that another shard has refused is remembered only while its tenant uses less than one in this many of its reply
 /// slots. That reply merely keeps a retry's figures the same, and a flood of refusals must not fill a shared limit's shard.
 const REFUSED_ELSEWHERE_DIVISOR: u32 = 8;
+/// The same for an acquire that only claims its id. Claims go to every shard, so one caller could otherwise fill them all.
+const CLAIM_DIVISOR: u32 = 2;
 
 /// An acquire that has no reply yet.
 pub(crate) struct Open {
@@ -60,7 +62,11 @@ impl Shard {
             if acquire.remember_denial && self.replies_full(spec.tenant, acquire.demands.len()) {
                 return refused(Refusal::RepliesFull(spec.tenant));
             }
-            remember = Some((id, fingerprint, spec.tenant));
+            let is_claim = spec.limit.operation() == Operation::Bind;
+            let claims_max = self.bounds.replies_per_tenant_max / CLAIM_DIVISOR;
+            if !is_claim || self.replies.of(spec.tenant) < claims_max {
+                remember = Some((id, fingerprint, spec.tenant));
+            }
         }
         match self.evaluate(limits, &acquire.demands, at) {
             Ok(evaluation) => {

@@ -179,3 +179,15 @@ fn a_shaper_refuses_a_longer_wait_than_allowed_without_charging() {
     assert_eq!(waits, [Some(secs(0)), Some(secs(1)), None, None, Some(secs(1))]);
     assert_eq!(blocked_for(&mut bench, secs(1)), secs(1));
 }
+
+#[test]
+fn claims_of_ids_leave_half_of_the_reply_slots_to_requests() {
+    let claim = LimitSpec { limit: bucket(5).limit.with_operation(Operation::Bind), ..bucket(5) };
+    let bounds = Bounds { replies_per_tenant_max: 8, ..Bounds::default() };
+    let mut bench = Bench::within(bounds, [bucket(5), claim]);
+    for seq in 0..20 {
+        bench.one(secs(0), acquire_as(seq, [under(1, take(1, 1))]));
+    }
+    assert_eq!(bench.shard.replies(), 4);
+    assert!(acquired(bench.one(secs(0), acquire_as(20, [take(1, 1)]))).admitted);
+}
