@@ -274,6 +274,7 @@ const PURE_MAY_USE: &[&str] = &[
     "saphyr-parser",
     "strsim",
     "regex",
+    "memchr",
     "jiff",
     "hashbrown",
     "bytes",

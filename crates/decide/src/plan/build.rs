@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
-use leasehold_limit::rules::{
-    EDGES_DEFAULT, Lease, Matched, OnUnavailable, Rule, RuleBook, Scope, drop_replaced,
-};
+use leasehold_limit::rules::{EDGES_DEFAULT, Lease, Matched, Rule, RuleBook, Scope, drop_replaced};
 use leasehold_limit::{Algorithm, Ask, Limit, Operation, RuleKeys};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Demand, LimitSpec};
@@ -169,7 +167,7 @@ fn overridden(book: &RuleBook, domain: &str, descriptor: &Descriptor<'_>, limit:
         edges: EDGES_DEFAULT,
         escrow: None,
         scope: Scope::Global,
-        on_unavailable: OnUnavailable::Allow,
+        on_unavailable: domain.on_unavailable(),
         shadow: false,
         options: domain.override_options(),
     };

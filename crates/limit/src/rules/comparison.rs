@@ -56,6 +56,9 @@ impl Reader<'_> {
         }
         let prefix = given.strip_suffix('*');
         let inner_star = prefix.unwrap_or(given).contains('*');
+        if inner_star {
+            report.needs_level_4(node.at, path, "a star inside a value");
+        }
         // In other attributes, such as a framework's route template, braces are literal.
         let parameters = steps.path && given.split('/').any(|segment| parameter(segment).is_some());
         Some(match prefix {
@@ -86,8 +89,8 @@ impl Reader<'_> {
                 Pattern::Cidr(vec![read_network(node, path, report)?])
             }
             "cidr" => Pattern::Cidr(each(node, path, report, read_network)?),
-            "route" => return read_route(node, path, report),
-            "regex" => return self.read_regex(node, path, report),
+            "route" => return read_route(fields.level_4(name, report)?, path, report),
+            "regex" => return self.read_regex(fields.level_4(name, report)?, path, report),
             _ => {
                 report.add(node.at, path, "a double negation", "write the condition under when, without not");
                 return None;

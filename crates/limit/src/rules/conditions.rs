@@ -57,10 +57,7 @@ impl Conditions {
             Predicate { attribute, matcher: Matcher::Plain(pattern), .. } => {
                 self.plain.push(Condition { attribute, pattern });
             }
-            other => {
-                report.needs_level_4(entry.node.at, path, "a route, wildcard or regular expression");
-                self.predicates.push(other);
-            }
+            other => self.predicates.push(other),
         }
         Some(())
     }

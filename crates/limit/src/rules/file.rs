@@ -15,7 +15,7 @@ use super::normalize::Normalizers;
 use super::options::Lookup;
 use super::overrides::{self, Target};
 use super::ratelimit::{self, is_ratelimit};
-use super::rule::{Context, Declared, Draft, FAILURE_MODES};
+use super::rule::{Context, Declared, Draft, FAILURE_MODES, FailureMode};
 use super::yaml::{self, Document, Node, Value};
 use super::{Domain, DomainOptions, Rule, RuleError, RuleOptions};
 use crate::{DomainSecret, KeySecret, RuleKeys};
@@ -135,7 +135,10 @@ fn read_native(
     let rules: Vec<_> =
         targets.into_iter().map(|target| Arc::new(finish(target, &name, tenant, &normalizers))).collect();
     let lookup = lookup(&rules, root.place("limits"), report);
-    let options = DomainOptions { lookup, normalizers, ..DomainOptions::default() };
+    let FailureMode { declared: on_unavailable, best_effort } = context.failure_mode;
+    let overridden = RuleOptions { best_effort, ..RuleOptions::default() };
+    let options =
+        DomainOptions { lookup, normalizers, overridden, on_unavailable, ..DomainOptions::default() };
     Some(Domain { name, secret, rules, source: source.into(), options })
 }
 

@@ -20,7 +20,7 @@ use super::table::{Table, mix};
 use super::{Pattern, Rule};
 use crate::check::Attribute;
 
-/// Most conditions of one rule that are indexed. It bounds the lookups for a descriptor that repeats attributes.
+/// Most conditions of one rule that are indexed. Those on the attributes with the most distinct values come first.
 const CONDITIONS_MAX: usize = 3;
 
 /// Most index entries that combining one rule's conditions may make. Further conditions are not indexed.
@@ -56,6 +56,7 @@ pub(super) struct Index {
 #[derive(Debug, Default)]
 struct Group {
     parts: Vec<(Box<str>, Shape)>,
+    /// By the hash of all parts. The hashes of leading parts have empty entries.
     rules: Table<u64, Vec<usize>>,
     bucket_len_max: usize,
 }
@@ -70,8 +71,14 @@ impl Index {
         let mut groups: BTreeMap<Vec<(&str, Shape)>, Group> = BTreeMap::new();
         for (position, mut conditions) in conditions.into_iter().enumerate() {
             conditions.sort_by_key(|(attribute, _)| (Reverse(distinct[attribute].len()), *attribute));
-            for (parts, hash) in combinations(&conditions) {
+            for terms in combinations(&conditions) {
+                let parts = terms.iter().map(|(attribute, (shape, _))| (*attribute, *shape)).collect();
                 let group = groups.entry(parts).or_default();
+                let mut hash = 0;
+                for (_, (_, part)) in terms {
+                    hash = mix(hash, part);
+                    group.rules.entry(hash).or_default();
+                }
                 let bucket = group.rules.entry(hash).or_default();
                 bucket.push(position);
                 group.bucket_len_max = group.bucket_len_max.max(bucket.len());
@@ -104,8 +111,13 @@ impl Group {
             found.extend(self.rules.get(&hash).into_iter().flatten());
             return;
         };
-        for part in named(attributes, name).filter_map(|value| shape.digest(value)) {
-            self.collect(depth + 1, mix(hash, part), attributes, found);
+        let mut followed = (None, Vec::new());
+        for next in named(attributes, name).filter_map(|value| Some(mix(hash, shape.digest(value)?))) {
+            // Each entry is followed once, so repeated attributes cannot multiply the work. The first needs no list.
+            if self.rules.contains_key(&next) && followed.0 != Some(next) && !followed.1.contains(&next) {
+                followed.1.extend(followed.0.replace(next));
+                self.collect(depth + 1, next, attributes, found);
+            }
         }
     }
 }
@@ -132,18 +144,16 @@ impl Shape {
     }
 }
 
-/// The groups and hashes that a rule is filed under: one for each combination of alternatives.
-fn combinations<'r>(conditions: &[Terms<'r>]) -> BTreeSet<(Vec<(&'r str, Shape)>, u64)> {
-    let mut combined = BTreeSet::from([(Vec::new(), 0)]);
+/// What a rule is filed under: each combination of its conditions' alternatives.
+fn combinations<'r>(conditions: &[Terms<'r>]) -> BTreeSet<Vec<(&'r str, Term)>> {
+    let mut combined = BTreeSet::from([Vec::new()]);
     for (attribute, terms) in conditions.iter().take(CONDITIONS_MAX) {
         if combined.len() * terms.len() > COMBINATIONS_MAX.max(combined.len()).max(terms.len()) {
             continue;
         }
-        let longer = combined.iter().flat_map(|(parts, hash)| {
-            terms
-                .iter()
-                .map(|(shape, part)| ([&parts[..], &[(*attribute, *shape)]].concat(), mix(*hash, *part)))
-        });
+        let longer = combined
+            .iter()
+            .flat_map(|parts| terms.iter().map(|term| [&parts[..], &[(*attribute, *term)]].concat()));
         combined = longer.collect();
     }
     combined

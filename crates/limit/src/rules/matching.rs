@@ -79,7 +79,7 @@ impl Rule {
         if let Some(failed) = self.predicates().iter().find(|predicate| !predicate.holds(values.all)) {
             return Err(Mismatch::Predicate(failed));
         }
-        let exempt = self.exemptions().find(|all| all.iter().all(|predicate| predicate.holds(values.normal)));
+        let exempt = self.exemptions().find(|all| all.iter().all(|predicate| predicate.exempts(values)));
         exempt.map_or(Ok(()), |predicates| Err(Mismatch::Exempt(predicates)))
     }
 
@@ -87,8 +87,22 @@ impl Rule {
     fn value<'a>(&self, values: Values<'a>, name: &str) -> Option<&'a [u8]> {
         let mut capturing = self.predicates().iter().filter(|predicate| predicate.matcher.captures(name));
         let captured = capturing.find_map(|predicate| {
-            named(values.all, predicate.attribute()).find_map(|value| predicate.matcher.capture(value, name))
+            let attribute = predicate.attribute();
+            named(values.readings, attribute)
+                .chain(named(values.all, attribute))
+                .find_map(|value| predicate.matcher.capture(value, name))
         });
-        captured.or_else(|| named(values.normal, name).next())
+        captured.or_else(|| {
+            let normal = named(values.normal, name).next()?;
+            // A path that meets the rule in another reading only counts as that reading.
+            let reading = named(values.readings, name).find(|reading| self.accepts(name, reading));
+            Some(reading.filter(|_| !self.accepts(name, normal)).unwrap_or(normal))
+        })
+    }
+
+    /// Whether `value` meets the conditions on the attribute `name`.
+    fn accepts(&self, name: &str, value: &[u8]) -> bool {
+        self.when.iter().all(|one| *one.attribute != *name || one.pattern.matches(value))
+            && self.predicates().iter().all(|one| one.attribute() != name || one.matcher.matches(value))
     }
 }

@@ -52,6 +52,10 @@ pub(super) struct Values<'a> {
     pub(super) normal: &'a [Attribute<'a>],
     /// The same, then the originals of the other values that changed, and other readings of paths.
     pub(super) all: &'a [Attribute<'a>],
+    /// The readings alone.
+    pub(super) readings: &'a [Attribute<'a>],
+    /// Of those, the places that paths may lead to.
+    pub(super) destinations: &'a [Attribute<'a>],
 }
 
 /// The values of all attributes with this name, in order.
@@ -85,22 +89,26 @@ impl Normalizers {
 
     /// Calls `then` with the attributes normalized.
     pub(super) fn with<T>(&self, sent: &[Attribute<'_>], then: impl FnOnce(Values<'_>) -> T) -> T {
-        let (mut changed, mut readings) = (Vec::new(), Vec::new());
+        let (mut changed, mut spellings, mut destinations) = (Vec::new(), Vec::new(), Vec::new());
         for (index, attribute) in sent.iter().enumerate() {
             if self.0.is_none() && !attribute.value.starts_with(b"/") {
                 continue;
             }
             let steps = self.steps(attribute.name);
-            for reading in path::readings(attribute.value).filter(|_| steps.path).into_iter().flatten() {
-                readings.push((attribute.name, Steps { path: false, ..steps }.apply(&reading).into_owned()));
+            if let Some(readings) = steps.path.then(|| path::readings(attribute.value)).flatten() {
+                let finish = |path: &Vec<u8>| {
+                    (attribute.name, Steps { path: false, ..steps }.apply(path).into_owned())
+                };
+                spellings.extend(readings.spellings.iter().map(finish));
+                destinations.extend(readings.destinations.iter().map(finish));
             }
             let value = steps.apply(attribute.value);
             if *value != *attribute.value {
                 changed.push((index, value, steps.ip.is_some()));
             }
         }
-        if changed.is_empty() && readings.is_empty() {
-            return then(Values { normal: sent, all: sent });
+        if changed.is_empty() && destinations.is_empty() {
+            return then(Values { normal: sent, all: sent, readings: &[], destinations: &[] });
         }
         let mut all = Vec::with_capacity(sent.len() + changed.len());
         all.extend_from_slice(sent);
@@ -116,8 +124,15 @@ impl Normalizers {
         all.extend(originals(true));
         let normal = all.len();
         all.extend(originals(false));
-        all.extend(readings.iter().map(|(name, value)| Attribute { name, value }));
-        then(Values { normal: &all[..normal], all: &all })
+        let first_reading = all.len();
+        all.extend(spellings.iter().chain(&destinations).map(|(name, value)| Attribute { name, value }));
+        let readings = &all[first_reading..];
+        then(Values {
+            normal: &all[..normal],
+            all: &all,
+            readings,
+            destinations: &readings[spellings.len()..],
+        })
     }
 
     pub(super) fn describe(&self) -> String {
@@ -150,6 +165,11 @@ impl Steps {
             }
         }
         Some(word)
+    }
+
+    /// The same steps for a literal in a rule, which names one address and not its network.
+    pub(super) fn for_literal(self) -> Self {
+        Self { ip: self.ip.map(|_| 128), ..self }
     }
 
     /// The normal form of a value. Steps run in a fixed order, whatever the order in the file.

@@ -9,7 +9,7 @@ use super::index::Index;
 use super::normalize::Normalizers;
 use super::overrides::OverrideTable;
 use super::ratelimit::{RatelimitRule, Tree};
-use super::{Domain, Predicate, Rule, RuleError};
+use super::{Domain, OnUnavailable, Predicate, Rule, RuleError};
 
 /// The first feature level whose programs read the whole rule language.
 pub(super) const SYNTAX_LEVEL: u32 = 4;
@@ -32,6 +32,7 @@ pub struct DomainOptions {
     pub(super) lookup: Lookup,
     pub(super) normalizers: Normalizers,
     pub(super) overridden: RuleOptions,
+    pub(super) on_unavailable: OnUnavailable,
     pub(super) warnings: Vec<RuleError>,
     pub(super) level_4_syntax: Option<RuleError>,
 }
@@ -103,6 +104,12 @@ impl Domain {
     #[must_use]
     pub fn override_options(&self) -> RuleOptions {
         self.options.overridden.clone()
+    }
+
+    /// The domain's default failure mode, which a limit sent with the request has too.
+    #[must_use]
+    pub const fn on_unavailable(&self) -> OnUnavailable {
+        self.options.on_unavailable
     }
 
     /// What is valid but probably not intended, with the fix.

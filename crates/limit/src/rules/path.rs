@@ -2,11 +2,8 @@
 //!
 //! Invariant: normalizing twice changes nothing. Reserved characters stay encoded, and the query is kept.
 //!
-//! Servers disagree on `%2F`: nginx and WSGI applications route it as a slash, and others keep it within its segment. The
-//! normal form keeps it, unless it hides a dot segment.
-
-const UNRESERVED: &[u8] = b"-._~";
-const UNRESERVED_AND_SLASH: &[u8] = b"-._~/";
+//! Servers disagree on the rest. nginx routes `%2F` as a slash, servlet containers drop `;parameters`, and WHATWG parsers
+//! take a backslash as a slash. A path that contains any of these has several readings.
 
 /// Whether an attribute holds a URL path, going by the end of its name: `path`, `:path`, `request_uri`, `fullUrl`.
 pub(super) fn is_path_name(name: &str) -> bool {
@@ -30,31 +27,80 @@ pub(super) fn normalize(target: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let (path, query) = split_query(target);
-    let kept = remove_dot_segments(&decode(path, UNRESERVED));
-    let hides_dots =
-        decode(&kept, b"/").split(|byte| *byte == b'/').any(|segment| matches!(segment, b"." | b".."));
-    let normal = if hides_dots { resolve(target, UNRESERVED_AND_SLASH) } else { [&kept, query].concat() };
+    let normal = [&remove_dot_segments(&decode(path, is_unreserved)), query].concat();
     (normal != target).then_some(normal)
 }
 
-/// Both readings of a path that contains `%2F`.
-pub(super) fn readings(target: &[u8]) -> Option<[Vec<u8>; 2]> {
-    let encoded = target.starts_with(b"/") && target.windows(3).any(|text| matches!(text, b"%2f" | b"%2F"));
-    encoded.then(|| [UNRESERVED, UNRESERVED_AND_SLASH].map(|signs| resolve(target, signs)))
+/// What servers may take an ambiguous path for.
+pub(super) struct Readings {
+    /// The places that it may lead to.
+    pub(super) destinations: Vec<Vec<u8>>,
+    /// Those with all escapes decoded, and with only the necessary ones. The first is that of the normal form.
+    pub(super) spellings: Vec<Vec<u8>>,
 }
 
-fn resolve(target: &[u8], signs: &[u8]) -> Vec<u8> {
+/// The readings of `target`. `None` if all servers agree on it.
+pub(super) fn readings(target: &[u8]) -> Option<Readings> {
     let (path, query) = split_query(target);
-    [&remove_dot_segments(&decode(path, signs)), query].concat()
+    let ambiguous = |pair: &[u8]| matches!(pair, [_, b'%' | b';' | b'\\' | 0x80..] | b"..");
+    if !path.starts_with(b"/") || !path.windows(2).any(ambiguous) {
+        return None;
+    }
+    let plain = decode(path, is_unreserved);
+    let slashed = decode(&plain, |byte| byte == b'/');
+    let (servlet, whatwg) = (without_parameters(&plain), resolve_as_whatwg(&plain));
+    let mut destinations = [plain, slashed, servlet, whatwg].map(|path| remove_dot_segments(&path)).to_vec();
+    destinations.dedup();
+    let decoded = destinations.iter().map(|path| decode(path, |byte| !b"%/?#".contains(&byte)));
+    let mut spellings: Vec<_> = decoded.flat_map(|path| [path.clone(), encode(&path)]).collect();
+    spellings.dedup();
+    destinations.iter_mut().chain(&mut spellings).for_each(|path| path.extend_from_slice(query));
+    Some(Readings { destinations, spellings })
 }
 
-/// Decodes the escapes of letters, digits and `signs`.
-fn decode(mut rest: &[u8], signs: &[u8]) -> Vec<u8> {
+fn without_parameters(path: &[u8]) -> Vec<u8> {
+    let segments =
+        path.split(|byte| *byte == b'/').filter_map(|segment| segment.split(|byte| *byte == b';').next());
+    segments.collect::<Vec<_>>().join(&b'/')
+}
+
+/// A backslash separates segments, and `..` removes an empty segment like any other.
+fn resolve_as_whatwg(path: &[u8]) -> Vec<u8> {
+    let mut segments: Vec<&[u8]> = Vec::new();
+    for segment in path.split(|byte| matches!(byte, b'/' | b'\\')) {
+        segments.pop_if(|last| *last == b".");
+        if segment == b".." {
+            segments.pop();
+        }
+        // A dot keeps the trailing slash if nothing follows.
+        segments.push(if segment == b".." { b".".as_slice() } else { segment });
+    }
+    segments.join(&b'/')
+}
+
+const fn is_unreserved(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
+}
+
+fn encode(path: &[u8]) -> Vec<u8> {
+    let digit = |nibble: u8| b"0123456789ABCDEF"[usize::from(nibble)];
+    let mut encoded = Vec::with_capacity(path.len());
+    for &byte in path {
+        match byte.is_ascii_graphic() {
+            true => encoded.push(byte),
+            false => encoded.extend([b'%', digit(byte >> 4), digit(byte & 15)]),
+        }
+    }
+    encoded
+}
+
+/// Decodes the escapes of the `wanted` bytes.
+fn decode(mut rest: &[u8], wanted: impl Fn(u8) -> bool) -> Vec<u8> {
     let mut decoded = Vec::with_capacity(rest.len());
     while let Some(&first) = rest.first() {
         let escaped = escaped_byte(rest);
         match escaped {
-            Some(byte) if byte.is_ascii_alphanumeric() || signs.contains(&byte) => decoded.push(byte),
+            Some(byte) if wanted(byte) => decoded.push(byte),
             Some(_) => decoded.extend(rest[..3].iter().map(u8::to_ascii_uppercase)),
             // Left alone, a stray percent sign could form a new escape with the digits decoded after it.
             None if first == b'%' => decoded.extend_from_slice(b"%25"),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use regex::bytes::Regex;
 
-use super::normalize::{Steps, named};
+use super::normalize::{Steps, Values, named};
 use super::route::{Route, Wildcard};
 use crate::address::parse_network;
 use crate::check::Attribute;
@@ -43,7 +43,7 @@ impl Pattern {
     fn normalize(&mut self, steps: Steps) {
         match self {
             // Without its query, the condition would match more than it says.
-            Self::Exact(text) if !text.contains(&b'?') => *text = steps.apply(text).into(),
+            Self::Exact(text) if !text.contains(&b'?') => *text = steps.for_literal().apply(text).into(),
             Self::Exact(text) | Self::Prefix(text) if steps.lowercase => text.make_ascii_lowercase(),
             Self::OneOf(patterns) => patterns.iter_mut().for_each(|pattern| pattern.normalize(steps)),
             Self::Exact(_) | Self::Prefix(_) | Self::Cidr(_) => {}
@@ -84,6 +84,12 @@ impl Predicate {
         self.matcher.captures(name)
     }
 
+    /// Whether it holds for the normal form, and wherever an ambiguous path may lead.
+    pub(super) fn exempts(&self, values: Values<'_>) -> bool {
+        self.holds(values.normal)
+            && named(values.destinations, &self.attribute).all(|path| self.matcher.matches(path))
+    }
+
     pub(super) fn holds(&self, attributes: &[Attribute<'_>]) -> bool {
         named(attributes, &self.attribute).any(|value| self.matcher.matches(value))
     }
@@ -108,7 +114,7 @@ impl Matcher {
         }
     }
 
-    fn matches(&self, value: &[u8]) -> bool {
+    pub(super) fn matches(&self, value: &[u8]) -> bool {
         match self {
             Self::Plain(pattern) => pattern.matches(value),
             Self::Wildcard(wildcard) => wildcard.matches(value),

@@ -22,9 +22,7 @@ impl Wildcard {
         let inner = value.strip_prefix(&**first).and_then(|rest| rest.strip_suffix(&**last));
         let mut parts = middle.iter().filter(|part| !part.is_empty());
         let rest = inner.and_then(|inner| {
-            parts.try_fold(inner, |rest, part| {
-                Some(&rest[rest.windows(part.len()).position(|window| *window == **part)? + part.len()..])
-            })
+            parts.try_fold(inner, |rest, part| Some(&rest[memchr::memmem::find(rest, part)? + part.len()..]))
         });
         rest.is_some()
     }

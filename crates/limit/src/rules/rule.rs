@@ -277,6 +277,9 @@ fn read_dimension(
     };
     let name = text(given, &path, "an attribute's name, such as ip", report)?;
     let captured = predicates.iter().any(|predicate| predicate.matcher.captures(name));
+    if captured && declared.0.as_ref().is_some_and(|names| !names.contains(&name)) {
+        report.needs_level_4(given.at, &path, "a captured part");
+    }
     let known = captured || declared.check(name, given.at, &path, report);
     let dimension = Dimension { attribute: name.into(), absent: absent? };
     known.then_some(dimension)

@@ -141,7 +141,10 @@ pub(super) fn parse(text: &str, report: &mut Report<'_>) -> Option<Vec<Document>
             Ok((event, span)) => builder.take(event, place(&span.start))?,
             Err(error) => {
                 let at = place(error.marker());
-                let fix = syntax_fix(error.info(), text.lines().nth(at.line - 1).unwrap_or_default());
+                let fix = syntax_fix(
+                    error.info(),
+                    &text.lines().skip(at.line.saturating_sub(2)).take(2).collect::<String>(),
+                );
                 builder.report.add(at, "", error.info(), fix);
                 return None;
             }
@@ -154,10 +157,12 @@ pub(super) fn parse(text: &str, report: &mut Report<'_>) -> Option<Vec<Document>
 }
 
 /// The parser speaks of anchors where somebody wrote a star for "any".
-fn syntax_fix(info: &str, line: &str) -> &'static str {
+fn syntax_fix(info: &str, nearby: &str) -> &'static str {
     if info.contains("anchor") {
         "a text that begins with * or & needs quotes, such as '*'"
-    } else if line.contains("/{") {
+    } else if nearby.contains('\u{a0}') {
+        "there is a no-break space (U+00A0) here or just before: replace it with a space"
+    } else if nearby.contains("/{") {
         "within { } or [ ], a route needs quotes, such as '/users/{id}'"
     } else {
         "rules are YAML: mend the syntax at this place or just before it"

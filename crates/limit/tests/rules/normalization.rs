@@ -2,7 +2,11 @@
 
 use super::*;
 
-const LOGIN: [&str; 10] = [
+const LOGIN: [&str; 14] = [
+    "/%2F%2Flogin",
+    "/login;x",
+    "/x/..;/login",
+    r"/x\..\login",
     "/x/..%2flogin",
     "/login",
     "//login",
@@ -44,6 +48,16 @@ fn an_encoded_slash_meets_a_condition_in_either_reading() {
 }
 
 #[test]
+fn escapes_and_empty_segments_do_not_evade_a_condition() {
+    condition_on("path", "/@me", &["/%40me"], &["/%2540me"]);
+    condition_on("path", "/caf%C3%A9", &["/café", "/caf%c3%a9"], &[]);
+    condition_on("path", "/café", &["/caf%C3%A9"], &[]);
+    condition_on("path", "/api/login", &["/api//../login"], &["/api/../login"]);
+    let book = one("when: { path: '/users/{id}' }, per: [id]");
+    assert_eq!(keys(&book, &[("path", "/users/a%40b")]), keys(&book, &[("path", "/users/a@b")]));
+}
+
+#[test]
 fn other_attributes_and_raw_paths_are_not_normalized() {
     condition_on("api_key", "/a/b", &["/a/b"], &["/a//b"]);
     assert_eq!(names(&with("normalize: { path: raw }", "when: { path: /a }"), &[("path", "//a")]), "");
@@ -53,7 +67,10 @@ fn other_attributes_and_raw_paths_are_not_normalized() {
 fn a_spelling_cannot_claim_an_exemption() {
     let book = one("unless: { path: /static/* }");
     assert_eq!(names(&book, &[("path", "/static/../login")]), "a 1/s");
-    assert_eq!(names(&book, &[("path", "/static/..%2Flogin")]), "a 1/s");
+    for path in ["/static/..%2Flogin", "/static/%2F/../login", "/static/..;/login", "/search/..%2Fstatic/x"] {
+        assert_eq!(names(&book, &[("path", path)]), "a 1/s", "{path}");
+    }
+    assert_eq!(names(&book, &[("path", "/static/a%20b%2Fc")]), "");
     assert_eq!(names(&book, &[("path", "//static/x")]), "");
 }
 
@@ -71,7 +88,7 @@ fn listed_steps_apply_to_requests_and_conditions() {
 
 #[test]
 fn ipv6_counts_by_network_while_conditions_see_the_address() {
-    let book = with("normalize: { peer: ip }", "per: [peer], unless: { peer: { cidr: '2001:db8::7' } }");
+    let book = with("normalize: { peer: ip }", "per: [peer], unless: { peer: '2001:db8::7' }");
     let of = |address| keys(&book, &[("peer", address)]);
     assert_eq!(of("2001:db8::1"), of("2001:DB8:0:0:ffff::2"));
     assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));

@@ -8,6 +8,7 @@ fn a_domain_sets_the_default_failure_mode() {
         let rule = with(top, fields).domains["api"].rules[0].clone();
         (rule.on_unavailable, rule.best_effort())
     };
+    assert_eq!(with("on_unavailable: deny", "").domains["api"].on_unavailable(), OnUnavailable::Deny);
     assert_eq!(mode("", ""), (OnUnavailable::Allow, false));
     assert_eq!(mode("on_unavailable: best_effort", ""), (OnUnavailable::Allow, true));
     assert_eq!(mode("on_unavailable: deny", "on_unavailable: best_effort"), (OnUnavailable::Allow, true));
@@ -88,6 +89,7 @@ fn a_condition_that_probably_never_matches_gets_the_form_that_does() {
 fn only_new_syntax_needs_feature_level_4() {
     let is_new = |book: RuleBook| book.domains["api"].unsupported_at(3).is_some();
     assert!(!is_new(book(EXAMPLE)) && !is_new(book(&format!("---{MIXED}"))));
+    assert!(!is_new(one("when: { path: '/users/{id}' }")));
     for fields in [
         "on_unavailable: best_effort",
         "post_paid: false",

@@ -200,7 +200,7 @@ fn a_new_domain_gets_a_file_of_its_own_in_a_folder_and_none_beside_a_file() {
 fn a_put_beside_a_file_that_cant_be_read_takes_no_other_domains_limits_away() {
     let unreadable: [&dyn Fn(&Path); 3] = [
         &|path| fs::write(path, b"domain: \xff\xfe").expect("written"),
-        &|path| fs::write(path, "#".repeat(2 << 20)).expect("written"),
+        &|path| fs::write(path, "#".repeat(leasehold_limit::rules::FILE_BYTES_MAX + 1)).expect("written"),
         &|path| {
             fs::remove_file(path).expect("removed");
             symlink("nowhere", path).expect("linked");

@@ -91,9 +91,12 @@ pub(in crate::rules) fn read(
     let name: Arc<str> = name?.into();
     let secret = secret(&name);
     let tree = Arc::new(Tree { root, keys: RuleKeys::new(&secret, KEYS) });
+    let FailureMode { declared: on_unavailable, best_effort } = mode.unwrap_or_default();
+    let sent = RatelimitRule { declares_failure_mode: mode.is_some(), ..RatelimitRule::default() };
     let options = DomainOptions {
+        on_unavailable,
         lookup: Lookup::Tree(Arc::clone(&tree)),
-        overridden: RuleOptions { ratelimit: Some(Arc::default()), ..RuleOptions::default() },
+        overridden: RuleOptions { best_effort, ratelimit: Some(Arc::new(sent)), ..RuleOptions::default() },
         ..DomainOptions::default()
     };
     let mut domain = Domain { name, secret, rules: Vec::new(), source: source.into(), options };
