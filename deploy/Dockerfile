@@ -15,6 +15,8 @@ RUN useradd --system --uid 10001 --user-group --home-dir /var/lib/leasehold --sh
  && install -d -o leasehold -g leasehold -m 0700 /var/lib/leasehold \
  && install -d -o leasehold -g leasehold -m 0755 /run/leasehold
 COPY --from=build /out/leasehold /usr/local/bin/leasehold
+# What manifests for envoyproxy/ratelimit run.
+RUN ln -s /usr/local/bin/leasehold /bin/ratelimit
 # By number, so that Kubernetes sees that it isn't root.
 USER 10001:10001
 VOLUME ["/var/lib/leasehold"]

@@ -22,6 +22,7 @@ mod nginx;
 mod operators;
 mod page;
 mod random;
+mod ratelimit;
 mod regions;
 mod reload;
 mod style;

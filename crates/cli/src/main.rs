@@ -12,6 +12,8 @@ mod remote;
 mod replay;
 mod simulate;
 
+use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -26,7 +28,7 @@ fn main() -> ExitCode {
         eprintln!("error: LEASEHOLD_PLANT: {unknown}");
         return ExitCode::from(2);
     }
-    let cli = match commands::Cli::try_parse() {
+    let cli = match commands::Cli::try_parse_from(arguments()) {
         Ok(cli) => cli,
         Err(usage) => return output::usage(&usage),
     };
@@ -36,6 +38,15 @@ fn main() -> ExitCode {
         }
         Err(failure) => output::failure(&failure),
     }
+}
+
+/// Under the name `ratelimit`, which manifests for envoyproxy/ratelimit run, the binary is `leasehold ratelimit`.
+fn arguments() -> Vec<OsString> {
+    let mut arguments: Vec<_> = std::env::args_os().collect();
+    if arguments.first().is_some_and(|program| Path::new(program).ends_with("ratelimit")) {
+        arguments.splice(..1, ["leasehold".into(), "ratelimit".into()]);
+    }
+    arguments
 }
 
 /// Puts back the bug that the environment names.

@@ -9,6 +9,7 @@ mod batch;
 pub mod bounds;
 mod caller;
 pub mod cluster;
+pub mod emulation;
 pub mod events;
 pub mod grpc;
 pub mod http;

@@ -92,7 +92,7 @@ impl<D: Decider> RlsService<D> {
             }
             answer => answer?,
         };
-        Ok((&answer).into())
+        crate::emulation::respond(call.message(), &request, &answer, extensions)
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_cluster::{Cluster, Count, SystemClock};
+use leasehold_front::emulation::Backend;
 use leasehold_front::events::EventKind;
 use leasehold_front::{ClientDoor, Readiness, RulesStatus, admin_router};
 use leasehold_limit::rules::RuleBook;
@@ -51,6 +52,7 @@ pub struct Node {
     keeper: Keeper,
     /// The stored counters of a standalone node with `data:`.
     store: Option<Cluster>,
+    backend: Backend,
     gate: Arc<Gate>,
     events: Arc<EventLog>,
     /// What is held of counters that others lead.
@@ -225,7 +227,9 @@ impl Node {
         let meters = core.metrics.certificates();
         let watch = leasehold_service::security::Watch::new(security.clone(), meters, boot::epoch());
         background.spawn(watch.run(stop.clone()));
+        let rules = Arc::clone(&core.rules);
         Self {
+            backend: Backend::new(Arc::clone(core), move || rules.status()),
             keeper: core.keeper.clone(),
             gate: Arc::clone(&core.gate),
             events: Arc::clone(&core.events),
@@ -245,6 +249,12 @@ impl Node {
     #[must_use]
     pub fn client_addr(&self) -> SocketAddr {
         self.clients.addr
+    }
+
+    /// This node as a backend for the listeners of envoyproxy/ratelimit.
+    #[must_use]
+    pub fn ratelimit_backend(&self) -> Backend {
+        self.backend.clone()
     }
 
     /// Where operators are served.

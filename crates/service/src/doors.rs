@@ -55,6 +55,11 @@ impl<A> Served<A> {
         Self { addr, stop, task }
     }
 
+    /// Serves at a port without TLS or authentication, until it is closed.
+    pub fn plaintext(port: (impl Listener, A), door: impl Door, limits: ServerLimits) -> Self {
+        Self::open(port, door, Entrance::open(), limits, &CancellationToken::new())
+    }
+
     /// Takes nobody new and waits for those inside; how many were cut off. The door's own drain is the deadline: `within`
     /// is longer, for a door that doesn't keep it.
     ///

@@ -3,6 +3,7 @@
 //! Each descriptor's entries are its attributes. Statuses stand for descriptors one to one and in order.
 
 mod call;
+mod ratelimit;
 mod status;
 mod unit;
 
@@ -18,6 +19,7 @@ use crate::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitRes
 pub use call::{Call, CallCodec};
 /// The types of a response's `dynamic_metadata`.
 pub use prost_types::{Struct, value::Kind as ValueKind};
+pub use ratelimit::ResponseOptions;
 pub use unit::{UnitCount, unit_of};
 
 /// Response header that marks an answer in which a limit's declared failure behaviour stands in.

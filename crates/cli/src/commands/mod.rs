@@ -13,6 +13,7 @@ mod events;
 mod keys;
 mod leases;
 mod node;
+mod ratelimit;
 mod rules;
 mod serving;
 mod simulate;
@@ -66,6 +67,8 @@ enum Command {
     Node(node::Args),
     /// Run a sidecar that decides locally from leased tokens.
     Edge(edge::Args),
+    /// Run a node in place of envoyproxy/ratelimit, with its files, ports and environment variables.
+    Ratelimit(ratelimit::Args),
     /// Charge a request to every matching limit, or to none; exits 3 when denied.
     Check(check::CheckArgs),
     /// Show what a check would answer without charging; exits 3 when it would be denied.
@@ -140,6 +143,7 @@ pub(crate) fn run(cli: Cli) -> Result<Outcome, Failure> {
         Command::Dev(args) => dev::run(&args),
         Command::Node(args) => node::run(&args),
         Command::Edge(args) => edge::run(&args),
+        Command::Ratelimit(args) => ratelimit::run(&args),
         Command::Check(args) => check::check(&args, format),
         Command::Peek(args) => check::peek(&args, format),
         Command::Reset(args) => check::reset(&args, format),

@@ -48,11 +48,19 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
         output::line(super::CONFIG_IS_RIGHT);
         return Ok(Outcome::Done);
     }
+    observed(config, |config| serve(config, |_| {}))
+}
+
+/// Runs `serve` with the configuration's logs, traces and file limit in place.
+pub(super) fn observed(
+    config: Config,
+    serve: impl FnOnce(Config) -> Result<Outcome, Failure>,
+) -> Result<Outcome, Failure> {
     let instance = config.cluster.as_ref().and_then(|cluster| cluster.node.clone()).unwrap_or_default();
     let origin = Origin { service: "leasehold-node", instance: &instance };
     let traces = logging::init_traced(&config.log, &config.traces, origin).map_err(Failure::usage)?;
     descriptors::raise(descriptors::needed(config.intake.connections_max, config.cluster.is_some()));
-    let outcome = serve(config, |_| {});
+    let outcome = serve(config);
     if let Some(traces) = traces {
         traces.finish();
     }

@@ -1,0 +1,118 @@
+//! The listeners of envoyproxy/ratelimit, for a process that replaces it.
+//!
+//! Invariant: they authenticate nobody, so they serve only what that program serves: no reset, no lease, no admin call.
+
+mod metrics;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::response::IntoResponse;
+use http::header::CONTENT_TYPE;
+use http::{Extensions, Response, StatusCode, Uri};
+use http_body_util::Either;
+use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request};
+use leasehold_wire::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
+use leasehold_wire::rls::ResponseOptions;
+use tokio::time::Instant;
+
+use self::metrics::Metrics;
+use crate::http::HttpConfig;
+use crate::{CheckError, Decider, Door, DoorBody, RequestBody, RulesStatus, client_router};
+
+const RLS_PATH: &str = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
+const OTHER_PATHS: [&str; 4] =
+    ["/json", "/healthcheck", "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
+
+/// A process as the emulated listeners see it.
+#[derive(Clone)]
+pub struct Backend {
+    routes: Arc<dyn Fn() -> Router + Send + Sync>,
+    rules: Arc<dyn Fn() -> RulesStatus + Send + Sync>,
+}
+
+/// Answers on the gRPC and HTTP ports.
+#[derive(Clone, Debug)]
+pub struct Emulation {
+    routes: Router,
+    shared: Arc<Shared>,
+}
+
+/// Travels to the rate limit service as an extension of each request.
+#[derive(Debug)]
+struct Shared {
+    backend: Backend,
+    options: ResponseOptions,
+    metrics: Metrics,
+}
+
+impl Backend {
+    /// Of a decider, and a function that reports its rules.
+    pub fn new<D: Decider>(decider: Arc<D>, rules: impl Fn() -> RulesStatus + Send + Sync + 'static) -> Self {
+        let routes =
+            move || client_router(Arc::clone(&decider), HttpConfig { reset: false, ..HttpConfig::default() });
+        Self { routes: Arc::new(routes), rules: Arc::new(rules) }
+    }
+
+    /// Hits beyond `near_limit_ratio` of a limit count as near it.
+    #[must_use]
+    pub fn emulate(self, options: ResponseOptions, near_limit_ratio: f32) -> Emulation {
+        let (routes, metrics) = ((self.routes)(), Metrics::new(near_limit_ratio));
+        Emulation { routes, shared: Arc::new(Shared { backend: self, options, metrics }) }
+    }
+}
+
+impl std::fmt::Debug for Backend {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Backend").finish_non_exhaustive()
+    }
+}
+
+impl Emulation {
+    /// Answers on the Prometheus port, at `path`.
+    #[must_use]
+    pub fn prometheus(&self, path: String) -> impl Door + use<> {
+        let shared = Arc::clone(&self.shared);
+        Router::<()>::new().fallback(move |uri: Uri| {
+            let page = (uri.path() == path).then(|| shared.metrics.render(&(shared.backend.rules)()));
+            let page = page.map(|page| ([(CONTENT_TYPE, "text/plain; version=0.0.4")], page));
+            std::future::ready(page.ok_or(StatusCode::NOT_FOUND))
+        })
+    }
+}
+
+impl Door for Emulation {
+    async fn answer(&self, mut request: http::Request<RequestBody>) -> Response<DoorBody> {
+        let (is_rls, started) = (request.uri().path() == RLS_PATH, Instant::now());
+        if !is_rls && !OTHER_PATHS.contains(&request.uri().path()) {
+            return StatusCode::NOT_FOUND.into_response().map(Either::Right);
+        }
+        request.extensions_mut().insert(Arc::clone(&self.shared));
+        let response = self.routes.answer(request).await;
+        if is_rls {
+            let error = tonic::Status::from_header_map(response.headers()).map(|status| status.code());
+            self.shared.metrics.record_call(started.elapsed(), error);
+        }
+        response
+    }
+}
+
+/// The response to a decided call, with the settings of the listener that it came through.
+pub(crate) fn respond(
+    message: &RateLimitRequest,
+    request: &Request<'_>,
+    answer: &Answer,
+    extensions: &Extensions,
+) -> Result<RateLimitResponse, CheckError> {
+    let response = match extensions.get::<Arc<Shared>>() {
+        Some(shared) => {
+            shared.metrics.record_hits(message, request, answer);
+            shared.options.response(message, answer)
+        }
+        None => ResponseOptions::default().response(message, answer),
+    };
+    response.ok_or_else(|| CheckError::Overloaded {
+        reason: "the owner of a counter is unavailable".to_owned(),
+        retry_after: RETRY_UNDECIDED,
+    })
+}

@@ -1,0 +1,205 @@
+//! Leasehold in place of envoyproxy/ratelimit: its files, environment, responses and metrics.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Method;
+use leasehold_tests::binary::leasehold;
+use leasehold_tests::cluster::Plan;
+use leasehold_tests::example::with_addresses;
+use leasehold_tests::{
+    Http, Process, Reply, TestCluster, TestEdge, TestNode, Upstream, localhost_port, require,
+};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+const CONFIG: &str = include_str!("ratelimit/config.yaml");
+const NATIVE: &str = "domain: api\nlimits: [{ name: a, limit: 1/s }]\n";
+const STARTED_WITHIN: Duration = Duration::from_secs(30);
+
+/// The binary, started as a container of envoyproxy/ratelimit starts its own.
+struct Service {
+    process: Process,
+    http: SocketAddr,
+    grpc: SocketAddr,
+    metrics: SocketAddr,
+    folder: TempDir,
+}
+
+impl Service {
+    fn spawn(files: &[&str], variables: &[(&str, &str)]) -> Self {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        write_files(&folder.path().join("ratelimit/config"), files);
+        let (http, grpc, metrics) = (localhost_port(), localhost_port(), localhost_port());
+        let mut command = Command::new(leasehold());
+        command
+            .arg0("/bin/ratelimit")
+            .env("RUNTIME_ROOT", folder.path())
+            .env("RUNTIME_SUBDIRECTORY", "ratelimit");
+        for (host, port, address) in [("HOST", "PORT", http), ("GRPC_HOST", "GRPC_PORT", grpc)] {
+            command.env(host, address.ip().to_string()).env(port, address.port().to_string());
+        }
+        command
+            .env("DEBUG_PORT", "0")
+            .env("USE_PROMETHEUS", "true")
+            .env("PROMETHEUS_ADDR", metrics.to_string());
+        let process = Process::spawn("ratelimit", command.envs(variables.iter().copied()));
+        Self { process, http, grpc, metrics, folder }
+    }
+
+    fn start(files: &[&str], variables: &[(&str, &str)]) -> Self {
+        let mut service = Self::spawn(files, variables);
+        service.process.wait_for_port(service.http, STARTED_WITHIN);
+        service
+    }
+}
+
+fn write_files(folder: &Path, files: &[&str]) {
+    fs::create_dir_all(folder).expect("a new folder");
+    for (index, text) in files.iter().enumerate() {
+        fs::write(folder.join(format!("{index}.yaml")), text).expect("a new file");
+    }
+}
+
+/// Calls `/json` with one descriptor for each entry.
+async fn call(server: SocketAddr, hits: u32, entries: &[(&str, &str)]) -> Reply {
+    let descriptors: Vec<_> =
+        entries.iter().map(|(key, value)| json!({ "entries": [{ "key": key, "value": value }] })).collect();
+    let body = json!({ "domain": "edge", "hitsAddend": hits, "descriptors": descriptors }).to_string();
+    Http::new(server).send(Method::POST, "/json", &[("x-request-timeout-ms", "5000")], body.into()).await
+}
+
+/// The HTTP status, then the code and the remaining hits of each descriptor.
+async fn codes(server: SocketAddr, hits: u32, entries: &[(&str, &str)]) -> String {
+    let reply = call(server, hits, entries).await;
+    let status = |status: &Value| {
+        format!(
+            ", {} {}",
+            status["code"].as_str().unwrap_or_default(),
+            status["limitRemaining"].as_u64().unwrap_or(0)
+        )
+    };
+    let statuses: String = reply.json()["statuses"].as_array().into_iter().flatten().map(status).collect();
+    format!("{}{statuses}", reply.status.as_u16())
+}
+
+/// Two servers that share counters count as envoyproxy/ratelimit does.
+async fn check_counting(a: SocketAddr, b: SocketAddr) {
+    let (ann, models) = (("user", "ann"), [("model", "large"), ("model", "small")]);
+    assert_eq!(
+        codes(a, 1, &[ann, ("user", "banned"), ("other", "x")]).await,
+        "429, OK 2, OVER_LIMIT 0, OK 0"
+    );
+    assert_eq!(codes(b, 1, &[ann]).await, "200, OK 1", "the refused request counted");
+    assert_eq!(codes(a, 5, &[ann]).await, "429, OVER_LIMIT 0");
+    assert_eq!(codes(b, 1, &[ann]).await, "429, OVER_LIMIT 0", "the refused hits counted");
+    assert_eq!(codes(a, 1, &[ann, ("plan", "gold")]).await, "200, OK 0, OK 4294967295");
+    assert_eq!(codes(b, 2, &[("user", "trial")]).await, "200, OK 0");
+    assert_eq!(codes(a, 2, &models).await, "200, OVER_LIMIT 0, OK 0");
+    assert_eq!(codes(b, 1, &models).await, "429, OVER_LIMIT 0, OVER_LIMIT 0");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn envoy_gets_the_limits_and_headers_and_prometheus_the_metrics() {
+    let Some(program) = require("envoy") else { return };
+    let service = Service::start(&[CONFIG], &[("LIMIT_RESPONSE_HEADERS_ENABLED", "true")]);
+    let (upstream, ingress) = (Upstream::start().await, localhost_port());
+    let addresses = [
+        ("127.0.0.1:10000", ingress),
+        ("127.0.0.1:8080", upstream.address),
+        ("127.0.0.1:8081", service.grpc),
+    ];
+    let config = service.folder.path().join("envoy.yaml");
+    fs::write(&config, with_addresses(include_str!("ratelimit/envoy.yaml"), ", port_value: ", &addresses))
+        .unwrap();
+    let mut command = Command::new(program);
+    let mut envoy = Process::spawn(
+        "envoy",
+        command.args(["--concurrency", "1", "--disable-hot-restart", "-c"]).arg(config),
+    );
+    envoy.wait_for_port(ingress, STARTED_WITHIN);
+    for (status, remaining) in [(200, "2"), (200, "1"), (200, "0"), (429, "0")] {
+        let reply = Http::new(ingress).send(Method::GET, "/", &[("x-user", "ann")], Bytes::new()).await;
+        assert_eq!((reply.status.as_u16(), reply.header("ratelimit-remaining")), (status, Some(remaining)));
+        assert_eq!(reply.header("x-ratelimit-limit"), Some(r#"3, 3;w=31536000;name="per user""#));
+    }
+    let page = Http::new(service.metrics).get("/metrics").await;
+    let hits =
+        |name| page.metric(&format!(r#"ratelimit_service_rate_limit_{name}{{domain="edge",key1="user"}}"#));
+    assert_eq!(["total_hits", "within_limit", "near_limit", "over_limit"].map(hits), [4, 3, 1, 1]);
+    assert_eq!(page.metric(r#"ratelimit_service_total_requests{grpc_method="ShouldRateLimit"}"#), 4);
+}
+
+#[tokio::test]
+async fn one_process_replaces_the_service_and_its_redis() {
+    let mut service = Service::start(&[CONFIG], &[("REDIS_AUTH", "hunter2"), ("REDIS_POOL_SIZE", "4")]);
+    check_counting(service.http, service.grpc).await;
+    assert_eq!(Http::new(service.http).get("/healthcheck").await.text(), "OK");
+    assert_eq!(Http::new(service.http).post("/v1/reset", &json!({})).await.status, 404);
+    service.process.wait_for_text("REDIS_AUTH, REDIS_POOL_SIZE", STARTED_WITHIN);
+    assert!(!service.process.printed().contains("hunter2"));
+}
+
+#[tokio::test]
+async fn the_environment_merges_files_and_sets_shadow_mode_and_metadata() {
+    let more = "domain: edge\ndescriptors: [{ key: bot, rate_limit: { unit: day } }]\n";
+    let variables =
+        [("MERGE_DOMAIN_CONFIG", "true"), ("SHADOW_MODE", "1"), ("RESPONSE_DYNAMIC_METADATA", "True")];
+    let service = Service::start(&[CONFIG, more], &variables);
+    assert_eq!(codes(service.http, 1, &[("bot", "x")]).await, "200, OVER_LIMIT 0");
+    for to in ["large", "small"] {
+        let answer = call(service.http, 1, &[("model", "large"), ("model", "small")]).await.json();
+        assert_eq!(answer["dynamicMetadata"]["metadata"], json!({ "route": { "to": to, "cheap": true } }));
+    }
+}
+
+#[test]
+fn a_setting_that_cannot_be_honoured_stops_the_start() {
+    for variable in
+        [("CONFIG_TYPE", "GRPC_XDS_SOTW"), ("GRPC_SERVER_USE_TLS", "true"), ("SHADOW_MODE", "maybe")]
+    {
+        let mut service = Service::spawn(&[CONFIG], &[variable]);
+        assert_eq!(service.process.wait(STARTED_WITHIN).code(), Some(2));
+        assert!(service.process.printed().contains(variable.0));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_and_its_sidecar_enforce_a_folder_that_was_applied() {
+    let cluster = TestCluster::start(Plan::of_three(NATIVE)).await;
+    let folder = cluster.folder().join("applied");
+    write_files(&folder, &[NATIVE, CONFIG]);
+    let applied = cluster.operate(0, &["rules", "apply", folder.to_str().unwrap()]);
+    assert!(applied.status.success(), "{applied:?}");
+    let edge = TestEdge::start(cluster.clients(0));
+    check_counting(cluster.clients(0), edge.clients).await;
+}
+
+#[tokio::test]
+async fn an_outage_is_an_error_unless_the_file_declares_a_failure_mode() {
+    for (declared, expected) in [("", "503"), ("on_unavailable: best_effort\n", "200, OK 2")] {
+        let mut node = TestNode::start(&[CONFIG, declared].concat());
+        let edge = TestEdge::start(node.clients);
+        node.process.kill();
+        assert_eq!(codes(edge.clients, 1, &[("user", "ann")]).await, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_below_feature_level_4_refuses_the_file() {
+    let mut cluster = TestCluster::prepare(Plan::of_three(NATIVE)).await;
+    cluster.set_program(2, Some(Path::new(env!("CARGO_BIN_EXE_leasehold-previous"))));
+    (0..3).for_each(|node| cluster.restart(node));
+    cluster.wait_until_all_ready().await;
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/it/ratelimit/config.yaml");
+    let refused = cluster.operate(0, &["rules", "apply", file]);
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("leasehold feature-level raise"),
+        "{refused:?}"
+    );
+}
