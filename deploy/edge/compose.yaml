@@ -24,9 +24,14 @@ services:
     volumes:
       - ./edge.yaml:/etc/leasehold/edge.yaml:ro
       - socket:/run/leasehold
+      - rules-cache:/var/lib/leasehold
+    # The image's own health check probes a node's admin port.
+    healthcheck:
+      test: [CMD, leasehold, health, --this-node, --admin, "http://127.0.0.1:7682"]
     # Longer than drain_seconds: what is held goes back to the nodes first.
     stop_grace_period: 15s
     restart: unless-stopped
 
 volumes:
+  rules-cache:
   socket:

@@ -6,6 +6,9 @@
 #   access: { anonymous: true }      # and plaintext: true beside its listen
 upstreams: [http://leasehold-0:7600, http://leasehold-1:7600, http://leasehold-2:7600]
 name: shop
+rules:
+  # The last rules from the nodes: a sidecar that restarts during an outage starts from them.
+  cache: /var/lib/leasehold/rules.cache
 clients:
   # Envoy asks over a socket that both containers mount; nothing listens on a port.
   listen: null

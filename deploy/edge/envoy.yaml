@@ -22,13 +22,17 @@ static_resources:
           stat_prefix: ingress
           # The client is whoever connects. Behind another proxy, set xff_num_trusted_hops instead.
           use_remote_address: true
+          # Without these, //login, /x/../login and /%2Flogin miss the /login route and its limit.
+          normalize_path: true
+          merge_slashes: true
+          path_with_escaped_slashes_action: UNESCAPE_AND_FORWARD
           http_filters:
           - name: envoy.filters.http.ratelimit
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.ratelimit.v3.RateLimit
               domain: envoy                     # the `domain:` of rules.yaml
               timeout: 0.1s                     # Envoy's own default is 20 ms
-              failure_mode_deny: false          # sidecar gone or too slow: let pass. true: answer 500
+              failure_mode_deny: false          # fail open when the sidecar is down; true answers 500
               enable_x_ratelimit_headers: DRAFT_VERSION_03
               rate_limit_service:
                 transport_api_version: V3
@@ -78,6 +82,9 @@ static_resources:
   - name: leasehold
     type: STATIC
     connect_timeout: 0.25s
+    # Checks beyond these bounds (1,024 by default) fail open.
+    circuit_breakers:
+      thresholds: [{ max_requests: 8192, max_pending_requests: 8192 }]
     typed_extension_protocol_options:
       envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
         "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions

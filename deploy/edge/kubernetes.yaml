@@ -10,6 +10,10 @@ data:
     # leasehold certs issue edge shop --domain envoy: it spends of that domain and no other.
     tls: { ca: /etc/leasehold-keys/ca.pem, certificate: /etc/leasehold-keys/edge.pem, key: /etc/leasehold-keys/edge.key }
     name: shop
+    # Until a node answers, a restarted container uses the cache and a new pod uses the files.
+    rules:
+      cache: /var/lib/leasehold/rules.cache
+      files: [/etc/leasehold-rules/rules.yaml]
     clients:
       # Envoy asks over a socket that both containers mount; nothing listens on a port.
       listen: null
@@ -49,8 +53,8 @@ spec:
         ports:
         - { name: edge-admin, containerPort: 7682 }
         startupProbe:
-          # Ready once a node has handed out its rules, and from then on also while no node can be reached.
-          httpGet: { path: /readyz, port: edge-admin }
+          # The other containers wait for this probe, so it must not depend on the Leasehold cluster.
+          httpGet: { path: /livez, port: edge-admin }
           periodSeconds: 1
           failureThreshold: 60
         livenessProbe:
@@ -59,6 +63,9 @@ spec:
           requests: { cpu: 50m, memory: 32Mi }
         volumeMounts:
         - { name: edge-config, mountPath: /etc/leasehold, readOnly: true }
+        # kubectl create configmap shop-rules --from-file=../envoy/rules.yaml
+        - { name: edge-rules, mountPath: /etc/leasehold-rules, readOnly: true }
+        - { name: edge-cache, mountPath: /var/lib/leasehold }
         # kubectl create secret generic shop-edge --from-file=ca.pem --from-file=edge.pem --from-file=edge.key
         - { name: edge-keys, mountPath: /etc/leasehold-keys, readOnly: true }
         - { name: socket, mountPath: /run/leasehold }
@@ -78,6 +85,10 @@ spec:
       volumes:
       - name: edge-config
         configMap: { name: shop-edge }
+      - name: edge-rules
+        configMap: { name: shop-rules }
+      - name: edge-cache
+        emptyDir: {}
       - name: edge-keys
         secret: { secretName: shop-edge, defaultMode: 0440 }
       - name: envoy-config

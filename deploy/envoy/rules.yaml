@@ -1,5 +1,7 @@
 # What the Envoy example limits. The attribute names are the descriptor keys in envoy.yaml.
 domain: envoy
+# While a counter's owner is unreachable, each process enforces the limit on the traffic that it sees.
+on_unavailable: best_effort
 limits:
   # Each client address may try to log in three times in five seconds.
   - name: login
@@ -7,6 +9,7 @@ limits:
     per: [remote_address]
     limit: 3/5s
     algorithm: sliding_log
+    on_unavailable: deny
 
   # Each API key: ten at once, two a second in the long run.
   - name: per-key

@@ -1,5 +1,7 @@
 # What the nginx example limits. `path` and `ip` are what /v1/authorize makes of the headers that nginx sends.
 domain: nginx
+# While a counter's owner is unreachable, each process enforces the limit on the traffic that it sees.
+on_unavailable: best_effort
 limits:
   # Each client address may try to log in three times in five seconds.
   - name: login

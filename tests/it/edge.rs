@@ -2,7 +2,6 @@
 //! happens without a node, and what comes back at the end.
 
 mod deploy;
-mod envoy;
 mod sockets;
 mod top_keys;
 
@@ -67,10 +66,15 @@ async fn a_proxy_is_answered_by_an_edge_as_by_its_node() {
     let edge = TestEdge::start(node.clients);
     let ask = async |http: &Http, key: &str| {
         let headers = [("x-api-key", key)];
-        http.send(http::Method::GET, "/v1/authorize?domain=web", &headers, bytes::Bytes::new())
-            .await
-            .status
-            .as_u16()
+        http.send(
+            http::Method::GET,
+            "/v1/authorize?domain=web&timeout_ms=9000",
+            &headers,
+            bytes::Bytes::new(),
+        )
+        .await
+        .status
+        .as_u16()
     };
     let (node, edge) = (node.http(), edge.http());
     assert_eq!([ask(&edge, "a").await, ask(&node, "a").await, ask(&edge, "a").await], [200, 429, 429]);

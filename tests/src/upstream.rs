@@ -1,7 +1,11 @@
 //! The application behind a proxy: answers every request with 200, or 403 under `/forbidden`, and its own header.
+//!
+//! It is also the meter: a request counts as admitted if it arrives here, whatever the limiter answered.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
@@ -10,15 +14,28 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
+
+use crate::clock::Timeline;
+
+/// The header that numbers a request for [`Upstream::arrival_ns`].
+pub const REQUEST_NUMBER: &str = "x-test-request";
 
 /// A running application; it ends when dropped.
 #[derive(Debug)]
 pub struct Upstream {
     /// Where it listens.
     pub address: SocketAddr,
+    meter: Arc<Meter>,
     accepting: AbortHandle,
+}
+
+#[derive(Debug)]
+struct Meter {
+    clock: Timeline,
+    arrivals_ns: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl Upstream {
@@ -30,7 +47,21 @@ impl Upstream {
         let listener =
             TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("the loopback has a free port");
         let address = listener.local_addr().expect("a bound socket has an address");
-        Self { address, accepting: tokio::spawn(accept(listener)).abort_handle() }
+        let meter = Arc::new(Meter { clock: Timeline::start(), arrivals_ns: Mutex::default() });
+        let accepting = tokio::spawn(accept(listener, Arc::clone(&meter))).abort_handle();
+        Self { address, meter, accepting }
+    }
+
+    /// The time on the meter's clock.
+    #[must_use]
+    pub fn now_ns(&self) -> u64 {
+        self.meter.clock.now_ns()
+    }
+
+    /// When the request with this [`REQUEST_NUMBER`] arrived, if it did.
+    #[must_use]
+    pub fn arrival_ns(&self, number: u64) -> Option<u64> {
+        self.meter.arrivals_ns.lock().get(&number).copied()
     }
 }
 
@@ -40,15 +71,27 @@ impl Drop for Upstream {
     }
 }
 
-async fn accept(listener: TcpListener) {
+async fn accept(listener: TcpListener, meter: Arc<Meter>) {
     while let Ok((stream, _)) = listener.accept().await {
-        let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(answer));
+        let meter = Arc::clone(&meter);
+        let service = service_fn(move |request| answer(&meter, &request));
+        // More headers than any test sends: the meter must see all that a proxy lets through.
+        let connection =
+            http1::Builder::new().max_headers(2048).serve_connection(TokioIo::new(stream), service);
         // A proxy that goes away is no concern of the application's.
         tokio::spawn(async move { drop(connection.await) });
     }
 }
 
-fn answer(request: Request<Incoming>) -> std::future::Ready<Result<Response<Full<Bytes>>, Infallible>> {
+fn answer(
+    meter: &Meter,
+    request: &Request<Incoming>,
+) -> std::future::Ready<Result<Response<Full<Bytes>>, Infallible>> {
+    if let Some(number) =
+        request.headers().get(REQUEST_NUMBER).and_then(|value| value.to_str().ok()?.parse().ok())
+    {
+        meter.arrivals_ns.lock().insert(number, meter.clock.now_ns());
+    }
     let forbidden = request.uri().path() == "/forbidden";
     let mut response = Response::new(Full::new(Bytes::from_static(b"hello from the application\n")));
     *response.status_mut() = if forbidden { StatusCode::FORBIDDEN } else { StatusCode::OK };

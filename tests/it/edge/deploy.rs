@@ -57,6 +57,14 @@ fn the_manifests_mount_what_the_configurations_name() {
 }
 
 #[test]
+fn probes_check_the_sidecar_and_not_the_cluster() {
+    let edge = &documents("edge/kubernetes.yaml")[1]["spec"]["template"]["spec"]["initContainers"][0];
+    assert_eq!(edge["startupProbe"]["httpGet"]["path"], "/livez", "an outage must not block the pod");
+    let check = documents("edge/compose.yaml")[0]["services"]["edge"]["healthcheck"]["test"].to_string();
+    assert!(check.contains("--this-node") && check.contains(":7682"), "{check}");
+}
+
+#[test]
 fn what_pods_mount_as_a_secret_can_be_read_by_the_images_user() {
     let dockerfile = example("Dockerfile");
     let user = dockerfile.lines().find_map(|line| line.strip_prefix("USER ")).expect("the image has a user");

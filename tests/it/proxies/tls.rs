@@ -1,0 +1,51 @@
+//! The Envoy mTLS example, with certificates from the commands in its README.
+
+use std::fs;
+use std::process::Command;
+
+use leasehold_tests::binary::leasehold;
+use leasehold_tests::example::{example, with_addresses};
+use leasehold_tests::{Http, Process, own_port};
+
+use super::backend::{LOGIN_BURST, slow_rules};
+use super::client::{Client, WAIT_MAX};
+use super::proxy::{Config, Kind, Proxy};
+
+const FAILURES: &str = r#"leasehold_tls_handshake_failures_total{reason="protocol_version"}"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn envoy_checks_over_mtls_and_the_node_reports_a_tls_1_2_client() {
+    let folder = tempfile::tempdir().unwrap();
+    let command = |line: &str| {
+        let mut command = Command::new(leasehold());
+        command.args(line.split(' ').skip(1)).current_dir(folder.path());
+        command
+    };
+    for line in example("envoy/README.md").lines().filter(|line| line.starts_with("leasehold certs ")) {
+        let output = command(line).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+    let (clients, admin) = (own_port(), own_port());
+    let addresses = [("127.0.0.1:7600", clients), ("127.0.0.1:7602", admin)];
+    let config = with_addresses(&example("envoy/node-tls.yaml"), ":", &addresses);
+    fs::write(folder.path().join("node-tls.yaml"), config).unwrap();
+    fs::write(folder.path().join("rules.yaml"), slow_rules(Kind::Envoy)).unwrap();
+    let mut node = Process::spawn("node", &mut command("leasehold node --config node-tls.yaml"));
+    node.wait_until_ready(admin, WAIT_MAX);
+
+    let text = example("envoy/envoy.yaml") + &example("envoy/tls.yaml");
+    let text = with_addresses(&text, ", port_value: ", &addresses[..1]);
+    let config =
+        || Config::envoy(text.clone()).replace("certs/", &format!("{}/certs/", folder.path().display()));
+    let Some(proxy) = Proxy::start(vec![config()]).await else { return };
+    assert_eq!(Client::new(&proxy).admitted_of(5, "/login").await, LOGIN_BURST);
+    assert_eq!(Http::new(admin).get("/metrics").await.metric(FAILURES), 0);
+
+    let default_tls = config().replace("tls_params: { tls_maximum_protocol_version: TLSv1_3 }", "");
+    let proxy = Proxy::start(vec![default_tls]).await.unwrap();
+    assert_eq!(Client::new(&proxy).admitted_of(5, "/login").await, 5, "Envoy fails open");
+    node.wait_for_text("set tls_maximum_protocol_version: TLSv1_3", WAIT_MAX);
+    let failures = Http::new(admin).get("/metrics").await.metric(FAILURES);
+    let warnings = node.printed().matches("TLS handshake failed").count();
+    assert!((warnings as u64) < failures, "{warnings} warnings for {failures} failures");
+}
