@@ -17,6 +17,7 @@ mod leases;
 mod life;
 mod lifecycle;
 mod llm_budget;
+mod manual;
 mod operators;
 mod page;
 mod proxies;

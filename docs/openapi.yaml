@@ -1,0 +1,373 @@
+openapi: 3.1.0
+info:
+  title: Leasehold
+  description: The client listener of a node or sidecar. Ignore response fields that you do not know.
+  version: v1
+  license: { name: Apache-2.0, identifier: Apache-2.0 }
+servers:
+  - url: http://127.0.0.1:7600
+security: [{}, { apiKey: [] }, { bearer: [] }, { mtls: [] }]
+
+paths:
+  /v1/check:
+    post:
+      operationId: check
+      summary: Charge a request to every matching limit, or to none
+      parameters:
+        - { $ref: "#/components/parameters/Timeout" }
+        - { $ref: "#/components/parameters/IdempotencyKey" }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/CheckOrBatch" }
+            example: { domain: api, attributes: { ip: 203.0.113.7 }, cost: 1 }
+      responses:
+        "200": { $ref: "#/components/responses/Allowed" }
+        "429": { $ref: "#/components/responses/Refused" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        default: { $ref: "#/components/responses/Problem" }
+  /v1/peek:
+    post:
+      operationId: peek
+      summary: Ask whether one more request would pass
+      parameters:
+        - { $ref: "#/components/parameters/Timeout" }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/CheckOrBatch" }
+            example: { domain: api, attributes: { ip: 203.0.113.7 } }
+      responses:
+        "200": { $ref: "#/components/responses/Allowed" }
+        "429": { $ref: "#/components/responses/Refused" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        default: { $ref: "#/components/responses/Problem" }
+  /v1/report:
+    post:
+      operationId: report
+      summary: Record usage, as debt if it does not fit
+      parameters:
+        - { $ref: "#/components/parameters/Timeout" }
+        - { $ref: "#/components/parameters/IdempotencyKey" }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/Usage" }
+            example: { domain: api, attributes: { ip: 203.0.113.7 }, cost: 3 }
+      responses:
+        "200": { $ref: "#/components/responses/Recorded" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        default: { $ref: "#/components/responses/Problem" }
+  /v1/refund:
+    post:
+      operationId: refund
+      summary: Return tokens
+      parameters:
+        - { $ref: "#/components/parameters/Timeout" }
+        - { $ref: "#/components/parameters/IdempotencyKey" }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/Usage" }
+            example: { domain: api, attributes: { ip: 203.0.113.7 }, cost: 1 }
+      responses:
+        "200": { $ref: "#/components/responses/Recorded" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        default: { $ref: "#/components/responses/Problem" }
+  /v1/reset:
+    post:
+      operationId: reset
+      summary: Reset the matching counters
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/Reset" }
+            example: { domain: api, attributes: { ip: 203.0.113.7 } }
+      responses:
+        "200": { $ref: "#/components/responses/Reset" }
+        default: { $ref: "#/components/responses/Problem" }
+  /v1/authorize:
+    get:
+      operationId: authorize
+      summary: Check the request that a proxy describes in headers; accepts any method
+      parameters:
+        - { name: domain, in: query, schema: { type: string }, example: api }
+        - { name: cost, in: query, schema: { type: integer, minimum: 0, default: 1 }, example: 1 }
+        - { name: timeout_ms, in: query, description: The proxy's timeout., schema: { type: integer }, example: 10000 }
+        - { name: deny_status, in: query, schema: { type: integer, minimum: 400, maximum: 599 }, example: 429 }
+        - { name: X-Forwarded-For, in: header, schema: { type: string } }
+        - { name: X-Forwarded-Host, in: header, schema: { type: string } }
+        - { name: X-Forwarded-Method, in: header, schema: { type: string } }
+        - { name: X-Forwarded-Uri, in: header, schema: { type: string } }
+        - { name: X-Original-Method, in: header, schema: { type: string } }
+        - { name: X-Original-URI, in: header, schema: { type: string } }
+      responses:
+        "200": { $ref: "#/components/responses/Authorized" }
+        "429": { $ref: "#/components/responses/Refused" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        default: { $ref: "#/components/responses/Problem" }
+  /v1/authorize/:
+    get:
+      operationId: authorizeRoot
+      summary: Check the path / in the configured domain; accepts any method
+      responses:
+        "200": { $ref: "#/components/responses/Authorized" }
+        "429": { $ref: "#/components/responses/Refused" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        default: { $ref: "#/components/responses/Problem" }
+  /v1/authorize/{rest}:
+    get:
+      operationId: authorizePath
+      summary: Check the rest of the URL in the configured domain; accepts any method
+      parameters:
+        - { name: rest, in: path, required: true, schema: { type: string } }
+      responses:
+        "200": { $ref: "#/components/responses/Authorized" }
+        "429": { $ref: "#/components/responses/Refused" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        default: { $ref: "#/components/responses/Problem" }
+  /json:
+    post:
+      operationId: shouldRateLimit
+      summary: Envoy RLS as proto3 JSON, compatible with envoyproxy/ratelimit
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { type: object, description: envoy.service.ratelimit.v3.RateLimitRequest }
+            example: { domain: api, descriptors: [{ entries: [{ key: ip, value: 203.0.113.7 }] }] }
+      responses:
+        "200": { $ref: "#/components/responses/Rls" }
+        "429": { $ref: "#/components/responses/Rls" }
+        default: { description: The request is malformed or failed. }
+  /healthcheck:
+    get:
+      operationId: healthcheck
+      summary: Readiness, compatible with envoyproxy/ratelimit
+      security: []
+      responses:
+        "200": { $ref: "#/components/responses/Text" }
+        "500": { $ref: "#/components/responses/Text" }
+  /livez:
+    get:
+      operationId: live
+      summary: Liveness
+      security: []
+      responses:
+        "200": { $ref: "#/components/responses/Text" }
+  /readyz:
+    get:
+      operationId: ready
+      summary: Readiness
+      security: []
+      responses:
+        "200": { $ref: "#/components/responses/Text" }
+        "503": { $ref: "#/components/responses/Text" }
+  /:
+    get:
+      operationId: index
+      summary: List the routes
+      responses:
+        "200": { $ref: "#/components/responses/Text" }
+
+components:
+  securitySchemes:
+    apiKey: { type: apiKey, in: header, name: x-leasehold-key }
+    bearer: { type: http, scheme: bearer }
+    mtls: { type: mutualTLS }
+
+  parameters:
+    Timeout: { name: x-request-timeout-ms, in: header, description: The caller's timeout., schema: { type: integer } }
+    IdempotencyKey: { name: Idempotency-Key, in: header, description: The same as request_id., schema: { type: string } }
+
+  responses:
+    Allowed:
+      description: Allowed, or the results of a batch.
+      headers:
+        RateLimit: { schema: { type: string } }
+        RateLimit-Policy: { schema: { type: string } }
+      content:
+        application/json:
+          schema:
+            anyOf:
+              - { $ref: "#/components/schemas/Decision" }
+              - { $ref: "#/components/schemas/BatchResults" }
+    Recorded:
+      description: The counters afterwards.
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [matched, degraded, rules_version]
+            properties:
+              matched: { type: array, items: { $ref: "#/components/schemas/MatchedRule" } }
+              degraded: { type: boolean }
+              rules_version: { type: integer }
+              unknown_domain: { type: boolean }
+    Authorized:
+      description: Allowed. The body is empty.
+      headers:
+        x-leasehold-verdict: { schema: { type: string } }
+    Refused:
+      description: Over the limit.
+      headers:
+        Retry-After: { description: Seconds. Absent if the cost can never fit., schema: { type: integer } }
+      content:
+        application/problem+json:
+          schema: { $ref: "#/components/schemas/Decision" }
+    Unavailable:
+      description: The owner is unreachable, or the server is overloaded.
+      content:
+        application/problem+json:
+          schema: { $ref: "#/components/schemas/Result" }
+    Problem:
+      description: A malformed or unauthorised request, or a reused request id (422).
+      content:
+        application/problem+json:
+          schema: { $ref: "#/components/schemas/Problem" }
+    Reset:
+      description: How many counters held anything.
+      content:
+        application/json:
+          schema: { type: object, required: [reset], properties: { reset: { type: integer } } }
+    Rls:
+      description: envoy.service.ratelimit.v3.RateLimitResponse
+      content:
+        application/json:
+          schema: { type: object, required: [overallCode] }
+    Text:
+      description: Plain text.
+      content:
+        text/plain:
+          schema: { type: string }
+
+  schemas:
+    Value:
+      description: 7 and "7" name the same counter.
+      anyOf: [{ type: string }, { type: integer }, { type: boolean }]
+    Attributes:
+      description: 1 to 64 names with values. The list form keeps order and can carry raw bytes.
+      anyOf:
+        - { type: object, additionalProperties: { $ref: "#/components/schemas/Value" } }
+        - type: array
+          items:
+            anyOf:
+              - { type: array, items: { $ref: "#/components/schemas/Value" }, minItems: 2, maxItems: 2 }
+              - type: object
+                required: [name]
+                properties: { name: { type: string }, value: { $ref: "#/components/schemas/Value" }, value_base64: { type: string } }
+    Descriptors:
+      type: array
+      maxItems: 32
+      items:
+        type: object
+        required: [attributes]
+        properties:
+          attributes: { $ref: "#/components/schemas/Attributes" }
+          cost: { type: integer, minimum: 0 }
+    Usage:
+      description: The fields of a check, and optionally one rule.
+      type: object
+      required: [domain]
+      properties:
+        domain: { type: string }
+        attributes: { $ref: "#/components/schemas/Attributes" }
+        cost: { type: integer, minimum: 0 }
+        descriptors: { $ref: "#/components/schemas/Descriptors" }
+        request_id: { type: string, maxLength: 128 }
+        rule: { type: string }
+    Check:
+      description: Has either attributes and an optional cost, or descriptors.
+      type: object
+      required: [domain]
+      properties:
+        domain: { type: string }
+        attributes: { $ref: "#/components/schemas/Attributes" }
+        cost: { type: integer, minimum: 0, description: 1 if absent. 0 is a peek. }
+        descriptors: { $ref: "#/components/schemas/Descriptors" }
+        request_id: { type: string, maxLength: 128, description: Makes retries idempotent. }
+    CheckOrBatch:
+      anyOf:
+        - { $ref: "#/components/schemas/Check" }
+        - type: object
+          required: [checks]
+          properties:
+            checks: { type: array, minItems: 1, maxItems: 1000, items: { $ref: "#/components/schemas/Check" } }
+    Reset:
+      type: object
+      required: [domain, attributes]
+      properties:
+        domain: { type: string }
+        attributes: { $ref: "#/components/schemas/Attributes" }
+        rule: { type: string, description: Reset only this rule's counter. }
+    BatchResults:
+      type: object
+      required: [results]
+      properties:
+        results: { type: array, items: { $ref: "#/components/schemas/Result" } }
+    Result:
+      anyOf:
+        - { $ref: "#/components/schemas/Decision" }
+        - { $ref: "#/components/schemas/Problem" }
+    Decision:
+      description: A refusal is also an RFC 9457 problem.
+      type: object
+      required: [verdict, allowed, matched, degraded, rules_version]
+      properties:
+        verdict: { type: string, enum: [allowed, over_limit, unavailable] }
+        allowed: { type: boolean }
+        unknown_domain: { type: boolean, description: True if the domain has no rules. }
+        would_allow: { type: boolean, description: Peeks only. }
+        wait_ms: { type: integer, description: Shapers only. Wait this long before proceeding. }
+        matched: { type: array, items: { $ref: "#/components/schemas/MatchedRule" } }
+        shadow_denied: { type: array, items: { type: string }, description: Shadow rules that would have refused. }
+        degraded: { type: boolean, description: A failure mode decided. }
+        rules_version: { type: integer }
+        type: { type: string }
+        title: { type: string }
+        status: { type: integer }
+        detail: { type: string }
+        retry_after_ms: { type: integer }
+        retryable: { type: boolean, description: False if no wait helps. }
+        max_cost: { type: integer }
+        violated-policies: { type: array, items: { type: string } }
+    MatchedRule:
+      type: object
+      required: [rule, limit, algorithm, allowed]
+      properties:
+        rule: { type: string }
+        descriptor: { type: integer, description: The index in a request with several descriptors. }
+        limit: { type: string }
+        algorithm: { type: string, enum: [token_bucket, leaky_bucket, shaper, fixed_window, sliding_log, sliding_counter] }
+        "n": { type: integer, description: Tokens per period. }
+        period_ns: { type: integer, format: int64 }
+        burst: { type: integer }
+        queue: { type: integer }
+        zone: { type: string, description: The time zone of a calendar window. }
+        allowed: { type: boolean }
+        shadow: { type: boolean }
+        source: { type: string, enum: [owner, lease, deny_cache, fallback] }
+        outcome: { type: string, enum: [unavailable, unidentified, not_asked], description: Replaces source when no counter decided. }
+        on_unavailable: { type: string }
+        remaining: { type: integer }
+        retry_after_ms: { type: integer }
+        retry_after_ns: { type: integer, format: int64 }
+        retryable: { type: boolean }
+        reset_after_ms: { type: integer, description: Until the counter equals a fresh one. }
+        wait_ms: { type: integer }
+        wait_ns: { type: integer, format: int64 }
+    Problem:
+      type: object
+      required: [type, title, status, detail]
+      properties:
+        type: { type: string }
+        title: { type: string }
+        status: { type: integer }
+        detail: { type: string }
+        field: { type: string, description: The field to fix. }
+        retry_after_ms: { type: integer }
