@@ -35,6 +35,8 @@ async fn starts_without_a_node(node: SocketAddr, config: &str) -> TestEdge {
             );
         }
     }
+    let metrics = edge.admin_http().get("/metrics").await.text();
+    assert!(metrics.contains(r#"rule="best",mode="best_effort"} 3"#), "{metrics}");
     edge
 }
 

@@ -49,6 +49,9 @@ struct Counter {
     limit: Arc<Limit>,
     state: State,
     charged_at: Stamp,
+    /// Units admitted without the owner since the counter was last fresh. No answer of the owner clears them, or each
+    /// short outage would grant the limit again.
+    unreported: u64,
 }
 
 impl LocalCounters {
@@ -70,7 +73,15 @@ impl LocalCounters {
             let charge = admitted || demand.operation.is_unconditional();
             if charge || decision.allowed {
                 let cost = if charge { demand.cost } else { 0 };
-                *decision = self.with(demand, now, |counter| counter.perform(demand.operation, cost, now));
+                *decision = self.with(demand, now, |counter| {
+                    let decision = counter.perform(demand.operation, cost, now);
+                    if demand.operation != Operation::Refund {
+                        let charged =
+                            if demand.operation.is_unconditional() { cost } else { decision.granted };
+                        counter.unreported = counter.unreported.saturating_add(charged);
+                    }
+                    decision
+                });
             }
         }
         decisions
@@ -97,19 +108,20 @@ impl LocalCounters {
         };
         self.with(demand, now, |counter| {
             let is_latest = counter.charged_at <= started;
-            if counter.perform(operation, cost, now).remaining >= decided.remaining || !is_latest {
+            let left = decided.remaining.saturating_sub(counter.unreported);
+            if counter.perform(operation, cost, now).remaining >= left || !is_latest {
                 return;
             }
             // The owner has more left: the counter was reset or refunded elsewhere, or this request was a retry.
-            let used = match limit.algorithm() {
-                Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::FixedWindow(_) => {
-                    limit.cap().saturating_sub(decided.remaining)
-                }
-                // The times of earlier charges are unknown, and dating them now would refuse for too long.
-                Algorithm::SlidingLog | Algorithm::SlidingCounter | Algorithm::Shaper { .. } => 0,
-            };
-            counter.state = limit.fresh();
-            counter.perform(Operation::Report, used, now);
+            if matches!(limit.algorithm(), Algorithm::SlidingLog | Algorithm::SlidingCounter) {
+                // Rebuilding would date old charges now, and refuse for too long. This request's cost goes first, because
+                // `remaining` does not show a debt.
+                let remaining = counter.perform(Operation::Refund, cost, now).remaining;
+                counter.perform(Operation::Refund, left.saturating_sub(remaining), now);
+            } else {
+                counter.state = limit.fresh();
+                counter.perform(Operation::Report, limit.cap().saturating_sub(left), now);
+            }
         });
     }
 
@@ -123,10 +135,14 @@ impl LocalCounters {
             limit: Arc::clone(&demand.limit),
             state: demand.limit.fresh(),
             charged_at: Stamp::ZERO,
+            unreported: 0,
         });
         if counter.limit != demand.limit {
             demand.limit.carry_over(&counter.limit, &mut counter.state, now);
             counter.limit = Arc::clone(&demand.limit);
+        }
+        if counter.unreported > 0 && counter.limit.fresh_at(&counter.state) <= now {
+            counter.unreported = 0;
         }
         let result = action(&mut counter);
         // Refused requests under new keys must not displace counters that hold usage.

@@ -4,8 +4,8 @@
 //! a caller with a tiny deadline cannot switch off a healthy shard. The first probe that is answered closes it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_limit::Ask;
@@ -28,12 +28,16 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this many probes without a request for the shard (30 s), probing stops and the breaker closes.
 const IDLE_PROBES_MAX: u32 = 150;
 
+/// Timeouts at a healthy shard are logged at most this often.
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The shards that are being probed.
 #[derive(Debug)]
 pub(crate) struct Breaker {
     outages: Mutex<BTreeMap<ShardId, Outage>>,
     /// Whether `outages` has entries: healthy requests take no lock.
     probing: AtomicBool,
+    warned_at: OnceLock<Arc<Mutex<Option<Instant>>>>,
 }
 
 #[derive(Debug)]
@@ -78,7 +82,11 @@ impl Probe {
 
 impl Breaker {
     pub(crate) const fn new() -> Self {
-        Self { outages: Mutex::new(BTreeMap::new()), probing: AtomicBool::new(false) }
+        Self {
+            outages: Mutex::new(BTreeMap::new()),
+            probing: AtomicBool::new(false),
+            warned_at: OnceLock::new(),
+        }
     }
 
     /// Whether any breaker may be open.
@@ -113,12 +121,24 @@ impl Breaker {
         }
         let requested = Arc::new(AtomicBool::new(false));
         let probes = probe_until_answered(Arc::clone(authority), Arc::new(probe), Arc::clone(&requested));
+        let (warned_at, waited) = (Arc::clone(self.warned_at.get_or_init(Arc::default)), since.elapsed());
         let probes = tokio::spawn(async move {
             let mut probes = std::pin::pin!(probes);
             if timeout(OPEN_AFTER, &mut probes).await.is_err() {
                 tracing::info!(shard = shard.0, "circuit breaker opened");
                 let answered = probes.await;
                 tracing::info!(shard = shard.0, answered, "circuit breaker closed");
+                return;
+            }
+            let mut warned_at = warned_at.lock();
+            if warned_at.is_none_or(|at| at.elapsed() >= WARN_INTERVAL) {
+                *warned_at = Some(Instant::now());
+                tracing::warn!(
+                    shard = shard.0,
+                    ?waited,
+                    "a check timed out although this shard answers; if this repeats, raise the caller's timeout or \
+                     authorize.timeout_ms"
+                );
             }
         });
         outages.insert(shard, Outage { since, opens: Instant::now() + OPEN_AFTER, requested, probes });

@@ -8,7 +8,7 @@ mod outage;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, Verdict};
+use leasehold_limit::check::{Answer, Outcome, RETRY_UNDECIDED, Request, Verdict};
 use leasehold_limit::rules::{Domain, Rule, RuleBook};
 use leasehold_limit::{Decision, KeySecret};
 use leasehold_model::{Key, Nanos, RequestId};
@@ -95,7 +95,8 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
     }
 
     fn knows_domain(&self, domain: &str) -> bool {
-        self.host.active().is_some_and(|active| active.book.domains.contains_key(domain))
+        let active = self.host.active().or_else(|| self.host.last_known());
+        active.is_some_and(|active| active.book.domains.contains_key(domain))
     }
 
     async fn reset<'a>(&'a self, target: ResetTarget<'a>) -> Result<u32, CheckError> {
@@ -136,7 +137,8 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
 impl<A: Authority, H: Host> Engine<A, H> {
     async fn decide(&self, request: &Request<'_>, options: &CheckOptions<'_>) -> Result<Answer, CheckError> {
         let started = Instant::now();
-        let active = self.host.active().ok_or_else(|| self.without_rules())?;
+        let last_known = || options.proxy_timeout.and_then(|_| self.host.last_known());
+        let active = self.host.active().or_else(last_known).ok_or_else(|| self.without_rules())?;
         if options.rule.is_some() {
             domain_with(&active.book, request.domain, options.rule)?;
         }
@@ -146,7 +148,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
             region: active.region.as_ref(),
             request,
             options,
-            wait_max: hold_timeout.map(|timeout| nanos(self.holds.wait_max(timeout))),
+            wait_max: hold_timeout.map(|timeout| nanos(self.holds.wait_max(timeout, options.held_max))),
             demands_max: self.demands_max,
         };
         let answer = self.answer(&planner, started).await?;
@@ -175,7 +177,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
     /// Asks the owners that can be reached, and decides the other limits as their rules declare.
     async fn answer(&self, planner: &Planner<'_>, started: Instant) -> Result<Answer, CheckError> {
         let options = planner.options;
-        let timeout = options.budget.map(less_margin).or_else(|| self.authority.patience());
+        let timeout = match self.authority.patience() {
+            // Its answer is as quick as a fallback, so only a caller that had no time to begin with goes without.
+            None => options.budget.filter(Duration::is_zero),
+            patience => options.budget.map(less_margin).or(patience),
+        };
         let deadline = Deadline::within(started, timeout);
         let mut plan = planner.plan()?;
         let down = self.known_down(planner, &plan, deadline);
@@ -207,8 +213,10 @@ impl<A: Authority, H: Host> Engine<A, H> {
             plan.settle_locally(&local.counters, local.stamp(started), local.stamp(Instant::now()));
         }
         let answer = plan.into_answer();
+        let is_uncounted =
+            || answer.matched().any(|one| one.outcome == Outcome::Unavailable && !one.rule.shadow);
         match settled {
-            Err(error) if answer.verdict == Verdict::Allowed => Err(error),
+            Err(error) if answer.verdict == Verdict::Allowed && is_uncounted() => Err(error),
             Ok(_) | Err(_) => Ok(answer),
         }
     }

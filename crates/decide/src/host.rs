@@ -19,6 +19,12 @@ pub trait Host: Send + Sync + 'static {
     /// The rule set in force. `None`: it isn't known yet.
     fn active(&self) -> Option<Arc<Active<Self::Meters>>>;
 
+    /// The rule set of before a restart. Until [`Self::active`] is known, proxies are answered as it declares, because
+    /// they may fail open on an error. Other callers get the error, and can try another server.
+    fn last_known(&self) -> Option<Arc<Active<Self::Meters>>> {
+        None
+    }
+
     /// Whether traffic should come here, whatever the authority says.
     fn readiness(&self) -> Readiness;
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 pub struct CheckOptions<'a> {
     pub(crate) budget: Option<Duration>,
     pub(crate) proxy_timeout: Option<Duration>,
+    pub(crate) held_max: Option<usize>,
     pub(crate) usage: Option<Usage>,
     pub(crate) rule: Option<&'a str>,
     pub(crate) may_reset: bool,
@@ -45,10 +46,16 @@ impl<'a> CheckOptions<'a> {
     /// For a proxy, which forwards the request as soon as it has an answer, an error or a timeout.
     ///
     /// The answer is held until a shaper's turn, and a turn beyond `timeout` is refused without a charge. Under
-    /// overload, a request that its rules' `on_unavailable` refuses gets that refusal instead of an error.
+    /// overload, the rules' `on_unavailable` decides, and only a request that would pass uncounted is an error.
     #[must_use]
     pub const fn for_proxy(self, timeout: Duration) -> Self {
         Self { proxy_timeout: Some(timeout), ..self }
+    }
+
+    /// Refuses a request that would have to wait while this many answers are held, if that is below the engine's own bound.
+    #[must_use]
+    pub const fn holding_at_most(self, answers: usize) -> Self {
+        Self { held_max: Some(answers), ..self }
     }
 
     /// Says what each descriptor's cost stands for, by position.

@@ -9,9 +9,9 @@ use leasehold_model::Nanos;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-/// Answers held at once: half of the requests that a listener takes by default, so that queues cannot crowd out other
-/// checks. Beyond, a request that would have to wait is refused.
-const HELD_MAX: usize = 4096;
+/// Answers held at once: half of the requests that Envoy lets a cluster have by default, so that queues cannot crowd out
+/// other checks. Beyond, a request that would have to wait is refused.
+const HELD_MAX: usize = 512;
 
 /// The answers that wait for their turn.
 #[derive(Debug)]
@@ -23,8 +23,9 @@ impl Holds {
     }
 
     /// The longest wait that a request may be given whose answer is due in `timeout`.
-    pub(crate) fn wait_max(&self, timeout: Duration) -> Duration {
-        if self.0.available_permits() == 0 { Duration::ZERO } else { timeout }
+    pub(crate) fn wait_max(&self, timeout: Duration, held_max: Option<usize>) -> Duration {
+        let held = HELD_MAX - self.0.available_permits();
+        if held >= held_max.unwrap_or(HELD_MAX).min(HELD_MAX) { Duration::ZERO } else { timeout }
     }
 
     /// Waits for the turn of an admitted request, at most until `timeout` after `started`.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use leasehold_client::KnownRules;
 use leasehold_decide::Region;
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{FILE_BYTES_MAX, RuleBook, RuleError, parse_all};
+use leasehold_limit::rules::{FILE_BYTES_MAX, RuleBook, RuleError, merge_ratelimit, parse_all};
 use leasehold_model::RulesVersion;
 use leasehold_service::files::read_text;
 use leasehold_service::security::FileError;
@@ -77,7 +77,8 @@ fn read_files(paths: &[PathBuf]) -> Result<Option<RuleBook>, FileError> {
             domains.extend(parsed.into_iter().map(|domain| (name.clone(), domain)));
         }
     }
-    RuleBook::new(RulesVersion(0), domains).map(Some).map_err(|errors| invalid(last, &errors))
+    let book = merge_ratelimit(domains, &secret).and_then(|domains| RuleBook::new(RulesVersion(0), domains));
+    book.map(Some).map_err(|errors| invalid(last, &errors))
 }
 
 /// The file itself, or the YAML files of a directory that are not hidden.

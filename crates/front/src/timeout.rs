@@ -8,16 +8,25 @@ use crate::ServerLimits;
 
 tokio::task_local! {
     /// Set by the listener around each request. A request extension would cost every gRPC call allocations.
-    pub(crate) static REQUEST_TIMEOUT: Duration;
+    pub(crate) static LISTENER: Listener;
+}
+
+/// The limits of the listener that a request came through.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Listener {
+    pub(crate) request_timeout: Duration,
+    pub(crate) in_flight_max: usize,
 }
 
 /// The caller's timeout, cut to the listener's.
 pub(crate) fn capped(timeout: Duration) -> Duration {
-    REQUEST_TIMEOUT.try_with(|listener| timeout.min(*listener)).unwrap_or(timeout)
+    LISTENER.try_with(|listener| timeout.min(listener.request_timeout)).unwrap_or(timeout)
 }
 
 /// The options of a check from a proxy that waits for `timeout`, or for as long as the listener lets it.
 pub(crate) fn for_proxy<'a>(timeout: Option<Duration>) -> leasehold_decide::CheckOptions<'a> {
     let hold_max = capped(timeout.unwrap_or_else(|| ServerLimits::default().request_timeout));
-    leasehold_decide::CheckOptions::within(timeout.map(capped)).for_proxy(hold_max)
+    let options = leasehold_decide::CheckOptions::within(timeout.map(capped)).for_proxy(hold_max);
+    // Held answers are in flight, and must leave room for other checks.
+    LISTENER.try_with(|listener| options.holding_at_most(listener.in_flight_max / 2)).unwrap_or(options)
 }

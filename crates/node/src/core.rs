@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leasehold_decide::{CheckError, CheckOptions, Decider, Engine, Host, Readiness, ResetTarget, TopKeys};
 use leasehold_limit::check::{Answer, Request};
+use leasehold_limit::rules::RuleBook;
 use leasehold_model::{BootTime, Nanos, RequestId};
 use leasehold_service::{EventLog, Fullness, Gate, TrafficLog};
 
@@ -90,6 +91,14 @@ impl Host for Base {
 
     fn active(&self) -> Option<Arc<Active>> {
         self.rules.active()
+    }
+
+    fn last_known(&self) -> Option<Arc<Active>> {
+        self.rules.cached.get().cloned()
+    }
+
+    fn is_offline(&self, book: &RuleBook) -> bool {
+        self.rules.cached.get().is_some_and(|cached| std::ptr::eq(&*cached.book, book))
     }
 
     fn readiness(&self) -> Readiness {

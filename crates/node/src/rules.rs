@@ -3,6 +3,7 @@
 //! Invariants: a bad set leaves the old one in force, and versions only go up. Who keeps rules is [`files`] for a node that
 //! runs alone and [`cluster`] for one of several; nothing here knows where they come from.
 
+mod cache;
 mod cluster;
 mod files;
 mod keeper;
@@ -10,7 +11,7 @@ mod source;
 mod store;
 mod watcher;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use leasehold_decide::Region;
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::metrics::{Metrics, RuleMeters};
+pub(crate) use cache::RuleCache;
 pub(crate) use cluster::{ClusterRules, FirstRules};
 pub(crate) use files::{FileRules, LoadError};
 pub(crate) use keeper::Keeper;
@@ -43,6 +45,8 @@ pub(crate) struct RulesInForce {
     /// The domain of requests that name none. Without rules they all pass, so the log warns of that.
     fallback_domain: Option<String>,
     active: ArcSwapOption<Active>,
+    /// What the [`RuleCache`] held at start. Its counter keys are not the cluster's.
+    pub(crate) cached: OnceLock<Arc<Active>>,
     /// The version in force, told after each swap.
     changes: watch::Sender<RulesVersion>,
     history: Mutex<History>,
@@ -72,7 +76,7 @@ impl RulesInForce {
         let (active, history) = (ArcSwapOption::empty(), Mutex::default());
         let changes = watch::Sender::new(RulesVersion(0));
         let secret = Mutex::new(secret);
-        Self { source, secret, metrics, fallback_domain, active, changes, history }
+        Self { source, secret, metrics, fallback_domain, active, cached: OnceLock::new(), changes, history }
     }
 
     /// The rule set in force. `None`: it isn't known yet.

@@ -7,6 +7,7 @@ use leasehold_tests::clock::Timeline;
 use leasehold_tests::load::{Fate, Load};
 
 use super::{QUOTA, SETTLES_WITHIN, assert_replicas_become_equal, quota_load, remaining, take, three};
+use crate::clients::{Client, Protocol};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_10_four_are_spent_every_node_is_rolled_and_exactly_six_more_can_be_spent() {
@@ -61,7 +62,12 @@ async fn after_all_nodes_are_killed_at_once_nothing_acknowledged_is_lost() {
     for node in 0..3 {
         cluster.kill(node);
     }
-    for node in 0..3 {
+    // Without a quorum, a restarted node still gives Envoy the refusal that the rule declares, not an error.
+    cluster.restart(0);
+    cluster.wait_until_unready(0, "", SETTLES_WITHIN).await;
+    let mut envoy = Client::connect(Protocol::Rls, cluster.clients(0)).await;
+    assert!(!envoy.admits("shop", &[("ten", "a")]).await);
+    for node in 1..3 {
         cluster.restart(node);
     }
     cluster.wait_until_all_ready().await;

@@ -194,3 +194,45 @@ async fn a_limit_that_is_known_to_refuse_does_so_although_another_cannot_be_aske
     assert_eq!(check(&client, "a").await.verdict, Verdict::OverLimit);
     assert!(allowed(&client, "b").await, "as both declare");
 }
+
+#[tokio::test(start_paused = true)]
+async fn best_effort_enforces_the_limit_on_what_this_client_sees() {
+    let (_world, client) = cut_off("limit: 5/h, on_unavailable: best_effort").await;
+    assert_eq!(spend_for(&client, "warm", Duration::from_secs(1)).await, 4);
+    assert_eq!(spend_for(&client, "new", Duration::from_secs(1)).await, 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_circuit_breaker_answers_at_once_and_still_spends_leases() {
+    let rules = "  - { name: some, per: [user], limit: 10000/s, on_unavailable: deny }";
+    let world = World::new(rules, Faults::default());
+    let client = world.client(1);
+    spend_for(&client, "hot", Duration::from_secs(2)).await;
+    world.owner.set(|faults| faults.silent = true);
+    let hot = async {
+        for _ in 0..15 {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            assert_eq!(sources(&check(&client, "hot").await), [Source::Lease]);
+        }
+    };
+    tokio::join!(check(&client, "cold"), hot);
+    let started = Instant::now();
+    assert_eq!(
+        (check(&client, "cold").await.verdict, started.elapsed()),
+        (Verdict::Unavailable, Duration::ZERO)
+    );
+    world.owner.set(|faults| faults.silent = false);
+    tokio::time::sleep(Duration::from_millis(250)).await;
+    assert!(allowed(&client, "new").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_and_refunds_need_the_owner() {
+    let (world, client) = cut_off("limit: 100/day, post_paid: true").await;
+    let user = [("user", "a")];
+    assert!(client.report("api", &user, 150).await.is_err());
+    world.owner.set(|faults| faults.away = false);
+    client.report("api", &user, 150).await.expect("recorded");
+    client.refund("api", &user, 60).await.expect("credited");
+    assert_eq!(world.left("some", &user), 10);
+}

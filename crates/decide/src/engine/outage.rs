@@ -42,9 +42,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
 
     /// The counters of the plan that are not worth waiting for.
     pub(super) fn known_down(&self, planner: &Planner<'_>, plan: &Plan, deadline: Deadline) -> Vec<Key> {
-        let all = || plan.demands().iter().map(|demand| demand.key).collect();
         if self.host.is_offline(planner.book) {
-            return all();
+            return plan.demands().iter().map(|demand| demand.key).collect();
         }
         // Reports and refunds go on past their deadline, so they survive a short outage.
         let is_usage = |demand: &Demand| {
@@ -56,13 +55,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let now = Instant::now();
         let timeout = deadline.left(now);
         let is_open = |demand: &&Demand| self.breaker.is_open(self.authority.shard(demand.key), timeout, now);
-        let mut open = plan.demands().iter().filter(is_open);
-        if planner.request.request_id.is_some() {
-            // An id is bound to the whole request: a retry must not find a part of it remembered.
-            return if open.next().is_some() { all() } else { Vec::new() };
-        }
-        let is_down = |demand: &&Demand| !self.authority.decides_locally(demand, plan.limits(), plan.terms());
-        open.filter(is_down).map(|demand| demand.key).collect()
+        // Leases never decide a request with an id.
+        let is_down = |demand: &&Demand| {
+            planner.request.request_id.is_some()
+                || !self.authority.decides_locally(demand, plan.limits(), plan.terms())
+        };
+        plan.demands().iter().filter(is_open).filter(is_down).map(|demand| demand.key).collect()
     }
 
     /// Decides the `down` counters by fallback and the rest by their owners.
@@ -87,6 +85,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
             Ok(plan)
         };
         *plan = reachable()?;
+        if planner.request.request_id.is_some() {
+            // An id is bound to the whole request, so no part may be charged under it. A part can still refuse.
+            let settled = self.look(plan, deadline).await?;
+            return Ok(if plan.is_admitted() { Settled::Unreached } else { settled });
+        }
         let settled = self.settle_within_bounds(plan, reachable, planner, deadline).await?;
         if settled == Settled::Done && plan.is_admitted() {
             self.spend_reserve(&mut fallback, true);

@@ -26,7 +26,7 @@ use super::place::{Place, RequestBody};
 use super::traced;
 use crate::grpc;
 use crate::http::Problem;
-use crate::timeout::REQUEST_TIMEOUT;
+use crate::timeout::{LISTENER, Listener};
 
 /// Routes that answer even when no place is left: an orchestrator that hears nothing would end a process for being busy.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/healthcheck"];
@@ -39,14 +39,16 @@ pub(super) struct Guard<D> {
     door: D,
     entrance: Entrance,
     in_flight: Arc<Semaphore>,
-    request_timeout: Duration,
+    listener: Listener,
 }
 
 impl<D: Door> Guard<D> {
     pub(super) fn new(door: D, entrance: Entrance, limits: &ServerLimits) -> Self {
         // The semaphore's own bound is far beyond any number of requests.
         let in_flight = Arc::new(Semaphore::new(limits.in_flight_max.min(Semaphore::MAX_PERMITS)));
-        Self { door, entrance, in_flight, request_timeout: limits.request_timeout }
+        let listener =
+            Listener { request_timeout: limits.request_timeout, in_flight_max: limits.in_flight_max };
+        Self { door, entrance, in_flight, listener }
     }
 
     /// What is asked of whoever comes.
@@ -98,8 +100,8 @@ impl<D: Door> Guard<D> {
         if !is_grpc {
             request.extensions_mut().insert(ConnectInfo(peer));
         }
-        let answer = pin!(REQUEST_TIMEOUT.scope(self.request_timeout, self.door.answer(request)));
-        let answered = within(answer, self.request_timeout).await;
+        let answer = pin!(LISTENER.scope(self.listener, self.door.answer(request)));
+        let answered = within(answer, self.listener.request_timeout).await;
         match answered {
             _ if place.is_some_and(|place| place.is_shed()) => refuse(is_grpc, Code::Unavailable, SHED),
             Some(response) => response,

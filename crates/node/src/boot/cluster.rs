@@ -8,6 +8,7 @@ use leasehold_cluster::{Fatal, GossipKey, StartError as ClusterStartError};
 use leasehold_decide::TopKeys;
 use leasehold_lease::EdgeId;
 use leasehold_limit::KeySecret;
+use leasehold_limit::rules::RuleBook;
 
 use super::{StartError, demands_max, from_hex, random, random_secret, shard_bounds};
 use crate::authority::ClusterAuthority;
@@ -16,7 +17,7 @@ use crate::core::Core;
 use crate::files::read_text;
 use crate::lease_service::Greeter;
 use crate::metrics::Metrics;
-use crate::rules::{ClusterRules, FirstRules, Keeper, Source};
+use crate::rules::{ClusterRules, FirstRules, Keeper, RuleCache, Source};
 
 /// Bytes of a gossip key, written as twice as many hexadecimal digits.
 const KEY_BYTES: usize = 32;
@@ -36,6 +37,8 @@ pub(crate) struct Prepared {
     pub(crate) first: FirstRules,
     pub(crate) node: String,
     secret: KeySecret,
+    rule_cache: RuleCache,
+    cached_rules: Option<Arc<RuleBook>>,
     /// As whom this life of the process holds leases.
     edge: EdgeId,
     gossip_key: GossipKey,
@@ -55,7 +58,9 @@ pub(crate) fn prepare(config: &Config, cluster: &ClusterConfig) -> Result<Prepar
         tracing::warn!("gossip is sealed with a key that everybody knows: good enough on one machine only");
     }
     let edge = EdgeId(u128::from_be_bytes(random("drawing an edge's number")?));
-    Ok(Prepared { first, node, secret, edge, gossip_key, gossip_key_other })
+    let rule_cache = RuleCache::in_directory(&cluster.data);
+    let cached_rules = rule_cache.read(&secret).map(Arc::new);
+    Ok(Prepared { first, node, secret, rule_cache, cached_rules, edge, gossip_key, gossip_key_other })
 }
 
 /// What the cluster is told of this node, whose clients are served at `clients`.
@@ -111,7 +116,7 @@ pub(crate) fn core(
     let secret = prepared.secret.clone();
     let region = config.cluster.as_ref().map(|cluster| cluster.region.clone()).unwrap_or_default();
     let rules = ClusterRules::new(name, secret, Arc::clone(&metrics), fallback_domain, region);
-    let rules = Arc::new(rules);
+    let rules = Arc::new(rules.with_cache(prepared.rule_cache.clone(), prepared.cached_rules.clone()));
     let keeper = Keeper::Cluster { rules: Arc::clone(&rules), cluster };
     let demands_max = demands_max(shard_bounds(&config.counters));
     let top_keys = TopKeys::new(config.admin.show_key_values);

@@ -13,7 +13,7 @@ use leasehold_model::{RulesVersion, ShardId};
 use tokio::sync::watch;
 
 use super::source::Source;
-use super::{LoadError, RulesInForce, domains};
+use super::{Active, LoadError, RuleCache, RulesInForce, domains};
 use crate::metrics::Metrics;
 
 /// The rules of a node in a cluster.
@@ -24,6 +24,7 @@ pub(crate) struct ClusterRules {
     region: String,
     /// The last version that was looked at, in force or refused. `None`: the control group's are not known yet.
     followed: watch::Sender<Option<RulesVersion>>,
+    cache: Option<RuleCache>,
 }
 
 /// Rules that a cluster is created with, by the leader of its control group: domains and their texts, ascending.
@@ -41,7 +42,16 @@ impl ClusterRules {
     ) -> Self {
         let source = format!("cluster {cluster}");
         let in_force = RulesInForce::unknown(source, secret, metrics, fallback_domain);
-        Self { in_force: Arc::new(in_force), region, followed: watch::Sender::new(None) }
+        Self { in_force: Arc::new(in_force), region, followed: watch::Sender::new(None), cache: None }
+    }
+
+    /// Keeps every rule set in `cache`, which held `cached` at start.
+    pub(crate) fn with_cache(self, cache: RuleCache, cached: Option<Arc<RuleBook>>) -> Self {
+        if let Some(book) = cached {
+            let meters = self.in_force.metrics.meters(&book);
+            self.in_force.cached.get_or_init(|| Arc::new(Active { book, meters, region: None }));
+        }
+        Self { cache: Some(cache), ..self }
     }
 
     /// The rules in force.
@@ -82,6 +92,9 @@ impl ClusterRules {
                     "the cluster's rules are not understood here: run the same version of the program on all nodes"
                 );
             }
+        }
+        if let (Some(cache), Some(active)) = (&self.cache, self.in_force.active()) {
+            cache.write(&active.book);
         }
         self.followed.send_replace(Some(version));
     }

@@ -118,6 +118,7 @@ enum SourceLabel {
 )]
 enum ModeLabel {
     allow,
+    best_effort,
     deny,
     local,
 }
@@ -262,6 +263,7 @@ struct Labels {
 impl Labels {
     fn of(rule: &Rule) -> Self {
         let mode = match rule.on_unavailable {
+            OnUnavailable::Allow if rule.best_effort() => ModeLabel::best_effort,
             OnUnavailable::Allow => ModeLabel::allow,
             OnUnavailable::Deny => ModeLabel::deny,
             OnUnavailable::Local => ModeLabel::local,
@@ -290,7 +292,7 @@ impl Labels {
     /// What has no counter: unidentified, and what the rule declares.
     fn declared(&self) -> [DecisionLabels; 2] {
         let declared = match self.mode {
-            ModeLabel::allow => DecisionLabel::allowed,
+            ModeLabel::allow | ModeLabel::best_effort => DecisionLabel::allowed,
             ModeLabel::deny | ModeLabel::local => DecisionLabel::unavailable,
         };
         [DecisionLabel::unidentified, declared].map(|decision| self.decision(decision, SourceLabel::declared))

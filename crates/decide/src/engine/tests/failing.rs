@@ -81,8 +81,10 @@ async fn nothing_is_charged_for_a_caller_whose_deadline_has_passed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn overload_is_no_error_for_a_proxy_if_a_rule_fails_closed() {
-    for (on_unavailable, verdict) in [("allow", None), ("deny", Some(Verdict::Unavailable))] {
+async fn overload_is_no_error_for_a_proxy_unless_a_rule_fails_open() {
+    for (on_unavailable, verdict) in
+        [("allow", None), ("best_effort", Some(Verdict::Allowed)), ("deny", Some(Verdict::Unavailable))]
+    {
         let engine =
             engine_on(Failing(ProposeError::Overloaded("too many")), &everybody_and_users(on_unavailable));
         let options = CheckOptions::default().for_proxy(Duration::from_millis(20));

@@ -107,3 +107,15 @@ async fn a_ratelimit_file_counts_every_descriptor_and_refuses_when_all_quotas_do
     }
     assert_eq!(remaining(&peek(&engine, &[("c", "u")]).await), [Some(4)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_would_exceed_the_held_answers_is_refused() {
+    let engine = engine("domain: d\nlimits: [{ name: a, algorithm: shaper, limit: 2/second, queue: 10 }]");
+    let options = CheckOptions::default().for_proxy(Duration::from_secs(6)).holding_at_most(1);
+    let verdict = async || engine.check_with(&request(USER, 1), options).await.unwrap().verdict;
+    assert_eq!(
+        tokio::join!(verdict(), verdict(), verdict()),
+        (Verdict::Allowed, Verdict::Allowed, Verdict::OverLimit)
+    );
+    assert_eq!(verdict().await, Verdict::Allowed);
+}

@@ -76,7 +76,7 @@ fn cluster(on_unavailable: &str) -> ClusterEngine {
     let rules = format!(
         "domain: d\non_unavailable: {on_unavailable}\nlimits:
   - {{ name: user, per: [user], limit: 3/day }}
-  - {{ name: ip, per: [ip], limit: 5/day }}"
+  - {{ name: ip, per: [ip], limit: 5/day, algorithm: sliding_log }}"
     );
     engine_on(Cluster { counters: Counters::new(Bounds::default()), down: Mutex::default() }, &rules)
 }
@@ -229,4 +229,37 @@ async fn a_report_during_an_outage_fails_unless_a_local_counter_takes_it() {
         assert_eq!(engine.check_with(&request(USER, 7), options).await.is_ok(), recorded);
         assert_eq!(admitted(&engine, USER, 1).await, usize::from(!recorded));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_outages_do_not_renew_the_best_effort_allowance() {
+    let engine = cluster("best_effort");
+    for during_outage in [5, 0, 0] {
+        set_down(&engine, &[5]);
+        assert_eq!(admitted(&engine, IP, 6).await, during_outage);
+        set_down(&engine, &[]);
+        assert_eq!(admitted(&engine, IP, 1).await, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_healthy_shard_still_refuses_a_request_with_an_id() {
+    let engine = cluster("allow");
+    open_breaker(&engine).await;
+    let both = Request { request_id: Some(engine.request_id("d", "x")), ..request(BOTH, 1) };
+    assert_eq!(engine.check(&both, Some(ENVOY)).await.unwrap().verdict, Verdict::Allowed);
+    assert_eq!(admitted(&engine, IP, 9).await, 5);
+    assert_eq!(engine.check(&both, Some(ENVOY)).await.unwrap().verdict, Verdict::OverLimit);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_in_health_counts_once_towards_best_effort() {
+    let engine = cluster("best_effort");
+    assert_eq!(admitted(&engine, IP, 2).await, 2);
+    let retried = Request { request_id: Some(engine.request_id("d", "x")), ..request(IP, 1) };
+    for _ in 0..3 {
+        engine.check(&retried, None).await.unwrap();
+    }
+    set_down(&engine, &[5]);
+    assert_eq!(admitted(&engine, IP, 9).await, 2);
 }

@@ -1,0 +1,51 @@
+//! A copy of the cluster's rules in a node's data directory.
+//!
+//! A node that restarts without a quorum cannot tell which entries of its log are committed, so it has no rules. The copy
+//! says what to answer proxies meanwhile. It is never put in force, and losing it prevents nothing.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use leasehold_limit::KeySecret;
+use leasehold_limit::rules::{RuleBook, join_documents};
+use leasehold_model::RulesVersion;
+
+use super::{domains, store};
+use crate::files::read_text;
+
+/// As much as a sidecar takes from a node. A larger copy is ignored.
+const BYTES_MAX: usize = 64 << 20;
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub(crate) struct RuleCache(PathBuf);
+
+impl RuleCache {
+    pub(crate) fn in_directory(data: &Path) -> Self {
+        Self(data.join("rules.cache"))
+    }
+
+    /// Blocks on the disk.
+    pub(crate) fn read(&self, secret: &KeySecret) -> Option<RuleBook> {
+        let name = self.0.display().to_string();
+        let text = match read_text(&self.0, BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return None,
+            Ok(text) if text.is_empty() => return None,
+            read => read.ok(),
+        };
+        let domains = text.and_then(|text| domains([(name.clone(), &*text)].into_iter(), secret).ok());
+        let book = domains.and_then(|domains| RuleBook::new(RulesVersion(0), domains).ok());
+        if book.is_none() {
+            tracing::warn!(path = name, "ignoring the unreadable rule cache");
+        }
+        book
+    }
+
+    /// Blocks on the disk.
+    pub(super) fn write(&self, book: &RuleBook) {
+        let text = join_documents(book.domains.values().map(|domain| &*domain.source));
+        if let Err(error) = store::write(&self.0, &text) {
+            tracing::warn!(%error, "cannot write the rule cache");
+        }
+    }
+}
