@@ -78,11 +78,19 @@ async fn what_nobody_can_decide_is_answered_503_where_its_rule_refuses() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn overload_is_answered_503_and_too_long_a_value_400() {
+async fn overload_is_answered_503() {
     let world = World::new(RULES, Faults { overloaded: true, ..Faults::default() });
     let client = world.client(1);
     assert_eq!(call(&client, &[("user", "a")]).await.status(), 503);
-    assert_eq!(call(&client, &[("user", &"a".repeat(5_000))]).await.status(), 400);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_value_is_counted_like_any_other() {
+    let world = World::new(RULES, Faults::default());
+    let client = world.client(1);
+    for status in [200, 200, 429] {
+        assert_eq!(call(&client, &[("user", &"a".repeat(5_000))]).await.status(), status);
+    }
 }
 
 #[tokio::test(start_paused = true)]
