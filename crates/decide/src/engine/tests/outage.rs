@@ -194,12 +194,12 @@ async fn best_effort_charges_nothing_to_a_refused_request() {
 
 #[tokio::test(start_paused = true)]
 async fn best_effort_follows_a_reset_here_or_elsewhere() {
-    let engine = cluster("best_effort");
-    let rules = engine.host().active().unwrap().book.domains["d"].source.clone();
-    let other = Engine::new(TestHost::of(&rules), Arc::clone(engine.authority()), 256);
     let attributes = [Attribute { name: "user", value: b"u" }];
-    for (resetting, before_outage) in [(&engine, 0), (&other, 1)] {
-        set_down(&engine, &[]);
+    for elsewhere in [false, true] {
+        let engine = cluster("best_effort");
+        let rules = engine.host().active().unwrap().book.domains["d"].source.clone();
+        let other = Engine::new(TestHost::of(&rules), Arc::clone(engine.authority()), 256);
+        let (resetting, before_outage) = if elsewhere { (&other, 1) } else { (&engine, 0) };
         assert_eq!(admitted(&engine, USER, 3).await, 3);
         resetting.reset(ResetTarget { domain: "d", attributes: &attributes, rule: None }).await.unwrap();
         assert_eq!(admitted(&engine, USER, before_outage).await, before_outage);
