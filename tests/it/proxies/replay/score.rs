@@ -51,8 +51,8 @@ impl fmt::Display for Score {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let requests = self.latencies_ns.len();
         write!(f, "{requests} | {} | {} | ", self.exact, self.admitted)?;
-        for errors in [self.overshoot, self.false_denials] {
-            write!(f, "{errors} ({:.1} %) | ", 100.0 * errors as f64 / self.exact as f64)?;
+        for (errors, of) in [(self.overshoot, self.exact), (self.false_denials, requests)] {
+            write!(f, "{errors} ({:.1} %) | ", 100.0 * errors as f64 / of as f64)?;
         }
         let percentile_ms = |percent: usize| self.latencies_ns[requests * percent / 100] as f64 / 1e6;
         let failed_open = self.failed_open.map_or_else(|| "n/a".to_owned(), |count| count.to_string());
