@@ -11,10 +11,17 @@ test:
 ci:
     .ci/run
 
+# Long sweeps and speed goals. Takes hours.
+nightly *seed:
+    .ci/nightly {{seed}}
+
+# A tarball with the binary, completions and systemd units.
+dist:
+    deploy/dist.sh
+
 # Format and lints.
 lint:
-    cargo fmt --all --check
-    cargo clippy --workspace --all-targets -- -D warnings
+    .ci/lint
 
 # The crates' documentation.
 doc:
@@ -65,10 +72,6 @@ chaos *scenarios="all":
 # 2,000 seeds of whole clusters in virtual time, 120 simulated seconds each: faults, then health. Names each failing seed.
 sim seeds="2000" from="0":
     cargo run --release -p leasehold-sim -- sweep --seeds {{seeds}} --from {{from}}
-
-# Ten times as many, from another place each day.
-sim-nightly:
-    just sim 20000 $(($(date +%-j) * 20000))
 
 # Puts each known bug back: in how many of 200 seeds the simulator catches it.
 sim-planted seeds="200":
