@@ -29,8 +29,9 @@ enum Layer {
 }
 
 const PURE: &[&str] = &["model", "limit", "placement", "control", "lease", "shard"];
-const PURE_AND_WIRE: &[&str] = &with::<{ PURE.len() + 1 }>(PURE, &["wire"]);
+const BELOW_CONSENSUS: &[&str] = &with::<{ PURE.len() + 2 }>(PURE, &["platform", "wire"]);
 const BELOW_PROCESSES: &[&str] = &[
+    "platform",
     "model",
     "observe",
     "limit",
@@ -63,6 +64,7 @@ const fn with<const N: usize>(below: &[&'static str], more: &[&'static str]) -> 
 
 const ARROWS: &[Row] = &[
     Row { name: "model", layer: Layer::Pure, may_use: &[] },
+    Row { name: "platform", layer: Layer::Adapter, may_use: &["model"] },
     Row { name: "observe", layer: Layer::Library, may_use: &["model"] },
     Row { name: "limit", layer: Layer::Pure, may_use: &["model"] },
     Row { name: "placement", layer: Layer::Pure, may_use: &["model"] },
@@ -75,7 +77,7 @@ const ARROWS: &[Row] = &[
         may_use: &["model", "observe", "limit", "placement", "lease", "shard"],
     },
     Row { name: "wire", layer: Layer::Adapter, may_use: PURE },
-    Row { name: "consensus", layer: Layer::Adapter, may_use: PURE_AND_WIRE },
+    Row { name: "consensus", layer: Layer::Adapter, may_use: BELOW_CONSENSUS },
     Row { name: "gossip", layer: Layer::Adapter, may_use: &["model", "placement"] },
     Row { name: "identity", layer: Layer::Adapter, may_use: &[] },
     Row {
@@ -83,6 +85,7 @@ const ARROWS: &[Row] = &[
         layer: Layer::Library,
         may_use: &[
             "model",
+            "platform",
             "observe",
             "limit",
             "lease",
@@ -100,6 +103,7 @@ const ARROWS: &[Row] = &[
         layer: Layer::Library,
         may_use: &[
             "model",
+            "platform",
             "observe",
             "limit",
             "placement",
@@ -119,7 +123,7 @@ const ARROWS: &[Row] = &[
     Row {
         name: "service",
         layer: Layer::Library,
-        may_use: &["model", "observe", "limit", "wire", "decide", "identity", "front"],
+        may_use: &["model", "platform", "observe", "limit", "wire", "decide", "identity", "front"],
     },
     Row { name: "node", layer: Layer::Process, may_use: BELOW_PROCESSES },
     Row {
@@ -127,6 +131,7 @@ const ARROWS: &[Row] = &[
         layer: Layer::Process,
         may_use: &[
             "model",
+            "platform",
             "limit",
             "placement",
             "lease",
@@ -171,7 +176,15 @@ const TECHNOLOGIES: &[Technology] = &[
         why: "counter keys, rendezvous scores, the hash that compares replicas' states, a snapshot's checksum",
     },
     Technology {
-        crates: &["prost", "prost-build", "prost-types", "tonic-prost", "tonic-prost-build", "protox"],
+        crates: &[
+            "prost",
+            "prost-build",
+            "prost-types",
+            "tonic-prost",
+            "tonic-prost-build",
+            "tonic-types",
+            "protox",
+        ],
         known_by: &["wire"],
         why: "protobuf messages become checked types in one place",
     },
@@ -206,10 +219,11 @@ const TECHNOLOGIES: &[Technology] = &[
         known_by: &["service", "cli", "tests"],
         why: "configuration files, read and printed; manifests of examples",
     },
+    Technology { crates: &["procfs"], known_by: &["platform"], why: "it builds only on Linux" },
     Technology { crates: &["notify"], known_by: &["node"], why: "watches rule files" },
     Technology {
         crates: &["rustix"],
-        known_by: &["consensus", "cluster", "client", "front", "service", "edge", "cli", "tests"],
+        known_by: &["platform", "consensus", "cluster", "front", "service", "cli", "tests"],
         why: "the clock; disk space reserved ahead; a look at a socket's first bytes; what doctor finds; tests send signals",
     },
     Technology {

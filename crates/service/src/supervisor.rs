@@ -2,11 +2,12 @@
 //!
 //! Ready means that the doors are open; whether traffic should come is said at `/readyz`. The watchdog is answered from a
 //! task among the others: a process whose tasks don't run any more is ended and started again.
+//!
+//! The `sd-notify` crate is not used: it cannot reach abstract sockets, and it blocks when the manager does not read.
 
 use std::env;
 use std::ffi::OsStr;
 use std::io;
-use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
@@ -51,7 +52,7 @@ impl Supervisor {
 
     fn at(path: &OsStr, watchdog: Option<Duration>) -> io::Result<Self> {
         let addr = match path.as_bytes() {
-            [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+            [b'@', name @ ..] => leasehold_platform::abstract_socket(name)?,
             _ => SocketAddr::from_pathname(path)?,
         };
         let socket = UnixDatagram::unbound()?;

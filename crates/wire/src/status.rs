@@ -1,33 +1,31 @@
 //! gRPC statuses that carry machine-readable details (`grpc-status-details-bin`).
 
+use std::time::Duration;
+
 use leasehold_limit::rules::RuleError;
 use leasehold_model::Nanos;
 use prost::Message;
 use prost_types::Any;
 use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::duration;
 use crate::proto::google::rpc;
 use crate::proto::leasehold::v1;
 
-const RETRY_INFO: &str = "type.googleapis.com/google.rpc.RetryInfo";
-const BAD_REQUEST: &str = "type.googleapis.com/google.rpc.BadRequest";
 const RULE_ERRORS: &str = "type.googleapis.com/leasehold.v1.RuleErrors";
 
 /// A status that says when to come back.
 #[must_use]
 pub fn with_retry(code: Code, message: &str, retry_after: Nanos) -> Status {
-    let info = rpc::RetryInfo { retry_delay: Some(duration::to_proto(retry_after)) };
-    with_detail(code, message, RETRY_INFO, &info)
+    let details = ErrorDetails::with_retry_info(Some(Duration::from_nanos(retry_after.0)));
+    Status::with_error_details(code, message, details)
 }
 
 /// `INVALID_ARGUMENT` that names the field.
 #[must_use]
 pub fn invalid(field: &str, description: &str) -> Status {
-    let violation =
-        rpc::bad_request::FieldViolation { field: field.to_owned(), description: description.to_owned() };
-    let detail = rpc::BadRequest { field_violations: vec![violation] };
-    with_detail(Code::InvalidArgument, &format!("{field}: {description}"), BAD_REQUEST, &detail)
+    let details = ErrorDetails::with_bad_request_violation(field, description);
+    Status::with_error_details(Code::InvalidArgument, format!("{field}: {description}"), details)
 }
 
 /// `INVALID_ARGUMENT` that carries every mistake of a rule file.
@@ -50,10 +48,7 @@ pub fn to_proto(status: &Status) -> rpc::Status {
 /// When a refused call may be tried again, if its status says so.
 #[must_use]
 pub fn retry_after(status: &Status) -> Option<Nanos> {
-    let proto = rpc::Status::decode(status.details()).ok()?;
-    let detail = proto.details.iter().find(|detail| detail.type_url == RETRY_INFO)?;
-    let info = rpc::RetryInfo::decode(detail.value.as_slice()).ok()?;
-    duration::from_proto(info.retry_delay?).ok()
+    u64::try_from(status.get_details_retry_info()?.retry_delay?.as_nanos()).ok().map(Nanos)
 }
 
 /// The mistakes that a refused `PutRules` carries; empty when the status has none.

@@ -168,12 +168,10 @@ fn a_plan_that_cannot_be_run_names_its_flag() {
     assert_eq!(target("http://127.0.0.1:7600/").unwrap().0, "127.0.0.1:7600");
 }
 
+#[cfg(target_os = "linux")]
 #[test]
-fn processor_time_is_read_behind_a_name_with_spaces_and_parentheses() {
-    let stat = "7 (a) b (c)) S 1 7 7 0 -1 4194560 100 0 0 0 250 150 0 0 20 0 3 0 100 1 1";
-    assert_eq!(cpu::parse(stat), Some(Duration::from_secs(4)));
-    assert_eq!(cpu::parse("7 (a) S 1"), None);
-    assert_eq!(cpu::parse(""), None);
+fn processor_time_is_read_or_the_error_names_the_flag() {
+    assert!(cpu::used_by(u32::MAX).unwrap_err().to_string().starts_with("--cpu-of"));
     cpu::used_by(std::process::id()).unwrap();
 }
 

@@ -183,8 +183,7 @@ fn configured(field: &'static str) -> &'static str {
 
 /// What the machine is called.
 pub(crate) fn host_name() -> Result<String, StartError> {
-    let named = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-    let name = named.or_else(|| std::env::var("HOSTNAME").ok()).unwrap_or_default();
+    let name = leasehold_platform::host_name();
     let name = name.trim();
     check_node_name(name).map_err(|_| StartError::Setting {
         field: "cluster.node",

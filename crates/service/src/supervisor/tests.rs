@@ -36,10 +36,11 @@ async fn a_manager_that_wants_signs_of_life_gets_them_in_time() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn a_manager_in_the_abstract_namespace_hears_as_well() {
     let name = format!("leasehold-test-{}", std::process::id());
-    let addr = SocketAddr::from_abstract_name(&name).expect("a name");
+    let addr = leasehold_platform::abstract_socket(name.as_bytes()).expect("a name");
     let socket = UnixDatagram::bind_addr(&addr).expect("it can be bound");
     Supervisor::at(OsStr::new(&format!("@{name}")), None).expect("a socket").ready();
     assert!(heard(&socket).starts_with("READY=1\n"));
