@@ -7,8 +7,8 @@ COPY . .
 # The registry and what was compiled before stay with the builder, not in the image.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --release --locked --bin leasehold \
- && install -D target/release/leasehold /out/leasehold
+    cargo build --profile dist --locked --bin leasehold \
+ && install -D target/dist/leasehold /out/leasehold
 
 FROM docker.io/library/debian:trixie-slim
 RUN useradd --system --uid 10001 --user-group --home-dir /var/lib/leasehold --shell /usr/sbin/nologin leasehold \

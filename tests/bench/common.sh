@@ -4,10 +4,10 @@
 # programs: builds them, and sets `leasehold`, `load` and `floor`. `PROGRAMS` may name a folder that has them already.
 programs() {
   if [ -z "${PROGRAMS:-}" ]; then
-    cargo build --quiet --release --bin leasehold
-    cargo build --quiet --release -p leasehold-tests --example load --example floor
+    cargo build --quiet --profile dist --bin leasehold
+    cargo build --quiet --profile dist -p leasehold-tests --features bench --example load --example floor
   fi
-  local folder=${PROGRAMS:-target/release}
+  local folder=${PROGRAMS:-target/dist}
   leasehold=$folder/leasehold load=$folder/examples/load floor=$folder/examples/floor
 }
 

@@ -1,5 +1,5 @@
 //! 10 M entries of 64 groups with purging, durable, on the log and on fjall in the same run:
-//! `cargo bench -p leasehold-consensus --bench log_churn [-- ENTRIES]`. Fails when the log ever took more than it may.
+//! `cargo bench -p leasehold-consensus --features bench --bench log_churn [-- ENTRIES]`. Fails when the log ever took more than it may.
 
 #![expect(
     clippy::print_stdout,

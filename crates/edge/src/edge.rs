@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,6 +91,16 @@ impl Edge {
     /// # Errors
     /// [`StartError`] names the field to mend.
     pub async fn start(config: Config) -> Result<Self, StartError> {
+        Self::boxed_start(config).await
+    }
+
+    /// Boxed, so that the server is compiled here once. An `async fn` is compiled again in every crate that awaits it.
+    #[inline(never)]
+    fn boxed_start(config: Config) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
+        Box::pin(Self::boot(config))
+    }
+
+    async fn boot(config: Config) -> Result<Self, StartError> {
         let (tls, access) = (config.tls.clone(), config.access.clone());
         let security = tokio::task::spawn_blocking(move || Security::load(tls.as_ref(), &access)).await??;
         check_certificate(&security)?;

@@ -1,6 +1,7 @@
 //! A running node: what was bound, what it serves, and how it stops.
 
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,6 +91,19 @@ impl Node {
     /// # Errors
     /// As [`Self::start`].
     pub async fn start_on(config: Config, peers: Option<std::net::TcpListener>) -> Result<Self, StartError> {
+        Self::boxed_start(config, peers).await
+    }
+
+    /// Boxed, so that the server is compiled here once. An `async fn` is compiled again in every crate that awaits it.
+    #[inline(never)]
+    fn boxed_start(
+        config: Config,
+        peers: Option<std::net::TcpListener>,
+    ) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
+        Box::pin(Self::boot(config, peers))
+    }
+
+    async fn boot(config: Config, peers: Option<std::net::TcpListener>) -> Result<Self, StartError> {
         match config.cluster.clone() {
             None => Self::start_alone(config).await,
             Some(cluster) => Self::start_in_cluster(config, cluster, peers).await,

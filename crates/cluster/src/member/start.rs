@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
@@ -27,7 +28,19 @@ use crate::whereabouts::Whereabouts;
 use crate::{Clock, ClusterConfig, Fatal, StartError};
 
 /// Opens everything, then takes part or begins to look for the others.
-pub(super) async fn start(
+///
+/// Boxed, so that the Raft stack is compiled here once. An `async fn` is compiled again in every crate that awaits it.
+#[inline(never)]
+pub(super) fn start(
+    config: ClusterConfig,
+    listener: Option<std::net::TcpListener>,
+    clock: Arc<dyn Clock>,
+    fatal: Fatal,
+) -> Pin<Box<dyn Future<Output = Result<Arc<Inner>, StartError>> + Send>> {
+    Box::pin(boot(config, listener, clock, fatal))
+}
+
+async fn boot(
     config: ClusterConfig,
     listener: Option<std::net::TcpListener>,
     clock: Arc<dyn Clock>,
