@@ -8,7 +8,8 @@ use prost::Message;
 use prost_build::{Config, Service, ServiceGenerator};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let root = Path::new(&env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
+    // A symbolic link in the repository; `cargo package` copies the files.
+    let root = Path::new(&env::var("CARGO_MANIFEST_DIR")?).join("proto");
     println!("cargo:rerun-if-changed={}", root.display());
     let mut files = Vec::new();
     collect(&root, &mut files)?;
