@@ -1,6 +1,6 @@
 //! Mistakes in an override.
 
-use crate::override_with;
+use crate::mistakes::override_with;
 
 #[test]
 fn an_override_names_a_rule_of_the_file() {

@@ -1,7 +1,7 @@
 //! Random traces against an independent oracle, and against the bounds that the contract promises.
 //!
 //! Every run draws the same traces. A failure prints the smallest trace that still fails; the same command repeats it:
-//! `cargo test -p leasehold-limit --test properties`. Other traces: set `PROPTEST_RNG_SEED` to a number, and
+//! `cargo test -p leasehold-limit --test it properties`. Other traces: set `PROPTEST_RNG_SEED` to a number, and
 //! `PROPTEST_CASES` for more of them.
 
 mod bounds;

@@ -2,14 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a helper of a test fails as the test does")]
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use common::{Chance, entry, process, with_seeds};
+use crate::common::{Chance, entry, process, with_seeds};
 use leasehold_consensus::disk::sim::SimDisk;
 use leasehold_consensus::log::{
     Change, Engine, EntryId, GroupId, GroupState, LogConfig, OnFatal, OpenError, Vote, WriteError,
@@ -136,7 +134,7 @@ type Possible = BTreeMap<GroupId, Vec<Model>>;
 fn run_until_power_cut(engine: &mut Engine, chance: &mut Chance) -> Possible {
     let mut models: BTreeMap<GroupId, Model> = groups().map(|group| (group, found(engine, group))).collect();
     let mut possible: Possible = models.iter().map(|(group, model)| (*group, vec![model.clone()])).collect();
-    for _ in 0..1000 {
+    for _ in 0..SEEDS {
         let changes = random_changes(&models, chance);
         let results = process(engine, changes.clone());
         for ((group, change), result) in changes.into_iter().zip(results) {
@@ -176,13 +174,16 @@ fn partial(before: &Model, change: &Change, after: &Model) -> Vec<Model> {
     models
 }
 
+/// `just nightly` runs the tests optimised.
+const SEEDS: u64 = if cfg!(debug_assertions) { 300 } else { 1_000 };
+
 #[test]
 fn no_crash_loses_what_was_acknowledged_or_brings_back_what_was_not_written() {
     let segments = AtomicU64::new(0);
     with_seeds(
         "no_crash_loses_what_was_acknowledged_or_brings_back_what_was_not_written",
         "log_sim",
-        0..1000,
+        0..SEEDS,
         |seed| {
             let mut chance = Chance(seed);
             let disk = SimDisk::new();
@@ -205,54 +206,62 @@ fn no_crash_loses_what_was_acknowledged_or_brings_back_what_was_not_written() {
             }
         },
     );
-    assert!(segments.load(Ordering::Relaxed) > 3000, "{segments:?}: hardly a segment was begun");
+    assert!(segments.load(Ordering::Relaxed) > SEEDS * 3, "{segments:?}: hardly a segment was begun");
 }
 
 #[test]
 fn a_flipped_bit_is_refused_or_harmless_but_never_a_wrong_entry() {
     let refused = AtomicU64::new(0);
-    with_seeds("a_flipped_bit_is_refused_or_harmless_but_never_a_wrong_entry", "log_sim", 0..1500, |seed| {
-        let mut chance = Chance(seed);
-        let disk = SimDisk::new();
-        let mut engine = open(&disk).unwrap();
-        let mut models: BTreeMap<GroupId, Model> = BTreeMap::new();
-        let mut history: Vec<BTreeMap<GroupId, Model>> = Vec::new();
-        let mut before_last = engine.position();
-        for _ in 0..chance.below(120) + 2 {
-            let changes = random_changes(&models, &mut chance);
-            before_last = engine.position();
-            history = vec![models.clone()];
-            for (change, result) in changes.iter().zip(process(&mut engine, changes.clone())) {
-                result.unwrap();
-                models.entry(change.0).or_default().apply(&change.1);
-                history.push(models.clone());
+    with_seeds(
+        "a_flipped_bit_is_refused_or_harmless_but_never_a_wrong_entry",
+        "log_sim",
+        0..SEEDS * 3 / 2,
+        |seed| {
+            let mut chance = Chance(seed);
+            let disk = SimDisk::new();
+            let mut engine = open(&disk).unwrap();
+            let mut models: BTreeMap<GroupId, Model> = BTreeMap::new();
+            let mut history: Vec<BTreeMap<GroupId, Model>> = Vec::new();
+            let mut before_last = engine.position();
+            for _ in 0..chance.below(120) + 2 {
+                let changes = random_changes(&models, &mut chance);
+                before_last = engine.position();
+                history = vec![models.clone()];
+                for (change, result) in changes.iter().zip(process(&mut engine, changes.clone())) {
+                    result.unwrap();
+                    models.entry(change.0).or_default().apply(&change.1);
+                    history.push(models.clone());
+                }
             }
-        }
-        drop(engine);
-        let names: Vec<String> = leasehold_consensus::disk::Disk::list(&disk).unwrap();
-        let name = &names[usize::try_from(chance.below(names.len() as u64)).unwrap()];
-        let sequence = u64::from_str_radix(name.trim_end_matches(".seg"), 16).unwrap();
-        let offset = chance.below(6000);
-        assert!(disk.flip_bit(name, offset, u32::try_from(chance.below(8)).unwrap()));
+            drop(engine);
+            let names: Vec<String> = leasehold_consensus::disk::Disk::list(&disk).unwrap();
+            let name = &names[usize::try_from(chance.below(names.len() as u64)).unwrap()];
+            let sequence = u64::from_str_radix(name.trim_end_matches(".seg"), 16).unwrap();
+            let offset = chance.below(6000);
+            assert!(disk.flip_bit(name, offset, u32::try_from(chance.below(8)).unwrap()));
 
-        match open(&disk) {
-            Err(OpenError::Damaged { .. }) => {
-                refused.fetch_add(1, Ordering::Relaxed);
+            match open(&disk) {
+                Err(OpenError::Damaged { .. }) => {
+                    refused.fetch_add(1, Ordering::Relaxed);
+                }
+                Err(other) => panic!("{other}"),
+                Ok(engine) => {
+                    let now: BTreeMap<GroupId, Model> =
+                        groups().map(|group| (group, found(&engine, group))).collect();
+                    let full = |models: &BTreeMap<GroupId, Model>| {
+                        groups().all(|group| now[&group] == models.get(&group).cloned().unwrap_or_default())
+                    };
+                    let in_last_write = (sequence, offset) >= before_last;
+                    let allowed = if in_last_write { &history[..] } else { std::slice::from_ref(&models) };
+                    assert!(
+                        allowed.iter().any(full),
+                        "{name} byte {offset}, last write from {before_last:?}"
+                    );
+                }
             }
-            Err(other) => panic!("{other}"),
-            Ok(engine) => {
-                let now: BTreeMap<GroupId, Model> =
-                    groups().map(|group| (group, found(&engine, group))).collect();
-                let full = |models: &BTreeMap<GroupId, Model>| {
-                    groups().all(|group| now[&group] == models.get(&group).cloned().unwrap_or_default())
-                };
-                let in_last_write = (sequence, offset) >= before_last;
-                let allowed = if in_last_write { &history[..] } else { std::slice::from_ref(&models) };
-                assert!(allowed.iter().any(full), "{name} byte {offset}, last write from {before_last:?}");
-            }
-        }
-    });
-    assert!(refused.into_inner() > 500);
+        },
+    );
+    assert!(refused.into_inner() > SEEDS / 2);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Mistakes in the file as a whole: its syntax, its bounds, its names.
 
-use crate::file;
+use crate::mistakes::file;
 
 #[test]
 fn an_empty_file_says_what_to_write() {

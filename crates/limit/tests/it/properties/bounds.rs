@@ -10,8 +10,8 @@ use num_traits::Zero;
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;
 
-use crate::config;
-use crate::trace::{
+use crate::properties::config;
+use crate::properties::trace::{
     Mix, Trace, What, leaky_buckets, other_bucket, other_n, same, shapers, token_buckets, traces, windowed,
 };
 

@@ -2,14 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a helper of a test fails as the test does")]
 
-mod common;
-
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::{entry, missing, no_fatal, process};
+use crate::common::{entry, missing, no_fatal, process};
 use leasehold_consensus::disk::sim::SimDisk;
 use leasehold_consensus::log::openraft_store::GroupStore;
 use leasehold_consensus::log::{Change, Engine, EntryId, GroupId, Log, LogConfig, Vote, WriteError};

@@ -1,6 +1,6 @@
 //! Mistakes in one rule: its rate and numbers, its conditions, its words.
 
-use crate::{rule, rule_with};
+use crate::mistakes::{rule, rule_with};
 
 #[test]
 fn a_rate_needs_a_time() {

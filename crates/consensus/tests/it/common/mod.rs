@@ -65,7 +65,7 @@ pub(crate) fn process(
 }
 
 /// Runs a test of one seed; a failure says how to run that one again.
-pub(crate) fn with_seeds(test: &str, binary: &str, seeds: std::ops::Range<u64>, body: impl Fn(u64)) {
+pub(crate) fn with_seeds(test: &str, module: &str, seeds: std::ops::Range<u64>, body: impl Fn(u64)) {
     let seeds = match std::env::var("LEASEHOLD_SEED") {
         Ok(seed) => seed.parse::<u64>().map(|seed| seed..seed + 1).expect("LEASEHOLD_SEED is a number"),
         Err(_) => seeds,
@@ -74,7 +74,7 @@ pub(crate) fn with_seeds(test: &str, binary: &str, seeds: std::ops::Range<u64>, 
         let run = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| body(seed)));
         if let Err(panic) = run {
             eprintln!(
-                "again: LEASEHOLD_SEED={seed} cargo test -p leasehold-consensus --test {binary} -- --exact {test}"
+                "again: LEASEHOLD_SEED={seed} cargo test -p leasehold-consensus --test it -- --exact {module}::{test}"
             );
             std::panic::resume_unwind(panic);
         }

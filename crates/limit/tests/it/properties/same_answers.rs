@@ -5,9 +5,9 @@ use leasehold_model::Stamp;
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;
 
-use crate::config;
-use crate::oracle::{Oracle, answer, oracle};
-use crate::trace::{
+use crate::properties::config;
+use crate::properties::oracle::{Oracle, answer, oracle};
+use crate::properties::trace::{
     Mix, Trace, What, calendar_traces, leaky_buckets, other_bucket, other_n, same, shapers, token_buckets,
     traces, windowed,
 };

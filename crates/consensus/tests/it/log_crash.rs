@@ -2,14 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a helper of a test fails as the test does")]
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use common::{Chance, entry, no_fatal, require};
+use crate::common::{Chance, entry, no_fatal, require};
 use leasehold_consensus::log::{Change, Entry, EntryId, GroupId, Log, LogConfig, Vote};
 
 const DIR: &str = "LEASEHOLD_TEST_LOG_DIR";
@@ -76,7 +74,7 @@ fn start(dir: &Path, test: &str, wrapper: Option<&mut Command>) -> std::process:
         Some(wrapper) => wrapper.arg(&binary),
         None => &mut plain,
     };
-    command.args(["--exact", test, "--nocapture", "--test-threads=1"]);
+    command.args(["--exact", &format!("log_crash::{test}"), "--nocapture", "--test-threads=1"]);
     command.env(DIR, dir).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
 }
 
@@ -143,7 +141,10 @@ fn repeated_kills_lose_no_acknowledged_entry_and_no_vote() {
     let entries: u64 = acknowledged.entries.values().sum();
     let votes: u64 = acknowledged.votes.values().sum();
     eprintln!("{KILLS} kills, {entries} entries and {votes} votes acknowledged, none lost");
-    assert!(entries > 5000 && votes > 500, "{entries} entries, {votes} votes: the kills came too early");
+    assert!(
+        entries > KILLS * 25 && votes > KILLS * 5 / 2,
+        "{entries} entries, {votes} votes: the kills came too early"
+    );
 }
 
 /// Not a test by itself: the process that is traced.

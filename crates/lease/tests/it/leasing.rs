@@ -3,7 +3,7 @@
 
 #![expect(clippy::print_stdout, reason = "figures beside a failure")]
 
-#[path = "../benches/leases/sim/mod.rs"]
+#[path = "../../benches/leases/sim/mod.rs"]
 mod sim;
 
 use sim::{ALL, COLUMNS, Report, Which, Workload};

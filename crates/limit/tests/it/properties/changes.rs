@@ -5,8 +5,10 @@ use leasehold_model::{Nanos, Stamp};
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;
 
-use crate::config;
-use crate::trace::{Mix, Trace, What, any_limit, leaky_buckets, other_bucket, same, token_buckets, traces};
+use crate::properties::config;
+use crate::properties::trace::{
+    Mix, Trace, What, any_limit, leaky_buckets, other_bucket, same, token_buckets, traces,
+};
 
 proptest! {
     #![proptest_config(config(1_000))]

@@ -9,7 +9,7 @@ use leasehold_model::Key;
 use serde::Deserialize;
 use serde_json::Value;
 
-const GOLDEN: &str = include_str!("../../../tests/golden/keys.json");
+const GOLDEN: &str = include_str!("../../../../tests/golden/keys.json");
 const SECRET: KeySecret = KeySecret::new(*b"sixteen byte key");
 
 #[derive(Deserialize)]

@@ -1,0 +1,6 @@
+//! The segment log under crashes, damage and full disks.
+
+mod common;
+mod log_crash;
+mod log_full;
+mod log_sim;
