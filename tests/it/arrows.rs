@@ -152,7 +152,12 @@ const ARROWS: &[Row] = &[
         layer: Layer::Test,
         may_use: &["model", "limit", "shard", "control", "wire", "consensus", "gossip", "cluster", "front"],
     },
-    Row { name: "tests", layer: Layer::Test, may_use: BELOW_CLI },
+    Row { name: "consumer", layer: Layer::Test, may_use: &["client"] },
+    Row {
+        name: "tests",
+        layer: Layer::Test,
+        may_use: &with::<{ BELOW_CLI.len() + 1 }>(BELOW_CLI, &["consumer"]),
+    },
 ];
 
 /// An outside technology and the crates that may know it. What isn't named here is free to use in any crate that

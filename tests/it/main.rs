@@ -13,6 +13,7 @@ mod exact;
 mod floods;
 mod harness;
 mod inputs;
+mod install;
 mod leases;
 mod life;
 mod lifecycle;
