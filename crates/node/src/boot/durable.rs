@@ -49,7 +49,8 @@ pub(crate) async fn open(
         peers_advertise: None,
         gossip_listen: (Ipv4Addr::LOCALHOST, 0).into(),
         gossip_advertise: None,
-        clients_advertise: config.clients.listen.to_string(),
+        // Nobody reads it, but it needs a real port, and the client listener is not bound yet.
+        clients_advertise: address.to_string(),
         credentials,
         gossip_key: GossipKey::from_bytes(random("drawing a gossip key")?),
         gossip_key_other: None,
