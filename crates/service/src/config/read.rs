@@ -78,7 +78,11 @@ fn from_yaml_error(file: &str, field: &str, error: &serde_saphyr::Error, example
     let text = text.lines().next().unwrap_or(text).trim_end_matches(['.', ':']);
     let expected_fields = format!("expected fields, such as `{example}`");
     let text = match text {
-        "expected mapping start" => &expected_fields,
+        "expected mapping start" if matches!(field, "" | "." | "?") => &expected_fields,
+        "expected mapping start" => "expected fields; indent `name: value` lines below it, or remove it",
+        "cannot deserialize null into string; use Option<String>" => {
+            "it has no value; write one, or remove it"
+        }
         "invalid i128" => "not a whole number",
         text => text.split(", set DuplicateKeyPolicy").next().unwrap_or(text),
     };
