@@ -74,7 +74,8 @@ fn leaves(command: &clap::Command, named: &str) -> Vec<String> {
 
 #[test]
 fn every_command_has_a_documented_shape_or_is_said_to_have_none() {
-    const WITHOUT: [&str; 4] = ["leasehold dev", "leasehold node", "leasehold edge", "leasehold completions"];
+    const WITHOUT: [&str; 5] =
+        ["leasehold dev", "leasehold ratelimit", "leasehold node", "leasehold edge", "leasehold completions"];
     let documented: Vec<_> = include_str!("../../OUTPUT.md")
         .lines()
         .filter_map(|line| line.strip_prefix("## "))
