@@ -98,7 +98,8 @@ async fn the_keys_asked_for_most_often_are_those_that_were_and_nameless() {
     let told = core.asked_most(query(false)).await.expect("hashes are told");
     let ann = leasehold_limit::rule_key(&core.rules.secret(), "d", "users", [Some(&b"ann"[..])].into_iter());
     let first = told.keys.first().expect("some were drawn");
-    assert_eq!((first.key, &*first.rule, first.values.len(), first.error), (ann, "users", 0, 0));
+    assert_eq!((first.key, &*first.rule, first.values.len(), first.unlisted_max), (ann, "users", 0, 0));
+    assert!((1_000..1_700).contains(&first.error), "the sampling margin is {}", first.error);
     assert!((3_000..9_000).contains(&first.requests), "{}", first.requests);
     assert!(first.refused > 0 && first.refused < first.requests, "{}", first.refused);
     let refused = core.asked_most(query(true)).await.expect_err("values are not kept");
