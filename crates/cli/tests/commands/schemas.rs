@@ -54,7 +54,7 @@ fn the_node_schema_matches_the_parser() {
     let parse: Parse =
         |text| leasehold_node::Config::from_yaml("node.yaml", text).map(|config| json!(config));
     let whole = parse(&format!("{TLS}cluster: {{ name: c, data: d, seeds: ['127.0.0.1:7601'] }}")).unwrap();
-    check(&include_str!("../../../../schemas/node.schema.json").parse().unwrap(), "", &whole, parse);
+    check(&include_str!("../../../../docs/schemas/node.schema.json").parse().unwrap(), "", &whole, parse);
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn the_sidecar_schema_matches_the_parser() {
     let parse: Parse =
         |text| leasehold_edge::Config::from_yaml("edge.yaml", text).map(|config| json!(config));
     check(
-        &include_str!("../../../../schemas/edge.schema.json").parse().unwrap(),
+        &include_str!("../../../../docs/schemas/edge.schema.json").parse().unwrap(),
         "",
         &parse(TLS).unwrap(),
         parse,

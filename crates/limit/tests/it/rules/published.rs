@@ -11,7 +11,8 @@ fn read(path: &str) -> String {
 }
 
 fn definitions() -> Value {
-    serde_json::from_str::<Value>(&read("schemas/rules.schema.json")).expect("JSON")["definitions"].take()
+    serde_json::from_str::<Value>(&read("docs/schemas/rules.schema.json")).expect("JSON")["definitions"]
+        .take()
 }
 
 /// The words that the parser lists after `lead` when it refuses `text`.
