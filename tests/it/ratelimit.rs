@@ -182,12 +182,13 @@ async fn a_cluster_and_its_sidecar_enforce_a_folder_that_was_applied() {
 
 #[tokio::test]
 async fn an_outage_is_an_error_unless_the_file_declares_a_failure_mode() {
-    for (declared, expected) in [("", "503"), ("on_unavailable: best_effort\n", "200, OK 2")] {
+    async fn check(declared: &str, expected: &str) {
         let mut node = TestNode::start(&[CONFIG, declared].concat());
         let edge = TestEdge::start(node.clients);
         node.process.kill();
         assert_eq!(codes(edge.clients, 1, &[("user", "ann")]).await, expected);
     }
+    tokio::join!(check("", "503"), check("on_unavailable: best_effort\n", "200, OK 2"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
