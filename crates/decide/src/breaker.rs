@@ -25,6 +25,9 @@ const ELECTION_MAX: Duration = Duration::from_secs(3);
 /// Probes overlap, so that a lost one delays closing by this interval and not by its timeout.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A probe that fails this quickly closes the breaker: the authority knows that it has no connection, answers at once, and
+/// recovers the moment it has one.
+const FAST_FAILURE: Duration = Duration::from_millis(5);
 /// After this many probes without a request for the shard (30 s), probing stops and the breaker closes.
 const IDLE_PROBES_MAX: u32 = 150;
 
@@ -72,11 +75,14 @@ impl Probe {
         Self { limits: [spec], terms, acquire: Acquire { demands, ..Acquire::default() } }
     }
 
-    async fn is_answered<A: Authority>(self: Arc<Self>, authority: Arc<A>) -> bool {
-        let deadline = Some(Instant::now() + PROBE_TIMEOUT);
+    /// Whether the shard answered, if that ends the probing. `None`: it waited in vain.
+    async fn send<A: Authority>(self: Arc<Self>, authority: Arc<A>) -> Option<bool> {
+        let sent = Instant::now();
+        let deadline = Some(sent + PROBE_TIMEOUT);
         let reply = authority.preview(&self.limits, &self.terms, &self.acquire, deadline).await;
         // Overload is no outage: it must not let `allow` rules pass.
-        reply != Err(ProposeError::Unreachable)
+        let answered = reply != Err(ProposeError::Unreachable);
+        (answered || sent.elapsed() < FAST_FAILURE).then_some(answered)
     }
 }
 
@@ -124,14 +130,14 @@ impl Breaker {
         let (warned_at, waited) = (Arc::clone(self.warned_at.get_or_init(Arc::default)), since.elapsed());
         let probes = tokio::spawn(async move {
             let mut probes = std::pin::pin!(probes);
-            if timeout(OPEN_AFTER, &mut probes).await.is_err() {
+            let Ok(answered) = timeout(OPEN_AFTER, &mut probes).await else {
                 tracing::info!(shard = shard.0, "circuit breaker opened");
                 let answered = probes.await;
                 tracing::info!(shard = shard.0, answered, "circuit breaker closed");
                 return;
-            }
+            };
             let mut warned_at = warned_at.lock();
-            if warned_at.is_none_or(|at| at.elapsed() >= WARN_INTERVAL) {
+            if answered && warned_at.is_none_or(|at| at.elapsed() >= WARN_INTERVAL) {
                 *warned_at = Some(Instant::now());
                 tracing::warn!(
                     shard = shard.0,
@@ -146,7 +152,7 @@ impl Breaker {
     }
 }
 
-/// Returns false if it stopped because no request needs the shard.
+/// Returns false if it stopped because no request needs the shard, or the authority fails fast by itself.
 async fn probe_until_answered<A: Authority>(
     authority: Arc<A>,
     probe: Arc<Probe>,
@@ -155,13 +161,13 @@ async fn probe_until_answered<A: Authority>(
     let mut pending = JoinSet::new();
     let mut idle = 0;
     while idle < IDLE_PROBES_MAX {
-        pending.spawn(Arc::clone(&probe).is_answered(Arc::clone(&authority)));
+        pending.spawn(Arc::clone(&probe).send(Arc::clone(&authority)));
         let mut next = std::pin::pin!(sleep(PROBE_INTERVAL));
         loop {
             tokio::select! {
                 Some(answered) = pending.join_next() => {
-                    if answered.unwrap_or(false) {
-                        return true;
+                    if let Ok(Some(answered)) = answered {
+                        return answered;
                     }
                 }
                 () = &mut next => break,

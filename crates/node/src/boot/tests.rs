@@ -40,7 +40,12 @@ fn one_secret_gives_the_same_names_at_each_start_and_none_gives_others() {
 fn the_default_configuration_takes_in_what_the_doors_do_by_default() {
     let config = Config::default();
     let limits = doors::client_limits(&config.intake, config.drain_seconds);
-    assert_eq!(limits, leasehold_front::ServerLimits::default());
+    // Proxies forward end users' headers to the client listener, so it takes more of them.
+    let defaults = leasehold_front::ServerLimits::default();
+    assert_eq!(
+        limits,
+        leasehold_front::ServerLimits { header_bytes_max: 65_536, headers_max: 200, ..defaults }
+    );
     let bounds = shard_bounds(&CountersConfig::default());
     assert_eq!(bounds, Bounds::default());
 }
