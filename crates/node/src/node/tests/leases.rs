@@ -174,19 +174,18 @@ async fn edges_of_a_broker_wait_seldom_for_the_owner_and_never_exceed_its_limit_
     let edges = [edge(&three).await, edge(&three).await];
     let (user, mut admitted) = far_user(&three, &edges[0]).await;
     let (mut checks, mut waited) = (0, 0);
-    let started = Instant::now();
-    while started.elapsed() < Duration::from_secs(2) {
+    // Leases grow with demand, one round trip at a time, so the first half of the rounds only warms up.
+    for round in 0..300 {
         for edge in &edges {
             let asked = Instant::now();
             admitted += usize::from(allowed(edge, &user).await);
-            if started.elapsed() > Duration::from_secs(1) {
+            if round >= 150 {
                 checks += 1;
                 waited += usize::from(asked.elapsed() >= ROUND_TRIP);
             }
         }
         tokio::time::sleep(Duration::from_millis(4)).await;
     }
-    assert!(checks > 50, "{checks} checks in a second");
     assert!(waited * 10 < checks, "{waited} of {checks} checks waited for the other region");
     assert_eq!(metric(&three, 0, "leasehold_children").await, 2);
     let started = Instant::now();
