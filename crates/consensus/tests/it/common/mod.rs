@@ -30,7 +30,7 @@ impl Chance {
 /// The entry of this place. Its length and bytes follow from group, term and index.
 pub(crate) fn entry(group: GroupId, term: u64, index: u64) -> Entry {
     let mut chance = Chance(u64::from(group.0) << 48 ^ term << 32 ^ index);
-    let length = usize::try_from(chance.below(120)).unwrap();
+    let length = usize::try_from(chance.below(120)).expect("it fits");
     let data: Vec<u8> =
         std::iter::repeat_with(|| chance.next().to_le_bytes()).take(length.div_ceil(8)).flatten().collect();
     Entry { id: EntryId { term, node: 1 + term % 3, index }, data: Bytes::from(data).slice(..length) }
