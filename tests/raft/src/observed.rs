@@ -149,7 +149,7 @@ impl Observed {
         risen
     }
 
-    /// DESIGN 7: equal prefixes of the log give equal states (`equal_prefix_equal_hash`).
+    /// Equal prefixes of the log give equal states (`equal_prefix_equal_hash`).
     pub fn applied(&mut self, node: u64, group: GroupId, index: u64, hash: u64, at: u64) {
         let known = *self.hashes.entry((group, index)).or_insert(hash);
         if known != hash {
