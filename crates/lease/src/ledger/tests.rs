@@ -1,4 +1,4 @@
-//! What the ledger promises, trap by trap. Schedules at random are in `tests/bounds`.
+//! What the ledger promises, trap by trap. Schedules at random are in `tests/it/bounds.rs`.
 
 use leasehold_limit::{Algorithm, Ask, Limit, RetryAfter, State, Window};
 use leasehold_model::{Key, Nanos, Stamp};
