@@ -31,18 +31,16 @@ doc:
 million:
     LEASEHOLD_REQUESTS=1000000 cargo test --release -p leasehold-tests --test it -- random_requests a_flood_of_keys --nocapture
 
-# Nanoseconds a decision, bytes a key, then the node beside empty services.
-bench: && bench-node
+# The speed goals beside Redis, throttlecrab and empty services, each met or missed. `just bench --help` lists the options.
+[positional-arguments]
+bench *options:
+    [ -n "${PROGRAMS:-}" ] || cargo build --profile dist -p leasehold-cli -p leasehold-tests --features leasehold-tests/bench --bin leasehold --example load --example floor
+    "${PROGRAMS:-target/dist}/examples/load" "$@"
+
+# In process: nanoseconds per decision, and bytes per key.
+bench-core:
     cargo bench -p leasehold-limit
     cargo bench -p leasehold-shard --bench memory
-
-# Decisions a second and CPU a decision: the node beside an empty tonic service and an empty axum handler.
-bench-node:
-    tests/bench/run.sh
-
-# Sidecar and node beside Redis with Lua, throttlecrab and Limitador, as far as they are installed, and a unit spent in process.
-bench-peers:
-    tests/bench/peers.sh
 
 # Leases in larger small worlds than the tests look at, up to 4.7 million a test: all orders of what can happen. Minutes.
 lease-model:

@@ -1,0 +1,112 @@
+//! One round of one row, on servers started for it.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use tokio::time::sleep;
+
+use crate::Options;
+use crate::generator::Generator;
+use crate::protocol::Protocol;
+use crate::report::{Figure, Sample};
+use crate::rows::{Load, Pace, Row, Scenario};
+use crate::servers::Servers;
+
+const WARM_UP: Duration = Duration::from_secs(1);
+/// For followers to apply what their leaders have, and for leases to be returned.
+const SETTLE: Duration = Duration::from_secs(2);
+const FILL_WITHIN: Duration = Duration::from_secs(900);
+/// Log entries between snapshots while stalls are looked for. At the default, one would take minutes to come.
+const SNAPSHOT_EVERY: u32 = 300;
+/// Stalls are looked for until this many snapshots were written, but for at most `SNAPSHOTS_WITHIN`.
+const SNAPSHOTS_MIN: usize = 16;
+const SNAPSHOTS_WITHIN: Duration = Duration::from_secs(120);
+
+pub(crate) async fn run(row: &Row, options: &Options) -> Result<Sample> {
+    let mut servers = Servers::start(row, options)?;
+    match row.scenario {
+        Scenario::Plain => plain(row, &servers, options).await,
+        Scenario::Flood(flood) => flooded(row, flood, &servers, options).await,
+        Scenario::Resident(probe) => {
+            let bytes_per_key = fill(row.load, &servers).await?;
+            let mut sample = plain(row, &servers, options).await?;
+            sample.insert(Figure::BytesPerKey, bytes_per_key);
+            servers.start_nodes(Some(SNAPSHOT_EVERY))?;
+            sample.insert(Figure::StallMs, longest_stall_ms(probe, &servers).await?);
+            Ok(sample)
+        }
+    }
+}
+
+async fn plain(row: &Row, servers: &Servers, options: &Options) -> Result<Sample> {
+    let mut generator = Generator::connect(row.load, &servers.addresses).await?;
+    generator.run(WARM_UP).await?;
+    let attached = options.attach.as_ref().map(|command| {
+        let variables = [("PIDS", servers.pids()), ("ROW", row.name.replace('/', "-"))];
+        Command::new("sh").args(["-c", command]).envs(variables).spawn().context("run --attach")
+    });
+    let attached = attached.transpose()?;
+    let before = servers.cpu_time();
+    let run = generator.run(Duration::from_secs(options.seconds)).await;
+    let cpu_s = (servers.cpu_time() - before).as_secs_f64();
+    if let Some(mut attached) = attached {
+        ensure!(attached.wait()?.success(), "the command of --attach failed");
+    }
+    let run = run?;
+    ensure!(run.tally.denied == 0, "{} checks were denied; use fewer --seconds", run.tally.denied);
+    Ok(Sample::from([
+        (Figure::Rate, run.decisions_per_s()),
+        (Figure::CpuUs, cpu_s * 1e6 / run.tally.decided() as f64),
+        (Figure::Cores, cpu_s / run.took.as_secs_f64()),
+        (Figure::P50Ms, run.latency_ms(50)),
+        (Figure::P99Ms, run.latency_ms(99)),
+        (Figure::Failed, run.tally.failed as f64),
+    ]))
+}
+
+/// Counts the log entries of the flood alone, then measures the legal load beside it.
+async fn flooded(row: &Row, flood: Load, servers: &Servers, options: &Options) -> Result<Sample> {
+    let mut flood = Generator::connect(flood, &servers.addresses).await?;
+    flood.run(WARM_UP).await?;
+    let before = servers.log_entries().await;
+    let alone = flood.run(WARM_UP).await?;
+    let entries = servers.log_entries().await - before;
+    ensure!(alone.tally.allowed == 0, "{} checks of the flood were allowed", alone.tally.allowed);
+    let time = WARM_UP + Duration::from_secs(options.seconds);
+    let (mut sample, beside) = tokio::try_join!(plain(row, servers, options), flood.run(time))?;
+    // Most of the CPU time went to the flood.
+    sample.remove(&Figure::CpuUs);
+    sample.insert(Figure::FloodRate, beside.decisions_per_s());
+    sample.insert(Figure::LogEntries, entries as f64);
+    Ok(sample)
+}
+
+/// Charges every key once. Returns what a node's resident memory grew by, per key.
+async fn fill(load: Load, servers: &Servers) -> Result<f64> {
+    let load = Load { protocol: Protocol::Batch, batch: 256, window: 2, pace: Pace::Fill, ..load };
+    sleep(SETTLE).await;
+    let empty = servers.resident_bytes()?;
+    Generator::connect(load, &servers.addresses).await?.run(FILL_WITHIN).await?;
+    sleep(SETTLE).await;
+    let grown = servers.resident_bytes()?.saturating_sub(empty);
+    let keys = servers.keys().await?;
+    ensure!(keys * 100 >= u64::from(load.keys) * 99, "the nodes hold only {keys} keys");
+    Ok(grown as f64 / keys as f64)
+}
+
+/// The latency of the slowest check while nodes write snapshots.
+async fn longest_stall_ms(probe: Load, servers: &Servers) -> Result<f64> {
+    let mut generator = Generator::connect(probe, &servers.addresses).await?;
+    // Leaders move for a while after a restart.
+    generator.run(SETTLE).await?;
+    let newest = servers.snapshot_times().into_iter().max();
+    let mut longest_ms = 0.0_f64;
+    for _ in 0..SNAPSHOTS_WITHIN.as_secs() {
+        longest_ms = longest_ms.max(generator.run(Duration::from_secs(1)).await?.latency_ms(100));
+        if servers.snapshot_times().into_iter().filter(|&time| Some(time) > newest).count() >= SNAPSHOTS_MIN {
+            return Ok(longest_ms);
+        }
+    }
+    bail!("the nodes wrote fewer than {SNAPSHOTS_MIN} snapshots in {SNAPSHOTS_WITHIN:?}")
+}

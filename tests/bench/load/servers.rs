@@ -1,0 +1,232 @@
+//! Starts the servers of one row on loopback, and reads what they use. Dropping them kills them and removes their data.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, Result};
+use leasehold_tests::{Http, Process};
+use tempfile::TempDir;
+
+use crate::Options;
+use crate::protocol::{Protocol, TOKEN_BUCKET};
+use crate::rows::{RULES, Row, Rule, Server};
+
+/// Long enough to load the snapshots of ten million keys.
+const READY_WITHIN: Duration = Duration::from_secs(120);
+const NODES: u16 = 3;
+/// A process has the ports from `10 * its number` on: clients, peers, admin, gossip. The sidecar follows the nodes.
+const PORTS_EACH: u16 = 10;
+const ADMIN: u16 = 2;
+
+pub(crate) struct Servers {
+    /// Nodes first.
+    processes: Vec<Process>,
+    /// Where the load goes.
+    pub(crate) addresses: Vec<SocketAddr>,
+    port: u16,
+    leasehold: PathBuf,
+    work: TempDir,
+}
+
+/// What has to be installed or named before this server can be measured.
+pub(crate) fn missing(server: Server, options: &Options) -> Option<&'static str> {
+    let absent = |program| peer(program, options).is_none().then_some(program);
+    match server {
+        Server::Redis => absent("redis-server"),
+        Server::Throttlecrab => absent("throttlecrab-server"),
+        Server::OldNodes => options.old.is_none().then_some("--old"),
+        Server::Nodes | Server::Sidecar | Server::EmptyTonic | Server::EmptyAxum => None,
+    }
+}
+
+fn peer(program: &str, options: &Options) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = options.peers.iter().cloned().chain(std::env::split_paths(&path));
+    folders.map(|folder| folder.join(program)).find(|path| path.is_file())
+}
+
+impl Servers {
+    pub(crate) fn start(row: &Row, options: &Options) -> Result<Self> {
+        let own = std::env::current_exe()?;
+        let examples = own.parent().context("find this program's folder")?;
+        let leasehold = match (row.server, &options.old) {
+            (Server::OldNodes, Some(old)) => old.clone(),
+            _ => options.programs.clone().unwrap_or_else(|| examples.join("..")).join("leasehold"),
+        };
+        let work = TempDir::with_prefix_in("bench.", options.dir.as_deref().unwrap_or(examples))?;
+        let mut servers =
+            Self { processes: Vec::new(), addresses: Vec::new(), port: options.port, leasehold, work };
+        // The load must not reach another program.
+        for port in options.port..options.port + (NODES + 1) * PORTS_EACH {
+            TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+                .with_context(|| format!("bind port {port}; choose others with --port"))?;
+        }
+        let installed = |program| peer(program, options).with_context(|| format!("find {program}"));
+        match row.server {
+            Server::Nodes | Server::OldNodes => servers.start_nodes(None)?,
+            Server::Sidecar => servers.start_sidecar()?,
+            Server::Redis => servers.start_redis(&installed("redis-server")?)?,
+            Server::Throttlecrab => {
+                servers.start_throttlecrab(&installed("throttlecrab-server")?, row.load.protocol);
+            }
+            Server::EmptyTonic => servers.start_empty(&examples.join("floor"), "grpc"),
+            Server::EmptyAxum => servers.start_empty(&examples.join("floor"), "http"),
+        }
+        Ok(servers)
+    }
+
+    /// Starts the nodes, or restarts them on their data. `snapshot_every` replaces that default.
+    pub(crate) fn start_nodes(&mut self, snapshot_every: Option<u32>) -> Result<()> {
+        self.processes.clear();
+        let work = fs::canonicalize(self.work.path())?;
+        fs::create_dir_all(work.join("rules"))?;
+        for Rule { domain, count, period_s, leased } in RULES {
+            let lease = if leased { "" } else { ", lease: never" };
+            let rule = format!("{{ name: per-key, per: [key], limit: {count}/{period_s}s{lease} }}");
+            fs::write(
+                work.join(format!("rules/{domain}.yaml")),
+                format!("domain: {domain}\nlimits: [{rule}]\n"),
+            )?;
+        }
+        for node in 0..NODES {
+            let listen = |offset| serde_json::json!({ "listen": self.address(node, offset) });
+            let mut config = serde_json::json!({
+                "clients": listen(0),
+                "admin": listen(ADMIN),
+                "rules": work.join("rules"),
+                "log": { "level": "warn" },
+                "cluster": {
+                    "name": "bench",
+                    "node": format!("node{node}"),
+                    "data": work.join(format!("data{node}")),
+                    "seeds": (0..NODES).map(|seed| self.address(seed, 1)).collect::<Vec<_>>(),
+                    "peers": listen(1),
+                    "gossip": listen(3),
+                },
+            });
+            if let Some(entries) = snapshot_every {
+                config["cluster"]["snapshot_every"] = entries.into();
+            }
+            let path = work.join(format!("node{node}.yaml"));
+            fs::write(&path, format!("{config:#}"))?;
+            let mut command = Command::new(&self.leasehold);
+            self.processes.push(Process::spawn("a node", command.args(["node", "--config"]).arg(path)));
+        }
+        self.addresses = (0..NODES).map(|node| self.address(node, 0)).collect();
+        for (node, address) in self.processes.iter_mut().zip(&self.addresses) {
+            node.wait_until_ready(*address, READY_WITHIN);
+        }
+        Ok(())
+    }
+
+    fn start_sidecar(&mut self) -> Result<()> {
+        self.start_nodes(None)?;
+        let (address, admin) = (self.address(NODES, 0), self.address(NODES, ADMIN));
+        let mut command = Command::new(&self.leasehold);
+        command.args(["edge", "--upstream", &format!("http://{}", self.address(0, 0))]);
+        command.args(["--http", &address.to_string(), "--admin", &admin.to_string()]);
+        let mut sidecar = Process::spawn("the sidecar", &mut command);
+        sidecar.wait_until_ready(admin, READY_WITHIN);
+        self.processes.push(sidecar);
+        self.addresses = vec![address];
+        Ok(())
+    }
+
+    fn start_redis(&mut self, program: &Path) -> Result<()> {
+        let mut command = Command::new(program);
+        command.args(["--bind", "127.0.0.1", "--port", &self.port.to_string(), "--save", ""]);
+        command.args(["--appendonly", "yes", "--appendfsync", "always", "--dir"]).arg(self.work.path());
+        self.start_one("Redis", &mut command);
+        let mut connection =
+            redis::Client::open(format!("redis://{}", self.address(0, 0)))?.get_connection()?;
+        redis::Script::new(TOKEN_BUCKET).load(&mut connection).context("load the script")?;
+        Ok(())
+    }
+
+    fn start_throttlecrab(&mut self, program: &Path, protocol: Protocol) {
+        let api = if protocol == Protocol::ThrottlecrabHttp { "--http" } else { "--grpc" };
+        let mut command = Command::new(program);
+        command.args([
+            api,
+            &format!("{api}-host"),
+            "127.0.0.1",
+            &format!("{api}-port"),
+            &self.port.to_string(),
+        ]);
+        self.start_one("throttlecrab", command.args(["--log-level", "error"]));
+    }
+
+    /// With one thread, at which an empty service uses the least CPU per call.
+    fn start_empty(&mut self, program: &Path, api: &str) {
+        let mut command = Command::new(program);
+        command.args([api, &self.address(0, 0).to_string()]).env("TOKIO_WORKER_THREADS", "1");
+        self.start_one("the empty service", &mut command);
+    }
+
+    fn start_one(&mut self, name: &str, command: &mut Command) {
+        let mut process = Process::spawn(name, command);
+        process.wait_for_port(self.address(0, 0), READY_WITHIN);
+        self.processes.push(process);
+        self.addresses = vec![self.address(0, 0)];
+    }
+
+    fn address(&self, process: u16, offset: u16) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.port + process * PORTS_EACH + offset).into()
+    }
+
+    /// Separated by commas, as `perf` takes them.
+    pub(crate) fn pids(&self) -> String {
+        self.processes.iter().map(|process| process.id().to_string()).collect::<Vec<_>>().join(",")
+    }
+
+    /// User and system time of all processes.
+    pub(crate) fn cpu_time(&self) -> Duration {
+        self.processes.iter().map(Process::cpu_time).sum()
+    }
+
+    /// Of the process that has the most.
+    pub(crate) fn resident_bytes(&self) -> Result<u64> {
+        self.processes.iter().try_fold(0, |most: u64, process| {
+            let status = fs::read_to_string(format!("/proc/{}/status", process.id()))?;
+            let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
+            Ok(most.max(kib.context("find VmRSS")?.trim().parse::<u64>()? * 1024))
+        })
+    }
+
+    /// Log entries that the shards have committed for requests.
+    pub(crate) async fn log_entries(&self) -> u64 {
+        let mut entries = 0;
+        for node in 0..NODES {
+            let page = Http::new(self.address(node, ADMIN)).get("/metrics").await;
+            entries += page.metric("leasehold_cluster_entries_total");
+        }
+        entries
+    }
+
+    /// Counters in all shards. Every node has a replica of each.
+    pub(crate) async fn keys(&self) -> Result<u64> {
+        let cluster = Http::new(self.address(0, ADMIN)).get("/v1/cluster").await.json();
+        let shards = cluster["shards"].as_array().context("read the shards")?;
+        shards.iter().map(|shard| shard["keys"].as_u64().context("read a shard's keys")).sum()
+    }
+
+    /// When each snapshot file of the nodes was last written.
+    pub(crate) fn snapshot_times(&self) -> Vec<SystemTime> {
+        let (mut folders, mut times) = (vec![self.work.path().to_owned()], Vec::new());
+        while let Some(folder) = folders.pop() {
+            // Nodes remove files meanwhile.
+            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+                let path = entry.path();
+                if path.is_dir() {
+                    folders.push(path);
+                } else if path.extension().is_some_and(|extension| extension == "snap") {
+                    times.extend(entry.metadata().and_then(|file| file.modified()));
+                }
+            }
+        }
+        times
+    }
+}
