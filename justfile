@@ -64,8 +64,7 @@ bench-leases:
 
 # Breaks a real cluster in every way that the scenarios name, one after the other, and reports to target/chaos. 20 minutes.
 chaos *scenarios="all":
-    cargo build --workspace --bin leasehold --bin leasehold-chaos
-    LEASEHOLD_BIN=$PWD/target/debug/leasehold target/debug/leasehold-chaos run {{scenarios}}
+    cargo run -- chaos {{scenarios}} --out target/chaos
 
 # 2,000 seeds of whole clusters in virtual time, 120 simulated seconds each: faults, then health. Names each failing seed.
 sim seeds="2000" from="0":
@@ -89,5 +88,4 @@ fuzz seconds="60":
 
 # Puts known bugs back, one after the other, and sees that the scenario made for each catches it.
 chaos-planted *bugs:
-    cargo build --workspace --bin leasehold --bin leasehold-chaos --features leasehold-cli/planted --target-dir target/planted
-    target/planted/debug/leasehold-chaos planted --bin target/planted/debug/leasehold {{bugs}}
+    cargo run --features planted --target-dir target/planted -- chaos --planted {{bugs}} --out target/chaos/planted

@@ -49,7 +49,8 @@ const BELOW_PROCESSES: &[&str] = &[
     "front",
     "service",
 ];
-const BELOW_CLI: &[&str] = &with::<{ BELOW_PROCESSES.len() + 3 }>(BELOW_PROCESSES, &["node", "edge", "plot"]);
+const BELOW_CLI: &[&str] =
+    &with::<{ BELOW_PROCESSES.len() + 4 }>(BELOW_PROCESSES, &["node", "edge", "plot", "chaos"]);
 
 /// `below`, and `more`: `N` together.
 const fn with<const N: usize>(below: &[&'static str], more: &[&'static str]) -> [&'static str; N] {
@@ -145,6 +146,7 @@ const ARROWS: &[Row] = &[
         ],
     },
     Row { name: "plot", layer: Layer::Library, may_use: &[] },
+    Row { name: "chaos", layer: Layer::Library, may_use: &["model", "limit", "plot"] },
     Row { name: "cli", layer: Layer::Process, may_use: BELOW_CLI },
     Row { name: "sim", layer: Layer::Test, may_use: PURE },
     Row {
@@ -216,7 +218,7 @@ const TECHNOLOGIES: &[Technology] = &[
     },
     Technology {
         crates: &["hyper", "hyper-util"],
-        known_by: &["front", "identity", "cli", "tests"],
+        known_by: &["front", "identity", "chaos", "cli", "tests"],
         why: "the server's door; what a gRPC client connects by; the load generator's and the tests' client",
     },
     Technology {
@@ -228,7 +230,7 @@ const TECHNOLOGIES: &[Technology] = &[
     Technology { crates: &["notify"], known_by: &["node"], why: "watches rule files" },
     Technology {
         crates: &["rustix"],
-        known_by: &["platform", "consensus", "cluster", "front", "service", "cli", "tests"],
+        known_by: &["platform", "consensus", "cluster", "front", "service", "chaos", "cli", "tests"],
         why: "the clock; disk space reserved ahead; a look at a socket's first bytes; what doctor finds; tests send signals",
     },
     Technology {
@@ -265,7 +267,7 @@ const TECHNOLOGIES: &[Technology] = &[
     },
     Technology {
         crates: &["toml", "tokio-tun"],
-        known_by: &["tests"],
+        known_by: &["chaos"],
         why: "scenarios of the chaos harness, and the network that it makes of namespaces",
     },
     Technology {

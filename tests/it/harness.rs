@@ -8,10 +8,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use leasehold_tests::binary::leasehold;
+use leasehold_tests::require::missing;
 use leasehold_tests::{Deadline, Process};
 use rustix::process::Signal;
-
-const CHAOS: &str = env!("CARGO_BIN_EXE_leasehold-chaos");
 
 /// A busy machine takes its time.
 const WITHIN: Duration = Duration::from_secs(120);
@@ -49,24 +48,24 @@ fn end_midway(signal: Signal, scenario: &str, more: &[&str]) -> Option<Option<i3
         (folder.path().join("long.toml"), folder.path().join("out"), folder.path().join("temporary"));
     fs::write(&file, scenario).expect("there is room");
     fs::create_dir(&temporary).expect("a new folder");
-    let mut command = Command::new(CHAOS);
-    command.arg("run").arg(&file).arg("--out").arg(&out).args(more);
+    let mut command = Command::new(leasehold());
+    command.arg("chaos").arg(&file).arg("--out").arg(&out).args(more);
     // Whatever it starts has the folder's name in its environment.
-    command.env("TMPDIR", &temporary).env("LEASEHOLD_BIN", leasehold()).process_group(0);
-    let mut harness = Process::spawn("leasehold-chaos", &mut command);
+    command.env("TMPDIR", &temporary).process_group(0);
+    let mut harness = Process::spawn("chaos", &mut command);
 
     let history = out.join("long-1/history.jsonl");
     let deadline = Deadline::after(WITHIN);
     while !fs::read_to_string(&history).is_ok_and(|text| text.contains("\"trouble\"")) {
         if harness.printed().contains("skipped: needs") {
-            eprintln!("{}", harness.printed());
+            missing("namespaces");
             return None;
         }
         assert!(harness.is_running() && !deadline.passed(), "no run:\n{}", harness.printed());
         std::thread::sleep(Duration::from_millis(50));
     }
     let started = processes(&temporary);
-    assert!(started.iter().any(|process| name(process) == "leasehold"), "{started:?} are no nodes");
+    assert!(started.iter().any(|process| is_node(process)), "{started:?} are no nodes");
     let own = namespaces(Path::new("/proc/self"));
     let theirs: BTreeSet<PathBuf> = started.iter().flat_map(|process| namespaces(process)).collect();
     let made: BTreeSet<&PathBuf> = theirs.difference(&own).collect();
@@ -105,8 +104,8 @@ fn processes(word: &Path) -> Vec<PathBuf> {
     all_processes().into_iter().filter(has_it).collect()
 }
 
-fn name(process: &Path) -> String {
-    fs::read_to_string(process.join("comm")).unwrap_or_default().trim().to_owned()
+fn is_node(process: &Path) -> bool {
+    fs::read_to_string(process.join("cmdline")).is_ok_and(|line| line.contains("\0node\0--config\0"))
 }
 
 /// Its network, mounts and processes, as the system names them.
@@ -132,4 +131,13 @@ fn a_harness_that_is_killed_leaves_no_process_namespace_mount_or_file() {
 #[test]
 fn a_harness_on_the_loopback_leaves_nothing_either_when_it_is_killed() {
     assert_eq!(end_midway(Signal::KILL, SCENARIO, &["--loopback"]), Some(None));
+}
+
+#[test]
+fn an_invariant_defends_the_same_guarantee_here_and_in_the_simulator() {
+    let simulator = include_str!("../../crates/sim/src/invariants/mod.rs");
+    for (name, guarantee) in leasehold_chaos::invariants() {
+        let row = format!("(\"{name}\", \"{guarantee}\")");
+        assert!(simulator.contains(&row), "the simulator has no {row}");
+    }
 }

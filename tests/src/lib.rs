@@ -5,26 +5,18 @@
 //! process printed is shown when a test fails. Nothing here knows how a limit is decided.
 
 pub mod binary;
-pub mod bound;
 pub mod browser;
 pub mod certs;
-pub mod clock;
 pub mod cluster;
 pub mod collector;
-pub mod disk;
 pub mod edge;
 pub mod example;
-pub mod faketime;
-pub mod http;
 pub mod links;
 pub mod load;
 pub mod machine;
 pub mod metrics;
 pub mod node;
-pub mod ports;
-pub mod process;
 pub mod require;
-pub mod seat;
 pub mod upstream;
 
 pub use browser::Browser;
@@ -33,6 +25,7 @@ pub use cluster::TestCluster;
 pub use disk::SmallDisk;
 pub use edge::TestEdge;
 pub use http::{Http, Reply};
+pub use leasehold_chaos::kit::{bound, clock, disk, faketime, http, ports, process, seat};
 pub use links::Links;
 pub use load::Load;
 pub use node::TestNode;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 /// How a command that did its work ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Outcome {
     /// It did what was asked.
     Done,
@@ -13,6 +13,8 @@ pub(crate) enum Outcome {
     MistakesFound,
     /// It looked at a server or a cluster, and all is not well.
     Unhealthy,
+    /// A child process did the work, and ended with this code.
+    Exit(ExitCode),
 }
 
 impl From<Outcome> for ExitCode {
@@ -22,6 +24,7 @@ impl From<Outcome> for ExitCode {
             Outcome::MistakesFound => 1,
             Outcome::Denied => 3,
             Outcome::Unhealthy => 10,
+            Outcome::Exit(code) => return code,
         })
     }
 }

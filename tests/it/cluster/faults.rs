@@ -93,7 +93,9 @@ async fn a_node_whose_disk_is_full_leaves_service_loses_nothing_and_comes_back_b
     let plan = Plan { cluster_config: "  snapshot_every: 100".to_owned(), ..Plan::of_three(RULES) };
     let mut cluster = TestCluster::prepare(plan).await;
     let full = 2;
-    let Some(disk) = SmallDisk::mount(&cluster.data(full), SMALL_DISK_MEBIBYTES) else { return };
+    let Ok(disk) = SmallDisk::mount(&cluster.data(full), SMALL_DISK_MEBIBYTES) else {
+        return leasehold_tests::require::missing("mount");
+    };
     for node in 0..3 {
         cluster.restart(node);
     }

@@ -1,11 +1,16 @@
 //! The proxy between this process and itself, and between processes.
 
+use std::net::SocketAddr;
 use std::process::Command;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::clock::Deadline;
 use crate::process::Process;
-use crate::require;
+use crate::{own_port, require};
 
 /// A server that answers every byte with the same one.
 async fn echo() -> SocketAddr {
