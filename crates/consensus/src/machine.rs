@@ -4,6 +4,7 @@
 //! applied the same entries have the same state, the same hash, and gave the same answers to those who asked.
 
 use std::any::Any;
+use std::io::{self, Read, Write};
 
 use leasehold_model::Nanos;
 
@@ -22,7 +23,28 @@ pub struct Arrival {
     pub age: Nanos,
 }
 
+/// A machine's state at one moment. It is read on another thread while the machine goes on.
+pub trait View: Send {
+    /// Writes what [`Machine::snapshot`] would have returned.
+    ///
+    /// # Errors
+    /// Those of `out`.
+    fn write(&self, out: &mut dyn Write) -> io::Result<()>;
+
+    /// What [`Machine::state_hash`] would have returned.
+    fn state_hash(&self) -> u64;
+}
+
+/// A decoded snapshot, of a type that only its machine knows.
+pub type Decoded = Box<dyn Any + Send>;
+
+/// Decodes a snapshot of the given length from a stream, without access to the machine.
+pub type Decoder = Box<dyn FnOnce(&mut dyn Read, u64) -> Result<Decoded, MachineError> + Send>;
+
 /// The replicated state of one group.
+///
+/// Every method runs under the lock that readers of the state wait for. A machine with a large state should therefore
+/// implement [`Self::view`], [`Self::decoder`] and [`Self::install`], which move the long work out of it.
 pub trait Machine: Any + Send + 'static {
     /// Applies one committed entry and answers it. Total in its meaning: one that makes no sense gets an answer that says so.
     ///
@@ -41,4 +63,27 @@ pub trait Machine: Any + Send + 'static {
 
     /// A hash of the state, to compare replicas by. May take as long as a snapshot.
     fn state_hash(&self) -> u64;
+
+    /// A cheap view of the state, used in place of [`Self::snapshot`] and [`Self::state_hash`] if there is one.
+    fn view(&self) -> Option<Box<dyn View>> {
+        None
+    }
+
+    /// What prepares a snapshot for [`Self::install`]. By default it only reads the bytes.
+    fn decoder(&self) -> Decoder {
+        Box::new(|from, _| {
+            let mut bytes = Vec::new();
+            from.read_to_end(&mut bytes).map_err(|error| MachineError(error.to_string()))?;
+            Ok(Box::new(bytes))
+        })
+    }
+
+    /// Takes over what [`Self::decoder`] made. What it leaves in `decoded`, such as its old state, is dropped outside the
+    /// lock.
+    ///
+    /// # Errors
+    /// As [`Self::restore`].
+    fn install(&mut self, decoded: &mut Decoded) -> Result<(), MachineError> {
+        self.restore(decoded.downcast_ref::<Vec<u8>>().expect("the default decoder makes bytes"))
+    }
 }

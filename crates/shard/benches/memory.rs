@@ -15,6 +15,8 @@ use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{Acquire, Batch, Bounds, Command, Demand, LimitSpec, Reply, Shard};
 
 const KEYS: u64 = 1_000_000;
+/// Nearly each of these copies a bucket that the view shares.
+const BATCH_UNDER_VIEW: u64 = 1_000;
 const GOAL_BYTES_A_KEY: u64 = 48;
 const START: Stamp = Stamp(1_800_000_000_000_000_000);
 
@@ -48,6 +50,14 @@ fn main() {
     let began = Instant::now();
     let hash = bench.shard.state_hash();
     println!("state hash of 1M keys: {:.1} ms ({hash:032x})", millis(began.elapsed()));
+    let batch = bench.batch(0..BATCH_UNDER_VIEW);
+    let began = Instant::now();
+    let view = bench.shard.view();
+    println!("view of 1M keys: {:.0} us", micros(began.elapsed()));
+    let began = Instant::now();
+    bench.apply(&batch);
+    println!("the first {BATCH_UNDER_VIEW} commands beside that view: {:.1} ms", millis(began.elapsed()));
+    drop(view);
     let began = Instant::now();
     let snapshot = bench.shard.snapshot();
     println!("snapshot of 1M keys: {:.1} ms", millis(began.elapsed()));

@@ -3,10 +3,16 @@
 //! A directory by the keys' top bits points to short sorted vectors. It doubles and halves a bucket at a time, one step
 //! with each change, so that no single change moves everything. Keys that aren't uniform are found as surely, only slower.
 //! Invariant: walking the buckets is walking the keys in order. Its layout is nobody's business: it is not replicated.
+//! A clone is cheap: it shares the buckets, and a change copies the one that it touches.
+
+mod bucket;
 
 use std::cmp::Ordering;
 
 use leasehold_model::Key;
+
+use crate::pages::PagedVec;
+use bucket::Bucket;
 
 /// What the directory stores: 40 bytes, so that a million of them with all overhead stay within 48 each.
 #[derive(Clone, Copy, Debug)]
@@ -28,17 +34,11 @@ const MEAN_MAX: usize = 64;
 const MEAN_MIN: usize = 8;
 /// Where doubling ends: far beyond any memory, and every prefix still fits the key's first half.
 const BITS_MAX: u32 = 40;
-/// Entries that a full bucket grows by: its slack is half of this on average.
-const GROWTH: usize = 4;
-/// Unused places beyond which a bucket gives memory back.
-const SLACK_MAX: usize = 3 * GROWTH;
 /// Neighbours of the guessed place that are tried before falling back to binary search.
 const WALK_MAX: usize = 8;
 
-type Bucket = Vec<Entry>;
-
 /// The ordered map.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Directory {
     now: Level,
     /// The level that `now` is moving into. Its units `0..moved` are there, the others still in `now`.
@@ -48,10 +48,10 @@ pub(crate) struct Directory {
 }
 
 /// All buckets at one number of bits.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Level {
     bits: u32,
-    buckets: Vec<Bucket>,
+    buckets: PagedVec<Bucket>,
 }
 
 impl Directory {
@@ -62,7 +62,8 @@ impl Directory {
     /// Empty, with as many buckets as that many entries need: it neither doubles nor halves on the way there.
     pub(crate) fn for_entries(entries: usize) -> Self {
         let buckets = (entries / (MEAN_MAX / 2)).max(1).next_power_of_two();
-        let now = Level { bits: buckets.ilog2(), buckets: vec![Bucket::new(); buckets] };
+        let mut now = Level { bits: buckets.ilog2(), buckets: PagedVec::default() };
+        (0..buckets).for_each(|_| now.buckets.push(Bucket::default()));
         Self { now, next: None, moved: 0, len: 0 }
     }
 
@@ -80,7 +81,7 @@ impl Directory {
         let (level, at) = self.place_mut(key);
         let bits = level.bits;
         let bucket = &mut level.buckets[at];
-        search(bucket, bits, key).ok().map(|i| &mut bucket[i])
+        search(bucket, bits, key).ok().map(|i| &mut bucket.entries_mut()[i])
     }
 
     /// Puts `entry` in its place and returns the one that was there.
@@ -89,12 +90,8 @@ impl Directory {
         let bits = level.bits;
         let bucket = &mut level.buckets[at];
         match search(bucket, bits, entry.key) {
-            Ok(i) => Some(std::mem::replace(&mut bucket[i], entry)),
+            Ok(i) => Some(std::mem::replace(&mut bucket.entries_mut()[i], entry)),
             Err(i) => {
-                if bucket.len() == bucket.capacity() {
-                    // The share of its length keeps a bucket of keys that aren't uniform from growing in tiny steps.
-                    bucket.reserve_exact(GROWTH.max(bucket.len() / 8));
-                }
                 bucket.insert(i, entry);
                 self.len += 1;
                 if self.next.is_none()
@@ -115,9 +112,6 @@ impl Directory {
         let bucket = &mut level.buckets[at];
         let i = search(bucket, bits, key).ok()?;
         let entry = bucket.remove(i);
-        if bucket.capacity() - bucket.len() > SLACK_MAX.max(bucket.len() / 4) {
-            bucket.shrink_to(bucket.len() + GROWTH);
-        }
         self.len -= 1;
         if self.next.is_none() && self.len < self.now.buckets.len() * MEAN_MIN && self.now.bits > 0 {
             self.start(self.now.bits - 1);
@@ -134,16 +128,15 @@ impl Directory {
         if let Some(entry) = bucket.get(i) {
             return Some(entry);
         }
-        let rest = level.buckets[at + 1..].iter();
         let in_next = self.next.as_ref().is_some_and(|next| std::ptr::eq(next, level));
-        let after: &[Bucket] = if in_next { &self.now.buckets } else { &[] };
-        rest.chain(after).find_map(|bucket| bucket.first())
+        let after = self.now.buckets.iter_from(if in_next { 0 } else { self.now.buckets.len() });
+        level.buckets.iter_from(at + 1).chain(after).find_map(|bucket| bucket.first())
     }
 
     /// All entries, in key order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Entry> {
-        let moved = self.next.iter().flat_map(|next| &next.buckets);
-        moved.chain(&self.now.buckets).flatten()
+        let moved = self.next.iter().flat_map(|next| next.buckets.iter_from(0));
+        moved.chain(self.now.buckets.iter_from(0)).flat_map(|bucket| bucket.iter())
     }
 
     fn place(&self, key: Key) -> (&Level, usize) {
@@ -170,7 +163,7 @@ impl Directory {
 
     /// Starts to move to that many bits.
     fn start(&mut self, bits: u32) {
-        self.next = Some(Level { bits, buckets: Vec::with_capacity(1 << bits) });
+        self.next = Some(Level { bits, buckets: PagedVec::default() });
         self.moved = 0;
     }
 
@@ -178,19 +171,15 @@ impl Directory {
     fn step(&mut self) {
         let Some(next) = &mut self.next else { return };
         if next.bits > self.now.bits {
-            let mut low = std::mem::take(&mut self.now.buckets[self.moved]);
+            let both = std::mem::take(&mut self.now.buckets[self.moved]);
             let bit = 63 - self.now.bits;
-            let middle = low.partition_point(|entry| (entry.key.high >> bit) & 1 == 0);
-            let high = with_slack(&low[middle..]);
-            low.truncate(middle);
-            low.shrink_to(middle + GROWTH / 2);
-            next.buckets.extend([low, high]);
+            let (low, high) = both.split_at(both.partition_point(|entry| (entry.key.high >> bit) & 1 == 0));
+            next.buckets.push(Bucket::concat(low, &[]));
+            next.buckets.push(Bucket::concat(&[], high));
         } else {
-            let mut low = std::mem::take(&mut self.now.buckets[2 * self.moved]);
+            let low = std::mem::take(&mut self.now.buckets[2 * self.moved]);
             let high = std::mem::take(&mut self.now.buckets[2 * self.moved + 1]);
-            low.reserve_exact(high.len());
-            low.extend(high);
-            next.buckets.push(low);
+            next.buckets.push(Bucket::concat(&low, &high));
         }
         self.moved += 1;
         if next.buckets.len() == 1 << next.bits
@@ -200,13 +189,6 @@ impl Directory {
             self.moved = 0;
         }
     }
-}
-
-/// A copy with a little room.
-fn with_slack(entries: &[Entry]) -> Bucket {
-    let mut bucket = Bucket::with_capacity(entries.len() + GROWTH / 2);
-    bucket.extend_from_slice(entries);
-    bucket
 }
 
 /// The top `bits` bits of a key, as an index.

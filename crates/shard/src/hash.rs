@@ -11,7 +11,7 @@ use leasehold_limit::{Algorithm, CalendarUnit, Decision, Operation, RetryAfter, 
 use leasehold_model::{Key, RequestId, Stamp};
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
-use crate::{Acquire, LeaseCommand, LimitSpec, Refund, Refusal, Reply, Shard};
+use crate::{Acquire, LeaseCommand, LimitSpec, Refund, Refusal, Reply, View};
 
 /// Feeds numbers to SipHash-1-3.
 struct Feed(SipHasher13);
@@ -52,9 +52,26 @@ impl Feed {
 /// SipHash-1-3 of bytes under the zero key: tells damage from what was written, not malice.
 #[must_use]
 pub fn checksum(bytes: &[u8]) -> u64 {
-    let mut hasher = siphasher::sip::SipHasher13::new();
-    hasher.write(bytes);
-    hasher.finish()
+    let mut checksum = Checksum::default();
+    checksum.update(bytes);
+    checksum.finish()
+}
+
+/// The [`checksum`] of bytes that come in pieces.
+#[derive(Debug, Default)]
+pub struct Checksum(siphasher::sip::SipHasher13);
+
+impl Checksum {
+    /// Adds the next piece.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.0.write(bytes);
+    }
+
+    /// The checksum of all pieces so far.
+    #[must_use]
+    pub fn finish(&self) -> u64 {
+        self.0.finish()
+    }
 }
 
 /// What an acquire asks of which counters. Not its numbers, and not which demands are shadows: a retry after a change of
@@ -105,31 +122,30 @@ pub(crate) fn fingerprint_lease(lease: &LeaseCommand) -> u64 {
 }
 
 /// Everything in the shard that can influence an answer, in canonical order.
-pub(crate) fn state_hash(shard: &Shard) -> u128 {
+pub(crate) fn state_hash(shard: &View) -> u128 {
     let mut feed = Feed::new();
-    feed.u64(shard.last().0);
-    feed.key(shard.cursor);
-    let ranks = shard.limits.ranks();
-    feed.len(shard.limits.len());
-    for under in shard.limits.sorted() {
+    feed.u64(shard.head.last.0);
+    feed.key(shard.head.cursor);
+    feed.len(shard.head.limits.len());
+    for under in &shard.head.limits {
         feed.u64(under.carried.0);
         feed_spec(&mut feed, &under.spec);
     }
     feed.len(shard.table.len());
     for counter in shard.table.iter() {
         feed.key(counter.key);
-        feed.u64(u64::from(ranks.of(counter.limit)));
+        feed.u64(u64::from(shard.ranks.of(counter.limit)));
         feed_state(&mut feed, counter.state.get());
     }
-    feed.len(shard.replies.iter().count());
-    for remembered in shard.replies.iter() {
+    feed.len(shard.replies.values().count());
+    for remembered in shard.replies.values() {
         feed.id(remembered.id);
         feed.u64(remembered.at.0);
         feed.u64(remembered.fingerprint);
         feed.u64(remembered.tenant.0);
         feed_reply(&mut feed, &remembered.reply);
     }
-    feed_ledger(&mut feed, &shard.ledger.record());
+    feed_ledger(&mut feed, &shard.head.ledger);
     feed.0.finish128().as_u128()
 }
 

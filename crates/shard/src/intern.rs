@@ -35,6 +35,16 @@ struct Slot {
 }
 
 impl Interned {
+    /// Distinct limits, each with the number of counters that refer to it. A limit's id is its position.
+    pub(crate) fn with_counts(limits: impl Iterator<Item = (Under, u32)>) -> Self {
+        let mut interned = Self::default();
+        for (under, counters) in limits {
+            let id = interned.add(&under);
+            interned.count(id, counters);
+        }
+        interned
+    }
+
     /// The limit of a counter that is stored.
     pub(crate) fn get(&self, id: u32) -> &Under {
         let slot = self.slot(id).expect("a stored counter refers to an interned limit");
@@ -52,11 +62,15 @@ impl Interned {
             Some(&id) => id,
             None => self.add(under),
         };
-        let slot = self.slots.get_mut(at(id)).and_then(Option::as_mut).expect("an id in `ids` has its slot");
-        slot.counters = slot.counters.saturating_add(1);
-        let keys = self.keys.entry(under.spec.tenant).or_default();
-        *keys = keys.saturating_add(1);
+        self.count(id, 1);
         id
+    }
+
+    fn count(&mut self, id: u32, counters: u32) {
+        let slot = self.slots.get_mut(at(id)).and_then(Option::as_mut).expect("an id in `ids` has its slot");
+        slot.counters = slot.counters.saturating_add(counters);
+        let keys = self.keys.entry(slot.under.spec.tenant).or_default();
+        *keys = keys.saturating_add(counters);
     }
 
     /// One counter less refers to `id`.
@@ -77,11 +91,6 @@ impl Interned {
                 self.keys.remove(&tenant);
             }
         }
-    }
-
-    /// How many limits are live.
-    pub(crate) fn len(&self) -> usize {
-        self.ids.len()
     }
 
     /// Every live limit, ascending.
@@ -116,6 +125,7 @@ impl Interned {
 }
 
 /// Positions of the live limits in their order, by id.
+#[derive(Debug)]
 pub(crate) struct Ranks(Vec<u32>);
 
 impl Ranks {

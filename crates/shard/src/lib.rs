@@ -16,6 +16,7 @@ mod lease;
 mod lent;
 mod lockout;
 mod pack;
+mod pages;
 mod replies;
 mod review;
 mod snapshot;
@@ -28,11 +29,11 @@ pub use command::{
     RefundItem, Refusal, Reply, Reset, Settled,
 };
 pub use ground::{Anchor, Ground};
-pub use hash::checksum;
+pub use hash::{Checksum, checksum};
 pub use intern::Under;
 pub use lent::{LeaseNumbers, LentLease, LentLeases};
 pub use replies::Remembered;
-pub use snapshot::{RestoreError, Snapshot, SnapshotCounter};
+pub use snapshot::{Head, Loader, RestoreError, Snapshot, SnapshotCounter, View};
 
 use leasehold_lease::Ledger;
 use leasehold_limit::State;
@@ -157,9 +158,10 @@ impl Shard {
     }
 
     /// A hash of everything that can influence an answer: equal on replicas that applied the same commands, restored from
-    /// a snapshot or not. Walks everything: some 40 ms at a million counters.
+    /// a snapshot or not. Walks everything: some 40 ms at a million counters. Under a lock, take a
+    /// [view](Self::view) and hash that outside.
     #[must_use]
     pub fn state_hash(&self) -> u128 {
-        hash::state_hash(self)
+        self.view().state_hash()
     }
 }

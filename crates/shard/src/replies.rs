@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use leasehold_model::{Nanos, RequestId, Stamp, TenantId};
 
 use crate::command::DECISIONS_PER_REPLY;
+use crate::pages::PagedMap;
 use crate::{Refusal, Reply};
 
 /// A remembered reply.
@@ -46,7 +47,7 @@ pub(crate) fn weight(decisions: usize) -> u32 {
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
     /// By place; places only count up.
-    oldest_first: BTreeMap<u64, Remembered>,
+    oldest_first: PagedMap<Remembered>,
     places: BTreeMap<RequestId, u64>,
     next: u64,
     tenants: BTreeMap<TenantId, u32>,
@@ -95,7 +96,7 @@ impl Replies {
     /// Marks the acquire under `id` as not admitted, if it is the one that was charged at `charged_at`. Its decisions stay,
     /// so that a retry can be given the first answer.
     pub(crate) fn revoke(&mut self, id: RequestId, charged_at: Stamp) {
-        let remembered = self.places.get(&id).and_then(|place| self.oldest_first.get_mut(place));
+        let remembered = self.places.get(&id).and_then(|place| self.oldest_first.get_mut(*place));
         if let Some(Remembered { reply: Reply::Acquired(acquired), .. }) = remembered
             && acquired.at == charged_at
         {
@@ -106,11 +107,11 @@ impl Replies {
     /// Drops up to `most` replies whose window has passed.
     pub(crate) fn expire(&mut self, at: Stamp, window: Nanos, most: usize) {
         for _ in 0..most {
-            let Some(oldest) = self.oldest_first.first_entry() else { return };
-            if !expired(oldest.get(), at, window) {
+            let Some(oldest) = self.iter().next() else { return };
+            if !expired(oldest, at, window) {
                 return;
             }
-            let id = oldest.get().id;
+            let id = oldest.id;
             self.forget(id);
         }
     }
@@ -128,13 +129,18 @@ impl Replies {
         self.oldest_first.values()
     }
 
+    /// A cheap copy of all replies held, oldest first.
+    pub(crate) fn share(&self) -> PagedMap<Remembered> {
+        self.oldest_first.clone()
+    }
+
     fn get(&self, id: RequestId) -> Option<&Remembered> {
-        self.oldest_first.get(self.places.get(&id)?)
+        self.oldest_first.get(*self.places.get(&id)?)
     }
 
     fn forget(&mut self, id: RequestId) {
         let Some(place) = self.places.remove(&id) else { return };
-        let Some(remembered) = self.oldest_first.remove(&place) else { return };
+        let Some(remembered) = self.oldest_first.remove(place) else { return };
         if let Some(held) = self.tenants.get_mut(&remembered.tenant) {
             *held = held.saturating_sub(remembered.weight());
             if *held == 0 {

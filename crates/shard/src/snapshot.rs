@@ -2,6 +2,8 @@
 //!
 //! Invariant: a restored shard answers, sweeps and hashes as the one it was taken from. How it becomes bytes is `wire`'s
 //! business. Bounds are not in it: they belong to the configuration, and a shard may be restored beyond them.
+//!
+//! A [`View`] and a [`Loader`] pass counters one at a time. A [`Snapshot`] holds them all, at about twice their size.
 
 use leasehold_lease::Ledger;
 use leasehold_lease::ledger::{LedgerError, LedgerRecord};
@@ -10,10 +12,41 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, RequestId, Stamp, TimeLine};
 
 use crate::directory::Directory;
-use crate::intern::{Interned, Under};
+use crate::intern::{Interned, Ranks, Under};
+use crate::pages::PagedMap;
 use crate::replies::{Remembered, Replies};
 use crate::table::Table;
-use crate::{Bounds, Shard};
+use crate::{Bounds, Shard, hash};
+
+/// The small part of a shard's state: everything but its counters and replies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Head {
+    /// The latest timestamp applied.
+    pub last: Stamp,
+    /// Where the sweep looks next.
+    pub cursor: Key,
+    /// The limits that counters were written under, ascending.
+    pub limits: Vec<Under>,
+    /// Outstanding leases, and sidecars' slots.
+    pub ledger: LedgerRecord,
+}
+
+/// A shard's state at one moment, to be read on another thread while the shard goes on. It shares the shard's memory: the
+/// shard copies a few dozen counters the first time it changes one of them, as long as the view lives.
+#[derive(Debug)]
+pub struct View {
+    pub(crate) head: Head,
+    pub(crate) table: Table,
+    pub(crate) ranks: Ranks,
+    pub(crate) replies: PagedMap<Remembered>,
+}
+
+/// Builds a shard from counters that arrive one at a time.
+#[derive(Debug)]
+pub struct Loader {
+    table: Table,
+    last_key: Option<Key>,
+}
 
 /// A shard as plain values.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,28 +152,25 @@ impl Snapshot {
 }
 
 impl Shard {
-    /// Everything the shard's answers rest on.
+    /// The state as it is now. Copies the [`Head`], and one pointer for every few thousand counters.
     #[must_use]
-    pub fn snapshot(&self) -> Snapshot {
-        let ranks = self.limits.ranks();
-        let counters = self.table.iter().map(|counter| SnapshotCounter {
-            key: counter.key,
-            limit: ranks.of(counter.limit),
-            state: counter.state.into_owned(),
-        });
-        Snapshot {
+    pub fn view(&self) -> View {
+        let head = Head {
             last: self.last(),
             cursor: self.cursor,
             limits: self.limits.sorted().cloned().collect(),
-            counters: counters.collect(),
-            replies: self
-                .replies
-                .iter()
-                .filter(|_| !planted::is(Bug::ReplyCacheNotInSnapshot))
-                .cloned()
-                .collect(),
             ledger: self.ledger.record(),
-        }
+        };
+        View { head, table: self.table.clone(), ranks: self.limits.ranks(), replies: self.replies.share() }
+    }
+
+    /// Everything the shard's answers rest on.
+    #[must_use]
+    pub fn snapshot(&self) -> Snapshot {
+        let view = self.view();
+        let (counters, replies) = (view.counters().collect(), view.replies().cloned().collect());
+        let Head { last, cursor, limits, ledger } = view.head;
+        Snapshot { last, cursor, limits, counters, replies, ledger }
     }
 
     /// The shard that `snapshot` was taken of, within `bounds` from now on. What is held beyond them stays; newcomers are
@@ -149,43 +179,92 @@ impl Shard {
     /// # Errors
     /// [`RestoreError`] names the first thing in the snapshot that contradicts another.
     pub fn restore(snapshot: Snapshot, bounds: Bounds) -> Result<Self, RestoreError> {
-        let mut limits = Interned::default();
-        let table = restore_counters(snapshot.counters, &snapshot.limits, &mut limits)?;
-        let replies = restore_replies(snapshot.replies, snapshot.last)?;
-        let ledger = Ledger::restore(&snapshot.ledger)?;
-        if let Some(index) = snapshot.ledger.leases.iter().position(|lease| table.get(lease.key).is_none()) {
-            return Err(RestoreError::LeaseCounter { index });
-        }
-        let time = TimeLine::from(snapshot.last);
-        Ok(Self { bounds, time, table, limits, replies, ledger, cursor: snapshot.cursor, evicted: 0 })
+        let Snapshot { last, cursor, limits, counters, replies, ledger } = snapshot;
+        let mut loader = Loader::new(counters.len());
+        counters.into_iter().try_for_each(|counter| loader.push(counter))?;
+        loader.finish(Head { last, cursor, limits, ledger }, replies, bounds)
     }
 }
 
-fn restore_counters(
-    counters: Vec<SnapshotCounter>,
-    unders: &[Under],
-    limits: &mut Interned,
-) -> Result<Table, RestoreError> {
+impl View {
+    /// Everything but counters and replies.
+    #[must_use]
+    pub const fn head(&self) -> &Head {
+        &self.head
+    }
+
+    /// Every counter, keys ascending.
+    pub fn counters(&self) -> impl Iterator<Item = SnapshotCounter> {
+        self.table.iter().map(|counter| SnapshotCounter {
+            key: counter.key,
+            limit: self.ranks.of(counter.limit),
+            state: counter.state.into_owned(),
+        })
+    }
+
+    /// Every reply remembered, oldest first.
+    pub fn replies(&self) -> impl Iterator<Item = &Remembered> {
+        self.replies.values().filter(|_| !planted::is(Bug::ReplyCacheNotInSnapshot))
+    }
+
+    /// What [`Shard::state_hash`] was when the view was taken.
+    #[must_use]
+    pub fn state_hash(&self) -> u128 {
+        hash::state_hash(self)
+    }
+}
+
+impl Loader {
+    /// A loader for about that many counters. It reserves less than two bytes for each.
+    #[must_use]
+    pub fn new(counters: usize) -> Self {
+        Self { table: Table::within(Directory::for_entries(counters)), last_key: None }
+    }
+
+    /// Adds the next counter.
+    ///
+    /// # Errors
+    /// When its key isn't above the one before.
+    pub fn push(&mut self, counter: SnapshotCounter) -> Result<(), RestoreError> {
+        if self.last_key.replace(counter.key) >= Some(counter.key) {
+            return Err(RestoreError::CounterOrder { index: self.table.len() });
+        }
+        self.table.put(counter.key, counter.limit, counter.state);
+        Ok(())
+    }
+
+    /// The shard with these counters, as [`Shard::restore`] makes it.
+    ///
+    /// # Errors
+    /// [`RestoreError`] names the first thing that contradicts another.
+    pub fn finish(self, head: Head, replies: Vec<Remembered>, bounds: Bounds) -> Result<Shard, RestoreError> {
+        let Head { last, cursor, limits, ledger: record } = head;
+        let table = self.table;
+        let limits = restore_limits(limits, &table)?;
+        let replies = restore_replies(replies, last)?;
+        let ledger = Ledger::restore(&record)?;
+        if let Some(index) = record.leases.iter().position(|lease| table.get(lease.key).is_none()) {
+            return Err(RestoreError::LeaseCounter { index });
+        }
+        Ok(Shard { bounds, time: TimeLine::from(last), table, limits, replies, ledger, cursor, evicted: 0 })
+    }
+}
+
+/// The table's counters refer to limits by their position in `unders`.
+fn restore_limits(unders: Vec<Under>, table: &Table) -> Result<Interned, RestoreError> {
     if let Some(index) = unders.windows(2).position(|pair| pair[0] >= pair[1]) {
         return Err(RestoreError::LimitOrder { index: index + 1 });
     }
-    let mut used = vec![false; unders.len()];
-    let mut table = Table::within(Directory::for_entries(counters.len()));
-    let mut before = None;
-    for (index, SnapshotCounter { key, limit, state }) in counters.into_iter().enumerate() {
-        if before.is_some_and(|before| before >= key) {
-            return Err(RestoreError::CounterOrder { index });
-        }
-        before = Some(key);
-        let at = usize::try_from(limit).ok().filter(|&at| at < unders.len());
-        let at = at.ok_or(RestoreError::CounterLimit { index, limit })?;
-        check_state(&state, unders[at].spec.limit.algorithm(), index)?;
-        used[at] = true;
-        table.put(key, limits.take(&unders[at]), state);
+    let mut counts = vec![0_u32; unders.len()];
+    for (index, counter) in table.iter().enumerate() {
+        let at = usize::try_from(counter.limit).ok().filter(|&at| at < unders.len());
+        let at = at.ok_or(RestoreError::CounterLimit { index, limit: counter.limit })?;
+        check_state(counter.state.get(), unders[at].spec.limit.algorithm(), index)?;
+        counts[at] = counts[at].saturating_add(1);
     }
-    match used.iter().position(|&used| !used) {
+    match counts.iter().position(|&count| count == 0) {
         Some(index) => Err(RestoreError::LimitUnused { index }),
-        None => Ok(table),
+        None => Ok(Interned::with_counts(unders.into_iter().zip(counts))),
     }
 }
 

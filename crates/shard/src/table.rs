@@ -1,21 +1,43 @@
 //! Counters by key: a few words each where they fit, a place beside the directory where they don't.
 //!
-//! Invariant: a state is wide exactly when it doesn't pack, and `wide` holds no key that the directory doesn't.
-//! Not here: what a state means, whose it is, when it goes.
+//! Invariant: a state is wide exactly when it doesn't pack, and each one in `wide` belongs to one entry of the directory.
+//! A clone is cheap and keeps the counters as they were. Not here: what a state means, whose it is, when it goes.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use leasehold_limit::State;
 use leasehold_model::Key;
 
 use crate::directory::{Directory, Entry};
 use crate::pack::{Packed, pack, unpack};
+use crate::pages::PagedVec;
 
 /// Counters by key.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Table {
     directory: Directory,
-    wide: BTreeMap<Key, State>,
+    wide: Wide,
+}
+
+/// The states that don't pack. The first word of a wide entry is its slot here.
+#[derive(Clone, Debug, Default)]
+struct Wide {
+    slots: PagedVec<Slot>,
+    /// The first of a chain of free slots.
+    free: Option<usize>,
+    len: usize,
+}
+
+#[derive(Clone, Debug)]
+enum Slot {
+    Used(Arc<State>),
+    Free { next: Option<usize> },
+}
+
+impl Default for Slot {
+    fn default() -> Self {
+        Self::Free { next: None }
+    }
 }
 
 /// One counter as it is stored.
@@ -59,7 +81,7 @@ impl Table {
 
     /// An empty table over an empty directory that has its size already.
     pub(crate) fn within(directory: Directory) -> Self {
-        Self { directory, wide: BTreeMap::new() }
+        Self { directory, wide: Wide::default() }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -82,53 +104,87 @@ impl Table {
 
     /// Stores a counter and returns the limit that it was stored under before.
     pub(crate) fn put(&mut self, key: Key, limit: u32, state: State) -> Option<u32> {
-        let packed = pack(&state);
-        let entry = Entry {
-            key,
-            words: packed.map_or([0, 0], |packed| packed.words),
-            limit,
-            high: packed.map_or([0; 3], |packed| packed.high),
-            shape: packed.map(|packed| packed.shape),
+        let entry = match pack(&state) {
+            Some(Packed { words, high, shape }) => Entry { key, words, limit, high, shape: Some(shape) },
+            None => Entry { key, words: [self.wide.add(state), 0], limit, high: [0; 3], shape: None },
         };
-        let before = self.directory.insert(entry);
-        if packed.is_none() {
-            self.wide.insert(key, state);
-        } else if before.is_some_and(|before| before.shape.is_none()) {
-            self.wide.remove(&key);
-        }
-        before.map(|before| before.limit)
+        let before = self.directory.insert(entry)?;
+        self.wide.release(&before);
+        Some(before.limit)
     }
 
     /// Changes a wide state where it stands, which may make it narrow.
     pub(crate) fn change_wide(&mut self, key: Key, change: impl FnOnce(&mut State)) {
-        let Some(state) = self.wide.get_mut(&key) else { return };
+        let Some(entry) = self.directory.get_mut(key).filter(|entry| entry.shape.is_none()) else { return };
+        let state = self.wide.get_mut(entry);
         change(state);
-        if let Some(packed) = pack(state)
-            && let Some(entry) = self.directory.get_mut(key)
-        {
-            entry.words = packed.words;
-            entry.high = packed.high;
-            entry.shape = Some(packed.shape);
-            self.wide.remove(&key);
+        if let Some(Packed { words, high, shape }) = pack(state) {
+            self.wide.release(entry);
+            *entry = Entry { words, high, shape: Some(shape), ..*entry };
         }
     }
 
     /// Drops a counter and returns the limit that it was stored under.
     pub(crate) fn remove(&mut self, key: Key) -> Option<u32> {
         let entry = self.directory.remove(key)?;
-        if entry.shape.is_none() {
-            self.wide.remove(&key);
-        }
+        self.wide.release(&entry);
         Some(entry.limit)
     }
 
     fn read(&self, entry: &Entry) -> Counter<'_> {
         let state = match entry.shape {
             Some(shape) => Held::Narrow(unpack(Packed { words: entry.words, high: entry.high, shape })),
-            None => Held::Wide(self.wide.get(&entry.key).expect("a wide entry has its state beside it")),
+            None => Held::Wide(self.wide.get(entry)),
         };
         Counter { key: entry.key, limit: entry.limit, state }
     }
+}
+
+impl Wide {
+    /// Stores a state and returns its slot.
+    fn add(&mut self, state: State) -> u64 {
+        let at = self.free.unwrap_or_else(|| {
+            self.slots.push(Slot::default());
+            self.slots.len() - 1
+        });
+        match std::mem::replace(&mut self.slots[at], Slot::Used(Arc::new(state))) {
+            Slot::Free { next } => self.free = next,
+            Slot::Used(_) => unreachable!("the chain holds only free slots"),
+        }
+        self.len += 1;
+        u64::try_from(at).expect("positions fit into 64 bits")
+    }
+
+    fn get(&self, entry: &Entry) -> &State {
+        match &self.slots[slot_of(entry)] {
+            Slot::Used(state) => state,
+            Slot::Free { .. } => unreachable!("a wide entry has its state beside it"),
+        }
+    }
+
+    fn get_mut(&mut self, entry: &Entry) -> &mut State {
+        match &mut self.slots[slot_of(entry)] {
+            Slot::Used(state) => Arc::make_mut(state),
+            Slot::Free { .. } => unreachable!("a wide entry has its state beside it"),
+        }
+    }
+
+    /// Frees the slot of an entry that was replaced or removed, if it had one.
+    fn release(&mut self, entry: &Entry) {
+        if entry.shape.is_some() {
+            return;
+        }
+        let at = slot_of(entry);
+        self.slots[at] = Slot::Free { next: self.free.replace(at) };
+        self.len -= 1;
+        if self.len == 0 {
+            *self = Self::default();
+        }
+    }
+}
+
+fn slot_of(entry: &Entry) -> usize {
+    usize::try_from(entry.words[0]).expect("a slot at that position was allocated")
 }
 
 #[cfg(test)]
@@ -149,14 +205,32 @@ mod tests {
         for (used, before) in [(1, None), (1 << 90, Some(3)), (2 << 90, Some(3)), (7, Some(3))] {
             assert_eq!(table.put(key, 3, bucket(used)), before);
             assert_eq!(table.get(key).expect("stored").state.get(), &bucket(used));
-            assert_eq!(table.wide.len(), usize::from(used >= 1 << 88));
+            assert_eq!(table.wide.len, usize::from(used >= 1 << 88));
         }
         table.put(key, 3, bucket(1 << 90));
         table.change_wide(key, |state| *state = bucket(9));
         assert_eq!(table.get(key).expect("stored").state.get(), &bucket(9));
-        assert!(table.wide.is_empty());
+        assert_eq!(table.wide.len, 0);
         table.put(key, 3, bucket(1 << 90));
         assert_eq!(table.remove(key), Some(3));
-        assert!(table.wide.is_empty() && table.len() == 0 && table.get(key).is_none());
+        assert!(table.wide.len == 0 && table.len() == 0 && table.get(key).is_none());
+    }
+
+    #[test]
+    fn a_clone_keeps_wide_states_whose_slots_are_changed_or_used_again() {
+        let mut table = Table::new();
+        let key = |low| Key { high: 1, low };
+        let wide = |n: u64| bucket((1 << 90) + u128::from(n));
+        let states = |table: &Table| table.iter().map(|c| c.state.into_owned()).collect::<Vec<_>>();
+        for n in 0..3 {
+            table.put(key(n), 0, wide(n));
+        }
+        let clone = table.clone();
+        table.change_wide(key(0), |state| *state = wide(10));
+        table.remove(key(1));
+        table.put(key(3), 0, wide(3));
+        assert_eq!(states(&clone), [0, 1, 2].map(wide));
+        assert_eq!(states(&table), [10, 2, 3].map(wide));
+        assert_eq!(table.wide.slots.len(), 3);
     }
 }

@@ -44,12 +44,17 @@ pub(crate) fn seal(body: Vec<u8>) -> Vec<u8> {
 /// The body that was sealed.
 pub(crate) fn open(bytes: &[u8]) -> Result<Bytes, EnvelopeError> {
     let envelope = storage::SnapshotEnvelope::decode(bytes)?;
+    verify(&envelope, checksum(&envelope.body))?;
+    Ok(envelope.body)
+}
+
+/// Checks that this version reads the envelope's format, and that it was sealed with the checksum `found` for its body.
+pub(crate) fn verify(envelope: &storage::SnapshotEnvelope, found: u64) -> Result<(), EnvelopeError> {
     if !(SNAPSHOT_FORMAT_MIN..=SNAPSHOT_FORMAT).contains(&envelope.format) {
         return Err(EnvelopeError::Format { found: envelope.format });
     }
-    let (found, expected) = (checksum(&envelope.body), envelope.checksum);
-    if found != expected {
-        return Err(EnvelopeError::Checksum { found, expected });
+    if found != envelope.checksum {
+        return Err(EnvelopeError::Checksum { found, expected: envelope.checksum });
     }
-    Ok(envelope.body)
+    Ok(())
 }

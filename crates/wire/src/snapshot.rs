@@ -1,27 +1,39 @@
 //! A shard's snapshot as bytes: an envelope that every version can read, and a body of a numbered format.
 //!
 //! Invariant: decoding never panics, whatever the bytes, and allocates in proportion to them. What a decoded snapshot says
-//! is checked by `Shard::restore`; here only that it says something.
+//! is checked by the shard crate; here only that it says something.
+//!
+//! [`write_shard`] and [`read_shard`] stream the same bytes that [`encode_snapshot`] and [`decode_snapshot`] hold whole.
+//! Everything but counters and replies is converted in `head`.
 
 mod counter;
+mod head;
 mod ledger;
+mod read;
 mod reply;
+mod write;
 
-use leasehold_lease::ledger::LedgerRecord;
-use leasehold_limit::Limit;
-use leasehold_model::{Key, RulesVersion, Stamp, TenantId};
-use leasehold_shard::{LimitSpec, Snapshot, Under};
+use leasehold_shard::{Head, Snapshot};
 use prost::{DecodeError, Message as _};
 
 use crate::envelope;
-use crate::limit::{LimitProtoError, options};
+use crate::limit::LimitProtoError;
 use crate::proto::leasehold::storage::v1 as storage;
-use crate::proto::leasehold::v1;
 
 pub use crate::envelope::{EnvelopeError, SNAPSHOT_FORMAT};
+pub use read::{ReadError, read_shard};
+pub use write::{encode_snapshot, write_shard};
 
-/// Counters and replies that are turned into messages at a time: the whole of them is never there twice.
-const CHUNK: usize = 1_024;
+/// The field keys of the body's long lists: the field number, and the wire type of a message.
+const COUNTER_KEY: u8 = 5 << 3 | 2;
+const REPLY_KEY: u8 = 6 << 3 | 2;
+const LEASE_KEY: u8 = 7 << 3 | 2;
+const HOLDER_KEY: u8 = 8 << 3 | 2;
+/// The field key of the body in its envelope.
+const BODY_KEY: u8 = 3 << 3 | 2;
+
+/// Bytes that are buffered while a snapshot is written or read.
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Bytes that are no snapshot this version can read. Fetch another copy; for [`EnvelopeError::Format`] upgrade first.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,40 +90,6 @@ pub enum SnapshotError {
     },
 }
 
-/// The bytes of a snapshot.
-#[must_use]
-pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
-    let head = storage::Snapshot {
-        last: snapshot.last.0,
-        cursor_high: snapshot.cursor.high,
-        cursor_low: snapshot.cursor.low,
-        limits: snapshot.limits.iter().map(under_to_proto).collect(),
-        slots: snapshot.ledger.slots.iter().map(ledger::slot_to_proto).collect(),
-        lease_totals: Some(ledger::totals_to_proto(&snapshot.ledger.totals)),
-        next_lease: snapshot.ledger.next,
-        ..storage::Snapshot::default()
-    };
-    // Encoded messages laid end to end are the message that has all their elements.
-    let mut body = head.encode_to_vec();
-    for chunk in snapshot.counters.chunks(CHUNK) {
-        let counters = chunk.iter().map(counter::to_proto).collect();
-        append(&mut body, &storage::Snapshot { counters, ..storage::Snapshot::default() });
-    }
-    for chunk in snapshot.replies.chunks(CHUNK) {
-        let replies = chunk.iter().map(reply::to_proto).collect();
-        append(&mut body, &storage::Snapshot { replies, ..storage::Snapshot::default() });
-    }
-    for chunk in snapshot.ledger.leases.chunks(CHUNK) {
-        let leases = chunk.iter().map(ledger::lease_to_proto).collect();
-        append(&mut body, &storage::Snapshot { leases, ..storage::Snapshot::default() });
-    }
-    for chunk in snapshot.ledger.holders.chunks(CHUNK) {
-        let holders = chunk.iter().map(ledger::holder_to_proto).collect();
-        append(&mut body, &storage::Snapshot { holders, ..storage::Snapshot::default() });
-    }
-    envelope::seal(body)
-}
-
 /// The snapshot that `bytes` hold.
 ///
 /// # Errors
@@ -121,53 +99,11 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
 }
 
 fn decode_body(body: storage::Snapshot) -> Result<Snapshot, SnapshotError> {
-    let limits = body.limits.iter().enumerate().map(|(index, under)| under_from_proto(index, under));
+    let Head { last, cursor, limits, ledger } = head::from_proto(&body)?;
     let counters = body.counters.into_iter().enumerate();
-    let replies = body.replies.into_iter().enumerate();
-    let slots = body.slots.iter().enumerate().map(|(index, slot)| ledger::slot_from_proto(index, slot));
-    let ledger = LedgerRecord {
-        next: body.next_lease,
-        totals: body.lease_totals.as_ref().map(ledger::totals_from_proto).unwrap_or_default(),
-        leases: body.leases.iter().map(ledger::lease_from_proto).collect(),
-        holders: body.holders.iter().map(ledger::holder_from_proto).collect(),
-        slots: slots.collect::<Result<_, _>>()?,
-    };
-    Ok(Snapshot {
-        last: Stamp(body.last),
-        cursor: Key { high: body.cursor_high, low: body.cursor_low },
-        limits: limits.collect::<Result<_, _>>()?,
-        counters: counters
-            .map(|(index, proto)| counter::from_proto(index, proto))
-            .collect::<Result<_, _>>()?,
-        replies: replies.map(|(index, proto)| reply::from_proto(index, proto)).collect::<Result<_, _>>()?,
-        ledger,
-    })
-}
-
-fn append(body: &mut Vec<u8>, part: &storage::Snapshot) {
-    body.reserve(part.encoded_len());
-    part.encode(body).expect("a vector has room for everything");
-}
-
-fn under_to_proto(under: &Under) -> storage::Under {
-    storage::Under {
-        tenant: under.spec.tenant.0,
-        version: under.spec.version.0,
-        limit: Some(v1::Limit::from(&under.spec.limit)),
-        options: options::to_proto(&under.spec.limit),
-        carried: under.carried.0,
-        since: under.spec.since.0,
-    }
-}
-
-fn under_from_proto(index: usize, proto: &storage::Under) -> Result<Under, SnapshotError> {
-    let absent = SnapshotError::Absent { list: "limits", index, field: "limit" };
-    let limit = proto.limit.as_ref().ok_or(absent)?;
-    let limit = Limit::try_from(limit).and_then(|limit| options::apply(limit, proto.options));
-    let limit = limit.map_err(|error| SnapshotError::Limit { index, error })?;
-    let (tenant, version) = (TenantId(proto.tenant), RulesVersion(proto.version));
-    let spec = LimitSpec { tenant, version, since: Stamp(proto.since), limit };
-    Ok(Under { spec, carried: Stamp(proto.carried) })
+    let counters =
+        counters.map(|(index, proto)| counter::from_proto(index, proto)).collect::<Result<_, _>>()?;
+    Ok(Snapshot { last, cursor, limits, counters, replies: reply::all_from_proto(body.replies)?, ledger })
 }
 
 #[cfg(test)]

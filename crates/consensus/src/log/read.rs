@@ -100,6 +100,25 @@ impl Reader {
         }
     }
 
+    /// Drops the entries up to and including `upto` from the cache. They can still be read from the disk.
+    pub(crate) fn evict(&self, group: GroupId, upto: u64) {
+        if let Some(log) = self.index.lock().groups.get_mut(&group) {
+            log.tail.purge(upto);
+        }
+    }
+
+    /// The last entry that has to be purged so that those up to `upto` take no more than `bytes_max` on the disk.
+    pub(crate) fn last_beyond(&self, group: GroupId, upto: u64, bytes_max: u64) -> Option<u64> {
+        let index = self.index.lock();
+        let mut bytes = 0;
+        let beyond =
+            index.groups.get(&group)?.runs.iter().rev().skip_while(|run| run.low > upto).find(|run| {
+                bytes += run.place.map_or(0, |place| u64::from(place.len));
+                bytes > bytes_max
+            });
+        beyond.map(|run| run.high.min(upto))
+    }
+
     fn plan(&self, group: GroupId, range: Range<u64>, bytes_max: u64) -> Plan {
         let index = self.index.lock();
         let nothing = Plan::Cached(Vec::new());

@@ -1,4 +1,4 @@
-//! The one clockwork of all groups of a node: heartbeats of those it leads, elections of those it doesn't.
+//! The one clockwork of all groups of a node: heartbeats of those it leads, elections of those it doesn't, compaction of all.
 //!
 //! Invariant: the heartbeats of all groups leave together, so that an idle node sends one write to each peer a beat. A group
 //! that is being handed over has no heartbeats.
@@ -11,6 +11,7 @@ use tokio::sync::broadcast::error::RecvError;
 
 use super::Inner;
 use super::campaign::campaign;
+use super::compaction::compact;
 use super::group::Group;
 use crate::clock;
 use crate::transport::PeerEvent;
@@ -29,6 +30,9 @@ pub(super) async fn drive(runner: Arc<Inner>) {
         if now >= next_beat {
             next_beat = next_beat.after(beat).max(now);
             beat_all(&groups).await;
+            for group in &groups {
+                compact(group, &runner.log).await;
+            }
         }
         let wake = groups.iter().filter_map(|group| look_after(group, now)).fold(next_beat, Stamp::min);
         let pause = wake.since(now).max(PAUSE_MIN);

@@ -35,6 +35,6 @@ pub fn store_founded(
         last_membership: StoredMembership::new(Some(first), membership),
         snapshot_id: "founded".to_owned(),
     };
-    SnapshotDir::new(dir).write(&meta, state)?;
+    SnapshotDir::new(dir).write(&meta, |out| out.write_all(state))?;
     sync_dir(groups)
 }

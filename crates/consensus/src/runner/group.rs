@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leasehold_model::{Nanos, NodeId, Stamp};
-use openraft::metrics::RaftServerMetrics;
+use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use openraft::storage::RaftLogStorageExt;
 use openraft::{
     Config, EmptyNode, Entry, EntryPayload, LogId, Membership, Raft, ServerState, SnapshotPolicy, Vote,
@@ -17,18 +17,18 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
+use super::compaction::spread;
 use super::contact::{CANDIDATE, Contact, ROUND_TRIP_MAX};
 use super::network::Network;
 use super::receive::Receiving;
 use super::snapshots::SnapshotDir;
 use super::state::{Resumed, StateMachine};
-use super::{CreateError, Leadership, RunnerConfig};
+use super::{CreateError, Inner, Leadership, RunnerConfig};
 use crate::blocking::blocking;
 use crate::clock;
 use crate::election::Election;
+use crate::log;
 use crate::log::openraft_store::GroupStore;
-use crate::log::{self, Log};
-use crate::machine::Machine;
 use crate::transport::Transport;
 use crate::types::{GroupId, RaftTypes};
 
@@ -48,6 +48,7 @@ pub(super) struct Group {
     pub(super) me: u64,
     pub(super) raft: Raft<RaftTypes>,
     server: watch::Receiver<RaftServerMetrics<u64, EmptyNode>>,
+    pub(super) progress: watch::Receiver<RaftDataMetrics<u64>>,
     pub(super) transport: Transport,
     pub(super) machine: StateMachine,
     pub(super) contact: Arc<Contact>,
@@ -64,11 +65,9 @@ impl Group {
     pub(super) async fn start(
         id: GroupId,
         founders: Option<&BTreeSet<u64>>,
-        config: &RunnerConfig,
-        log: &Log,
-        machine: Box<dyn Machine>,
-        transport: &Transport,
+        runner: &Inner,
     ) -> Result<Arc<Self>, CreateError> {
+        let Inner { config, log, transport, .. } = runner;
         let (dir, timing) = (config.group_dir(id), config.timing_of(id));
         let stored = log.state(id);
         let led = stored.vote.filter(|vote| vote.committed && vote.node == config.node.0);
@@ -77,7 +76,8 @@ impl Group {
         let me = config.node.0;
         let snapshots = SnapshotDir::new(dir);
         let receipts = store.receipts();
-        let opened = blocking(move || StateMachine::open(machine, snapshots, resumed, receipts));
+        let (machine, permits) = ((runner.machines)(id), Arc::clone(&runner.snapshot_permits));
+        let opened = blocking(move || StateMachine::open(machine, snapshots, resumed, receipts, permits));
         let machine = opened.await.map_err(io::Error::other)??;
         let applied = machine.read(|state| state.applied.map(|applied| applied.index));
         if let Some(purged) = stored.purged.filter(|purged| applied.is_none_or(|at| at < purged.index)) {
@@ -103,6 +103,7 @@ impl Group {
             id,
             me,
             server: raft.server_metrics(),
+            progress: raft.data_metrics(),
             raft,
             transport: transport.clone(),
             machine,
@@ -153,13 +154,12 @@ impl Group {
     }
 
     pub(super) fn last_log(&self) -> Option<LogId<u64>> {
-        self.raft.data_metrics().borrow().last_log
+        self.progress.borrow().last_log
     }
 
     /// How many entries of the log the machine hasn't applied.
     pub(super) fn unapplied(&self) -> u64 {
-        let metrics = self.raft.data_metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.progress.borrow();
         let index = |id: Option<LogId<u64>>| id.map_or(0, |id| id.index);
         index(metrics.last_log).saturating_sub(index(metrics.last_applied))
     }
@@ -167,6 +167,7 @@ impl Group {
     pub(super) async fn stop(&self) {
         // What it fails with is what `watch` tells.
         let _ = self.raft.shutdown().await;
+        self.machine.stop();
     }
 
     /// The leader, as far as this replica knows.
@@ -244,8 +245,6 @@ async fn found(store: &mut GroupStore, founders: &BTreeSet<u64>) -> Result<(), C
 
 fn raft_config(config: &RunnerConfig, group: GroupId) -> Config {
     let lease_ms = config.timing_of(group).lease.millis_ceil();
-    // Groups take their snapshots at different times.
-    let spread = config.snapshot_every / 8 * u64::from(group.0 % 8);
     Config {
         // Elections and heartbeats are the driver's. What is left of these: how long an append may take, and how long
         // a voter that heard a leader votes for nobody else.
@@ -256,7 +255,7 @@ fn raft_config(config: &RunnerConfig, group: GroupId) -> Config {
         enable_heartbeat: false,
         install_snapshot_timeout: 60_000,
         max_payload_entries: ENTRIES_MAX,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every.saturating_add(spread)),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(spread(config.snapshot_every, group)),
         max_in_snapshot_log_to_keep: config.keep_entries,
         replication_lag_threshold: config.snapshot_every.saturating_mul(2).max(config.keep_entries),
         ..Config::default()

@@ -136,8 +136,7 @@ impl Drop for Resume {
 }
 
 fn has_all(group: &Group, node: NodeId) -> bool {
-    let metrics = group.raft.data_metrics();
-    let metrics = metrics.borrow();
+    let metrics = group.progress.borrow();
     let matched: Option<LogId<u64>> =
         metrics.replication.as_ref().and_then(|replication| replication.get(&node.0).copied()).flatten();
     matched >= metrics.last_log

@@ -7,6 +7,7 @@
 //! (`contact`), and what connects them to disk and network.
 
 mod campaign;
+mod compaction;
 mod contact;
 mod driver;
 mod error;
@@ -32,7 +33,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use leasehold_model::NodeId;
 use parking_lot::RwLock;
-use tokio::sync::{Notify, broadcast, watch};
+use tokio::sync::{Notify, Semaphore, broadcast, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -55,6 +56,8 @@ pub const PROPOSAL_BYTES_MAX: usize = 4 << 20;
 const UNAPPLIED_MAX: u64 = 8192;
 /// Leadership events that a slow listener may be behind; it then misses the oldest.
 const EVENTS_MAX: usize = 4096;
+/// Snapshots that a node writes at a time; other groups wait. Each takes a core, and memory for what changes meanwhile.
+const SNAPSHOTS_MAX: usize = 1;
 /// Marks the directory of a group that is being removed.
 const REMOVED: &str = "removed";
 
@@ -74,9 +77,10 @@ pub struct RunnerConfig {
     pub timing: Timing,
     /// The same for the control group, whose voters may be far from each other; with the same heartbeat.
     pub control_timing: Timing,
-    /// A snapshot is taken after about so many entries.
+    /// A snapshot is taken after about so many entries, or sooner if they take more bytes than the last snapshot and 4 MiB.
     pub snapshot_every: u64,
     /// Entries that are kept although a snapshot has them: a follower that misses no more than these needs no snapshot.
+    /// Fewer are kept if they take more than half of the bytes that cause a snapshot.
     pub keep_entries: u64,
     /// Where the chance in elections comes from.
     pub seed: u64,
@@ -153,6 +157,7 @@ struct Inner {
     /// Wakes the driver: a group or its leadership has changed.
     changed: Notify,
     events: broadcast::Sender<LeadershipEvent>,
+    snapshot_permits: Arc<Semaphore>,
     stop: CancellationToken,
 }
 
@@ -185,6 +190,7 @@ impl Runner {
             changing: tokio::sync::Mutex::default(),
             changed: Notify::new(),
             events: broadcast::Sender::new(EVENTS_MAX),
+            snapshot_permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             stop: CancellationToken::new(),
         });
         inner.finish_removals().await?;
@@ -348,8 +354,7 @@ impl Inner {
         id: GroupId,
         founders: Option<&BTreeSet<u64>>,
     ) -> Result<(), CreateError> {
-        let machine = (self.machines)(id);
-        let group = Group::start(id, founders, &self.config, &self.log, machine, &self.transport).await?;
+        let group = Group::start(id, founders, self).await?;
         self.groups.write().insert(id, Arc::clone(&group));
         let inner = Arc::clone(self);
         tokio::spawn(async move {

@@ -4,6 +4,7 @@
 //! was sent at, which is what a leader's lease stands on.
 
 use std::future::Future;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,10 +20,12 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{EmptyNode, LogId, Snapshot, Vote};
+use openraft::{AnyError, EmptyNode, LogId, Snapshot, StorageError, StorageIOError, Vote};
 
 use super::contact::Contact;
 use super::messages;
+use super::snapshots::{Stored, referenced};
+use crate::blocking::blocking;
 use crate::clock;
 use crate::transport::{CallError, Kind, PAYLOAD_BYTES_MAX, Refusal, Transport};
 use crate::types::{GroupId, RaftTypes};
@@ -75,6 +78,14 @@ enum Failure {
     Answer(#[from] RaftMessageError),
 }
 
+#[derive(Debug, thiserror::Error)]
+enum SendError {
+    #[error(transparent)]
+    Peer(Failure),
+    #[error(transparent)]
+    Disk(#[from] io::Error),
+}
+
 impl RaftNetworkFactory<RaftTypes> for Network {
     type Network = Replica;
 
@@ -119,32 +130,40 @@ impl Replica {
         &self,
         vote: Vote<u64>,
         snapshot: Snapshot<RaftTypes>,
-    ) -> Result<Vote<u64>, Failure> {
-        let state = Bytes::from(snapshot.snapshot.into_inner());
-        let meta = messages::snapshot_meta(&snapshot.meta);
-        let checksum = crc32c::crc32c(&state);
-        let mut at = 0;
+    ) -> Result<Vote<u64>, SendError> {
+        let opened = blocking(move || Stored::open(referenced(*snapshot.snapshot)));
+        let mut stored = opened.await.map_err(io::Error::other)??;
+        let mut offset = 0;
         loop {
-            let end = state.len().min(at + CHUNK_BYTES);
+            let read = blocking(move || stored.next_piece(CHUNK_BYTES).map(|data| (stored, data)));
+            let data;
+            (stored, data) = read.await.map_err(io::Error::other)??;
+            let end = offset + data.len() as u64;
             let chunk = raft::SnapshotChunk {
                 vote: Some(messages::vote(&vote)),
-                meta: Some(meta.clone()),
-                offset: u64::try_from(at).expect("lengths fit into 64 bits"),
-                total: u64::try_from(state.len()).expect("lengths fit into 64 bits"),
-                checksum,
-                data: state.slice(at..end),
+                meta: Some(messages::snapshot_meta(&stored.meta)),
+                offset,
+                total: stored.len,
+                checksum: stored.checksum,
+                data: data.into(),
             };
-            let within = if end == state.len() { LAST_CHUNK_MAX } else { CHUNK_MAX };
-            let answer = self.call(Kind::SNAPSHOT, raft::encode(&chunk), within).await?;
-            let reply: raft::SnapshotReply = raft::decode(answer)?;
-            if reply.vote.is_some() {
-                return Ok(messages::to_vote(reply.vote)?);
+            if let Some(vote) = self.send_chunk(&chunk, end == stored.len).await.map_err(SendError::Peer)? {
+                return Ok(vote);
             }
-            if end == state.len() {
-                return Err(RaftMessageError::Missing("vote").into());
-            }
-            at = end;
+            offset = end;
         }
+    }
+
+    /// The receiver's vote, if it wants no further piece.
+    async fn send_chunk(
+        &self,
+        chunk: &raft::SnapshotChunk,
+        last: bool,
+    ) -> Result<Option<Vote<u64>>, Failure> {
+        let within = if last { LAST_CHUNK_MAX } else { CHUNK_MAX };
+        let answer = self.call(Kind::SNAPSHOT, raft::encode(chunk), within).await?;
+        let reply: raft::SnapshotReply = raft::decode(answer)?;
+        Ok((last || reply.vote.is_some()).then(|| messages::to_vote(reply.vote)).transpose()?)
     }
 }
 
@@ -209,6 +228,10 @@ impl RaftNetwork<RaftTypes> for Replica {
             closed = cancel => Err(closed.into()),
             sent = self.send_snapshot(vote, snapshot) => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
+                // A file that is gone was replaced by a newer snapshot, which the next attempt sends.
+                Err(SendError::Disk(error)) if error.kind() != io::ErrorKind::NotFound => {
+                    Err(StorageError::from(StorageIOError::read_snapshot(None, AnyError::new(&error))).into())
+                }
                 Err(failure) => Err(Unreachable::new(&failure).into()),
             },
         }

@@ -8,14 +8,17 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use leasehold_model::{Nanos, NodeId};
 use leasehold_wire::raft::{self, RaftMessageError};
+use openraft::Vote;
 use openraft::raft::{AppendEntriesResponse, VoteResponse};
-use openraft::{Snapshot, Vote};
 
 use super::campaign::campaign;
 use super::group::Group;
-use super::receive::Receiving;
+use super::receive::{ReceiveError, Receiving};
+use super::snapshots::{referenced, remove};
 use super::{Inner, messages};
+use crate::blocking::blocking;
 use crate::clock;
+use crate::log::is_full;
 use crate::transport::{Access, Incoming, Kind, Refusal, Transport};
 
 type Served = Result<Bytes, Refusal>;
@@ -23,6 +26,19 @@ type Served = Result<Bytes, Refusal>;
 impl From<RaftMessageError> for Refusal {
     fn from(_: RaftMessageError) -> Self {
         Self::Malformed
+    }
+}
+
+impl From<ReceiveError> for Refusal {
+    fn from(error: ReceiveError) -> Self {
+        match error {
+            ReceiveError::Message(error) => error.into(),
+            ReceiveError::Disk(error) if is_full(&error) => Self::Busy,
+            ReceiveError::Disk(error) => {
+                tracing::error!(%error, "a snapshot can't be received");
+                Self::Failed
+            }
+        }
     }
 }
 
@@ -124,10 +140,15 @@ async fn snapshot(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
         return Ok(snapshot_reply(Some(&mine)));
     }
     let mut receiving = group.receiving.lock().await;
-    let Some(state) = Receiving::take(&mut receiving, &chunk)? else { return Ok(snapshot_reply(None)) };
-    let meta = messages::to_snapshot_meta(raft::required(chunk.meta, "meta")?)?;
-    let snapshot = Snapshot { meta, snapshot: Box::new(std::io::Cursor::new(state)) };
+    let (mut slot, dir) = (receiving.take(), group.machine.snapshots().clone());
+    let taken = blocking(move || (Receiving::take(&mut slot, chunk, &dir), slot));
+    let (taken, slot) = taken.await.map_err(|_| Refusal::Failed)?;
+    *receiving = slot;
+    let Some(snapshot) = taken? else { return Ok(snapshot_reply(None)) };
+    let received = referenced((*snapshot.snapshot).clone());
     let installed = group.raft.install_full_snapshot(vote, snapshot).await.map_err(|_| Refusal::Failed)?;
+    // The file is still there if openraft had no use for it. What can't be removed now goes at the next start.
+    let _ = blocking(move || remove(&received)).await;
     group.contact.hear(clock::now());
     Ok(snapshot_reply(Some(&installed.vote)))
 }

@@ -1,88 +1,260 @@
-//! The snapshot files of one group.
+//! The snapshot files of one group, written and read as streams. Every call blocks.
 //!
 //! Invariant: a file that has its final name is whole and durable, and holds the state up to the entry in its name; older
 //! ones go only after that. A file that can't be read back is an error, never "no snapshot": the log before it is gone.
+//!
+//! Layout, little-endian: `magic, meta length u32, meta, state length u64, state, CRC32C u32` of all before it.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Cursor, Read, Write};
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::{Buf, Bytes};
+use crc32c::{crc32c, crc32c_append, crc32c_combine};
 use leasehold_wire::raft;
-use openraft::{EmptyNode, SnapshotMeta};
+use openraft::{EmptyNode, Snapshot, SnapshotMeta};
 
 use super::messages;
+use crate::types::RaftTypes;
 
 /// Opens every snapshot file; the digit is the version of the format.
 const MAGIC: &[u8; 8] = b"LHSNAP1\n";
 const SUFFIX: &str = ".snap";
-/// The file that is being written.
+/// Begins the name of a file that is being written or received.
 const UNFINISHED: &str = "unfinished";
+/// A draft is synced whenever it has grown by this much. The log's syncs queue behind it on the same device, and would
+/// otherwise wait for a whole snapshot.
+const SYNC_BYTES: usize = 512 << 10;
 
-/// A snapshot as it is stored.
-pub(super) struct Stored {
-    pub(super) meta: SnapshotMeta<u64, EmptyNode>,
-    pub(super) state: Vec<u8>,
-}
+/// Makes the names of drafts unique in this process.
+static DRAFTS: AtomicU64 = AtomicU64::new(0);
+
+type Meta = SnapshotMeta<u64, EmptyNode>;
 
 /// The directory of one group's snapshots.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotDir(PathBuf);
+
+/// A snapshot file in the making; takes the state through [`Write`]. The file is removed unless it is finished.
+pub(super) struct Draft {
+    file: File,
+    /// None once it is finished.
+    path: Option<PathBuf>,
+    /// All before the state's length.
+    head: Vec<u8>,
+    len: u64,
+    checksum: u32,
+    unsynced_bytes: usize,
+}
+
+/// An open snapshot file; gives the state through [`Read`]. Nothing of it can be trusted before [`Self::verify`].
+pub(super) struct Stored {
+    pub(super) meta: Meta,
+    /// Of the state.
+    pub(super) len: u64,
+    /// The CRC32C that the state has if the file is undamaged.
+    pub(super) checksum: u32,
+    path: PathBuf,
+    state: io::Take<File>,
+    checksum_read: u32,
+}
 
 impl SnapshotDir {
     pub(super) const fn new(dir: PathBuf) -> Self {
         Self(dir)
     }
 
-    /// Makes a snapshot durable, then removes older ones. Blocks.
-    pub(super) fn write(&self, meta: &SnapshotMeta<u64, EmptyNode>, state: &[u8]) -> io::Result<()> {
-        let unfinished = self.0.join(UNFINISHED);
-        if let Err(error) = write_file(&unfinished, meta, state) {
-            // On a full disk it would take the room that the log needs more.
-            let _ = fs::remove_file(&unfinished);
-            return Err(error);
-        }
-        let index = meta.last_log_id.map_or(0, |last| last.index);
-        fs::rename(&unfinished, self.0.join(format!("{index:020}{SUFFIX}")))?;
-        sync_dir(&self.0)?;
-        for older in self.indexes()?.into_iter().filter(|found| *found < index) {
-            fs::remove_file(self.0.join(format!("{older:020}{SUFFIX}")))?;
-        }
-        Ok(())
+    /// Makes the state that `encode` writes durable, then removes older snapshots. Returns its file and its length.
+    pub(super) fn write(
+        &self,
+        meta: &Meta,
+        encode: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<(PathBuf, u64)> {
+        let mut draft = self.draft(meta)?;
+        encode(&mut draft)?;
+        let len = draft.len;
+        Ok((self.publish(&draft.finish()?, meta)?, len))
     }
 
-    /// The newest snapshot, if there is one. Blocks.
+    pub(super) fn draft(&self, meta: &Meta) -> io::Result<Draft> {
+        let meta = raft::encode(&messages::snapshot_meta(meta));
+        let meta_len = u32::try_from(meta.len()).expect("memberships have few nodes");
+        let head = [MAGIC, &meta_len.to_le_bytes()[..], &meta].concat();
+        let path = self.0.join(format!("{UNFINISHED}-{}", DRAFTS.fetch_add(1, Ordering::Relaxed)));
+        let file = File::create(&path)?;
+        let mut draft = Draft { file, path: Some(path), head, len: 0, checksum: 0, unsynced_bytes: 0 };
+        draft.file.write_all(&[&draft.head[..], &0_u64.to_le_bytes()].concat())?;
+        Ok(draft)
+    }
+
+    /// Gives a finished draft its final name, then removes older snapshots.
+    pub(super) fn publish(&self, finished: &Path, meta: &Meta) -> io::Result<PathBuf> {
+        let index = meta.last_log_id.map_or(0, |last| last.index);
+        fs::rename(finished, self.path(index))?;
+        sync_dir(&self.0)?;
+        for older in self.indexes()?.into_iter().filter(|found| *found < index) {
+            remove(&self.path(older))?;
+        }
+        Ok(self.path(index))
+    }
+
+    /// The newest snapshot, if there is one.
     pub(super) fn newest(&self) -> io::Result<Option<Stored>> {
-        let Some(index) = self.indexes()?.into_iter().max() else { return Ok(None) };
-        let path = self.0.join(format!("{index:020}{SUFFIX}"));
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged", path.display()));
-        parse(fs::read(&path)?.into()).ok_or_else(damaged).map(Some)
+        let mut missing = None;
+        while let Some(index) = self.indexes()?.into_iter().max() {
+            match Stored::open(self.path(index)) {
+                // A newer one has just replaced it.
+                Err(error) if error.kind() == io::ErrorKind::NotFound && missing != Some(index) => {
+                    missing = Some(index);
+                }
+                opened => return opened.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Removes the drafts that a crash left behind.
+    pub(super) fn remove_drafts(&self) -> io::Result<()> {
+        let names = self.names()?;
+        names
+            .iter()
+            .filter(|name| name.starts_with(UNFINISHED))
+            .try_for_each(|name| remove(&self.0.join(name)))
+    }
+
+    fn path(&self, index: u64) -> PathBuf {
+        self.0.join(format!("{index:020}{SUFFIX}"))
     }
 
     fn indexes(&self) -> io::Result<Vec<u64>> {
-        let mut indexes = Vec::new();
+        Ok(self.names()?.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok()).collect())
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
         for entry in fs::read_dir(&self.0)? {
-            let name = entry?.file_name();
-            let index = name.to_str().and_then(|name| name.strip_suffix(SUFFIX));
-            indexes.extend(index.and_then(|index| index.parse::<u64>().ok()));
+            names.extend(entry?.file_name().into_string());
         }
-        Ok(indexes)
+        Ok(names)
     }
 }
 
-fn write_file(path: &Path, meta: &SnapshotMeta<u64, EmptyNode>, state: &[u8]) -> io::Result<()> {
-    let mut file = File::create(path)?;
-    let head = raft::encode(&messages::snapshot_meta(meta));
-    let mut checksum = crc32c::crc32c(MAGIC);
-    file.write_all(MAGIC)?;
-    let head_len = u32::try_from(head.len()).expect("memberships have few nodes");
-    let state_len = u64::try_from(state.len()).expect("lengths fit into 64 bits");
-    for part in [&head_len.to_le_bytes()[..], &head, &state_len.to_le_bytes(), state] {
-        checksum = crc32c::crc32c_append(checksum, part);
-        file.write_all(part)?;
+impl Draft {
+    /// Bytes of state so far.
+    pub(super) const fn len(&self) -> u64 {
+        self.len
     }
-    file.write_all(&checksum.to_le_bytes())?;
-    file.sync_all()
+
+    /// Their CRC32C.
+    pub(super) const fn checksum(&self) -> u32 {
+        self.checksum
+    }
+
+    /// Completes and syncs the file, and returns where it is.
+    pub(super) fn finish(mut self) -> io::Result<PathBuf> {
+        self.head.extend(self.len.to_le_bytes());
+        let checksum = head_share(&self.head, self.len)? ^ self.checksum;
+        self.file.write_all(&checksum.to_le_bytes())?;
+        self.file.write_all_at(&self.head, 0)?;
+        self.file.sync_all()?;
+        Ok(self.path.take().expect("a draft is finished once"))
+    }
+}
+
+impl Write for Draft {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.flush()?;
+        }
+        let written = self.file.write(&bytes[..bytes.len().min(SYNC_BYTES)])?;
+        self.checksum = crc32c_append(self.checksum, &bytes[..written]);
+        self.len += written as u64;
+        self.unsynced_bytes += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.unsynced_bytes = 0;
+        self.file.sync_data()
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        if let Some(path) = &self.path {
+            // On a full disk it takes room that the log needs more. What stays is removed at the next start.
+            let _ = remove(path);
+        }
+    }
+}
+
+impl Stored {
+    /// Reads all of a file but its state.
+    pub(super) fn open(path: PathBuf) -> io::Result<Self> {
+        let mut file = File::open(&path)?;
+        let file_len = file.metadata()?.len();
+        let mut head = Vec::new();
+        let mut read_head = |len: u64| (&mut file).take(len).read_to_end(&mut head).map(|_| head.clone());
+        let opening = read_head(MAGIC.len() as u64 + 4)?;
+        let meta_len = opening.strip_prefix(MAGIC).and_then(|len| len.try_into().ok());
+        let meta_len = u32::from_le_bytes(meta_len.ok_or_else(|| damaged(&path))?);
+        let head = read_head(u64::from(meta_len) + 8)?;
+        let (meta, len) = head[opening.len()..].split_last_chunk().ok_or_else(|| damaged(&path))?;
+        let len = u64::from_le_bytes(*len);
+        if len.checked_add(head.len() as u64 + 4) != Some(file_len) {
+            return Err(damaged(&path));
+        }
+        let meta = raft::decode(meta.to_vec().into()).and_then(messages::to_snapshot_meta);
+        let meta = meta.map_err(|_| damaged(&path))?;
+        let mut trailer = [0; 4];
+        file.read_exact_at(&mut trailer, file_len - 4)?;
+        let checksum = head_share(&head, len)? ^ u32::from_le_bytes(trailer);
+        Ok(Self { meta, len, checksum, path, state: file.take(len), checksum_read: 0 })
+    }
+
+    /// Reads what is left of the state, and checks the whole file.
+    pub(super) fn verify(&mut self) -> io::Result<()> {
+        io::copy(self, &mut io::sink())?;
+        if self.checksum_read == self.checksum { Ok(()) } else { Err(damaged(&self.path)) }
+    }
+
+    /// The next `bytes_max` of the state, or the rest. The last piece is given only if the whole file is undamaged.
+    pub(super) fn next_piece(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let mut piece =
+            vec![0; usize::try_from(self.state.limit()).map_or(bytes_max, |left| left.min(bytes_max))];
+        self.read_exact(&mut piece)?;
+        if self.state.limit() == 0 {
+            self.verify()?;
+        }
+        Ok(piece)
+    }
+
+    /// See [`reference`].
+    pub(super) fn into_reference(self) -> Snapshot<RaftTypes> {
+        reference(self.meta, self.path)
+    }
+}
+
+impl Read for Stored {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.state.read(buffer)?;
+        self.checksum_read = crc32c_append(self.checksum_read, &buffer[..read]);
+        Ok(read)
+    }
+}
+
+/// A snapshot as openraft passes it between the state machine and the network. It never looks at the data, so the data is
+/// the path of the file.
+pub(super) fn reference(meta: Meta, path: PathBuf) -> Snapshot<RaftTypes> {
+    Snapshot { meta, snapshot: Box::new(Cursor::new(path.into_os_string().into_vec())) }
+}
+
+/// The path in the data of a [`reference`].
+pub(super) fn referenced(data: Cursor<Vec<u8>>) -> PathBuf {
+    OsString::from_vec(data.into_inner()).into()
 }
 
 /// Makes the names in a directory durable.
@@ -90,24 +262,22 @@ pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-fn parse(mut file: Bytes) -> Option<Stored> {
-    let body = file.len().checked_sub(4)?;
-    let checksum = file.split_off(body).get_u32_le();
-    if crc32c::crc32c(&file) != checksum || !file.starts_with(MAGIC) {
-        return None;
+/// Removes a file if it is there.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
-    file.advance(MAGIC.len());
-    let head_len = usize::try_from(file.try_get_u32_le().ok()?).ok()?;
-    if file.len() < head_len {
-        return None;
-    }
-    let head = file.split_to(head_len);
-    let state_len = usize::try_from(file.try_get_u64_le().ok()?).ok()?;
-    if file.len() != state_len {
-        return None;
-    }
-    let meta = messages::to_snapshot_meta(raft::decode(head).ok()?).ok()?;
-    Some(Stored { meta, state: file.into() })
+}
+
+/// A CRC is linear: that of the whole file is this XOR that of the state. So either follows from the other without a
+/// second pass over the state.
+fn head_share(head: &[u8], state_len: u64) -> io::Result<u32> {
+    Ok(crc32c_combine(crc32c(head), 0, usize::try_from(state_len).map_err(io::Error::other)?))
+}
+
+fn damaged(path: &Path) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged", path.display()))
 }
 
 #[cfg(test)]

@@ -1,23 +1,27 @@
 //! A group's machine as openraft applies entries to it.
 //!
 //! Invariant: the machine, the last entry applied to it and the membership change together, under one lock. The machine is
-//! in memory; what survives a restart is the newest snapshot and the log after it.
+//! in memory; what survives a restart is the newest snapshot and the log after it. Snapshots are encoded and decoded
+//! outside the lock, on blocking threads.
 
-use std::io::{self, Cursor};
+use std::io::{self, Cursor, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_model::Nanos;
 use openraft::storage::RaftStateMachine;
 use openraft::{
-    AnyError, EmptyNode, Entry, EntryPayload, ErrorSubject, ErrorVerb, LogId, OptionalSend,
-    RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError, StorageIOError, StoredMembership,
+    AnyError, EmptyNode, Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot,
+    SnapshotMeta, StorageError, StorageIOError, StoredMembership,
 };
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
-use super::snapshots::{SnapshotDir, Stored};
+use super::compaction::Sizes;
+use super::snapshots::{SnapshotDir, Stored, reference, referenced};
 use crate::blocking::blocking;
 use crate::clock;
 use crate::log::{codec, is_full, receipts::Receipts};
@@ -49,6 +53,10 @@ pub(super) struct StateMachine {
     applied_term: Arc<watch::Sender<u64>>,
     resumed: Option<Resumed>,
     receipts: Receipts,
+    sizes: Arc<Sizes>,
+    /// Shared by the groups of a node.
+    snapshot_permits: Arc<Semaphore>,
+    stopped: CancellationToken,
 }
 
 /// A leader that is restarted leads on in the same term, with a machine that lacks what it applied after its last snapshot.
@@ -61,31 +69,68 @@ pub(super) struct Resumed {
     pub(super) last: u64,
 }
 
-/// A view of the state, to be stored.
-pub(super) struct Builder {
-    meta: Meta,
-    state: Vec<u8>,
-    snapshots: SnapshotDir,
+/// Writes the state that was captured.
+pub(super) type Encode = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()>>;
+
+impl State {
+    /// Captures the state, to be written after the lock is released.
+    pub(super) fn capture(&self) -> Encode {
+        if let Some(view) = self.machine.view() {
+            return Box::new(move |out| view.write(out));
+        }
+        let bytes = self.machine.snapshot();
+        Box::new(move |out| out.write_all(&bytes))
+    }
+
+    fn snapshot_meta(&self) -> Meta {
+        let snapshot_id = self.applied.map_or_else(String::new, |at| {
+            format!("{}-{}-{}", at.leader_id.term, at.leader_id.node_id, at.index)
+        });
+        Meta { last_log_id: self.applied, last_membership: self.membership.clone(), snapshot_id }
+    }
 }
 
 impl StateMachine {
     /// The machine as the newest snapshot has it; as given when there is none. Blocks.
     pub(super) fn open(
-        mut machine: Box<dyn Machine>,
+        machine: Box<dyn Machine>,
         snapshots: SnapshotDir,
         resumed: Option<Resumed>,
         receipts: Receipts,
+        snapshot_permits: Arc<Semaphore>,
     ) -> io::Result<Self> {
-        let (mut applied, mut membership) = (None, StoredMembership::default());
-        if let Some(stored) = snapshots.newest()? {
-            machine.restore(&stored.state).map_err(io::Error::other)?;
-            applied = stored.meta.last_log_id;
-            membership = stored.meta.last_membership;
+        let opened = Self {
+            state: Arc::new(Mutex::new(State {
+                machine,
+                applied: None,
+                membership: StoredMembership::default(),
+            })),
+            snapshots,
+            applied_term: Arc::default(),
+            resumed,
+            receipts,
+            sizes: Arc::default(),
+            snapshot_permits,
+            stopped: CancellationToken::new(),
+        };
+        opened.snapshots.remove_drafts()?;
+        if let Some(stored) = opened.snapshots.newest()? {
+            opened.load(stored)?;
         }
-        let state = Arc::new(Mutex::new(State { machine, applied, membership }));
-        let opened = Self { state, snapshots, applied_term: Arc::default(), resumed, receipts };
-        opened.tell_term(applied);
         Ok(opened)
+    }
+
+    /// Gives up a snapshot that is waiting for its turn or for disk space.
+    pub(super) fn stop(&self) {
+        self.stopped.cancel();
+    }
+
+    pub(super) const fn snapshots(&self) -> &SnapshotDir {
+        &self.snapshots
+    }
+
+    pub(super) fn sizes(&self) -> &Sizes {
+        &self.sizes
     }
 
     /// Reads the state between two entries.
@@ -103,7 +148,10 @@ impl StateMachine {
         let mut state = self.state.lock();
         let answer = match entry.payload {
             EntryPayload::Blank => Applied::default(),
-            EntryPayload::Normal(proposal) => Applied(state.machine.apply(&proposal.0, arrival)?),
+            EntryPayload::Normal(proposal) => {
+                self.sizes.applied(proposal.0.len());
+                Applied(state.machine.apply(&proposal.0, arrival)?)
+            }
             EntryPayload::Membership(membership) => {
                 state.membership = StoredMembership::new(Some(entry.log_id), membership);
                 Applied::default()
@@ -112,6 +160,42 @@ impl StateMachine {
         // An entry that wasn't applied must be in no snapshot either.
         state.applied = Some(entry.log_id);
         Ok(answer)
+    }
+
+    /// Captures the state and makes it durable. Blocks.
+    fn store(&self) -> io::Result<Snapshot<RaftTypes>> {
+        let (meta, encode) = self.read(|state| {
+            self.sizes.captured();
+            (state.snapshot_meta(), state.capture())
+        });
+        let (path, len) = self.snapshots.write(&meta, encode)?;
+        self.sizes.stored(len);
+        Ok(reference(meta, path))
+    }
+
+    /// Makes a received snapshot the newest, and loads it. Blocks.
+    fn install(&self, received: PathBuf) -> io::Result<()> {
+        let stored = Stored::open(received.clone())?;
+        self.snapshots.publish(&received, &stored.meta)?;
+        self.load(stored)
+    }
+
+    /// Replaces the state. Blocks.
+    fn load(&self, mut stored: Stored) -> io::Result<()> {
+        let (decode, len) = (self.read(|state| state.machine.decoder()), stored.len);
+        let decoded = decode(&mut stored, len);
+        // Damage explains a failure to decode, so it is reported first.
+        stored.verify()?;
+        let mut decoded = decoded.map_err(io::Error::other)?;
+        let mut state = self.state.lock();
+        state.machine.install(&mut decoded).map_err(io::Error::other)?;
+        state.applied = stored.meta.last_log_id;
+        state.membership = stored.meta.last_membership;
+        drop(state);
+        self.sizes.captured();
+        self.sizes.stored(len);
+        self.tell_term(stored.meta.last_log_id);
+        Ok(())
     }
 
     fn tell_term(&self, applied: Option<LogId<u64>>) {
@@ -124,7 +208,7 @@ impl StateMachine {
 }
 
 impl RaftStateMachine<RaftTypes> for StateMachine {
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = Self;
 
     async fn applied_state(
         &mut self,
@@ -155,14 +239,8 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
         Ok(answers)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        let state = self.state.lock();
-        let id = state.applied.map_or_else(String::new, |at| {
-            format!("{}-{}-{}", at.leader_id.term, at.leader_id.node_id, at.index)
-        });
-        let meta =
-            Meta { last_log_id: state.applied, last_membership: state.membership.clone(), snapshot_id: id };
-        Builder { meta, state: state.machine.snapshot(), snapshots: self.snapshots.clone() }
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, Failure> {
@@ -170,58 +248,50 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: Box<Cursor<Vec<u8>>>) -> Result<(), Failure> {
-        let snapshots = self.snapshots.clone();
-        let stored = store(snapshots, meta.clone(), snapshot.into_inner()).await?;
-        {
-            let mut state = self.state.lock();
-            state.machine.restore(&stored).map_err(|error| failed(meta, ErrorVerb::Read, &error))?;
-            state.applied = meta.last_log_id;
-            state.membership = meta.last_membership.clone();
-        }
-        self.tell_term(meta.last_log_id);
-        Ok(())
+        let machine = self.clone();
+        let installed =
+            blocking(move || machine.install(referenced(*snapshot))).await.unwrap_or_else(panicked);
+        installed.map_err(|error| {
+            StorageIOError::read_snapshot(Some(meta.signature()), AnyError::new(&error)).into()
+        })
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<RaftTypes>>, Failure> {
         let snapshots = self.snapshots.clone();
         let read = blocking(move || snapshots.newest()).await.unwrap_or_else(panicked);
         let stored = read.map_err(|error| StorageIOError::read_snapshot(None, AnyError::new(&error)))?;
-        Ok(stored.map(|Stored { meta, state }| Snapshot { meta, snapshot: Box::new(Cursor::new(state)) }))
+        Ok(stored.map(Stored::into_reference))
     }
 }
 
-impl RaftSnapshotBuilder<RaftTypes> for Builder {
+impl RaftSnapshotBuilder<RaftTypes> for StateMachine {
     async fn build_snapshot(&mut self) -> Result<Snapshot<RaftTypes>, Failure> {
-        let state = std::mem::take(&mut self.state);
-        let state = store(self.snapshots.clone(), self.meta.clone(), state).await?;
-        Ok(Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(state)) })
+        let stored = self.stopped.run_until_cancelled(self.store_in_turn()).await;
+        let stored = stored.unwrap_or_else(|| Err(io::Error::other("the replica has stopped")));
+        stored.map_err(|error| StorageIOError::write_snapshot(None, AnyError::new(&error)).into())
     }
 }
 
-/// Makes a snapshot durable, and gives its bytes back. Where there is no room it waits for some, as the log does: the replica
-/// then falls behind, and nothing is lost.
-async fn store(snapshots: SnapshotDir, meta: Meta, state: Vec<u8>) -> Result<Vec<u8>, Failure> {
-    let state = Arc::new(state);
-    let mut told = false;
-    loop {
-        let (snapshots, stored_meta, stored) = (snapshots.clone(), meta.clone(), Arc::clone(&state));
-        let written = blocking(move || snapshots.write(&stored_meta, &stored)).await;
-        match written.unwrap_or_else(panicked) {
-            Ok(()) => return Ok(Arc::unwrap_or_clone(state)),
-            Err(error) if is_full(&error) => {
-                if !std::mem::replace(&mut told, true) {
-                    tracing::warn!(%error, "no room for a snapshot: it is written when there is some");
+impl StateMachine {
+    /// On a full disk it waits for space, as the log does.
+    async fn store_in_turn(&self) -> io::Result<Snapshot<RaftTypes>> {
+        let mut warned = false;
+        loop {
+            let permit = self.snapshot_permits.acquire().await.map_err(io::Error::other)?;
+            let machine = self.clone();
+            let stored = blocking(move || machine.store()).await.unwrap_or_else(panicked);
+            drop(permit);
+            match stored {
+                Err(error) if is_full(&error) => {
+                    if !std::mem::replace(&mut warned, true) {
+                        tracing::warn!(%error, "no room for a snapshot: it is written when there is some");
+                    }
+                    sleep(ROOM_AGAIN).await;
                 }
-                sleep(ROOM_AGAIN).await;
+                stored => return stored,
             }
-            Err(error) => return Err(failed(&meta, ErrorVerb::Write, &error)),
         }
     }
-}
-
-fn failed(meta: &Meta, verb: ErrorVerb, error: &(impl std::error::Error + 'static)) -> Failure {
-    let subject = ErrorSubject::Snapshot(Some(meta.signature()));
-    StorageIOError::new(subject, verb, AnyError::new(error)).into()
 }
 
 fn panicked<T>(error: tokio::task::JoinError) -> io::Result<T> {

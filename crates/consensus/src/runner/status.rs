@@ -60,18 +60,24 @@ impl Runner {
         self.0.group(group).iter().flat_map(|group| group.voter_sets()).flatten().map(NodeId).collect()
     }
 
-    /// The last entry applied to a group's machine, and its state after it, as its snapshots have it. Nothing is applied
-    /// meanwhile; it takes as long as the state is large.
+    /// The last entry applied to a group's machine, and its state after it, as its snapshots have it. Blocks for as
+    /// long as the state is large; a machine with a [view](crate::machine::Machine::view) goes on meanwhile.
     #[must_use]
     pub fn snapshot(&self, group: GroupId) -> Option<(Option<u64>, Vec<u8>)> {
         let group = self.0.group(group)?;
-        Some(group.machine.read(|state| (state.applied.map(|at| at.index), state.machine.snapshot())))
+        let (applied, encode) = group.machine.read(|state| (state.applied, state.capture()));
+        let mut bytes = Vec::new();
+        encode(&mut bytes).expect("a vector has room for everything");
+        Some((applied.map(|at| at.index), bytes))
     }
 
-    /// The last entry applied to a group's machine, and the hash of its state after it.
+    /// The last entry applied to a group's machine, and the hash of its state after it. Blocks as [`Self::snapshot`] does.
     #[must_use]
     pub fn state_hash(&self, group: GroupId) -> Option<(Option<u64>, u64)> {
         let group = self.0.group(group)?;
-        Some(group.machine.read(|state| (state.applied.map(|at| at.index), state.machine.state_hash())))
+        let (applied, view) = group
+            .machine
+            .read(|state| (state.applied, state.machine.view().ok_or_else(|| state.machine.state_hash())));
+        Some((applied.map(|at| at.index), view.map_or_else(|hash| hash, |view| view.state_hash())))
     }
 }

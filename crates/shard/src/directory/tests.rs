@@ -43,7 +43,11 @@ fn ops(key: impl Strategy<Value = Key> + Clone) -> impl Strategy<Value = Vec<Op>
 
 fn check(ops: Vec<Op>) {
     let (mut directory, mut model) = (Directory::new(), BTreeMap::new());
-    for op in ops {
+    let mut clones = Vec::new();
+    for (step, op) in ops.into_iter().enumerate() {
+        if step % 97 == 0 {
+            clones.push((directory.clone(), model.clone()));
+        }
         match op {
             Op::Insert(key, word) => {
                 assert_eq!(directory.insert(entry(key, word)).map(|e| e.words[0]), model.insert(key, word));
@@ -60,6 +64,9 @@ fn check(ops: Vec<Op>) {
         }
     }
     same(&directory, &model);
+    for (clone, then) in &clones {
+        same(clone, then);
+    }
 }
 
 proptest! {

@@ -22,7 +22,11 @@ pub(super) fn to_proto(remembered: &Remembered) -> storage::Remembered {
     }
 }
 
-pub(super) fn from_proto(index: usize, proto: storage::Remembered) -> Result<Remembered, SnapshotError> {
+pub(super) fn all_from_proto(protos: Vec<storage::Remembered>) -> Result<Vec<Remembered>, SnapshotError> {
+    protos.into_iter().enumerate().map(|(index, proto)| from_proto(index, proto)).collect()
+}
+
+fn from_proto(index: usize, proto: storage::Remembered) -> Result<Remembered, SnapshotError> {
     let reply = proto.reply.ok_or(SnapshotError::Absent { list: "replies", index, field: "reply" })?;
     let session = Key { high: proto.session_high, low: proto.session_low }.to_u128();
     Ok(Remembered {

@@ -2,16 +2,17 @@
 
 use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, LeaseId, MilliRate, SlotAsk, Usage};
 use leasehold_limit::{
-    Algorithm, Ask, BucketState, CalendarUnit, Decision, LogState, RetryAfter, State, Window, Zone,
+    Algorithm, Ask, BucketState, CalendarUnit, Decision, Limit, LogState, RetryAfter, State, Window, Zone,
 };
-use leasehold_model::{Nanos, RequestId};
+use leasehold_model::{Key, Nanos, RequestId, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{
-    Acquire, Acquired, Batch, Bounds, Command, Demand, LeaseCommand, Refund, RefundItem, Refusal, Remembered,
-    Reply, Shard, checksum,
+    Acquire, Acquired, Batch, Bounds, Command, Demand, LeaseCommand, LimitSpec, Refund, RefundItem, Refusal,
+    Remembered, Reply, Shard, checksum,
 };
 use proptest::prelude::*;
 
 use super::*;
+use crate::proto::leasehold::v1;
 
 const START: Stamp = Stamp(1_800_000_000_000_000_000);
 
@@ -79,10 +80,17 @@ fn sealed(body: &storage::Snapshot) -> Vec<u8> {
         .encode_to_vec()
 }
 
+fn streamed(mut bytes: &[u8]) -> Result<Shard, ReadError> {
+    let len = bytes.len() as u64;
+    read_shard(&mut bytes, len, Bounds::default())
+}
+
 #[track_caller]
 fn check_refused(bytes: &[u8], expected: &str) {
     let error = decode_snapshot(bytes).expect_err("it should be refused").to_string();
     assert!(error.contains(expected), "{error:?} lacks {expected:?}");
+    let error = streamed(bytes).expect_err("it should be refused").to_string();
+    assert!(error.contains(expected), "streamed: {error:?} lacks {expected:?}");
 }
 
 #[test]
@@ -155,6 +163,24 @@ fn more_than_one_chunk_stays_in_order() {
     shard.apply(&Batch { limits, commands, ..Batch::default() }, START);
     let decoded = decode_snapshot(&encode_snapshot(&shard.snapshot())).unwrap();
     assert_eq!(decoded, shard.snapshot());
+    let mut bytes = Vec::new();
+    write_shard(&shard.view(), &mut bytes).unwrap();
+    assert!(bytes.len() > 2 * BUFFER_BYTES);
+    assert_eq!(streamed(&bytes).unwrap().snapshot(), decoded);
+}
+
+#[test]
+fn a_view_is_written_as_the_shard_was_whatever_happens_to_the_shard_meanwhile() {
+    let mut shard = busy();
+    let (view, snapshot, hash) = (shard.view(), shard.snapshot(), shard.state_hash());
+    let later = START.after(Nanos::from_secs(61));
+    let commands = (0..500).map(|seq| command(seq, 0, 1)).collect();
+    shard.apply(&Batch { limits: vec![spec(Algorithm::SlidingLog)], commands, ..Batch::default() }, later);
+    assert_ne!(shard.state_hash(), hash);
+    let mut bytes = Vec::new();
+    write_shard(&view, &mut bytes).unwrap();
+    assert_eq!(bytes, encode_snapshot(&snapshot));
+    assert_eq!((view.state_hash(), streamed(&bytes).unwrap().state_hash()), (hash, hash));
 }
 
 #[test]
@@ -189,6 +215,7 @@ fn any_flipped_bit_is_noticed() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1 << bit;
             assert!(decode_snapshot(&damaged).is_err(), "bit {bit} of byte {at}");
+            assert!(bit != at % 8 || streamed(&damaged).is_err(), "streamed: bit {bit} of byte {at}");
         }
     }
 }
@@ -198,6 +225,7 @@ fn any_cut_is_noticed() {
     let bytes = encode_snapshot(&busy().snapshot());
     for len in 0..bytes.len() {
         assert!(decode_snapshot(&bytes[..len]).is_err(), "{len} bytes");
+        assert!(streamed(&bytes[..len]).is_err(), "streamed: {len} bytes");
     }
 }
 
@@ -245,7 +273,7 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-        let _ = decode_snapshot(&bytes);
+        let _ = (decode_snapshot(&bytes), streamed(&bytes));
     }
 
     /// Past the checksum, where only a peer's mistake gets: what decodes is also restored or refused without a panic.
@@ -265,6 +293,7 @@ proptest! {
         }
         let checksum = checksum(&body);
         let envelope = storage::SnapshotEnvelope { format: SNAPSHOT_FORMAT, checksum, body: body.into() };
+        let _ = streamed(&envelope.encode_to_vec());
         if let Ok(snapshot) = decode_snapshot(&envelope.encode_to_vec())
             && let Ok(mut shard) = Shard::restore(snapshot, Bounds::default())
         {

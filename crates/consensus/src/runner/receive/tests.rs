@@ -1,14 +1,17 @@
 //! Pieces of a snapshot, put together or refused.
 
 use bytes::Bytes;
-use leasehold_wire::raft::SnapshotMeta;
 
+use super::super::snapshots::{Stored, referenced};
 use super::*;
 
 fn piece(id: &str, offset: u64, data: &'static [u8], whole: &[u8]) -> SnapshotChunk {
     SnapshotChunk {
         vote: None,
-        meta: Some(SnapshotMeta { id: id.to_owned(), ..SnapshotMeta::default() }),
+        meta: Some(messages::snapshot_meta(&SnapshotMeta {
+            snapshot_id: id.to_owned(),
+            ..SnapshotMeta::default()
+        })),
         offset,
         total: whole.len() as u64,
         checksum: crc32c::crc32c(whole),
@@ -17,11 +20,20 @@ fn piece(id: &str, offset: u64, data: &'static [u8], whole: &[u8]) -> SnapshotCh
 }
 
 fn check(pieces: &[SnapshotChunk], expected: Result<Option<&[u8]>, RaftMessageError>) {
+    let dir = tempfile::tempdir().unwrap();
+    let snapshots = SnapshotDir::new(dir.path().to_owned());
+    let read = |whole: Snapshot<RaftTypes>| Stored::open(referenced(*whole.snapshot))?.next_piece(100);
     let mut slot = None;
     let mut last = Ok(None);
     for piece in pieces {
-        last = Receiving::take(&mut slot, piece);
+        last = match Receiving::take(&mut slot, piece.clone(), &snapshots) {
+            Ok(whole) => Ok(whole.map(|whole| read(whole).unwrap())),
+            Err(ReceiveError::Message(error)) => Err(error),
+            Err(ReceiveError::Disk(error)) => panic!("{error}"),
+        };
     }
+    drop(slot);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), usize::from(last.is_ok()), "no draft is left");
     assert_eq!(last, expected.map(|whole| whole.map(<[u8]>::to_vec)));
 }
 
@@ -72,7 +84,7 @@ fn more_than_was_announced_is_refused() {
 }
 
 #[test]
-fn a_snapshot_that_is_too_long_is_refused_before_memory_is_taken() {
+fn a_snapshot_that_is_too_long_is_refused_before_a_file_is_made() {
     let chunk = SnapshotChunk { total: u64::MAX, ..piece("a", 0, b"x", b"x") };
     check(&[chunk], Err(RaftMessageError::Malformed));
 }

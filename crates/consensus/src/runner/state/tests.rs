@@ -25,7 +25,8 @@ fn open(dir: &tempfile::TempDir, resumed: Option<Resumed>) -> StateMachine {
 
 fn open_in(snapshots: PathBuf, resumed: Option<Resumed>) -> StateMachine {
     let snapshots = SnapshotDir::new(snapshots);
-    StateMachine::open(Box::new(Tape::default()), snapshots, resumed, Receipts::default()).unwrap()
+    let permits = Arc::new(Semaphore::new(1));
+    StateMachine::open(Box::new(Tape::default()), snapshots, resumed, Receipts::default(), permits).unwrap()
 }
 
 /// The term that is told after each of these entries.

@@ -1,5 +1,6 @@
 //! Purged logs, and replicas that start from a snapshot.
 
+use super::super::compaction::LOG_BYTES_MIN;
 use super::super::*;
 use super::cluster::{Cluster, SOON, Tape, until};
 
@@ -159,4 +160,21 @@ async fn a_replica_that_was_stored_with_a_state_goes_on_from_it_alone_and_with_o
     cluster.agree(GROUP, &[1, 2]).await;
     assert_eq!(cluster.tape(2, GROUP)[..2], before.0);
     assert!(cluster.fatal.lock().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_few_large_entries_are_snapshotted_purged_and_evicted_from_the_cache() {
+    const ENTRIES: u64 = 8;
+    let cluster = Cluster::of_three(1, |_| {}).await;
+    let entry = "x".repeat(usize::try_from(LOG_BYTES_MIN / ENTRIES).unwrap());
+    for _ in 0..ENTRIES {
+        cluster.propose(GROUP, &entry).await;
+    }
+    for node in cluster.nodes.values() {
+        until("half of the log is purged", || node.log.state(GROUP).purged.is_some()).await;
+        let (last, live) = (node.log.state(GROUP).last.unwrap().index, node.log.usage().live_bytes);
+        assert!(live < LOG_BYTES_MIN * 3 / 4, "{live} bytes live");
+        until("nothing is cached", || node.log.read_cached(GROUP, last..last + 1, u64::MAX).is_none()).await;
+    }
+    cluster.agree(GROUP, &[1, 2, 3]).await;
 }

@@ -1,0 +1,75 @@
+//! Keeps a group's log small in bytes, on disk and in memory. openraft itself only counts entries.
+//!
+//! Invariant: the log after a snapshot grows to about the size of that snapshot, or [`LOG_BYTES_MIN`], before the next is
+//! taken. Writing snapshots therefore costs no more than writing the log, and a restart replays about as much as it loads.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::group::Group;
+use crate::log::Log;
+use crate::types::GroupId;
+
+/// Bytes of entries below which their size never causes a snapshot.
+pub(super) const LOG_BYTES_MIN: u64 = 4 << 20;
+/// The log before a snapshot is kept up to one in this many of the bytes that cause the next. A follower that has missed
+/// more is sent the snapshot.
+const KEPT_DIVISOR: u64 = 2;
+/// Groups fill at the same rate. Their thresholds differ in this many steps, so that their snapshots don't coincide.
+const SPREAD_STEPS: u32 = 8;
+
+/// The sizes that compaction goes by.
+#[derive(Debug, Default)]
+pub(super) struct Sizes {
+    /// Of the entries applied since the state was last captured for a snapshot.
+    log_bytes: AtomicU64,
+    snapshot_bytes: AtomicU64,
+    /// The index of the last snapshot that the log was purged for.
+    purged_for: AtomicU64,
+}
+
+impl Sizes {
+    pub(super) fn applied(&self, entry_bytes: usize) {
+        self.log_bytes.fetch_add(entry_bytes as u64, Ordering::Relaxed);
+    }
+
+    /// All entries so far are in a snapshot, or about to be.
+    pub(super) fn captured(&self) {
+        self.log_bytes.store(0, Ordering::Relaxed);
+    }
+
+    pub(super) fn stored(&self, snapshot_bytes: u64) {
+        self.snapshot_bytes.store(snapshot_bytes, Ordering::Relaxed);
+    }
+
+    fn threshold_bytes(&self) -> u64 {
+        self.snapshot_bytes.load(Ordering::Relaxed).max(LOG_BYTES_MIN)
+    }
+}
+
+/// A threshold for snapshots, raised by less than its own size, differently for neighbouring groups.
+pub(super) fn spread(threshold: u64, group: GroupId) -> u64 {
+    threshold.saturating_add(threshold / u64::from(SPREAD_STEPS) * u64::from(group.0 % SPREAD_STEPS))
+}
+
+/// Starts a snapshot or a purge if one is due, and drops cached entries that no replica is waiting for.
+pub(super) async fn compact(group: &Group, log: &Log) {
+    let (snapshot, done) = {
+        let progress = group.progress.borrow();
+        let matched = progress.replication.iter().flat_map(|matched| matched.values().copied());
+        (progress.snapshot, matched.fold(progress.last_applied, Option::min))
+    };
+    if let Some(done) = done {
+        log.evict(group.id, done.index);
+    }
+    // A replica that has failed reports that itself, so the results of these triggers are not needed.
+    let sizes = group.machine.sizes();
+    if sizes.log_bytes.load(Ordering::Relaxed) >= spread(sizes.threshold_bytes(), group.id) {
+        let _ = group.raft.trigger().snapshot().await;
+    }
+    if let Some(snapshot) = snapshot
+        && sizes.purged_for.swap(snapshot.index, Ordering::Relaxed) != snapshot.index
+        && let Some(upto) = log.last_beyond(group.id, snapshot.index, sizes.threshold_bytes() / KEPT_DIVISOR)
+    {
+        let _ = group.raft.trigger().purge_log(upto).await;
+    }
+}

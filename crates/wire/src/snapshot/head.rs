@@ -1,0 +1,64 @@
+//! The head of a snapshot: everything but its counters and replies. New small fields of the snapshot belong here.
+
+use leasehold_lease::ledger::LedgerRecord;
+use leasehold_limit::Limit;
+use leasehold_model::{Key, RulesVersion, Stamp, TenantId};
+use leasehold_shard::{Head, LimitSpec, Under};
+
+use super::{SnapshotError, ledger};
+use crate::limit::options;
+use crate::proto::leasehold::storage::v1 as storage;
+use crate::proto::leasehold::v1;
+
+/// The message that opens the body. Leases and their holders are left out: they are written last, one at a time.
+pub(super) fn to_proto(head: &Head) -> storage::Snapshot {
+    storage::Snapshot {
+        last: head.last.0,
+        cursor_high: head.cursor.high,
+        cursor_low: head.cursor.low,
+        limits: head.limits.iter().map(under_to_proto).collect(),
+        slots: head.ledger.slots.iter().map(ledger::slot_to_proto).collect(),
+        lease_totals: Some(ledger::totals_to_proto(&head.ledger.totals)),
+        next_lease: head.ledger.next,
+        ..storage::Snapshot::default()
+    }
+}
+
+pub(super) fn from_proto(body: &storage::Snapshot) -> Result<Head, SnapshotError> {
+    let limits = body.limits.iter().enumerate().map(|(index, under)| under_from_proto(index, under));
+    let slots = body.slots.iter().enumerate().map(|(index, slot)| ledger::slot_from_proto(index, slot));
+    let ledger = LedgerRecord {
+        next: body.next_lease,
+        totals: body.lease_totals.as_ref().map(ledger::totals_from_proto).unwrap_or_default(),
+        leases: body.leases.iter().map(ledger::lease_from_proto).collect(),
+        holders: body.holders.iter().map(ledger::holder_from_proto).collect(),
+        slots: slots.collect::<Result<_, _>>()?,
+    };
+    Ok(Head {
+        last: Stamp(body.last),
+        cursor: Key { high: body.cursor_high, low: body.cursor_low },
+        limits: limits.collect::<Result<_, _>>()?,
+        ledger,
+    })
+}
+
+fn under_to_proto(under: &Under) -> storage::Under {
+    storage::Under {
+        tenant: under.spec.tenant.0,
+        version: under.spec.version.0,
+        limit: Some(v1::Limit::from(&under.spec.limit)),
+        options: options::to_proto(&under.spec.limit),
+        carried: under.carried.0,
+        since: under.spec.since.0,
+    }
+}
+
+fn under_from_proto(index: usize, proto: &storage::Under) -> Result<Under, SnapshotError> {
+    let absent = SnapshotError::Absent { list: "limits", index, field: "limit" };
+    let limit = proto.limit.as_ref().ok_or(absent)?;
+    let limit = Limit::try_from(limit).and_then(|limit| options::apply(limit, proto.options));
+    let limit = limit.map_err(|error| SnapshotError::Limit { index, error })?;
+    let (tenant, version) = (TenantId(proto.tenant), RulesVersion(proto.version));
+    let spec = LimitSpec { tenant, version, since: Stamp(proto.since), limit };
+    Ok(Under { spec, carried: Stamp(proto.carried) })
+}

@@ -1,0 +1,84 @@
+//! Encodes a snapshot through a small buffer.
+//!
+//! Invariant: the bytes depend on the state alone. Encoded fields laid end to end are the message that has them all, so
+//! the body never has to exist as one value.
+
+use std::borrow::Borrow;
+use std::io::{self, Write};
+
+use leasehold_shard::{Checksum, Head, Remembered, Snapshot, SnapshotCounter, View};
+use prost::Message;
+
+use super::{
+    BODY_KEY, BUFFER_BYTES, COUNTER_KEY, HOLDER_KEY, LEASE_KEY, REPLY_KEY, counter, head, ledger, reply,
+};
+use crate::envelope::{self, SNAPSHOT_FORMAT};
+use crate::proto::leasehold::storage::v1 as storage;
+
+/// Writes the snapshot of a shard. The envelope has the body's checksum and length in front of it, so the body is encoded
+/// twice instead of being kept.
+///
+/// # Errors
+/// Those of `out`.
+pub fn write_shard(view: &View, out: &mut dyn Write) -> io::Result<()> {
+    let (mut checksum, mut len) = (Checksum::default(), 0);
+    encode_body(view.head(), view.counters(), view.replies(), &mut |piece| {
+        checksum.update(piece);
+        len += piece.len();
+        Ok(())
+    })?;
+    let envelope = storage::SnapshotEnvelope {
+        format: SNAPSHOT_FORMAT,
+        checksum: checksum.finish(),
+        ..Default::default()
+    };
+    let mut opening = envelope.encode_to_vec();
+    opening.push(BODY_KEY);
+    prost::encode_length_delimiter(len, &mut opening)?;
+    out.write_all(&opening)?;
+    encode_body(view.head(), view.counters(), view.replies(), &mut |piece| out.write_all(piece))
+}
+
+/// The bytes of a snapshot.
+#[must_use]
+pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
+    let Snapshot { last, cursor, limits, counters, replies, ledger } = snapshot;
+    let head = Head { last: *last, cursor: *cursor, limits: limits.clone(), ledger: ledger.clone() };
+    let mut body = Vec::new();
+    encode_body(&head, counters.iter(), replies.iter(), &mut |piece| body.write_all(piece))
+        .expect("a vector has room for everything");
+    envelope::seal(body)
+}
+
+fn encode_body<'a>(
+    head: &Head,
+    counters: impl Iterator<Item = impl Borrow<SnapshotCounter>>,
+    replies: impl Iterator<Item = &'a Remembered>,
+    emit: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut body = Body { buffer: head::to_proto(head).encode_to_vec(), emit };
+    body.list(COUNTER_KEY, counters.map(|counter| counter::to_proto(counter.borrow())))?;
+    body.list(REPLY_KEY, replies.map(reply::to_proto))?;
+    body.list(LEASE_KEY, head.ledger.leases.iter().map(ledger::lease_to_proto))?;
+    body.list(HOLDER_KEY, head.ledger.holders.iter().map(ledger::holder_to_proto))?;
+    (body.emit)(&body.buffer)
+}
+
+struct Body<'a> {
+    buffer: Vec<u8>,
+    emit: &'a mut dyn FnMut(&[u8]) -> io::Result<()>,
+}
+
+impl Body<'_> {
+    fn list(&mut self, key: u8, elements: impl Iterator<Item = impl Message>) -> io::Result<()> {
+        for element in elements {
+            self.buffer.push(key);
+            element.encode_length_delimited(&mut self.buffer)?;
+            if self.buffer.len() >= BUFFER_BYTES {
+                (self.emit)(&self.buffer)?;
+                self.buffer.clear();
+            }
+        }
+        Ok(())
+    }
+}
