@@ -4,12 +4,13 @@
 //! own request id, a limit that is never leased, a shaper) is decided by its owner, exactly.
 
 mod decision;
+mod local;
 mod several;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_decide::{Authority, Proposal, ProposeError, Proposed, Terms};
+use leasehold_decide::{Authority, LocalReply, Proposal, ProposeError, Proposed, Terms};
 use leasehold_lease::recall::{Notice, Pace};
 use leasehold_lease::{Answer, Held, KeyCell, Known, Leased, Paid, Settings as WalletSettings};
 use leasehold_limit::check::Source;
@@ -355,6 +356,11 @@ impl<U: Upstream> LeaseAuthority<U> {
 impl<U: Upstream> Authority for LeaseAuthority<U> {
     fn patience(&self) -> Option<Duration> {
         Some(self.patience)
+    }
+
+    fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
+        // A traced request is proposed, which gives it a span.
+        if leasehold_observe::trace::is_traced() { None } else { self.spend_held(demands, limits, terms) }
     }
 
     async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {

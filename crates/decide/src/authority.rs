@@ -8,12 +8,22 @@ use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Scope};
 use leasehold_limit::{Decision, Share};
 use leasehold_model::{Key, ShardId};
 use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 /// Decides commands in one order, and answers.
 pub trait Authority: Send + Sync + 'static {
     /// How long a caller who names no time is kept waiting at most. `None`: nothing here makes anybody wait.
     fn patience(&self) -> Option<Duration>;
+
+    /// Decides an acquire without a request id at once, if this process can. The engine tries it before [`Self::propose`].
+    /// `terms[i]` belongs to `limits[i]`.
+    ///
+    /// `None`: nothing was charged, and the acquire has to be proposed.
+    fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
+        let _ = (demands, limits, terms);
+        None
+    }
 
     /// Carries out the one command of a proposal. Nothing happens before the future is polled, and it ends by `deadline`.
     ///
@@ -119,6 +129,21 @@ impl Terms {
     #[must_use]
     pub fn lets_pass(&self) -> bool {
         self.on_unavailable == OnUnavailable::Allow
+    }
+}
+
+/// The answer of [`Authority::try_local`]. Up to two decisions need no allocation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocalReply {
+    pub(crate) admitted: bool,
+    pub(crate) decisions: SmallVec<[(Decision, Source); 2]>,
+}
+
+impl LocalReply {
+    /// Whether the acquire was admitted, and for each demand, in order, its decision and who took it.
+    #[inline]
+    pub fn new(admitted: bool, decisions: impl IntoIterator<Item = (Decision, Source)>) -> Self {
+        Self { admitted, decisions: decisions.into_iter().collect() }
     }
 }
 

@@ -3,12 +3,13 @@
 //! Invariant: what a request is charged to is charged in one acquire, or nothing is. A limit that can't be asked is
 //! answered by what is set aside for that or by its own `on_unavailable`, marked degraded and counted, never by an error.
 
+mod check;
 mod outage;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leasehold_limit::check::{Answer, Outcome, RETRY_UNDECIDED, Request, Verdict};
+use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, Verdict};
 use leasehold_limit::rules::{Domain, Rule, RuleBook};
 use leasehold_limit::{Decision, KeySecret};
 use leasehold_model::{Key, Nanos, RequestId};
@@ -16,9 +17,10 @@ use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply, Reset};
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
+use self::check::Begun;
 use self::outage::Local;
 use crate::breaker::Breaker;
-use crate::deadline::{Asked, Deadline, less_margin};
+use crate::deadline::{Asked, Deadline};
 use crate::plan::{Plan, Planner, Told};
 use crate::region::counter;
 use crate::shaping::Holds;
@@ -30,6 +32,9 @@ use crate::{
 /// How often a request is asked anew because the counters it found were dropped before it was charged. Counters are
 /// dropped when they are fresh, so a second time is rare; beyond this it is refused as overload.
 const ROUNDS_MAX: u32 = 3;
+
+const NO_USAGE: &str = "the counter's owner takes no reports or refunds; they need feature level 4, so upgrade all nodes \
+                        and run `leasehold feature-level raise`";
 
 /// Decides by the rules of a host over an authority.
 #[derive(Debug)]
@@ -87,7 +92,11 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
             leasehold.degraded = tracing::field::Empty,
             leasehold.limits = tracing::field::Empty,
         );
-        let decided = self.decide(request, &options).instrument(span.clone()).await;
+        let decided = match span.in_scope(|| self.begin(request, options)) {
+            Ok(Begun::Decided(answer)) => Ok(answer),
+            Ok(Begun::Waiting(rest)) => rest.instrument(span.clone()).await,
+            Err(error) => Err(error),
+        };
         if !span.is_none() {
             self.note(&span, request, &decided);
         }
@@ -135,92 +144,6 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {
-    async fn decide(&self, request: &Request<'_>, options: &CheckOptions<'_>) -> Result<Answer, CheckError> {
-        let started = Instant::now();
-        let last_known = || options.proxy_timeout.and_then(|_| self.host.last_known());
-        let active = self.host.active().or_else(last_known).ok_or_else(|| self.without_rules())?;
-        if options.rule.is_some() {
-            domain_with(&active.book, request.domain, options.rule)?;
-        }
-        let hold_timeout = options.proxy_timeout.map(less_margin);
-        let planner = Planner {
-            book: &active.book,
-            region: active.region.as_ref(),
-            request,
-            options,
-            wait_max: hold_timeout.map(|timeout| nanos(self.holds.wait_max(timeout, options.held_max))),
-            demands_max: self.demands_max,
-        };
-        let answer = self.answer(&planner, started).await?;
-        if answer.matched().next().is_none() {
-            self.host.unmatched(active.book.domains.contains_key(request.domain));
-        }
-        // Peeks, reports and refunds are no decisions.
-        if options.usage.is_none() && request.descriptors.iter().any(|descriptor| descriptor.cost > 0) {
-            self.host.decided(&active.meters, &answer, nanos(started.elapsed()));
-            self.host.asked(&active, request, &answer);
-        }
-        tracing::trace!(
-            domain = request.domain,
-            verdict = ?answer.verdict,
-            degraded = answer.degraded,
-            source = ?answer.matched().filter(|one| one.decision().is_some()).map(|one| one.source).collect::<Vec<_>>(),
-            matched = answer.matched().count(),
-            "decided"
-        );
-        if let Some(timeout) = hold_timeout {
-            self.holds.hold(&answer, started, timeout).await;
-        }
-        Ok(answer)
-    }
-
-    /// Asks the owners that can be reached, and decides the other limits as their rules declare.
-    async fn answer(&self, planner: &Planner<'_>, started: Instant) -> Result<Answer, CheckError> {
-        let options = planner.options;
-        let timeout = match self.authority.patience() {
-            // Its answer is as quick as a fallback, so only a caller that had no time to begin with goes without.
-            None => options.budget.filter(Duration::is_zero),
-            patience => options.budget.map(less_margin).or(patience),
-        };
-        let deadline = Deadline::within(started, timeout);
-        let mut plan = planner.plan()?;
-        let down = self.known_down(planner, &plan, deadline);
-        let settled = if down.is_empty() {
-            self.settle_within_bounds(&mut plan, || planner.plan(), planner, deadline).await
-        } else if down.len() == plan.demands().len() {
-            Ok(Settled::Unreached)
-        } else {
-            // Boxed, so that the future of a healthy request does not carry its size.
-            Box::pin(self.settle_around(planner, &mut plan, &down, deadline)).await
-        };
-        match settled {
-            Ok(Settled::Done | Settled::KeysFull) => {}
-            Ok(Settled::Unreached) => {
-                plan = self.without_owners(planner)?;
-                self.suspect(&plan, started, deadline);
-            }
-            // A proxy may fail open on the error, whatever the rules declare.
-            Err(CheckError::Overloaded { .. }) if options.proxy_timeout.is_some() => {
-                plan = self.without_owners(planner)?;
-            }
-            Err(error) => return Err(error),
-        }
-        if options.usage.is_some() && plan.is_unrecorded() {
-            return Err(overloaded("the usage may not have been recorded; retry with the same request_id"));
-        }
-        if plan.has_local() {
-            let local = self.local();
-            plan.settle_locally(&local.counters, local.stamp(started), local.stamp(Instant::now()));
-        }
-        let answer = plan.into_answer();
-        let is_uncounted =
-            || answer.matched().any(|one| one.outcome == Outcome::Unavailable && !one.rule.shadow);
-        match settled {
-            Err(error) if answer.verdict == Verdict::Allowed && is_uncounted() => Err(error),
-            Ok(_) | Err(_) => Ok(answer),
-        }
-    }
-
     /// Settles `plan`. If the domain has no room for a new counter, settles a `rebuilt` one without those that need it.
     async fn settle_within_bounds(
         &self,
@@ -317,12 +240,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
         id: Option<RequestId>,
         deadline: Deadline,
     ) -> Result<Settled, CheckError> {
-        let needs_options = plan.limits().iter().any(|spec| spec.limit.needs_options());
+        let records_usage = plan.records_usage();
         match deadline.keep(self.authority.propose(plan.take_proposal(id), deadline.0)).await? {
-            Asked::Answered(Proposed { reply: Reply::Refused(Refusal::Malformed), .. }) if needs_options => {
-                Err(overloaded(
-                    "this request needs feature level 4; upgrade all nodes and run `leasehold feature-level raise`",
-                ))
+            // An older node cannot say more than that it does not understand the command. No retry changes that.
+            Asked::Answered(Proposed { reply: Reply::Refused(Refusal::Malformed), .. }) if records_usage => {
+                Err(bounds::invalid("cost", NO_USAGE))
             }
             Asked::Answered(proposed) => settle_by(plan, proposed),
             Asked::Unreached => Ok(Settled::Unreached),

@@ -20,7 +20,7 @@ mod shaping;
 pub mod sketch;
 pub mod top_keys;
 
-pub use authority::{Authority, Proposal, ProposeError, Proposed, Terms};
+pub use authority::{Authority, LocalReply, Proposal, ProposeError, Proposed, Terms};
 pub use deadline::less_margin;
 pub use decider::{CheckError, Decider, Readiness, ResetTarget};
 pub use engine::Engine;

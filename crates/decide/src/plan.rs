@@ -8,25 +8,29 @@ use std::sync::Arc;
 
 use leasehold_limit::check::{Answer, DescriptorAnswer, Outcome, RuleAnswer, Source, Verdict};
 use leasehold_limit::rules::{OnUnavailable, Rule};
-use leasehold_limit::{Ask, Decision};
+use leasehold_limit::{Ask, Decision, Operation};
 use leasehold_model::{Nanos, RequestId, RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec};
+use smallvec::SmallVec;
 
 use crate::best_effort::LocalDemand;
-use crate::{Proposal, Terms};
+use crate::{LocalReply, Proposal, Terms};
 pub(crate) use build::Planner;
+
+/// Most requests match one or two rules, and their plans allocate only what the answer keeps.
+type Few<T> = SmallVec<[T; 2]>;
 
 /// One request on its way to an answer.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// Outcomes are `Unavailable` until the counter has answered.
     descriptors: Vec<DescriptorAnswer>,
-    limits: Vec<LimitSpec>,
+    limits: Few<LimitSpec>,
     /// One for each of `limits`.
-    terms: Vec<Terms>,
-    demands: Vec<Demand>,
+    terms: Few<Terms>,
+    demands: Few<Demand>,
     /// Where each demand's outcome goes.
-    slots: Vec<Slot>,
+    slots: Few<Slot>,
     /// Matches without a demand of their own, each with the earlier match on the same counter whose outcome it shows.
     repeats: Vec<(Slot, Slot)>,
     /// The demands of `best_effort` rules.
@@ -46,6 +50,11 @@ pub(crate) struct Told {
 }
 
 impl Told {
+    fn decisions(&self) -> impl Iterator<Item = (Decision, Source)> {
+        let source = |index| self.sources.get(index).copied().unwrap_or_default();
+        self.acquired.decisions.iter().enumerate().map(move |(index, decision)| (*decision, source(index)))
+    }
+
     /// Replaces what would be taken by what was seen of counters that nothing is taken from. A refusal stays one: it is a
     /// shadow's.
     pub(crate) fn see(&mut self, seen: &Self) {
@@ -95,6 +104,11 @@ impl Plan {
         self.demands.iter().all(|demand| demand.ask.is_peek())
     }
 
+    /// Whether any demand is a report or a refund.
+    pub(crate) fn records_usage(&self) -> bool {
+        self.limits.iter().any(|spec| matches!(spec.limit.operation(), Operation::Report | Operation::Refund))
+    }
+
     /// Whether it is refused whatever the counters still to be asked say.
     pub(crate) fn is_refused(&self) -> bool {
         let is_pending = |position| self.slots.iter().any(|slot| slot.position() == position);
@@ -134,20 +148,20 @@ impl Plan {
         })
     }
 
-    /// The demands as a proposal, moved out of the plan: it is on every request's way.
+    /// The demands as a proposal, moved out of the plan.
     pub(crate) fn take_proposal(&mut self, id: Option<RequestId>) -> Proposal {
-        let acquire = Acquire { id, demands: mem::take(&mut self.demands), remember_denial: true };
+        let acquire = Acquire { id, demands: mem::take(&mut self.demands).into_vec(), remember_denial: true };
         let batch = Batch {
-            limits: mem::take(&mut self.limits),
+            limits: mem::take(&mut self.limits).into_vec(),
             commands: vec![Command::Acquire(acquire)],
             ..Batch::default()
         };
-        Proposal { batch, terms: mem::take(&mut self.terms) }
+        Proposal { batch, terms: mem::take(&mut self.terms).into_vec() }
     }
 
     /// The demands as an acquire that is only previewed.
     pub(crate) fn as_asked(&self) -> Acquire {
-        Acquire { id: None, demands: self.demands.clone(), remember_denial: true }
+        Acquire { id: None, demands: self.demands.to_vec(), remember_denial: true }
     }
 
     /// The demands without what they would take.
@@ -217,28 +231,45 @@ impl Plan {
     ///
     /// What they said may be remembered from before rules changed their `shadow`. Then the flags of that time are shown,
     /// so that a retry is answered as it was charged.
-    pub(crate) fn decided(&mut self, Told { acquired, sources }: &Told) {
-        debug_assert_eq!(acquired.decisions.len(), self.slots.len());
+    pub(crate) fn decided(&mut self, told: &Told) {
+        debug_assert_eq!(told.acquired.decisions.len(), self.slots.len());
+        self.record(told.acquired.admitted, told.decisions());
+    }
+
+    /// As [`Self::decided`], of demands that were taken.
+    pub(crate) fn taken(&mut self, told: &Told) {
+        self.decided(told);
+        self.mark_uncharged(told.acquired.admitted);
+    }
+
+    /// As [`Self::taken`], of demands that were decided in this process.
+    pub(crate) fn taken_locally(&mut self, reply: &LocalReply) {
+        debug_assert_eq!(reply.decisions.len(), self.slots.len());
+        self.record(reply.admitted, reply.decisions.iter().copied());
+        self.mark_uncharged(reply.admitted);
+    }
+
+    fn record(&mut self, admitted: bool, decisions: impl Iterator<Item = (Decision, Source)>) {
         let mut refused = false;
-        for (index, decision) in acquired.decisions.iter().enumerate().take(self.slots.len()) {
+        for (index, (decision, source)) in decisions.enumerate().take(self.slots.len()) {
             let answer = self.answer_mut(index);
-            answer.outcome = Outcome::Decided(*decision);
-            answer.source = sources.get(index).copied().unwrap_or_default();
+            answer.outcome = Outcome::Decided(decision);
+            answer.source = source;
             refused |= answer.violated();
         }
-        if acquired.admitted == refused {
-            self.show_as_shadow(acquired.admitted);
+        if admitted == refused {
+            self.show_as_shadow(admitted);
         }
     }
 
-    /// As [`Self::decided`], of demands that were taken: an enforced one that got nothing of what was admitted was let go.
-    pub(crate) fn taken(&mut self, told: &Told) {
-        self.decided(told);
-        let Told { acquired, .. } = told;
-        for (index, decision) in acquired.decisions.iter().enumerate().take(self.slots.len()) {
-            let nothing = decision.allowed && decision.granted == 0 && !self.slots[index].peek;
+    /// An enforced demand that got nothing of an admitted request had no room for its counter.
+    fn mark_uncharged(&mut self, admitted: bool) {
+        for index in 0..self.slots.len() {
+            let is_check = admitted && !self.slots[index].peek;
             let answer = self.answer_mut(index);
-            if acquired.admitted && nothing && !answer.rule.shadow {
+            let nothing =
+                matches!(answer.outcome, Outcome::Decided(Decision { allowed: true, granted: 0, .. }));
+            if is_check && nothing && !answer.rule.shadow {
                 answer.outcome = Outcome::Unavailable;
             }
         }

@@ -30,13 +30,18 @@ impl Holds {
 
     /// Waits for the turn of an admitted request, at most until `timeout` after `started`.
     pub(crate) async fn hold(&self, answer: &Answer, started: Instant, timeout: Duration) {
-        let enforced = answer.matched().filter(|matched| !matched.rule.shadow);
-        let charged = enforced.filter_map(RuleAnswer::decision).filter(|decision| decision.granted > 0);
-        let wait = charged.filter_map(|decision| decision.wait).max().unwrap_or(Nanos::ZERO);
-        if wait > Nanos::ZERO && answer.verdict == Verdict::Allowed {
+        if let Some(wait) = turn(answer) {
             // The request is charged already, so it waits even if others took the last permit meanwhile.
             let _permit = self.0.try_acquire();
             sleep(Duration::from_nanos(wait.0).min(timeout.saturating_sub(started.elapsed()))).await;
         }
     }
+}
+
+/// How long an admitted request has to wait for its turn, if at all.
+pub(crate) fn turn(answer: &Answer) -> Option<Nanos> {
+    let enforced = answer.matched().filter(|matched| !matched.rule.shadow);
+    let charged = enforced.filter_map(RuleAnswer::decision).filter(|decision| decision.granted > 0);
+    let wait = charged.filter_map(|decision| decision.wait).max()?;
+    (wait > Nanos::ZERO && answer.verdict == Verdict::Allowed).then_some(wait)
 }

@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_cluster::{Lent, Question, Told, await_recall};
-use leasehold_decide::{Authority, Proposal, ProposeError, Proposed, Terms};
+use leasehold_decide::{Authority, LocalReply, Proposal, ProposeError, Proposed, Terms};
 use leasehold_front::AdminError;
 use leasehold_lease::recall::{Notice, Recalls};
+use leasehold_limit::check::Source;
 use leasehold_model::{ShardId, Stamp, TenantId};
 use leasehold_shard::{
-    Acquire, Batch, Bounds, LeaseNumbers, LentLeases, LimitSpec, Reply, Shard, SteeredClock,
+    Acquire, Batch, Bounds, Command, Demand, LeaseNumbers, LentLeases, LimitSpec, Reply, Shard, SteeredClock,
 };
 use leasehold_wire::peer::LeaseFlow;
 use parking_lot::Mutex;
@@ -159,6 +160,23 @@ impl Line {
 impl Authority for LocalAuthority {
     fn patience(&self) -> Option<Duration> {
         None
+    }
+
+    fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], _: &[Terms]) -> Option<LocalReply> {
+        let acquire = Acquire { id: None, demands: demands.to_vec(), remember_denial: true };
+        let batch =
+            Batch { limits: limits.to_vec(), commands: vec![Command::Acquire(acquire)], ..Batch::default() };
+        let reply = self.apply(&batch).pop()?;
+        // Neither a denial that waits for a recall nor a refusal has charged anything.
+        match (&batch.commands[..], &reply) {
+            ([Command::Acquire(acquire)], Reply::Acquired(acquired))
+                if !reply.is_provisional(limits, acquire) =>
+            {
+                let decisions = acquired.decisions.iter().map(|decision| (*decision, Source::Owner));
+                Some(LocalReply::new(acquired.admitted, decisions))
+            }
+            _ => None,
+        }
     }
 
     async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {

@@ -1,6 +1,7 @@
 //! From a request to its answer, without a network.
 
 mod failing;
+mod local;
 mod options;
 mod outage;
 mod room;

@@ -1,15 +1,14 @@
 //! From a request to its plan: which rules match, and what each does to its counter.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
-use leasehold_limit::rules::{EDGES_DEFAULT, Lease, Matched, Rule, RuleBook, Scope, drop_replaced};
+use leasehold_limit::rules::{Matched, Rule, RuleBook, drop_replaced};
 use leasehold_limit::{Algorithm, Ask, Limit, Operation, RuleKeys};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Demand, LimitSpec};
 
-use super::{Plan, Slot};
+use super::{Few, Plan, Slot};
 use crate::best_effort::LocalDemand;
 use crate::region::counter;
 use crate::{CheckError, CheckOptions, Hits, Region, Terms, Usage, bounds};
@@ -36,9 +35,10 @@ impl Planner<'_> {
     /// The request needs more counters than `demands_max`, or refunds a rule that its caller may not.
     pub(crate) fn plan(&self) -> Result<Plan, CheckError> {
         let descriptors = &self.request.descriptors;
-        let mut matches: Vec<_> = descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
+        let mut matches: Few<_> = descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
         drop_replaced(&mut matches);
         let mut plan = Plan { version: self.book.version, since: self.book.since, ..Plan::default() };
+        plan.descriptors.reserve_exact(descriptors.len());
         for (descriptor, (matches, sent)) in matches.into_iter().zip(descriptors).enumerate() {
             let mut answers = Vec::with_capacity(matches.len());
             for matched in matches {
@@ -152,24 +152,6 @@ fn overridden(book: &RuleBook, domain: &str, descriptor: &Descriptor<'_>, limit:
         key.push(Some(attribute.value));
     }
     let limit = Arc::new(limit.clone());
-    let rule = Rule {
-        name: Arc::from(""),
-        domain: Arc::clone(&domain.name),
-        tenant: domain.secret.tenant(),
-        when: Vec::new(),
-        per: Vec::new(),
-        limit: Arc::clone(&limit),
-        overrides: BTreeMap::new(),
-        keys,
-        lease: Lease::Never,
-        max_overshoot_ppm: 0,
-        local_share_ppm: 0,
-        edges: EDGES_DEFAULT,
-        escrow: None,
-        scope: Scope::Global,
-        on_unavailable: domain.on_unavailable(),
-        shadow: false,
-        options: domain.override_options(),
-    };
+    let rule = Rule { options: domain.override_options(), ..domain.bare_rule(keys, Arc::clone(&limit)) };
     vec![Matched { rule: Arc::new(rule), limit, escrow: None, key: Some(key.finish()) }]
 }

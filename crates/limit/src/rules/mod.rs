@@ -4,6 +4,7 @@
 //! Reading goes text → `yaml` (a tree with places) → `file`, `rule`, `numbers`, `conditions`, `overrides` or `ratelimit`
 //! (checked walks that note every mistake) → [`Domain`] → [`RuleBook`]. A request goes `normalize` → `index` → `matching`.
 
+mod bare;
 mod book;
 mod comparison;
 mod conditions;

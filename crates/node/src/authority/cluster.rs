@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use leasehold_client::{AuthoritySettings, LeaseAuthority};
 use leasehold_cluster::{Cluster, Count, Lent, Question, Told, Unanswered};
-use leasehold_decide::{Authority, Proposal, ProposeError, Proposed, Terms, less_margin};
+use leasehold_decide::{Authority, LocalReply, Proposal, ProposeError, Proposed, Terms, less_margin};
 use leasehold_front::AdminError;
 use leasehold_lease::EdgeId;
 use leasehold_limit::Decision;
@@ -84,6 +84,10 @@ impl ClusterAuthority {
 impl Authority for ClusterAuthority {
     fn patience(&self) -> Option<Duration> {
         Some(self.patience)
+    }
+
+    fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
+        self.leases.as_ref()?.try_local(demands, limits, terms)
     }
 
     async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {

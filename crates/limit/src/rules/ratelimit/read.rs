@@ -17,8 +17,8 @@ use crate::rules::options::Lookup;
 use crate::rules::rule::{FAILURE_MODES, FailureMode};
 use crate::rules::yaml::{Entry, Node, Value};
 use crate::rules::{
-    Absent, Condition, DOMAIN_RULES_MAX, Dimension, Domain, DomainOptions, EDGES_DEFAULT, Lease,
-    OnUnavailable, Pattern, Rule, RuleOptions, Scope,
+    Absent, Condition, DOMAIN_RULES_MAX, Dimension, Domain, DomainOptions, OnUnavailable, Pattern, Rule,
+    RuleOptions,
 };
 use crate::{DomainSecret, Limit, RuleKeys};
 
@@ -288,19 +288,8 @@ fn rule(leaf: Leaf<'_>, name: &str, domain: &Domain, mode: FailureMode) -> Rule 
     let per = leaf.entries.iter().map(|&(key, _)| Dimension { attribute: key.into(), absent: Absent::Skip });
     Rule {
         name: name.into(),
-        domain: Arc::clone(&domain.name),
-        tenant: domain.secret.tenant(),
         when: when.collect(),
         per: per.collect(),
-        limit: Arc::new(leaf.limit),
-        overrides: BTreeMap::new(),
-        keys: RuleKeys::new(&domain.secret, KEYS),
-        lease: Lease::Never,
-        max_overshoot_ppm: 0,
-        local_share_ppm: 0,
-        edges: EDGES_DEFAULT,
-        escrow: None,
-        scope: Scope::Global,
         on_unavailable: mode.declared,
         shadow: leaf.shadow,
         options: RuleOptions {
@@ -308,5 +297,6 @@ fn rule(leaf: Leaf<'_>, name: &str, domain: &Domain, mode: FailureMode) -> Rule 
             ratelimit: Some(Arc::new(leaf.settings)),
             ..RuleOptions::default()
         },
+        ..domain.bare_rule(RuleKeys::new(&domain.secret, KEYS), Arc::new(leaf.limit))
     }
 }

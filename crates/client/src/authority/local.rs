@@ -1,0 +1,87 @@
+//! Checks that leases or cached denials decide without waiting.
+
+use leasehold_decide::{LocalReply, Terms};
+use leasehold_lease::recall::Pace;
+use leasehold_lease::{Generation, Known};
+use leasehold_limit::check::Source;
+use leasehold_limit::{Decision, Limit};
+use leasehold_shard::{Demand, LimitSpec};
+use smallvec::SmallVec;
+
+use super::decision::{denied, taken};
+use super::{LeaseAuthority, at};
+use crate::Upstream;
+use crate::holder::Spent;
+
+impl<U: Upstream> LeaseAuthority<U> {
+    /// Spends from the lease of every demand, or from none. A cached denial decides only a lone demand.
+    pub(super) fn spend_held(
+        &self,
+        demands: &[Demand],
+        limits: &[LimitSpec],
+        terms: &[Terms],
+    ) -> Option<LocalReply> {
+        if limits.iter().any(|spec| spec.limit.operation().is_unconditional()) {
+            return None;
+        }
+        let [demand] = demands else { return self.spend_all(demands, limits, terms) };
+        let (cost, limit) = self.local_cost(demand, limits, terms)?;
+        let now = self.holder.now();
+        let spent = self.holder.spend(demand.key, cost, now)?;
+        let (decision, source) = match spent {
+            Spent::Taken { left, known, .. } => leased(limit, cost, left, known),
+            // The cache tells when one unit is back. Under a slow limit, only the owner knows when more are.
+            Spent::Denied(_) if cost > 1 && Pace::of(limit) == Pace::Slow => return None,
+            Spent::Denied(denial) => (denied(limit, cost, denial), Source::DenyCache),
+            Spent::No => return None,
+        };
+        self.note(demand.key, &spent, now);
+        Some(LocalReply::new(decision.allowed || demand.shadow, [(decision, source)]))
+    }
+
+    fn spend_all(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
+        // Looks first: a hot key beside a cold one would otherwise be taken and put back for every request.
+        let is_held = |demand| self.seen(demand, limits, terms).is_some_and(|(decision, _)| decision.allowed);
+        if !demands.iter().all(is_held) {
+            return None;
+        }
+        let now = self.holder.now();
+        let mut spent: SmallVec<[((Decision, Source), Generation); 2]> = SmallVec::new();
+        for demand in demands {
+            let Some((cost, limit)) = self.local_cost(demand, limits, terms) else { break };
+            let Some(Spent::Taken { left, low, generation, known }) =
+                self.holder.spend(demand.key, cost, now)
+            else {
+                break;
+            };
+            if low {
+                self.holder.low(demand.key, now);
+            }
+            spent.push((leased(limit, cost, left, known), generation));
+        }
+        if spent.len() < demands.len() {
+            for (demand, (_, generation)) in demands.iter().zip(spent) {
+                self.meters.put_back(demand.ask.max);
+                self.holder.put_back(demand.key, demand.ask.max, generation);
+            }
+            return None;
+        }
+        demands.iter().for_each(|_| self.meters.decided(Source::Lease));
+        Some(LocalReply::new(true, spent.iter().map(|(decided, _)| *decided)))
+    }
+
+    /// The units of a demand that a lease may pay, and its limit.
+    fn local_cost<'a>(
+        &self,
+        demand: &Demand,
+        limits: &'a [LimitSpec],
+        terms: &'a [Terms],
+    ) -> Option<(u64, &'a Limit)> {
+        let cost = self.leased_cost(demand, limits, terms).filter(|&cost| cost > 0)?;
+        Some((cost, &at(demand, limits, terms)?.0.limit))
+    }
+}
+
+fn leased(limit: &Limit, cost: u64, left: u64, Known { beside, reset_after }: Known) -> (Decision, Source) {
+    (taken(limit, cost, left.saturating_add(beside), reset_after), Source::Lease)
+}

@@ -1,0 +1,185 @@
+//! The steps of one check: plan it, decide it in this process or wait for its owners, then count the answer.
+//!
+//! Invariant: a check that need not wait is decided before [`Engine::begin`] returns. Everything that waits is in one
+//! boxed future, so callers' futures stay small.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
+use leasehold_model::{Key, Nanos};
+use tokio::time::Instant;
+
+use super::{Engine, Settled, domain_with, nanos, overloaded};
+use crate::deadline::{Deadline, less_margin};
+use crate::plan::{Plan, Planner};
+use crate::{Active, Authority, CheckError, CheckOptions, Host, shaping};
+
+/// How far a check got without waiting.
+pub(super) enum Begun<'a> {
+    Decided(Answer),
+    Waiting(Pin<Box<dyn Future<Output = Result<Answer, CheckError>> + Send + 'a>>),
+}
+
+/// The times of one check.
+#[derive(Clone, Copy)]
+struct Timing {
+    started: Instant,
+    deadline: Deadline,
+    /// How long the answer may be held for a shaper's turn. `None`: the caller waits by itself.
+    hold_timeout: Option<Duration>,
+    /// The longest wait that a shaper may give.
+    wait_max: Option<Nanos>,
+}
+
+impl<A: Authority, H: Host> Engine<A, H> {
+    pub(super) fn begin<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> Result<Begun<'a>, CheckError> {
+        let timing = self.timing(&options);
+        let last_known = || options.proxy_timeout.and_then(|_| self.host.last_known());
+        let active = self.host.active().or_else(last_known).ok_or_else(|| self.without_rules())?;
+        if options.rule.is_some() {
+            domain_with(&active.book, request.domain, options.rule)?;
+        }
+        let planner = self.planner(&active, request, &options, timing);
+        let mut plan = planner.plan()?;
+        let down = self.known_down(&planner, &plan, timing.deadline);
+        if !down.is_empty() || !self.settle_at_once(&mut plan, request, timing) {
+            return Ok(Begun::Waiting(Box::pin(async move {
+                let planner = self.planner(&active, request, &options, timing);
+                let settled = self.settle_by_owners(&planner, &mut plan, &down, timing.deadline).await;
+                let answer = self.conclude(&planner, plan, settled, timing)?;
+                self.count(&active, &planner, &answer, timing);
+                self.hold(answer, timing).await
+            })));
+        }
+        let answer = self.conclude(&planner, plan, Ok(Settled::Done), timing)?;
+        self.count(&active, &planner, &answer, timing);
+        Ok(match timing.hold_timeout.and_then(|_| shaping::turn(&answer)) {
+            None => Begun::Decided(answer),
+            Some(_) => Begun::Waiting(Box::pin(self.hold(answer, timing))),
+        })
+    }
+
+    fn timing(&self, options: &CheckOptions<'_>) -> Timing {
+        let started = Instant::now();
+        let timeout = match self.authority.patience() {
+            // Its answer is as quick as a fallback, so only a caller that had no time to begin with goes without.
+            None => options.budget.filter(Duration::is_zero),
+            patience => options.budget.map(less_margin).or(patience),
+        };
+        let hold_timeout = options.proxy_timeout.map(less_margin);
+        let wait_max = hold_timeout.map(|timeout| nanos(self.holds.wait_max(timeout, options.held_max)));
+        Timing { started, deadline: Deadline::within(started, timeout), hold_timeout, wait_max }
+    }
+
+    fn planner<'a>(
+        &self,
+        active: &'a Active<H::Meters>,
+        request: &'a Request<'a>,
+        options: &'a CheckOptions<'a>,
+        Timing { wait_max, .. }: Timing,
+    ) -> Planner<'a> {
+        let (book, region) = (&*active.book, active.region.as_ref());
+        Planner { book, region, request, options, wait_max, demands_max: self.demands_max }
+    }
+
+    /// Whether the plan needs no counter, or the authority has decided it without waiting.
+    fn settle_at_once(&self, plan: &mut Plan, request: &Request<'_>, timing: Timing) -> bool {
+        if plan.demands().is_empty() {
+            return true;
+        }
+        // An answer that nobody waits for must not be charged.
+        let is_late = timing.deadline.0.is_some_and(|deadline| deadline <= timing.started);
+        if is_late || request.request_id.is_some() || plan.only_peeks() || plan.is_refused() {
+            return false;
+        }
+        let reply = self.authority.try_local(plan.demands(), plan.limits(), plan.terms());
+        reply.as_ref().map(|reply| plan.taken_locally(reply)).is_some()
+    }
+
+    /// Asks the owners that are not known to be `down`.
+    async fn settle_by_owners(
+        &self,
+        planner: &Planner<'_>,
+        plan: &mut Plan,
+        down: &[Key],
+        deadline: Deadline,
+    ) -> Result<Settled, CheckError> {
+        if down.is_empty() {
+            self.settle_within_bounds(plan, || planner.plan(), planner, deadline).await
+        } else if down.len() == plan.demands().len() {
+            Ok(Settled::Unreached)
+        } else {
+            // Boxed, so that the future of a healthy request does not carry its size.
+            Box::pin(self.settle_around(planner, plan, down, deadline)).await
+        }
+    }
+
+    /// The answer, in which the limits that no owner decided are decided as their rules declare.
+    fn conclude(
+        &self,
+        planner: &Planner<'_>,
+        mut plan: Plan,
+        settled: Result<Settled, CheckError>,
+        Timing { started, deadline, .. }: Timing,
+    ) -> Result<Answer, CheckError> {
+        let options = planner.options;
+        match settled {
+            Ok(Settled::Done | Settled::KeysFull) => {}
+            Ok(Settled::Unreached) => {
+                plan = self.without_owners(planner)?;
+                self.suspect(&plan, started, deadline);
+            }
+            // A proxy may fail open on the error, whatever the rules declare.
+            Err(CheckError::Overloaded { .. }) if options.proxy_timeout.is_some() => {
+                plan = self.without_owners(planner)?;
+            }
+            Err(error) => return Err(error),
+        }
+        if options.usage.is_some() && plan.is_unrecorded() {
+            return Err(overloaded("the usage may not have been recorded; retry with the same request_id"));
+        }
+        if plan.has_local() {
+            let local = self.local();
+            plan.settle_locally(&local.counters, local.stamp(started), local.stamp(Instant::now()));
+        }
+        let answer = plan.into_answer();
+        let is_uncounted =
+            || answer.matched().any(|one| one.outcome == Outcome::Unavailable && !one.rule.shadow);
+        match settled {
+            Err(error) if answer.verdict == Verdict::Allowed && is_uncounted() => Err(error),
+            Ok(_) | Err(_) => Ok(answer),
+        }
+    }
+
+    fn count(&self, active: &Active<H::Meters>, planner: &Planner<'_>, answer: &Answer, timing: Timing) {
+        let Planner { request, options, .. } = planner;
+        if answer.matched().next().is_none() {
+            self.host.unmatched(active.book.domains.contains_key(request.domain));
+        }
+        // Peeks, reports and refunds are no decisions.
+        if options.usage.is_none() && request.descriptors.iter().any(|descriptor| descriptor.cost > 0) {
+            self.host.decided(&active.meters, answer, nanos(timing.started.elapsed()));
+            self.host.asked(active, request, answer);
+        }
+        tracing::trace!(
+            domain = request.domain,
+            verdict = ?answer.verdict,
+            degraded = answer.degraded,
+            source = ?answer.matched().filter(|one| one.decision().is_some()).map(|one| one.source).collect::<Vec<_>>(),
+            matched = answer.matched().count(),
+            "decided"
+        );
+    }
+
+    async fn hold(&self, answer: Answer, timing: Timing) -> Result<Answer, CheckError> {
+        if let Some(timeout) = timing.hold_timeout {
+            self.holds.hold(&answer, timing.started, timeout).await;
+        }
+        Ok(answer)
+    }
+}
