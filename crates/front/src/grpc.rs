@@ -20,6 +20,7 @@ mod health;
 mod limiter;
 mod metadata;
 mod reflection;
+pub(crate) mod unary;
 
 use std::convert::Infallible;
 use std::sync::Arc;

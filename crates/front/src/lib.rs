@@ -8,6 +8,7 @@ mod admin;
 mod batch;
 pub mod bounds;
 mod caller;
+mod chunks;
 pub mod cluster;
 pub mod emulation;
 pub mod events;

@@ -24,6 +24,7 @@ use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_ser
 };
 use leasehold_wire::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
 use leasehold_wire::rls::Call;
+use smallvec::SmallVec;
 use tonic::{Extensions, Response, Status};
 
 use crate::caller::{may_ask, may_reset};
@@ -55,19 +56,15 @@ impl<D: Decider> RateLimitService for RlsService<D> {
         &self,
         request: tonic::Request<RateLimitRequest>,
     ) -> Result<Response<RateLimitResponse>, Status> {
-        self.unary(request.map(Call::from)).await
+        let (metadata, extensions, message) = request.into_parts();
+        let decided = self.decide(&message.into(), &extensions, budget(&metadata.into_headers())).await;
+        decided.map(Response::new).map_err(|error| check_status(&error))
     }
 }
 
 impl<D: Decider> RlsService<D> {
     pub(crate) const fn new(decider: Arc<D>, reset: bool) -> Self {
         Self { decider, reset }
-    }
-
-    async fn unary(&self, request: tonic::Request<Call>) -> Result<Response<RateLimitResponse>, Status> {
-        let (metadata, extensions, call) = request.into_parts();
-        let budget = budget(&metadata.into_headers());
-        self.decide(&call, &extensions, budget).await.map(Response::new).map_err(|error| check_status(&error))
     }
 
     /// Answers one call, whether it came over gRPC or as JSON.
@@ -83,7 +80,7 @@ impl<D: Decider> RlsService<D> {
         if sent.len() > ITEMS_MAX || sent.iter().any(|descriptor| descriptor.entries.len() > ITEMS_MAX) {
             return Ok(too_large(&format!("more than {ITEMS_MAX} descriptors or entries")));
         }
-        let hits: Vec<_> = sent.iter().map(hits).collect();
+        let hits: SmallVec<[_; 16]> = sent.iter().map(hits).collect();
         let options =
             timeout::for_proxy(budget).with_hits(&hits).may_reset(self.reset && may_reset(extensions));
         let answer = match self.decider.check_with(&request, options).await {

@@ -8,11 +8,11 @@ mod connection;
 mod door;
 mod entrance;
 mod guard;
-mod inline;
 mod limits;
 mod listener;
 mod place;
 mod socket;
+mod task;
 mod traced;
 
 use std::io;

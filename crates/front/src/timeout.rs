@@ -2,6 +2,9 @@
 //!
 //! At that timeout the listener answers with an error, on which a proxy fails open. A check has to end before it.
 
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use crate::ServerLimits;
@@ -29,4 +32,16 @@ pub(crate) fn for_proxy<'a>(timeout: Option<Duration>) -> leasehold_decide::Chec
     let options = leasehold_decide::CheckOptions::within(timeout.map(capped)).for_proxy(hold_max);
     // Held answers are in flight, and must leave room for other checks.
     LISTENER.try_with(|listener| options.holding_at_most(listener.in_flight_max / 2)).unwrap_or(options)
+}
+
+/// What the future gives, if it does within `limit`. A future that is ready at once costs no timer.
+pub(crate) async fn within<F: Future>(mut future: Pin<&mut F>, limit: Duration) -> Option<F::Output> {
+    let mut timer = None;
+    poll_fn(|cx| {
+        if let Poll::Ready(output) = future.as_mut().poll(cx) {
+            return Poll::Ready(Some(output));
+        }
+        timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(limit))).as_mut().poll(cx).map(|()| None)
+    })
+    .await
 }

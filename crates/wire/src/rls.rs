@@ -16,7 +16,7 @@ use crate::proto::envoy::extensions::common::ratelimit::v3::rate_limit_descripto
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::Code;
 use crate::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
 
-pub use call::{Call, CallCodec};
+pub use call::Call;
 /// The types of a response's `dynamic_metadata`.
 pub use prost_types::{Struct, value::Kind as ValueKind};
 pub use ratelimit::ResponseOptions;

@@ -3,19 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::BoxError;
+use bytes::Bytes;
 use http::HeaderMap;
+use http::request::Parts;
+use hyper::body::Body;
 use leasehold_decide::{CheckOptions, Usage};
 use leasehold_limit::RetryAfter;
 use leasehold_limit::check::{Answer, Descriptor, Request, Verdict};
 use leasehold_wire::check::{attributes, descriptor, peek_descriptor, usage_descriptor};
 use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::proto::leasehold::v1::limiter_server::{Limiter, LimiterServer};
-use leasehold_wire::status;
+use leasehold_wire::{Message as _, status};
 use tokio::time::Instant;
 use tonic::{Code, Extensions, Response, Status};
 
-use super::check_status;
 use super::metadata::{budget, wants_status_errors};
+use super::{check_status, unary};
 use crate::caller::{may_ask, may_reset};
 use crate::http::RESET_OFF;
 use crate::{CheckError, Decider, ResetTarget, bounds, is_unknown_domain};
@@ -30,7 +34,8 @@ pub struct LimiterService<D> {
 /// The service as the listener serves it. `reset`: whether callers may make counters fresh.
 #[must_use]
 pub fn limiter_server<D: Decider>(decider: Arc<D>, reset: bool) -> LimiterServer<LimiterService<D>> {
-    LimiterServer::new(LimiterService { decider, reset }).max_decoding_message_size(bounds::MESSAGE_BYTES_MAX)
+    LimiterServer::new(LimiterService::new(decider, reset))
+        .max_decoding_message_size(bounds::MESSAGE_BYTES_MAX)
 }
 
 #[tonic::async_trait]
@@ -99,6 +104,27 @@ impl<D: Decider> Limiter for LimiterService<D> {
 }
 
 impl<D: Decider> LimiterService<D> {
+    pub(crate) const CHECK_PATH: &str = "/leasehold.v1.Limiter/Check";
+
+    pub(crate) const fn new(decider: Arc<D>, reset: bool) -> Self {
+        Self { decider, reset }
+    }
+
+    /// Answers a request to [`Self::CHECK_PATH`].
+    pub(crate) async fn serve_check<B>(&self, parts: Parts, body: B) -> http::Response<tonic::body::Body>
+    where
+        B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin,
+    {
+        let result = async {
+            let Parts { headers, extensions, .. } = &parts;
+            let message =
+                v1::CheckRequest::decode(unary::read(headers, body).await?).map_err(unary::undecodable)?;
+            self.check_one(&message, extensions, budget(headers), wants_status_errors(headers)).await
+        }
+        .await;
+        unary::respond(parts.headers, result)
+    }
+
     async fn record(
         &self,
         usage: Usage,

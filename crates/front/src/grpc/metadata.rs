@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 
 /// The gRPC deadline header: at most eight digits and a unit.
-const TIMEOUT: &str = "grpc-timeout";
+const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const TIMEOUT_DIGITS_MAX: usize = 8;
 /// `true`: being over the limit is a status, not a response.
-const STATUS_ERRORS: &str = "leasehold-status-errors";
+const STATUS_ERRORS: HeaderName = HeaderName::from_static("leasehold-status-errors");
 
 /// What is left of the caller's deadline; `None` when it sent none that can be read.
 #[must_use]
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     fn check(sent: &'static str, expected: Option<Duration>) {
-        let headers = HeaderMap::from_iter([(TIMEOUT.parse().unwrap(), HeaderValue::from_static(sent))]);
+        let headers = HeaderMap::from_iter([(TIMEOUT, HeaderValue::from_static(sent))]);
         assert_eq!(budget(&headers), expected, "for {sent:?}");
     }
 

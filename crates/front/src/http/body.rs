@@ -3,17 +3,22 @@
 //! Every refusal happens before the bytes are looked at: a wrong content type (415), too many bytes (413), a body that
 //! comes too slowly (408).
 
-use std::future::{Future, poll_fn};
-use std::task::Poll;
+use std::pin::pin;
 use std::time::Duration;
 
-use axum::body::Body;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_LENGTH, CONTENT_TYPE, EXPECT};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt;
 
 use super::problem::Problem;
+use crate::chunks::Chunks;
+use crate::timeout::within;
+
+/// A request's body, from the router or straight from the listener.
+pub(crate) trait Body: hyper::body::Body<Data = Bytes, Error: Send> + Unpin + Send {}
+
+impl<B: hyper::body::Body<Data = Bytes, Error: Send> + Unpin + Send> Body for B {}
 
 /// The caller's deadline in milliseconds, for the whole request. What is not decided within it ends in the rules' declared
 /// failure behaviour. Absent: the server's own bound. `/v1/authorize` ignores it: there it would be the client's.
@@ -39,48 +44,37 @@ const DISCARDED_BYTES_MAX: usize = 8 * 1024 * 1024;
 const DISCARD_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Reads a body of at most `max` bytes.
-pub(super) async fn read(headers: &HeaderMap, body: Body, max: usize) -> Result<Bytes, Problem> {
+pub(super) async fn read(headers: &HeaderMap, body: impl Body, max: usize) -> Result<Bytes, Problem> {
     let announced = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
     if announced.is_some_and(|bytes| bytes > max) {
         // Who waits for a word before sending has sent nothing yet.
         if !headers.contains_key(EXPECT) {
-            discard(body).await;
+            Box::pin(discard(body)).await;
         }
         return Err(too_large(max));
     }
-    // Most bodies are small and here already: what waits pays for its timer, in a future of its own.
-    let mut read = Box::pin(collect(body, max));
-    if let Poll::Ready(read) = poll_fn(|cx| Poll::Ready(read.as_mut().poll(cx))).await {
-        return read;
-    }
     let late =
-        |_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive within 10 s; send it at once");
-    tokio::time::timeout(BODY_WAIT_MAX, read).await.map_err(late)?
+        || Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive within 10 s; send it at once");
+    within(pin!(collect(body, max)), BODY_WAIT_MAX).await.ok_or_else(late)?
 }
 
-async fn collect(mut body: Body, max: usize) -> Result<Bytes, Problem> {
-    let mut first = Bytes::new();
-    let mut all = BytesMut::new();
+async fn collect(mut body: impl Body, max: usize) -> Result<Bytes, Problem> {
+    let mut chunks = Chunks::new();
     while let Some(frame) = body.frame().await {
         let broken = |_| Problem::field("body", "it broke off; send it to its end");
         let Ok(data) = frame.map_err(broken)?.into_data() else { continue };
-        if first.len() + all.len() + data.len() > max {
-            discard(body).await;
+        if chunks.len() + data.len() > max {
+            Box::pin(discard(body)).await;
             return Err(too_large(max));
         }
-        if first.is_empty() && all.is_empty() {
-            first = data;
-        } else {
-            all.extend_from_slice(&std::mem::take(&mut first));
-            all.extend_from_slice(&data);
-        }
+        chunks.push(data);
     }
-    Ok(if all.is_empty() { first } else { all.freeze() })
+    Ok(chunks.into_bytes())
 }
 
 /// Reads on without keeping anything: a caller that writes all before it reads would find its connection reset in place
 /// of the answer.
-async fn discard(mut body: Body) {
+async fn discard(mut body: impl Body) {
     let mut left = DISCARDED_BYTES_MAX;
     let reading = async {
         while let Some(Ok(frame)) = body.frame().await {
@@ -97,7 +91,7 @@ async fn discard(mut body: Body) {
 /// Reads a JSON body of at most `max` bytes.
 ///
 /// The content type must say JSON: a browser sends that across sites only with the target's consent.
-pub(super) async fn read_json(headers: &HeaderMap, body: Body, max: usize) -> Result<Bytes, Problem> {
+pub(super) async fn read_json(headers: &HeaderMap, body: impl Body, max: usize) -> Result<Bytes, Problem> {
     if !headers.get(CONTENT_TYPE).is_some_and(is_json) {
         let detail = "the body must be JSON: send the header Content-Type: application/json";
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));

@@ -34,4 +34,5 @@ pub use config::{AuthorizeConfig, ForwardedBy, HttpConfig};
 pub use leasehold_decide::headers::{RateLimitFields, XRateLimit};
 pub(crate) use origin::refuse_other_sites;
 pub(crate) use problem::Problem;
+pub(crate) use routes::Door as JsonApi;
 pub use routes::client_routes;

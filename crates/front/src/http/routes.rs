@@ -1,6 +1,7 @@
 //! Routes for callers: check, peek, reset, and whether the process serves.
 
 use std::future::{self, Future, Ready};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,9 +28,22 @@ use crate::caller::may_ask;
 use crate::{CheckError, Decider, Readiness, ResetTarget, bounds, is_unknown_domain};
 
 /// What every route needs.
-pub(super) struct Door<D> {
+pub(crate) struct Door<D> {
     pub(super) decider: Arc<D>,
     pub(super) config: HttpConfig,
+}
+
+impl<D: Decider> Door<D> {
+    pub(crate) const CHECK_PATH: &str = "/v1/check";
+
+    pub(crate) const fn new(decider: Arc<D>, config: HttpConfig) -> Self {
+        Self { decider, config }
+    }
+
+    /// Answers a `POST` to [`Self::CHECK_PATH`].
+    pub(crate) async fn check(&self, parts: &Parts, body: impl body::Body) -> Response {
+        named(&parts.headers, pin!(decide(self, Mode::Check, parts, body))).await
+    }
 }
 
 pub(super) type Shared<D> = State<Arc<Door<D>>>;
@@ -58,7 +72,7 @@ pub fn client_routes<D: Decider>(decider: Arc<D>, config: HttpConfig) -> Router 
 /// `POST /v1/check`.
 async fn check<D: Decider>(State(door): Shared<D>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    named(&parts.headers, decide(&door, Mode::Check, &parts, body)).await
+    door.check(&parts, body).await
 }
 
 /// `POST /v1/peek`.
@@ -98,7 +112,7 @@ async fn decide<D: Decider>(
     door: &Door<D>,
     mode: Mode,
     parts: &Parts,
-    body: axum::body::Body,
+    body: impl body::Body,
 ) -> Result<Response, Problem> {
     let headers = &parts.headers;
     let budget = body::budget(headers)?;

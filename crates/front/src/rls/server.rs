@@ -4,17 +4,18 @@ use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
 
-use axum::Router;
-use http::{Request, Response};
-use leasehold_wire::rls::CallCodec;
-use tonic::body::Body;
-use tonic::server::Grpc;
-use tonic::{Code, Status, Streaming};
+use axum::{BoxError, Router};
+use bytes::Bytes;
+use http::Response;
+use http::request::Parts;
+use hyper::body::Body;
+use tonic::{Code, Status};
 use tower::service_fn;
 
 use super::{Call, RlsService, too_large};
 use crate::Decider;
 use crate::bounds::MESSAGE_BYTES_MAX;
+use crate::grpc::{budget, check_status, unary};
 
 impl<D: Decider> RlsService<D> {
     /// The path of its only method.
@@ -24,8 +25,8 @@ impl<D: Decider> RlsService<D> {
     pub(crate) fn into_routes(self) -> Router {
         let service = Arc::new(self);
         let serve = service_fn(move |request: axum::extract::Request| {
-            let service = Arc::clone(&service);
-            async move { Ok::<_, Infallible>(service.serve(request.map(Body::new)).await) }
+            let (service, (parts, body)) = (Arc::clone(&service), request.into_parts());
+            async move { Ok::<_, Infallible>(service.serve(parts, body).await) }
         });
         let unknown = || ready(Status::unimplemented("").into_http::<axum::body::Body>());
         Router::new()
@@ -34,23 +35,21 @@ impl<D: Decider> RlsService<D> {
     }
 
     /// Answers a request to [`Self::PATH`].
-    pub(crate) async fn serve(&self, request: Request<Body>) -> Response<Body> {
-        // Read as a stream of one message, because tonic's unary server does not let a handler see decoding errors.
-        let handler = service_fn(|request: tonic::Request<Streaming<Call>>| async move {
-            let (metadata, extensions, mut stream) = request.into_parts();
-            match stream.message().await {
-                Ok(Some(call)) => {
-                    stream.trailers().await?;
-                    self.unary(tonic::Request::from_parts(metadata, extensions, call)).await
-                }
-                Ok(None) => Err(Status::internal("the request has no message")),
-                Err(status) if status.code() == Code::OutOfRange => {
-                    Ok(tonic::Response::new(too_large(&format!("more than {MESSAGE_BYTES_MAX} bytes"))))
-                }
-                Err(status) => Err(status),
+    pub(crate) async fn serve<B>(&self, parts: Parts, body: B) -> Response<tonic::body::Body>
+    where
+        B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin,
+    {
+        let call = unary::read(&parts.headers, body).await;
+        let result = match call.and_then(|message| Call::decode(&*message).map_err(unary::undecodable)) {
+            Ok(call) => {
+                let decided = self.decide(&call, &parts.extensions, budget(&parts.headers)).await;
+                decided.map_err(|error| check_status(&error))
             }
-        });
-        let mut grpc = Grpc::new(CallCodec).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        Box::pin(grpc.client_streaming(handler, request)).await
+            Err(status) if status.code() == Code::OutOfRange => {
+                Ok(too_large(&format!("more than {MESSAGE_BYTES_MAX} bytes")))
+            }
+            Err(status) => Err(status),
+        };
+        unary::respond(parts.headers, result)
     }
 }

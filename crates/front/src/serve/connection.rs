@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 use super::activity::{Activity, Answering, Watched};
 use super::door::Door;
 use super::guard::Guard;
-use super::inline::InlineFirst;
 use super::limits::ServerLimits;
 use super::listener::Connection;
+use super::task::Streams;
 
 /// What every HTTP/2 client sends first.
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -25,6 +25,8 @@ const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const PREFACE_PAUSE: Duration = Duration::from_millis(2);
 /// Bytes buffered of an HTTP/1 connection beyond its header bound: read-ahead of the body.
 const HTTP1_BUFFER_EXTRA_BYTES: usize = 64 * 1024;
+/// Headers of an HTTP/1 request that hyper accepts by default.
+const HYPER_HEADERS_MAX: usize = 100;
 /// HTTP/2 streams that a peer may open and reset before we have looked at them ("rapid reset"). Beyond: GOAWAY.
 const PENDING_RESET_STREAMS_MAX: usize = 200;
 /// HTTP/2 streams that we reset because of a peer's errors. Beyond: GOAWAY.
@@ -144,14 +146,17 @@ async fn converse<D: Door>(
             None => draining.cancelled().await,
         }
     };
+    let streams = Streams::default();
     match protocol {
         Protocol::Http1 => {
             let connection = pin!(http1(limits).serve_connection(io, service));
-            finish(connection, http1::Connection::graceful_shutdown, activity, ending, limits).await
+            let shutdown = http1::Connection::graceful_shutdown;
+            streams.run(pin!(finish(connection, shutdown, activity, ending, limits))).await
         }
         Protocol::Http2 => {
-            let connection = pin!(http2(limits).serve_connection(io, service));
-            finish(connection, http2::Connection::graceful_shutdown, activity, ending, limits).await
+            let connection = pin!(http2(limits, streams.clone()).serve_connection(io, service));
+            let shutdown = http2::Connection::graceful_shutdown;
+            streams.run(pin!(finish(connection, shutdown, activity, ending, limits))).await
         }
     }
 }
@@ -182,16 +187,21 @@ fn http1(limits: &ServerLimits) -> http1::Builder {
     builder
         .timer(TokioTimer::new())
         .header_read_timeout(limits.header_timeout)
-        .max_headers(limits.headers_max)
         .max_header_size(header_bytes_max)
         .max_buf_size(header_bytes_max.saturating_add(HTTP1_BUFFER_EXTRA_BYTES))
+        // Responses are small: copying one is cheaper than a vectored write.
+        .writev(false)
         .keep_alive(true)
         .half_close(false);
+    // With any explicit bound, hyper fills two arrays of that length for each request.
+    if limits.headers_max != HYPER_HEADERS_MAX {
+        builder.max_headers(limits.headers_max);
+    }
     builder
 }
 
-fn http2(limits: &ServerLimits) -> http2::Builder<InlineFirst> {
-    let mut builder = http2::Builder::new(InlineFirst);
+fn http2(limits: &ServerLimits, streams: Streams) -> http2::Builder<Streams> {
+    let mut builder = http2::Builder::new(streams);
     builder
         .timer(TokioTimer::new())
         .max_concurrent_streams(limits.streams_per_connection_max)

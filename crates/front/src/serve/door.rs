@@ -4,19 +4,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
-use http::{Request, Response};
+use http::{Method, Request, Response};
 use http_body_util::Either;
 use leasehold_wire::proto::leasehold::v1::lease_service_server::LeaseService;
-use leasehold_wire::proto::leasehold::v1::limiter_server::LimiterServer;
-use tower::{Service, ServiceExt};
+use tower::ServiceExt;
 
 use super::place::RequestBody;
-use crate::grpc::{LimiterService, limiter_server};
-use crate::http::HttpConfig;
+use crate::grpc::LimiterService;
+use crate::http::{HttpConfig, JsonApi};
 use crate::rls::RlsService;
 use crate::{Admin, Decider, grpc, http as json};
-
-const LIMITER_PATHS: &str = "/leasehold.v1.Limiter/";
 
 /// Body of a response: a gRPC service's own, or a route's.
 pub type DoorBody = Either<tonic::body::Body, axum::body::Body>;
@@ -33,10 +30,11 @@ impl Door for Router {
     }
 }
 
-/// The clients' port: [`client_router`], with checks over gRPC answered without a walk through the routes.
+/// The clients' port: [`client_router`], with single checks answered without a walk through the routes.
 pub struct ClientDoor<D> {
     rls: RlsService<D>,
-    limiter: LimiterServer<LimiterService<D>>,
+    limiter: LimiterService<D>,
+    json: JsonApi<D>,
     router: Router,
 }
 
@@ -44,20 +42,21 @@ impl<D: Decider> ClientDoor<D> {
     /// Over this decider.
     pub fn new(decider: Arc<D>, http: HttpConfig) -> Self {
         let router = client_router(Arc::clone(&decider), http.clone());
-        Self::over(decider, &http, router)
+        Self::over(decider, http, router)
     }
 
     /// Over this decider, with a service that lends tokens to edges.
     pub fn lending<L: LeaseService>(decider: Arc<D>, http: HttpConfig, leases: L) -> Self {
         let grpc = grpc::lending_routes(&decider, http.reset, leases);
         let router = grpc.merge(json::client_routes(Arc::clone(&decider), http.clone()));
-        Self::over(decider, &http, router)
+        Self::over(decider, http, router)
     }
 
-    fn over(decider: Arc<D>, http: &HttpConfig, router: Router) -> Self {
+    fn over(decider: Arc<D>, http: HttpConfig, router: Router) -> Self {
         Self {
             rls: RlsService::new(Arc::clone(&decider), http.reset),
-            limiter: limiter_server(decider, http.reset),
+            limiter: LimiterService::new(Arc::clone(&decider), http.reset),
+            json: JsonApi::new(decider, http),
             router,
         }
     }
@@ -65,13 +64,17 @@ impl<D: Decider> ClientDoor<D> {
 
 impl<D: Decider> Door for ClientDoor<D> {
     async fn answer(&self, request: Request<RequestBody>) -> Response<DoorBody> {
-        let path = request.uri().path();
+        let (parts, body) = request.into_parts();
+        let path = parts.uri.path();
         if path == RlsService::<D>::PATH {
-            self.rls.serve(request.map(tonic::body::Body::new)).await.map(Either::Left)
-        } else if path.starts_with(LIMITER_PATHS) {
-            always(self.limiter.clone().call(request).await).map(Either::Left)
+            self.rls.serve(parts, body).await.map(Either::Left)
+        } else if path == LimiterService::<D>::CHECK_PATH {
+            self.limiter.serve_check(parts, body).await.map(Either::Left)
+        } else if path == JsonApi::<D>::CHECK_PATH && parts.method == Method::POST {
+            self.json.check(&parts, body).await.map(Either::Right)
         } else {
-            self.router.answer(request).await
+            // Boxed, so that the future of a check does not carry its size.
+            Box::pin(self.router.answer(Request::from_parts(parts, body))).await
         }
     }
 }

@@ -1,11 +1,9 @@
 //! Around every request: what a browser can't be made to send, a place among those in flight, a deadline, and who asks.
 
-use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
-use std::time::Duration;
 
 use axum::extract::ConnectInfo;
 use axum::response::IntoResponse;
@@ -26,13 +24,16 @@ use super::place::{Place, RequestBody};
 use super::traced;
 use crate::grpc;
 use crate::http::Problem;
-use crate::timeout::{LISTENER, Listener};
+use crate::timeout::{LISTENER, Listener, within};
 
 /// Routes that answer even when no place is left: an orchestrator that hears nothing would end a process for being busy.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/healthcheck"];
 
 const SHED: &str = "too many requests are in flight; retry later";
 const LATE: &str = "the request was not answered in time; retry later";
+
+/// A request as its door gets it, with its place among those in flight if it needs one.
+type Admitted = (Request<RequestBody>, Option<Arc<Place>>);
 
 /// A door behind its guard.
 pub(super) struct Guard<D> {
@@ -65,27 +66,42 @@ impl<D: Door> Guard<D> {
     ) -> Response<DoorBody> {
         let trace = Trace::begin(&request);
         let span = traced::span(request.uri().path(), request.headers());
-        let response = self.admit(request, peer, shown).instrument(span.clone()).await;
+        let is_grpc = grpc::is_service(request.uri().path());
+        let response = match self.admit(request, is_grpc, peer, shown) {
+            ControlFlow::Break(refusal) => refusal,
+            ControlFlow::Continue((request, place)) => {
+                let answer = pin!(self.door.answer(request));
+                let answer = pin!(LISTENER.scope(self.listener, answer).instrument(span.clone()));
+                match within(answer, self.listener.request_timeout).await {
+                    _ if place.is_some_and(|place| place.is_shed()) => {
+                        refuse(is_grpc, Code::Unavailable, SHED)
+                    }
+                    Some(response) => response,
+                    None => refuse(is_grpc, Code::DeadlineExceeded, LATE),
+                }
+            }
+        };
         span.record("http.response.status_code", i64::from(response.status().as_u16()));
         trace.end(peer, response.status());
         response
     }
 
-    async fn admit(
+    /// Breaks with the response that refuses the request.
+    fn admit(
         &self,
         mut request: Request<Incoming>,
+        is_grpc: bool,
         peer: SocketAddr,
         shown: &Shown,
-    ) -> Response<DoorBody> {
-        let is_grpc = grpc::is_service(request.uri().path());
+    ) -> ControlFlow<Response<DoorBody>, Admitted> {
         if is_grpc && !speaks_grpc(&request) {
-            return not_grpc();
+            return ControlFlow::Break(not_grpc());
         }
         if self.entrance.asks() {
             match self.entrance.admit(&request, shown) {
                 Ok(Some(caller)) => drop(request.extensions_mut().insert(caller)),
                 Ok(None) => {}
-                Err(turned) => return turn_away(is_grpc, turned),
+                Err(turned) => return ControlFlow::Break(turn_away(is_grpc, turned)),
             }
         }
         let path = request.uri().path();
@@ -94,19 +110,13 @@ impl<D: Door> Guard<D> {
         } else if let Some(place) = Place::take(&self.in_flight) {
             Some(place)
         } else {
-            return refuse(is_grpc, Code::Unavailable, SHED);
+            return ControlFlow::Break(refuse(is_grpc, Code::Unavailable, SHED));
         };
         let mut request = request.map(|body| RequestBody::new(body, place.clone()));
         if !is_grpc {
             request.extensions_mut().insert(ConnectInfo(peer));
         }
-        let answer = pin!(LISTENER.scope(self.listener, self.door.answer(request)));
-        let answered = within(answer, self.listener.request_timeout).await;
-        match answered {
-            _ if place.is_some_and(|place| place.is_shed()) => refuse(is_grpc, Code::Unavailable, SHED),
-            Some(response) => response,
-            None => refuse(is_grpc, Code::DeadlineExceeded, LATE),
-        }
+        ControlFlow::Continue((request, place))
     }
 }
 
@@ -129,15 +139,6 @@ fn has_grpc_content(headers: &HeaderMap) -> bool {
     let sent = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
     sent.strip_prefix(b"application/grpc")
         .is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
-}
-
-/// What the future gives, if it does within `limit`. A future that is ready at once costs no timer.
-async fn within<F: Future>(future: F, limit: Duration) -> Option<F::Output> {
-    let mut future = pin!(future);
-    if let Poll::Ready(output) = poll_fn(|cx| Poll::Ready(future.as_mut().poll(cx))).await {
-        return Some(output);
-    }
-    tokio::time::timeout(limit, future).await.ok()
 }
 
 fn refuse(is_grpc: bool, code: Code, message: &'static str) -> Response<DoorBody> {

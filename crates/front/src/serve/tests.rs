@@ -1,5 +1,6 @@
 //! Every bound of a listener, over real sockets, and how it drains.
 
+mod cost;
 mod drain;
 mod foreign;
 mod http2;

@@ -5,11 +5,8 @@
 use bytes::Buf;
 use leasehold_limit::check::Request;
 use prost::{DecodeError, Message};
-use tonic::Status;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
-use tonic_prost::ProstEncoder;
 
-use super::{RateLimitDescriptor, RateLimitOverride, RateLimitRequest, RateLimitResponse, RlsRequestError};
+use super::{RateLimitDescriptor, RateLimitOverride, RateLimitRequest, RlsRequestError};
 use crate::proto::envoy::extensions::common::ratelimit::v3::rate_limit_descriptor::Entry;
 
 /// One call of `ShouldRateLimit`.
@@ -74,34 +71,6 @@ fn text(bytes: Vec<u8>, keep_invalid: impl FnOnce(Vec<u8>)) -> String {
         keep_invalid(invalid.into_bytes());
         text
     })
-}
-
-/// The server's codec for `ShouldRateLimit`.
-#[derive(Clone, Copy, Debug)]
-pub struct CallCodec;
-
-impl Codec for CallCodec {
-    type Encode = RateLimitResponse;
-    type Decode = Call;
-    type Encoder = ProstEncoder<RateLimitResponse>;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::new(BufferSettings::default())
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Decoder for CallCodec {
-    type Item = Call;
-    type Error = Status;
-
-    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<Call>, Status> {
-        Call::decode(bytes).map(Some).map_err(|error| Status::internal(error.to_string()))
-    }
 }
 
 #[derive(Message)]
