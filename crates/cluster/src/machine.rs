@@ -5,9 +5,10 @@
 //! entry or a snapshot that can't be read ends the process: it needs a newer version.
 
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 
-use leasehold_consensus::machine::{Answer, Arrival, Machine, MachineError};
+use leasehold_consensus::machine::{Answer, Arrival, Decoded, Decoder, Machine, MachineError, View};
 use leasehold_consensus::runner::Machines;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Control, FeatureLevels};
@@ -94,18 +95,44 @@ impl Machine for ShardMachine {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        snapshot::encode_snapshot(&self.shard.snapshot())
+        let mut bytes = Vec::new();
+        snapshot::write_shard(&self.shard.view(), &mut bytes).expect("a vector has room for everything");
+        bytes
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), MachineError> {
-        let values = snapshot::decode_snapshot(bytes).map_err(unrestored)?;
-        self.shard = Shard::restore(values, self.bounds).map_err(unrestored)?;
-        self.noted.restore(self.shard.last());
-        Ok(())
+        self.install(&mut self.decoder()(&mut &*bytes, bytes.len() as u64)?)
     }
 
     fn state_hash(&self) -> u64 {
         fold(self.shard.state_hash())
+    }
+
+    fn view(&self) -> Option<Box<dyn View>> {
+        Some(Box::new(ShardView(self.shard.view())))
+    }
+
+    fn decoder(&self) -> Decoder {
+        let bounds = self.bounds;
+        Box::new(move |from, len| Ok(Box::new(snapshot::read_shard(from, len, bounds).map_err(unrestored)?)))
+    }
+
+    fn install(&mut self, decoded: &mut Decoded) -> Result<(), MachineError> {
+        std::mem::swap(&mut self.shard, decoded.downcast_mut().expect("the decoder makes a shard"));
+        self.noted.restore(self.shard.last());
+        Ok(())
+    }
+}
+
+struct ShardView(leasehold_shard::View);
+
+impl View for ShardView {
+    fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
+        snapshot::write_shard(&self.0, out)
+    }
+
+    fn state_hash(&self) -> u64 {
+        fold(self.0.state_hash())
     }
 }
 

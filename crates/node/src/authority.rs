@@ -239,6 +239,7 @@ impl NodeAuthority for LocalAuthority {
     }
 
     fn state_hash(&self) -> Option<u128> {
-        Some(self.owner.lock().shard.state_hash())
+        let view = self.owner.lock().shard.view();
+        Some(view.state_hash())
     }
 }
