@@ -1,7 +1,12 @@
 //! An ordered map from uniform 128-bit keys to small entries, in little more memory than the entries.
 //!
-//! A directory by the keys' top bits points to short sorted vectors. It doubles and halves a bucket at a time, one step
-//! with each change, so that no single change moves everything. Keys that aren't uniform are found as surely, only slower.
+//! It is an order-preserving form of spiral hashing. The key space is a binary tree whose nodes are numbered as in a heap,
+//! and with `n` buckets the nodes `n..2n` are the leaves: each a short sorted vector. Growing splits leaf `n`, shrinking
+//! undoes that, so no single change moves everything. Keys that aren't uniform are found as surely, only slower.
+//!
+//! Keys are skewed so that the leaf that splits next is the fullest. The mix of bucket sizes then stays the same while the
+//! map grows. If all buckets grew in step, they would leave the allocator's pages of each size half empty behind them.
+//!
 //! Invariant: walking the buckets is walking the keys in order. Its layout is nobody's business: it is not replicated.
 //! A clone is cheap: it shares the buckets, and a change copies the one that it touches.
 
@@ -11,7 +16,7 @@ use std::cmp::Ordering;
 
 use leasehold_model::Key;
 
-use crate::pages::PagedVec;
+use crate::pages::PagedArray;
 use bucket::Bucket;
 
 /// What the directory stores: 40 bytes, so that a million of them with all overhead stay within 48 each.
@@ -27,31 +32,30 @@ pub(crate) struct Entry {
 
 const _: () = assert!(size_of::<Entry>() == 40, "the memory goal counts on 40 bytes an entry");
 
-/// Mean entries a bucket at which the directory doubles: long enough that a bucket's header and slack weigh little, short
-/// enough that an insertion moves at most a few cache lines.
-const MEAN_MAX: usize = 64;
-/// Mean entries a bucket at which the directory halves. Far below `MEAN_MAX / 2`, so that it doesn't swing.
-const MEAN_MIN: usize = 8;
-/// Where doubling ends: far beyond any memory, and every prefix still fits the key's first half.
-const BITS_MAX: u32 = 40;
+/// Mean entries a bucket at which one is split: long enough that a bucket's header and slack weigh little, short enough
+/// that an insertion moves at most a few cache lines.
+const MEAN_MAX: usize = 48;
+/// Mean entries a bucket at which two are merged. Far below `MEAN_MAX`, so that it doesn't swing.
+const MEAN_MIN: usize = 16;
 /// Neighbours of the guessed place that are tried before falling back to binary search.
 const WALK_MAX: usize = 8;
 
 /// The ordered map.
 #[derive(Clone, Debug)]
 pub(crate) struct Directory {
-    now: Level,
-    /// The level that `now` is moving into. Its units `0..moved` are there, the others still in `now`.
-    next: Option<Level>,
-    moved: usize,
+    /// By node number.
+    buckets: PagedArray<Bucket>,
+    /// How many there are, which is also the number of the first.
+    leaves: usize,
     len: usize,
 }
 
-/// All buckets at one number of bits.
-#[derive(Clone, Debug)]
-struct Level {
-    bits: u32,
-    buckets: PagedVec<Bucket>,
+/// Where a key belongs.
+#[derive(Clone, Copy)]
+struct Place {
+    leaf: usize,
+    /// How far into the leaf's range the key is, in parts of 2^64.
+    fraction: u64,
 }
 
 impl Directory {
@@ -59,12 +63,11 @@ impl Directory {
         Self::for_entries(0)
     }
 
-    /// Empty, with as many buckets as that many entries need: it neither doubles nor halves on the way there.
+    /// Empty, with as many buckets as that many entries need: none is split on the way there.
     pub(crate) fn for_entries(entries: usize) -> Self {
-        let buckets = (entries / (MEAN_MAX / 2)).max(1).next_power_of_two();
-        let mut now = Level { bits: buckets.ilog2(), buckets: PagedVec::default() };
-        (0..buckets).for_each(|_| now.buckets.push(Bucket::default()));
-        Self { now, next: None, moved: 0, len: 0 }
+        let (leaves, mut buckets) = (entries.div_ceil(MEAN_MAX).max(1), PagedArray::default());
+        (leaves..2 * leaves).for_each(|leaf| buckets[leaf] = Bucket::default());
+        Self { buckets, leaves, len: 0 }
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -72,135 +75,106 @@ impl Directory {
     }
 
     pub(crate) fn get(&self, key: Key) -> Option<&Entry> {
-        let (level, at) = self.place(key);
-        let bucket = &level.buckets[at];
-        search(bucket, level.bits, key).ok().map(|i| &bucket[i])
+        let (leaf, found) = self.find(key);
+        found.ok().map(|i| &self.buckets[leaf][i])
     }
 
     pub(crate) fn get_mut(&mut self, key: Key) -> Option<&mut Entry> {
-        let (level, at) = self.place_mut(key);
-        let bits = level.bits;
-        let bucket = &mut level.buckets[at];
-        search(bucket, bits, key).ok().map(|i| &mut bucket.entries_mut()[i])
+        let (leaf, found) = self.find(key);
+        found.ok().map(|i| &mut self.buckets[leaf].entries_mut()[i])
     }
 
     /// Puts `entry` in its place and returns the one that was there.
     pub(crate) fn insert(&mut self, entry: Entry) -> Option<Entry> {
-        let (level, at) = self.place_mut(entry.key);
-        let bits = level.bits;
-        let bucket = &mut level.buckets[at];
-        match search(bucket, bits, entry.key) {
-            Ok(i) => Some(std::mem::replace(&mut bucket.entries_mut()[i], entry)),
-            Err(i) => {
-                bucket.insert(i, entry);
+        match self.find(entry.key) {
+            (leaf, Ok(i)) => Some(std::mem::replace(&mut self.buckets[leaf].entries_mut()[i], entry)),
+            (leaf, Err(i)) => {
+                self.buckets[leaf].insert(i, entry);
                 self.len += 1;
-                if self.next.is_none()
-                    && self.len > self.now.buckets.len() * MEAN_MAX
-                    && self.now.bits < BITS_MAX
-                {
-                    self.start(self.now.bits + 1);
+                if self.len > self.leaves * MEAN_MAX {
+                    self.split();
                 }
-                self.step();
                 None
             }
         }
     }
 
     pub(crate) fn remove(&mut self, key: Key) -> Option<Entry> {
-        let (level, at) = self.place_mut(key);
-        let bits = level.bits;
-        let bucket = &mut level.buckets[at];
-        let i = search(bucket, bits, key).ok()?;
-        let entry = bucket.remove(i);
+        let (leaf, found) = self.find(key);
+        let i = found.ok()?;
+        let entry = self.buckets[leaf].remove(i);
         self.len -= 1;
-        if self.next.is_none() && self.len < self.now.buckets.len() * MEAN_MIN && self.now.bits > 0 {
-            self.start(self.now.bits - 1);
+        if self.len < self.leaves * MEAN_MIN && self.leaves > 1 {
+            self.merge();
         }
-        self.step();
         Some(entry)
     }
 
     /// The entry of the smallest key that isn't below `key`.
     pub(crate) fn first_from(&self, key: Key) -> Option<&Entry> {
-        let (level, at) = self.place(key);
-        let bucket = &level.buckets[at];
-        let i = search(bucket, level.bits, key).unwrap_or_else(|i| i);
-        if let Some(entry) = bucket.get(i) {
-            return Some(entry);
-        }
-        let in_next = self.next.as_ref().is_some_and(|next| std::ptr::eq(next, level));
-        let after = self.now.buckets.iter_from(if in_next { 0 } else { self.now.buckets.len() });
-        level.buckets.iter_from(at + 1).chain(after).find_map(|bucket| bucket.first())
+        let (leaf, Ok(i) | Err(i)) = self.find(key);
+        let later = || self.buckets_from(leaf).skip(1).find_map(|bucket| bucket.first());
+        self.buckets[leaf].get(i).or_else(later)
     }
 
     /// All entries, in key order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Entry> {
-        let moved = self.next.iter().flat_map(|next| next.buckets.iter_from(0));
-        moved.chain(self.now.buckets.iter_from(0)).flat_map(|bucket| bucket.iter())
+        self.buckets_from(self.place(Key::MIN).leaf).flat_map(|bucket| bucket.iter())
     }
 
-    fn place(&self, key: Key) -> (&Level, usize) {
-        match &self.next {
-            Some(next) if prefix(key, self.now.bits.min(next.bits)) < self.moved => {
-                (next, prefix(key, next.bits))
-            }
-            Some(_) | None => (&self.now, prefix(key, self.now.bits)),
-        }
+    /// The buckets from `leaf` on, in key order: those of the deeper level come first.
+    fn buckets_from(&self, leaf: usize) -> impl Iterator<Item = &Bucket> {
+        let deeper = 2 << self.leaves.ilog2();
+        let (first, then) = if leaf >= deeper { (leaf..2 * self.leaves, self.leaves) } else { (0..0, leaf) };
+        first.chain(then..deeper).map(|leaf| &self.buckets[leaf])
     }
 
-    fn place_mut(&mut self, key: Key) -> (&mut Level, usize) {
-        match &mut self.next {
-            Some(next) if prefix(key, self.now.bits.min(next.bits)) < self.moved => {
-                let at = prefix(key, next.bits);
-                (next, at)
-            }
-            Some(_) | None => {
-                let at = prefix(key, self.now.bits);
-                (&mut self.now, at)
-            }
-        }
+    /// The key's leaf, and its position there or where it would go.
+    fn find(&self, key: Key) -> (usize, Result<usize, usize>) {
+        let Place { leaf, fraction } = self.place(key);
+        (leaf, search(&self.buckets[leaf], fraction, key))
     }
 
-    /// Starts to move to that many bits.
-    fn start(&mut self, bits: u32) {
-        self.next = Some(Level { bits, buckets: PagedVec::default() });
-        self.moved = 0;
+    fn place(&self, key: Key) -> Place {
+        // The root's number, followed by the path from it.
+        let path = (1 << 64 | u128::from(skew(key.high))) << self.leaves.ilog2();
+        let at = |path: u128| {
+            let Key { high, low } = Key::from_u128(path);
+            Place { leaf: usize::try_from(high).expect("leaves of that depth were allocated"), fraction: low }
+        };
+        if at(path).leaf < self.leaves { at(path << 1) } else { at(path) }
     }
 
-    /// Moves one bucket into two or two into one, if a move is under way.
-    fn step(&mut self) {
-        let Some(next) = &mut self.next else { return };
-        if next.bits > self.now.bits {
-            let both = std::mem::take(&mut self.now.buckets[self.moved]);
-            let bit = 63 - self.now.bits;
-            let (low, high) = both.split_at(both.partition_point(|entry| (entry.key.high >> bit) & 1 == 0));
-            next.buckets.push(Bucket::concat(low, &[]));
-            next.buckets.push(Bucket::concat(&[], high));
-        } else {
-            let low = std::mem::take(&mut self.now.buckets[2 * self.moved]);
-            let high = std::mem::take(&mut self.now.buckets[2 * self.moved + 1]);
-            next.buckets.push(Bucket::concat(&low, &high));
-        }
-        self.moved += 1;
-        if next.buckets.len() == 1 << next.bits
-            && let Some(next) = self.next.take()
-        {
-            self.now = next;
-            self.moved = 0;
-        }
+    fn split(&mut self) {
+        let parent = self.leaves;
+        self.leaves += 1;
+        let both = self.buckets.take(parent, self.leaves..2 * self.leaves);
+        let (low, high) =
+            both.split_at(both.partition_point(|entry| self.place(entry.key).leaf == 2 * parent));
+        self.buckets[2 * parent] = Bucket::concat(low, &[]);
+        self.buckets[2 * parent + 1] = Bucket::concat(&[], high);
+    }
+
+    fn merge(&mut self) {
+        self.leaves -= 1;
+        let parent = self.leaves;
+        let high = self.buckets.take(2 * parent + 1, parent..2 * parent + 1);
+        let low = self.buckets.take(2 * parent, parent..2 * parent);
+        self.buckets[parent] = Bucket::concat(&low, &high);
     }
 }
 
-/// The top `bits` bits of a key, as an index.
-fn prefix(key: Key, bits: u32) -> usize {
-    let top = key.high.checked_shr(64 - bits).unwrap_or(0);
-    usize::try_from(top).expect("a directory of that many bits was allocated")
+/// `(2x + x²) / 3` on fractions of 2^64. It keeps the order, and packs the lowest keys twice as densely as the highest.
+fn skew(x: u64) -> u64 {
+    let x = u128::from(x);
+    let quarter = Key::from_u128((2 * x + ((x * x) >> 64)) >> 2).low;
+    quarter / 3 * 4
 }
 
-/// Where `key` is in its bucket, or where it would go. Uniform keys lie close to where their next bits point.
-fn search(bucket: &[Entry], bits: u32, key: Key) -> Result<usize, usize> {
+/// Where `key` is in its bucket, or where it would go. Uniform keys lie close to where their `fraction` points.
+fn search(bucket: &[Entry], fraction: u64, key: Key) -> Result<usize, usize> {
     let Some(last) = bucket.len().checked_sub(1) else { return Err(0) };
-    let share = (key.high << bits) >> 32;
+    let share = fraction >> 32;
     let guess = u64::try_from(bucket.len()).map_or(0, |len| (share * len.min(1 << 32)) >> 32);
     let guess = usize::try_from(guess).map_or(last, |guess| guess.min(last));
     match bucket[guess].key.cmp(&key) {

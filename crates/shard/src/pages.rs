@@ -3,50 +3,45 @@
 //! Invariant: a clone never sees a later change to the original.
 
 use std::collections::BTreeMap;
-use std::ops::{Index, IndexMut};
+use std::ops::{Index, IndexMut, Range};
 use std::sync::Arc;
 
 /// Elements in a page. A clone costs one reference count per page, and the first change to a shared page copies this many.
 const PAGE_LEN: usize = 64;
 
-/// A vector that only grows.
+/// An array without an end. An element can be read once it, or another of its page, has been written.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PagedVec<T> {
-    pages: Vec<Arc<[T; PAGE_LEN]>>,
-    len: usize,
-}
+pub(crate) struct PagedArray<T>(Vec<Option<Arc<[T; PAGE_LEN]>>>);
 
-impl<T: Clone + Default> PagedVec<T> {
-    pub(crate) const fn len(&self) -> usize {
-        self.len
-    }
-
-    pub(crate) fn push(&mut self, value: T) {
-        let at = self.len;
-        if at.is_multiple_of(PAGE_LEN) {
-            self.pages.push(Arc::new(std::array::from_fn(|_| T::default())));
+impl<T: Clone + Default> PagedArray<T> {
+    /// Takes an element out, and frees its page if that has none of the positions still in `used`.
+    pub(crate) fn take(&mut self, at: usize, used: Range<usize>) -> T {
+        let value = std::mem::take(&mut self[at]);
+        let first = at - at % PAGE_LEN;
+        if used.end <= first || first + PAGE_LEN <= used.start {
+            self.0[at / PAGE_LEN] = None;
+            while self.0.pop_if(|page| page.is_none()).is_some() {}
         }
-        self.len += 1;
-        self[at] = value;
-    }
-
-    /// The elements from position `start` on.
-    pub(crate) fn iter_from(&self, start: usize) -> impl Iterator<Item = &T> {
-        (start..self.len).map(|at| &self[at])
+        value
     }
 }
 
-impl<T> Index<usize> for PagedVec<T> {
+impl<T> Index<usize> for PagedArray<T> {
     type Output = T;
 
     fn index(&self, at: usize) -> &T {
-        &self.pages[at / PAGE_LEN][at % PAGE_LEN]
+        &self.0[at / PAGE_LEN].as_ref().expect("only what was written is read")[at % PAGE_LEN]
     }
 }
 
-impl<T: Clone> IndexMut<usize> for PagedVec<T> {
+impl<T: Clone + Default> IndexMut<usize> for PagedArray<T> {
     fn index_mut(&mut self, at: usize) -> &mut T {
-        &mut Arc::make_mut(&mut self.pages[at / PAGE_LEN])[at % PAGE_LEN]
+        let page = at / PAGE_LEN;
+        if page >= self.0.len() {
+            self.0.resize(page + 1, None);
+        }
+        let page = self.0[page].get_or_insert_with(|| Arc::new(std::array::from_fn(|_| T::default())));
+        &mut Arc::make_mut(page)[at % PAGE_LEN]
     }
 }
 

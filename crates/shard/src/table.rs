@@ -10,7 +10,7 @@ use leasehold_model::Key;
 
 use crate::directory::{Directory, Entry};
 use crate::pack::{Packed, pack, unpack};
-use crate::pages::PagedVec;
+use crate::pages::PagedArray;
 
 /// Counters by key.
 #[derive(Clone, Debug)]
@@ -22,7 +22,9 @@ pub(crate) struct Table {
 /// The states that don't pack. The first word of a wide entry is its slot here.
 #[derive(Clone, Debug, Default)]
 struct Wide {
-    slots: PagedVec<Slot>,
+    slots: PagedArray<Slot>,
+    /// Slots from here on were never used.
+    end: usize,
     /// The first of a chain of free slots.
     free: Option<usize>,
     len: usize,
@@ -144,8 +146,8 @@ impl Wide {
     /// Stores a state and returns its slot.
     fn add(&mut self, state: State) -> u64 {
         let at = self.free.unwrap_or_else(|| {
-            self.slots.push(Slot::default());
-            self.slots.len() - 1
+            self.end += 1;
+            self.end - 1
         });
         match std::mem::replace(&mut self.slots[at], Slot::Used(Arc::new(state))) {
             Slot::Free { next } => self.free = next,
@@ -231,6 +233,6 @@ mod tests {
         table.put(key(3), 0, wide(3));
         assert_eq!(states(&clone), [0, 1, 2].map(wide));
         assert_eq!(states(&table), [10, 2, 3].map(wide));
-        assert_eq!(table.wide.slots.len(), 3);
+        assert_eq!(table.wide.end, 3);
     }
 }

@@ -104,12 +104,27 @@ fn it_grows_and_shrinks_without_losing_a_key() {
         model.insert(uniform(n), n);
     }
     same(&directory, &model);
-    let grown = directory.now.buckets.len();
+    let grown = directory.leaves;
     assert!(grown >= 512, "{grown} buckets");
     for n in 0..N - 20 {
         assert_eq!(directory.remove(uniform(n)).map(|e| e.words[0]), Some(n));
         model.remove(&uniform(n));
     }
     same(&directory, &model);
-    assert!(directory.now.buckets.len() <= 8, "{} buckets for 20 keys", directory.now.buckets.len());
+    assert!(directory.leaves <= 8, "{} buckets for 20 keys", directory.leaves);
+}
+
+#[test]
+fn the_mix_of_bucket_sizes_stays_the_same_while_it_grows() {
+    let mut directory = Directory::new();
+    for n in 1..=100_000 {
+        directory.insert(entry(uniform(n), n));
+        if n >= 50_000 && n % 10_000 == 0 {
+            let leaves = directory.leaves;
+            let short = (leaves..2 * leaves).filter(|&leaf| directory.buckets[leaf].len() < 40).count();
+            let long = (leaves..2 * leaves).filter(|&leaf| directory.buckets[leaf].len() > 60).count();
+            let percent = (short * 100 / leaves, long * 100 / leaves);
+            assert!((20..35).contains(&percent.0) && (10..25).contains(&percent.1), "{percent:?} at {n}");
+        }
+    }
 }
