@@ -2,17 +2,22 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 use super::{Disk, DiskFile};
 
-/// Zeros are written in pieces of this size where the file system can't reserve room.
-const ZEROS_BYTES: u64 = 1 << 20;
+/// Zeros are written in pieces of this size.
+const ZEROS_BYTES: usize = 128 << 10;
+/// Writes below this size get a piece of zeros behind them when they reach reserved space that was never written. The first
+/// write to such space changes the file's metadata, which makes its sync slower. This way many small writes share that.
+const SMALL_WRITE_BYTES: usize = ZEROS_BYTES / 8;
 
 /// A directory of the machine's file system.
 #[derive(Debug)]
@@ -45,12 +50,12 @@ impl Disk for RealDisk {
             .create(true)
             .truncate(true)
             .open(self.root.join(name))?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(true).open(self.root.join(name))?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -76,40 +81,79 @@ impl Disk for RealDisk {
 }
 
 #[derive(Debug)]
-struct RealFile(File);
+struct RealFile {
+    file: File,
+    /// The end of the file, as far as it is reserved and was never written.
+    unwritten: Mutex<Range<u64>>,
+}
 
-impl DiskFile for RealFile {
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
-    }
-
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read_exact_at(buffer, offset)
-    }
-
-    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
-    }
-
-    fn preallocate(&self, len: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), 0, len) {
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(&self.0, len),
-            other => Ok(other?),
-        }
+impl RealFile {
+    fn new(file: File) -> Self {
+        Self { file, unwritten: Mutex::default() }
     }
 }
 
-fn write_zeros(file: &File, len: u64) -> io::Result<()> {
-    let zeros = [0_u8; 4096].repeat(256);
-    let mut at = 0;
-    while at < len {
-        let piece = usize::try_from((len - at).min(ZEROS_BYTES)).unwrap_or(zeros.len());
-        file.write_all_at(&zeros[..piece.min(zeros.len())], at)?;
-        at = at.saturating_add(ZEROS_BYTES);
+impl DiskFile for RealFile {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(buffer, offset)
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let end = offset.saturating_add(bytes.len() as u64);
+        let mut unwritten = self.unwritten.lock();
+        if end > unwritten.start {
+            let ahead = if bytes.len() < SMALL_WRITE_BYTES { ZEROS_BYTES as u64 } else { 0 };
+            unwritten.start = end.saturating_add(ahead).min(unwritten.end).max(end);
+            write_zeros(&self.file, end..unwritten.start)?;
+        }
+        self.file.write_all_at(bytes, offset)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn preallocate(&self, len: u64) -> io::Result<()> {
+        let written = self.len()?;
+        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len) {
+            Ok(()) => *self.unwritten.lock() = written..len,
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(&self.file, written..len)?,
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+}
+
+fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
+    static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
+    for at in range.clone().step_by(ZEROS_BYTES) {
+        let piece = usize::try_from(range.end - at).map_or(ZEROS_BYTES, |left| left.min(ZEROS_BYTES));
+        file.write_all_at(&ZEROS[..piece], at)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zeros_written_ahead_change_neither_the_length_nor_earlier_writes() {
+        const LEN: usize = 3 * ZEROS_BYTES;
+        let dir = tempfile::tempdir().unwrap();
+        let file = RealDisk::open(dir.path()).unwrap().create("file").unwrap();
+        file.write_at(&[9; 50], 0).unwrap();
+        file.preallocate(LEN as u64).unwrap();
+        let mut expected = vec![0; LEN];
+        expected[..50].fill(9);
+        for (offset, len) in [(10, 5), (ZEROS_BYTES, SMALL_WRITE_BYTES), (100, 7), (LEN - 20, 10), (200, 1)] {
+            file.write_at(&vec![1; len], offset as u64).unwrap();
+            expected[offset..offset + len].fill(1);
+        }
+        assert!(fs::read(dir.path().join("file")).unwrap() == expected);
+    }
 }

@@ -9,6 +9,7 @@
 //! none of their entries lives. Every write after the head opens with a marker: all that stands before the marker was
 //! synced, so what can't be read *behind* one is damage, and only what follows the last one may be a torn write.
 
+mod batcher;
 pub mod codec;
 mod engine;
 mod index;

@@ -166,7 +166,7 @@ async fn waiting_changes_share_a_sync() {
     for write in writes.collect::<Vec<_>>() {
         write.await.unwrap().unwrap();
     }
-    assert!(disk.syncs() - before < 100, "{} syncs", disk.syncs() - before);
+    assert!(disk.syncs() - before < 20, "{} syncs", disk.syncs() - before);
 }
 
 #[tokio::test]
@@ -175,4 +175,19 @@ async fn a_closed_log_takes_nothing_more() {
     log.write(GROUP, entries(0..1)).await.unwrap();
     log.close();
     assert_eq!(log.write(GROUP, entries(1..2)).await, Err(WriteError::Stopped));
+}
+
+#[test]
+fn a_change_is_made_although_its_caller_and_its_runtime_are_gone() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let log = open(&SimDisk::new());
+    runtime().block_on(async {
+        tokio::select! {
+            biased;
+            _ = log.write(GROUP, entries(0..1)) => panic!("nothing is written before the first yield"),
+            () = std::future::ready(()) => {}
+        }
+    });
+    assert_eq!(runtime().block_on(log.write(GROUP, entries(1..2))), Ok(()));
+    assert_eq!(log.state(GROUP).last, Some(id(1)));
 }

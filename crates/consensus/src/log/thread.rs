@@ -1,21 +1,18 @@
 //! The log's writer as a thread of its own.
 //!
-//! Invariant: what waits is taken together and written with one sync; the writer ends when nobody can ask any more.
+//! Invariant: a batch is written with one sync; the writer ends when nobody can ask any more.
 
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 
+use super::OnFatal;
 use super::engine::{Engine, Request};
-use super::{OnFatal, WriteError};
-
-/// How many waiting changes are taken at once.
-const TAKEN_MAX: usize = 4096;
 
 /// A writer at work.
 #[derive(Debug)]
 pub(super) struct Running {
-    requests: Sender<Request>,
+    requests: Sender<Vec<Request>>,
     thread: JoinHandle<()>,
 }
 
@@ -30,8 +27,9 @@ pub(super) fn start(engine: Engine, on_fatal: OnFatal) -> io::Result<Running> {
 }
 
 impl Running {
-    pub(super) fn send(&self, request: Request) -> Result<(), WriteError> {
-        self.requests.send(request).map_err(|_| WriteError::Stopped)
+    pub(super) fn send(&self, batch: Vec<Request>) {
+        // If the thread has ended, dropping the requests tells their callers.
+        let _ = self.requests.send(batch);
     }
 
     /// Waits for what was accepted. Blocks.
@@ -42,18 +40,17 @@ impl Running {
     }
 }
 
-/// Takes all that waits, and writes it together.
-fn run(mut engine: Engine, requests: &Receiver<Request>) {
+fn run(mut engine: Engine, requests: &Receiver<Vec<Request>>) {
     loop {
         match next(&engine, requests) {
-            Ok(first) => engine.process(std::iter::once(first).chain(requests.try_iter().take(TAKEN_MAX))),
+            Ok(batch) => engine.process(batch),
             Err(RecvTimeoutError::Timeout) => engine.probe(),
             Err(RecvTimeoutError::Disconnected) => return engine.close(),
         }
     }
 }
 
-fn next(engine: &Engine, requests: &Receiver<Request>) -> Result<Request, RecvTimeoutError> {
+fn next(engine: &Engine, requests: &Receiver<Vec<Request>>) -> Result<Vec<Request>, RecvTimeoutError> {
     match engine.patience() {
         Some(patience) => requests.recv_timeout(patience),
         None => requests.recv().map_err(|_| RecvTimeoutError::Disconnected),

@@ -7,16 +7,16 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
-use super::engine::{Engine, Request};
+use super::batcher::Batcher;
+use super::engine::Engine;
 use super::read::Reader;
 use super::record::entries_bytes;
 #[cfg(feature = "simulated")]
-use super::task::{Running, start};
+use super::task::start;
 #[cfg(not(feature = "simulated"))]
-use super::thread::{Running, start};
+use super::thread::start;
 use super::{Change, GroupId, LogConfig, OnFatal, OpenError, WriteError};
 use crate::disk::{Disk, RealDisk};
 
@@ -30,7 +30,7 @@ pub struct Log(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     reader: Reader,
-    writer: Mutex<Option<Running>>,
+    batcher: Batcher,
     room: Arc<Semaphore>,
     full: watch::Receiver<bool>,
 }
@@ -66,7 +66,7 @@ impl Log {
         let writer = start(engine, on_fatal)?;
         Ok(Self(Arc::new(Shared {
             reader,
-            writer: Mutex::new(Some(writer)),
+            batcher: Batcher::new(writer),
             room: Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize)),
             full,
         })))
@@ -84,7 +84,7 @@ impl Log {
             // Who stopped waiting doesn't want to know.
             let _ = told.send(result);
         });
-        self.send(Request { group, change, done })?;
+        self.0.batcher.push(group, change, done)?.cancelled().await;
         answer.await.unwrap_or(Err(WriteError::Stopped))
     }
 
@@ -108,19 +108,12 @@ impl Log {
         let room = Arc::clone(&self.0.room).acquire_many_owned(kib).await;
         room.map_err(|_| WriteError::Stopped)
     }
-
-    fn send(&self, request: Request) -> Result<(), WriteError> {
-        self.0.writer.lock().as_ref().ok_or(WriteError::Stopped)?.send(request)
-    }
 }
 
 impl Shared {
     fn close(&self) {
         self.room.close();
-        let running = self.writer.lock().take();
-        if let Some(running) = running {
-            running.finish();
-        }
+        self.batcher.close();
     }
 }
 

@@ -280,19 +280,19 @@ impl Runner {
     /// Whether this node serves the group now: it leads, under a lease of a majority, and knows all that was acknowledged.
     #[must_use]
     pub fn is_leader(&self, group: GroupId) -> bool {
-        self.0.group(group).is_some_and(|group| group.serves(clock::now()))
+        self.0.groups.read().get(&group).is_some_and(|group| group.serves(clock::now()))
     }
 
     /// Who leads a group, as far as this node knows.
     #[must_use]
     pub fn leader(&self, group: GroupId) -> Option<NodeId> {
-        self.0.group(group)?.leader()
+        self.0.groups.read().get(&group)?.leader()
     }
 
     /// Who leads a group, now and whenever it changes. The lease isn't part of it: see [`Self::is_leader`].
     #[must_use]
     pub fn leadership(&self, group: GroupId) -> Option<watch::Receiver<Leadership>> {
-        Some(self.0.group(group)?.leadership.subscribe())
+        Some(self.0.groups.read().get(&group)?.leadership.subscribe())
     }
 
     /// Changes of leadership in all groups, from now on.

@@ -31,6 +31,8 @@ const PING_EVERY: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// Memory is taken for what arrives in steps of this.
 const READ_BYTES: usize = 64 << 10;
+/// The rest of a step is used while it is this long. Frames in use share the buffer, so making room allocates a new one.
+const READ_BYTES_MIN: usize = 8 << 10;
 
 /// Frames that may wait to be written. At the bound calls fail as overloaded, and answers wait.
 const QUEUE_FRAMES_MAX: usize = 16 << 10;
@@ -133,7 +135,9 @@ impl FrameReader {
             if let Some(frame) = Frame::decode(&mut self.buffer)? {
                 return Ok(frame);
             }
-            self.buffer.reserve(READ_BYTES);
+            if self.buffer.capacity() - self.buffer.len() < READ_BYTES_MIN {
+                self.buffer.reserve(READ_BYTES);
+            }
             let read = timeout(SILENCE_MAX, self.half.read_buf(&mut self.buffer)).await;
             if read.map_err(|_| PumpError::Silent)?? == 0 {
                 return Err(PumpError::Closed);

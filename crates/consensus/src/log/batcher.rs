@@ -1,0 +1,141 @@
+//! Gathers the changes of all groups into batches for the writer: one wake-up of its thread, one sync, and one wake-up back.
+//!
+//! Invariant: changes reach the writer in the order of [`Batcher::push`], whoever stops waiting. Callers are woken by a task
+//! of their own runtime. Woken one by one from the writer's thread, they would each send and sync alone from then on.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::engine::Request;
+#[cfg(feature = "simulated")]
+use super::task::Running;
+#[cfg(not(feature = "simulated"))]
+use super::thread::Running;
+use super::{Change, Done, GroupId, WriteError};
+
+/// See the module. Clones are handles to the same one.
+#[derive(Clone, Debug)]
+pub(super) struct Batcher(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+struct State {
+    /// None once the log is closed.
+    writer: Option<Running>,
+    next: Option<Batch>,
+    /// Whether a task will submit `next`.
+    has_task: bool,
+}
+
+#[derive(Debug)]
+struct Batch {
+    requests: Vec<Request>,
+    /// Each request holds a clone until it is done, so the channel closes when all are.
+    pending: Arc<oneshot::Sender<()>>,
+    all_done: oneshot::Receiver<()>,
+    released: CancellationToken,
+}
+
+/// The task that submits batches while there are any.
+struct Task {
+    batcher: Batcher,
+    finished: bool,
+}
+
+impl Batcher {
+    pub(super) fn new(writer: Running) -> Self {
+        Self(Arc::new(Mutex::new(State { writer: Some(writer), next: None, has_task: false })))
+    }
+
+    /// Adds a change to the next batch. Wait for the token to be cancelled, and only then for what `done` passes on.
+    pub(super) fn push(
+        &self,
+        group: GroupId,
+        change: Change,
+        done: Done,
+    ) -> Result<CancellationToken, WriteError> {
+        let mut state = self.0.lock();
+        if state.writer.is_none() {
+            return Err(WriteError::Stopped);
+        }
+        let batch = state.next.get_or_insert_with(Batch::new);
+        let (pending, released) = (Arc::clone(&batch.pending), batch.released.clone());
+        let done = Box::new(move |result| {
+            done(result);
+            drop(pending);
+        });
+        batch.requests.push(Request { group, change, done });
+        let had_task = std::mem::replace(&mut state.has_task, true);
+        drop(state);
+        if !had_task {
+            tokio::spawn(Task { batcher: self.clone(), finished: false }.run());
+        }
+        Ok(released)
+    }
+
+    /// Waits for the changes that were accepted, and ends the writer. Blocks.
+    pub(super) fn close(&self) {
+        let mut state = self.0.lock();
+        state.submit();
+        let writer = state.writer.take();
+        drop(state);
+        if let Some(writer) = writer {
+            writer.finish();
+        }
+    }
+}
+
+impl State {
+    /// Passes the next batch to the writer. Its callers are released when the guard is dropped.
+    fn submit(&mut self) -> Option<(oneshot::Receiver<()>, DropGuard)> {
+        let Batch { requests, all_done, released, .. } = self.next.take()?;
+        if let Some(writer) = &self.writer {
+            writer.send(requests);
+        }
+        Some((all_done, released.drop_guard()))
+    }
+}
+
+impl Batch {
+    fn new() -> Self {
+        let (pending, all_done) = oneshot::channel();
+        Self {
+            requests: Vec::new(),
+            pending: Arc::new(pending),
+            all_done,
+            released: CancellationToken::new(),
+        }
+    }
+}
+
+impl Task {
+    async fn run(mut self) {
+        loop {
+            // Groups that are about to append do so now.
+            tokio::task::yield_now().await;
+            let Some((all_done, _release)) = self.submit() else { return };
+            let _ = all_done.await;
+        }
+    }
+
+    fn submit(&mut self) -> Option<(oneshot::Receiver<()>, DropGuard)> {
+        let mut state = self.batcher.0.lock();
+        let submitted = state.submit();
+        self.finished = submitted.is_none();
+        state.has_task = !self.finished;
+        submitted
+    }
+}
+
+/// The log may outlive the runtime of its task.
+impl Drop for Task {
+    fn drop(&mut self) {
+        if !self.finished {
+            let mut state = self.batcher.0.lock();
+            state.submit();
+            state.has_task = false;
+        }
+    }
+}
