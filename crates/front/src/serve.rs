@@ -13,6 +13,7 @@ mod listener;
 mod place;
 mod socket;
 mod task;
+mod timer;
 mod traced;
 
 use std::io;

@@ -34,9 +34,10 @@ use leasehold_limit::check::{Answer, Outcome, RuleAnswer, Verdict};
 use leasehold_limit::rules::{OnUnavailable, rate::describe};
 use leasehold_limit::{Algorithm, Limit, RetryAfter, Window};
 use leasehold_model::Nanos;
-use serde::ser::{Serialize, SerializeMap, Serializer};
+use serde::ser::{Serialize, Serializer};
 
 use super::config::HttpConfig;
+use super::object::Object;
 use super::problem::{PROBLEM_JSON, QUOTA_EXCEEDED, REDUCED_CAPACITY};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -83,10 +84,8 @@ pub(super) fn insert_headers(answer: &Answer, config: &HttpConfig, headers: &mut
 
 /// A whole response to a single check.
 pub(super) fn respond(decision: &DecisionBody<'_>, config: &HttpConfig) -> Response {
-    let mut body = Vec::with_capacity(BODY_BYTES);
     let answer = decision.answer;
-    serde_json::to_writer(&mut body, decision).expect("a decision has only text keys and writes to memory");
-    let mut response = Response::new(Body::from(body));
+    let mut response = Response::new(Body::from(decision.to_json()));
     *response.status_mut() = status(answer.verdict);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, if answer.verdict == Verdict::Allowed { JSON } else { PROBLEM_JSON });
@@ -111,7 +110,7 @@ impl<'a> DecisionBody<'a> {
         Self { answer, is_peek, unknown_domain: false, in_batch: false, status: status(answer.verdict) }
     }
 
-    fn problem<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
+    fn problem(&self, map: &mut Object<'_>) {
         let answer = self.answer;
         let over = answer.verdict == Verdict::OverLimit;
         let (kind, title) = if over {
@@ -120,50 +119,52 @@ impl<'a> DecisionBody<'a> {
             (REDUCED_CAPACITY, "The limit can't be decided for now")
         };
         let retry = Retry::of(answer);
-        map.serialize_entry("type", kind)?;
-        map.serialize_entry("title", title)?;
-        map.serialize_entry("status", &self.status.as_u16())?;
-        map.serialize_entry("detail", &Text(Detail { answer, retry }))?;
+        map.member("type", kind);
+        map.member("title", title);
+        map.member("status", &self.status.as_u16());
+        map.member("detail", &Text(Detail { answer, retry }));
         match retry {
             Retry::NoNeed => {}
-            Retry::After(wait) => map.serialize_entry("retry_after_ms", &wait.millis_ceil())?,
+            Retry::After(wait) => map.member("retry_after_ms", &wait.millis_ceil()),
             Retry::Never { max_cost } => {
-                map.serialize_entry("retryable", &false)?;
+                map.member("retryable", &false);
                 if let Some(max_cost) = max_cost {
-                    map.serialize_entry("max_cost", &max_cost)?;
+                    map.member("max_cost", &max_cost);
                 }
             }
         }
-        map.serialize_entry("violated-policies", &Names { answer, of: RuleAnswer::violated })
+        map.member("violated-policies", &Names { answer, of: RuleAnswer::violated });
     }
-}
 
-impl Serialize for DecisionBody<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn to_json(&self) -> Vec<u8> {
+        let mut json = Vec::with_capacity(BODY_BYTES);
+        Object::write(&mut json, |map| self.members(map));
+        json
+    }
+
+    pub(super) fn members(&self, map: &mut Object<'_>) {
         let answer = self.answer;
         let allowed = answer.verdict == Verdict::Allowed;
-        let mut map = serializer.serialize_map(None)?;
         if !allowed {
-            self.problem(&mut map)?;
+            self.problem(map);
         } else if self.in_batch {
-            map.serialize_entry("status", &self.status.as_u16())?;
+            map.member("status", &self.status.as_u16());
         }
-        map.serialize_entry("verdict", answer.verdict.name())?;
-        map.serialize_entry("allowed", &allowed)?;
+        map.member("verdict", answer.verdict.name());
+        map.member("allowed", &allowed);
         if self.is_peek {
-            map.serialize_entry("would_allow", &allowed)?;
+            map.member("would_allow", &allowed);
         }
         if let Some(wait) = wait(answer) {
-            map.serialize_entry("wait_ms", &wait.millis_ceil())?;
+            map.member("wait_ms", &wait.millis_ceil());
         }
         if self.unknown_domain {
-            map.serialize_entry("unknown_domain", &true)?;
+            map.member("unknown_domain", &true);
         }
-        map.serialize_entry("matched", &Matched(answer))?;
-        map.serialize_entry("shadow_denied", &Names { answer, of: |m| m.rule.shadow && m.refused() })?;
-        map.serialize_entry("degraded", &answer.degraded)?;
-        map.serialize_entry("rules_version", &answer.rules_version.0)?;
-        map.end()
+        matched(map, answer);
+        map.member("shadow_denied", &Names { answer, of: |m| m.rule.shadow && m.refused() });
+        map.member("degraded", &answer.degraded);
+        map.member("rules_version", &answer.rules_version.0);
     }
 }
 
@@ -197,19 +198,13 @@ impl Serialize for Names<'_> {
     }
 }
 
-/// Every matched rule, as a list.
-pub(super) struct Matched<'a>(pub(super) &'a Answer);
-
-impl Serialize for Matched<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let several = self.0.descriptors.len() > 1;
-        serializer.collect_seq(self.0.descriptors.iter().enumerate().flat_map(|(index, descriptor)| {
-            descriptor
-                .matched
-                .iter()
-                .map(move |matched| Rule { matched, descriptor: several.then_some(index) })
-        }))
-    }
+/// Adds `matched`: every rule that applied.
+pub(super) fn matched(map: &mut Object<'_>, answer: &Answer) {
+    let several = answer.descriptors.len() > 1;
+    let rules = answer.descriptors.iter().enumerate().flat_map(|(index, descriptor)| {
+        descriptor.matched.iter().map(move |matched| Rule { matched, descriptor: several.then_some(index) })
+    });
+    map.list("matched", rules, |json, rule| Object::write(json, |map| rule.members(map)));
 }
 
 /// One matched rule.
@@ -218,68 +213,61 @@ struct Rule<'a> {
     descriptor: Option<usize>,
 }
 
-impl Serialize for Rule<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+impl Rule<'_> {
+    fn members(&self, map: &mut Object<'_>) {
         let RuleAnswer { rule, limit, outcome, source } = self.matched;
-        let mut map = serializer.serialize_map(None)?;
-        map.serialize_entry("rule", &*rule.name)?;
+        map.member("rule", &*rule.name);
         if let Some(descriptor) = self.descriptor {
-            map.serialize_entry("descriptor", &descriptor)?;
+            map.member("descriptor", &descriptor);
         }
-        numbers(&mut map, limit)?;
-        map.serialize_entry("allowed", &!self.matched.refused())?;
+        numbers(map, limit);
+        map.member("allowed", &!self.matched.refused());
         match outcome {
-            Outcome::Decided(_) if self.matched.decision().is_none() => {
-                map.serialize_entry("outcome", "not_asked")?
-            }
+            Outcome::Decided(_) if self.matched.decision().is_none() => map.member("outcome", "not_asked"),
             Outcome::Decided(decision) => {
-                map.serialize_entry("source", source.name())?;
-                decided(&mut map, decision)?;
+                map.member("source", source.name());
+                decided(map, decision);
             }
             Outcome::Unavailable => {
-                map.serialize_entry("outcome", "unavailable")?;
-                map.serialize_entry("on_unavailable", on_unavailable(rule.on_unavailable))?;
+                map.member("outcome", "unavailable");
+                map.member("on_unavailable", on_unavailable(rule.on_unavailable));
             }
-            Outcome::Unidentified => map.serialize_entry("outcome", "unidentified")?,
+            Outcome::Unidentified => map.member("outcome", "unidentified"),
         }
         if rule.shadow {
-            map.serialize_entry("shadow", &true)?;
+            map.member("shadow", &true);
         }
-        map.end()
     }
 }
 
-fn numbers<M: SerializeMap>(map: &mut M, limit: &Limit) -> Result<(), M::Error> {
-    map.serialize_entry("limit", &describe(limit))?;
-    map.serialize_entry("algorithm", limit.algorithm().name())?;
-    map.serialize_entry("n", &limit.n())?;
-    map.serialize_entry("period_ns", &limit.period().0)?;
+fn numbers(map: &mut Object<'_>, limit: &Limit) {
+    map.member("limit", &describe(limit));
+    map.member("algorithm", limit.algorithm().name());
+    map.member("n", &limit.n());
+    map.member("period_ns", &limit.period().0);
     match limit.algorithm() {
-        Algorithm::TokenBucket { burst } | Algorithm::LeakyBucket { burst } => {
-            map.serialize_entry("burst", burst)
-        }
-        Algorithm::Shaper { queue } => map.serialize_entry("queue", queue),
-        Algorithm::FixedWindow(Window::Calendar { zone, .. }) => map.serialize_entry("zone", zone.name()),
-        Algorithm::FixedWindow(Window::Epoch) | Algorithm::SlidingLog | Algorithm::SlidingCounter => Ok(()),
+        Algorithm::TokenBucket { burst } | Algorithm::LeakyBucket { burst } => map.member("burst", burst),
+        Algorithm::Shaper { queue } => map.member("queue", queue),
+        Algorithm::FixedWindow(Window::Calendar { zone, .. }) => map.member("zone", zone.name()),
+        Algorithm::FixedWindow(Window::Epoch) | Algorithm::SlidingLog | Algorithm::SlidingCounter => {}
     }
 }
 
-fn decided<M: SerializeMap>(map: &mut M, decision: &leasehold_limit::Decision) -> Result<(), M::Error> {
-    map.serialize_entry("remaining", &decision.remaining)?;
+fn decided(map: &mut Object<'_>, decision: &leasehold_limit::Decision) {
+    map.member("remaining", &decision.remaining);
     match decision.retry_after {
         None => {}
         Some(RetryAfter::In(wait)) => {
-            map.serialize_entry("retry_after_ms", &wait.millis_ceil())?;
-            map.serialize_entry("retry_after_ns", &wait.0)?;
+            map.member("retry_after_ms", &wait.millis_ceil());
+            map.member("retry_after_ns", &wait.0);
         }
-        Some(RetryAfter::Never) => map.serialize_entry("retryable", &false)?,
+        Some(RetryAfter::Never) => map.member("retryable", &false),
     }
-    map.serialize_entry("reset_after_ms", &decision.reset_after.millis_ceil())?;
+    map.member("reset_after_ms", &decision.reset_after.millis_ceil());
     if let Some(wait) = decision.wait {
-        map.serialize_entry("wait_ms", &wait.millis_ceil())?;
-        map.serialize_entry("wait_ns", &wait.0)?;
+        map.member("wait_ms", &wait.millis_ceil());
+        map.member("wait_ns", &wait.0);
     }
-    Ok(())
 }
 
 const fn on_unavailable(declared: OnUnavailable) -> &'static str {

@@ -339,6 +339,5 @@ fn respond<D>(door: &Door<D>, asked: &Asked<'_>, answer: &Answer) -> Response {
 fn refuse(asked: &Asked<'_>, answer: &Answer) -> Response {
     let status = asked.deny_status.unwrap_or(headers::status(answer.verdict));
     let body = DecisionBody { status, ..DecisionBody::new(answer, asked.cost == 0) };
-    let body = serde_json::to_vec(&body).expect("a decision has only text keys and writes to memory");
-    (status, [(CONTENT_TYPE, PROBLEM_JSON)], body).into_response()
+    (status, [(CONTENT_TYPE, PROBLEM_JSON)], body.to_json()).into_response()
 }

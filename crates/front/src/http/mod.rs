@@ -19,6 +19,7 @@ mod authorize;
 mod body;
 mod config;
 mod json;
+mod object;
 mod origin;
 mod page;
 mod problem;

@@ -13,7 +13,7 @@ use axum::routing::{MethodFilter, any, get, on};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri};
-use serde::ser::{Serialize, SerializeStruct, Serializer};
+use serde::Serialize;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -21,6 +21,7 @@ use super::answer::{self, DecisionBody};
 use super::authorize::{authorize, authorize_below};
 use super::config::{HttpConfig, RESET_OFF};
 use super::json::echo;
+use super::object::{Object, write_value};
 use super::problem::Problem;
 use super::request::{self, Body, Check, Mode, Reset};
 use super::{body, ratelimit, refuse_other_sites, usage};
@@ -134,17 +135,19 @@ async fn decide<D: Decider>(
             "it names one check; send request_id in each item of a batch",
         )),
         // Boxed, so that a single check's future doesn't carry its size.
-        Body::Batch(checks) => Ok(json(&Box::pin(batch(door, &parts.extensions, checks, budget)).await)),
+        Body::Batch(checks) => Ok(Box::pin(batch(door, &parts.extensions, checks, budget)).await),
     }
 }
 
-/// Decides a batch, until its answer is full. Its items share the caller's deadline: each gets what is left when it begins.
+/// Decides a batch, until its answer is full: `{"results": [...]}`, in order, each with its own `status`.
+///
+/// Its items share the caller's deadline: each gets what is left when it begins.
 async fn batch<D: Decider>(
     door: &Door<D>,
     extensions: &Extensions,
     checks: Vec<Result<Check<'_>, CheckError>>,
     budget: Option<Duration>,
-) -> Batch {
+) -> Response {
     let deadline = budget.map(|budget| Instant::now() + budget);
     let items = checks.into_iter().map(|check| async move {
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
@@ -152,7 +155,7 @@ async fn batch<D: Decider>(
     });
     let full = || Item::Refused(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, bounds::BATCH_FULL));
     let results = crate::batch::decide(items, Item::limits_told, full).await;
-    Batch { results }
+    json_object(|map| map.list("results", &results, Item::write))
 }
 
 /// One item of a batch: what went wrong with it is its own answer.
@@ -192,11 +195,6 @@ impl Decided {
     }
 }
 
-/// Answer to a batch: `{"results": [...]}`, one for each check, in order, each with its own `status`.
-struct Batch {
-    results: Vec<Item>,
-}
-
 enum Item {
     Decided(Decided),
     Refused(Problem),
@@ -209,21 +207,13 @@ impl Item {
             Self::Refused(_) => 0,
         }
     }
-}
 
-impl Serialize for Batch {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut batch = serializer.serialize_struct("Batch", 1)?;
-        batch.serialize_field("results", &self.results)?;
-        batch.end()
-    }
-}
-
-impl Serialize for Item {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Decided(decided) => DecisionBody { in_batch: true, ..decided.body() }.serialize(serializer),
-            Self::Refused(problem) => problem.serialize(serializer),
+    fn write(json: &mut Vec<u8>, item: &Self) {
+        match item {
+            Self::Decided(decided) => {
+                Object::write(json, |map| DecisionBody { in_batch: true, ..decided.body() }.members(map));
+            }
+            Self::Refused(problem) => write_value(json, problem),
         }
     }
 }
@@ -247,8 +237,20 @@ async fn make_fresh<D: Decider>(
 
 /// 200 with a JSON body.
 pub(super) fn json(body: &impl Serialize) -> Response {
-    let body = serde_json::to_vec(body).expect("answers have only text keys and write to memory");
-    ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], body).into_response()
+    let mut json = Vec::new();
+    write_value(&mut json, body);
+    json_response(json)
+}
+
+/// 200 with a JSON object of these members.
+pub(super) fn json_object(members: impl FnOnce(&mut Object<'_>)) -> Response {
+    let mut json = Vec::new();
+    Object::write(&mut json, members);
+    json_response(json)
+}
+
+fn json_response(json: Vec<u8>) -> Response {
+    ([(CONTENT_TYPE, HeaderValue::from_static("application/json"))], json).into_response()
 }
 
 const INDEX: &str = "\

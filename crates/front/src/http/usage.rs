@@ -5,23 +5,12 @@
 use axum::extract::{Request, State};
 use axum::response::Response;
 use leasehold_decide::{CheckOptions, Usage};
-use serde::Serialize;
 
-use super::answer::Matched;
-use super::body;
 use super::request::Check;
-use super::routes::{Door, Shared, json, named};
+use super::routes::{Door, Shared, json_object, named};
+use super::{answer, body};
 use crate::caller::{may_ask, may_reset};
 use crate::{Decider, is_unknown_domain};
-
-#[derive(Serialize)]
-struct Recorded<'a> {
-    matched: Matched<'a>,
-    degraded: bool,
-    rules_version: u64,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    unknown_domain: bool,
-}
 
 /// `POST /v1/report`.
 pub(super) async fn report<D: Decider>(State(door): Shared<D>, request: Request) -> Response {
@@ -47,11 +36,13 @@ async fn record<D: Decider>(door: &Door<D>, usage: Usage, request: Request) -> R
         let may_reset = door.config.reset && may_reset(&parts.extensions);
         let options = CheckOptions::within(budget).recording(usage, rule.as_deref()).may_reset(may_reset);
         let answer = door.decider.check_with(&request, options).await?;
-        Ok(json(&Recorded {
-            matched: Matched(&answer),
-            degraded: answer.degraded,
-            rules_version: answer.rules_version.0,
-            unknown_domain: is_unknown_domain(&*door.decider, request.domain, &answer),
+        Ok(json_object(|map| {
+            answer::matched(map, &answer);
+            map.member("degraded", &answer.degraded);
+            map.member("rules_version", &answer.rules_version.0);
+            if is_unknown_domain(&*door.decider, request.domain, &answer) {
+                map.member("unknown_domain", &true);
+            }
         }))
     };
     named(&parts.headers, work).await

@@ -17,6 +17,7 @@ use super::guard::Guard;
 use super::limits::ServerLimits;
 use super::listener::Connection;
 use super::task::Streams;
+use super::timer::ReusedTimer;
 
 /// What every HTTP/2 client sends first.
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -185,7 +186,7 @@ fn http1(limits: &ServerLimits) -> http1::Builder {
     let header_bytes_max = usize::try_from(limits.header_bytes_max).unwrap_or(usize::MAX);
     let mut builder = http1::Builder::new();
     builder
-        .timer(TokioTimer::new())
+        .timer(ReusedTimer::new())
         .header_read_timeout(limits.header_timeout)
         .max_header_size(header_bytes_max)
         .max_buf_size(header_bytes_max.saturating_add(HTTP1_BUFFER_EXTRA_BYTES))

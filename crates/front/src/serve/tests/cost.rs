@@ -93,6 +93,17 @@ async fn requests_that_arrive_together_are_answered_in_few_writes() {
     assert!(writes <= 4, "{writes} writes, the handshake's included");
 }
 
+#[tokio::test(start_paused = true)]
+async fn each_sleep_of_a_reused_timer_ends_at_its_own_deadline() {
+    use hyper::rt::Timer as _;
+    let (timer, started, second) = (timer::ReusedTimer::new(), Instant::now(), Duration::from_secs(1));
+    assert!(tokio::time::timeout(second, timer.sleep(2 * second)).await.is_err());
+    timer.sleep(2 * second).await;
+    assert_eq!(started.elapsed(), 3 * second);
+    timer.sleep(second).await;
+    assert_eq!(started.elapsed(), 4 * second);
+}
+
 fn rls_message() -> RateLimitRequest {
     let entries = vec![Entry { key: "ip".into(), value: "a".into() }];
     let descriptors = vec![RateLimitDescriptor { entries, ..RateLimitDescriptor::default() }];
