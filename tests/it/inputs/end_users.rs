@@ -104,7 +104,7 @@ async fn no_spelling_of_a_path_or_host_escapes_its_limit() {
     let node = TestNode::start_with_domains(&[RULES], CONFIG);
     let server = node.clients;
     authorize(server, b"x-original-uri: /login\r\nhost: shop.example", "200").await;
-    for path in ["//login", "/%6cogin", "/./login", "/x/../login"] {
+    for path in ["//login", "/%6cogin", "/./login", "/x/../login", "/login?x=1"] {
         authorize(server, format!("x-original-uri: {path}").as_bytes(), "403").await;
         assert_eq!(&exchange(server, &format!("GET /v1/authorize{path}"), b"host: h").await[9..12], "429");
         assert_eq!(

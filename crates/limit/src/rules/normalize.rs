@@ -107,7 +107,7 @@ impl Normalizers {
                 changed.push((index, value, steps.ip.is_some()));
             }
         }
-        if changed.is_empty() && destinations.is_empty() {
+        if changed.is_empty() && spellings.is_empty() {
             return then(Values { normal: sent, all: sent, readings: &[], destinations: &[] });
         }
         let mut all = Vec::with_capacity(sent.len() + changed.len());

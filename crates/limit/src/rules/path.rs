@@ -3,7 +3,8 @@
 //! Invariant: normalizing twice changes nothing. Reserved characters stay encoded, and the query is kept.
 //!
 //! Servers disagree on the rest. nginx routes `%2F` as a slash, servlet containers drop `;parameters`, and WHATWG parsers
-//! take a backslash as a slash. A path that contains any of these has several readings.
+//! take a backslash as a slash. A path that contains any of these has several readings. Callers disagree on the query:
+//! Envoy sends it as part of `:path`. So the path alone is a reading too.
 
 /// Whether an attribute holds a URL path, going by the end of its name: `path`, `:path`, `request_uri`, `fullUrl`.
 pub(super) fn is_path_name(name: &str) -> bool {
@@ -35,16 +36,21 @@ pub(super) fn normalize(target: &[u8]) -> Option<Vec<u8>> {
 pub(super) struct Readings {
     /// The places that it may lead to.
     pub(super) destinations: Vec<Vec<u8>>,
-    /// Those with all escapes decoded, and with only the necessary ones. The first is that of the normal form.
+    /// Those with all escapes decoded, and with only the necessary ones; first without the query. The first is that of
+    /// the normal form.
     pub(super) spellings: Vec<Vec<u8>>,
 }
 
-/// The readings of `target`. `None` if all servers agree on it.
+/// The readings of `target`. `None` if it has no query and all servers agree on it.
 pub(super) fn readings(target: &[u8]) -> Option<Readings> {
+    if !target.starts_with(b"/") {
+        return None;
+    }
     let (path, query) = split_query(target);
     let ambiguous = |pair: &[u8]| matches!(pair, [_, b'%' | b';' | b'\\' | 0x80..] | b"..");
-    if !path.starts_with(b"/") || !path.windows(2).any(ambiguous) {
-        return None;
+    if !path.windows(2).any(ambiguous) {
+        let alone = || Readings { destinations: Vec::new(), spellings: vec![remove_dot_segments(path)] };
+        return (!query.is_empty()).then(alone);
     }
     let plain = decode(path, is_unreserved);
     let slashed = decode(&plain, |byte| byte == b'/');
@@ -54,7 +60,13 @@ pub(super) fn readings(target: &[u8]) -> Option<Readings> {
     let decoded = destinations.iter().map(|path| decode(path, |byte| !b"%/?#".contains(&byte)));
     let mut spellings: Vec<_> = decoded.flat_map(|path| [path.clone(), encode(&path)]).collect();
     spellings.dedup();
-    destinations.iter_mut().chain(&mut spellings).for_each(|path| path.extend_from_slice(query));
+    if !query.is_empty() {
+        let with_query =
+            |paths: &[Vec<u8>]| paths.iter().map(|path| [path, query].concat()).collect::<Vec<_>>();
+        let whole = with_query(&spellings);
+        spellings.extend(destinations.iter().cloned().chain(whole));
+        destinations = with_query(&destinations);
+    }
     Some(Readings { destinations, spellings })
 }
 

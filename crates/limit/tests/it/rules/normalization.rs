@@ -2,7 +2,12 @@
 
 use super::*;
 
-const LOGIN: [&str; 14] = [
+const LOGIN: [&str; 19] = [
+    "/login?x=1",
+    "/login#x",
+    "//login?",
+    "/%6cogin?x=/../y",
+    "/x/..;/login?x=1",
     "/%2F%2Flogin",
     "/login;x",
     "/x/..;/login",
@@ -31,6 +36,19 @@ fn every_spelling_of_a_path_uses_the_counter_that_the_clean_path_always_had() {
             assert_eq!(keys(&book, &[(name, path)]), [], "{name} {path}");
         }
     }
+}
+
+#[test]
+fn a_query_evades_no_condition_and_keeps_its_meaning_elsewhere() {
+    for condition in ["[/a, /b]", "{ exact: /a }", "{ regex: '^/a$' }", "'*a'"] {
+        condition_on("path", condition, &["/a?x=1"], &["/c?/x"]);
+    }
+    condition_on("path", "/a%2Fb", &["/a%2fb?x=1"], &[]);
+    condition_on("path", "'/a?x=1'", &["/a?x=1", "//a?x=1"], &["/a", "/a?x=2"]);
+    let each = one("per: [path]");
+    assert_ne!(keys(&each, &[("path", "/a?x=1")]), keys(&each, &[("path", "/a?x=2")]));
+    assert_eq!(names(&one("unless: { path: /a }"), &[("path", "/a?x=1")]), "a 1/s");
+    assert_eq!(names(&with("normalize: { path: raw }", "when: { path: /a }"), &[("path", "/a?x=1")]), "");
 }
 
 #[test]
