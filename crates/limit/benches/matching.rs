@@ -2,7 +2,7 @@
 //!
 //! `cargo bench -p leasehold-limit --bench matching`. The rules are exact paths, prefixes and routes, and each request
 //! matches one rule and one override. `hot` repeats 10 requests, which shows the cost of the lookup. `spread` cycles
-//! through 10,000, one for each rule of the large domain, which adds its cache misses.
+//! through 100,000, one for each override of the large domain, which adds its cache misses.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -30,15 +30,20 @@ fn matching(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("matching");
     for (rules, overrides) in [(10, 10), (10_000, 100_000)] {
         let book = book(rules, overrides);
-        for (name, requests) in [("hot", 10), ("spread", 10_000)] {
-            let paths: Vec<_> =
-                (0..requests).map(|n| format!("/api/s{:04}/7/posts", n * 7_919 % rules)).collect();
-            let mut paths = paths.iter().cycle();
+        for (name, requests) in [("hot", 10), ("spread", 100_000)] {
+            let request = |n: usize| {
+                let target = n * 7_919 % overrides;
+                format!("u{}/api/s{:04}/7/posts", target / rules, target % rules)
+            };
+            // One buffer, read in order: the requests themselves should not be cache misses.
+            let sent: String = (0..requests).map(request).collect();
+            let mut sent = sent.as_bytes().chunks(sent.len() / requests).cycle();
             group.bench_function(BenchmarkId::new(name, rules), |bencher| {
                 bencher.iter(|| {
-                    let path = Attribute { name: "path", value: paths.next().expect("a cycle").as_bytes() };
-                    let matched =
-                        book.matching("api", black_box(&[path, Attribute { name: "user", value: b"u0" }]));
+                    let (user, path) = sent.next().expect("a cycle").split_at(2);
+                    let attributes =
+                        [Attribute { name: "path", value: path }, Attribute { name: "user", value: user }];
+                    let matched = book.matching("api", black_box(&attributes));
                     assert!(matches!(matched.as_deref(), Some([one]) if one.limit.n() == 2));
                 });
             });

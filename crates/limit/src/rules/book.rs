@@ -77,10 +77,9 @@ impl RuleBook {
                 tree.matched(attributes, |position| rules.get(position)).into_iter().collect()
             }
             // `rules` is public, so a caller may have added or removed some since the index was built.
-            Lookup::Index(index) if index.len == rules.len() => normalizers.with(attributes, |values| {
-                let candidates = index.candidates(values.all).into_iter();
-                candidates.filter_map(|position| Rule::test(&rules[position], values).ok()).collect()
-            }),
+            Lookup::Index(index) if index.len() == rules.len() => {
+                normalizers.with(attributes, |values| index.matching(rules, values))
+            }
             Lookup::Index(_) | Lookup::Scan => normalizers.with(attributes, |values| {
                 rules.iter().filter_map(|rule| Rule::test(rule, values).ok()).collect()
             }),

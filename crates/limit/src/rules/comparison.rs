@@ -60,7 +60,8 @@ impl Reader<'_> {
             report.needs_level_4(node.at, path, "a star inside a value");
         }
         // In other attributes, such as a framework's route template, braces are literal.
-        let parameters = steps.path && given.split('/').any(|segment| parameter(segment).is_some());
+        let parameters =
+            steps.path && given.split('/').any(|segment| parameter(segment.as_bytes()).is_some());
         Some(match prefix {
             _ if is_path(given) && (inner_star || parameters) => Matcher::Route(Route::new(given)),
             _ if inner_star => Matcher::Wildcard(Wildcard::new(given)),
@@ -134,8 +135,9 @@ fn read_exact(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Patter
 
 fn read_route(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Matcher> {
     let given = text(node, path, "a route such as '/users/{id}/posts'", report)?;
-    let stray_brace =
-        given.split('/').any(|segment| segment.contains(['{', '}']) && parameter(segment).is_none());
+    let stray_brace = given
+        .split('/')
+        .any(|segment| segment.contains(['{', '}']) && parameter(segment.as_bytes()).is_none());
     if !is_path(given) || stray_brace || warnings::with_braces(given) != given {
         let fix =
             "write a path without a query, each parameter a whole segment in braces: '/users/{id}/posts'";

@@ -13,7 +13,7 @@ use super::fields::{Fields, choice, domain_name, is_attribute_name, list, text};
 use super::index::Index;
 use super::normalize::Normalizers;
 use super::options::Lookup;
-use super::overrides::{self, Target};
+use super::overrides::{self, Exact, OverrideTable, Target};
 use super::ratelimit::{self, is_ratelimit};
 use super::rule::{Context, Declared, Draft, FAILURE_MODES, FailureMode};
 use super::yaml::{self, Document, Node, Value};
@@ -128,12 +128,13 @@ fn read_native(
         .map(|draft| Target::new(RuleKeys::new(&secret, &draft.name), draft))
         .collect();
     let normalizers = context.normalizers;
-    if let Some(node) = root.get("overrides") {
-        overrides::read(node, &mut targets, &names, &normalizers, report);
-    }
+    let read = |node| overrides::read(node, &mut targets, &names, &normalizers, report);
+    let exact = Arc::new(root.get("overrides").map(read).unwrap_or_default());
     let (name, tenant): (Arc<str>, _) = (domain.into(), secret.tenant());
-    let rules: Vec<_> =
-        targets.into_iter().map(|target| Arc::new(finish(target, &name, tenant, &normalizers))).collect();
+    let rules: Vec<_> = targets
+        .into_iter()
+        .map(|target| Arc::new(finish(target, &name, tenant, &normalizers, &exact)))
+        .collect();
     let lookup = lookup(&rules, root.place("limits"), report);
     let FailureMode { declared: on_unavailable, best_effort } = context.failure_mode;
     let overridden = RuleOptions { best_effort, ..RuleOptions::default() };
@@ -175,15 +176,21 @@ fn lookup(rules: &[Arc<Rule>], at: Place, report: &mut Report<'_>) -> Lookup {
     Lookup::Index(Arc::new(index))
 }
 
-fn finish(target: Target, domain: &Arc<str>, tenant: TenantId, normalizers: &Normalizers) -> Rule {
-    let Target { draft, keys, overrides, table, .. } = target;
+fn finish(
+    target: Target,
+    domain: &Arc<str>,
+    tenant: TenantId,
+    normalizers: &Normalizers,
+    exact: &Arc<Exact>,
+) -> Rule {
+    let Target { draft, keys, overrides, networks } = target;
     let options = RuleOptions {
         best_effort: draft.failure_mode.best_effort,
         post_paid: draft.post_paid,
         predicates: draft.when.predicates,
         exemptions: draft.when.exemptions,
         normalizers: normalizers.clone(),
-        overrides: (!overrides.is_empty()).then(|| Arc::new(table)),
+        overrides: (!overrides.is_empty()).then(|| OverrideTable::new(exact, networks)),
         ratelimit: None,
     };
     let Away { local_share_ppm, edges, max_overshoot_ppm } = draft.away;

@@ -3,21 +3,23 @@
 //! Each condition fixes a part of a value, its [`Shape`]. Rules that fix the same parts of the same attributes form a
 //! group, and a request needs one hash lookup for each group, however many rules the group has.
 //!
-//! Invariant: the candidates include every rule that matches. The caller tests each, so a hash collision is harmless.
+//! Invariant: the candidates include every rule that matches. Each is then tested, so a hash collision is harmless.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
+use std::ops::Range;
 use std::sync::Arc;
 
 use ipnet::IpNet;
 use siphasher::sip::SipHasher13;
 
-use super::normalize::named;
+use super::normalize::{Values, named};
+use super::packed::{Packed, narrow, widen};
 use super::pattern::{Matcher, network, supernet};
 use super::route::segments;
 use super::table::{Table, mix};
-use super::{Pattern, Rule};
+use super::{Matched, Pattern, Rule};
 use crate::check::Attribute;
 
 /// Most conditions of one rule that are indexed. Those on the attributes with the most distinct values come first.
@@ -47,19 +49,21 @@ type Terms<'r> = (&'r str, Vec<Term>);
 #[derive(Debug)]
 pub(super) struct Index {
     groups: Vec<Group>,
-    /// The number of rules that it was built from.
-    pub(super) len: usize,
+    packed: Packed,
     /// The most candidates for a descriptor that repeats no attribute.
     pub(super) candidates_max: usize,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Group {
     parts: Vec<(Box<str>, Shape)>,
-    /// By the hash of all parts. The hashes of leading parts have empty entries.
-    rules: Table<u64, Vec<usize>>,
-    bucket_len_max: usize,
+    /// Ranges of `positions`, by the hash of all parts. The hashes of leading parts have empty ranges.
+    buckets: Table<u64, Range<u32>>,
+    positions: Vec<u32>,
 }
+
+/// The positions of a group's rules, by hash, while the index is built.
+type Buckets = BTreeMap<u64, Vec<u32>>;
 
 impl Index {
     pub(super) fn new(rules: &[Arc<Rule>]) -> Self {
@@ -68,8 +72,8 @@ impl Index {
         for (attribute, terms) in conditions.iter().flatten() {
             distinct.entry(attribute).or_default().extend(terms);
         }
-        let mut groups: BTreeMap<Vec<(&str, Shape)>, Group> = BTreeMap::new();
-        for (position, mut conditions) in conditions.into_iter().enumerate() {
+        let mut groups: BTreeMap<Vec<(&str, Shape)>, Buckets> = BTreeMap::new();
+        for (position, mut conditions) in (0..).zip(conditions) {
             conditions.sort_by_key(|(attribute, _)| (Reverse(distinct[attribute].len()), *attribute));
             for terms in combinations(&conditions) {
                 let parts = terms.iter().map(|(attribute, (shape, _))| (*attribute, *shape)).collect();
@@ -77,44 +81,56 @@ impl Index {
                 let mut hash = 0;
                 for (_, (_, part)) in terms {
                     hash = mix(hash, part);
-                    group.rules.entry(hash).or_default();
+                    group.entry(hash).or_default();
                 }
-                let bucket = group.rules.entry(hash).or_default();
-                bucket.push(position);
-                group.bucket_len_max = group.bucket_len_max.max(bucket.len());
+                group.entry(hash).or_default().push(position);
             }
         }
-        let candidates_max =
-            groups.values().map(|group| group.bucket_len_max).sum::<usize>().min(rules.len());
-        let groups = groups.into_iter().map(|(parts, group)| Group {
-            parts: parts.into_iter().map(|(attribute, shape)| (attribute.into(), shape)).collect(),
-            ..group
-        });
-        Self { groups: groups.collect(), len: rules.len(), candidates_max }
+        let longest = |group: &Buckets| group.values().map(Vec::len).max().unwrap_or(0);
+        let candidates_max = groups.values().map(longest).sum::<usize>().min(rules.len());
+        let groups = groups.into_iter().map(|(parts, buckets)| Group::new(&parts, buckets)).collect();
+        Self { groups, packed: Packed::new(rules), candidates_max }
     }
 
-    /// Positions of the rules that may match, ascending.
-    pub(super) fn candidates(&self, attributes: &[Attribute<'_>]) -> Vec<usize> {
-        let mut found = Vec::new();
+    /// The number of rules that it was built from.
+    pub(super) fn len(&self) -> usize {
+        self.packed.len()
+    }
+
+    /// Those of `rules` that match, in order. There must be [`Self::len`] of them.
+    pub(super) fn matching(&self, rules: &[Arc<Rule>], values: Values<'_>) -> Vec<Matched> {
+        let mut candidates = Vec::new();
         for group in &self.groups {
-            group.collect(0, 0, attributes, &mut found);
+            group.collect(0, 0, values.all, &mut candidates);
         }
-        found.sort_unstable();
-        found.dedup();
-        found
+        candidates.sort_unstable();
+        candidates.dedup();
+        let positions = candidates.into_iter().map(|position| position as usize);
+        positions.filter_map(|position| self.packed.test(position, &rules[position], values)).collect()
     }
 }
 
 impl Group {
-    fn collect(&self, depth: usize, hash: u64, attributes: &[Attribute<'_>], found: &mut Vec<usize>) {
+    fn new(parts: &[(&str, Shape)], buckets: Buckets) -> Self {
+        let parts = parts.iter().map(|&(attribute, shape)| (attribute.into(), shape)).collect();
+        let mut group = Self { parts, buckets: Table::default(), positions: Vec::new() };
+        for (hash, bucket) in buckets {
+            let start = narrow(group.positions.len());
+            group.positions.extend(bucket);
+            group.buckets.insert(hash, start..narrow(group.positions.len()));
+        }
+        group
+    }
+
+    fn collect(&self, depth: usize, hash: u64, attributes: &[Attribute<'_>], found: &mut Vec<u32>) {
         let Some((name, shape)) = self.parts.get(depth) else {
-            found.extend(self.rules.get(&hash).into_iter().flatten());
+            found.extend(self.buckets.get(&hash).map_or(&[][..], |range| &self.positions[widen(range)]));
             return;
         };
         let mut followed = (None, Vec::new());
         for next in named(attributes, name).filter_map(|value| Some(mix(hash, shape.digest(value)?))) {
             // Each entry is followed once, so repeated attributes cannot multiply the work. The first needs no list.
-            if self.rules.contains_key(&next) && followed.0 != Some(next) && !followed.1.contains(&next) {
+            if self.buckets.contains_key(&next) && followed.0 != Some(next) && !followed.1.contains(&next) {
                 followed.1.extend(followed.0.replace(next));
                 self.collect(depth + 1, next, attributes, found);
             }
@@ -185,7 +201,7 @@ fn of_matcher(matcher: &Matcher) -> Option<Vec<Term>> {
     match matcher {
         Matcher::Plain(pattern) => of_pattern(pattern),
         Matcher::Route(route) => Shape::Segments(route.literal_positions()).terms(&route.example()),
-        Matcher::Wildcard(wildcard) => match (wildcard.parts.first()?, wildcard.parts.last()?) {
+        Matcher::Wildcard(wildcard) => match (wildcard.parts().next()?, wildcard.parts().next_back()?) {
             (first, last) if first.len() >= last.len() => Shape::Prefix(first.len()).terms(first),
             (_, last) => Shape::Suffix(last.len()).terms(last),
         },

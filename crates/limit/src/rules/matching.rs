@@ -1,11 +1,18 @@
 //! Whether one rule applies to a descriptor, and with which counter and numbers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leasehold_model::Key;
+
+use super::conditions::Exemption;
 use super::normalize::{Values, named};
 use super::numbers::is_unlimited;
-use super::{Absent, Condition, Dimension, Matched, PER_MAX, Predicate, Rule};
+use super::overrides::OverrideTable;
+use super::pattern::Comparison;
+use super::{Absent, Condition, Dimension, Escrow, Matched, Override, PER_MAX, Predicate, Rule};
 use crate::check::Attribute;
+use crate::{Limit, RuleKeys};
 
 /// Why a rule does not apply.
 #[derive(Clone, Copy, Debug)]
@@ -46,51 +53,106 @@ impl Rule {
     }
 
     pub(super) fn test<'r>(rule: &'r Arc<Self>, values: Values<'_>) -> Result<Matched, Mismatch<'r>> {
-        rule.check_conditions(values)?;
+        let view = View { conditions: rule.conditions(), keys: &rule.keys, common: Common::of(rule) };
+        view.test(rule, values).map_err(|miss| match miss {
+            Miss::Condition(position) => match rule.when.get(position) {
+                Some(condition) => Mismatch::Condition(condition),
+                None => Mismatch::Predicate(&rule.predicates()[position - rule.when.len()]),
+            },
+            Miss::Other(mismatch) => mismatch,
+        })
+    }
+
+    /// [`Self::when`], then the predicates, each with its attribute.
+    pub(super) fn conditions(&self) -> impl Iterator<Item = (&str, Comparison<'_>)> + Clone {
+        let plain = self.when.iter().map(|one| (&*one.attribute, one.pattern.comparison()));
+        plain.chain(self.predicates().iter().map(|one| (one.attribute(), one.matcher.comparison())))
+    }
+}
+
+/// What matching reads of a rule, borrowed from the rule or from its packed form.
+pub(super) struct View<'r, C> {
+    pub(super) conditions: C,
+    pub(super) keys: &'r RuleKeys,
+    pub(super) common: Common<'r>,
+}
+
+/// The parts of a rule that are often the same as in other rules of its domain.
+pub(super) struct Common<'r> {
+    pub(super) per: &'r [Dimension],
+    pub(super) exemptions: &'r [Exemption],
+    pub(super) limit: &'r Arc<Limit>,
+    pub(super) escrow: &'r Option<Escrow>,
+    pub(super) overrides: Option<&'r OverrideTable>,
+    /// Used if there is no table, as in a rule that was not read from a file.
+    written: &'r BTreeMap<Key, Override>,
+}
+
+/// Why a [`View`] does not apply.
+pub(super) enum Miss<'r> {
+    /// The condition at this position does not hold.
+    Condition(usize),
+    Other(Mismatch<'r>),
+}
+
+impl<'r> Common<'r> {
+    pub(super) fn of(rule: &'r Rule) -> Self {
+        let Rule { per, limit, escrow, overrides: written, options, .. } = rule;
+        Self {
+            per,
+            exemptions: &options.exemptions,
+            limit,
+            escrow,
+            overrides: options.overrides.as_ref(),
+            written,
+        }
+    }
+}
+
+impl<'r, C: Iterator<Item = (&'r str, Comparison<'r>)> + Clone> View<'r, C> {
+    /// The match of `rule`, of which this is a view.
+    pub(super) fn test(&self, rule: &Arc<Rule>, values: Values<'_>) -> Result<Matched, Miss<'r>> {
+        self.check_conditions(values)?;
+        let Common { per, limit, escrow, overrides, written, .. } = self.common;
         let mut parts = [None; PER_MAX];
         let mut refused = false;
-        for (part, dimension) in parts.iter_mut().zip(&rule.per) {
-            *part = rule.value(values, &dimension.attribute);
+        for (part, dimension) in parts.iter_mut().zip(per) {
+            *part = self.value(values, &dimension.attribute);
             match (*part, dimension.absent) {
-                (None, Absent::Skip) => return Err(Mismatch::Absent(dimension)),
+                (None, Absent::Skip) => return Err(Miss::Other(Mismatch::Absent(dimension))),
                 (None, Absent::Deny) => refused = true,
                 (None, Absent::Share) | (Some(_), _) => {}
             }
         }
-        let parts = &parts[..rule.per.len().min(PER_MAX)];
-        let key = (!refused).then(|| rule.keys.key(parts.iter().copied()));
-        let overridden = key.and_then(|key| match &rule.options.overrides {
-            Some(table) => table.find(&rule.keys, key, parts).map(|found| (&found.limit, &found.escrow)),
-            None => rule.overrides.get(&key).map(|found| (&found.limit, &found.escrow)),
+        let parts = &parts[..per.len().min(PER_MAX)];
+        let key = (!refused).then(|| self.keys.key(parts.iter().copied()));
+        let overridden = key.and_then(|key| match overrides {
+            Some(table) => table.find(self.keys, key, parts).map(|found| (&found.limit, &found.escrow)),
+            None => written.get(&key).map(|found| (&found.limit, &found.escrow)),
         });
-        let (limit, escrow) = overridden.unwrap_or((&rule.limit, &rule.escrow));
+        let (limit, escrow) = overridden.unwrap_or((limit, escrow));
         if is_unlimited(limit) && !refused {
-            return Err(Mismatch::Unlimited);
+            return Err(Miss::Other(Mismatch::Unlimited));
         }
         Ok(Matched { rule: rule.clone(), limit: limit.clone(), escrow: escrow.clone(), key })
     }
 
-    fn check_conditions(&self, values: Values<'_>) -> Result<(), Mismatch<'_>> {
-        for condition in &self.when {
-            if !named(values.all, &condition.attribute).any(|value| condition.pattern.matches(value)) {
-                return Err(Mismatch::Condition(condition));
-            }
+    fn check_conditions(&self, values: Values<'_>) -> Result<(), Miss<'r>> {
+        let fails = |(attribute, comparison): (&str, Comparison<'_>)| {
+            !named(values.all, attribute).any(|value| comparison.matches(value))
+        };
+        if let Some(position) = self.conditions.clone().position(fails) {
+            return Err(Miss::Condition(position));
         }
-        if let Some(failed) = self.predicates().iter().find(|predicate| !predicate.holds(values.all)) {
-            return Err(Mismatch::Predicate(failed));
-        }
-        let exempt = self.exemptions().find(|all| all.iter().all(|predicate| predicate.exempts(values)));
-        exempt.map_or(Ok(()), |predicates| Err(Mismatch::Exempt(predicates)))
+        let exempt =
+            self.common.exemptions.iter().find(|all| all.iter().all(|predicate| predicate.exempts(values)));
+        exempt.map_or(Ok(()), |predicates| Err(Miss::Other(Mismatch::Exempt(predicates))))
     }
 
     /// What a name in `per` stands for: a part that a condition captures, or else the first attribute of that name.
     fn value<'a>(&self, values: Values<'a>, name: &str) -> Option<&'a [u8]> {
-        let mut capturing = self.predicates().iter().filter(|predicate| predicate.matcher.captures(name));
-        let captured = capturing.find_map(|predicate| {
-            let attribute = predicate.attribute();
-            named(values.readings, attribute)
-                .chain(named(values.all, attribute))
-                .find_map(|value| predicate.matcher.capture(value, name))
+        let captured = self.conditions.clone().find_map(|(attribute, comparison)| {
+            comparison.capture(named(values.readings, attribute).chain(named(values.all, attribute)), name)
         });
         captured.or_else(|| {
             let normal = named(values.normal, name).next()?;
@@ -102,7 +164,6 @@ impl Rule {
 
     /// Whether `value` meets the conditions on the attribute `name`.
     fn accepts(&self, name: &str, value: &[u8]) -> bool {
-        self.when.iter().all(|one| *one.attribute != *name || one.pattern.matches(value))
-            && self.predicates().iter().all(|one| one.attribute() != name || one.matcher.matches(value))
+        self.conditions.clone().all(|(attribute, comparison)| attribute != name || comparison.matches(value))
     }
 }

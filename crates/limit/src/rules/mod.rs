@@ -2,7 +2,7 @@
 //!
 //! A domain's rules are one YAML file, validated as a whole; a book holds all domains and is swapped as a whole.
 //! Reading goes text → `yaml` (a tree with places) → `file`, `rule`, `numbers`, `conditions`, `overrides` or `ratelimit`
-//! (checked walks that note every mistake) → [`Domain`] → [`RuleBook`]. A request goes `normalize` → `index` → `matching`.
+//! (checked walks that note every mistake) → [`Domain`] → [`RuleBook`]. A request goes `normalize` → `index` → `packed` → `matching`.
 
 mod bare;
 mod book;
@@ -19,6 +19,7 @@ mod normalize;
 mod numbers;
 mod options;
 mod overrides;
+mod packed;
 mod path;
 mod pattern;
 pub mod rate;

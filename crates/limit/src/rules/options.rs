@@ -22,7 +22,7 @@ pub struct RuleOptions {
     pub(super) predicates: Vec<Predicate>,
     pub(super) exemptions: Vec<Exemption>,
     pub(super) normalizers: Normalizers,
-    pub(super) overrides: Option<Arc<OverrideTable>>,
+    pub(super) overrides: Option<OverrideTable>,
     pub(super) ratelimit: Option<Arc<RatelimitRule>>,
 }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use leasehold_model::Key;
 
-use self::table::Numbers;
-pub(super) use self::table::OverrideTable;
+use self::table::{ByNetwork, Numbers};
+pub(super) use self::table::{Exact, OverrideTable};
 use super::error::{Report, did_you_mean, quoted};
 use super::fields::{Fields, all, list, text};
 use super::normalize::Normalizers;
@@ -27,10 +27,16 @@ pub(super) struct Target {
     pub(super) keys: RuleKeys,
     /// Its overrides as written.
     pub(super) overrides: BTreeMap<Key, Override>,
-    /// The same for lookup.
-    pub(super) table: OverrideTable,
+    /// Those that name networks, for lookup.
+    pub(super) networks: ByNetwork,
+}
+
+/// What the overrides of all rules are collected in.
+#[derive(Default)]
+struct Collected {
+    exact: Exact,
     /// Overrides with equal numbers share them, which keeps a large table in the CPU's cache.
-    numbers: BTreeMap<Limit, Arc<Numbers>>,
+    numbers: BTreeMap<(Limit, u32, u16), Arc<Numbers>>,
 }
 
 /// Reads the overrides and puts each with its rule. `names` are all rules of the file, sorted, the wrong ones too.
@@ -40,7 +46,7 @@ pub(super) fn read(
     names: &[&str],
     normalizers: &Normalizers,
     report: &mut Report<'_>,
-) {
+) -> Exact {
     let example = "- { limit: login, values: [acme], set: { limit: 100/min } }";
     let items = list(node, "overrides", OVERRIDES_MAX, example, report).unwrap_or_default();
     if items.len() > LEVEL_3_OVERRIDES_MAX {
@@ -48,7 +54,7 @@ pub(super) fn read(
     }
     let mut targets: BTreeMap<_, _> =
         targets.iter_mut().map(|target| (target.draft.name.clone(), target)).collect();
-    let mut total = 0;
+    let (mut total, mut collected) = (0, Collected::default());
     for (index, item) in items.iter().enumerate() {
         let path = format!("overrides[{index}]");
         let Some(fields) = Fields::read(item, &path, &["limit", "values", "set"], report) else { continue };
@@ -61,40 +67,38 @@ pub(super) fn read(
             && let Some(limit) = limit
         {
             total += values.len() / target.draft.per.len();
-            target.add(&values, limit, normalizers, &fields, report);
+            target.add(&values, limit, &mut collected, normalizers, &fields, report);
         }
         if total > OVERRIDES_MAX {
             let fix = "send the plan as an attribute, and write a rule for each plan";
             report.add(item.at, &path, format!("more than {OVERRIDES_MAX} overridden values"), fix);
         }
         if total > OVERRIDES_MAX || report.is_full() {
-            return;
+            break;
         }
     }
+    collected.exact
 }
 
 impl Target {
     pub(super) fn new(keys: RuleKeys, draft: Draft) -> Self {
-        Self {
-            draft,
-            keys,
-            overrides: BTreeMap::new(),
-            table: OverrideTable::default(),
-            numbers: BTreeMap::new(),
-        }
+        Self { draft, keys, overrides: BTreeMap::new(), networks: ByNetwork::default() }
     }
 
     fn add(
         &mut self,
         values: &[Box<[u8]>],
         limit: Limit,
+        Collected { exact, numbers }: &mut Collected,
         normalizers: &Normalizers,
         fields: &Fields<'_>,
         report: &mut Report<'_>,
     ) {
-        let numbers = self.numbers.entry(limit).or_insert_with_key(|limit| {
-            Arc::new(Numbers { escrow: self.draft.away.escrow(limit), limit: Arc::new(limit.clone()) })
-        });
+        let away = self.draft.away;
+        let numbers =
+            numbers.entry((limit, away.local_share_ppm, away.edges)).or_insert_with_key(|(limit, ..)| {
+                Arc::new(Numbers { escrow: away.escrow(limit), limit: Arc::new(limit.clone()) })
+            });
         for values in values.chunks(self.draft.per.len()) {
             let key = self.keys.key(values.iter().map(|value| Some(&**value)));
             let written = Override {
@@ -110,7 +114,12 @@ impl Target {
             let normal: Vec<_> =
                 pairs.map(|(per, value)| normalizers.steps(&per.attribute).apply(value)).collect();
             let normal: Vec<_> = normal.iter().map(|value| Some(&**value)).collect();
-            self.table.insert(&self.keys, key, &normal, numbers);
+            // Of two spellings of one value, the normal one wins, or else the first.
+            let normal_key = self.keys.key(normal.iter().copied());
+            if normal_key == key || !exact.contains_key(&normal_key) {
+                exact.insert(normal_key, Arc::clone(numbers));
+            }
+            self.networks.insert(&self.keys, &normal, numbers);
         }
     }
 }

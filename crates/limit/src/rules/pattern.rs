@@ -40,6 +40,14 @@ impl Pattern {
         }
     }
 
+    pub(super) fn comparison(&self) -> Comparison<'_> {
+        match self {
+            Self::Exact(text) => Comparison::Exact(text),
+            Self::Prefix(text) => Comparison::Prefix(text),
+            Self::OneOf(_) | Self::Cidr(_) => Comparison::Pattern(self),
+        }
+    }
+
     fn normalize(&mut self, steps: Steps) {
         match self {
             // Without its query, the condition would match more than it says.
@@ -90,7 +98,7 @@ impl Predicate {
             && named(values.destinations, &self.attribute).all(|path| self.matcher.matches(path))
     }
 
-    pub(super) fn holds(&self, attributes: &[Attribute<'_>]) -> bool {
+    fn holds(&self, attributes: &[Attribute<'_>]) -> bool {
         named(attributes, &self.attribute).any(|value| self.matcher.matches(value))
     }
 }
@@ -111,6 +119,15 @@ impl Matcher {
         match matchers.iter().map(plain).collect() {
             Some(patterns) => Self::Plain(Pattern::OneOf(patterns)),
             None => Self::AnyOf(matchers),
+        }
+    }
+
+    pub(super) fn comparison(&self) -> Comparison<'_> {
+        match self {
+            Self::Plain(pattern) => pattern.comparison(),
+            Self::Wildcard(Wildcard(text)) => Comparison::Wildcard(Wildcard(text)),
+            Self::Route(Route(text)) => Comparison::Route(Route(text)),
+            Self::Regex(_) | Self::AnyOf(_) => Comparison::Matcher(self),
         }
     }
 
@@ -147,7 +164,7 @@ impl Matcher {
     pub(super) fn normalize(&mut self, steps: Steps) {
         match self {
             Self::Plain(pattern) => pattern.normalize(steps),
-            Self::Wildcard(wildcard) if steps.lowercase => wildcard.lowercase(),
+            Self::Wildcard(wildcard) if steps.lowercase => wildcard.0.make_ascii_lowercase(),
             Self::Route(route) => route.normalize(steps),
             Self::AnyOf(matchers) => matchers.iter_mut().for_each(|matcher| matcher.normalize(steps)),
             Self::Wildcard(_) | Self::Regex(_) => {}
@@ -160,6 +177,52 @@ impl Matcher {
             Self::Wildcard(wildcard) => Some(wildcard.example()),
             Self::Route(route) => Some(route.example()),
             Self::AnyOf(matchers) => matchers.iter().find_map(Self::example),
+        }
+    }
+}
+
+/// A borrowed [`Pattern`] or [`Matcher`]. The common kinds are only a text, which may be stored anywhere.
+#[derive(Clone, Copy)]
+pub(super) enum Comparison<'r> {
+    Exact(&'r [u8]),
+    Prefix(&'r [u8]),
+    Wildcard(Wildcard<&'r [u8]>),
+    Route(Route<&'r [u8]>),
+    Pattern(&'r Pattern),
+    Matcher(&'r Matcher),
+}
+
+impl Comparison<'_> {
+    pub(super) fn matches(self, value: &[u8]) -> bool {
+        match self {
+            Self::Exact(text) => value == text,
+            Self::Prefix(text) => value.starts_with(text),
+            Self::Wildcard(wildcard) => wildcard.matches(value),
+            Self::Route(route) => route.matches(value),
+            Self::Pattern(pattern) => pattern.matches(value),
+            Self::Matcher(matcher) => matcher.matches(value),
+        }
+    }
+
+    /// The part named `name` of the first of `values` that has one.
+    pub(super) fn capture<'v>(
+        self,
+        mut values: impl Iterator<Item = &'v [u8]>,
+        name: &str,
+    ) -> Option<&'v [u8]> {
+        match self {
+            Self::Route(route) if route.has_parameter(name) => {
+                values.find_map(|value| route.capture(value, name))
+            }
+            Self::Matcher(matcher) if matcher.captures(name) => {
+                values.find_map(|value| matcher.capture(value, name))
+            }
+            Self::Exact(_)
+            | Self::Prefix(_)
+            | Self::Wildcard(_)
+            | Self::Route(_)
+            | Self::Pattern(_)
+            | Self::Matcher(_) => None,
         }
     }
 }

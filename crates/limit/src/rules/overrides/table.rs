@@ -21,12 +21,18 @@ pub(in crate::rules) struct Numbers {
     pub(in crate::rules) escrow: Option<Escrow>,
 }
 
-/// The overrides of one rule.
+/// The overrides that name exact values, of all rules of a domain: a counter's key includes its rule.
+pub(in crate::rules) type Exact = Table<Key, Arc<Numbers>>;
+
+/// The overrides of one rule that name networks, grouped by the positions in `per` that hold addresses.
 #[derive(Debug, Default)]
+pub(in crate::rules) struct ByNetwork(BTreeMap<Vec<usize>, Networks>);
+
+/// The overrides of one rule.
+#[derive(Clone, Debug)]
 pub(in crate::rules) struct OverrideTable {
-    exact: Table<Key, Arc<Numbers>>,
-    /// Grouped by the positions in `per` that hold addresses.
-    networks: BTreeMap<Vec<usize>, Networks>,
+    exact: Arc<Exact>,
+    networks: Option<Arc<ByNetwork>>,
 }
 
 /// The hash of the values that are not addresses, and the first address.
@@ -46,25 +52,15 @@ struct Entry {
     numbers: Arc<Numbers>,
 }
 
-impl OverrideTable {
-    /// Adds an override of normalized `values`. Of two spellings of one value, the normal one wins, or else the first.
-    pub(super) fn insert(
-        &mut self,
-        keys: &RuleKeys,
-        written: Key,
-        values: &[Option<&[u8]>],
-        numbers: &Arc<Numbers>,
-    ) {
-        let key = keys.key(values.iter().copied());
-        if key == written || !self.exact.contains_key(&key) {
-            self.exact.insert(key, Arc::clone(numbers));
-        }
+impl ByNetwork {
+    /// Adds an override of normalized `values`, if any of them is an address.
+    pub(super) fn insert(&mut self, keys: &RuleKeys, values: &[Option<&[u8]>], numbers: &Arc<Numbers>) {
         let addresses =
             values.iter().enumerate().filter_map(|(at, value)| Some((at, network((*value)?)?.trunc())));
         let (positions, addresses): (Vec<_>, Vec<_>) = addresses.unzip();
         let Some((first, further)) = addresses.split_first() else { return };
         let slot = (other_values(keys, values, &positions), *first);
-        let networks = self.networks.entry(positions).or_default();
+        let networks = self.0.entry(positions).or_default();
         networks.lengths.insert(Reverse(first.prefix_len()));
         networks
             .entries
@@ -74,6 +70,17 @@ impl OverrideTable {
         if first.addr().is_ipv6() {
             networks.v6.insert(slot);
         }
+    }
+}
+
+impl OverrideTable {
+    pub(in crate::rules) fn new(exact: &Arc<Exact>, networks: ByNetwork) -> Self {
+        Self { exact: Arc::clone(exact), networks: (!networks.0.is_empty()).then(|| Arc::new(networks)) }
+    }
+
+    /// Equal for the tables that are interchangeable.
+    pub(in crate::rules) fn identity(&self) -> impl Ord + use<> {
+        (Arc::as_ptr(&self.exact), self.networks.as_ref().map(Arc::as_ptr))
     }
 
     pub(in crate::rules) fn find(
@@ -85,7 +92,11 @@ impl OverrideTable {
         if let Some(numbers) = self.exact.get(&key) {
             return Some(numbers);
         }
-        self.networks.iter().find_map(|(positions, networks)| networks.find(keys, values, positions))
+        self.networks
+            .as_ref()?
+            .0
+            .iter()
+            .find_map(|(positions, networks)| networks.find(keys, values, positions))
     }
 }
 

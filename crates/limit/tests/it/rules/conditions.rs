@@ -119,19 +119,50 @@ const PATTERNS: [&str; 14] = [
     "/a/**",
 ];
 
+/// What the index shares between rules where it is equal.
+const REST: [&str; 8] = [
+    "limit: 1000/s",
+    "limit: 2000/s",
+    "limit: 1000/s, on_unavailable: local",
+    "limit: 1000/s, on_unavailable: local, edges: 2",
+    "limit: 1000/s, unless: { x: /a }",
+    "limit: 1000/s, unless: { x: /b }",
+    "limit: 1000/s, absent: share",
+    "limit: 1000/s, absent: deny",
+];
+
 proptest! {
     #[test]
     fn the_index_finds_exactly_the_rules_that_match(
-        conditions in proptest::collection::vec((0..PATTERNS.len(), 0..PATTERNS.len()), 9..30),
+        drawn in proptest::collection::vec(
+            (0..PATTERNS.len(), 0..PATTERNS.len(), "x|path|y", 0..REST.len(), r"|/a|10\.0\.0\.0/8"),
+            9..30,
+        ),
         sent in proptest::collection::vec(("path|x", r"(/[ab.?]{0,2}){1,3}|/a|/a/b|1[01]\.0\.0\.1|::1"), 0..5),
     ) {
-        let rule = |(n, &(path, x)): (usize, &(usize, usize))| {
-            format!("- {{ name: r{n}, limit: 1/s, when: {{ path: {}, x: {} }} }}\n", PATTERNS[path], PATTERNS[x])
-        };
-        let book = book(&format!("domain: api\nlimits:\n{}", conditions.iter().enumerate().map(rule).collect::<String>()));
+        let (mut limits, mut overrides) = (String::new(), Vec::new());
+        for (n, (path, x, per, rest, overridden)) in drawn.into_iter().enumerate() {
+            let (path, x, rest) = (PATTERNS[path], PATTERNS[x], REST[rest]);
+            limits += &format!("- {{ name: r{n}, when: {{ path: {path}, x: {x} }}, per: [{per}], {rest} }}\n");
+            if !overridden.is_empty() {
+                overrides.push(format!("{{ limit: r{n}, values: ['{overridden}'], set: {{ limit: {}000/s }} }}", n % 2 + 3));
+            }
+        }
+        let book = book(&format!("domain: api\nlimits:\n{limits}overrides: [{}]", overrides.join(", ")));
         let sent: Vec<_> = sent.iter().map(|(name, value)| Attribute { name, value: value.as_bytes() }).collect();
+        let shown = |one: rules::Matched| (one.rule.name.clone(), one.key, one.limit, one.escrow);
         let scanned = book.domains["api"].rules.iter().filter_map(|rule| rules::Rule::matched(rule, &sent));
-        let indexed = book.matching("api", &sent).unwrap();
-        prop_assert_eq!(indexed.iter().map(|one| one.key).collect::<Vec<_>>(), scanned.map(|one| one.key).collect::<Vec<_>>());
+        let indexed = book.matching("api", &sent).unwrap().into_iter();
+        prop_assert_eq!(indexed.map(shown).collect::<Vec<_>>(), scanned.map(shown).collect::<Vec<_>>());
     }
+}
+
+#[test]
+fn a_rule_that_a_program_replaces_is_matched_as_it_is_now() {
+    let limits: String =
+        (0..20).map(|n| format!("- {{ name: r{n}, when: {{ x: {n} }}, limit: {}/s }}\n", n + 1)).collect();
+    let mut book = book(&format!("domain: api\nlimits:\n{limits}"));
+    let rules = &mut book.domains.get_mut("api").unwrap().rules;
+    std::sync::Arc::make_mut(&mut rules[0]).limit = rules[6].limit.clone();
+    assert_eq!(names(&book, &[("x", "0")]), "r0 7/s");
 }
