@@ -107,7 +107,8 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
         for key in refused {
             if self.has_come(key, deadline).await {
-                return Ok(self.acquire(&proposal, deadline).await?.0);
+                // The denial stands if this attempt fails: an error could fail open.
+                return Ok(self.acquire(&proposal, deadline).await.map_or(proposed, |(attempt, _)| attempt));
             }
         }
         Ok(proposed)

@@ -188,3 +188,24 @@ async fn a_burst_of_large_requests_wastes_no_tokens() {
         assert!(!burst.join_all().await.contains(&false), "{limit}, cost {cost}, {count} sidecars");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_during_a_recall_does_not_fail_open() {
+    let rules = "  - { name: r, per: [user], limit: 100/15min }\n  - { name: e, per: [exact], limit: 9/s, lease: never }";
+    for attributes in [&USER[..], &[USER[0], ("exact", "a")]] {
+        // The first answer, a provisional denial, takes 2 ms.
+        for silent_after in 3..12 {
+            let world = World::new(rules, Faults { delay: MS, ..Faults::default() });
+            admit(&world.client(1), 20).await;
+            sleep(10 * MS).await;
+            let client = world.client(2);
+            admit(&client, world.left("r", &USER)).await;
+            let outage = async {
+                sleep(silent_after * MS).await;
+                world.owner.set(|faults| faults.silent = true);
+            };
+            let (answer, ()) = tokio::join!(client.check("api", attributes, 1), outage);
+            assert!(!answer.unwrap().is_allowed(), "{attributes:?}, silent after {silent_after} ms");
+        }
+    }
+}
