@@ -60,7 +60,7 @@ services:
     command: [leasehold, edge, --config, /etc/leasehold/edge.yaml]
     configs:
     - { source: edge, target: /etc/leasehold/edge.yaml }
-    volumes: ["socket:/run/leasehold"]
+    volumes: ["socket:/run/leasehold", "rules-cache:/var/lib/leasehold"]
     # Longer than drain_seconds: what is held goes back to the nodes first.
     stop_grace_period: 15s
     restart: unless-stopped
@@ -94,4 +94,5 @@ volumes:
   data-0: {}
   data-1: {}
   data-2: {}
+  rules-cache: {}
   socket: {}

@@ -196,6 +196,7 @@ YAML
   cat > "$folder/edge.yaml" <<YAML
 upstreams: ['$(at "$(clients 1)")', '$(at "$(clients 2)")', '$(at "$(clients 3)")']
 name: shop
+rules: { cache: '$folder/edge-rules.cache' }
 clients: { listen: '127.0.0.1:$edge_port', plaintext: true }
 admin: { listen: '127.0.0.1:$edge_admin' }
 $(tls edge-shop)

@@ -1,13 +1,13 @@
 //! A sidecar that starts during an outage is ready, and answers as its cached or local rules declare.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use leasehold_tests::{Deadline, Http, Reply, TestEdge, TestNode, own_port};
 
-use crate::clients::check;
+use crate::clients::{Client, Protocol, check};
 
 const RULES: &str = "
 domain: api
@@ -72,4 +72,20 @@ async fn a_sidecar_starts_from_files_then_follows_a_node_then_restarts_from_its_
     let mut edge = TestEdge::launch(&[address], &config);
     assert_eq!(edge.process.wait(WITHIN).code(), Some(2));
     assert!(edge.process.printed().contains("rules.files"), "{}", edge.process.printed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_gets_the_declared_answers_while_the_sidecar_waits_for_a_silent_node() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("api.yaml"), RULES).unwrap();
+    let silent = TcpListener::bind(own_port()).unwrap();
+    let config = format!("rules: {{ files: [{:?}] }}", folder.path());
+    let mut edge = TestEdge::launch(&[silent.local_addr().unwrap()], &config);
+    edge.process.wait_for_port(edge.clients, WITHIN);
+    let mut envoy = Client::connect(Protocol::Rls, edge.clients).await;
+    for (user, admitted) in
+        [("closed", false), ("open", true), ("best", true), ("best", true), ("best", false)]
+    {
+        assert_eq!(envoy.admits("api", &[("user", user)]).await, admitted, "{user}");
+    }
 }

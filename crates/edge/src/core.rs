@@ -60,6 +60,8 @@ struct Base {
     top_keys: Arc<TopKeys>,
     stream: NodeStream,
     startup: Option<StartupRules>,
+    /// The startup rules, for proxies that ask before any rules are in force.
+    last_known: Option<Arc<Active>>,
 }
 
 impl Core {
@@ -80,6 +82,13 @@ impl Core {
             fullness: Fullness::default(),
             top_keys: Arc::clone(&top_keys),
             stream: stream.clone(),
+            last_known: startup.as_ref().map(|StartupRules { book, region, .. }| {
+                Arc::new(Active {
+                    book: Arc::clone(book),
+                    meters: metrics.meters(book),
+                    region: region.clone(),
+                })
+            }),
             startup,
         };
         let engine = Engine::new(base, Arc::clone(&authority), DEMANDS_MAX);
@@ -160,7 +169,7 @@ impl Core {
         let old = base.active.swap(Some(Arc::clone(&next)));
         // Refusals of the old rules are none of the new ones.
         self.authority.rules_changed();
-        if let Some(old) = old {
+        if let Some(old) = old.or_else(|| base.last_known()) {
             self.metrics.forget_rules_missing_from(&old.book, &next.book);
         }
         self.metrics.rules_version(version);
@@ -188,6 +197,10 @@ impl Host for Base {
 
     fn active(&self) -> Option<Arc<Active>> {
         self.active.load_full()
+    }
+
+    fn last_known(&self) -> Option<Arc<Active>> {
+        self.last_known.clone()
     }
 
     fn readiness(&self) -> Readiness {

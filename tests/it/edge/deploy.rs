@@ -57,6 +57,27 @@ fn the_manifests_mount_what_the_configurations_name() {
 }
 
 #[test]
+fn every_shipped_sidecar_caches_its_rules_where_a_restart_keeps_them() {
+    let pod = documents("edge/kubernetes.yaml");
+    let of_pod =
+        serde_saphyr::from_str(pod[0]["data"]["edge.yaml"].as_str().expect("a configuration")).unwrap();
+    for config in [documents("edge/edge.yaml").remove(0), of_pod] {
+        assert_eq!(config["rules"]["cache"], "/var/lib/leasehold/rules.cache");
+    }
+    let mounts = &pod[1]["spec"]["template"]["spec"]["initContainers"][0]["volumeMounts"];
+    assert!(mounts.to_string().contains(r#""/var/lib/leasehold""#), "{mounts}");
+    for file in ["compose.yaml", "edge/compose.yaml"] {
+        let volumes = documents(file)[0]["services"]["edge"]["volumes"].to_string();
+        assert!(volumes.contains("rules-cache:/var/lib/leasehold"), "{file}: {volumes}");
+    }
+    let unit = example("systemd/leasehold-edge.service");
+    assert!(
+        unit.contains("--rules-cache /var/lib/leasehold-edge/")
+            && unit.contains("StateDirectory=leasehold-edge")
+    );
+}
+
+#[test]
 fn probes_check_the_sidecar_and_not_the_cluster() {
     let edge = &documents("edge/kubernetes.yaml")[1]["spec"]["template"]["spec"]["initContainers"][0];
     assert_eq!(edge["startupProbe"]["httpGet"]["path"], "/livez", "an outage must not block the pod");
