@@ -10,6 +10,7 @@ mod deploy;
 mod edge;
 mod edge_startup;
 mod exact;
+mod false_denials;
 mod floods;
 mod harness;
 mod inputs;

@@ -158,6 +158,15 @@ async fn the_environment_merges_files_and_sets_shadow_mode_and_metadata() {
     }
 }
 
+#[tokio::test]
+async fn in_quota_mode_a_request_is_refused_only_when_all_its_limits_are() {
+    let service = Service::start(&[CONFIG], &[("QUOTA_MODE", "true")]);
+    let (ann, banned) = (("user", "ann"), ("user", "banned"));
+    assert_eq!(codes(service.http, 3, &[banned, ann]).await, "200, OVER_LIMIT 0, OK 0");
+    assert_eq!(codes(service.http, 1, &[banned, ann]).await, "429, OVER_LIMIT 0, OVER_LIMIT 0");
+    assert_eq!(codes(service.http, 1, &[banned]).await, "429, OVER_LIMIT 0");
+}
+
 #[test]
 fn a_setting_that_cannot_be_honoured_stops_the_start() {
     for variable in
