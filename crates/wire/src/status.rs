@@ -33,7 +33,9 @@ pub fn invalid(field: &str, description: &str) -> Status {
 pub fn invalid_rules(errors: &[RuleError]) -> Status {
     let detail = v1::RuleErrors { errors: errors.iter().map(v1::RuleError::from).collect() };
     let message = format!("text: {} mistakes in the rules; the old rules stay in force", errors.len());
-    with_detail(Code::InvalidArgument, &message, RULE_ERRORS, &detail)
+    let details = vec![Any { type_url: RULE_ERRORS.to_owned(), value: detail.encode_to_vec() }];
+    let proto = rpc::Status { code: Code::InvalidArgument.into(), message: message.clone(), details };
+    Status::with_details(Code::InvalidArgument, message, proto.encode_to_vec().into())
 }
 
 /// The status as a message, for an answer that stands inside another.
@@ -60,12 +62,6 @@ pub fn rule_errors(status: &Status) -> Vec<v1::RuleError> {
     let detail = proto.details.iter().find(|detail| detail.type_url == RULE_ERRORS);
     let errors = detail.and_then(|detail| v1::RuleErrors::decode(detail.value.as_slice()).ok());
     errors.map(|errors| errors.errors).unwrap_or_default()
-}
-
-fn with_detail(code: Code, message: &str, type_url: &str, detail: &impl Message) -> Status {
-    let any = Any { type_url: type_url.to_owned(), value: detail.encode_to_vec() };
-    let proto = rpc::Status { code: code.into(), message: message.to_owned(), details: vec![any] };
-    Status::with_details(code, message, proto.encode_to_vec().into())
 }
 
 #[cfg(test)]
