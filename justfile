@@ -29,7 +29,7 @@ doc:
 
 # A million random requests over HTTP, every status code explained; and a flood of a million keys.
 million:
-    LEASEHOLD_REQUESTS=1000000 cargo test --release -p leasehold-tests --test it -- random_requests a_flood_of_keys --nocapture
+    LEASEHOLD_NIGHTLY=1 LEASEHOLD_REQUESTS=1000000 cargo test --release -p leasehold-tests --test it -- random_requests a_flood_of_keys --nocapture
 
 # The speed goals beside Redis, throttlecrab and empty services, each met or missed. `just bench --help` lists the options.
 [positional-arguments]

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-use leasehold_tests::machine::{Permit, speed_goal};
+use leasehold_tests::machine::{Permit, is_nightly, speed_goal};
 use leasehold_tests::{Deadline, Http, TestNode, Timeline, own_port};
 use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::proto::leasehold::v1::limiter_client::LimiterClient;
@@ -124,8 +124,9 @@ async fn a_node_out_of_descriptors_pauses_and_serves_again() {
     }
 }
 
-/// Keys of the flood: a million (`just million`) take an unoptimised node five minutes.
-const FLOOD: u64 = if cfg!(debug_assertions) { 80_000 } else { 1_000_000 };
+/// Keys of the flood, and of a nightly one: a million take an unoptimised node five minutes.
+const FLOOD: u64 = 80_000;
+const NIGHTLY_FLOOD: u64 = 1_000_000;
 /// How many of them a domain may have here.
 const KEYS_MAX: u64 = 50_000;
 /// Checks in a message, and who sends them at a time.
@@ -185,19 +186,23 @@ async fn a_flood_of_keys_in_one_domain_costs_the_others_nothing() {
     let flooded = RULES.replace("domain: api", "domain: flooded").replace("100000/hour", "10/hour");
     let config = format!("counters: {{ keys_per_domain_max: {KEYS_MAX} }}\n");
     let node = TestNode::start_with_domains(&[&other, &flooded], &config);
+    let flooded_keys = if is_nightly() { NIGHTLY_FLOOD } else { FLOOD };
     // As many checks a second keep the machine as busy, over keys that are there.
-    let few = beside(node.clients, FLOOD / 4, BATCH * SENDERS).await;
+    let few = beside(node.clients, flooded_keys / 4, BATCH * SENDERS).await;
     let before = metric(&node, "process_resident_memory_bytes").await;
-    let many = beside(node.clients, FLOOD, FLOOD).await;
+    let many = beside(node.clients, flooded_keys, flooded_keys).await;
     println!(
-        "checks of another domain, p50, p90 and slowest: {few:?} beside few keys, {many:?} beside {FLOOD}"
+        "checks of another domain, p50, p90 and slowest: {few:?} beside few keys, {many:?} beside {flooded_keys}"
     );
     speed_goal(
         many[2] < few[2] + ANSWERS_WITHIN,
-        &format!("{many:?} beside {FLOOD} keys, {few:?} beside few"),
+        &format!("{many:?} beside {flooded_keys} keys, {few:?} beside few"),
     );
     for (many, few) in many.iter().zip(&few).take(2) {
-        speed_goal(*many < *few * 3 + NOISE, &format!("{many:?} beside {FLOOD} keys, {few:?} beside few"));
+        speed_goal(
+            *many < *few * 3 + NOISE,
+            &format!("{many:?} beside {flooded_keys} keys, {few:?} beside few"),
+        );
     }
     let keys = metric(&node, "leasehold_keys").await;
     assert!((KEYS_MAX..KEYS_MAX + 1_000).contains(&keys), "{keys} keys");

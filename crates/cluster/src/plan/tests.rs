@@ -9,8 +9,7 @@ use leasehold_placement::Standing;
 use world::World;
 
 /// Seeds of each random test.
-/// `just nightly` runs the tests optimised.
-const SEEDS: u64 = if cfg!(debug_assertions) { 12 } else { 60 };
+const SEEDS: u64 = if option_env!("LEASEHOLD_NIGHTLY").is_none() { 12 } else { 60 };
 
 fn for_each_seed(run: impl Fn(&mut World)) {
     for seed in 0..SEEDS {

@@ -12,8 +12,7 @@ use leasehold_consensus::log::{Change, Entry, EntryId, GroupId, Log, LogConfig, 
 
 const DIR: &str = "LEASEHOLD_TEST_LOG_DIR";
 const GROUPS: u32 = 8;
-/// `just nightly` runs the tests optimised.
-const KILLS: u64 = if cfg!(debug_assertions) { 40 } else { 200 };
+const KILLS: u64 = if option_env!("LEASEHOLD_NIGHTLY").is_none() { 40 } else { 200 };
 
 fn config() -> LogConfig {
     LogConfig { segment_bytes: 256 << 10, reserve_bytes: 16 << 10, tail_bytes_max: 64 << 10 }

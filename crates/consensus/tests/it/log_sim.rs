@@ -174,8 +174,7 @@ fn partial(before: &Model, change: &Change, after: &Model) -> Vec<Model> {
     models
 }
 
-/// `just nightly` runs the tests optimised.
-const SEEDS: u64 = if cfg!(debug_assertions) { 300 } else { 1_000 };
+const SEEDS: u64 = if option_env!("LEASEHOLD_NIGHTLY").is_none() { 300 } else { 1_000 };
 
 #[test]
 fn no_crash_loses_what_was_acknowledged_or_brings_back_what_was_not_written() {

@@ -162,7 +162,8 @@ async fn every_decision_in_process_is_taken() {
     std::fs::write(&path, text).expect("written");
     let (core, _) = boot::core(&Config { rules: Some(path), ..Config::default() }).expect("valid");
     let users: Vec<_> = (0..10_000).map(|user| format!("user-{user}")).collect();
-    let (rounds, allowed) = (if cfg!(debug_assertions) { 1 } else { 100 }, AtomicUsize::new(0));
+    let (rounds, allowed) =
+        (if option_env!("LEASEHOLD_NIGHTLY").is_none() { 1 } else { 100 }, AtomicUsize::new(0));
     for _ in 0..3 {
         let started = crate::clock::boot();
         for user in users.iter().cycle().take(users.len() * rounds) {

@@ -139,7 +139,7 @@ async fn check_killed_while_forming(seed: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn founders_killed_at_random_moments_come_to_one_cluster() {
     let _turn = turn().await;
-    let seeds = if cfg!(debug_assertions) { 2 } else { 6 };
+    let seeds = if option_env!("LEASEHOLD_NIGHTLY").is_none() { 2 } else { 6 };
     for seed in 0..seeds {
         check_killed_while_forming(seed).await;
     }
