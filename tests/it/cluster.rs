@@ -75,7 +75,7 @@ fn quota_load(value: &str) -> Load {
 }
 
 /// Units left to one counter, by a look through one node.
-async fn remaining(cluster: &TestCluster, node: usize, attribute: &str, value: &str) -> u64 {
+pub(crate) async fn remaining(cluster: &TestCluster, node: usize, attribute: &str, value: &str) -> u64 {
     let body = json!({ "domain": "shop", "attributes": { attribute: value }, "cost": 0 });
     let reply = cluster.http(node).post("/v1/check", &body).await;
     assert!([200, 429].contains(&reply.status.as_u16()), "{}", reply.text());
@@ -84,7 +84,7 @@ async fn remaining(cluster: &TestCluster, node: usize, attribute: &str, value: &
 }
 
 /// Takes one unit through one node; whether it was admitted.
-async fn take(cluster: &TestCluster, node: usize, attribute: &str, value: &str) -> bool {
+pub(crate) async fn take(cluster: &TestCluster, node: usize, attribute: &str, value: &str) -> bool {
     let body = json!({ "domain": "shop", "attributes": { attribute: value } });
     let reply = cluster.http(node).post("/v1/check", &body).await;
     match reply.status.as_u16() {
@@ -99,13 +99,18 @@ pub(crate) fn busy_shard(status: &Status) -> Option<u32> {
     status.shards.iter().find(|shard| shard.group.keys.is_some_and(|keys| keys > 0)).map(|shard| shard.shard)
 }
 
-/// Replicas of each node that holds any; `None` while something moves.
 fn settled(status: &Status) -> Option<BTreeMap<u64, usize>> {
+    replicas_by_node(status, 3)
+}
+
+/// Replicas of each node that holds any; `None` until every shard has `replicas` voters and nothing moves.
+pub(crate) fn replicas_by_node(status: &Status, replicas: usize) -> Option<BTreeMap<u64, usize>> {
     let mut held = BTreeMap::new();
     for shard in &status.shards {
         let group = &shard.group;
         let votes = |role: &Option<String>| role.as_deref().is_some_and(|role| role != "learner");
-        let whole = group.replicas.len() == 3 && group.replicas.iter().all(|replica| votes(&replica.role));
+        let whole =
+            group.replicas.len() == replicas && group.replicas.iter().all(|replica| votes(&replica.role));
         if !whole || group.moving.is_some() {
             return None;
         }

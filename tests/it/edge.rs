@@ -8,11 +8,11 @@ mod top_keys;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use leasehold_tests::bound::{Bound, Operation, worst_excess};
-use leasehold_tests::{Deadline, Http, Reply, TestEdge, TestNode, Timeline, own_port};
+use leasehold_tests::bound::Bound;
+use leasehold_tests::load::{Fate, Source};
+use leasehold_tests::{Deadline, Http, Load, Reply, TestEdge, TestNode, Timeline, own_port};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 
 use crate::clients::{Client, PROTOCOLS, check};
 
@@ -86,40 +86,14 @@ async fn a_hot_key_is_decided_by_leases_and_its_limit_is_never_exceeded() {
     let rules = "domain: api\nlimits:\n  - { name: hot, per: [user], limit: 100/s }\n";
     let node = TestNode::start(rules);
     let edges = [TestEdge::start(node.clients), TestEdge::start(node.clients)];
-    let clock = Timeline::start();
-    let ends = Deadline::after(Duration::from_secs(4));
-    let mut workers = JoinSet::new();
-    for worker in 0..8 {
-        let http = edges[worker % 2].http();
-        workers.spawn(async move {
-            let (mut operations, mut leased, mut refused) = (Vec::new(), 0_u32, 0_u32);
-            while !ends.passed() {
-                let invoked = clock.now_ns();
-                let reply = asked(&http, "api", "hot").await;
-                let returned = clock.now_ns();
-                let admitted = reply.status == 200;
-                leased += u32::from(admitted && *first(&reply.json(), "source") == "lease");
-                if admitted {
-                    operations.push(Operation { invoked, returned, cost: 1 });
-                } else {
-                    refused += 1;
-                }
-            }
-            (operations, leased, refused)
-        });
-    }
-    let (mut operations, mut leased, mut refused) = (Vec::new(), 0, 0);
-    for (of_worker, by_lease, over) in workers.join_all().await {
-        operations.extend(of_worker);
-        leased += by_lease;
-        refused += over;
-    }
+    let (pause, within) = (Duration::ZERO, Duration::from_secs(4));
+    let load = Load { workers: 8, pause, within, ..Load::of("api", "user", "hot").sent_once() };
+    let recording = load.start(vec![edges[0].clients, edges[1].clients], Timeline::start()).finish().await;
     // Both clocks are this machine's.
-    let excess = worst_excess(&operations, Bound::bucket(100, Duration::from_secs(1)));
-    assert_eq!(excess, None, "beyond the limit, {} admitted", operations.len());
-    assert!(refused > 0, "the load stayed below the limit, so nothing was tried");
-    let admitted = u32::try_from(operations.len()).expect("a few thousand");
-    assert!(leased * 2 > admitted, "{leased} of {admitted} by leases");
+    recording.assert_within(Bound::bucket(100, Duration::from_secs(1)));
+    assert!(recording.count(Fate::Denied) > 0, "the load stayed below the limit: {recording}");
+    let leased = recording.admitted_by(Source::Lease, 0..u64::MAX);
+    assert!(leased * 2 > recording.count(Fate::Admitted), "{leased} by leases of {recording}");
     let page = edges[0].admin_http().get("/metrics").await.text();
     let counted = page.lines().find(|line| line.contains(r#"rule="hot",decision="allowed",source="lease""#));
     assert!(counted.is_some_and(|line| !line.ends_with(" 0")), "{page}");

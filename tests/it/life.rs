@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use leasehold_tests::cluster::{Plan, Status, TestCluster};
 use leasehold_tests::load::Load;
-use serde_json::{Value, json};
+use serde_json::Value;
+
+use crate::cluster::{remaining, replicas_by_node, take};
 
 /// Nothing refills while a test runs, so that what was charged can be counted; `quota` and `ten` to the unit, at any moment.
 const RULES: &str = "
@@ -40,21 +42,6 @@ fn quota_load(value: &str) -> Load {
     }
 }
 
-/// Takes one unit through one node: whether it was admitted.
-async fn take(cluster: &TestCluster, node: usize, attribute: &str, value: &str) -> bool {
-    let body = json!({ "domain": "shop", "attributes": { attribute: value } });
-    let reply = cluster.http(node).post("/v1/check", &body).await;
-    assert!([200, 429].contains(&reply.status.as_u16()), "{}: {}", reply.status, reply.text());
-    reply.status == 200
-}
-
-/// Units left to one counter, as a look through one node says.
-async fn remaining(cluster: &TestCluster, node: usize, attribute: &str, value: &str) -> u64 {
-    let body = json!({ "domain": "shop", "attributes": { attribute: value } });
-    let reply = cluster.http(node).post("/v1/peek", &body).await;
-    reply.json()["matched"][0]["remaining"].as_u64().unwrap_or_else(|| panic!("{}", reply.text()))
-}
-
 /// What a command printed, which must have done its work.
 pub(crate) fn done(output: &Output) -> String {
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -75,20 +62,7 @@ async fn told(cluster: &TestCluster, node: usize, path: &str) -> Value {
 
 /// Waits until so many nodes hold all replicas there should be and nothing moves.
 async fn wait_until_held_by(cluster: &TestCluster, nodes: usize, replicas: usize) {
-    let settled = |status: &Status| {
-        let mut holders = std::collections::BTreeSet::new();
-        for shard in &status.shards {
-            let group = &shard.group;
-            let votes = |role: &Option<String>| role.as_deref().is_some_and(|role| role != "learner");
-            let whole =
-                group.replicas.len() == replicas && group.replicas.iter().all(|replica| votes(&replica.role));
-            if !whole || group.moving.is_some() {
-                return None;
-            }
-            holders.extend(group.replicas.iter().map(|replica| replica.node));
-        }
-        (holders.len() == nodes).then_some(())
-    };
+    let settled = |status: &Status| replicas_by_node(status, replicas).filter(|held| held.len() == nodes);
     cluster.wait_for("replicas are where they should be", MOVED_WITHIN, settled).await;
 }
 

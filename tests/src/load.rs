@@ -1,5 +1,4 @@
-//! A load of exact checks on one counter or many, by workers that retry under the same request id on another node, and a
-//! recording of what became of each.
+//! A closed loop of checks on one counter or many, and a recording of what became of each.
 //!
 //! Bounded in count and time. What had no answer when it was given up is recorded as unknown: it may have been charged.
 
@@ -11,28 +10,72 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use rand::Rng as _;
 use tokio::task::JoinSet;
 
-use crate::clock::Timeline;
-use caller::{Answer, Caller, Check};
+use crate::clock::{Deadline, Timeline};
+use caller::{Caller, Check};
 
-pub use caller::Protocol;
+pub use caller::{Answer, Protocol, Source};
 pub use recording::{Fate, Recorded, Recording};
 
 /// Between two tries of one check. A node that refuses connections answers at once; this keeps a worker from spinning.
 const BETWEEN_TRIES: Duration = Duration::from_millis(10);
+
+/// After a check that was sent once and got no decision, for the same reason.
+const AFTER_A_FAILURE: Duration = Duration::from_millis(50);
+
+/// How each check is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    /// Under a request id, to one server after the other until the counter's owner has decided it.
+    Retried,
+    /// Once and without an id, so that leases and fallbacks may decide it. Each worker stays with one server.
+    Once,
+}
+
+/// The servers that loads ask. Clones share one list, which may change while they run.
+#[derive(Clone, Debug)]
+pub struct Servers(Arc<RwLock<Vec<SocketAddr>>>);
+
+impl From<Vec<SocketAddr>> for Servers {
+    fn from(servers: Vec<SocketAddr>) -> Self {
+        Self(Arc::new(RwLock::new(servers)))
+    }
+}
+
+impl Servers {
+    /// Replaces the list.
+    pub fn set(&self, servers: Vec<SocketAddr>) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = servers;
+    }
+
+    /// The server at `turn`, which wraps around.
+    ///
+    /// # Panics
+    /// When there are none.
+    #[must_use]
+    pub fn get(&self, turn: usize) -> SocketAddr {
+        let servers = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        servers[turn.checked_rem(servers.len()).expect("a load asks at least one server")]
+    }
+}
 
 /// What to ask, how often and for how long.
 #[derive(Clone, Debug)]
 pub struct Load {
     /// How it is asked.
     pub protocol: Protocol,
+    /// Whether it is retried.
+    pub delivery: Delivery,
     /// The domain.
     pub domain: String,
     /// The attribute that tells counters apart.
     pub attribute: String,
     /// Its values, in turn: one counter each.
     pub values: Vec<String>,
+    /// Whether the values are drawn instead, the first far more often than the last: of ten thousand it gets a sixth.
+    pub skewed: bool,
     /// Units a check.
     pub cost: u64,
     /// Checks under way at once.
@@ -55,6 +98,8 @@ impl Load {
     pub fn of(domain: &str, attribute: &str, value: &str) -> Self {
         Self {
             protocol: Protocol::Grpc,
+            delivery: Delivery::Retried,
+            skewed: false,
             domain: domain.to_owned(),
             attribute: attribute.to_owned(),
             values: vec![value.to_owned()],
@@ -68,15 +113,27 @@ impl Load {
         }
     }
 
+    /// The same over HTTP, each check sent [once](Delivery::Once). A stopped server has 12 s to go on and answer.
+    #[must_use]
+    pub fn sent_once(self) -> Self {
+        Self {
+            protocol: Protocol::Http,
+            delivery: Delivery::Once,
+            try_within: Duration::from_secs(12),
+            ..self
+        }
+    }
+
     /// Runs until one of its bounds or [`Running::stop`]. Each check begins at the next of the nodes.
     ///
     /// # Panics
     /// When there are no values or no nodes.
     #[must_use]
-    pub fn start(self, nodes: Vec<SocketAddr>, clock: Timeline) -> Running {
+    pub fn start(self, nodes: impl Into<Servers>, clock: Timeline) -> Running {
         assert!(!self.values.is_empty(), "a load asks for at least one value");
         let shared = Arc::new(Shared {
-            nodes: RwLock::new(Vec::new()),
+            nodes: nodes.into(),
+            denied: AtomicBool::new(false),
             checks: AtomicU64::new(0),
             stopped: AtomicBool::new(false),
             clock,
@@ -85,7 +142,6 @@ impl Load {
             session: rand::random(),
             load: self,
         });
-        shared.set_nodes(nodes);
         let mut workers = JoinSet::new();
         for worker in 0..shared.load.workers {
             workers.spawn(work(Arc::clone(&shared), worker));
@@ -104,7 +160,8 @@ pub struct Running {
 #[derive(Debug)]
 struct Shared {
     load: Load,
-    nodes: RwLock<Vec<SocketAddr>>,
+    nodes: Servers,
+    denied: AtomicBool,
     checks: AtomicU64,
     stopped: AtomicBool,
     clock: Timeline,
@@ -114,11 +171,20 @@ struct Shared {
 
 impl Running {
     /// From now on these are asked.
+    pub fn set_nodes(&self, nodes: Vec<SocketAddr>) {
+        self.shared.nodes.set(nodes);
+    }
+
+    /// Waits until a check was denied.
     ///
     /// # Panics
-    /// When there are none.
-    pub fn set_nodes(&self, nodes: Vec<SocketAddr>) {
-        self.shared.set_nodes(nodes);
+    /// When none is in time.
+    pub async fn wait_until_denied(&self, within: Duration) {
+        let deadline = Deadline::after(within);
+        while !self.shared.denied.load(Ordering::Relaxed) {
+            assert!(!deadline.passed(), "none of {} checks was denied", self.begun());
+            tokio::time::sleep(BETWEEN_TRIES).await;
+        }
     }
 
     /// Checks begun so far.
@@ -148,16 +214,6 @@ impl Running {
 }
 
 impl Shared {
-    fn set_nodes(&self, nodes: Vec<SocketAddr>) {
-        assert!(!nodes.is_empty(), "a load asks at least one node");
-        *self.nodes.write().unwrap_or_else(PoisonError::into_inner) = nodes;
-    }
-
-    fn node(&self, turn: usize) -> SocketAddr {
-        let nodes = self.nodes.read().unwrap_or_else(PoisonError::into_inner);
-        nodes[turn % nodes.len()]
-    }
-
     /// The number of the next check, unless a bound is reached.
     fn next(&self) -> Option<u64> {
         if self.stopped.load(Ordering::Relaxed) || self.clock.elapsed() >= self.began + self.load.within {
@@ -172,19 +228,27 @@ async fn work(shared: Arc<Shared>, worker: usize) -> Vec<Recorded> {
     let load = &shared.load;
     let mut caller = Caller::new(load.protocol);
     let mut recorded = Vec::new();
-    let mut turn = worker;
+    let (mut turn, is_retried) = (worker, load.delivery == Delivery::Retried);
     while let Some(number) = shared.next() {
-        let place = usize::try_from(number).unwrap_or(usize::MAX) % load.values.len();
+        let place = if load.skewed {
+            let even = rand::rng().random_range(0..load.values.len());
+            (1..5).fold(even, |power, _| power * even / load.values.len())
+        } else {
+            usize::try_from(number).unwrap_or(usize::MAX) % load.values.len()
+        };
         let check = Check {
             domain: load.domain.clone(),
             attribute: load.attribute.clone(),
             value: load.values[place].clone(),
             cost: load.cost,
-            request_id: format!("{:016x}-{number}", shared.session),
+            request_id: is_retried.then(|| format!("{:016x}-{number}", shared.session)),
         };
-        recorded.push(decide(&shared, &mut caller, &check, place, &mut turn).await);
-        turn += 1;
-        tokio::time::sleep(load.pause).await;
+        let one = decide(&shared, &mut caller, &check, place, &mut turn).await;
+        recorded.push(one);
+        shared.denied.fetch_or(one.fate == Fate::Denied, Ordering::Relaxed);
+        turn += usize::from(is_retried);
+        let failed = !is_retried && one.fate == Fate::Unknown;
+        tokio::time::sleep(if failed { AFTER_A_FAILURE } else { load.pause }).await;
     }
     recorded
 }
@@ -200,22 +264,23 @@ async fn decide(
     let (load, invoked_ns) = (&shared.load, shared.clock.now_ns());
     let give_up = shared.clock.elapsed() + load.give_up_within;
     let (mut tries, mut unavailable) = (0, 0);
-    let fate = loop {
+    let answer = loop {
         tries += 1;
-        match caller.ask(shared.node(*turn), check, load.try_within).await {
-            Answer::Admitted => break Fate::Admitted,
-            Answer::Denied => break Fate::Denied,
-            Answer::Unavailable => unavailable += 1,
+        let answer = caller.ask(shared.nodes.get(*turn), check, load.try_within).await;
+        match answer {
+            _ if load.delivery == Delivery::Once => break answer,
+            Answer::Admitted(Source::Owner | Source::Lease) | Answer::Denied => break answer,
+            Answer::Admitted(Source::Fallback) | Answer::FailedOpen | Answer::Unavailable => unavailable += 1,
             Answer::Failed => {}
         }
         if shared.clock.elapsed() >= give_up {
-            break Fate::Unknown;
+            break Answer::Failed;
         }
         *turn += 1;
         tokio::time::sleep(BETWEEN_TRIES).await;
     };
-    let returned_ns = shared.clock.now_ns();
-    Recorded { value, cost: check.cost, invoked_ns, returned_ns, tries, unavailable, fate }
+    let once = Recorded::of(value, invoked_ns..shared.clock.now_ns(), answer);
+    Recorded { cost: check.cost, tries, unavailable: unavailable + once.unavailable, ..once }
 }
 
 #[cfg(test)]

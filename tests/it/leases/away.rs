@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use leasehold_tests::bound::Bound;
+use leasehold_tests::load::{Fate, Source};
 use leasehold_tests::{Deadline, TestNode, Timeline};
 
 use super::fleet::Fleet;
-use super::judge;
-use super::traffic::{Sent, Source, Traffic};
+use super::traffic::load;
 
 const RULES: &str = "
 domain: shop
@@ -33,22 +33,14 @@ const NOTICED_WITHIN: Duration = Duration::from_secs(4);
 
 const AFTER: Duration = Duration::from_secs(1);
 
-/// Above the limit of each, through each sidecar.
-fn to(attribute: &'static str) -> Traffic {
-    Traffic { attribute, values: 1, workers: 2, pause: Duration::from_millis(15) }
-}
-
-fn fallbacks(sent: &[Sent], from: u64, to: u64) -> usize {
-    let within = sent.iter().filter(|one| (from..to).contains(&one.invoked_ns));
-    within.filter(|one| one.is_by(Source::Fallback)).count()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_sidecar_that_is_cut_off_spends_its_share_or_what_a_limit_may_be_exceeded_by_and_no_more() {
     let node = TestNode::start(RULES);
     let fleet = Fleet::start(&[node.clients], 2).await;
     let clock = Timeline::start();
-    let (own, over) = (to("own").start(fleet.doors(), clock), to("over").start(fleet.doors(), clock));
+    // Above the limit of each, through each sidecar.
+    let [own, over] =
+        ["own", "over"].map(|attribute| load(attribute, 1, 4, 15).start(fleet.servers(), clock));
     tokio::time::sleep(BEFORE).await;
     let cut_at = clock.now_ns();
     fleet.cut_off(1);
@@ -67,13 +59,12 @@ async fn a_sidecar_that_is_cut_off_spends_its_share_or_what_a_limit_may_be_excee
     let ended_at = clock.now_ns();
     let (own, over) = (own.stop().await, over.stop().await);
 
-    let (of_own, of_over) = (judge(&own, OWN), judge(&over, OVER));
-    println!("own, 80/s, local: {of_own}; {} by the share", fallbacks(&own, cut_at, healed_at));
-    println!("over, 80/s, max_overshoot 0.25: {of_over}; {} on top", fallbacks(&over, 0, ended_at));
     println!("not degraded {recovered:?} after the cut was healed");
-    assert_eq!((of_own.overshoot, of_over.overshoot), (0, 0), "beyond the limit");
-    assert!(of_own.denied > 0 && of_over.denied > 0, "no counter was at its limit");
-    assert!(fallbacks(&own, cut_at, healed_at) > 0, "the share wasn't used");
-    assert!(fallbacks(&over, cut_at, healed_at) > 0, "nothing was taken on top");
-    assert_eq!(fallbacks(&own, recovered_at, ended_at), 0, "the share is used although the owner is back");
+    for (recording, bound) in [(&own, OWN), (&over, OVER)] {
+        recording.assert_within(bound);
+        assert!(recording.count(Fate::Denied) > 0, "the counter wasn't at its limit: {recording}");
+        assert!(recording.admitted_by(Source::Fallback, cut_at..healed_at) > 0, "no fallback: {recording}");
+    }
+    let late = own.admitted_by(Source::Fallback, recovered_at..ended_at);
+    assert_eq!(late, 0, "the share is used although the owner is back");
 }

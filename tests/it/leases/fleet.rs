@@ -3,10 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use leasehold_tests::load::Servers;
 use leasehold_tests::{Deadline, Http, Links, TestEdge, own_port};
 use rustix::process::Signal;
-
-use super::traffic::Doors;
 
 /// An edge that has all its nodes knows so within this.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(20);
@@ -18,7 +17,7 @@ const CONFIG: &str = "wallet: { idle_ms: 2000 }";
 #[derive(Debug)]
 pub(super) struct Fleet {
     edges: Vec<TestEdge>,
-    doors: Doors,
+    servers: Servers,
     links: Links,
     /// Where edges reach the nodes: through links.
     nodes: Vec<SocketAddr>,
@@ -43,12 +42,12 @@ impl Fleet {
         for edge in &mut edges {
             tokio::task::block_in_place(|| edge.wait_until_ready());
         }
-        let doors = Doors::new(edges.iter().map(|edge| edge.clients).collect());
-        Self { edges, doors, links, nodes: through, hops_before: 0 }
+        let servers = Servers::from(addresses(&edges));
+        Self { edges, servers, links, nodes: through, hops_before: 0 }
     }
 
-    pub(super) fn doors(&self) -> &Doors {
-        &self.doors
+    pub(super) fn servers(&self) -> Servers {
+        self.servers.clone()
     }
 
     /// Kills a sidecar with all that it holds, and starts another.
@@ -57,7 +56,7 @@ impl Fleet {
         self.edges[place].process.kill();
         self.edges[place] = launch(&self.links, self.nodes.len() + place, &self.nodes);
         tokio::task::block_in_place(|| self.edges[place].wait_until_ready());
-        self.doors.set(place, self.edges[place].clients);
+        self.servers.set(addresses(&self.edges));
     }
 
     /// Stops a sidecar in the middle of whatever it does.
@@ -121,6 +120,10 @@ impl Fleet {
         }
         deadline.elapsed()
     }
+}
+
+fn addresses(edges: &[TestEdge]) -> Vec<SocketAddr> {
+    edges.iter().map(|edge| edge.clients).collect()
 }
 
 fn launch(links: &Links, link: usize, nodes: &[SocketAddr]) -> TestEdge {

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use leasehold_tests::cluster::{Plan, TestCluster};
+use leasehold_tests::load::Answer;
 use leasehold_tests::{Deadline, TestEdge};
 
-use super::traffic::{Fate, ask};
+use super::traffic::ask;
 
 const RULES: &str = "
 domain: shop
@@ -33,7 +34,7 @@ async fn check_moves(attribute: &str, trouble: impl FnOnce(&mut TestCluster, usi
     trouble(&mut cluster, node.unwrap_or_else(|| panic!("no node in:\n{log}")));
 
     let (within, http) = (Deadline::after(MOVES_WITHIN), edge.http());
-    while !matches!(ask(&http, attribute, 0).await, Fate::Admitted(_)) {
+    while !matches!(ask(&http, attribute, 0).await, Answer::Admitted(_)) {
         assert!(!within.passed(), "the sidecar stays with its node:\n{}", edge.process.printed());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

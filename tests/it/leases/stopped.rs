@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use leasehold_tests::load::{Answer, Source};
 use leasehold_tests::{Deadline, Http, TestEdge, TestNode};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::traffic::{Fate, Source, ask};
+use super::traffic::ask;
 
 /// It doesn't refill while the test runs: who is admitted has had one of four hundred.
 const RULES: &str = "
@@ -39,9 +40,9 @@ async fn a_sidecar_that_was_stopped_past_its_leases_spends_nothing_of_them() {
     let http = stopped.http();
     let (mut admitted, mut leased) = (0, 0);
     for _ in 0..100 {
-        let fate = ask(&http, "quota", 0).await;
-        leased += u64::from(fate == Fate::Admitted(Source::Lease));
-        admitted += u64::from(matches!(fate, Fate::Admitted(_)));
+        let answer = ask(&http, "quota", 0).await;
+        leased += u64::from(answer == Answer::Admitted(Source::Lease));
+        admitted += u64::from(matches!(answer, Answer::Admitted(_)));
     }
     let page = stopped.admin_http().get("/metrics").await;
     stopped.process.pause();
@@ -59,18 +60,18 @@ async fn a_sidecar_that_was_stopped_past_its_leases_spends_nothing_of_them() {
     admitted += drain(&node, &other).await;
     stopped.process.signal(Signal::CONT);
     // They are read at once, before or after it has looked at its clock.
-    let mut fates = waiting.join_all().await;
+    let mut answers = waiting.join_all().await;
     for _ in 0..WAITING {
-        fates.push(ask(&http, "quota", 0).await);
+        answers.push(ask(&http, "quota", 0).await);
     }
     println!(
-        "stopped for {LIFETIME:?} + {MARGIN:?} with {held} units held: {fates:?}; {admitted} of {QUOTA} admitted"
+        "stopped for {LIFETIME:?} + {MARGIN:?} with {held} units held: {answers:?}; {admitted} of {QUOTA} admitted"
     );
     assert!(
-        !fates.iter().any(|fate| matches!(fate, Fate::Admitted(_))),
-        "{fates:?}, with {held} held before"
+        !answers.iter().any(|answer| matches!(answer, Answer::Admitted(_))),
+        "{answers:?}, with {held} held before"
     );
-    assert!(fates.contains(&Fate::Denied), "nobody decided: {fates:?}");
+    assert!(answers.contains(&Answer::Denied), "nobody decided: {answers:?}");
     assert!(admitted <= QUOTA, "{admitted}");
 }
 
@@ -79,9 +80,9 @@ async fn drain(node: &TestNode, edge: &TestEdge) -> u64 {
     let (http, within) = (edge.http(), Deadline::after(Duration::from_secs(20)));
     let mut admitted = 0;
     loop {
-        let fate = ask(&http, "quota", 0).await;
-        admitted += u64::from(matches!(fate, Fate::Admitted(_)));
-        if fate == Fate::Denied && left(&node.http()).await == 0 {
+        let answer = ask(&http, "quota", 0).await;
+        admitted += u64::from(matches!(answer, Answer::Admitted(_)));
+        if answer == Answer::Denied && left(&node.http()).await == 0 {
             return admitted;
         }
         assert!(!within.passed(), "{admitted} admitted, and the node has some left");

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use leasehold_tests::bound::{Bound, charged_within};
 use leasehold_tests::cluster::{Plan, TestCluster};
+use leasehold_tests::load::{Running, Source};
 use leasehold_tests::machine::speed_goal;
 use leasehold_tests::{Deadline, Timeline};
 use tokio::task::JoinSet;
 
+use super::LEASE_IS_OVER;
 use super::fleet::Fleet;
-use super::traffic::{Running, Sent, Source, Traffic, ask, walk};
-use super::{LEASE_IS_OVER, judge};
+use super::traffic::{ask, load, walk};
 use crate::cluster::busy_shard;
 
 const RULES: &str = "
@@ -32,13 +33,8 @@ const HOT: Bound =
 const SOME: Bound =
     Bound { burst: 10, units: 10, period: Duration::from_secs(5), fast_ppm: 1_000, over_ppm: 0 };
 
-/// Well above its limit, on a busy machine as well: the counter is at it all the time.
-const TO_THE_HOT: Traffic =
-    Traffic { attribute: "hot", values: 1, workers: 3, pause: Duration::from_millis(10) };
-
-/// Of these some are at their limits and most are asked for once in a while.
-const TO_SOME: Traffic =
-    Traffic { attribute: "some", values: 10_000, workers: 4, pause: Duration::from_millis(20) };
+/// Counters of `some`. A few are at their limits, and most are asked for once in a while.
+const COUNTERS: usize = 10_000;
 
 const SIDECARS: usize = 4;
 
@@ -150,11 +146,11 @@ async fn lapsed(cluster: &TestCluster) -> u64 {
 async fn calm(hot: &Running, clock: Timeline) -> (u64, u64) {
     let within = Deadline::after(SETTLES_WITHIN);
     loop {
-        let (from, answered) = (clock.now_ns(), hot.answered());
+        let (from, answered) = (clock.now_ns(), hot.begun());
         tokio::time::sleep(CALM).await;
-        let (to, answered) = (clock.now_ns(), hot.answered() - answered);
+        let (to, answered) = (clock.now_ns(), hot.begun() - answered);
         let exact = refilled(from, to);
-        if u64::try_from(answered).is_ok_and(|answered| answered > exact + exact / 4) {
+        if answered > exact + exact / 4 {
             return (from, to);
         }
         assert!(!within.passed(), "{answered} checks in {CALM:?} don't try a limit of {exact}");
@@ -171,46 +167,48 @@ async fn limits_hold_while_owners_and_sidecars_die_stop_and_are_cut_off_and_are_
     let mut cluster = TestCluster::start(Plan::of_three(RULES)).await;
     let mut fleet = Fleet::start(&cluster.all_clients(), SIDECARS).await;
     let clock = Timeline::start();
-    let hot = TO_THE_HOT.start(fleet.doors(), clock);
+    // Well above its limit, on a busy machine as well: the counter is at it all the time.
+    let hot = load("hot", 1, 3 * SIDECARS, 10).start(fleet.servers(), clock);
     let shard = cluster.wait_for("the hot counter is somewhere", SETTLES_WITHIN, busy_shard).await;
-    let some = TO_SOME.start(fleet.doors(), clock);
-    let all = (TO_SOME.attribute, TO_SOME.values);
+    let some = load("some", COUNTERS, 4 * SIDECARS, 20).start(fleet.servers(), clock);
     let mut walking = JoinSet::new();
-    walking.spawn(walk(fleet.doors().clone(), clock, all, SETTLES_WITHIN));
+    walking.spawn(walk(fleet.servers(), clock, ("some", COUNTERS), SETTLES_WITHIN));
 
     let (ends, trouble_began) = (Deadline::after(trouble_lasts()), clock.now_ns());
     let (kills, troubled) =
         tokio::join!(kill_owners(&mut cluster, shard, ends), trouble_sidecars(&mut fleet, ends));
-    let (trouble_ended, answered) = (clock.now_ns(), hot.answered() + some.answered());
+    let (trouble_ended, answered) = (clock.now_ns(), hot.begun() + some.begun());
     let hops_in_trouble = fleet.hops().await;
     let recovered = fleet.wait_until_none_is_degraded().await;
     for traffic in [&hot, &some] {
         traffic.wait_until_denied(SETTLES_WITHIN).await;
     }
-    let some = [some.stop().await, walking.join_all().await.concat()].concat();
+    let mut some = some.stop().await;
+    some.checks.extend(walking.join_all().await.concat());
     // What dead sidecars held comes back no sooner.
     tokio::time::sleep(LEASE_IS_OVER).await;
-    let (lapsed, hops_before, asked_before) = (lapsed(&cluster).await, fleet.hops().await, hot.answered());
+    let (lapsed, hops_before, asked_before) = (lapsed(&cluster).await, fleet.hops().await, hot.begun());
     let (calm_from, calm_to) = calm(&hot, clock).await;
-    let (hops_after, asked_after) = (fleet.hops().await, hot.answered());
+    let (hops_after, asked_after) = (fleet.hops().await, hot.begun());
     let hot = hot.stop().await;
     fleet.wait_until_none_is_degraded().await;
 
-    let (of_hot, of_some) = (judge(&hot, HOT), judge(&some, SOME));
-    let operations: Vec<_> = hot.iter().filter(|one| one.is_admitted()).map(Sent::operation).collect();
+    let operations = hot.operations(0);
     let between = |from, to| (charged_within(&operations, from, to), refilled(from, to));
     println!("{kills} owners killed; sidecars: {troubled:?}; {lapsed} units lapsed");
-    println!("hot, 100/s: {of_hot}");
-    println!("10,000 others, 10/5s each: {of_some}");
-    let leased = hot.iter().filter(|one| one.is_by(Source::Lease)).count();
+    println!("hot, 100/s: {hot}");
+    println!("10,000 others, 10/5s each: {some}");
+    let leased = hot.admitted_by(Source::Lease, 0..u64::MAX);
     let ((admitted, exact), hops) =
         (between(trouble_began, trouble_ended), per_mille(hops_in_trouble, answered));
     println!(
         "in trouble: hot {admitted} of {exact}, {leased} in all by leases; {hops} hops of 1000 decisions"
     );
-    assert_eq!((of_hot.overshoot, of_some.overshoot), (0, 0), "beyond the limit");
+    hot.assert_within(HOT);
+    some.assert_within(SOME);
     assert!(leased > 0 && lapsed > 0, "{leased} checks decided by leases, {lapsed} units lapsed");
-    speed_goal(of_hot.longest_without_grant < WITHOUT_GRANT_MAX, &format!("{of_hot}"));
+    let longest = hot.longest_without_grant();
+    speed_goal(longest < WITHOUT_GRANT_MAX, &format!("{longest:?} without a grant"));
 
     let (admitted, exact) = between(calm_from, calm_to);
     let hops = per_mille(hops_after - hops_before, asked_after - asked_before);
@@ -222,6 +220,6 @@ async fn limits_hold_while_owners_and_sidecars_die_stop_and_are_cut_off_and_are_
     );
 }
 
-fn per_mille(part: u64, of: usize) -> u64 {
-    part * 1_000 / u64::try_from(of.max(1)).unwrap_or(u64::MAX)
+fn per_mille(part: u64, of: u64) -> u64 {
+    part * 1_000 / of.max(1)
 }

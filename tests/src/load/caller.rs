@@ -1,4 +1,4 @@
-//! One check over HTTP or gRPC, and what its answer means to somebody who retries.
+//! One check over HTTP or gRPC, and what its answer means.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,20 +30,64 @@ pub(super) struct Check {
     pub(super) attribute: String,
     pub(super) value: String,
     pub(super) cost: u64,
-    pub(super) request_id: String,
+    pub(super) request_id: Option<String>,
+}
+
+/// Who admitted a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// The counter's owner.
+    Owner,
+    /// A lease of the process that was asked.
+    Lease,
+    /// Its reserved share or local counter, without the owner.
+    Fallback,
 }
 
 /// What came back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub enum Answer {
     /// Charged.
-    Admitted,
+    Admitted(Source),
+    /// Passed without a decision. It may have been charged.
+    FailedOpen,
     /// Not charged: over the limit.
     Denied,
     /// The node says that it couldn't decide. It may have been charged.
     Unavailable,
     /// No answer. It may have been charged.
     Failed,
+}
+
+impl Answer {
+    /// Of `/v1/check`, by its status and its JSON.
+    ///
+    /// # Panics
+    /// When the answer is one that no retry can mend.
+    pub fn of_http(status: u16, body: impl FnOnce() -> Value) -> Self {
+        match status {
+            200 => {
+                let body = body();
+                Self::passed(
+                    body["matched"][0]["source"].as_str().unwrap_or_default(),
+                    body["degraded"] != false,
+                )
+            }
+            429 => Self::Denied,
+            500..600 => Self::Unavailable,
+            other => panic!("a check was answered {other}: {}", body()),
+        }
+    }
+
+    fn passed(source: &str, degraded: bool) -> Self {
+        match source {
+            "fallback" => Self::Admitted(Source::Fallback),
+            _ if degraded => Self::FailedOpen,
+            "owner" => Self::Admitted(Source::Owner),
+            "lease" => Self::Admitted(Source::Lease),
+            _ => panic!("admitted by {source:?}"),
+        }
+    }
 }
 
 /// A worker's connections.
@@ -85,24 +129,20 @@ fn connect(node: SocketAddr) -> LimiterClient<Channel> {
 }
 
 async fn ask_http(client: &Http, check: &Check) -> Answer {
-    let body = json!({
+    let mut body = json!({
         "domain": check.domain,
         "attributes": { &check.attribute: check.value },
         "cost": check.cost,
-        "request_id": check.request_id,
     });
+    if let Some(id) = &check.request_id {
+        body["request_id"] = json!(id);
+    }
     let json = [("content-type", "application/json")];
     let Ok(reply) = client.try_send(Method::POST, "/v1/check", &json, Bytes::from(body.to_string())).await
     else {
         return Answer::Failed;
     };
-    match reply.status.as_u16() {
-        200 if reply.json()["degraded"] == Value::Bool(false) => Answer::Admitted,
-        200 => Answer::Unavailable,
-        429 => Answer::Denied,
-        500..600 => Answer::Unavailable,
-        other => panic!("a check was answered {other}: {}", reply.text()),
-    }
+    Answer::of_http(reply.status.as_u16(), || reply.json())
 }
 
 async fn ask_grpc(client: &mut LimiterClient<Channel>, check: &Check) -> Answer {
@@ -111,7 +151,7 @@ async fn ask_grpc(client: &mut LimiterClient<Channel>, check: &Check) -> Answer 
         domain: check.domain.clone(),
         attributes: vec![v1::Attribute { name: check.attribute.clone(), value }],
         cost: Some(check.cost),
-        request_id: check.request_id.clone(),
+        request_id: check.request_id.clone().unwrap_or_default(),
     };
     match client.check(request).await {
         Ok(answer) => verdict(answer.get_ref()),
@@ -139,11 +179,14 @@ async fn ask_grpc(client: &mut LimiterClient<Channel>, check: &Check) -> Answer 
 
 fn verdict(answer: &v1::CheckResponse) -> Answer {
     match answer.verdict() {
-        v1::Verdict::Allowed if !answer.degraded => Answer::Admitted,
+        v1::Verdict::Allowed => {
+            let source = answer.matched.first().map(v1::MatchedRule::source).unwrap_or_default();
+            Answer::passed(
+                &source.as_str_name().trim_start_matches("SOURCE_").to_lowercase(),
+                answer.degraded,
+            )
+        }
         v1::Verdict::OverLimit if !answer.degraded => Answer::Denied,
-        v1::Verdict::Allowed
-        | v1::Verdict::OverLimit
-        | v1::Verdict::Unavailable
-        | v1::Verdict::Unspecified => Answer::Unavailable,
+        v1::Verdict::OverLimit | v1::Verdict::Unavailable | v1::Verdict::Unspecified => Answer::Unavailable,
     }
 }

@@ -1,8 +1,11 @@
 //! What became of every check of a load, and the questions that tests ask of it.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
+use super::{Answer, Source};
 use crate::bound::{Bound, Operation, worst_excess};
 
 /// How a check ended.
@@ -33,6 +36,31 @@ pub struct Recorded {
     pub unavailable: u32,
     /// How it ended.
     pub fate: Fate,
+    /// Who admitted it.
+    pub source: Option<Source>,
+}
+
+impl Recorded {
+    /// A check of one unit that was sent once, at the start of `during_ns`, and answered at its end.
+    ///
+    /// # Panics
+    /// When it failed open, which no bound would notice.
+    #[must_use]
+    pub fn of(value: usize, during_ns: Range<u64>, answer: Answer) -> Self {
+        let (fate, source) = match answer {
+            Answer::Admitted(source) => (Fate::Admitted, Some(source)),
+            Answer::Denied => (Fate::Denied, None),
+            Answer::Unavailable | Answer::Failed => (Fate::Unknown, None),
+            Answer::FailedOpen => panic!("a check of counter {value} passed without a decision"),
+        };
+        let (invoked_ns, returned_ns) = (during_ns.start, during_ns.end);
+        let unavailable = u32::from(answer == Answer::Unavailable);
+        Self { value, cost: 1, invoked_ns, returned_ns, tries: 1, unavailable, fate, source }
+    }
+
+    const fn operation(&self) -> Operation {
+        Operation { invoked: self.invoked_ns, returned: self.returned_ns, cost: self.cost }
+    }
 }
 
 /// A whole load, by the moments at which checks were first sent.
@@ -47,6 +75,13 @@ impl Recording {
     #[must_use]
     pub fn count(&self, fate: Fate) -> usize {
         self.checks.iter().filter(|check| check.fate == fate).count()
+    }
+
+    /// How many of the checks that were first sent in `during_ns` this source admitted.
+    #[must_use]
+    pub fn admitted_by(&self, source: Source, during_ns: Range<u64>) -> usize {
+        let sent = self.checks.iter().filter(|check| during_ns.contains(&check.invoked_ns));
+        sent.filter(|check| check.source == Some(source)).count()
     }
 
     /// Units that were admitted for sure.
@@ -70,14 +105,7 @@ impl Recording {
     /// The admitted checks of one of the load's values, for [`crate::bound`].
     #[must_use]
     pub fn operations(&self, value: usize) -> Vec<Operation> {
-        self.of(Fate::Admitted)
-            .filter(|check| check.value == value)
-            .map(|check| Operation {
-                invoked: check.invoked_ns,
-                returned: check.returned_ns,
-                cost: check.cost,
-            })
-            .collect()
+        self.of(Fate::Admitted).filter(|check| check.value == value).map(Recorded::operation).collect()
     }
 
     /// Fails when any of the load's counters was granted more than the bound in any interval.
@@ -85,9 +113,12 @@ impl Recording {
     /// # Panics
     /// Then, and says where.
     pub fn assert_within(&self, bound: Bound) {
-        let values = self.checks.iter().map(|check| check.value + 1).max().unwrap_or(0);
-        for value in 0..values {
-            if let Some(excess) = worst_excess(&self.operations(value), bound) {
+        let mut counters: BTreeMap<usize, Vec<Operation>> = BTreeMap::new();
+        for check in self.of(Fate::Admitted) {
+            counters.entry(check.value).or_default().push(check.operation());
+        }
+        for (value, operations) in counters {
+            if let Some(excess) = worst_excess(&operations, bound) {
                 panic!("counter {value}: {excess}; {bound:?}; {self}");
             }
         }

@@ -67,6 +67,7 @@ fn denials_end_a_silence_and_no_time_without_a_grant() {
         tries: 1,
         unavailable: 0,
         fate,
+        source: None,
     };
     let mut checks = vec![check(0, Fate::Denied), check(9, Fate::Admitted), check(19, Fate::Denied)];
     let longest = |checks: &[Recorded]| {
@@ -80,4 +81,19 @@ fn denials_end_a_silence_and_no_time_without_a_grant() {
     checks.extend((5..10).map(|ten| check(ten * 10 - 1, Fate::Denied)));
     assert_eq!(longest(&checks), [10, 50]);
     assert_eq!(longest(&[]), [0, 0]);
+}
+
+#[test]
+#[should_panic(expected = "counter 1: 30 units admitted within 1.9s (0..1900000000 ns), 1 beyond the bound")]
+fn one_token_too_many_on_any_counter_is_found() {
+    let bound = Bound::bucket(10, Duration::from_secs(1));
+    let at =
+        |value, ms: u64| Recorded::of(value, ms * 1_000_000..ms * 1_000_000, Answer::Admitted(Source::Lease));
+    // Ten at once and one each tenth of a second: exactly the bound.
+    let exact =
+        |value| (0..10).map(move |_| at(value, 0)).chain((1..20).map(move |tenth| at(value, tenth * 100)));
+    let mut recording = Recording { checks: exact(0).chain(exact(1)).collect() };
+    recording.assert_within(bound);
+    recording.checks.push(at(1, 1_900));
+    recording.assert_within(bound);
 }
