@@ -51,7 +51,7 @@ pub(super) enum Read {
 }
 
 /// Fields that only an edge has.
-const OF_EDGES: [&str; 3] = ["upstreams:", "wallet:", "name:"];
+const OF_EDGES: [&str; 3] = ["upstreams", "wallet", "name"];
 
 /// Runs the command.
 pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure> {
@@ -99,8 +99,11 @@ pub(super) fn from_text(
 
 /// Whose a configuration is, by the fields it has.
 fn kind_of(text: &str) -> Kind {
-    let of_edges = |line: &str| OF_EDGES.iter().any(|field| line.starts_with(field));
-    if text.lines().any(of_edges) { Kind::Edge } else { Kind::Node }
+    let fields: serde_json::Map<String, Value> = leasehold_service::config::read::places(text);
+    // A file with a syntax error has no fields, so its lines decide.
+    let begins_line = |field: &str| text.lines().any(|line| line.split(':').next() == Some(field));
+    let has = |field: &&str| fields.contains_key(*field) || begins_line(field);
+    if OF_EDGES.iter().any(has) { Kind::Edge } else { Kind::Node }
 }
 
 fn heading(read: &Read, file: Option<&Path>) -> String {

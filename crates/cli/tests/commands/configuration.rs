@@ -27,6 +27,9 @@ fn ordinary_spellings_mean_the_same_as_clean_ones() {
         "upstreams: ['n:${PORT}']\nwallet: { idle_ms: 3s }",
         "upstreams: [http://n:7000]\nwallet: { idle_ms: 3000 }",
     );
+    for sidecar in ["# CR\rupstreams: [n:1]\r", "\u{feff}upstreams: [n:1]", r#"{"upstreams": ["n:1"]}"#] {
+        check_same(sidecar, "upstreams: [n:1]");
+    }
     let tls = "tls: { ca: a, certificate: b, key: c }\nupstreams:";
     check_same(&format!("{tls} [n:1, http://m:1]"), &format!("{tls} [https://n:1, http://m:1]"));
     check_ok(&["edge", "--check-config", "--upstream", "localhost:7600", "--http", "localhost:7000"], "ok");
@@ -37,6 +40,7 @@ fn ordinary_spellings_mean_the_same_as_clean_ones() {
 fn an_ambiguous_value_gets_an_error_that_names_the_cause() {
     for (text, cause) in [
         ("data: ${UNSET}", "c.yaml:1:7: the environment variable UNSET is not set"),
+        ("drain_seconds: 5\ndata:\u{a0}d\nrules: r", "line 2 has a no-break space"),
         ("drain_seconds: 500ms", "not a whole number of seconds"),
         ("clients: { listen: ':7600' }", "0.0.0.0:7600"),
         ("data: d\ncluster: { name: c, data: e, seeds: ['127.0.0.1:1'] }", "cluster.data"),

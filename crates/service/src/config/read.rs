@@ -66,7 +66,14 @@ pub fn parse<T: DeserializeOwned + Default>(file: &str, text: &str, example: &st
     });
     match read {
         Ok(config) => Ok(config.unwrap_or_default()),
-        Err(error) => Err(from_yaml_error(file, &field, &error, example)),
+        Err(error) => {
+            let mut error = from_yaml_error(file, &field, &error, example);
+            let mut nearby = (1..).zip(text.lines()).filter(|(line, _)| error.line.abs_diff(*line) <= 1);
+            if let Some((line, _)) = nearby.find(|(_, text)| text.contains(":\u{a0}")) {
+                error.fix = format!("line {line} has a no-break space (U+00A0): replace it with a space");
+            }
+            Err(error)
+        }
     }
 }
 
