@@ -4,14 +4,18 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leasehold_tests::machine::speed_goal;
 use leasehold_tests::{Deadline, Http};
 
 use super::backend::{KEY_BURST, LOGIN_BURST, Sidecar, cluster, slow_rules};
-use super::client::{Client, WAIT_MAX};
+use super::client::{Client, Outcome, WAIT_MAX};
 use super::proxy::{Config, KINDS, Kind, Proxy, Timeout};
 
 /// Callers with long timeouts wait out an outage this short, which may be an election.
 const BREAKER_OPENS_AFTER: Duration = Duration::from_millis(3500);
+
+/// Envoy's 20 ms, less one tick of a coarse kernel clock.
+const ENVOY_TIMEOUT_MIN: Duration = Duration::from_millis(16);
 
 const AT_NODE: usize = 0;
 const AT_SIDECAR: usize = 1;
@@ -50,6 +54,44 @@ async fn without_a_quorum_rules_fail_as_they_declare() {
     for proxy in &proxies {
         Client::new(proxy).via(AT_SIDECAR).repeat_until("/login", |outcome| outcome.admitted()).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deny_answers_before_envoys_default_timeout_from_the_first_request_of_an_outage() {
+    let mut cluster = cluster(None, slow_rules).await;
+    let mut sidecar = Sidecar::start(&cluster);
+    let at = |address| Config::new(Kind::Envoy, address, Timeout::EnvoyDefault);
+    let Some(proxy) = Proxy::start(vec![at(cluster.clients(0)), at(sidecar.clients)]).await else { return };
+    cluster.kill(1);
+    cluster.kill(2);
+    let mut passed = vec![
+        logins_passed(&proxy, AT_NODE, 50, "node").await,
+        logins_passed(&proxy, AT_SIDECAR, 50, "sidecar").await,
+    ];
+    sidecar.restart();
+    passed.push(logins_passed(&proxy, AT_SIDECAR, 20, "restarted sidecar").await);
+    cluster.kill(0);
+    sidecar.restart();
+    passed.push(logins_passed(&proxy, AT_SIDECAR, 20, "restarted sidecar, no node").await);
+    speed_goal(passed == [0; 4], &format!("{passed:?} of [50, 50, 20, 20] logins passed"));
+}
+
+/// Each login has a new address, so that it may be the first to find its shard down.
+async fn logins_passed(proxy: &Proxy, instance: usize, count: usize, case: &str) -> usize {
+    let mut outcomes = Vec::new();
+    for _ in 0..count {
+        outcomes.push(Client::new(proxy).via(instance).get("/login").await);
+        tokio::time::sleep(Duration::from_millis(30)).await;
+    }
+    let took = |outcome: &Outcome| Duration::from_nanos(outcome.answered_ns - outcome.sent_ns);
+    eprintln!("{case}: slowest response {:.1?}", outcomes.iter().map(took).max().unwrap_or_default());
+    for outcome in &outcomes {
+        // On a busy machine Envoy may time out, but it must never be told to admit, nor get an error.
+        if took(outcome) < ENVOY_TIMEOUT_MIN || !outcome.admitted() {
+            outcome.assert_refused(429, case);
+        }
+    }
+    outcomes.iter().filter(|outcome| outcome.admitted()).count()
 }
 
 /// Opens the circuit breakers with short checks. Otherwise the first request through a proxy would use its whole

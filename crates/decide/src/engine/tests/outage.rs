@@ -113,7 +113,7 @@ async fn open_breaker(engine: &ClusterEngine) {
 
 #[tokio::test(start_paused = true)]
 async fn an_answer_leaves_a_margin_before_the_callers_deadline() {
-    for (timeout, answered) in [(4, 2), (10, 7), (20, 15), (100, 75), (5_000, 4_900)] {
+    for (timeout, answered) in [(4, 2), (10, 5), (20, 11), (40, 30), (100, 75), (5_000, 4_900)] {
         let engine = cluster("deny");
         set_down(&engine, &[3]);
         assert_eq!(
