@@ -62,9 +62,9 @@ leases minutes="10":
 bench-leases:
     cargo bench -p leasehold-lease --bench leases
 
-# Breaks a real cluster in every way that the scenarios name, one after the other, and reports to target/chaos. 20 minutes.
+# Runs chaos scenarios and reports to target/chaos.html. All of them take 20 minutes and need root.
 chaos *scenarios="all":
-    cargo run -- chaos {{scenarios}} --out target/chaos
+    cargo run -- chaos {{scenarios}} --out target/chaos --report target/chaos.html
 
 # 2,000 seeds of whole clusters in virtual time, 120 simulated seconds each: faults, then health. Names each failing seed.
 sim seeds="2000" from="0":

@@ -30,10 +30,13 @@ mod windows;
 use std::fmt;
 use std::time::Duration;
 
-use crate::history::History;
+use crate::history::{History, Mode};
+use crate::meter::RuleFigures;
 
-pub(crate) use bounded_overshoot::{Reach, reach};
+pub(crate) use bounded_overshoot::{Reach, overshoot, reach};
 pub(crate) use heals::{NOT_HEALED, regrants, unserved_when_calm};
+pub(crate) use no_false_denials::Costs;
+pub(crate) use windows::CLOCKS_APART_NS;
 
 /// What a history holds against a promise.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,26 +74,93 @@ pub(crate) fn seconds(ns: u64) -> String {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Invariant {
     pub(crate) name: &'static str,
-    /// As the README numbers them.
+    /// The simulator numbers the guarantees alike.
     pub(crate) promise: &'static str,
+    /// What it says, for the report.
+    pub(crate) says: &'static str,
     findings: fn(&History) -> Vec<Finding>,
 }
 
 /// All of them, in the order of the table.
 pub(crate) const INVARIANTS: &[Invariant] = &[
-    Invariant { name: "bounded_overshoot", promise: "P1", findings: bounded_overshoot::findings },
-    Invariant { name: "rules_monotonic", promise: "P1", findings: rules_monotonic::findings },
-    Invariant { name: "conservation", promise: "P2", findings: conservation::findings },
-    Invariant { name: "one_granter", promise: "P2", findings: one_granter::findings },
-    Invariant { name: "lease_once", promise: "P3", findings: lease_once::findings },
-    Invariant { name: "acked_survives", promise: "P4", findings: acked_survives::findings },
-    Invariant { name: "equal_prefix_equal_hash", promise: "P4", findings: equal_prefix_equal_hash::findings },
-    Invariant { name: "epoch_monotonic", promise: "P5", findings: epoch_monotonic::findings },
-    Invariant { name: "heals", promise: "P5", findings: heals::findings },
-    Invariant { name: "stops_first", promise: "P6", findings: stops_first::findings },
-    Invariant { name: "all_or_none", promise: "P7", findings: all_or_none::findings },
-    Invariant { name: "bounded_resources", promise: "P9", findings: bounded_resources::findings },
-    Invariant { name: "no_false_denials", promise: "P10", findings: no_false_denials::findings },
+    Invariant {
+        name: "bounded_overshoot",
+        promise: "P1",
+        says: "No interval admits more than the limit allows.",
+        findings: bounded_overshoot::findings,
+    },
+    Invariant {
+        name: "rules_monotonic",
+        promise: "P1",
+        says: "No process returns to older rules.",
+        findings: rules_monotonic::findings,
+    },
+    Invariant {
+        name: "conservation",
+        promise: "P2",
+        says: "Every leased token is spent, returned, expired or outstanding.",
+        findings: conservation::findings,
+    },
+    Invariant {
+        name: "one_granter",
+        promise: "P2",
+        says: "An isolated leader stops granting tokens.",
+        findings: one_granter::findings,
+    },
+    Invariant {
+        name: "lease_once",
+        promise: "P3",
+        says: "Retries with a request id are idempotent.",
+        findings: lease_once::findings,
+    },
+    Invariant {
+        name: "acked_survives",
+        promise: "P4",
+        says: "Acknowledged log entries and rules survive.",
+        findings: acked_survives::findings,
+    },
+    Invariant {
+        name: "equal_prefix_equal_hash",
+        promise: "P4",
+        says: "Replicas with the same log have the same state.",
+        findings: equal_prefix_equal_hash::findings,
+    },
+    Invariant {
+        name: "epoch_monotonic",
+        promise: "P5",
+        says: "The version of the shard map only grows.",
+        findings: epoch_monotonic::findings,
+    },
+    Invariant {
+        name: "heals",
+        promise: "P5",
+        says: "The cluster recovers in time, without an operator.",
+        findings: heals::findings,
+    },
+    Invariant {
+        name: "stops_first",
+        promise: "P6",
+        says: "A sidecar never spends an expired lease.",
+        findings: stops_first::findings,
+    },
+    Invariant {
+        name: "all_or_none",
+        promise: "P7",
+        says: "A request is charged to all of its limits or to none.",
+        findings: all_or_none::findings,
+    },
+    Invariant {
+        name: "bounded_resources",
+        promise: "P9",
+        says: "Memory and file descriptors stay bounded.",
+        findings: bounded_resources::findings,
+    },
+    Invariant {
+        name: "no_false_denials",
+        promise: "P10",
+        says: "A healthy cluster never reports a counter as used up that cannot be.",
+        findings: no_false_denials::findings,
+    },
 ];
 
 /// What came of every promise.
@@ -104,68 +174,19 @@ pub(crate) struct Checked {
     pub(crate) missed: Vec<String>,
 }
 
-/// How a run ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Verdict {
-    Kept,
-    /// It never was where it would have shown.
-    NoResult,
-    Broken,
-}
-
 impl Checked {
-    /// Holds a history against everything.
-    pub(crate) fn of(history: &History) -> Self {
-        let findings = INVARIANTS.iter().map(|invariant| (*invariant, (invariant.findings)(history)));
-        Self { findings: findings.collect(), unheld: hold::unheld(history), missed: reached::missed(history) }
-    }
-
-    pub(crate) fn verdict(&self) -> Verdict {
-        match (self.count() + self.unheld.len(), self.missed.is_empty()) {
-            (0, true) => Verdict::Kept,
-            (0, false) => Verdict::NoResult,
-            (1.., _) => Verdict::Broken,
-        }
-    }
-
-    /// Findings of all promises.
-    pub(crate) fn count(&self) -> usize {
-        self.findings.iter().map(|(_, findings)| findings.len()).sum()
-    }
-}
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Kept => "kept",
-            Self::NoResult => "no result",
-            Self::Broken => "broken",
-        })
-    }
-}
-
-/// Most findings of one promise that are written out.
-const SHOWN_MAX: usize = 10;
-
-impl fmt::Display for Checked {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (invariant, findings) in &self.findings {
-            let verdict = if findings.is_empty() { "kept" } else { "BROKEN" };
-            writeln!(f, "{} {:<24} {verdict}", invariant.promise, invariant.name)?;
-            for finding in findings.iter().take(SHOWN_MAX) {
-                writeln!(f, "     {finding}")?;
-            }
-            if findings.len() > SHOWN_MAX {
-                writeln!(f, "     and {} more", findings.len() - SHOWN_MAX)?;
-            }
-        }
-        for unheld in &self.unheld {
-            writeln!(f, "not as the scenario says: {unheld}")?;
-        }
-        for missed in &self.missed {
-            writeln!(f, "never reached: {missed}")?;
-        }
-        write!(f, "{}", self.verdict())
+    /// Checks a history, and the figures of its rules.
+    pub(crate) fn of(history: &History, rules: &[RuleFigures]) -> Self {
+        let applies = |invariant: &&Invariant| match history.run.mode {
+            Mode::Scenario => true,
+            // These two need request ids, and counters that are read back.
+            Mode::UserRules => !matches!(invariant.name, "lease_once" | "all_or_none"),
+            // The others need to see the processes, the faults and all traffic.
+            Mode::MeasureOnly => invariant.name == "bounded_overshoot",
+        };
+        let findings = INVARIANTS.iter().filter(applies).map(|one| (*one, (one.findings)(history)));
+        let (unheld, missed) = (hold::unheld(history, rules), reached::missed(history));
+        Self { findings: findings.collect(), unheld, missed }
     }
 }
 

@@ -11,10 +11,12 @@ mod network;
 mod processes;
 mod rules;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
 use crate::kit::Deadline;
+use crate::kit::cluster::ShardStatus;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -44,11 +46,13 @@ struct Begun {
 pub(crate) struct Driver<'a> {
     world: &'a mut World,
     record: Record,
+    /// Shards whose leader has been a target.
+    hit: BTreeSet<u32>,
 }
 
 impl<'a> Driver<'a> {
     pub(crate) const fn new(world: &'a mut World, record: Record) -> Self {
-        Self { world, record }
+        Self { world, record, hit: BTreeSet::new() }
     }
 
     /// Carries a plan out, from now on.
@@ -202,9 +206,28 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Who leads the first counter, if that matters.
-    async fn leader(&self, spec: &FaultSpec) -> Option<usize> {
-        let hot = self.world.hot.filter(|_| spec.kind.has_target())?;
+    /// The node that leads the most shards which have not failed over yet, so that repeated faults reach every counter.
+    async fn busiest(&mut self, is_target: bool) -> Option<usize> {
+        let status = self.world.cluster.status().await?;
+        if status.shards.iter().all(|shard| self.hit.contains(&shard.shard)) {
+            self.hit.clear();
+        }
+        let led_by = |node: usize| {
+            let leads =
+                |shard: &&ShardStatus| shard.group.leader.and_then(|id| status.place(id)) == Some(node);
+            let shards = status.shards.iter().filter(leads).map(|shard| shard.shard);
+            (node, shards.filter(|shard| !self.hit.contains(shard)).collect::<Vec<_>>())
+        };
+        let (node, shards) =
+            self.world.cluster.running().into_iter().map(led_by).max_by_key(|(_, shards)| shards.len())?;
+        self.hit.extend(shards.into_iter().filter(|_| is_target));
+        Some(node)
+    }
+
+    /// The node that the target `leader` means now, if the fault has a target.
+    async fn leader(&mut self, spec: &FaultSpec) -> Option<usize> {
+        let target = spec.target.as_ref()?;
+        let Some(hot) = self.world.hot else { return self.busiest(*target == Target::Leader).await };
         let deadline = Deadline::after(LED_WITHIN);
         // Where most are down nobody leads: waiting would only keep them down.
         let can_lead = self.world.cluster.running().len() * 2 > self.world.scenario.topology.nodes;

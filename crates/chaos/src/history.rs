@@ -20,8 +20,8 @@ use std::path::Path;
 use thiserror::Error;
 
 pub(crate) use event::{
-    Algorithm, Check, Event, Fault, FaultPhase, Held, Lent, Limit, OnUnavailable, Outcome, Phase, PhaseName,
-    Reached, Resolved, Rules, Run, Shard, Source, State,
+    Algorithm, Check, Event, Fault, FaultPhase, Held, Lent, Limit, Mode, OnUnavailable, Outcome, Phase,
+    PhaseName, Reached, Resolved, Rules, Run, Shard, Source, State,
 };
 pub(crate) use names::{Name, Names};
 pub(crate) use reader::{ReadError, Reader};
@@ -68,6 +68,13 @@ pub(crate) struct Call {
     pub(crate) remaining: Option<u64>,
     pub(crate) retry_after_ns: Option<u64>,
     pub(crate) hasty: bool,
+}
+
+impl Call {
+    /// Whether it got a failure mode's answer, or none.
+    pub(crate) const fn is_undecided(&self) -> bool {
+        self.degraded || matches!(self.outcome, Outcome::Unavailable | Outcome::Unknown)
+    }
 }
 
 /// What the log says of a request whose outcome was unknown.
@@ -201,7 +208,7 @@ impl History {
             }
             let (limit, _) = key.split_once('=').unwrap_or((key, ""));
             let known = limit
-                .split_once('/')
+                .rsplit_once('/')
                 .is_some_and(|(domain, name)| self.limits.contains(&(domain.to_owned(), name.to_owned())));
             match known {
                 true => Ok(self.names.of(key)),
@@ -229,7 +236,7 @@ impl History {
     /// The limit that a key counts under in some rules.
     pub(crate) fn limit<'a>(&self, key: Name, rules: &'a Rules) -> Option<&'a Limit> {
         let (limit, _) = self.text(key).split_once('=').unwrap_or((self.text(key), ""));
-        let (domain, name) = limit.split_once('/')?;
+        let (domain, name) = limit.rsplit_once('/')?;
         rules.limits.iter().find(|limit| limit.domain == domain && limit.name == name)
     }
 
@@ -241,6 +248,19 @@ impl History {
     /// When a phase began, if it did.
     pub(crate) fn began(&self, phase: PhaseName) -> Option<u64> {
         self.phases.iter().filter(|begun| begun.name == phase).map(|begun| begun.at).min()
+    }
+
+    /// When a fault ended. One that never did lasts to the end of the run.
+    pub(crate) fn ended(&self, fault: &Fault) -> u64 {
+        if fault.phase != FaultPhase::Begin {
+            return fault.at;
+        }
+        let ends = self.faults.iter().filter(|end| {
+            end.phase == FaultPhase::End
+                && (&end.name, &end.target) == (&fault.name, &fault.target)
+                && end.at >= fault.at
+        });
+        ends.map(|end| end.at).min().unwrap_or_else(|| self.end())
     }
 
     /// Until when loads asked all the time.

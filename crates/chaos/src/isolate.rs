@@ -77,12 +77,12 @@ fn can_run(through: &[&str], program: &[&str]) -> bool {
 ///
 /// # Errors
 /// When it can't be started or waited for.
-pub(crate) fn enter(on_loopback: bool) -> io::Result<Option<ExitCode>> {
+pub fn enter(on_loopback: bool) -> io::Result<Option<ExitCode>> {
     if env::var_os(INSIDE).is_some() {
         return Ok(None);
     }
     let isolates = !on_loopback && can_isolate();
-    let temporary = tempfile::tempdir()?;
+    let temporary = tempfile::Builder::new().prefix("leasehold-chaos-").tempdir()?;
     let through = if isolates { UNSHARE } else { &[] };
     // Without the right to, `nice` complains and goes on.
     let first = if can_run(BEFORE_OTHERS, &["sh", "-c", "[ $(nice) -lt 0 ]"]) { BEFORE_OTHERS } else { &[] };
@@ -103,6 +103,23 @@ pub(crate) fn enter(on_loopback: bool) -> io::Result<Option<ExitCode>> {
             ExitCode::from(128 + status.signal().and_then(|signal| u8::try_from(signal).ok()).unwrap_or(0))
         }
     }))
+}
+
+/// Runs `work` to its end. On SIGINT or SIGTERM it is dropped, which ends all that it started, and the result is `None`.
+///
+/// # Errors
+/// When the runtime cannot be started.
+pub fn interruptible<T>(work: impl Future<Output = T>) -> io::Result<Option<T>> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    runtime.block_on(async {
+        let (mut terminate, mut interrupt) =
+            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        tokio::select! {
+            done = work => Ok(Some(done)),
+            _ = terminate.recv() => Ok(None),
+            _ = interrupt.recv() => Ok(None),
+        }
+    })
 }
 
 /// Waits for it, and tells the one inside to stop when this one is told to.

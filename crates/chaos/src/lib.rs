@@ -1,34 +1,35 @@
 //! The harness behind `leasehold chaos`: starts a real cluster, sends load, injects faults and judges the result.
 //!
-//! A run writes a history. The checks and the report read only that.
+//! A run writes a history. The checks and the report read only that. A program that runs scenarios must have the
+//! `node` and `edge` commands of `leasehold`, because the harness starts it again for each process.
 
 mod check;
-mod commands;
 mod faults;
 mod history;
 mod isolate;
+#[doc(hidden)]
 pub mod kit;
 mod look;
+mod meter;
 mod net;
+mod planted;
 mod record;
 mod report;
 mod run;
 mod scenario;
 mod shim;
 mod traffic;
+mod workload;
 mod world;
 
-use std::path::Path;
-
-pub use commands::{RunArgs, list, run_planted, run_scenarios};
-
-/// Checks and reports the runs in a folder again. Returns whether all of them passed.
-///
-/// # Errors
-/// When a history cannot be read or a report cannot be written.
-pub fn report(folder: &Path) -> anyhow::Result<bool> {
-    Ok(report::report_all(folder)? == check::Verdict::Kept)
-}
+pub use isolate::{enter, interruptible};
+pub use meter::RuleFigures;
+pub use record::Progress;
+pub use report::{Report, Verdict, html};
+pub use run::Runner;
+pub use scenario::{Scenario, ScenarioError, Settings};
+pub use traffic::player::{Endpoint, Response, Transport};
+pub use workload::{Attributes, RATE_MAX, REQUESTS_MAX, Workload};
 
 /// The name of each invariant, and the guarantee that it defends.
 pub fn invariants() -> impl Iterator<Item = (&'static str, &'static str)> {

@@ -1,7 +1,7 @@
 //! What lies between the processes of a run: the loopback with proxies that can be cut, or namespaces with a network of our own.
 //!
 //! In namespaces every packet passes through a [`Switch`], which can lose, hold back, repeat and cut any way. On the
-//! loopback only ways can be cut: the connections between peers and those of edges go through [`Links`].
+//! loopback connections can only be cut or delayed: the connections between peers and those of edges go through [`Links`].
 
 mod device;
 pub(crate) mod switch;
@@ -58,26 +58,39 @@ pub(crate) enum Net {
 }
 
 impl Net {
-    /// Cuts the way from one place to another. `peers`: the proxies between nodes, where there are any.
+    /// Cuts one direction between two places. `peers` are the proxies between nodes, if there are any.
     pub(crate) fn cut(&self, peers: Option<&Links>, from: Place, to: Place) {
-        match self {
-            Self::Namespaces(switch) => switch.change(from, to, |way| way.cut = true),
-            Self::Loopback { doors, nodes, .. } => {
-                let door = |place| match place {
-                    Place::Tester => None,
-                    Place::Node(node) => Some(node),
-                    Place::Edge(edge) => Some(nodes + edge),
-                };
-                match (from, to, peers) {
-                    (Place::Node(from), Place::Node(to), Some(peers)) => peers.cut_one_way(from, to),
-                    _ => {
-                        if let (Some(from), Some(to)) = (door(from), door(to)) {
-                            doors.cut_one_way(from, to);
-                        }
-                    }
-                }
-            }
+        if let Some(switch) = self.switch() {
+            switch.change(from, to, |way| way.cut = true);
+        } else if let Some((links, from, to)) = self.proxies(peers, from, to) {
+            links.cut_one_way(from, to);
         }
+    }
+
+    /// Delays one direction between two places.
+    pub(crate) fn delay(&self, peers: Option<&Links>, from: Place, to: Place, delay: Duration) {
+        if let Some(switch) = self.switch() {
+            switch.change(from, to, |way| way.delay = delay);
+        } else if let Some((links, from, to)) = self.proxies(peers, from, to) {
+            links.delay(from, to, delay);
+        }
+    }
+
+    /// On loopback, the proxies between two places and the numbers that the places have there.
+    fn proxies<'a>(
+        &'a self,
+        peers: Option<&'a Links>,
+        from: Place,
+        to: Place,
+    ) -> Option<(&'a Links, usize, usize)> {
+        let Self::Loopback { doors, nodes, .. } = self else { return None };
+        let number = |place| match place {
+            Place::Tester => None,
+            Place::Node(node) => Some(node),
+            Place::Edge(edge) => Some(nodes + edge),
+        };
+        let between_nodes = matches!((from, to), (Place::Node(_), Place::Node(_)));
+        Some((peers.filter(|_| between_nodes).unwrap_or(doors), number(from)?, number(to)?))
     }
 
     /// Ends every cut.

@@ -7,11 +7,33 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::kit::Timeline;
 
-use crate::history::{Event, Phase, PhaseName, Reached, Writer};
+use crate::history::{Event, FaultPhase, Phase, PhaseName, Reached, Writer};
+
+/// Receives one line for each step of a run.
+#[derive(Clone)]
+pub struct Progress(Arc<dyn Fn(&str) + Send + Sync>);
+
+impl Progress {
+    /// Passes each line to `print`.
+    pub fn new(print: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(print))
+    }
+
+    pub(crate) fn say(&self, line: &str) {
+        (self.0)(line);
+    }
+}
+
+impl std::fmt::Debug for Progress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Progress")
+    }
+}
 
 /// See the module. Clones write to the same file.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
+    progress: Progress,
     writer: Arc<Mutex<Writer<BufWriter<File>>>>,
     clock: Timeline,
     path: PathBuf,
@@ -22,9 +44,9 @@ impl Record {
     ///
     /// # Errors
     /// When the file can't be made.
-    pub(crate) fn create(path: &Path) -> io::Result<Self> {
+    pub(crate) fn create(path: &Path, progress: Progress) -> io::Result<Self> {
         let writer = Arc::new(Mutex::new(Writer::create(path)?));
-        Ok(Self { writer, clock: Timeline::start(), path: path.to_owned() })
+        Ok(Self { progress, writer, clock: Timeline::start(), path: path.to_owned() })
     }
 
     /// Since it began, in ns.
@@ -37,8 +59,17 @@ impl Record {
     /// # Panics
     /// When the file can't be written to: a run without its history is worth nothing.
     pub(crate) fn write(&self, event: &Event) {
+        if let Event::Fault(fault) = event {
+            let ended = if fault.phase == FaultPhase::End { "end of " } else { "" };
+            self.say(&format!("{ended}{} {}", fault.name, fault.target));
+        }
         let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         writer.write(event).unwrap_or_else(|error| panic!("writing {}: {error}", self.path.display()));
+    }
+
+    /// Reports progress, with the time in the run.
+    pub(crate) fn say(&self, what: &str) {
+        self.progress.say(&format!("{:5.1} s  {what}", self.clock.elapsed().as_secs_f64()));
     }
 
     /// A part of the run begins.

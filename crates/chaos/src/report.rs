@@ -1,101 +1,140 @@
-//! Reports that a person reads in a minute: of each run a page with pictures, and one table over all runs. From histories alone.
+//! The result of a run, from its history alone: a verdict, figures by rule, and a section of the HTML report.
 
 mod faults;
-pub(crate) mod measure;
+mod html;
+mod measure;
 mod page;
 mod panel;
 mod regrant;
-mod summary;
+mod rules;
 #[cfg(test)]
 mod tests;
 mod timeline;
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::ensure;
+use serde::Serialize;
 
-use crate::check::{Checked, Verdict};
-use crate::history::History;
-use measure::Measures;
+use crate::check::Checked;
+use crate::history::{History, Mode, PhaseName};
+use crate::meter::{self, RuleFigures};
 
-/// A run's history in its folder.
-pub(crate) const HISTORY: &str = "history.jsonl";
-const PAGE: &str = "report.md";
+pub use page::html;
 
-/// What is kept of a run for the table.
-#[derive(Clone, Debug)]
-pub(crate) struct Reported {
-    /// Its folder's name.
-    folder: String,
-    scenario: String,
-    seed: u64,
-    commit: String,
-    machine: String,
-    measures: Measures,
-    pub(crate) checked: Checked,
+/// Findings of one invariant that are listed. The history has all.
+const FINDINGS_MAX: usize = 10;
+
+/// How a run ended, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    /// Every invariant and expectation held.
+    Passed,
+    /// The machine lacks something that the scenario needs.
+    Skipped,
+    /// A fault never happened, or the run never reached a state that it is meant to test.
+    Inconclusive,
+    /// An invariant or an expectation was violated.
+    Failed,
 }
 
-/// Writes the report of every run in a folder of runs, and the table over them. The worst verdict of all.
-///
-/// # Errors
-/// When there is no history, one can't be read, or a report can't be written.
-pub(crate) fn report_all(dir: &Path) -> anyhow::Result<Verdict> {
-    let folders = folders(dir).with_context(|| format!("look for runs in {}", dir.display()))?;
-    anyhow::ensure!(!folders.is_empty(), "no {HISTORY} in the folders of {}", dir.display());
-    let mut runs = Vec::new();
-    for folder in folders {
-        runs.push(report(&folder)?);
-    }
-    table(dir, &runs, &[])?;
-    Ok(runs.iter().map(|run| run.checked.verdict()).max().unwrap_or(Verdict::NoResult))
-}
-
-/// Writes the table over some runs, and which scenarios weren't run for want of what.
-///
-/// # Errors
-/// When it can't be written.
-pub(crate) fn table(dir: &Path, runs: &[Reported], skipped: &[(String, &str)]) -> anyhow::Result<()> {
-    write(&dir.join(PAGE), &summary::summary(runs, skipped))
-}
-
-/// Folders with a history, by their names.
-fn folders(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let folder = entry?.path();
-        if folder.join(HISTORY).is_file() {
-            found.push(folder);
+impl Verdict {
+    /// As JSON spells it.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Passed => "passed",
+            Self::Skipped => "skipped",
+            Self::Inconclusive => "inconclusive",
+            Self::Failed => "failed",
         }
     }
-    found.sort();
-    Ok(found)
 }
 
-/// Writes the report of the run in a folder beside its history.
-///
-/// # Errors
-/// When there is no history, it can't be read, or the report can't be written.
-pub(crate) fn report(folder: &Path) -> anyhow::Result<Reported> {
-    let history = History::read(&folder.join(HISTORY)).context("report")?;
-    let reported = Reported {
-        folder: folder.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-        scenario: history.run.scenario.clone(),
-        seed: history.run.seed,
-        commit: history.run.commit.clone(),
-        machine: history.run.machine.clone(),
-        measures: Measures::of(&history),
-        checked: Checked::of(&history),
-    };
-    write(&folder.join("timeline.svg"), &timeline::draw(&history))?;
-    let regrants = regrant::draw(&history, &reported.measures);
-    if let Some(drawing) = &regrants {
-        write(&folder.join("regrants.svg"), drawing)?;
+/// The result of one run. Its public fields are the JSON output.
+#[derive(Clone, Debug, Serialize)]
+pub struct Report {
+    /// The scenario's name.
+    pub scenario: String,
+    /// The seed that repeats its random choices.
+    pub seed: u64,
+    /// How it ended.
+    pub verdict: Verdict,
+    /// Why it did not pass.
+    pub reasons: Vec<String>,
+    /// What it did not test.
+    pub warnings: Vec<String>,
+    /// The figures of each rule that had traffic.
+    pub rules: Vec<RuleFigures>,
+    /// From the start of the fault phase to the first violation.
+    #[serde(skip)]
+    pub(crate) failed_after: Duration,
+    /// HTML for everything below the verdict.
+    #[serde(skip)]
+    details: String,
+}
+
+impl Report {
+    /// Checks a history file.
+    ///
+    /// # Errors
+    /// When it cannot be read, or has no request.
+    pub fn read(history: &Path) -> anyhow::Result<Self> {
+        let read = History::read(history)?;
+        ensure!(!read.calls.is_empty(), "{} has no requests", history.display());
+        Ok(Self::of(&read))
     }
-    write(&folder.join(PAGE), &page::page(&history, &reported, regrants.is_some()))?;
-    Ok(reported)
-}
 
-fn write(path: &Path, text: &str) -> anyhow::Result<()> {
-    fs::write(path, text).with_context(|| format!("write {}", path.display()))
+    fn of(history: &History) -> Self {
+        let rules = meter::by_rule(history);
+        let checked = Checked::of(history, &rules);
+        let mut reasons = Vec::new();
+        for (invariant, findings) in &checked.findings {
+            reasons.extend(
+                findings.iter().take(FINDINGS_MAX).map(|finding| format!("{}: {finding}", invariant.name)),
+            );
+            if findings.len() > FINDINGS_MAX {
+                reasons.push(format!("{}: {} more", invariant.name, findings.len() - FINDINGS_MAX));
+            }
+        }
+        reasons.extend(checked.unheld.iter().cloned());
+        let verdict = match (reasons.is_empty(), checked.missed.is_empty()) {
+            (true, true) => Verdict::Passed,
+            (true, false) => Verdict::Inconclusive,
+            (false, _) => Verdict::Failed,
+        };
+        reasons.extend(checked.missed.iter().map(|missed| format!("never happened: {missed}")));
+        let idle: Vec<_> = rules.iter().filter(|rule| rule.denied == 0).map(|rule| &*rule.rule).collect();
+        let idle = (!idle.is_empty() && history.run.mode != Mode::Scenario).then(|| {
+            format!("never reached their limit, so their overshoot proves little: {}", idle.join(", "))
+        });
+        let first =
+            checked.findings.iter().flat_map(|(_, findings)| findings).filter_map(|finding| finding.at).min();
+        let began = history.began(PhaseName::Trouble).unwrap_or(0);
+        Self {
+            scenario: history.run.scenario.clone(),
+            seed: history.run.seed,
+            verdict,
+            reasons,
+            warnings: history.run.warnings.iter().cloned().chain(idle).collect(),
+            failed_after: Duration::from_nanos(first.unwrap_or_else(|| history.end()).saturating_sub(began)),
+            details: page::details(history, &rules, &checked),
+            rules,
+        }
+    }
+
+    pub(crate) fn without_history(scenario: &str, seed: u64, verdict: Verdict, reason: String) -> Self {
+        Self {
+            scenario: scenario.to_owned(),
+            seed,
+            verdict,
+            reasons: vec![reason],
+            warnings: Vec::new(),
+            rules: Vec::new(),
+            failed_after: Duration::ZERO,
+            details: String::new(),
+        }
+    }
 }

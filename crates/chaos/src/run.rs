@@ -1,228 +1,326 @@
-//! One run of one scenario: trouble, healing, calm; a history of it, and the logs of its processes.
+//! One run: faults, recovery and a steady phase under load, or only a measurement of the user's endpoints.
 //!
-//! Invariant: it ends. Every part has its time, every load its bound, and whoever interrupts it takes its processes along.
+//! Invariant: a run ends. Every phase and load has a bound, and dropping a run ends its processes.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::LazyLock;
+use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
-use crate::kit::Deadline;
-use crate::kit::clock::unix_ms;
-use crate::kit::tools::{find_faketime, on_path};
+use anyhow::{Context as _, ensure};
 use leasehold_model::planted::Bug;
-use serde_json::json;
-use thiserror::Error;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use crate::check::NOT_HEALED;
 use crate::faults::{Driver, rules_version};
-use crate::history::{Event, Held, PhaseName, Rules, Run};
+use crate::history::{Event, Held, Limit, Mode, PhaseName, Rules, Run};
 use crate::isolate;
-use crate::record::Record;
-use crate::report::HISTORY;
-use crate::scenario::{FaultKind, LimitSpec, Need, Planned, Scenario, plan};
+use crate::kit::Deadline;
+use crate::kit::clock::unix_ms;
+use crate::kit::tools::{find_faketime, on_path};
+use crate::record::{Progress, Record};
+use crate::report::{Report, Verdict};
+use crate::scenario::{FaultKind, LimitSpec, Need, Scenario, Settings, millis, plan, yaml};
 use crate::traffic::Traffic;
+use crate::traffic::player::{Endpoint, Player};
+use crate::workload::Workload;
 use crate::world::World;
 
-/// Loads have begun and every edge holds something.
+/// A run's history in its folder.
+const HISTORY: &str = "history.jsonl";
+
+/// By then every load has begun and every sidecar holds a lease.
 const SETTLES: Duration = Duration::from_secs(2);
 
-/// A limit that refills in no less than this hardly does while a run lasts: what is used of it is compared with what was
-/// admitted.
+/// A limit with at least this period barely refills during a run, so its usage is compared with what was admitted.
 const HARDLY_REFILLS_S: u64 = 3_600;
 
-/// Leases are over by then: five seconds, and what clocks may differ.
+/// Leases have expired by then: five seconds, and the margin for clocks.
 const LEASES_END: Duration = Duration::from_millis(5_600);
 
-/// What a run without namespaces can't do either.
-const ON_LOOPBACK: &str = ", on the loopback: connections can be cut, but no packet is lost, late or repeated, and gossip always arrives";
+/// A request can wait for this many round trips between regions in a healthy cluster.
+const ROUND_TRIPS_MAX: u64 = 4;
 
-/// What a process may take where its scenario says nothing: promise P9 is held to in every run.
+/// What a process may use unless the scenario says otherwise.
 const MEMORY_MAX_MIB: u64 = 512;
 const DESCRIPTORS_MAX: u64 = 300;
 
-/// What was checked out when the first run began: a list of them takes minutes, and others work here meanwhile.
-static COMMIT: LazyLock<String> =
-    LazyLock::new(|| printed(Command::new("git").args(["rev-parse", "--short=12", "HEAD"])));
-
-/// What is asked of a run.
+/// How scenarios are run.
 #[derive(Clone, Debug)]
-pub(crate) struct Order {
-    pub(crate) seed: u64,
-    /// How long the trouble lasts; `None`: as the scenario says.
-    pub(crate) minutes: Option<f64>,
-    /// Where runs are kept, a folder each.
-    pub(crate) out: PathBuf,
-    /// The bug that its processes have.
+#[non_exhaustive]
+pub struct Runner {
+    /// Seeds every random choice.
+    pub seed: u64,
+    /// Where each run's history and logs are kept. `None`: nowhere.
+    pub out: Option<PathBuf>,
+    /// The product's version, for reports.
+    pub version: String,
+    progress: Progress,
     pub(crate) planted: Option<Bug>,
 }
 
-/// How a run ended.
-#[derive(Clone, Debug)]
-pub(crate) enum Ran {
-    /// There is a history of it.
-    Done(PathBuf),
-    /// This machine doesn't have what it needs.
-    Skipped(Need),
-}
+impl Scenario {
+    /// About how long it sends load.
+    #[must_use]
+    pub fn length(&self) -> Duration {
+        SETTLES + self.trouble() + self.leases_end() + Duration::from_secs(self.phases.calm_s)
+    }
 
-/// Why there is no run.
-#[derive(Debug, Error)]
-pub(crate) enum RunError {
-    /// The harness's own trouble.
-    #[error("{doing}: {source}")]
-    Io { doing: String, source: io::Error },
-}
-
-impl RunError {
-    fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
-        let doing = doing.into();
-        move |source| Self::Io { doing, source }
+    const fn leases_end(&self) -> Duration {
+        if self.topology.edges > 0 { LEASES_END } else { SETTLES }
     }
 }
 
-/// Runs a scenario, whatever comes of it.
-///
-/// # Errors
-/// When it can't be run at all.
-pub(crate) async fn run(scenario: &Scenario, order: &Order) -> Result<Ran, RunError> {
-    if let Some(need) = scenario.needs().into_iter().find(|need| !is_there(*need)) {
-        return Ok(Ran::Skipped(need));
+impl Runner {
+    /// With seed 1, keeping nothing.
+    #[must_use]
+    pub const fn new(progress: Progress) -> Self {
+        Self { seed: 1, out: None, version: String::new(), progress, planted: None }
     }
-    let folder = order.out.join(format!("{}-{}", scenario.name, order.seed));
-    fs::create_dir_all(&folder).map_err(RunError::io(format!("making {}", folder.display())))?;
-    let planned = plan(scenario, order.seed, scenario.trouble(order.minutes));
-    let mut world = World::start(scenario, order.seed, order.planted)
-        .await
-        .map_err(RunError::io(format!("starting {}", scenario.name)))?;
-    let record = Record::create(&folder.join(HISTORY)).map_err(RunError::io("beginning a history"))?;
-    let outcome = parts(scenario, order, &planned, &mut world, &record).await;
-    world.write_logs(&folder.join("logs")).map_err(RunError::io("writing logs"))?;
-    outcome.map_err(RunError::io(scenario.name.clone()))?;
-    Ok(Ran::Done(folder))
+
+    /// Runs a scenario on processes of the current binary, with its own loads or else with `workload`.
+    ///
+    /// # Errors
+    /// When the cluster does not start, or the harness cannot do its work.
+    pub async fn run(&self, scenario: &Scenario, workload: Option<Arc<Workload>>) -> anyhow::Result<Report> {
+        let name = &scenario.name;
+        ensure!(scenario.loads.is_empty() == workload.is_some(), "{name} needs either loads or a workload");
+        self.progress.say(&format!("{name}, seed {}: {}", self.seed, scenario.about));
+        if let Some(need) = scenario.needs().into_iter().find(|need| !is_there(*need)) {
+            return Ok(Report::without_history(
+                name,
+                self.seed,
+                Verdict::Skipped,
+                format!("needs {}", need.name()),
+            ));
+        }
+        let temporary = tempfile::tempdir().context("cannot create a temporary folder")?;
+        let folder = self.folder(name, temporary.path())?;
+        // A task of its own, so that a panic in a fault is this run's result.
+        let (mut task, runner, owned, files) =
+            (JoinSet::new(), self.clone(), scenario.clone(), folder.clone());
+        task.spawn(async move { runner.inject(&owned, workload, &files).await });
+        match task.join_next().await.expect("a task was spawned") {
+            Ok(ran) => ran.with_context(|| format!("cannot run {name}"))?,
+            Err(panic) => {
+                return Ok(Report::without_history(
+                    name,
+                    self.seed,
+                    Verdict::Failed,
+                    format!("ended early: {panic}"),
+                ));
+            }
+        }
+        Report::read(&folder.join(HISTORY))
+    }
+
+    /// Sends `workload` to endpoints for `length`, and starts and breaks nothing.
+    ///
+    /// # Errors
+    /// When an endpoint rejects the requests or has other rules.
+    pub async fn measure(
+        &self,
+        endpoints: Vec<Endpoint>,
+        workload: Arc<Workload>,
+        length: Duration,
+        settings: &Settings,
+    ) -> anyhow::Result<Report> {
+        ensure!(!endpoints.is_empty(), "there is no endpoint to measure");
+        let temporary = tempfile::tempdir().context("cannot create a temporary folder")?;
+        let history = self.folder("measure", temporary.path())?.join(HISTORY);
+        let record = Record::create(&history, self.progress.clone())?;
+        let hold = Held {
+            false_denials_max: settings.false_denials_max,
+            fail_open_max: settings.fail_open_max,
+            failover_max_ms: settings.failover_max.map(millis),
+            ..Held::default()
+        };
+        let run = Run {
+            topology: format!("{} endpoints, measure only", endpoints.len()),
+            mode: Mode::MeasureOnly,
+            warnings: workload.untested().into_iter().collect(),
+            hold,
+            ..self.about("measure", &record, settings.round_trip.unwrap_or_default())
+        };
+        begin(&record, run, 1, workload.limits());
+        record.say(&format!("sending requests for {} s; inject your faults now", length.as_secs()));
+        let wait = async {
+            sleep(length).await;
+            Ok(())
+        };
+        Player { workload, endpoints, record: record.clone(), seed: self.seed }.during(wait).await?;
+        record.phase(PhaseName::End);
+        Report::read(&history)
+    }
+
+    fn folder(&self, name: &str, temporary: &Path) -> anyhow::Result<PathBuf> {
+        let folder = self.out.as_deref().unwrap_or(temporary).join(format!("{name}-{}", self.seed));
+        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        Ok(folder)
+    }
+
+    async fn inject(
+        &self,
+        scenario: &Scenario,
+        workload: Option<Arc<Workload>>,
+        folder: &Path,
+    ) -> io::Result<()> {
+        self.progress.say(&format!("starting {}", topology(scenario)));
+        let rules = workload.as_ref().map_or_else(|| yaml(&scenario.limits), |workload| workload.rule_file());
+        let mut world = World::start(scenario, rules, self.seed, self.planted).await?;
+        let record = Record::create(&folder.join(HISTORY), self.progress.clone())?;
+        let (run, version) =
+            (self.about_scenario(scenario, &record), rules_version(&world).await.unwrap_or(1));
+        let mut watching = JoinSet::new();
+        let ran = if let Some(workload) = workload {
+            let hold = Held { failover_max_ms: scenario.hold.regrant_ms, ..run.hold.clone() };
+            let warnings = workload.untested().into_iter().collect();
+            begin(&record, Run { mode: Mode::UserRules, hold, warnings, ..run }, version, workload.limits());
+            watching.spawn(world.watched().watch(record.clone()));
+            let player =
+                Player { workload, endpoints: world.endpoints(), record: record.clone(), seed: self.seed };
+            player.during(phases(scenario, self.seed, &mut world, &record)).await
+        } else {
+            begin(&record, run, version, scenario.limits.iter().map(LimitSpec::describe).collect());
+            watching.spawn(world.watched().watch(record.clone()));
+            with_loads(scenario, self.seed, &mut world, &record).await
+        };
+        watching.shutdown().await;
+        world.watched().look(&record).await;
+        record.phase(PhaseName::End);
+        world.write_logs(&folder.join("logs")).and(ran)
+    }
+
+    fn about(&self, name: &str, record: &Record, round_trip: Duration) -> Run {
+        let defaults = Run::default();
+        let date = Command::new("date").args(["-u", "+%Y-%m-%dT%H:%M:%SZ"]).output();
+        let started = date.map(|date| String::from_utf8_lossy(&date.stdout).trim().to_owned());
+        Run {
+            scenario: name.to_owned(),
+            seed: self.seed,
+            commit: self.version.clone(),
+            started: started.unwrap_or_default(),
+            began_unix_ns: (unix_ms() * 1_000_000).checked_sub(record.now_ns()),
+            machine: machine(),
+            slow_ns: millis(round_trip)
+                .saturating_mul(ROUND_TRIPS_MAX * 1_000_000)
+                .saturating_add(defaults.slow_ns),
+            ..defaults
+        }
+    }
+
+    fn about_scenario(&self, scenario: &Scenario, record: &Record) -> Run {
+        let (hold, run) = (&scenario.hold, self.about(&scenario.name, record, scenario.round_trip()));
+        let sets_clocks = scenario.has(FaultKind::ClockStep) || scenario.has(FaultKind::ClockDrift);
+        let faults: BTreeSet<FaultKind> = scenario.faults.iter().map(|fault| fault.kind).collect();
+        let stall = hold.silence_max_ms.zip(scenario.loads.first());
+        Run {
+            topology: topology(scenario),
+            began_unix_ns: run.began_unix_ns.filter(|_| !sets_clocks),
+            clock_ppm: hold.clock_ppm.unwrap_or(run.clock_ppm),
+            regrant_ns: hold.regrant_ms.map_or(run.regrant_ns, |ms| ms * 1_000_000),
+            regrant_median_ns: hold.regrant_median_ms.map(|ms| ms * 1_000_000),
+            memory_max: Some(hold.memory_max_mib.unwrap_or(MEMORY_MAX_MIB) << 20),
+            descriptors_max: Some(hold.descriptors_max.unwrap_or(DESCRIPTORS_MAX)),
+            hold: Held {
+                silence_max: stall.map(|(ms, load)| (load.limits[0].clone(), ms * 1_000_000)),
+                undershoot_max_percent: hold.undershoot_max_percent,
+                false_denials_max: hold.false_denials_max,
+                fail_open_max: hold.fail_open_max,
+                failover_max_ms: None,
+            },
+            faults: faults.into_iter().map(|kind| kind.name().to_owned()).collect(),
+            must_reach: hold.must_reach.clone(),
+            ..run
+        }
+    }
 }
 
-/// Trouble, healing, calm.
-async fn parts(
-    scenario: &Scenario,
-    order: &Order,
-    planned: &[Planned],
-    world: &mut World,
-    record: &Record,
-) -> io::Result<()> {
-    let began_unix_ns = (unix_ms() * 1_000_000).checked_sub(record.now_ns());
-    let sets_clocks = scenario.has(FaultKind::ClockStep) || scenario.has(FaultKind::ClockDrift);
-    let began_unix_ns = began_unix_ns.filter(|_| !sets_clocks);
-    record.write(&Event::Run(Run { began_unix_ns, ..about(scenario, order.seed) }));
-    let version = rules_version(world).await.unwrap_or(1);
-    let limits = scenario.limits.iter().map(LimitSpec::describe).collect();
+fn begin(record: &Record, run: Run, version: u64, limits: Vec<Limit>) {
+    record.write(&Event::Run(run));
     record.write(&Event::Rules(Rules { version, pushed: 0, in_force: Some(0), limits }));
+}
 
+/// Faults, recovery and the steady phase. The caller sends the load.
+async fn phases(scenario: &Scenario, seed: u64, world: &mut World, record: &Record) -> io::Result<()> {
+    record.say(&format!("sending requests for about {} s", scenario.length().as_secs()));
+    sleep(SETTLES).await;
+
+    record.phase(PhaseName::Trouble);
+    let trouble = Deadline::after(scenario.trouble());
+    Driver::new(world, record.clone()).run(&plan(scenario, seed, scenario.trouble())).await?;
+    sleep(trouble.left()).await;
+
+    record.phase(PhaseName::Heal);
+    record.say("waiting for recovery");
+    let unserved = world.heal(Duration::from_secs(scenario.phases.heal_s)).await;
+    if !unserved.is_empty() {
+        record.reached(NOT_HEALED, unserved.join("; "));
+    }
+    sleep(scenario.leases_end()).await;
+
+    record.phase(PhaseName::Calm);
+    record.say("measuring the steady state");
+    sleep(Duration::from_secs(scenario.phases.calm_s)).await;
+    Ok(())
+}
+
+/// The phases under the scenario's own loads, then the look-ups that tell what was charged.
+async fn with_loads(scenario: &Scenario, seed: u64, world: &mut World, record: &Record) -> io::Result<()> {
     let admins = world.watched().nodes.into_iter().map(|(_, admin)| admin).collect();
     let (nodes, edges) = (world.node_doors(), world.edge_doors());
-    let mut traffic = Traffic::new(record.clone(), nodes, edges, admins, &scenario.limits, order.seed);
+    let mut traffic = Traffic::new(record.clone(), nodes, edges, admins, &scenario.limits, seed);
     traffic.begin(&scenario.loads[0]).await;
     world.find_hot().await;
     for (number, load) in scenario.loads.iter().enumerate() {
         traffic.start(number, load);
     }
     traffic.repeat();
-    let watching = tokio::spawn(world.watched().watch(record.clone()));
-    tokio::time::sleep(SETTLES).await;
-
-    record.phase(PhaseName::Trouble);
-    let trouble = Deadline::after(scenario.trouble(order.minutes));
-    Driver::new(world, record.clone()).run(planned).await?;
-    tokio::time::sleep(trouble.left()).await;
-
-    record.phase(PhaseName::Heal);
-    let unserved = world.heal(Duration::from_secs(scenario.phases.heal_s)).await;
-    if !unserved.is_empty() {
-        record.reached(NOT_HEALED, unserved.join("; "));
-    }
-    // What dead edges held comes back no sooner.
-    tokio::time::sleep(if scenario.topology.edges > 0 { LEASES_END } else { SETTLES }).await;
-
-    record.phase(PhaseName::Calm);
-    tokio::time::sleep(Duration::from_secs(scenario.phases.calm_s)).await;
+    phases(scenario, seed, world, record).await?;
     traffic.stop().await;
     record.phase(PhaseName::Quiet);
     let (unknown, answered) = traffic.ask_again().await;
-    say(&format!(
-        "{} checks; {unknown} looked for in the log, {answered} asked again for the same answer",
+    record.say(&format!(
+        "{} checks; {unknown} without a response looked up, {answered} retried",
         traffic.begun()
     ));
-    // Edges hand back what they don't use; what a lease holds is used.
-    tokio::time::sleep(if scenario.topology.edges > 0 { LEASES_END } else { SETTLES }).await;
-    watching.abort();
+    // Leased tokens count as used until the sidecars return them.
+    sleep(scenario.leases_end()).await;
     let quotas: Vec<&LimitSpec> =
         scenario.limits.iter().filter(|limit| limit.period_s >= HARDLY_REFILLS_S).collect();
     traffic.peek(&scenario.loads, &quotas).await;
-    world.watched().look(record).await;
-    record.phase(PhaseName::End);
     Ok(())
 }
 
-/// The first line of a history.
-fn about(scenario: &Scenario, seed: u64) -> Run {
-    let (hold, topology) = (&scenario.hold, &scenario.topology);
-    let mut described = format!("{} nodes, {} sidecars", topology.nodes, topology.edges);
+fn topology(scenario: &Scenario) -> String {
+    let topology = &scenario.topology;
+    let mut text = format!("{} nodes and {} sidecars", topology.nodes, topology.edges);
     if !topology.regions.is_empty() {
-        described.push_str(&format!(", regions {}", topology.regions.join(" and ")));
+        text +=
+            &format!(" in {} ({} ms apart)", topology.regions.join(", "), scenario.round_trip().as_millis());
     }
-    described.push_str(if isolate::is_isolated() { ", in namespaces" } else { ON_LOOPBACK });
-    let faults: BTreeSet<FaultKind> = scenario.faults.iter().map(|fault| fault.kind).collect();
-    // What isn't said is as whoever reads it takes it.
-    let said =
-        json!({ "scenario": scenario.name, "seed": seed, "topology": "", "commit": "", "started": "" });
-    let defaults: Run = serde_json::from_value(said).expect("a run needs no more");
-    Run {
-        topology: described,
-        commit: COMMIT.clone(),
-        started: printed(Command::new("date").args(["--utc", "+%FT%TZ"])),
-        machine: machine(),
-        clock_ppm: hold.clock_ppm.unwrap_or(defaults.clock_ppm),
-        regrant_ns: hold.regrant_ms.map_or(defaults.regrant_ns, |ms| ms * 1_000_000),
-        regrant_median_ns: hold.regrant_median_ms.map(|ms| ms * 1_000_000),
-        memory_max: Some(hold.memory_max_mib.unwrap_or(MEMORY_MAX_MIB) << 20),
-        descriptors_max: Some(hold.descriptors_max.unwrap_or(DESCRIPTORS_MAX)),
-        hold: Held {
-            silence_max: hold.silence_max_ms.map(|ms| (scenario.loads[0].limits[0].clone(), ms * 1_000_000)),
-            undershoot_max_percent: hold.undershoot_max_percent,
-        },
-        faults: faults.into_iter().map(|kind| kind.name().to_owned()).collect(),
-        must_reach: hold.must_reach.clone(),
-        ..defaults
-    }
+    text + if isolate::is_isolated() { ", in network namespaces" } else { ", on loopback" }
 }
 
-/// Cores, and how busy they were before.
 fn machine() -> String {
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let load = load.split_whitespace().next().unwrap_or("unknown");
-    format!("{cores} cores, load {load} at the start")
-}
-
-/// What a program prints; empty when it can't.
-fn printed(command: &mut Command) -> String {
-    let output = command.output().map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&output).trim().to_owned()
+    format!(
+        "{cores} cores, load average {} at the start",
+        load.split_whitespace().next().unwrap_or("unknown")
+    )
 }
 
 fn is_there(need: Need) -> bool {
-    match need {
-        // What is mounted has to go with a harness that is killed.
-        Need::Namespaces | Need::Mount => isolate::is_isolated(),
-        Need::Faketime => find_faketime().is_some(),
-        Need::Cc => on_path("cc").is_some(),
-    }
-}
-
-/// Tells whoever waits.
-pub(crate) fn say(line: &str) {
-    eprintln!("{line}");
+    cfg!(target_os = "linux")
+        && match need {
+            // A mount outside a namespace would outlive a killed harness.
+            Need::Namespaces | Need::Mount => isolate::is_isolated(),
+            Need::Faketime => find_faketime().is_some(),
+            Need::Cc => on_path("cc").is_some(),
+            Need::Linux => true,
+        }
 }

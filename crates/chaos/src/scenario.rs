@@ -7,10 +7,12 @@ mod check;
 mod fault;
 mod plan;
 mod rules;
+mod settings;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -19,6 +21,8 @@ use thiserror::Error;
 pub(crate) use fault::{Drawn, FaultKind, FaultSpec, OneWay, Target};
 pub(crate) use plan::{Planned, plan};
 pub(crate) use rules::{DOMAIN, LimitSpec, yaml};
+pub use settings::Settings;
+pub(crate) use settings::millis;
 
 /// Every scenario that comes with the harness: its name and its text.
 const FILES: &[(&str, &str)] = &[
@@ -33,6 +37,7 @@ const FILES: &[(&str, &str)] = &[
     ("kill-all", include_str!("../scenarios/kill-all.toml")),
     ("kill-edges", include_str!("../scenarios/kill-edges.toml")),
     ("kill-leaders", include_str!("../scenarios/kill-leaders.toml")),
+    ("kill-owners", include_str!("../scenarios/kill-owners.toml")),
     ("lapsed-leases", include_str!("../scenarios/lapsed-leases.toml")),
     ("late-rules", include_str!("../scenarios/late-rules.toml")),
     ("lossy-network", include_str!("../scenarios/lossy-network.toml")),
@@ -51,24 +56,26 @@ const FILES: &[(&str, &str)] = &[
 /// What every change has to pass.
 const SHORT: &[&str] = &["kill-leaders", "cut-edges", "partitions", "clock-steps", "disk-fails"];
 
-/// See the module.
+/// A topology, its load and its faults.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Scenario {
+pub struct Scenario {
     /// The name of its file.
     #[serde(skip)]
     pub(crate) name: String,
     /// One sentence for people.
+    #[serde(default)]
     pub(crate) about: String,
     pub(crate) topology: Topology,
     pub(crate) phases: Phases,
-    #[serde(rename = "limit")]
+    #[serde(rename = "limit", default)]
     pub(crate) limits: Vec<LimitSpec>,
-    #[serde(rename = "load")]
+    #[serde(rename = "load", default)]
     pub(crate) loads: Vec<LoadSpec>,
     #[serde(rename = "fault", default)]
     pub(crate) faults: Vec<FaultSpec>,
     #[serde(default)]
+    #[serde(rename = "expect", alias = "hold")]
     pub(crate) hold: Hold,
 }
 
@@ -78,6 +85,7 @@ pub(crate) struct Scenario {
 pub(crate) struct Topology {
     pub(crate) nodes: usize,
     #[serde(default)]
+    #[serde(rename = "sidecars", alias = "edges")]
     pub(crate) edges: usize,
     #[serde(default = "shards")]
     pub(crate) shards: u32,
@@ -95,6 +103,7 @@ pub(crate) struct Topology {
     pub(crate) cluster_config: String,
     /// More lines of every edge's configuration.
     #[serde(default)]
+    #[serde(rename = "sidecar_config", alias = "edge_config")]
     pub(crate) edge_config: String,
 }
 
@@ -106,12 +115,15 @@ const fn shards() -> u32 {
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Phases {
-    /// Faults come and go; `--minutes` replaces it.
+    /// Faults come and go; `--duration` replaces it.
+    #[serde(rename = "faults_s", alias = "trouble_s")]
     pub(crate) trouble_s: u64,
     /// By then everything must be served again.
     #[serde(default = "heal_s")]
+    #[serde(rename = "recovery_s", alias = "heal_s")]
     pub(crate) heal_s: u64,
     #[serde(default = "calm_s")]
+    #[serde(rename = "steady_s", alias = "calm_s")]
     pub(crate) calm_s: u64,
 }
 
@@ -131,12 +143,15 @@ pub(crate) struct LoadSpec {
     pub(crate) limits: Vec<String>,
     /// So many counters of each, by turns.
     #[serde(default = "one")]
+    #[serde(rename = "keys", alias = "values")]
     pub(crate) values: usize,
+    #[serde(rename = "endpoints", alias = "doors")]
     pub(crate) doors: Doors,
     /// Whether checks have request ids, and are sent again under them until there is an answer.
     #[serde(default)]
     pub(crate) ids: bool,
     /// Each check is given up after so long instead, before an answer is due: only the log knows what became of it.
+    #[serde(rename = "timeout_ms", alias = "give_up_ms")]
     pub(crate) give_up_ms: Option<u64>,
     /// Checks a second at most, of all workers.
     pub(crate) rate: u32,
@@ -181,6 +196,7 @@ const fn workers() -> u32 {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Doors {
     Nodes,
+    #[serde(rename = "sidecars", alias = "edges")]
     Edges,
 }
 
@@ -189,12 +205,15 @@ pub(crate) enum Doors {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Hold {
     /// The longest time without a decision on the first limit, in the whole run. Absent: not looked at.
+    #[serde(rename = "stall_max_ms", alias = "silence_max_ms")]
     pub(crate) silence_max_ms: Option<u64>,
     /// By how many millionths clocks may run fast beside the slew. Absent: as they are.
     pub(crate) clock_ppm: Option<u64>,
     /// From an owner's death until its keys are granted again, at worst. Absent: promise P5.
+    #[serde(rename = "failover_max_ms", alias = "regrant_ms")]
     pub(crate) regrant_ms: Option<u64>,
     /// And of half of the deaths.
+    #[serde(rename = "failover_p50_ms", alias = "regrant_median_ms")]
     pub(crate) regrant_median_ms: Option<u64>,
     /// Of what exact limiters would admit of the same requests, the hundredths that may be missing.
     pub(crate) undershoot_max_percent: Option<f64>,
@@ -202,6 +221,10 @@ pub(crate) struct Hold {
     pub(crate) memory_max_mib: Option<u64>,
     /// Descriptors that a process has open: its connections and some files. Absent: twice what any scenario needs.
     pub(crate) descriptors_max: Option<u64>,
+    /// Of each rule, in a healthy cluster.
+    pub(crate) false_denials_max: Option<u64>,
+    /// Of each rule.
+    pub(crate) fail_open_max: Option<u64>,
     /// States without which a run has no result.
     #[serde(default)]
     pub(crate) must_reach: Vec<String>,
@@ -214,16 +237,18 @@ pub(crate) enum Need {
     Mount,
     Faketime,
     Cc,
+    Linux,
 }
 
 impl Need {
-    /// As `LEASEHOLD_REQUIRE` names it.
+    /// For messages.
     pub(crate) const fn name(self) -> &'static str {
         match self {
-            Self::Namespaces => "namespaces",
-            Self::Mount => "mount",
-            Self::Faketime => "libfaketime",
-            Self::Cc => "cc",
+            Self::Namespaces => "root, for network namespaces (with ip, nsenter, unshare and setpriv)",
+            Self::Mount => "root, to mount a small file system in a namespace",
+            Self::Faketime => "libfaketime on Linux",
+            Self::Cc => "a C compiler (cc) on Linux",
+            Self::Linux => "Linux, to cut or delay connections",
         }
     }
 }
@@ -231,7 +256,7 @@ impl Need {
 /// Why a scenario can't be run.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{file}: {field}: {message}; {fix}")]
-pub(crate) struct ScenarioError {
+pub struct ScenarioError {
     pub(crate) file: String,
     pub(crate) field: String,
     pub(crate) message: String,
@@ -239,59 +264,110 @@ pub(crate) struct ScenarioError {
 }
 
 impl Scenario {
-    /// Reads and checks one.
+    /// Reads and checks the text of a file.
     ///
     /// # Errors
     /// The first mistake: where it is and what to write instead.
-    pub(crate) fn read(name: &str, text: &str) -> Result<Self, ScenarioError> {
-        let wrong = |field: String, message: String, fix: &str| ScenarioError {
-            file: format!("{name}.toml"),
+    pub fn read(file: &str, text: &str) -> Result<Self, ScenarioError> {
+        let text = text.trim_start_matches('\u{feff}');
+        let wrong = |field: String, error: &toml::de::Error, fix: &str| {
+            let before = error.span().and_then(|span| text.get(..span.start));
+            let line =
+                before.map(|before| format!(":{}", before.matches('\n').count() + 1)).unwrap_or_default();
+            ScenarioError {
+                file: format!("{file}{line}"),
+                field,
+                message: one_line(error),
+                fix: fix.to_owned(),
+            }
+        };
+        let reader = toml::Deserializer::parse(text).map_err(|error| {
+            wrong("syntax".to_owned(), &error, "write TOML, with texts in straight quotes")
+        })?;
+        let scenario: Self = serde_path_to_error::deserialize(reader).map_err(|error| {
+            let field = Some(error.path().to_string()).filter(|field| field != ".");
+            let fix = "`leasehold chaos --print kill-owners` shows a commented example";
+            wrong(field.unwrap_or_else(|| "top level".to_owned()), error.inner(), fix)
+        })?;
+        let name = Path::new(file).file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        let scenario = Self { name, ..scenario };
+        check::check(&scenario).map_err(|(field, message, fix)| ScenarioError {
+            file: file.to_owned(),
             field,
             message,
-            fix: fix.to_owned(),
-        };
-        let reader = toml::Deserializer::parse(text)
-            .map_err(|error| wrong("toml".to_owned(), one_line(&error), "write TOML 1.0"))?;
-        let scenario: Self = serde_path_to_error::deserialize(reader).map_err(|error| {
-            let field = error.path().to_string();
-            wrong(field, one_line(error.inner()), "see tests/chaos/scenario.rs for what there is")
+            fix,
         })?;
-        let scenario = Self { name: name.to_owned(), ..scenario };
-        check::check(&scenario).map_err(|(field, message, fix)| wrong(field, message, &fix))?;
         Ok(scenario)
     }
 
-    /// One that comes with the harness.
+    /// A built-in scenario.
     ///
     /// # Errors
-    /// When there is none of that name, or it has a mistake.
-    pub(crate) fn named(name: &str) -> Result<Self, ScenarioError> {
-        let Some((_, text)) = FILES.iter().find(|(known, _)| *known == name) else {
-            let known: Vec<&str> = names().collect();
-            return Err(ScenarioError {
-                file: format!("{name}.toml"),
-                field: "name".to_owned(),
-                message: "there is no such scenario".to_owned(),
-                fix: format!("take one of {}", known.join(", ")),
-            });
-        };
-        Self::read(name, text)
+    /// When there is none of that name.
+    pub fn named(name: &str) -> Result<Self, ScenarioError> {
+        Self::read(name, Self::text(name)?)
+    }
+
+    /// The file of a built-in scenario.
+    ///
+    /// # Errors
+    /// When there is none of that name.
+    pub fn text(name: &str) -> Result<&'static str, ScenarioError> {
+        let found = FILES.iter().find(|(known, _)| *known == name);
+        found.map(|(_, text)| *text).ok_or_else(|| ScenarioError {
+            file: name.to_owned(),
+            field: "scenario".to_owned(),
+            message: "there is no such file or built-in scenario".to_owned(),
+            fix: "`leasehold chaos --list` shows the built-in ones".to_owned(),
+        })
+    }
+
+    /// The names of the built-in scenarios that a word stands for: `all`, `short`, or else itself.
+    #[must_use]
+    pub fn expand(word: &str) -> Vec<&str> {
+        match word {
+            "all" => FILES.iter().map(|(name, _)| *name).collect(),
+            "short" => SHORT.to_vec(),
+            one => vec![one],
+        }
+    }
+
+    /// Its name: that of its file.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// What it does, in one sentence.
+    #[must_use]
+    pub fn about(&self) -> &str {
+        &self.about
+    }
+
+    /// What it needs that a machine may not have.
+    #[must_use]
+    pub fn requirements(&self) -> Vec<&'static str> {
+        self.needs().into_iter().map(Need::name).collect()
+    }
+
+    /// The round trip between two regions.
+    #[must_use]
+    pub const fn round_trip(&self) -> Duration {
+        Duration::from_millis(2 * self.topology.between_regions_ms)
     }
 
     /// What it can't be run without.
     pub(crate) fn needs(&self) -> BTreeSet<Need> {
         let mut needs: BTreeSet<Need> = self.faults.iter().filter_map(|fault| fault.kind.need()).collect();
         if self.topology.between_regions_ms > 0 {
-            needs.insert(Need::Namespaces);
+            needs.insert(Need::Linux);
         }
         needs
     }
 
-    /// The parts of a run, with the trouble as long as the command line says.
-    pub(crate) fn trouble(&self, minutes: Option<f64>) -> Duration {
-        minutes.map_or(Duration::from_secs(self.phases.trouble_s), |minutes| {
-            Duration::from_secs_f64(minutes.max(0.0) * 60.0)
-        })
+    /// How long faults are injected.
+    pub(crate) const fn trouble(&self) -> Duration {
+        Duration::from_secs(self.phases.trouble_s)
     }
 
     /// The region of a node or an edge, by its place.
@@ -304,16 +380,6 @@ impl Scenario {
     pub(crate) fn has(&self, kind: FaultKind) -> bool {
         self.faults.iter().any(|fault| fault.kind == kind)
     }
-}
-
-/// The names of all scenarios.
-pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    FILES.iter().map(|(name, _)| *name)
-}
-
-/// The names of those that every change has to pass.
-pub(crate) const fn short() -> &'static [&'static str] {
-    SHORT
 }
 
 /// A message of several lines with a drawing, as one.

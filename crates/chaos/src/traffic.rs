@@ -4,6 +4,7 @@
 //! an answer is due; whether it was charged then is unknown until the log is asked, when all is calm. One without is sent once.
 
 mod ask;
+pub(crate) mod player;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -238,7 +239,7 @@ impl Traffic {
         let again = self.shared.ask_nodes(asker, request, check, turn).await;
         let charged = match again.outcome {
             Outcome::Allowed if !again.degraded => check.keys.clone(),
-            Outcome::OverLimit => Vec::new(),
+            Outcome::OverLimit | Outcome::DeniedByOther => Vec::new(),
             // It stays unknown.
             Outcome::Allowed | Outcome::Unavailable | Outcome::Unknown => return,
         };
@@ -287,7 +288,7 @@ impl Shared {
         }
         let list = match check.outcome {
             Outcome::Unknown | Outcome::Unavailable => &self.unknown,
-            Outcome::Allowed | Outcome::OverLimit => &self.answered,
+            Outcome::Allowed | Outcome::OverLimit | Outcome::DeniedByOther => &self.answered,
         };
         let kept = self.begun.load(Ordering::Relaxed).is_multiple_of(KEPT_OF);
         if kept || matches!(check.outcome, Outcome::Unknown | Outcome::Unavailable) {

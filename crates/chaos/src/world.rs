@@ -13,22 +13,26 @@ use crate::kit::cluster::{Cluster, Plan, ShardStatus, Status};
 use crate::kit::faketime::Clocks;
 use crate::kit::seat::listen;
 use crate::kit::tools::find_faketime;
-use crate::kit::{Deadline, Links, Process, Seat, SmallDisk, own_port};
+use crate::kit::{Deadline, Http, Links, Process, Seat, SmallDisk, own_port};
 use leasehold_model::planted::Bug;
 
 use crate::isolate;
 use crate::look::Watched;
 use crate::net::switch::Switch;
 use crate::net::{Net, Place};
-use crate::scenario::{FaultKind, Scenario, yaml};
+use crate::scenario::{FaultKind, Scenario};
 use crate::shim::Shim;
 use crate::traffic::Door;
+use crate::traffic::player::Endpoint;
 
 /// A small file system takes two segments of a log and a little.
 const SMALL_DISK_MEBIBYTES: u32 = 72;
 
 /// Nothing on this machine takes longer to begin.
 const BEGINS_WITHIN: Duration = Duration::from_secs(60);
+
+/// Lines of a log that an error quotes.
+const QUOTED_LINES: usize = 8;
 
 /// Between two looks at what isn't there yet.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
@@ -69,7 +73,12 @@ impl World {
     ///
     /// # Errors
     /// When the network or the files can't be made.
-    pub(crate) async fn start(scenario: &Scenario, seed: u64, planted: Option<Bug>) -> io::Result<Self> {
+    pub(crate) async fn start(
+        scenario: &Scenario,
+        rules: String,
+        seed: u64,
+        planted: Option<Bug>,
+    ) -> io::Result<Self> {
         let topology = &scenario.topology;
         let (mut net, inside) = (None, isolate::is_isolated());
         if inside {
@@ -83,7 +92,7 @@ impl World {
             founders: topology.nodes,
             shards: Some(topology.shards),
             replicas: u32::try_from(topology.nodes.min(3)).unwrap_or(3),
-            rules: yaml(&scenario.limits),
+            rules,
             config: format!("{}\n{}", node_config(&topology.node_config), topology.node_config),
             cluster_config: topology.cluster_config.clone(),
             links: !inside,
@@ -112,10 +121,33 @@ impl World {
             world.cluster.restart(node);
         }
         world.lengthen_ways();
-        world.cluster.wait_until_all_ready().await;
-        world.cluster.wait_until_led(BEGINS_WITHIN).await;
+        world.wait_until_started().await?;
         world.start_edges(topology.edges).await?;
+        world.wait_until_started().await?;
         Ok(world)
+    }
+
+    /// Waits until every process serves. The error quotes the end of the log of one that exited.
+    async fn wait_until_started(&mut self) -> io::Result<()> {
+        let deadline = Deadline::after(BEGINS_WITHIN);
+        loop {
+            let node = self.cluster.running().into_iter().find(|node| self.cluster.has_ended(*node));
+            let mut edges = self.edges.iter_mut().filter_map(|edge| edge.running.as_mut());
+            let edge = edges.find_map(|edge| (!edge.is_running()).then(|| ("a sidecar", edge.printed())));
+            if let Some((who, log)) = node.map(|node| ("a node", self.cluster.printed(node))).or(edge) {
+                let lines: Vec<&str> = log.lines().collect();
+                let last = lines[lines.len().saturating_sub(QUOTED_LINES)..].join("\n");
+                return Err(io::Error::other(format!("{who} exited:\n{last}")));
+            }
+            let unserved = self.unserved().await;
+            if unserved.is_empty() {
+                return Ok(());
+            }
+            if deadline.passed() {
+                return Err(io::Error::other(format!("after {BEGINS_WITHIN:?}, {}", unserved.join("; "))));
+            }
+            tokio::time::sleep(BETWEEN_LOOKS).await;
+        }
     }
 
     /// Clocks, disks and shims that the scenario's faults work through.
@@ -158,11 +190,10 @@ impl World {
     /// What lies between regions takes its time.
     pub(crate) fn lengthen_ways(&self) {
         let (topology, delay) = (&self.scenario.topology, self.scenario.topology.between_regions_ms);
-        let Some(switch) = self.net.switch().filter(|_| delay > 0) else { return };
         let places = places(topology.nodes, topology.edges);
         for (from, to) in pairs(&places) {
-            if self.region(from) != self.region(to) {
-                switch.change(from, to, |way| way.delay = Duration::from_millis(delay));
+            if delay > 0 && self.region(from) != self.region(to) {
+                self.net.delay(self.peers(), from, to, Duration::from_millis(delay));
             }
         }
     }
@@ -184,10 +215,6 @@ impl World {
             self.edges.push(Edge { seat, config, running: None, earlier: String::new() });
             self.start_edge(edge);
         }
-        for edge in &mut self.edges {
-            let running = edge.running.as_mut().expect("it was just started");
-            tokio::task::block_in_place(|| running.wait_until_ready(edge.seat.admin, BEGINS_WITHIN));
-        }
         Ok(())
     }
 
@@ -201,7 +228,8 @@ impl World {
     fn edge_config(&self, place: usize, seat: &Seat, upstreams: &[SocketAddr]) -> String {
         let upstreams: Vec<String> = upstreams.iter().map(|node| format!("'http://{node}'")).collect();
         let (upstreams, clients, admin) = (upstreams.join(", "), listen(seat.clients), listen(seat.admin));
-        let region = self.scenario.region(place).map_or_else(String::new, |name| format!("region: {name}\n"));
+        let region =
+            self.scenario.region(place).map_or_else(String::new, |name| format!("region: '{name}'\n"));
         let more = &self.scenario.topology.edge_config;
         format!(
             "name: edge-{place}\nupstreams: [{upstreams}]\nclients: {{ {clients} }}\nadmin: {{ {admin} }}\n{region}{more}\n"
@@ -243,7 +271,7 @@ impl World {
             let holds = |shard: &&ShardStatus| shard.group.keys.is_some_and(|keys| keys > 0);
             status.shards.iter().find(holds).map(|shard| shard.shard)
         };
-        self.hot = Some(self.cluster.wait_for("the first counter is somewhere", BEGINS_WITHIN, busy).await);
+        self.hot = Some(self.cluster.wait_for("a shard holds the first counter", BEGINS_WITHIN, busy).await);
     }
 
     /// Undoes what is left of faults, starts what is down, and waits until everybody serves. Returns what doesn't in time.
@@ -275,28 +303,32 @@ impl World {
         let mut found = Vec::new();
         for node in self.cluster.running() {
             if self.cluster.has_ended(node) {
-                found.push(format!("node-{node} has ended"));
+                found.push(format!("node-{node} has exited"));
             } else if !self.cluster.is_ready(node).await {
-                found.push(format!("node-{node} isn't ready"));
+                found.push(format!("node-{node} is not ready"));
             }
         }
         for (place, edge) in self.edges.iter().enumerate() {
             if edge.running.is_none() {
                 continue;
             }
+            if crate::look::get(edge.seat.admin, "/readyz").await.is_none() {
+                found.push(format!("edge-{place} is not ready"));
+                continue;
+            }
             let status = crate::look::get(edge.seat.admin, "/v1/status").await;
             let status: Option<serde_json::Value> = status.and_then(|text| serde_json::from_str(&text).ok());
             match status.map(|status| status["degraded"].clone()) {
-                None => found.push(format!("edge-{place} says nothing")),
+                None => found.push(format!("edge-{place} does not respond")),
                 Some(serde_json::Value::Null) => {}
-                Some(why) => found.push(format!("edge-{place} asks nobody: {why}")),
+                Some(why) => found.push(format!("edge-{place} is degraded: {why}")),
             }
         }
         match self.cluster.status().await {
-            None => found.push("no node can say how the cluster is".to_owned()),
+            None => found.push("no node reports the cluster's status".to_owned()),
             Some(status) => {
                 let unled = status.shards.iter().filter(|shard| shard.group.leader.is_none());
-                found.extend(unled.map(|shard| format!("nobody leads shard {}", shard.shard)));
+                found.extend(unled.map(|shard| format!("shard {} has no leader", shard.shard)));
             }
         }
         found
@@ -320,6 +352,15 @@ impl World {
             address: edge.seat.clients,
         };
         self.edges.iter().enumerate().map(door).collect()
+    }
+
+    /// Where a user's traffic goes: to the sidecars, or to the nodes if there are none.
+    pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
+        let listeners = if self.edges.is_empty() { self.node_doors() } else { self.edge_doors() };
+        let endpoint = |(place, Door { name, address })| {
+            Endpoint::new(name, self.scenario.region(place).map(str::to_owned), Box::new(Http::new(address)))
+        };
+        listeners.into_iter().enumerate().map(endpoint).collect()
     }
 
     /// Where all serve operators.
@@ -386,7 +427,7 @@ fn places(nodes: usize, edges: usize) -> Vec<Place> {
 fn seat(net: Option<&mut Switch>, place: Place, region: Option<&str>) -> io::Result<Seat> {
     let mut seat = net.map_or_else(|| Ok(Seat::own()), |switch| switch.seat(place))?;
     if let Some(region) = region {
-        seat.cluster_config = format!("  region: {region}\n");
+        seat.cluster_config = format!("  region: '{region}'\n");
     }
     Ok(seat)
 }

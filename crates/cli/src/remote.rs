@@ -150,7 +150,7 @@ impl Remote {
     }
 
     /// Says whose key the requests are sent with.
-    fn with_key(self, key: &ApiKey) -> Result<Self, Failure> {
+    pub(crate) fn with_key(self, key: &ApiKey) -> Result<Self, Failure> {
         let Some(Secret(key)) = &key.api_key else { return Ok(self) };
         let value = MetadataValue::try_from(format!("Bearer {key}"));
         let value =
@@ -220,7 +220,7 @@ fn is_no_grpc(status: &Status) -> bool {
 ///
 /// # Errors
 /// It asks for another protocol, or tells who is calling. Credentials are not repeated.
-fn server_url(url: &str, flag: &str, has_certificates: bool) -> anyhow::Result<String> {
+pub(crate) fn server_url(url: &str, flag: &str, has_certificates: bool) -> anyhow::Result<String> {
     let rest = url.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("https"));
     if let Some((_, rest)) =
         rest.or_else(|| Some(("", url)).filter(|_| has_certificates && !url.contains("://")))

@@ -127,3 +127,13 @@ async fn a_caller_of_another_process_is_told_from_this_one() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_direction_adds_its_delay() {
+    let (links, mut stream) = pair().await;
+    links.delay(0, 1, Duration::from_millis(30));
+    links.delay(1, 0, Duration::from_millis(70));
+    let began = Deadline::after(Duration::ZERO);
+    check_answered(&mut stream).await;
+    assert!(began.elapsed() >= Duration::from_millis(100), "{:?}", began.elapsed());
+}

@@ -13,7 +13,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     found.extend(together.clone().filter(|quota| quota.used > quota.charged_max).map(|quota| {
         let (key, used, most) = (history.text(quota.key), quota.used, quota.charged_max);
         let what =
-            format!("{key}: {used} units are used, though {most} at most were asked for and not refused");
+            format!("{key}: {used} units are used, though {most} at most were requested and not refused");
         Finding::at(quota.at, what)
     }));
     found.extend(unequal(history, &together.copied().collect::<Vec<_>>()));

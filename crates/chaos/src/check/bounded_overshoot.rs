@@ -42,10 +42,18 @@ pub(crate) fn reach(history: &History) -> Vec<Reach> {
                 worst_excess(operations, nothing).map_or(0, |excess| excess.beyond)
             }),
             at_once_max: spans.iter().map(|span| at_once(span.bound)).max().unwrap_or(0),
-            overshoot: worst(&|span, operations| excess(operations, span).map_or(0, |excess| excess.beyond)),
+            overshoot: overshoot(history, key, &operations),
         }
     };
     charges(history).into_iter().map(of_key).collect()
+}
+
+/// By how many tokens these admissions of one counter exceed its bound, in the worst interval or window.
+pub(crate) fn overshoot(history: &History, key: Name, operations: &[Operation]) -> u64 {
+    let intervals =
+        spans(history, key).into_iter().filter_map(|span| excess(&within(operations, &span), &span));
+    let windows = super::windows::overfull(history, key, operations).into_iter();
+    intervals.map(|excess| excess.beyond).chain(windows.map(|one| one.admitted - one.most)).max().unwrap_or(0)
 }
 
 fn at_once(bound: Bound) -> u64 {
@@ -115,7 +123,7 @@ fn shares(history: &History) -> Vec<Finding> {
             continue;
         };
         if let Some(excess) = worst_excess(&operations, bound) {
-            let whose = format!("{} by the share of {}", history.text(key), history.text(door));
+            let whose = format!("{} from the fallback reserve of {}", history.text(key), history.text(door));
             found.push(finding(&whose, excess));
         }
     }
@@ -258,7 +266,11 @@ mod tests {
             ..allowed(5, cost)
         };
         expect(&findings(&shared().with_checks([alone(2)])), 0, "");
-        expect(&findings(&shared().with_checks([alone(3)])), 1, "shop/a=x by the share of edge-1: 3 units");
+        expect(
+            &findings(&shared().with_checks([alone(3)])),
+            1,
+            "shop/a=x from the fallback reserve of edge-1: 3 units",
+        );
         let renewed = shared().with(fault(3, "kill", "edge-1", FaultPhase::Once));
         expect(&findings(&renewed.with_checks([alone(3)])), 0, "");
     }

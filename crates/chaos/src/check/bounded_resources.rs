@@ -27,7 +27,7 @@ fn above(
         }
     }
     let finding = |(node, (at, now)): (&str, (u64, u64))| {
-        Finding::at(at, format!("{node}: {now} {what}, {} are the most", most.unwrap_or(0)))
+        Finding::at(at, format!("{node}: {now} {what}, and the maximum is {}", most.unwrap_or(0)))
     };
     worst.into_iter().map(finding).collect()
 }
@@ -51,6 +51,6 @@ mod tests {
         sound.run.descriptors_max = Some(10);
         expect(&findings(&sound), 0, "");
         let flooded = sound.with(told(2, 150, 5)).with(told(3, 170, 5)).with(told(4, 160, 5));
-        expect(&findings(&flooded), 1, "at 0.000 s: n1: 170 bytes resident, 100 are the most");
+        expect(&findings(&flooded), 1, "at 0.000 s: n1: 170 bytes resident, and the maximum is 100");
     }
 }

@@ -46,7 +46,7 @@ pub(crate) fn charges(history: &History) -> BTreeMap<Name, Vec<Operation>> {
 fn operation(history: &History, call: &Call, key: Name) -> Option<Operation> {
     let returned = match call.outcome {
         Outcome::Allowed if is_charged(call) => call.returned,
-        Outcome::Allowed | Outcome::OverLimit => None,
+        Outcome::Allowed | Outcome::OverLimit | Outcome::DeniedByOther => None,
         Outcome::Unavailable | Outcome::Unknown => {
             let found = history.resolved.get(&call.id?)?;
             found.charged.contains(&key).then_some(found.at.max(call.invoked))

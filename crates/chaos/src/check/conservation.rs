@@ -12,7 +12,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
         let sum = known.iter().map(|units| u128::from(*units)).sum::<u128>();
         (sum != u128::from(lent.granted)).then(|| {
             let what =
-                format!("{}: {} units were lent, and {sum} are accounted for", state.node, lent.granted);
+                format!("{}: {} tokens were leased, and {sum} are accounted for", state.node, lent.granted);
             Finding::at(state.at, what)
         })
     });
@@ -44,8 +44,8 @@ mod tests {
     fn what_was_lent_is_accounted_for() {
         let sound = Lent { granted: 10, spent: 4, returned: 3, stranded: 2, outstanding: 1, violations: 0 };
         expect(&findings(&lent(sound)), 0, "");
-        expect(&findings(&lent(Lent { returned: 4, ..sound })), 1, "10 units were lent, and 11");
-        expect(&findings(&lent(Lent { stranded: 1, ..sound })), 1, "10 units were lent, and 9");
+        expect(&findings(&lent(Lent { returned: 4, ..sound })), 1, "10 tokens were leased, and 11");
+        expect(&findings(&lent(Lent { stranded: 1, ..sound })), 1, "10 tokens were leased, and 9");
         expect(&findings(&lent(Lent { violations: 2, ..sound })), 1, "2 violations");
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::spans::spans;
 use super::{Finding, seconds};
-use crate::history::{Algorithm, Call, FaultPhase, History, Limit, Name, Outcome, PhaseName, Source};
+use crate::history::{Algorithm, Call, FaultPhase, History, Limit, Mode, Name, Outcome, PhaseName, Source};
 
 /// What a run says when somebody still didn't serve when the time to heal was over; its note says who.
 pub(crate) const NOT_HEALED: &str = "not-healed";
@@ -33,7 +33,8 @@ pub(crate) struct Regrant {
 pub(crate) fn regrants(history: &History) -> Vec<Regrant> {
     let kills = history.faults.iter().filter(|fault| fault.owner && fault.phase != FaultPhase::End);
     let kills: Vec<u64> = kills.map(|kill| kill.at).collect();
-    if kills.is_empty() {
+    // This needs a steady load on each key. For other traffic, see `meter::outages`.
+    if kills.is_empty() || history.run.mode != Mode::Scenario {
         return Vec::new();
     }
     let mut calls: Vec<&Call> = history.calls.iter().collect();
@@ -164,11 +165,13 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
         .map(|regrant| {
             let (key, waited) = (history.text(regrant.key), seconds(regrant.after.unwrap_or(regrant.waited)));
             let when = if regrant.after.is_some() { "after" } else { "not within" };
-            Finding::at(regrant.at, format!("{key}: granted again {when} {waited} when its owner was killed"))
+            Finding::at(regrant.at, format!("{key}: granted again {when} {waited} after its owner failed"))
         })
         .collect();
     found.extend(slow);
-    found.extend(unserved(history));
+    if overloaded(history).is_none() {
+        found.extend(unserved(history));
+    }
     found.extend(away(history));
     found
 }
@@ -186,7 +189,7 @@ fn slow_half(history: &History, regrants: &[Regrant]) -> Option<Finding> {
     let median = *kills.get(kills.len().checked_sub(1)? / 2)?;
     let what = || {
         let (median, most) = (seconds(median), seconds(most));
-        format!("half of {} kills took their keys {median} or more, {most} are the most", kills.len())
+        format!("the median of {} failovers is {median}, and the maximum is {most}", kills.len())
     };
     (median > most).then(|| Finding::anywhen(what()))
 }
@@ -194,7 +197,7 @@ fn slow_half(history: &History, regrants: &[Regrant]) -> Option<Finding> {
 /// Processes that didn't come back by themselves, whether or not somebody asked them for anything.
 fn away(history: &History) -> impl Iterator<Item = Finding> {
     let notes = history.reached.iter().filter(|reached| reached.name == NOT_HEALED);
-    notes.map(|late| Finding::at(late.at, format!("the time to heal is over: {}", late.note)))
+    notes.map(|late| Finding::at(late.at, format!("not recovered in time: {}", late.note)))
 }
 
 /// Of so many checks of a key one may go wrong though all is calm: the machine may be busy with something else.
@@ -216,19 +219,28 @@ struct Served {
     last: u64,
 }
 
+/// Under a user's rules, the percentage of requests that were undecided before the first fault, if that is more than the steady
+/// state may have. The machine or the user's timeout is then the cause, and the steady state says nothing about recovery.
+pub(super) fn overloaded(history: &History) -> Option<usize> {
+    let first_fault = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
+    let before = || history.waited_for().filter(|call| call.returned.is_some_and(|at| at < first_fault));
+    let (undecided, all) = (before().filter(|call| call.is_undecided()).count(), before().count());
+    (history.run.mode == Mode::UserRules && undecided * UNSERVED_ONE_IN > all).then(|| undecided * 100 / all)
+}
+
 /// Keys that weren't served for longer than a failover takes, or again and again, although everything has to be.
 fn unserved(history: &History) -> Vec<Finding> {
     let mut found = Vec::new();
     for (key, served) in calm(history) {
-        let (key, (longest, at)) = (history.text(key), served.longest);
+        let (longest, at) = served.longest;
         if longest > history.run.regrant_ns {
             found.push(Finding::at(
                 at,
-                format!("{key}: not served for {} though all was calm", seconds(longest)),
+                format!("{key}: undecided for {} in the steady state", seconds(longest)),
             ));
         } else if served.unserved * UNSERVED_ONE_IN > served.checks {
             let what = format!(
-                "{key}: {} of {} checks weren't served though all was calm",
+                "{key}: {} of {} checks were undecided in the steady state",
                 served.unserved, served.checks
             );
             found.push(Finding::at(at, what));
@@ -242,13 +254,14 @@ pub(crate) fn unserved_when_calm(history: &History) -> (usize, usize) {
     calm(history).values().fold((0, 0), |sum, key| (sum.0 + key.unserved, sum.1 + key.checks))
 }
 
-fn calm(history: &History) -> BTreeMap<Name, Served> {
+/// By key; under a user's rules by limit, because each of their keys has only a few requests.
+fn calm(history: &History) -> BTreeMap<&str, Served> {
     let Some(calm) = history.began(PhaseName::Calm) else { return BTreeMap::new() };
     let end = history.began(PhaseName::End).unwrap_or_else(|| history.end());
     let mut calls: Vec<&Call> =
         history.waited_for().filter(|call| (calm..end).contains(&call.invoked)).collect();
     calls.sort_by_key(|call| call.returned.unwrap_or(call.invoked));
-    let mut keys: BTreeMap<Name, Served> = BTreeMap::new();
+    let mut keys: BTreeMap<&str, Served> = BTreeMap::new();
     for call in calls {
         // Who was asked when the run ended is no witness.
         if call.returned.is_none() && call.invoked >= end.saturating_sub(ASKED_WITHIN) {
@@ -256,7 +269,9 @@ fn calm(history: &History) -> BTreeMap<Name, Served> {
         }
         let unserved = call.degraded || matches!(call.outcome, Outcome::Unavailable | Outcome::Unknown);
         for key in history.keys(call.keys) {
-            keys.entry(*key).or_default().add(call, unserved);
+            let key = history.text(*key);
+            let limit = key.split_once('=').filter(|_| history.run.mode != Mode::Scenario);
+            keys.entry(limit.map_or(key, |(limit, _)| limit)).or_default().add(call, unserved);
         }
     }
     for served in keys.values_mut() {
@@ -333,11 +348,7 @@ mod tests {
             findings(&run)
         };
         expect(&kills(&[300 * MS, 1_900 * MS, SECOND]), 0, "");
-        expect(
-            &kills(&[300 * MS, 1_900 * MS, 1_100 * MS]),
-            1,
-            "half of 3 kills took their keys 1.100 s or more",
-        );
+        expect(&kills(&[300 * MS, 1_900 * MS, 1_100 * MS]), 1, "the median of 3 failovers is 1.100 s");
         expect(&kills(&[]), 0, "");
     }
 
@@ -347,7 +358,7 @@ mod tests {
         let served = || history().with_checks([allowed(5, 1)]);
         expect(&findings(&served()), 0, "");
         let away = served().with(Event::Reached(late));
-        expect(&findings(&away), 1, "at 1.000 s: the time to heal is over: node-2 isn't ready");
+        expect(&findings(&away), 1, "at 1.000 s: not recovered in time: node-2 isn't ready");
     }
 
     #[test]
@@ -437,10 +448,24 @@ mod tests {
         let degraded = Check { degraded: true, ..allowed(6 * SECOND, 1) };
         let unavailable = Check { outcome: Outcome::Unavailable, ..allowed(6 * SECOND + MS, 1) };
         let again = calm().with_checks([degraded.clone(), unavailable.clone(), allowed(7 * SECOND, 1)]);
-        expect(&findings(&again), 1, "2 of 3 checks weren't served");
+        expect(&findings(&again), 1, "2 of 3 checks were undecided");
         let given_up = Check { returned: Some(8 * SECOND + MS), ..unavailable };
         let never = calm().with_checks([allowed(5 * SECOND, 1), degraded, given_up]);
-        expect(&findings(&never), 1, "at 6.000 s: shop/a=x: not served for 2.001 s though all was calm");
+        expect(&findings(&never), 1, "at 6.000 s: shop/a=x: undecided for 2.001 s in the steady state");
+    }
+
+    #[test]
+    fn user_rules_that_time_out_before_any_fault_make_a_run_inconclusive() {
+        let late = |at| Check { outcome: Outcome::Unavailable, ..allowed(at, 1) };
+        let run = |first: Check| {
+            let mut history = history()
+                .with(fault(SECOND, "kill", "node-1", FaultPhase::Once))
+                .with(phase(5 * SECOND, PhaseName::Calm))
+                .with_checks([first, late(6 * SECOND), allowed(7 * SECOND, 1), allowed(8 * SECOND, 1)]);
+            history.run.mode = Mode::UserRules;
+            (findings(&history).len(), super::super::reached::missed(&history).len())
+        };
+        assert_eq!((run(allowed(5, 1)), run(late(5))), ((1, 0), (0, 1)));
     }
 
     #[test]

@@ -3,29 +3,43 @@
 use std::time::Duration;
 
 use super::undershoot::undershoot;
-use crate::history::{History, Outcome};
+use crate::history::{Held, History, Outcome};
+use crate::meter::RuleFigures;
 
 /// What the scenario says and wasn't so.
-pub(super) fn unheld(history: &History) -> Vec<String> {
+pub(super) fn unheld(history: &History, rules: &[RuleFigures]) -> Vec<String> {
     let hold = &history.run.hold;
     let silence = hold.silence_max.as_ref().and_then(|(limit, most_ns)| {
         let (silence, most) = (longest_silence(history, limit), Duration::from_nanos(*most_ns));
-        (silence > most).then(|| format!("{limit} was silent for {silence:.2?}, {most:.2?} are the most"))
+        (silence > most).then(|| format!("{limit} stalled for {silence:.2?}, and the maximum is {most:.2?}"))
     });
     let undershoot = hold.undershoot_max_percent.and_then(|most| too_few(history, most));
-    silence.into_iter().chain(undershoot).collect()
+    silence.into_iter().chain(undershoot).chain(rules.iter().flat_map(|rule| exceeded(hold, rule))).collect()
+}
+
+fn exceeded(hold: &Held, rule: &RuleFigures) -> Vec<String> {
+    let figures = [
+        ("false denials", rule.false_denials, hold.false_denials_max),
+        ("fail-open admissions", Some(rule.fail_open), hold.fail_open_max),
+        ("ms of failover", rule.failover_ms_max, hold.failover_max_ms),
+    ];
+    let over = figures.into_iter().filter_map(|(what, value, most)| {
+        let (value, most) = value.zip(most).filter(|(value, most)| value > most)?;
+        Some(format!("{}/{}: {value} {what}, and the maximum is {most}", rule.domain, rule.rule))
+    });
+    over.collect()
 }
 
 fn too_few(history: &History, most_percent: f64) -> Option<String> {
     let (exact, missing) = undershoot(history);
     if exact == 0 {
-        return Some("nothing was asked by which undershoot could be told".to_owned());
+        return Some("no load has a single bucket, so undershoot cannot be computed".to_owned());
     }
     let percent = 100.0 * missing as f64 / exact as f64;
     let what = || {
         format!(
-            "{missing} of {exact} units that exact limiters admit weren't admitted: {percent:.2} %, \
-             {most_percent} % are the most"
+            "{missing} of {exact} tokens that an exact limiter admits were refused: {percent:.2} %, \
+             and the maximum is {most_percent} %"
         )
     };
     (percent > most_percent).then(what)
@@ -50,13 +64,13 @@ fn longest_silence(history: &History, limit: &str) -> Duration {
 mod tests {
     use super::*;
     use crate::history::sample::{SECOND, allowed, history, over_limit, phase, unknown};
-    use crate::history::{Held, PhaseName};
+    use crate::history::{Check, PhaseName};
 
     #[track_caller]
     fn check(hold: Held, history: History, expected: &[&str]) {
         let mut history = history;
         history.run.hold = hold;
-        assert_eq!(unheld(&history), expected);
+        assert_eq!(unheld(&history, &crate::meter::by_rule(&history)), expected);
     }
 
     #[test]
@@ -66,7 +80,7 @@ mod tests {
         };
         let most = |ns| Held { silence_max: Some(("a".to_owned(), ns)), ..Held::default() };
         check(most(3 * SECOND), history().with_checks(calls()), &[]);
-        let said = "a was silent for 3.00s, 2.00s are the most";
+        let said = "a stalled for 3.00s, and the maximum is 2.00s";
         check(most(2 * SECOND), history().with_checks(calls()), &[said]);
         // When loads have stopped nobody asks.
         let stopped = phase(2 * SECOND, PhaseName::Quiet);
@@ -74,12 +88,21 @@ mod tests {
     }
 
     #[test]
+    fn a_rule_may_reach_its_threshold_and_not_exceed_it() {
+        let passed = || history().with_checks([Check { degraded: true, source: None, ..allowed(5, 1) }]);
+        let most = |count| Held { fail_open_max: Some(count), ..Held::default() };
+        check(most(1), passed(), &[]);
+        check(most(0), passed(), &["shop/a: 1 fail-open admissions, and the maximum is 0"]);
+    }
+
+    #[test]
     fn what_may_be_admitted_is_or_the_run_says_how_much_was_not() {
         let refused = || history().with_checks((0..8).map(|_| allowed(5, 1))).with_checks([over_limit(6, 2)]);
         let most = |percent| Held { undershoot_max_percent: Some(percent), ..Held::default() };
         check(most(20.0), refused(), &[]);
-        let said = "2 of 10 units that exact limiters admit weren't admitted: 20.00 %, 19.9 % are the most";
+        let said =
+            "2 of 10 tokens that an exact limiter admits were refused: 20.00 %, and the maximum is 19.9 %";
         check(most(19.9), refused(), &[said]);
-        check(most(50.0), history(), &["nothing was asked by which undershoot could be told"]);
+        check(most(50.0), history(), &["no load has a single bucket, so undershoot cannot be computed"]);
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
         let (key, used, most) = (history.text(quota.key), quota.used, quota.charged_max);
         Finding::at(
             quota.at,
-            format!("{key}: {used} units are used, {most} at most were asked for and not refused"),
+            format!("{key}: {used} units are used, {most} at most were requested and not refused"),
         )
     }));
     found

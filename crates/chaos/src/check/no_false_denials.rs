@@ -20,7 +20,9 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     let calm_from = history.began(PhaseName::Calm).unwrap_or(u64::MAX);
     let mut findings = Vec::new();
     for (key, calls) in by_key(history) {
-        let Some((capacity, refill_ns)) = history.limit(key, rules).and_then(capacity) else { continue };
+        let Some(limit) = history.limit(key, rules) else { continue };
+        let Some((capacity, refill_ns)) = capacity(limit) else { continue };
+        let refill_ns = refill_ns.saturating_add(limit.block_for_ns);
         let (denials, others): (Vec<&Call>, Vec<&Call>) =
             calls.into_iter().partition(|call| claims_used_up(history, call));
         let begun = Costs::by(&others, |call| call.invoked);
@@ -76,10 +78,10 @@ fn expired(history: &History) -> u64 {
 }
 
 /// Running sums of costs, by time.
-struct Costs(Vec<(u64, u64)>);
+pub(crate) struct Costs(Vec<(u64, u64)>);
 
 impl Costs {
-    fn by(calls: &[&Call], time: impl Fn(&Call) -> u64) -> Self {
+    pub(crate) fn by(calls: &[&Call], time: impl Fn(&Call) -> u64) -> Self {
         let mut sums: Vec<_> = calls.iter().map(|call| (time(call), call.cost)).collect();
         sums.sort_unstable();
         for place in 1..sums.len() {
@@ -88,7 +90,7 @@ impl Costs {
         Self(sums)
     }
 
-    fn before(&self, time: u64) -> u64 {
+    pub(crate) fn before(&self, time: u64) -> u64 {
         self.0[..self.0.partition_point(|&(at, _)| at < time)].last().map_or(0, |&(_, sum)| sum)
     }
 }

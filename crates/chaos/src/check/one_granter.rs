@@ -20,7 +20,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
         });
         found.extend(granted.map(|call| {
             let what = format!(
-                "{} granted as owner though it could reach nobody since {}",
+                "{} granted as owner although it was isolated since {}",
                 history.text(alone.door),
                 super::seconds(alone.from)
             );

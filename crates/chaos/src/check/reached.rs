@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::charges::{charges, is_charged};
 use super::isolation::isolations;
-use crate::history::{Fault, FaultPhase, History, Name, Outcome, PhaseName};
+use crate::history::{Call, Fault, FaultPhase, History, Mode, Name, Outcome, PhaseName};
 
 /// A request got no answer, and the log later had it.
 pub(crate) const UNKNOWN_FOUND_COMMITTED: &str = "unknown_found_committed";
@@ -25,6 +25,18 @@ pub(crate) const EDGE_RESUMED_PAST_EXPIRY: &str = "edge_resumed_past_expiry";
 pub(crate) const DISK_SAID_TO_BE_FULL: &str = "disk_said_to_be_full";
 /// The domain that is flooded has rules: its keys are counted.
 pub(crate) const FLOOD_HAS_RULES: &str = "flood_has_rules";
+
+/// The states that a scenario can require.
+pub(crate) const STATES: [&str; 8] = [
+    UNKNOWN_FOUND_COMMITTED,
+    UNKNOWN_FOUND_ABSENT,
+    RETRY_ANSWERED_FROM_CACHE,
+    RULE_LOWERED_WITH_USAGE,
+    DEPOSED_LEADER_ASKED,
+    EDGE_RESUMED_PAST_EXPIRY,
+    DISK_SAID_TO_BE_FULL,
+    FLOOD_HAS_RULES,
+];
 
 /// All states that a run was in.
 pub(crate) fn reached(history: &History) -> BTreeSet<String> {
@@ -49,7 +61,12 @@ pub(crate) fn missed(history: &History) -> Vec<String> {
     let missed = history.run.must_reach.iter().filter(|name| !reached.contains(*name)).cloned();
     let is_done = |name: &&String| history.faults.iter().any(|fault| fault.name == **name);
     let undone = history.run.faults.iter().filter(|name| !is_done(name));
-    missed.chain(undone.map(|name| format!("fault {name}"))).collect()
+    let undecided = history.run.mode != Mode::Scenario && history.calls.iter().all(Call::is_undecided);
+    let undecided = undecided.then(|| "a decision by a counter's owner".to_owned());
+    let overloaded = super::heals::overloaded(history).map(|percent| {
+        format!("a healthy start; {percent} % of the requests timed out before any fault, so lower --rate or raise --timeout")
+    });
+    missed.chain(undone.map(|name| format!("fault {name}"))).chain(undecided).chain(overloaded).collect()
 }
 
 fn has_repeated_answer(history: &History) -> bool {

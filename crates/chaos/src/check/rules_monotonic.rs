@@ -63,7 +63,7 @@ impl<'a> Lowered<'a> {
             };
             let (_, call, left) = of_key().find(late)?;
             let what = format!(
-                "{}: {left} units left of {} by {}, when rules {} had been decided by",
+                "{}: {left} units left of {} by {}, after rules {} had been applied",
                 history.text(key),
                 self.limit.burst,
                 history.text(call.door),
@@ -124,7 +124,7 @@ mod tests {
     fn a_counter_keeps_the_newer_numbers_whoever_asks_by_older_ones() {
         expect(&left(&[(5, 999, "a"), (55, 998, "b"), (60, 497, "c"), (70, 496, "d")]), 0, "");
         let undone = left(&[(5, 999, "a"), (60, 498, "b"), (70, 997, "c"), (80, 496, "d")]);
-        expect(&undone, 1, "shop/a=x: 997 units left of 500 by node-1, when rules 2 had been decided by");
+        expect(&undone, 1, "shop/a=x: 997 units left of 500 by node-1, after rules 2 had been applied");
     }
 
     #[test]

@@ -21,10 +21,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
         found.extend(spent.map(|call| {
             let since = super::seconds(call.invoked - alone.from);
             let door = history.text(alone.door);
-            Finding::at(
-                call.invoked,
-                format!("{door} spent from a lease {since} after it could last ask for one"),
-            )
+            Finding::at(call.invoked, format!("{door} spent from a lease {since} after it was isolated"))
         }));
     }
     found

@@ -47,7 +47,10 @@ fn exactly(limit: &Limit, calls: &[&Call]) -> u64 {
     let period = u128::from(limit.period_ns);
     let (mut used, mut at, mut admitted) = (0_u128, 0, 0);
     let mut ids = BTreeSet::new();
-    for call in calls.iter().filter(|call| call.id.is_none_or(|id| ids.insert(id))) {
+    for call in calls
+        .iter()
+        .filter(|call| call.outcome != Outcome::DeniedByOther && call.id.is_none_or(|id| ids.insert(id)))
+    {
         used = used.saturating_sub(u128::from(call.invoked - at) * u128::from(limit.amount));
         at = call.invoked;
         let with = used + u128::from(call.cost) * period;

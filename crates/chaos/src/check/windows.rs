@@ -10,34 +10,43 @@ use crate::kit::bound::Operation;
 use super::Finding;
 use super::charges::charges;
 use super::spans::millionths;
-use crate::history::{Algorithm, History};
+use crate::history::{Algorithm, History, Name};
 
 /// What is charged so close to where one window ends and the next begins may be in either, and counts for neither.
-const CLOCKS_APART_NS: u64 = 100_000_000;
+pub(crate) const CLOCKS_APART_NS: u64 = 100_000_000;
 
-/// Windows of the runs whose beginning is known on the wall clock, of limits that nobody changed.
 pub(super) fn findings(history: &History) -> Vec<Finding> {
-    let (Some(began), [rules]) = (history.run.began_unix_ns, history.rules.as_slice()) else {
-        return Vec::new();
-    };
     let mut found = Vec::new();
     for (key, operations) in charges(history) {
-        let Some(limit) = history.limit(key, rules).filter(|limit| limit.algorithm == Algorithm::FixedWindow)
-        else {
-            continue;
-        };
-        let most =
-            u128::from(limit.amount) * u128::from(1_000_000 + millionths(limit.max_overshoot)) / 1_000_000;
-        for (window, admitted) in by_window(&operations, began, limit.period_ns) {
-            if u128::from(admitted) > most {
-                let at = window.saturating_mul(limit.period_ns).saturating_sub(began);
-                let what =
-                    format!("{}: {admitted} units admitted in one window of {most}", history.text(key));
-                found.push(Finding::at(at, what));
-            }
+        for Overfull { at, admitted, most } in overfull(history, key, &operations) {
+            let what = format!("{}: {admitted} units admitted in one window of {most}", history.text(key));
+            found.push(Finding::at(at, what));
         }
     }
     found
+}
+
+/// A window that admitted more than its limit.
+pub(super) struct Overfull {
+    at: u64,
+    pub(super) admitted: u64,
+    pub(super) most: u64,
+}
+
+/// The overfull windows of one counter. Needs the run's start on the wall clock, and rules that did not change.
+pub(super) fn overfull(history: &History, key: Name, operations: &[Operation]) -> Vec<Overfull> {
+    let (Some(began), [rules]) = (history.run.began_unix_ns, history.rules.as_slice()) else {
+        return Vec::new();
+    };
+    let Some(limit) = history.limit(key, rules).filter(|limit| limit.algorithm == Algorithm::FixedWindow)
+    else {
+        return Vec::new();
+    };
+    let most = u128::from(limit.amount) * u128::from(1_000_000 + millionths(limit.max_overshoot)) / 1_000_000;
+    let (most, grid) = (u64::try_from(most).unwrap_or(u64::MAX), limit.window_grid_ns());
+    let windows = by_window(operations, began, grid).into_iter().filter(|(_, admitted)| *admitted > most);
+    let start = |window: u64| window.saturating_mul(grid).saturating_sub(began);
+    windows.map(|(window, admitted)| Overfull { at: start(window), admitted, most }).collect()
 }
 
 /// Units that were charged within each window for sure.

@@ -25,7 +25,7 @@ pub(super) fn step_back(world: &World, targets: &[Place]) -> String {
             clocks.set(node, "+0");
         }
     }
-    "right again".to_owned()
+    "corrected".to_owned()
 }
 
 /// All clocks of each run so much faster from now on: it is killed and starts under them.
@@ -43,7 +43,7 @@ pub(super) fn set_right(world: &mut World, targets: &[Place]) -> String {
     for node in nodes(targets) {
         begin_again(world, node, "+0");
     }
-    "right again".to_owned()
+    "corrected".to_owned()
 }
 
 /// A rate counts from a process's start.

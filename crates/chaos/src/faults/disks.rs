@@ -46,7 +46,7 @@ pub(super) async fn fill(world: &World, record: &Record, targets: &[Place]) -> S
         if full {
             record.reached(DISK_SAID_TO_BE_FULL, format!("node-{node}"));
         }
-        notes.push(format!("says that it is full: {full}, after {entries} entries of {RULES_BYTES} bytes"));
+        notes.push(format!("reports a full disk: {full}, after {entries} entries of {RULES_BYTES} bytes"));
     }
     notes.join("; ")
 }
@@ -77,7 +77,7 @@ pub(super) async fn recover(world: &mut World, targets: &[Place]) -> io::Result<
     for node in nodes(targets) {
         // It ends by itself: a node that goes on after a sync failed may acknowledge what is lost.
         let status = world.cluster.wait_until_ended(node).await;
-        notes.push(format!("it had ended by itself: {status}"));
+        notes.push(format!("it exited: {status}"));
         shim(world)?.leave(node)?;
         world.cluster.restart(node);
     }
@@ -101,7 +101,7 @@ pub(super) fn leave(world: &World, targets: &[Place]) -> io::Result<String> {
     for node in nodes(targets) {
         shim(world)?.leave(node)?;
     }
-    Ok("syncs as it did".to_owned())
+    Ok("syncs are normal again".to_owned())
 }
 
 /// Kills all of them at once, with what they had not synced.
@@ -113,7 +113,7 @@ pub(super) fn lose_power(world: &mut World, targets: &[Place]) -> io::Result<Str
     for node in nodes(targets) {
         lost += shim(world)?.lose_unsynced(node)?;
     }
-    Ok(format!("kill -9, and {lost} bytes of logs that weren't synced are lost"))
+    Ok(format!("kill -9, and {lost} unsynced bytes of the log are lost"))
 }
 
 /// Kills a node, flips a bit of its log and starts it: it must refuse.

@@ -60,10 +60,7 @@ pub(super) async fn begin(
         }
         tokio::time::sleep(lasts).await;
     });
-    (
-        format!("{rate} new keys a second in a domain of their own; its rules were taken: {taken}"),
-        flood.abort_handle(),
-    )
+    (format!("{rate} new keys per second in a separate domain; rules applied: {taken}"), flood.abort_handle())
 }
 
 pub(super) const fn end() -> String {

@@ -44,7 +44,7 @@ pub(super) fn begin(
         };
         let _ = tokio::time::timeout(lasts, attack).await;
     });
-    Ok((format!("{rate} datagrams a second: garbage, forged, and real ones again"), attack.abort_handle()))
+    Ok((format!("{rate} datagrams per second: garbage, forged and replayed"), attack.abort_handle()))
 }
 
 /// Whether there was somebody to send to.
@@ -85,7 +85,7 @@ pub(super) async fn end(world: &World) -> String {
         let page = get(admin, "/metrics").await.unwrap_or_default();
         dropped += figure(&page, "leasehold_cluster_gossip_dropped_total", "").unwrap_or(0);
     }
-    format!("{dropped} datagrams were dropped by those that got them")
+    format!("{dropped} datagrams were rejected")
 }
 
 #[cfg(test)]

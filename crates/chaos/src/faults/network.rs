@@ -24,9 +24,9 @@ pub(super) fn cut(world: &World, targets: &[Place], one_way: Option<OneWay>) -> 
         }
     }
     match one_way {
-        None => "both ways",
-        Some(OneWay::In) => "hears nobody",
-        Some(OneWay::Out) => "nobody hears it",
+        None => "both directions",
+        Some(OneWay::In) => "inbound",
+        Some(OneWay::Out) => "outbound",
     }
     .to_owned()
 }
@@ -55,7 +55,7 @@ pub(super) fn weather(world: &World, spec: &FaultSpec, chance: &mut SmallRng) ->
             (way.delay, way.jitter) = (delay, jitter);
         });
     }
-    format!("{loss} % lost, {twice} % twice, {late} % late; {delay:?} and up to {jitter:?} on the way")
+    format!("{loss} % lost, {twice} % duplicated, {late} % reordered; delay {delay:?}, jitter {jitter:?}")
 }
 
 pub(super) fn clear(world: &World) -> String {

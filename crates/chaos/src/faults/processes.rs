@@ -97,5 +97,5 @@ pub(super) async fn rolling_restart(world: &mut World, record: &Record) -> Strin
         world.cluster.wait_until_ready(node).await;
         write(FaultPhase::End, String::new());
     }
-    if unclean.is_empty() { "all ended in order".to_owned() } else { unclean.join("; ") }
+    if unclean.is_empty() { "all exited cleanly".to_owned() } else { unclean.join("; ") }
 }

@@ -50,7 +50,7 @@ pub(super) async fn push(world: &World, record: &Record, other: bool, chance: &m
     let limits = limits.iter().map(LimitSpec::describe).collect();
     let version = version(world).await.unwrap_or(0);
     record.write(&Event::Rules(Rules { version, pushed, in_force: None, limits }));
-    "no node took them in time".to_owned()
+    "no node applied them in time".to_owned()
 }
 
 /// The version of the rules that the cluster has now.

@@ -27,7 +27,7 @@ pub(crate) struct Run {
     pub(crate) seed: u64,
     /// For people: `3 nodes, 2 sidecars`.
     pub(crate) topology: String,
-    /// The product's commit.
+    /// The product's version.
     pub(crate) commit: String,
     /// Calendar time, RFC 3339.
     pub(crate) started: String,
@@ -67,6 +67,27 @@ pub(crate) struct Run {
     /// States that the run is for: without one of them it has no result. Names as in [`Reached`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) must_reach: Vec<String>,
+    #[serde(default)]
+    pub(crate) mode: Mode,
+    /// A slower answer counts as part of an outage.
+    #[serde(default = "slow_ns")]
+    pub(crate) slow_ns: u64,
+    /// What the run did not cover, for its report.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Whose rules, traffic and faults a run has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Mode {
+    /// The scenario's limits and steady loads on a few keys.
+    #[default]
+    Scenario,
+    /// The user's rules, with many short-lived keys. A request has one line for each rule that it matches.
+    UserRules,
+    /// The same, against endpoints whose processes and faults the harness cannot see.
+    MeasureOnly,
 }
 
 impl Default for Run {
@@ -89,6 +110,9 @@ impl Default for Run {
             hold: Held::default(),
             faults: Vec::new(),
             must_reach: Vec::new(),
+            mode: Mode::Scenario,
+            slow_ns: slow_ns(),
+            warnings: Vec::new(),
         }
     }
 }
@@ -102,6 +126,18 @@ pub(crate) struct Held {
     /// Of what exact limiters would have admitted, so many hundredths at most weren't.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) undershoot_max_percent: Option<f64>,
+    /// These three bound the figures of each rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) false_denials_max: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) fail_open_max: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failover_max_ms: Option<u64>,
+}
+
+/// Longer than any healthy answer within a region, and shorter than a leader election.
+const fn slow_ns() -> u64 {
+    100_000_000
 }
 
 /// Slew of 0.1 % and two crystals.
@@ -164,6 +200,40 @@ pub(crate) struct Limit {
     /// Whether units may be lent: false for `lease: never`.
     #[serde(default = "leased")]
     pub(crate) leased: bool,
+    /// The numbers as a rule file spells them.
+    #[serde(default)]
+    pub(crate) text: String,
+    /// Whether its fixed windows follow a calendar instead of starting at multiples of the period.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) calendar: bool,
+    /// How long a denial locks a key out.
+    #[serde(default)]
+    pub(crate) block_for_ns: u64,
+}
+
+/// In every time zone, calendar windows start at a multiple of 15 minutes since 1970.
+const CALENDAR_GRID_NS: u64 = 900_000_000_000;
+
+impl Limit {
+    /// The rule's name. The numbers of an override are a limit named `RULE#N`.
+    pub(crate) fn rule(&self) -> &str {
+        self.name.split('#').next().unwrap_or_default()
+    }
+
+    /// Whether tokens come back at a steady rate.
+    pub(crate) const fn is_bucket(&self) -> bool {
+        matches!(self.algorithm, Algorithm::TokenBucket | Algorithm::LeakyBucket | Algorithm::Shaper)
+    }
+
+    /// The tokens that an unused key admits at once.
+    pub(crate) const fn capacity(&self) -> u64 {
+        if self.is_bucket() { self.burst } else { self.amount }
+    }
+
+    /// No fixed window starts between two multiples of this since 1970.
+    pub(crate) fn window_grid_ns(&self) -> u64 {
+        if self.calendar { self.period_ns.min(CALENDAR_GRID_NS) } else { self.period_ns }
+    }
 }
 
 const fn leased() -> bool {
@@ -247,6 +317,8 @@ const fn is_false(value: &bool) -> bool {
 pub(crate) enum Outcome {
     Allowed,
     OverLimit,
+    /// Another rule refused the request, so this counter was not charged, or was refunded.
+    DeniedByOther,
     /// The door says that nobody could decide. It may have been charged.
     Unavailable,
     /// No answer. It may have been charged.
@@ -262,6 +334,8 @@ pub(crate) enum Source {
     Lease,
     DenyCache,
     Fallback,
+    /// A fallback that counts in one process only, outside the bound.
+    BestEffort,
 }
 
 /// What the owners' logs say of a check whose outcome was unknown or unavailable. Those without such a line stay unresolved:

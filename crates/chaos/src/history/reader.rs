@@ -8,8 +8,8 @@ use thiserror::Error;
 
 use super::event::Event;
 
-/// A line of a check with many keys is some hundred bytes. A longer one than this isn't a history's.
-const LINE_BYTES_MAX: usize = 1 << 20;
+/// The longest line lists the rules, at some hundred bytes each.
+const LINE_BYTES_MAX: usize = 16 << 20;
 
 /// Why a history can't be read.
 #[derive(Debug, Error)]

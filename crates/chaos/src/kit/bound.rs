@@ -70,10 +70,17 @@ impl Bound {
     fn ticks(&self) -> Ticks {
         let period = i128::try_from(self.period.as_nanos()).expect("a test's period is short");
         let over = MILLION + i128::from(self.over_ppm);
+        let per_ns = i128::from(self.units) * over * (MILLION + i128::from(self.fast_ppm));
+        // Without reducing the fraction, a large monthly quota overflows.
+        let (mut common, mut rest) = (period * MILLION, per_ns);
+        while rest != 0 {
+            (common, rest) = (rest, common % rest);
+        }
+        let per_millionth = period * MILLION / common.max(1);
         Ticks {
-            per_unit: period * MILLION * MILLION,
-            burst: i128::from(self.burst) * over * period * MILLION,
-            per_ns: i128::from(self.units) * over * (MILLION + i128::from(self.fast_ppm)),
+            per_unit: per_millionth * MILLION,
+            burst: (i128::from(self.burst) * over).saturating_mul(per_millionth).min(i128::MAX / 2),
+            per_ns: per_ns / common.max(1),
         }
     }
 }

@@ -8,7 +8,7 @@
 
 mod origin;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -16,13 +16,17 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
+use crate::kit::clock::Deadline;
 use crate::kit::ports::own_port;
 
 /// Bytes that a proxy takes at a time.
 const CHUNK_BYTES: usize = 64 * 1_024;
+
+/// Chunks that are delayed in one direction. At the bound, the proxy stops reading.
+const CHUNKS_MAX: usize = 256;
 
 /// A process may call before the test has said which node it is.
 const ORIGIN_TRIES: u32 = 5;
@@ -33,12 +37,15 @@ const BETWEEN_LOOKS: Duration = Duration::from_millis(5);
 /// From the first node to the second.
 type Direction = (usize, usize);
 
+type Delays = Arc<RwLock<BTreeMap<Direction, Duration>>>;
+
 /// See the module.
 #[derive(Debug)]
 pub struct Links {
     cut: watch::Sender<BTreeSet<Direction>>,
     /// How often cut connections were dropped.
     drops: watch::Sender<u64>,
+    delays: Delays,
     processes: Arc<RwLock<Vec<Option<u32>>>>,
     proxies: JoinSet<()>,
 }
@@ -54,7 +61,13 @@ impl Links {
     #[must_use]
     pub fn new() -> Self {
         let (cut, _) = watch::channel(BTreeSet::new());
-        Self { cut, drops: watch::Sender::new(0), processes: Arc::default(), proxies: JoinSet::new() }
+        Self {
+            cut,
+            drops: watch::Sender::new(0),
+            delays: Arc::default(),
+            processes: Arc::default(),
+            proxies: JoinSet::new(),
+        }
     }
 
     /// Puts a proxy in front of one more node's door; returns the address that others are to use.
@@ -71,6 +84,7 @@ impl Links {
             door,
             cut: self.cut.subscribe(),
             drops: self.drops.subscribe(),
+            delays: Arc::clone(&self.delays),
             processes: Arc::clone(&self.processes),
         };
         self.proxies.spawn(proxy.run(listener));
@@ -98,6 +112,11 @@ impl Links {
         self.cut.send_modify(|cut| {
             cut.insert((from, to));
         });
+    }
+
+    /// From now on, what `from` sends to `to` arrives this much later.
+    pub fn delay(&self, from: usize, to: usize, delay: Duration) {
+        self.delays.write().unwrap_or_else(PoisonError::into_inner).insert((from, to), delay);
     }
 
     /// Neither hears anything from the other any more.
@@ -133,6 +152,7 @@ struct Proxy {
     door: SocketAddr,
     cut: watch::Receiver<BTreeSet<Direction>>,
     drops: watch::Receiver<u64>,
+    delays: Delays,
     processes: Arc<RwLock<Vec<Option<u32>>>>,
 }
 
@@ -159,8 +179,8 @@ impl Proxy {
         let to = self.node;
         let (asks, answers) = (from.map(|from| (from, to)), from.map(|from| (to, from)));
         tokio::select! {
-            () = pump(caller_reads, door_writes, asks, self.cut.clone()) => {}
-            () = pump(door_reads, caller_writes, answers, self.cut.clone()) => {}
+            () = pump(caller_reads, door_writes, asks, self.cut.clone(), &self.delays) => {}
+            () = pump(door_reads, caller_writes, answers, self.cut.clone(), &self.delays) => {}
             () = dropped(asks, answers, self.drops, self.cut) => {}
         }
     }
@@ -200,23 +220,45 @@ async fn dropped(
     }
 }
 
-/// Passes on what arrives, while its direction isn't cut.
+/// Forwards what arrives after its direction's delay, while that is not cut.
 async fn pump(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     direction: Option<Direction>,
     mut cut: watch::Receiver<BTreeSet<Direction>>,
+    delays: &Delays,
 ) {
-    let mut chunk = vec![0; CHUNK_BYTES];
-    loop {
-        let Ok(length @ 1..) = from.read(&mut chunk).await else { return };
-        if let Some(direction) = direction
-            && cut.wait_for(|cut| !cut.contains(&direction)).await.is_err()
-        {
-            return;
+    let (queue, mut queued) = mpsc::channel(CHUNKS_MAX);
+    let read = async move {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        while let Ok(length @ 1..) = from.read(&mut chunk).await {
+            let delay = direction
+                .and_then(|one| delays.read().unwrap_or_else(PoisonError::into_inner).get(&one).copied());
+            if queue.send((delay.map(Deadline::after), chunk[..length].to_vec())).await.is_err() {
+                break;
+            }
         }
-        if to.write_all(&chunk[..length]).await.is_err() {
-            return;
+        drop(queue);
+        // The connection ends when the queue has been written.
+        std::future::pending::<()>().await;
+    };
+    let write = async {
+        while let Some((due, chunk)) = queued.recv().await {
+            if let Some(due) = due {
+                tokio::time::sleep(due.left()).await;
+            }
+            if let Some(direction) = direction
+                && cut.wait_for(|cut| !cut.contains(&direction)).await.is_err()
+            {
+                return;
+            }
+            if to.write_all(&chunk).await.is_err() {
+                return;
+            }
         }
+    };
+    tokio::select! {
+        () = read => {}
+        () = write => {}
     }
 }

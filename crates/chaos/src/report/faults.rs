@@ -1,9 +1,6 @@
 //! What was done when, to whom, and what came of it: whoever reads a run sees that its faults took effect.
 
-use std::fmt::Write as _;
-
 use super::panel::duration;
-use super::timeline::end;
 use crate::check::seconds;
 use crate::history::{Fault, FaultPhase, History};
 
@@ -19,32 +16,23 @@ struct Row<'a> {
     ended: &'a str,
 }
 
-/// A table; empty when nothing was done.
-pub(super) fn table(history: &History) -> String {
-    let mut table = String::new();
-    let rows = rows(history);
-    if rows.is_empty() {
-        return table;
-    }
-    let mut line = |text: String| writeln!(table, "{text}").expect("writing to a string succeeds");
-    line("| at | fault | of | for | what came of it |\n|---:|---|---|---:|---|".to_owned());
-    for Row { fault, targets, ended } in rows.iter().take(ROWS_MAX) {
-        let lasted = match end(history, fault).saturating_sub(fault.at) {
+/// One row for each fault: its time, kind, targets, length and effect.
+pub(super) fn rows(history: &History) -> Vec<Vec<String>> {
+    let all = grouped(history);
+    let cells = |Row { fault, targets, ended }: &Row<'_>| {
+        let lasted = match history.ended(fault).saturating_sub(fault.at) {
             0 => "–".to_owned(),
             lasted => duration(lasted),
         };
         let notes: Vec<&str> =
             [fault.note.as_str(), ended].into_iter().filter(|note| !note.is_empty()).collect();
-        let (at, name, of) = (seconds(fault.at), &fault.name, targets.join(", "));
-        line(format!("| {at} | {name} | {of} | {lasted} | {} |", notes.join("; then ")));
-    }
-    if rows.len() > ROWS_MAX {
-        line(format!("\nAnd {} more.", rows.len() - ROWS_MAX));
-    }
-    table
+        vec![seconds(fault.at), fault.name.clone(), targets.join(", "), lasted, notes.join("; then ")]
+    };
+    let more = (all.len() > ROWS_MAX).then(|| vec![format!("{} more", all.len() - ROWS_MAX)]);
+    all.iter().take(ROWS_MAX).map(cells).chain(more).collect()
 }
 
-fn rows(history: &History) -> Vec<Row<'_>> {
+fn grouped(history: &History) -> Vec<Row<'_>> {
     let mut faults: Vec<&Fault> =
         history.faults.iter().filter(|fault| fault.phase != FaultPhase::End).collect();
     faults.sort_by_key(|fault| fault.at);
@@ -84,9 +72,7 @@ mod tests {
             cut = cut.with(said(SECOND, target, FaultPhase::Begin, "both ways"));
             cut = cut.with(said(3 * SECOND, target, FaultPhase::End, "5 packets were lost"));
         }
-        let line = "| 1.000 s | cut | node-0, node-1 | 2.00 s | both ways; then 5 packets were lost |";
-        let table = table(&cut);
-        assert_eq!(table.lines().skip(2).collect::<Vec<_>>(), [line]);
-        assert_eq!(super::table(&history()), "");
+        let row = ["1.000 s", "cut", "node-0, node-1", "2.00 s", "both ways; then 5 packets were lost"];
+        assert_eq!(rows(&cut), [row]);
     }
 }

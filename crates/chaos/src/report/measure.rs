@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::undershoot::{by_key, undershoot};
 use crate::check::{Reach, reach, regrants, unserved_when_calm};
-use crate::history::{Call, History, Name, Outcome, PhaseName, Source, State};
+use crate::history::{Call, History, Mode, Name, Outcome, PhaseName, Source, State};
 
 /// Who decided a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +24,7 @@ impl By {
     pub(crate) fn of(call: &Call) -> Self {
         match (call.outcome, call.source) {
             (Outcome::Unavailable | Outcome::Unknown, _) | (_, None) => Self::Nobody,
-            (_, Some(Source::Fallback)) => Self::Fallback,
+            (_, Some(Source::Fallback | Source::BestEffort)) => Self::Fallback,
             (_, Some(_)) if call.degraded => Self::Nobody,
             (_, Some(Source::Owner)) => Self::Owner,
             (_, Some(Source::Lease)) => Self::Lease,
@@ -36,9 +36,9 @@ impl By {
         match self {
             Self::Owner => "owner",
             Self::Lease => "lease",
-            Self::DenyCache => "known denial",
-            Self::Fallback => "set-aside share",
-            Self::Nobody => "nobody",
+            Self::DenyCache => "deny cache",
+            Self::Fallback => "fallback",
+            Self::Nobody => "undecided",
         }
     }
 }
@@ -93,7 +93,6 @@ impl Unanswered {
 /// See the module. Times in ns.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Measures {
-    pub(crate) length: u64,
     pub(crate) checks: usize,
     pub(crate) allowed: usize,
     pub(crate) over_limit: usize,
@@ -137,7 +136,6 @@ impl Measures {
         let (exact, undershoot) = undershoot(history);
         let (regrants, never) = regrants_by_kill(history);
         Self {
-            length: history.end(),
             checks: history.calls.len(),
             allowed: count(Outcome::Allowed),
             over_limit: count(Outcome::OverLimit),
@@ -147,7 +145,7 @@ impl Measures {
             fullest,
             regrants,
             never,
-            silence: longest_silence(history),
+            silence: if history.run.mode == Mode::Scenario { longest_silence(history) } else { 0 },
             exact,
             undershoot,
             lent: at_end(history, |state| state.lent.map(|lent| lent.granted)).unwrap_or(0),

@@ -1,160 +1,195 @@
-//! `report.md` of a run: what came of the promises first, then figures, then pictures.
+//! The HTML report: for each run its verdict, the figures by rule, plots, and the details.
 
-use std::fmt::Write as _;
+use leasehold_plot::escape;
 
-use super::Reported;
-use super::faults;
+use super::html::{HEAD, element, table};
 use super::measure::{BY, Latency, Measures, Unanswered};
 use super::panel::duration;
-use crate::check::{Verdict, reached};
-use crate::history::History;
+use super::{Report, faults, regrant, rules, timeline};
+use crate::check::{Checked, reached};
+use crate::history::{History, Mode};
+use crate::meter::RuleFigures;
 
-/// Most findings that are written out; the history has all.
-const FINDINGS_MAX: usize = 20;
+const LEGEND: [(&str, &str); 5] = [
+    (
+        "Overshoot",
+        "Tokens admitted beyond the limit, in the worst interval of the worst key. Fail-open admissions count.",
+    ),
+    ("False denials", "Requests that a healthy cluster refused although they were within the limit."),
+    (
+        "Fault denials",
+        "The same where a fault may be the cause, such as a rule that fails closed or tokens lost in a crash.",
+    ),
+    (
+        "Fail open",
+        "Requests admitted without the counter's owner, under on_unavailable: allow or best_effort.",
+    ),
+    ("Failover", "The longest time for which a fault made the rule's requests wait or get the failure mode."),
+];
 
-/// The page of a run.
-pub(super) fn page(history: &History, reported: &Reported, has_regrants: bool) -> String {
-    let mut page = String::new();
-    let run = &history.run;
-    let mut line = |text: String| writeln!(page, "{text}").expect("writing to a string succeeds");
-    line(format!("# {}, seed {}: {}\n", run.scenario, run.seed, verdict(reported)));
-    line(format!(
-        "{}. Started {}, {} long, commit `{}`.",
+/// One self-contained page for these runs.
+#[must_use]
+pub fn html(runs: &[Report]) -> String {
+    let mut page = format!("{HEAD}{}", element("h1", "Leasehold chaos report"));
+    if runs.len() > 1 {
+        page += &table(
+            &["scenario", "verdict", "seed", "overshoot", "false denials", "fail open", "failover"],
+            2,
+            runs.iter().map(summary),
+        );
+    }
+    for run in runs {
+        let (name, seed, verdict) = (escape(&run.scenario), run.seed, run.verdict.name());
+        page += &format!("<h2>{name}, seed {seed}: <span class=\"{verdict}\">{verdict}</span></h2>\n");
+        let warnings = run.warnings.iter().map(|warning| format!("Warning: {warning}"));
+        let items: String =
+            run.reasons.iter().cloned().chain(warnings).map(|item| element("li", &item)).collect();
+        if !items.is_empty() {
+            page += &format!("<ul>\n{items}</ul>\n");
+        }
+        page += &run.details;
+    }
+    page + "</html>\n"
+}
+
+fn summary(run: &Report) -> Vec<String> {
+    let rules = || run.rules.iter();
+    vec![
+        run.scenario.clone(),
+        run.verdict.name().to_owned(),
+        run.seed.to_string(),
+        or_dash(rules().map(|rule| rule.overshoot).max()),
+        or_dash(rules().filter_map(|rule| rule.false_denials).reduce(u64::saturating_add)),
+        or_dash(rules().map(|rule| rule.fail_open).reduce(u64::saturating_add)),
+        millis(rules().filter_map(|rule| rule.failover_ms_max).max()),
+    ]
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "–".to_owned(), |value| value.to_string())
+}
+
+fn millis(ms: Option<u64>) -> String {
+    or_dash(ms.map(|ms| format!("{ms} ms")))
+}
+
+/// Everything of a run below its verdict.
+pub(super) fn details(history: &History, figures: &[RuleFigures], checked: &Checked) -> String {
+    let (run, measures) = (&history.run, Measures::of(history));
+    let about = format!(
+        "{}. Started {}, {} long. Leasehold {}; {}.",
         run.topology,
         run.started,
         duration(history.end()),
-        run.commit
-    ));
-    if !run.machine.is_empty() {
-        line(format!("Machine: {}.", run.machine));
-    }
-    line("\nAgain from the history: `leasehold-chaos check history.jsonl`.\n".to_owned());
-    line("![The run over time](timeline.svg)\n".to_owned());
-    if has_regrants {
-        line("![Until keys were granted again](regrants.svg)\n".to_owned());
-    }
-    line("## Promises\n\n| | promise | |\n|---|---|---|".to_owned());
-    for (invariant, findings) in &reported.checked.findings {
-        let kept = if findings.is_empty() {
-            "kept".to_owned()
-        } else {
-            format!("**broken**, {} findings", findings.len())
-        };
-        line(format!("| {} | `{}` | {kept} |", invariant.promise, invariant.name));
-    }
-    if reported.checked.count() > 0 {
-        line("\n## Findings\n".to_owned());
-        let all = reported
-            .checked
-            .findings
-            .iter()
-            .flat_map(|(invariant, found)| found.iter().map(|one| (invariant.name, one)));
-        for (name, finding) in all.take(FINDINGS_MAX) {
-            line(format!("- `{name}`: {finding}"));
-        }
-    }
-    if !reported.checked.unheld.is_empty() {
-        line(format!("\nNot as the scenario says: {}.", reported.checked.unheld.join("; ")));
-    }
-    let done = faults::table(history);
-    if !done.is_empty() {
-        line(format!("\n## Faults\n\n{}", done.trim_end()));
-    }
-    line("\n## Figures\n\n| | |\n|---|---:|".to_owned());
-    for (name, value) in figures(&reported.measures) {
-        line(format!("| {name} | {value} |"));
-    }
-    line("\n| time to an answer | half | 99 of 100 | slowest |\n|---|---:|---:|---:|".to_owned());
-    let parts = ["before the first fault", "through the faults", "when all is calm"];
-    for (part, latency) in parts.into_iter().zip(reported.measures.latency) {
-        let times = latency.map_or_else(
-            || "– | – | –".to_owned(),
-            |Latency { p50, p99, max }| format!("{} | {} | {}", duration(p50), duration(p99), duration(max)),
-        );
-        line(format!("| {part} | {times} |"));
-    }
-    let reached: Vec<String> = reached::reached(history).into_iter().collect();
-    line("\n## Reached\n".to_owned());
-    line(if reached.is_empty() {
-        "Nothing out of the ordinary.".to_owned()
-    } else {
-        format!("`{}`", reached.join("`, `"))
-    });
-    if !reported.checked.missed.is_empty() {
-        line(format!("\nNot reached, though the run is for it: `{}`.", reported.checked.missed.join("`, `")));
-    }
-    page
-}
-
-pub(super) fn verdict(reported: &Reported) -> &'static str {
-    match reported.checked.verdict() {
-        Verdict::Kept => "every promise kept",
-        Verdict::NoResult => "no result",
-        Verdict::Broken if reported.checked.count() == 0 => "not as its scenario says",
-        Verdict::Broken => "a promise broken",
-    }
-}
-
-fn figures(measures: &Measures) -> Vec<(String, String)> {
-    let mut rows = vec![
-        ("checks".to_owned(), measures.checks.to_string()),
-        ("allowed".to_owned(), measures.allowed.to_string()),
-        ("over the limit".to_owned(), measures.over_limit.to_string()),
-        (
-            "**overshoot**: units beyond the bound, worst key, worst interval".to_owned(),
-            format!("**{}**", measures.overshoot),
-        ),
+        run.commit,
+        run.machine
+    );
+    let mut page = element("p", &about);
+    let titles = [
+        "rule",
+        "limit",
+        "requests",
+        "admitted",
+        "overshoot",
+        "false denials",
+        "fault denials",
+        "fail open",
+        "failover",
     ];
-    if let Some((reach, key)) = &measures.fullest {
-        let at_once = format!("{} of {} (`{key}`)", reach.most_at_once, reach.at_once_max);
-        rows.push(("nearest to its bound: units at once".to_owned(), at_once));
+    page += &table(&titles, 2, figures.iter().map(rule_row));
+    let legend: String =
+        LEGEND.iter().map(|(term, meaning)| element("dt", term) + &element("dd", meaning)).collect();
+    page += &format!("<dl>\n{legend}</dl>\n");
+    page += &rules::draw(history);
+    page += &timeline::draw(history);
+    page += &regrant::draw(history, &measures).unwrap_or_default();
+    if !history.faults.is_empty() {
+        page += &(element("h3", "Faults")
+            + &table(&["at", "fault", "target", "for", "effect"], 5, faults::rows(history)));
     }
-    rows.push((
-        "undershoot, of what exact limiters admit".to_owned(),
-        share(measures.undershoot, measures.exact),
-    ));
-    rows.push(("owner killed → keys granted again: half, slowest".to_owned(), regrants(measures)));
-    rows.push(("longest silence of a key".to_owned(), duration(measures.silence)));
-    rows.push(("stranded, of the units lent".to_owned(), share(measures.stranded, measures.lent)));
-    let (unserved, calm) = measures.unserved_when_calm;
-    rows.push(("not served though all was calm".to_owned(), share(unserved as u64, calm as u64)));
+    let invariants = checked.findings.iter().map(|(invariant, findings)| {
+        vec![invariant.name.to_owned(), invariant.says.to_owned(), findings.len().to_string()]
+    });
+    page += &(element("h3", "Invariants") + &table(&["name", "statement", "violations"], 2, invariants));
+    let phases = ["before the first fault", "during faults and recovery", "steady state"];
+    let latencies = phases.into_iter().zip(measures.latency).filter_map(|(phase, latency)| {
+        let Latency { p50, p99, max } = latency?;
+        let phase = if history.faults.is_empty() && phase == phases[0] { "from the start" } else { phase };
+        Some(vec![phase.to_owned(), duration(p50), duration(p99), duration(max)])
+    });
+    page += &(element("h3", "Latency") + &table(&["phase", "p50", "p99", "max"], 1, latencies));
+    page + &element("h3", "Totals") + &table(&["figure", "value"], 1, totals(history, &measures))
+}
+
+fn rule_row(rule: &RuleFigures) -> Vec<String> {
+    vec![
+        format!("{}/{}", rule.domain, rule.rule),
+        rule.limit.clone(),
+        rule.requests.to_string(),
+        rule.admitted.to_string(),
+        rule.overshoot.to_string(),
+        or_dash(rule.false_denials),
+        or_dash(rule.fault_denials),
+        rule.fail_open.to_string(),
+        millis(rule.failover_ms_max),
+    ]
+}
+
+fn totals(history: &History, measures: &Measures) -> Vec<Vec<String>> {
+    let mut rows = Vec::new();
+    let mut row = |name: &str, value: String| rows.push(vec![name.to_owned(), value]);
+    let checks = measures.checks as u64;
+    row(
+        "decisions: all, allowed, over the limit",
+        format!("{checks}, {}, {}", measures.allowed, measures.over_limit),
+    );
+    row("overshoot without fail-open admissions, in tokens", measures.overshoot.to_string());
+    if let Some((reach, key)) = &measures.fullest {
+        row(
+            "closest to its bound, in tokens at once",
+            format!("{} of {} ({key})", reach.most_at_once, reach.at_once_max),
+        );
+    }
+    row("undershoot: refused, of what exact buckets admit", share(measures.undershoot, measures.exact));
+    if history.run.mode == Mode::Scenario {
+        row("failover of the slowest key: p50, max", regrants(measures));
+        row("longest stall of a key", duration(measures.silence));
+    }
+    row("leased tokens wasted", share(measures.stranded, measures.lent));
+    let (undecided, steady) = measures.unserved_when_calm;
+    row("undecided in the steady state", share(undecided as u64, steady as u64));
     if let Some(hops) = measures.hops {
-        rows.push(("calls to owners for each 1,000 checks".to_owned(), per_thousand(hops, measures.checks)));
+        row(
+            "calls from lease holders to owners, per 1,000 decisions",
+            or_dash(hops.saturating_mul(1_000).checked_div(checks)),
+        );
     }
     if measures.unanswered != Unanswered::default() {
         let Unanswered { charged, refused, absent, unknown } = measures.unanswered;
-        let name = "no answer, then looked up: charged, refused, in no log, nobody knows".to_owned();
-        rows.push((name, format!("{charged}, {refused}, {absent}, {unknown}")));
+        row(
+            "no response, then looked up: charged, refused, absent, unknown",
+            format!("{charged}, {refused}, {absent}, {unknown}"),
+        );
     }
     for by in BY {
-        let count = measures.count(by);
-        let of = share(count as u64, measures.checks as u64);
-        rows.push((format!("decided by: {}", by.name()), of));
+        row(&format!("decided by: {}", by.name()), share(measures.count(by) as u64, checks));
+    }
+    let states: Vec<String> = reached::reached(history).into_iter().collect();
+    if !states.is_empty() {
+        row("states reached", states.join(", "));
     }
     rows
 }
 
-/// Half of the kills and the slowest, for people.
-pub(super) fn regrants(measures: &Measures) -> String {
+fn regrants(measures: &Measures) -> String {
     match (measures.regrant_median(), measures.regrants.last(), measures.never) {
-        (Some(half), Some(slowest), 0) => format!("{}, {}", duration(half), duration(*slowest)),
-        (Some(half), ..) => format!("{}, some never", duration(half)),
+        (Some(p50), Some(max), 0) => format!("{}, {}", duration(p50), duration(*max)),
+        (Some(p50), ..) => format!("{}, never", duration(p50)),
         (None, _, 0) => "–".to_owned(),
         (None, ..) => "never".to_owned(),
     }
 }
 
-/// A part of a whole, in percent.
-pub(super) fn share(part: u64, whole: u64) -> String {
-    match whole {
-        0 => "–".to_owned(),
-        _ => format!("{:.2} %", 100.0 * part as f64 / whole as f64),
-    }
-}
-
-fn per_thousand(part: u64, whole: usize) -> String {
-    match whole {
-        0 => "–".to_owned(),
-        _ => format!("{:.0}", 1_000.0 * part as f64 / whole as f64),
-    }
+fn share(part: u64, whole: u64) -> String {
+    or_dash((whole > 0).then(|| format!("{:.2} %", 100.0 * part as f64 / whole as f64)))
 }

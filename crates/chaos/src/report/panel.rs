@@ -27,7 +27,7 @@ impl Time {
         let step = nice_step(seconds, TICKS_MAX);
         let (left, right) = (self.left, self.right);
         put(svg, format_args!("<line class=\"grid\" x1=\"{left}\" x2=\"{right}\" y1=\"{y}\" y2=\"{y}\"/>"));
-        for second in (0..=seconds / step).map(|tick| tick * step) {
+        for second in (0..=self.length / 1_000_000_000 / step).map(|tick| tick * step) {
             let x = self.x(second.saturating_mul(1_000_000_000));
             put(
                 svg,
@@ -41,9 +41,7 @@ impl Time {
         let (middle, y) = (left.midpoint(right), y + 36.0);
         put(
             svg,
-            format_args!(
-                "<text class=\"tick\" x=\"{middle:.1}\" y=\"{y}\">seconds since the run began</text>"
-            ),
+            format_args!("<text class=\"tick\" x=\"{middle:.1}\" y=\"{y}\">seconds since the start</text>"),
         );
     }
 }

@@ -18,12 +18,12 @@ pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
     let length = slowest.max(history.run.regrant_ns).saturating_mul(11) / 10;
     let time = Time { left: 64.0, right: SIZE.0 - 40.0, length };
     let panel = Panel { time, top: 84.0, height: 150.0, scale: Scale::Linear(100.0) };
-    let title = format!("{}: until the last key was granted again", history.run.scenario);
-    let mut svg = begin(&title, SIZE, "");
-    let name = format!("Share of {kills} kills that were over by then");
+    let title = "Failover time";
+    let mut svg = begin(title, SIZE, "");
+    let name = format!("Share of {kills} faults after which every key had an owner again");
     let ticks = [0.0, 50.0, 100.0].map(|share| (share, format!("{share} %")));
     panel.frame(&mut svg, &name, &ticks);
-    for (at, what) in [(history.run.regrant_ns / 2, "median goal"), (history.run.regrant_ns, "worst goal")] {
+    for (at, what) in [(history.run.regrant_ns / 2, "p50 goal"), (history.run.regrant_ns, "max goal")] {
         let x = time.x(at);
         put(
             &mut svg,
@@ -33,7 +33,7 @@ pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
     }
     panel.line(&mut svg, "l1", &steps(measures, kills, time));
     let median = measures.regrant_median().unwrap_or(slowest);
-    for (at, share, what) in [(median, 50.0, "half"), (slowest, 100.0, "slowest")] {
+    for (at, share, what) in [(median, 50.0, "p50"), (slowest, 100.0, "max")] {
         let (x, y) = (time.x(at), panel.y(share));
         put(&mut svg, format_args!("<circle class=\"s1\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\"/>"));
         // Left of the line there is nothing, where there is room.
@@ -72,6 +72,6 @@ fn axis(svg: &mut String, time: Time, y: f64) {
     let (middle, y) = (time.left.midpoint(time.right), y + 38.0);
     put(
         svg,
-        format_args!("<text class=\"tick\" x=\"{middle:.1}\" y=\"{y}\">milliseconds since the kill</text>"),
+        format_args!("<text class=\"tick\" x=\"{middle:.1}\" y=\"{y}\">milliseconds since the fault</text>"),
     );
 }

@@ -1,11 +1,8 @@
 //! Reports of small runs, of odd ones, and of none.
 
-use std::fs::File;
-use std::io::Write as _;
-
 use super::*;
 use crate::history::sample::{SECOND, allowed, fault, limit, over_limit, phase, unknown};
-use crate::history::{Check, Event, Fault, FaultPhase, PhaseName, Rules, Run, Source, Writer};
+use crate::history::{Check, Event, Fault, FaultPhase, PhaseName, Rules, Run, Source};
 
 fn run(scenario: &str, seed: u64) -> Vec<Event> {
     let run =
@@ -53,65 +50,57 @@ fn eventful(scenario: &str, seed: u64, overshoot: u64) -> Vec<Event> {
     events
 }
 
-fn write_history(dir: &Path, name: &str, events: &[Event]) {
-    let folder = dir.join(name);
-    fs::create_dir(&folder).expect("a new folder");
-    let mut writer = Writer::create(&folder.join(HISTORY)).expect("a new file");
-    for event in events {
-        writer.write(event).expect("there is room");
-    }
-    writer.flush().expect("there is room");
+fn report(events: Vec<Event>) -> Report {
+    Report::of(&events.into_iter().fold(History::default(), History::with))
+}
+
+/// Checks the page's drawings and counts them.
+fn drawings(page: &str) -> usize {
+    let drawings = page.split("<svg ").skip(1).map(|rest| rest.split("</svg>").next().unwrap_or_default());
+    drawings
+        .map(|inner| leasehold_plot::well_formed(&format!("<svg {inner}</svg>")).expect("well-formed"))
+        .count()
 }
 
 #[test]
-fn runs_get_a_page_with_pictures_each_and_one_table() {
-    let dir = tempfile::tempdir().expect("a folder");
-    write_history(dir.path(), "kill-1", &eventful("kill", 1, 0));
-    write_history(dir.path(), "kill-2", &eventful("kill", 2, 7));
-    assert_eq!(report_all(dir.path()).expect("two runs"), Verdict::Broken);
-
-    let read = |path: &str| fs::read_to_string(dir.path().join(path)).expect("it was written");
-    for drawing in ["kill-1/timeline.svg", "kill-1/regrants.svg", "kill-2/timeline.svg"] {
-        leasehold_plot::well_formed(&read(drawing)).unwrap_or_else(|problem| panic!("{drawing}: {problem}"));
+fn runs_share_one_page_with_verdicts_figures_and_plots() {
+    let skipped = Report::without_history("disk-full", 1, Verdict::Skipped, "needs root".to_owned());
+    let runs = [report(eventful("kill", 1, 0)), report(eventful("kill", 2, 7)), skipped];
+    assert_eq!(runs.each_ref().map(|run| run.verdict), [Verdict::Passed, Verdict::Failed, Verdict::Skipped]);
+    assert_eq!((runs[0].rules[0].failover_ms_max, runs[1].rules[0].overshoot), (Some(700), 7));
+    let page = html(&runs);
+    assert_eq!(drawings(&page), 6);
+    for text in ["<li>bounded_overshoot: at 39.000 s: shop/a=x:", "700 ms, 700 ms", "<li>needs root"] {
+        assert!(page.contains(text), "{text}");
     }
-    let kept = read("kill-1/report.md");
-    assert!(kept.starts_with("# kill, seed 1: every promise kept"), "{kept}");
-    assert!(kept.contains("| P1 | `bounded_overshoot` | kept |"), "{kept}");
-    assert!(kept.contains("half, slowest | 700 ms, 700 ms |"), "{kept}");
-    let broken = read("kill-2/report.md");
-    assert!(broken.contains("- `bounded_overshoot`: at 39.000 s: shop/a=x:"), "{broken}");
-    let summary = read("report.md");
-    assert!(summary.contains("2 runs of 1 scenarios"), "{summary}");
-    assert!(summary.contains("1 kept every promise, 1 broke one, 0 have no result"), "{summary}");
-    assert!(summary.contains("| kill | 2 | 806 | **7** |"), "{summary}");
-    assert!(summary.contains("[kill, seed 2](kill-2/report.md): a promise broken"), "{summary}");
+    assert!(!page.contains("src=") && !page.contains("href="));
 }
 
 #[test]
-fn odd_runs_are_drawn_too() {
+fn odd_runs_are_drawn_too_and_their_text_stays_text() {
     let mut late = run("late", 1);
     late.push(Event::Check(allowed(u64::MAX, 1)));
-    let mut lost = run("lost", 1);
-    lost.extend([Event::Check(unknown(0, 1, "r")), fault(0, "a<b", "n", FaultPhase::End)]);
+    let mut lost = run("<script>", 1);
+    lost.extend([Event::Check(unknown(0, 1, "r")), fault(0, "<script>", "<script>", FaultPhase::Begin)]);
     let mut many = run("many", 1);
     many.extend((0..30).map(|kind| fault(kind, &format!("kind-{kind}"), "n", FaultPhase::Begin)));
-    let dir = tempfile::tempdir().expect("a folder");
-    for (name, events) in [("none", run("none", 1)), ("late", late), ("lost", lost), ("many", many)] {
-        write_history(dir.path(), name, &events);
-        report(&dir.path().join(name)).unwrap_or_else(|error| panic!("{name}: {error:#}"));
-        let drawing = fs::read_to_string(dir.path().join(name).join("timeline.svg")).expect("it was written");
-        leasehold_plot::well_formed(&drawing).unwrap_or_else(|problem| panic!("{name}: {problem}"));
-    }
+    let page = html(&[run("none", 1), late, lost, many].map(report));
+    assert_eq!(drawings(&page), 8);
+    assert!(!page.contains("<script"));
 }
 
 #[test]
-fn a_folder_without_runs_is_an_error_and_so_is_a_broken_history() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let error = report_all(dir.path()).expect_err("no runs").to_string();
-    assert!(error.contains("no history.jsonl"), "{error}");
-    fs::create_dir(dir.path().join("x")).expect("a new folder");
-    let mut file = File::create(dir.path().join("x").join(HISTORY)).expect("a new file");
-    file.write_all(b"{\"event\":\"run\"}\n").expect("there is room");
-    let error = format!("{:#}", report_all(dir.path()).expect_err("a broken history"));
+fn a_run_in_which_no_owner_decided_is_inconclusive() {
+    let mut events = run("measure", 1);
+    events[0] = Event::Run(Run { mode: Mode::MeasureOnly, ..Run::default() });
+    events.push(Event::Check(unknown(0, 1, "r")));
+    assert_eq!(report(events).verdict, Verdict::Inconclusive);
+}
+
+#[test]
+fn a_broken_history_is_an_error() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, "{\"event\":\"run\"}\n").expect("there is room");
+    let error = format!("{:#}", Report::read(file.path()).expect_err("a broken history"));
     assert!(error.contains("line 1: run: missing field"), "{error}");
 }

@@ -7,10 +7,10 @@ use super::measure::{BY, By, Latency};
 use super::panel::{Panel, Scale, Time, as_length, linear_ticks};
 use crate::check::charges::charges;
 use crate::check::spans::spans;
-use crate::history::{Fault, FaultPhase, History, PhaseName};
+use crate::history::{Call, FaultPhase, History, PhaseName};
 
-const WIDTH: f64 = 960.0;
-const TIME: (f64, f64) = (112.0, 836.0);
+pub(super) const WIDTH: f64 = 960.0;
+pub(super) const TIME: (f64, f64) = (112.0, 836.0);
 /// Where the faults' rows begin, below title and phases.
 const TOP: f64 = 78.0;
 const ROW: f64 = 18.0;
@@ -30,8 +30,7 @@ pub(super) fn draw(history: &History) -> String {
     let first = TOP + as_length(rows.len() as u64) * ROW + GAP;
     let tops = [first, first + HEIGHT + GAP, first + 2.0 * (HEIGHT + GAP)];
     let bottom = tops[2] + HEIGHT;
-    let title = format!("{}, seed {}", history.run.scenario, history.run.seed);
-    let mut svg = begin(&title, (WIDTH, bottom + 52.0), "");
+    let mut svg = begin("Timeline", (WIDTH, bottom + 52.0), "");
     let panels = [
         fullness(history, time, tops[0]),
         deciders(history, time, tops[1]),
@@ -81,7 +80,7 @@ fn faults(svg: &mut String, history: &History, time: Time, rows: &[String], bott
     for fault in history.faults.iter().filter(|fault| fault.phase != FaultPhase::End) {
         let place = rows.iter().position(|row| *row == fault.name).unwrap_or(rows.len().saturating_sub(1));
         let (y, x) = (row_y(place), time.x(fault.at));
-        let width = (time.x(end(history, fault)) - x).max(2.0);
+        let width = (time.x(history.ended(fault)) - x).max(2.0);
         let what = escape(format!("{} {} {}", fault.name, fault.target, fault.note).trim());
         let size = format!("x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"10\" rx=\"1\"");
         put(svg, format_args!("<rect class=\"warn\" {size}><title>{what}</title></rect>"));
@@ -96,7 +95,7 @@ fn faults(svg: &mut String, history: &History, time: Time, rows: &[String], bott
 }
 
 /// Stretches that overlap, as one each.
-fn joined(mut stretches: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
+pub(super) fn joined(mut stretches: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
     stretches.sort_by(|one, other| one.0.total_cmp(&other.0));
     let mut joined: Vec<(f64, f64)> = Vec::new();
     for (from, to) in stretches {
@@ -108,23 +107,12 @@ fn joined(mut stretches: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
     joined
 }
 
-/// When a fault was over; it was at once when nothing says so.
-pub(super) fn end(history: &History, fault: &Fault) -> u64 {
-    let ends = history.faults.iter().filter(|end| {
-        end.phase == FaultPhase::End
-            && (&end.name, &end.target) == (&fault.name, &fault.target)
-            && end.at >= fault.at
-    });
-    let open = if fault.phase == FaultPhase::Begin { history.end() } else { fault.at };
-    ends.map(|end| end.at).min().filter(|_| fault.phase == FaultPhase::Begin).unwrap_or(open)
-}
-
 fn phases(svg: &mut String, history: &History, time: Time, bottom: f64) {
     let names = [
-        (PhaseName::Trouble, "trouble"),
-        (PhaseName::Heal, "heal"),
-        (PhaseName::Calm, "calm"),
-        (PhaseName::Quiet, "quiet"),
+        (PhaseName::Trouble, "faults"),
+        (PhaseName::Heal, "recovery"),
+        (PhaseName::Calm, "steady"),
+        (PhaseName::Quiet, "look-ups"),
     ];
     for (phase, name) in names {
         let Some(at) = history.began(phase) else { continue };
@@ -197,62 +185,59 @@ fn fullness(history: &History, time: Time, top: f64) -> Drawn {
             time.left, time.right
         ),
     );
-    panel.label(&mut svg, "warn", y, "the bound");
-    panel.label(
-        &mut svg,
-        "s1",
-        panel.y(points.last().map_or(0.0, |last| last.1).min(82.0)),
-        "fullest counter",
-    );
+    panel.label(&mut svg, "warn", y, "bound");
+    panel.label(&mut svg, "s1", panel.y(points.last().map_or(0.0, |last| last.1).min(82.0)), "fullest key");
     let ticks = [0.0, 50.0, 100.0].map(|share| (share, format!("{share} %")));
-    (panel, "Admitted at once, of what the limit allows", ticks.to_vec(), svg)
+    (panel, "Tokens granted at once, as a share of the bound", ticks.to_vec(), svg)
 }
 
-/// Decisions a second by who took them, stacked.
+/// Decisions per second by their source.
 fn deciders(history: &History, time: Time, top: f64) -> Drawn {
+    let series: Vec<_> = ["s1", "s2", "s3", "s4", "s5"].into_iter().zip(BY.map(By::name)).collect();
+    let calls =
+        history.waited_for().map(|call| (call, BY.iter().position(|by| *by == By::of(call)).unwrap_or(0)));
+    let (panel, ticks, svg) = stacked(time, (top, HEIGHT), &series, &calls.collect::<Vec<_>>());
+    (panel, "Decisions per second, by source", ticks, svg)
+}
+
+/// Calls per second as stacked bars with a legend. Each call comes with its index in `series`, which has classes and names.
+pub(super) fn stacked(
+    time: Time,
+    (top, height): (f64, f64),
+    series: &[(&str, &str)],
+    calls: &[(&Call, usize)],
+) -> (Panel, Vec<(f64, String)>, String) {
     let stretches = Stretches::of(time, BAR);
-    let mut counts = vec![[0_u64; BY.len()]; stretches.count];
-    for call in history.waited_for() {
-        let by = By::of(call);
-        let series = BY.iter().position(|one| *one == by).unwrap_or(0);
-        counts[stretches.place(call.returned.unwrap_or(call.invoked))][series] += 1;
+    let mut counts = vec![vec![0_u64; series.len()]; stretches.count];
+    for (call, index) in calls {
+        counts[stretches.place(call.returned.unwrap_or(call.invoked))][*index] += 1;
     }
     let a_second = |count: u64| as_length(count) * 1e9 / as_length(stretches.length);
     let max = counts.iter().map(|bar| a_second(bar.iter().sum())).fold(1.0, f64::max);
-    let panel = Panel { time, top, height: HEIGHT, scale: Scale::Linear(max * 1.05) };
+    let panel = Panel { time, top, height, scale: Scale::Linear(max * 1.05) };
     let mut svg = String::new();
     for (place, bar) in counts.iter().enumerate() {
         let (x, mut below) = (time.x(stretches.begin(place)), 0);
         let width = (time.x(stretches.begin(place + 1)) - x - 1.0).max(1.0);
-        for (series, count) in bar.iter().enumerate().filter(|(_, count)| **count > 0) {
+        for ((class, _), count) in series.iter().zip(bar).filter(|(_, count)| **count > 0) {
             let (y, foot) = (panel.y(a_second(below + count)), panel.y(a_second(below)));
-            let (class, height) = (series + 1, foot - y);
-            put(
-                &mut svg,
-                format_args!(
-                    "<rect class=\"s{class}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\"/>"
-                ),
-            );
+            let size = format!("x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{:.1}\"", foot - y);
+            put(&mut svg, format_args!("<rect class=\"{class}\" {size}/>"));
             below += count;
         }
     }
-    let present = (0..BY.len()).rev().filter(|series| counts.iter().any(|bar| bar[*series] > 0));
-    for (line, series) in present.enumerate() {
-        let (y, x) = (top + 10.0 + as_length(line as u64) * 18.0, time.right + 10.0);
+    let present = (0..series.len()).rev().filter(|index| counts.iter().any(|bar| bar[*index] > 0));
+    for (line, (class, name)) in present.map(|index| series[index]).enumerate() {
+        let (y, x) = (top + 2.0 + as_length(line as u64) * 16.0, time.right + 10.0);
         put(
             &mut svg,
             format_args!(
-                "<rect class=\"s{}\" x=\"{x}\" y=\"{:.1}\" width=\"10\" height=\"10\" rx=\"2\"/>",
-                series + 1,
-                y - 6.0
+                "<rect class=\"{class}\" x=\"{x}\" y=\"{y:.1}\" width=\"10\" height=\"10\" rx=\"2\"/>"
             ),
         );
-        put(
-            &mut svg,
-            format_args!("<text x=\"{}\" y=\"{:.1}\">{}</text>", x + 15.0, y + 3.0, BY[series].name()),
-        );
+        put(&mut svg, format_args!("<text x=\"{}\" y=\"{:.1}\">{name}</text>", x + 15.0, y + 9.0));
     }
-    (panel, "Decisions a second, by who took them", linear_ticks(max, ""), svg)
+    (panel, linear_ticks(max, ""), svg)
 }
 
 /// Median, 99th percentile and maximum of the answers of each stretch.
@@ -278,7 +263,7 @@ fn latencies(history: &History, time: Time, top: f64) -> Drawn {
     let panel = Panel { time, top, height: HEIGHT, scale: Scale::Log(0.1, max) };
     let mut svg = String::new();
     let mut last_y = f64::MIN;
-    for (series, name) in ["slowest", "99 of 100", "half"].into_iter().enumerate() {
+    for (series, name) in ["max", "p99", "p50"].into_iter().enumerate() {
         let (of, class) =
             (|latency: &Latency| [latency.max, latency.p99, latency.p50][series], ["3", "4", "1"][series]);
         let line: Vec<(f64, f64)> = points.iter().map(|(x, latency)| (*x, ms(of(latency)))).collect();
@@ -297,5 +282,5 @@ fn latencies(history: &History, time: Time, top: f64) -> Drawn {
     ];
     let ticks =
         ticks.into_iter().filter(|(value, _)| *value <= max).map(|(value, text)| (value, text.to_owned()));
-    (panel, "Time to an answer", ticks.collect(), svg)
+    (panel, "Latency", ticks.collect(), svg)
 }

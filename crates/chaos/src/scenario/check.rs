@@ -1,17 +1,24 @@
 //! What can be wrong with a scenario that is well-formed: names that mean nothing, faults that can't be done, loads without
 //! bounds.
 
-use super::{FaultKind, FaultSpec, LoadSpec, Scenario, Target};
-use crate::scenario::{Doors, Drawn, LimitSpec};
+use leasehold_limit::KeySecret;
+use leasehold_limit::rules::parse;
 
-/// Processes of one run: machines have few cores, and the scheduler isn't what is tested.
-const PROCESSES_MAX: usize = 10;
+use super::{
+    Doors, Drawn, FaultKind, FaultSpec, LimitSpec, LoadSpec, Phases, Scenario, Target, Topology, yaml,
+};
+use crate::check::reached::STATES;
+use crate::workload::RATE_MAX;
 
-/// Checks a second of all loads together.
-const RATE_MAX: u32 = 2_000;
+/// Processes of one run. They share one machine, whose scheduler is not what is tested.
+const PROCESSES_MAX: usize = 16;
 
-/// Checks under way of one load.
-const WORKERS_MAX: u32 = 64;
+/// The history of a run is checked in memory.
+const PHASE_S_MAX: u64 = 3_600;
+
+/// Checks in flight, and keys, of one load.
+const WORKERS_MAX: u64 = 64;
+const KEYS_MAX: u64 = 100_000;
 
 /// Datagrams or requests a second of a flood.
 const FLOOD_MAX: f64 = 5_000.0;
@@ -19,7 +26,7 @@ const FLOOD_MAX: f64 = 5_000.0;
 /// The field, what is wrong with it, and what to write instead.
 type Mistake = (String, String, String);
 
-fn mistake<T>(
+pub(super) fn mistake<T>(
     field: impl Into<String>,
     message: impl Into<String>,
     fix: impl Into<String>,
@@ -30,79 +37,144 @@ fn mistake<T>(
 /// # Errors
 /// The first mistake.
 pub(super) fn check(scenario: &Scenario) -> Result<(), Mistake> {
-    let topology = &scenario.topology;
-    if topology.nodes == 0 || topology.nodes + topology.edges > PROCESSES_MAX {
-        let message = format!("{} nodes and {} edges", topology.nodes, topology.edges);
-        return mistake(
-            "topology.nodes",
-            message,
-            format!("run at least a node, and {PROCESSES_MAX} processes at most"),
-        );
+    check_topology(&scenario.topology)?;
+    let Phases { trouble_s, heal_s, calm_s } = scenario.phases;
+    for (name, seconds) in [("faults_s", trouble_s), ("recovery_s", heal_s), ("steady_s", calm_s)] {
+        in_range(format!("phases.{name}"), seconds, 1, PHASE_S_MAX)?;
     }
-    if scenario.limits.is_empty() {
-        return mistake("limit", "there is none", "add a [[limit]]");
-    }
-    if scenario.loads.is_empty() {
-        return mistake("load", "there is none", "add a [[load]]");
-    }
-    for (number, limit) in scenario.limits.iter().enumerate() {
-        check_limit(number, limit)?;
+    for number in 0..scenario.limits.len() {
+        check_limit(&scenario.limits[..=number])?;
     }
     for (number, load) in scenario.loads.iter().enumerate() {
         check_load(scenario, number, load)?;
     }
-    let rate: u32 = scenario.loads.iter().map(|load| load.rate).sum();
-    if rate > RATE_MAX {
+    let rate: u64 = scenario.loads.iter().map(|load| u64::from(load.rate)).sum();
+    if rate > u64::from(RATE_MAX) {
         return mistake(
             "load.rate",
-            format!("{rate} checks a second in all"),
-            format!("ask for {RATE_MAX} at most"),
+            format!("{rate} checks per second in total"),
+            format!("send at most {RATE_MAX}"),
         );
     }
+    check_expectations(scenario)?;
     scenario.faults.iter().enumerate().try_for_each(|(number, fault)| check_fault(scenario, number, fault))
 }
 
-fn check_limit(number: usize, limit: &LimitSpec) -> Result<(), Mistake> {
-    let field = |name: &str| format!("limit[{number}].{name}");
-    if limit.amount == 0 || limit.period_s == 0 {
+fn in_range(field: impl Into<String>, value: u64, least: u64, most: u64) -> Result<(), Mistake> {
+    if (least..=most).contains(&value) {
+        return Ok(());
+    }
+    mistake(field, format!("{value} is out of range"), format!("write {least} to {most}"))
+}
+
+fn check_topology(topology: &Topology) -> Result<(), Mistake> {
+    if topology.nodes == 0 || topology.nodes.saturating_add(topology.edges) > PROCESSES_MAX {
+        let message = format!("{} nodes and {} sidecars", topology.nodes, topology.edges);
         return mistake(
-            field("amount"),
-            "nothing would ever be admitted",
-            "amount and period_s are 1 at least",
+            "topology.nodes",
+            message,
+            format!("run at least one node, and at most {PROCESSES_MAX} processes"),
         );
     }
-    if limit.burst.is_some() && !limit.has_burst() {
-        return mistake(field("burst"), format!("{:?} has none", limit.algorithm), "leave it out");
+    if !topology.shards.is_power_of_two() {
+        return mistake(
+            "topology.shards",
+            format!("{} is not a power of two", topology.shards),
+            "write 8, for example",
+        );
     }
-    Ok(())
+    let is_name = |name: &&String| {
+        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    if let Some(region) = topology.regions.iter().find(|region| !is_name(region)) {
+        return mistake("topology.regions", format!("{region:?} is not a name"), "use letters, digits and -");
+    }
+    if topology.between_regions_ms > 0 && topology.regions.len() < 2 {
+        return mistake("topology.between_regions_ms", "a delay needs two regions", "name them in regions");
+    }
+    in_range("topology.between_regions_ms", topology.between_regions_ms, 0, 1_000)
+}
+
+/// Checks the last of these limits.
+fn check_limit(limits: &[LimitSpec]) -> Result<(), Mistake> {
+    let [earlier @ .., limit] = limits else { return Ok(()) };
+    let field = |name: &str| format!("limit[{}].{name}", earlier.len());
+    in_range(field("amount"), limit.amount, 1, u64::from(u32::MAX))?;
+    in_range(field("period_s"), limit.period_s, 1, u64::from(u32::MAX))?;
+    if limit.burst.is_some() && !limit.has_burst() {
+        return mistake(field("burst"), "only buckets have a burst", "leave it out");
+    }
+    let errors = parse("rules", &yaml(limits), &KeySecret::new([0; 16])).err().unwrap_or_default();
+    errors.into_iter().next().map_or(Ok(()), |error| {
+        mistake(field(error.field.rsplit('.').next().unwrap_or_default()), error.message, error.fix)
+    })
 }
 
 fn check_load(scenario: &Scenario, number: usize, load: &LoadSpec) -> Result<(), Mistake> {
     let field = |name: &str| format!("load[{number}].{name}");
     let known = |name: &String| scenario.limits.iter().any(|limit| limit.name == *name);
     if load.limits.is_empty() {
-        return mistake(field("limits"), "names none", "name a [[limit]]");
+        return mistake(field("limits"), "the list is empty", "name a [[limit]]");
     }
     if let Some(unknown) = load.limits.iter().find(|name| !known(name)) {
-        return mistake(field("limits"), format!("no limit is called {unknown:?}"), "name a [[limit]]");
+        return mistake(field("limits"), format!("no limit is named {unknown:?}"), "name a [[limit]]");
     }
-    if load.values == 0 || load.rate == 0 || load.workers == 0 || load.workers > WORKERS_MAX {
-        let fix = format!("values and rate are 1 at least, workers 1 to {WORKERS_MAX}");
-        return mistake(field("workers"), "nothing, or too much, would be asked", fix);
-    }
+    in_range(field("keys"), load.values as u64, 1, KEYS_MAX)?;
+    in_range(field("rate"), load.rate.into(), 1, RATE_MAX.into())?;
+    in_range(field("workers"), load.workers.into(), 1, WORKERS_MAX)?;
+    in_range(field("cost"), load.cost, 1, u32::MAX.into())?;
     if load.doors == Doors::Edges && scenario.topology.edges == 0 {
-        return mistake(field("doors"), "there are no edges", "set topology.edges, or ask nodes");
+        return mistake(
+            field("endpoints"),
+            "there are no sidecars",
+            "set topology.sidecars, or write \"nodes\"",
+        );
     }
     if load.doors == Doors::Edges && load.ids {
-        return mistake(field("ids"), "an edge decides nothing by leases that has an id", "leave ids out");
+        return mistake(field("ids"), "a request with an id bypasses a sidecar's leases", "leave ids out");
     }
     if load.give_up_ms.is_some() && !load.ids {
-        let message = "what became of a check without an id is never known";
-        return mistake(field("give_up_ms"), message, "set ids");
+        return mistake(
+            field("timeout_ms"),
+            "only a request with an id can be looked up afterwards",
+            "set ids = true",
+        );
     }
     if load.surges.is_some_and(|surges| !(1..surges.every_ms).contains(&surges.for_ms)) {
-        let message = "it would ask never, or always";
-        return mistake(field("surges.for_ms"), message, "write 1 at least, and less than every_ms");
+        return mistake(
+            field("surges.for_ms"),
+            "it would send never or always",
+            "write at least 1, and less than every_ms",
+        );
+    }
+    Ok(())
+}
+
+fn check_expectations(scenario: &Scenario) -> Result<(), Mistake> {
+    let hold = &scenario.hold;
+    if let Some(unknown) = hold.must_reach.iter().find(|name| !STATES.contains(&name.as_str())) {
+        return mistake(
+            "expect.must_reach",
+            format!("{unknown:?} is not a state"),
+            format!("name one of {}", STATES.join(", ")),
+        );
+    }
+    let bounded = [
+        ("stall_max_ms", hold.silence_max_ms, true),
+        ("failover_p50_ms", hold.regrant_median_ms, true),
+        ("failover_max_ms", hold.regrant_ms, false),
+        ("memory_max_mib", hold.memory_max_mib, false),
+        ("clock_ppm", hold.clock_ppm, false),
+    ];
+    for (name, value, needs_load) in bounded {
+        in_range(format!("expect.{name}"), value.unwrap_or(0), 0, 1_000_000)?;
+        if needs_load && value.is_some() && scenario.loads.is_empty() {
+            return mistake(
+                format!("expect.{name}"),
+                "it is measured on a [[load]]",
+                "add one, or leave it out",
+            );
+        }
     }
     Ok(())
 }
@@ -112,64 +184,71 @@ fn check_fault(scenario: &Scenario, number: usize, fault: &FaultSpec) -> Result<
     let kind = fault.kind.name();
     match (&fault.target, fault.kind.has_target()) {
         (None, true) => {
-            return mistake(field("target"), format!("{kind} is done to somebody"), "name the target");
+            return mistake(
+                field("target"),
+                format!("{kind} needs a target"),
+                "write \"leader\", for example",
+            );
         }
         (Some(_), false) => {
-            return mistake(field("target"), format!("{kind} has none"), "leave it out");
+            return mistake(field("target"), format!("{kind} takes no target"), "leave it out");
         }
-        _ => {}
+        (Some(target), true) => check_target(scenario, fault.kind, target, field("target"))?,
+        (None, false) => {}
     }
-    if let Some(target) = &fault.target {
-        check_target(scenario, fault.kind, target)
-            .or_else(|(message, fix)| mistake(field("target"), message, fix))?;
-    }
-    let given = [
-        ("one_way", fault.one_way.is_some(), fault.kind == FaultKind::Cut),
-        ("seconds", fault.seconds.is_some(), fault.kind == FaultKind::ClockStep),
-        ("percent", fault.percent.is_some(), fault.kind == FaultKind::ClockDrift),
-        ("sync_ms", fault.sync_ms.is_some(), fault.kind == FaultKind::SlowDisk),
+    let is = |kind| fault.kind == kind;
+    // Each parameter: whether it is given, whether this kind takes it, and whether it then must be given.
+    let parameters = [
+        ("one_way", fault.one_way.is_some(), is(FaultKind::Cut), false),
+        ("seconds", fault.seconds.is_some(), is(FaultKind::ClockStep), true),
+        ("percent", fault.percent.is_some(), is(FaultKind::ClockDrift), true),
+        ("sync_ms", fault.sync_ms.is_some(), is(FaultKind::SlowDisk), true),
+        ("rate", fault.rate.is_some(), is(FaultKind::Flood) || is(FaultKind::GossipAttack), true),
+        ("loss_percent", fault.loss_percent.is_some(), is(FaultKind::Weather), false),
+        ("duplicate_percent", fault.duplicate_percent.is_some(), is(FaultKind::Weather), false),
+        ("reorder_percent", fault.reorder_percent.is_some(), is(FaultKind::Weather), false),
+        ("delay_ms", fault.delay_ms.is_some(), is(FaultKind::Weather), false),
+        ("jitter_ms", fault.jitter_ms.is_some(), is(FaultKind::Weather), false),
+        ("for_s", fault.for_s.is_some(), true, !fault.kind.ends_by_itself()),
     ];
-    if let Some((name, ..)) = given.iter().find(|(_, given, suits)| *given && !suits) {
-        return mistake(field(name), format!("{kind} knows nothing of it"), "leave it out");
-    }
-    let needed = [
-        ("seconds", fault.seconds, FaultKind::ClockStep),
-        ("percent", fault.percent, FaultKind::ClockDrift),
-        ("sync_ms", fault.sync_ms, FaultKind::SlowDisk),
-        ("rate", fault.rate, FaultKind::Flood),
-        ("rate", fault.rate, FaultKind::GossipAttack),
-    ];
-    if let Some((name, ..)) = needed.iter().find(|(_, given, of)| *of == fault.kind && given.is_none()) {
-        return mistake(field(name), format!("{kind} needs it"), "write a number, or [least, most]");
-    }
-    if fault.for_s.is_none() && !fault.kind.ends_by_itself() {
-        return mistake(field("for_s"), format!("{kind} has to end"), "say how many seconds it lasts");
+    for (name, given, takes, required) in parameters {
+        if given && !takes {
+            return mistake(field(name), format!("{kind} does not take it"), "leave it out");
+        }
+        if !given && takes && required {
+            return mistake(field(name), format!("{kind} needs it"), "write a number, or [min, max]");
+        }
     }
     check_numbers(number, fault)
 }
 
-fn check_target(scenario: &Scenario, kind: FaultKind, target: &Target) -> Result<(), (String, String)> {
+fn check_target(scenario: &Scenario, kind: FaultKind, target: &Target, field: String) -> Result<(), Mistake> {
     let topology = &scenario.topology;
     if target.is_edges() && topology.edges == 0 {
-        return Err(("there are no edges".to_owned(), "set topology.edges".to_owned()));
+        return mistake(field, "there are no sidecars", "set topology.sidecars");
     }
     if target.is_edges() && !kind.suits_edges() {
-        return Err((format!("{} is done to nodes", kind.name()), "name nodes".to_owned()));
+        return mistake(field, format!("{} applies to nodes only", kind.name()), "name nodes");
     }
     if let Target::ThisNode(node) = target
         && *node >= topology.nodes
     {
-        return Err((format!("there is no node-{node}"), format!("count from 0 to {}", topology.nodes - 1)));
+        return mistake(
+            field,
+            format!("there is no node-{node}"),
+            format!("count from 0 to {}", topology.nodes - 1),
+        );
     }
     if let Target::Region(region) = target {
         if !topology.regions.contains(region) {
-            return Err((
-                format!("there is no region {region:?}"),
-                "name one of topology.regions".to_owned(),
-            ));
+            return mistake(field, format!("there is no region {region:?}"), "name one of topology.regions");
         }
         if kind != FaultKind::Cut {
-            return Err((format!("a region can't have {}", kind.name()), "cut it".to_owned()));
+            return mistake(
+                field,
+                format!("{} does not apply to a region", kind.name()),
+                "use kind = \"cut\"",
+            );
         }
     }
     Ok(())
@@ -179,11 +258,11 @@ fn check_numbers(number: usize, fault: &FaultSpec) -> Result<(), Mistake> {
     let field = |name: &str| format!("fault[{number}].{name}");
     let within = |name: &str, drawn: Option<Drawn>, least: f64, most: f64| {
         let (from, to) = drawn.map_or((least, most), Drawn::bounds);
-        if from < least || to > most || from > to {
+        if !(least <= from && from <= to && to <= most) {
             return mistake(
                 field(name),
-                format!("{:?}", drawn),
-                format!("write {least} to {most}, the less first"),
+                format!("{:?} is out of range", Drawn::Between([from, to])),
+                format!("write {least} to {most}, as one number or as [min, max]"),
             );
         }
         Ok(())

@@ -54,6 +54,7 @@ pub(crate) enum FaultKind {
     /// Cut off from all other processes, but not from the tester.
     Cut,
     /// Packets between all processes are lost, repeated, late.
+    #[serde(rename = "bad-network", alias = "weather")]
     Weather,
     /// The wall clock jumps; at the end back.
     ClockStep,
@@ -88,7 +89,7 @@ impl FaultKind {
             Self::Kill => "kill",
             Self::Stop => "stop",
             Self::Cut => "cut",
-            Self::Weather => "weather",
+            Self::Weather => "bad-network",
             Self::ClockStep => "clock-step",
             Self::ClockDrift => "clock-drift",
             Self::DiskFull => "disk-full",
@@ -111,9 +112,9 @@ impl FaultKind {
             Self::ClockStep | Self::ClockDrift => Some(Need::Faketime),
             Self::DiskFull => Some(Need::Mount),
             Self::SyncFails | Self::SlowDisk | Self::PowerLoss => Some(Need::Cc),
+            Self::Cut => Some(Need::Linux),
             Self::Kill
             | Self::Stop
-            | Self::Cut
             | Self::FlipByte
             | Self::Replace
             | Self::RollingRestart
@@ -156,7 +157,7 @@ impl FaultKind {
 /// To whom something is done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
-    /// Who leads the first counter of the first load.
+    /// The owner of the first load's first counter. Under a user's rules: the node that leads the most shards not yet hit.
     Leader,
     /// A node that doesn't.
     Follower,
@@ -182,13 +183,13 @@ impl<'de> Deserialize<'de> for Target {
             "follower" => Some(Self::Follower),
             "node" => Some(Self::Node),
             "all-nodes" => Some(Self::AllNodes),
-            "edge" => Some(Self::Edge),
-            "all-edges" => Some(Self::AllEdges),
+            "sidecar" | "edge" => Some(Self::Edge),
+            "all-sidecars" | "all-edges" => Some(Self::AllEdges),
             _ => numbered().or_else(region),
         }
         .ok_or_else(|| {
             serde::de::Error::custom(format!(
-                "{text:?} is nobody: leader, follower, node, node-0, all-nodes, edge, all-edges or region-NAME"
+                "{text:?} is not one of leader, follower, node, node-N, all-nodes, sidecar, all-sidecars or region-NAME"
             ))
         })
     }
@@ -213,7 +214,7 @@ pub(crate) enum OneWay {
 
 /// A number, or two between which one is drawn.
 #[derive(Clone, Copy, PartialEq, Deserialize)]
-#[serde(untagged, expecting = "expected a number, or [least, most]")]
+#[serde(untagged, expecting = "expected a number, or [min, max]")]
 pub(crate) enum Drawn {
     /// This one.
     Whole(i64),
@@ -259,6 +260,6 @@ impl Drawn {
 impl fmt::Debug for Drawn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (least, most) = self.bounds();
-        if least < most { write!(f, "{least}..{most}") } else { write!(f, "{least}") }
+        if least.total_cmp(&most).is_ne() { write!(f, "[{least}, {most}]") } else { write!(f, "{least}") }
     }
 }

@@ -66,6 +66,8 @@ impl LimitSpec {
             local_share: self.local_share.unwrap_or(0.0),
             edges: self.edges,
             leased: self.leased,
+            text: format!("{}/{}s", self.amount, self.period_s),
+            ..Limit::default()
         }
     }
 

@@ -29,13 +29,17 @@ for_s = 1.5
 #[track_caller]
 fn check_refused(old: &str, new: &str, expected: &str) {
     assert!(SMALL.contains(old), "{old}");
-    let error = Scenario::read("small", &SMALL.replace(old, new)).expect_err("it has a mistake");
+    let error = Scenario::read("small.toml", &SMALL.replace(old, new)).expect_err("it has a mistake");
     assert_eq!(error.to_string(), format!("small.toml: {expected}"));
 }
 
 #[test]
 fn a_mistake_is_named_with_its_field_and_what_to_write_instead() {
-    check_refused(r#"target = "leader""#, "", "fault[0].target: kill is done to somebody; name the target");
+    check_refused(
+        r#"target = "leader""#,
+        "",
+        "fault[0].target: kill needs a target; write \"leader\", for example",
+    );
     check_refused(
         r#"target = "leader""#,
         r#"target = "node-3""#,
@@ -44,32 +48,38 @@ fn a_mistake_is_named_with_its_field_and_what_to_write_instead() {
     check_refused(
         r#"kind = "kill""#,
         r#"kind = "clock-step""#,
-        "fault[0].seconds: clock-step needs it; write a number, or [least, most]",
+        "fault[0].seconds: clock-step needs it; write a number, or [min, max]",
     );
     check_refused(
         r#"limits = ["hot"]"#,
         r#"limits = ["cold"]"#,
-        r#"load[0].limits: no limit is called "cold"; name a [[limit]]"#,
+        r#"load[0].limits: no limit is named "cold"; name a [[limit]]"#,
     );
     check_refused(
         "ids = true",
         "give_up_ms = 5",
-        "load[0].give_up_ms: what became of a check without an id is never known; set ids",
+        "load[0].timeout_ms: only a request with an id can be looked up afterwards; set ids = true",
     );
     check_refused(
         "ids = true",
         "surges = { every_ms = 0, for_ms = 5 }",
-        "load[0].surges.for_ms: it would ask never, or always; write 1 at least, and less than every_ms",
+        "load[0].surges.for_ms: it would send never or always; write at least 1, and less than every_ms",
     );
-    check_refused(
-        "rate = 100",
-        "rate = 5000",
-        "load.rate: 5000 checks a second in all; ask for 2000 at most",
-    );
+    check_refused("rate = 100", "rate = 5000", "load[0].rate: 5000 is out of range; write 1 to 2000");
     check_refused(
         "nodes = 3, edges = 1",
-        "nodes = 9, edges = 2",
-        "topology.nodes: 9 nodes and 2 edges; run at least a node, and 10 processes at most",
+        "nodes = 9, sidecars = 8",
+        "topology.nodes: 9 nodes and 8 sidecars; run at least one node, and at most 16 processes",
+    );
+    check_refused(
+        "at_s = 2",
+        "at_s = nan",
+        "fault[0].at_s: NaN is out of range; write 0 to 3600, as one number or as [min, max]",
+    );
+    check_refused(
+        "at_s = 2",
+        "at_s = 2\ndelay_ms = 5",
+        "fault[0].delay_ms: kill does not take it; leave it out",
     );
 }
 
@@ -80,15 +90,15 @@ fn an_unknown_field_and_an_unknown_kind_are_refused_where_they_are() {
         (r#"kind = "kill""#, r#"kind = "explode""#, "fault[0].kind"),
         (r#"target = "leader""#, r#"target = "everybody""#, "fault[0].target"),
     ] {
-        let error = Scenario::read("small", &SMALL.replace(old, new)).expect_err("it has a mistake");
-        assert!(error.field.starts_with(field), "{error}");
+        let error = Scenario::read("small.toml", &SMALL.replace(old, new)).expect_err("it has a mistake");
+        assert!(error.field.starts_with(field) && error.file.starts_with("small.toml:"), "{error}");
     }
 }
 
 #[test]
 fn a_seed_plans_the_same_again_and_another_seed_something_else() {
-    let scenario = Scenario::read("small", SMALL).expect("it has no mistake");
-    let trouble = scenario.trouble(None);
+    let scenario = Scenario::read("small.toml", SMALL).expect("it has no mistake");
+    let trouble = scenario.trouble();
     let planned = plan(&scenario, 7, trouble);
     assert_eq!(planned, plan(&scenario, 7, trouble));
     assert_ne!(planned, plan(&scenario, 8, trouble));
@@ -98,18 +108,18 @@ fn a_seed_plans_the_same_again_and_another_seed_something_else() {
 
 #[test]
 fn every_scenario_that_comes_with_the_harness_can_be_read_and_has_a_history_of_its_faults() {
-    for name in names() {
+    for name in Scenario::expand("all") {
         let scenario = Scenario::named(name).unwrap_or_else(|error| panic!("{error}"));
-        let planned = plan(&scenario, 1, scenario.trouble(None));
+        let planned = plan(&scenario, 1, scenario.trouble());
         let happens = |fault: usize| planned.iter().any(|one| one.fault == fault);
         assert!((0..scenario.faults.len()).all(happens), "{name}: a fault never comes: {planned:?}");
     }
-    assert!(short().iter().all(|name| Scenario::named(name).is_ok()));
+    assert!(SHORT.iter().all(|name| Scenario::named(name).is_ok()));
 }
 
 #[test]
 fn the_rules_of_every_scenario_are_rules() {
-    for name in names() {
+    for name in Scenario::expand("all") {
         let scenario = Scenario::named(name).unwrap_or_else(|error| panic!("{error}"));
         let pushed: Vec<LimitSpec> = scenario.limits.iter().map(LimitSpec::pushed).collect();
         for limits in [&scenario.limits, &pushed] {
@@ -126,4 +136,15 @@ fn a_surge_comes_at_the_end_of_each_period() {
     let surges = Surges { every_ms: 100, for_ms: 10 };
     let on = [0, 89, 90, 99, 100, 190].map(|ms| surges.is_on(Duration::from_millis(ms)));
     assert_eq!(on, [false, false, true, true, false, true]);
+}
+
+#[test]
+fn user_rules_replace_the_loads_and_their_expectations() {
+    let settings =
+        Settings { user_rules: true, regions: vec!["eu".into(), "us".into()], ..Settings::default() };
+    let with = |name| Scenario::named(name).and_then(|scenario| scenario.with(&settings));
+    let scenario = with("kill-leaders").expect("it can be run");
+    assert!(scenario.loads.is_empty() && scenario.hold.must_reach.is_empty(), "{scenario:?}");
+    assert_eq!((scenario.topology.nodes, scenario.region(3)), (6, Some("us")));
+    assert!(with("rules-midway").is_err_and(|error| error.fix.contains("without --rules")));
 }

@@ -123,7 +123,7 @@ enum Command {
     /// Put load on a server and measure it.
     Bench(bench::Args),
     /// Kill owners under load, and measure overshoot, false denials and failover time.
-    Chaos(chaos::Args),
+    Chaos(Box<chaos::Args>),
     /// Print a completion script for a shell.
     ///
     /// For example: leasehold completions bash > /etc/bash_completion.d/leasehold
@@ -169,7 +169,7 @@ pub(crate) fn run(cli: Cli) -> Result<Outcome, Failure> {
         Command::Certs(command) => certs::run(&command, format),
         Command::Simulate(args) => simulate::run(&args, format),
         Command::Bench(args) => bench::run(&args, format),
-        Command::Chaos(args) => chaos::run(args),
+        Command::Chaos(args) => chaos::run(&args, format),
         Command::Completions { shell } => completions(shell),
     }
 }

@@ -1,6 +1,6 @@
 //! `leasehold simulate`: replays logs against rules, or events against one counter under one or all six algorithms.
 
-mod logs;
+pub(super) mod logs;
 
 use std::fs::File;
 use std::io::{self, BufReader};

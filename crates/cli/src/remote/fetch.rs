@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use anyhow::anyhow;
 use bytes::Bytes;
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, Full, Limited};
 use serde_json::Value;
 use tonic::body::Body;
 use tower_service::Service;
@@ -61,7 +61,25 @@ impl Remote {
     }
 
     async fn page(&self, path: &str) -> anyhow::Result<(StatusCode, Bytes)> {
-        let request = Request::get(path).body(Body::empty())?;
+        self.send(Request::get(path).body(Body::empty())?).await
+    }
+
+    /// The status and body that `POST path` answers. The caller sets the deadline.
+    pub(crate) async fn post(
+        &self,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> anyhow::Result<(StatusCode, Bytes)> {
+        let mut request =
+            headers.iter().fold(Request::post(path), |request, (name, value)| request.header(*name, *value));
+        if let Some(key) = &self.authorization {
+            request = request.header("authorization", key.as_bytes());
+        }
+        self.send(request.body(Body::new(Full::new(body)))?).await
+    }
+
+    async fn send(&self, request: Request<Body>) -> anyhow::Result<(StatusCode, Bytes)> {
         let mut channel = self.channel.clone();
         poll_fn(|context| channel.poll_ready(context)).await?;
         let (parts, body) = channel.call(request).await?.into_parts();

@@ -64,9 +64,9 @@ const DATE: usize = 2;
 
 /// One request of a log.
 #[derive(Debug)]
-pub(super) struct Record {
-    pub(super) at: Stamp,
-    pub(super) cost: u64,
+pub(crate) struct Record {
+    pub(crate) at: Stamp,
+    pub(crate) cost: u64,
     /// By attribute.
     values: Vec<Option<String>>,
 }
@@ -172,7 +172,7 @@ impl Fields {
         Ok(Record { at, cost: value(COST).map_or(Ok(1), cost)?, values: values.collect() })
     }
 
-    pub(super) fn attributes<'a>(&'a self, record: &'a Record) -> Vec<Attribute<'a>> {
+    pub(crate) fn attributes<'a>(&'a self, record: &'a Record) -> Vec<Attribute<'a>> {
         let values = self.slots[FIXED.len()..].iter().zip(&record.values);
         values
             .filter_map(|(slot, value)| {

@@ -24,8 +24,8 @@ const LINE_BYTES_MAX: usize = 256 << 10;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// A request and where it was logged.
-pub(super) struct Entry {
-    pub(super) record: Record,
+pub(crate) struct Entry {
+    pub(crate) record: Record,
     file: usize,
     pub(super) line: u64,
 }
@@ -68,7 +68,7 @@ impl Logs {
         Ok(Self { sources, fields, buffer: BTreeMap::new(), buffer_max, span: None, input: Input::default() })
     }
 
-    pub(super) const fn fields(&self) -> &Fields {
+    pub(crate) const fn fields(&self) -> &Fields {
         &self.fields
     }
 
@@ -76,7 +76,7 @@ impl Logs {
         &self.sources[entry.file].name
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<Entry>> {
+    pub(crate) fn next(&mut self) -> Result<Option<Entry>> {
         while self.buffer.len() < self.buffer_max.saturating_add(self.sources.len()) {
             let open =
                 self.sources.iter().enumerate().filter_map(|(file, source)| Some((source.reached?, file)));
@@ -114,7 +114,7 @@ impl Logs {
     }
 
     /// What was read. It is an error if that is nothing, or lacks a field that `--map` names.
-    pub(super) fn finish(self) -> Result<Input> {
+    pub(crate) fn finish(self) -> Result<Input> {
         let Some((first, last)) = self.span else {
             match self.input.first_unreadable {
                 Some(first) => bail!("no line could be read: {first}"),

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 pub(crate) struct Limiter {
     /// Where the rules came from.
     pub(super) file: String,
-    pub(super) domain: Domain,
+    pub(crate) domain: Domain,
     /// For an envoyproxy/ratelimit file: the key sequences that it has limits for. Each becomes a descriptor.
     shapes: Option<BTreeSet<Vec<Box<str>>>>,
     engine: Engine<Counters, Rules>,
@@ -46,7 +46,7 @@ impl Limiter {
         self.domain.rules.iter().flat_map(|rule| attributes_of(rule))
     }
 
-    pub(super) fn request<'a>(&'a self, attributes: &[Attribute<'a>], cost: u64) -> Request<'a> {
+    pub(crate) fn request<'a>(&'a self, attributes: &[Attribute<'a>], cost: u64) -> Request<'a> {
         let descriptor = |attributes| Descriptor { attributes, cost, limit_override: None };
         let find = |name: &str| attributes.iter().find(|attribute| attribute.name == name).copied();
         let descriptors = match &self.shapes {

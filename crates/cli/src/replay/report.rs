@@ -22,7 +22,7 @@ pub(crate) struct Report {
 }
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Input {
+pub(crate) struct Input {
     pub(super) requests: u64,
     pub(super) from: String,
     pub(super) to: String,

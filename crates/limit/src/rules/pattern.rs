@@ -86,6 +86,18 @@ impl Predicate {
         self.matcher.example()
     }
 
+    /// Its regular expression, if it is one.
+    #[must_use]
+    pub fn regex(&self) -> Option<&str> {
+        if let Matcher::Regex(regex) = &self.matcher { Some(regex.as_str()) } else { None }
+    }
+
+    /// Whether it holds for this value.
+    #[must_use]
+    pub fn matches(&self, value: &[u8]) -> bool {
+        self.matcher.matches(value)
+    }
+
     /// Whether its route or regular expression captures a part of this name.
     #[must_use]
     pub fn captures(&self, name: &str) -> bool {

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use jiff::tz::TimeZone;
+use leasehold_limit::rules::Domain;
 
 use crate::commands::rules::lint;
 use crate::failure::{Failure, Outcome};
@@ -18,7 +19,7 @@ use crate::replay::{self, Detail};
 /// The arguments for replaying logs.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Replaying logs")]
-#[group(requires = "rules", conflicts_with_all = ["compare", "limit"])]
+#[group(args = ["rules", "against", "top", "each"], requires = "rules", conflicts_with_all = ["compare", "limit"])]
 pub(super) struct LogArgs {
     /// Replay logs against these rules: nginx, Apache, Envoy, CSV or JSON Lines, plain or gzipped.
     #[arg(long, value_name = "FILE|DIR")]
@@ -26,9 +27,23 @@ pub(super) struct LogArgs {
     /// Replay against these rules too, and count the requests that they decide differently.
     #[arg(long, value_name = "FILE|DIR")]
     against: Option<PathBuf>,
+    #[command(flatten)]
+    format: LogFormat,
+    /// How many of the most limited keys to list.
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    top: usize,
+    /// Print one JSON line for each limited request instead of the report.
+    #[arg(long)]
+    each: bool,
+}
+
+/// How logs are read.
+#[derive(Debug, clap::Args)]
+#[group(requires = "rules")]
+pub(in crate::commands) struct LogFormat {
     /// The domain to use, if the rules have several.
     #[arg(long, value_name = "NAME")]
-    domain: Option<String>,
+    pub(in crate::commands) domain: Option<String>,
     /// Take an attribute, `time` or `cost` from this field of the log. Repeatable.
     #[arg(long, value_name = "NAME=FIELD", value_parser = pair)]
     map: Vec<(String, String)>,
@@ -44,12 +59,17 @@ pub(super) struct LogArgs {
     /// How many lines a request may be out of order and still be replayed at its own time.
     #[arg(long, value_name = "LINES", default_value_t = 100_000)]
     sort_buffer: usize,
-    /// How many of the most limited keys to list.
-    #[arg(long, value_name = "N", default_value_t = 10)]
-    top: usize,
-    /// Print one JSON line for each limited request instead of the report.
-    #[arg(long)]
-    each: bool,
+}
+
+impl LogFormat {
+    /// Opens logs for the attributes that these rules use.
+    pub(in crate::commands) fn open(&self, paths: &[PathBuf], limiters: &[Limiter]) -> Result<Logs, Failure> {
+        let attributes = limiters.iter().flat_map(Limiter::attributes).collect();
+        let time = TimeFormat { layout: self.time_format.clone(), zone: self.time_zone.clone() };
+        let fields = Fields::new(&attributes, &self.map, &self.set, time)
+            .map_err(|why| Failure::usage(anyhow!(why)))?;
+        Ok(Logs::open(paths, fields, self.sort_buffer)?)
+    }
 }
 
 fn pair(text: &str) -> Result<(String, String), &'static str> {
@@ -64,13 +84,10 @@ pub(super) fn run(args: &LogArgs, paths: &[PathBuf], format: Format) -> Result<O
             Failure::usage(anyhow!("no log to replay")).next("name a log file, or - for standard input")
         );
     }
-    let limiters = args.rules.iter().chain(&args.against).map(|path| limiter(path, args.domain.as_deref()));
+    let limiters =
+        args.rules.iter().chain(&args.against).map(|path| limiter(path, args.format.domain.as_deref()));
     let limiters = limiters.collect::<Result<Vec<_>, _>>()?;
-    let attributes = limiters.iter().flat_map(Limiter::attributes).collect();
-    let time = TimeFormat { layout: args.time_format.clone(), zone: args.time_zone.clone() };
-    let fields =
-        Fields::new(&attributes, &args.map, &args.set, time).map_err(|why| Failure::usage(anyhow!(why)))?;
-    let logs = Logs::open(paths, fields, args.sort_buffer)?;
+    let logs = args.format.open(paths, &limiters)?;
     let detail = Detail { top: args.top, each: args.each };
     let report = block_on(async { Ok(replay::run(logs, &limiters, detail).await?) })?;
     if !args.each {
@@ -84,17 +101,28 @@ pub(super) fn run(args: &LogArgs, paths: &[PathBuf], format: Format) -> Result<O
     Ok(Outcome::Done)
 }
 
-fn limiter(path: &Path, wanted: Option<&str>) -> Result<Limiter, Failure> {
-    let (mut domains, mistakes) = lint::read(&lint::rule_files(&[path.to_owned()])?)?;
+/// The domains in a file or folder: all of them, or the `wanted` one.
+pub(in crate::commands) fn domains(path: &Path, wanted: Option<&str>) -> Result<Vec<Domain>, Failure> {
+    let (domains, mistakes) = lint::read(&lint::rule_files(&[path.to_owned()])?)?;
     if !mistakes.is_empty() {
         lint::show_mistakes(&mistakes);
         return Err(Failure::usage(anyhow!("{} in the rules", output::plural(mistakes.len(), "mistake"))));
     }
-    let names = domains.iter().map(|(_, domain)| &*domain.name).collect::<Vec<_>>().join(", ");
-    domains.retain(|(_, domain)| wanted.is_none_or(|wanted| *domain.name == *wanted));
-    match <[_; 1]>::try_from(domains) {
-        Ok([(_, domain)]) => Ok(Limiter::new(path.display().to_string(), domain)),
-        Err(_) => Err(Failure::usage(anyhow!("the domains in {} are: {names}", path.display()))
-            .next("choose one with --domain NAME")),
-    }
+    let (chosen, others): (Vec<_>, Vec<_>) = domains
+        .into_iter()
+        .map(|(_, domain)| domain)
+        .partition(|domain| wanted.is_none_or(|name| *domain.name == *name));
+    if chosen.is_empty() { Err(choose_one(path, &others)) } else { Ok(chosen) }
+}
+
+pub(in crate::commands) fn limiter(path: &Path, wanted: Option<&str>) -> Result<Limiter, Failure> {
+    let [domain] =
+        <[_; 1]>::try_from(domains(path, wanted)?).map_err(|several| choose_one(path, &several))?;
+    Ok(Limiter::new(path.display().to_string(), domain))
+}
+
+fn choose_one(path: &Path, domains: &[Domain]) -> Failure {
+    let names = domains.iter().map(|domain| &*domain.name).collect::<Vec<_>>().join(", ");
+    Failure::usage(anyhow!("the domains in {} are: {names}", path.display()))
+        .next("choose one with --domain NAME")
 }

@@ -2,10 +2,28 @@
 
 use std::collections::BTreeSet;
 
-use super::{Report, RuleSetResult, plain, short};
+use super::{Input, Report, RuleSetResult, plain, short};
 use crate::output::{self, count, number, table, text};
 
 const BARS: [char; 9] = ['.', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+
+impl Input {
+    /// What was wrong with the lines.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Some(first) = &self.first_unreadable {
+            warnings
+                .push(format!("unreadable lines skipped: {}; the first is {first}", count(self.unreadable)));
+        }
+        if self.out_of_order > 0 {
+            let lines = count(self.out_of_order);
+            warnings.push(format!(
+                "lines replayed later than their time: {lines}; sort the log or raise --sort-buffer"
+            ));
+        }
+        warnings
+    }
+}
 
 impl Report {
     pub(crate) fn to_text(&self) -> String {
@@ -35,17 +53,7 @@ impl Report {
 
     /// Everything that makes the result incomplete or inexact.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let (input, mut warnings) = (&self.input, Vec::new());
-        if let Some(first) = &input.first_unreadable {
-            warnings
-                .push(format!("unreadable lines skipped: {}; the first is {first}", count(input.unreadable)));
-        }
-        if input.out_of_order > 0 {
-            let lines = count(input.out_of_order);
-            warnings.push(format!(
-                "lines replayed later than their time: {lines}; sort the log or raise --sort-buffer"
-            ));
-        }
+        let (input, mut warnings) = (&self.input, self.input.warnings());
         let rules = self.results.iter().flat_map(|result| &result.rules);
         let missing: BTreeSet<_> = rules.flat_map(|rule| &rule.missing_attributes).collect();
         warnings.extend(missing.iter().map(|name| {

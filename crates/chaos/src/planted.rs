@@ -2,14 +2,13 @@
 //!
 //! The running binary must have been built with the feature `planted`.
 
-use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use leasehold_model::planted::Bug;
 
-use super::{RunArgs, one};
-use crate::check::Verdict;
-use crate::run::{Order, say};
+use crate::report::Verdict;
+use crate::run::Runner;
 use crate::scenario::Scenario;
 
 /// Who catches which. The others are for the simulator: it takes many tries, or a moment that no plan hits.
@@ -40,30 +39,22 @@ fn chosen(names: &[String]) -> anyhow::Result<Vec<(Bug, &'static str)>> {
     names.iter().map(scenario).collect()
 }
 
-/// Runs a scenario for each bug. It is as it should be when each is broken.
-pub(super) async fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
-    let mut lines = Vec::new();
-    let mut missed = 0;
-    for (bug, name) in chosen(&args.scenarios)? {
-        let order =
-            Order { seed: args.seed, minutes: None, out: args.out.join(bug.name()), planted: Some(bug) };
-        let outcome = one(Scenario::named(name)?, order).await?;
-        let caught = outcome.verdict == Some(Verdict::Broken);
-        missed += u32::from(!caught);
-        let after = outcome
-            .broken_after
-            .map_or_else(|| "at its end".to_owned(), |after| format!("{:.1} s", after.as_secs_f64()));
-        lines.push(format!(
-            "{:<28} {name:<18} {}",
-            bug.name(),
-            if caught { after } else { "NOT CAUGHT".to_owned() }
-        ));
+impl Runner {
+    /// Runs the scenario of each named bug, or of all. Returns each bug, its scenario, and how long into the faults it was
+    /// caught; `None` if it was not.
+    ///
+    /// # Errors
+    /// When a bug has no scenario, or that cannot be run.
+    pub async fn catch(&self, bugs: &[String]) -> anyhow::Result<Vec<(Bug, &'static str, Option<Duration>)>> {
+        let mut results = Vec::new();
+        for (bug, name) in chosen(bugs)? {
+            let mut runner = self.clone();
+            (runner.planted, runner.out) = (Some(bug), self.out.as_ref().map(|out| out.join(bug.name())));
+            let report = runner.run(&Scenario::named(name)?, None).await?;
+            results.push((bug, name, (report.verdict == Verdict::Failed).then_some(report.failed_after)));
+        }
+        Ok(results)
     }
-    say("\nbug                          scenario           caught after");
-    for line in &lines {
-        say(line);
-    }
-    Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 
 #[cfg(test)]

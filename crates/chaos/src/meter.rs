@@ -1,0 +1,118 @@
+//! The figures of each rule: overshoot, false denials, fail-open admissions and failover time.
+//!
+//! They come from the history alone, by arithmetic that shares nothing with the limiter's.
+
+mod denials;
+mod outages;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::check::charges::{charges, is_charged};
+use crate::check::overshoot;
+use crate::check::undershoot::by_key;
+use crate::history::{Call, History, Limit, Name, Outcome};
+use crate::kit::bound::Operation;
+
+/// What one rule did in a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct RuleFigures {
+    /// The rule's domain.
+    pub domain: String,
+    /// Its name.
+    pub rule: String,
+    /// Its numbers, as a rule file spells them.
+    pub limit: String,
+    /// Requests that it applied to.
+    pub requests: u64,
+    /// Requests that passed, `fail_open` included.
+    pub admitted: u64,
+    /// Requests that were over its limit.
+    pub denied: u64,
+    /// Tokens admitted beyond the bound, in the worst interval of the worst key. Fail-open admissions count.
+    pub overshoot: u64,
+    /// The same without fail-open admissions. The guarantee is that this is 0.
+    pub overshoot_granted: u64,
+    /// Requests refused in a healthy cluster although they fit. `None` if the rules changed during the run.
+    pub false_denials: Option<u64>,
+    /// The same where a fault may be the cause.
+    pub fault_denials: Option<u64>,
+    /// Requests admitted by `allow` or `best_effort`, without the counter's owner.
+    pub fail_open: u64,
+    /// Requests refused because the owner did not answer.
+    pub fail_closed: u64,
+    /// Attempts that got no response.
+    pub unanswered: u64,
+    /// For each fault that its callers noticed, how long they waited or got the failure mode.
+    pub failovers_ms: Vec<u64>,
+    /// The longest of those.
+    pub failover_ms_max: Option<u64>,
+}
+
+/// The counters of one rule, each with its calls in the order they were sent.
+pub(crate) type Counters<'a> = Vec<(Name, &'a Limit, Vec<&'a Call>)>;
+
+/// The counters of each rule, by domain and rule.
+pub(crate) fn counters(history: &History) -> BTreeMap<(&str, &str), Counters<'_>> {
+    let mut rules: BTreeMap<_, Counters<'_>> = BTreeMap::new();
+    for (key, calls) in by_key(history) {
+        if let Some(limit) = history.rules.iter().find_map(|rules| history.limit(key, rules)) {
+            rules.entry((&*limit.domain, limit.rule())).or_default().push((key, limit, calls));
+        }
+    }
+    rules
+}
+
+/// Whether a call passed without being counted against the bound.
+pub(crate) fn failed_open(call: &Call) -> bool {
+    call.outcome == Outcome::Allowed && !is_charged(call)
+}
+
+/// The figures of every rule that had traffic.
+pub(crate) fn by_rule(history: &History) -> Vec<RuleFigures> {
+    let (mut charged, faults) = (charges(history), outages::faults(history));
+    let figures = |((domain, rule), counters): ((&str, &str), Counters<'_>)| {
+        let calls: Vec<&Call> = counters.iter().flat_map(|(.., calls)| calls).copied().collect();
+        let count = |wanted: &dyn Fn(&Call) -> bool| calls.iter().filter(|call| wanted(call)).count() as u64;
+        let failovers_ms = outages::failovers_ms(history, &calls, &faults);
+        let own_numbers = counters.iter().map(|(_, limit, _)| limit).min_by_key(|limit| &limit.name);
+        let mut figures = RuleFigures {
+            domain: domain.to_owned(),
+            rule: rule.to_owned(),
+            limit: own_numbers.map(|limit| limit.text.clone()).unwrap_or_default(),
+            requests: calls.len() as u64,
+            admitted: count(&|call| call.outcome == Outcome::Allowed),
+            denied: count(&|call| call.outcome == Outcome::OverLimit),
+            fail_open: count(&failed_open),
+            fail_closed: count(&|call| call.outcome == Outcome::Unavailable),
+            unanswered: count(&|call| call.outcome == Outcome::Unknown),
+            failover_ms_max: failovers_ms.iter().copied().max(),
+            failovers_ms,
+            ..RuleFigures::default()
+        };
+        for (key, limit, calls) in &counters {
+            figures.add_overshoot(history, *key, charged.remove(key).unwrap_or_default(), calls);
+            if history.rules.len() == 1 {
+                let found = denials::false_denials(history, limit, calls, &faults);
+                *figures.false_denials.get_or_insert(0) += found.healthy;
+                *figures.fault_denials.get_or_insert(0) += found.around_faults;
+            }
+        }
+        figures
+    };
+    counters(history).into_iter().map(figures).collect()
+}
+
+impl RuleFigures {
+    fn add_overshoot(&mut self, history: &History, key: Name, mut admitted: Vec<Operation>, calls: &[&Call]) {
+        self.overshoot_granted = self.overshoot_granted.max(overshoot(history, key, &admitted));
+        admitted.extend(calls.iter().filter(|call| failed_open(call)).filter_map(|call| {
+            Some(Operation { invoked: call.invoked, returned: call.returned?, cost: call.cost })
+        }));
+        self.overshoot = self.overshoot.max(overshoot(history, key, &admitted));
+    }
+}

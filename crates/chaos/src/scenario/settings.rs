@@ -1,0 +1,83 @@
+//! What the command line changes in a scenario.
+
+use std::time::Duration;
+
+use super::{FaultKind, Hold, Scenario, ScenarioError, check};
+
+/// A region needs this many nodes to be the home of a shard.
+const NODES_PER_REGION: usize = 3;
+
+/// Changes to a scenario. `None` keeps what it says.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// Whether a user's rules and traffic replace its limits and loads.
+    pub user_rules: bool,
+    /// How long faults are injected.
+    pub duration: Option<Duration>,
+    /// Nodes. With `regions`, the default is three in each.
+    pub nodes: Option<usize>,
+    /// Sidecars. With `regions`, the default is at least one in each.
+    pub sidecars: Option<usize>,
+    /// Region names.
+    pub regions: Vec<String>,
+    /// The round trip between regions.
+    pub round_trip: Option<Duration>,
+    /// The run fails if a rule has more false denials.
+    pub false_denials_max: Option<u64>,
+    /// The run fails if a rule has more fail-open admissions.
+    pub fail_open_max: Option<u64>,
+    /// The run fails if a failover takes longer.
+    pub failover_max: Option<Duration>,
+}
+
+pub(crate) fn millis(length: Duration) -> u64 {
+    u64::try_from(length.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Scenario {
+    /// The scenario with these changes.
+    ///
+    /// # Errors
+    /// When the result cannot be run.
+    pub fn with(mut self, settings: &Settings) -> Result<Self, ScenarioError> {
+        let topology = &mut self.topology;
+        if !settings.regions.is_empty() {
+            topology.regions.clone_from(&settings.regions);
+            topology.nodes = NODES_PER_REGION * settings.regions.len();
+            topology.edges = topology.edges.max(settings.regions.len());
+        }
+        topology.nodes = settings.nodes.unwrap_or(topology.nodes);
+        topology.edges = settings.sidecars.unwrap_or(topology.edges);
+        topology.between_regions_ms =
+            settings.round_trip.map_or(topology.between_regions_ms, |rtt| millis(rtt) / 2);
+        self.phases.trouble_s = settings.duration.map_or(self.phases.trouble_s, |length| length.as_secs());
+        if settings.user_rules && !self.loads.is_empty() {
+            // The other expectations are about the loads that go.
+            let Hold { clock_ppm, memory_max_mib, descriptors_max, .. } = self.hold;
+            self.hold = Hold { clock_ppm, memory_max_mib, descriptors_max, ..Hold::default() };
+            (self.limits, self.loads) = (Vec::new(), Vec::new());
+        }
+        self.hold.false_denials_max = settings.false_denials_max.or(self.hold.false_denials_max);
+        self.hold.fail_open_max = settings.fail_open_max.or(self.hold.fail_open_max);
+        self.hold.regrant_ms = settings.failover_max.map(millis).or(self.hold.regrant_ms);
+        let checked = if !settings.user_rules && self.loads.is_empty() {
+            check::mistake("load", "there is no traffic", "add a [[limit]] and a [[load]], or pass --rules")
+        } else if settings.user_rules && self.has(FaultKind::PushRules) {
+            check::mistake(
+                "fault.kind",
+                "push-rules changes the scenario's own limits",
+                "run it without --rules",
+            )
+        } else {
+            check::check(&self)
+        };
+        checked.map_err(|(field, message, fix)| ScenarioError {
+            file: self.name.clone(),
+            field,
+            message,
+            fix,
+        })?;
+        Ok(self)
+    }
+}
