@@ -173,7 +173,7 @@ async fn edges_and_keys_are_held_to_their_domains() {
     assert_eq!(node.check(Shows::Nothing, "shop", Some(&wrong)).await, Some(Code::Unauthenticated));
     let mut limiter = LimiterClient::new(node.clients(Shows::Good(EDGE)).await.expect("an edge is let in"));
     let refused = limiter.check(check("web")).await.expect_err("not its domain");
-    assert_eq!(refused.message(), "domain: edge gateway may ask about domain shop, not about \"web\"");
+    assert_eq!(refused.message(), "domain: edge gateway may use domain shop, not \"web\"");
 }
 
 /// Says nothing until the other side has had enough.

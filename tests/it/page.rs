@@ -185,7 +185,7 @@ async fn a_page_whose_node_has_gone_says_how_old_it_is() {
     browser.open(&url(node.admin), WIDE).await;
     browser.wait_for("it is there", &shows("This process", "ready"), SOON).await;
     node.process.kill();
-    browser.wait_for("it says so", &says("#banner", "has not heard from its node since"), SOON).await;
+    browser.wait_for("it says so", &says("#banner", "has had no update from its node since"), SOON).await;
     browser.wait_for("what it had stays", &shows("This process", "ready"), SOON).await;
     browser.wait_for("with its time", &says("#rules > .note", "as of "), SOON).await;
 }
@@ -196,9 +196,9 @@ async fn an_edge_shows_what_it_decides_and_where_to_ask_for_the_rest() {
     let node = TestNode::start(RULES);
     let edge = TestEdge::start(node.clients);
     browser.open(&url(edge.admin), WIDE).await;
-    browser.wait_for("it leases", &says("#feed", "this edge leases from"), SOON).await;
+    browser.wait_for("it leases", &says("#feed", "this sidecar leases from"), SOON).await;
     browser.wait_for("its rules", &says("#rules-rows", "api / login"), SOON).await;
-    browser.wait_for("what nodes know", &says("#leases > .note", "ask one of them"), SOON).await;
+    browser.wait_for("what nodes know", &says("#leases > .note", "send this request to a node"), SOON).await;
     assert_quiet(&browser);
 }
 

@@ -271,7 +271,7 @@ async fn caller(http: Http, seed: u64, asked: Arc<AtomicU64>, requests: u64) -> 
 
 fn from_env(name: &str, default: u64) -> u64 {
     env::var(name)
-        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
+        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -119,7 +119,7 @@ impl Remote {
         let full = server_url(url, flag, certificates.are_given()).map_err(Failure::usage)?;
         let endpoint = Endpoint::from_shared(full.clone())
             .with_context(|| {
-                format!("{flag}: {url:?} is no URL; write http://HOST:PORT or https://HOST:PORT")
+                format!("{flag}: {url:?} is not a URL; write http://HOST:PORT or https://HOST:PORT")
             })
             .map_err(Failure::usage)?;
         let endpoint = endpoint.connect_timeout(timeout).tcp_nodelay(true);
@@ -137,7 +137,7 @@ impl Remote {
         };
         let channel = connected.map_err(|error| {
             let next = if is_tls {
-                "a server with certificates shows one of --ca; operators show theirs with --cert and --key".to_owned()
+                "check that --ca signed the server's certificate; for mTLS, add --cert and --key".to_owned()
             } else {
                 format!(
                     "start a server with `leasehold dev`, or name the one you mean with {flag}: https://HOST:PORT, with --ca, \
@@ -153,8 +153,8 @@ impl Remote {
     pub(crate) fn with_key(self, key: &ApiKey) -> Result<Self, Failure> {
         let Some(Secret(key)) = &key.api_key else { return Ok(self) };
         let value = MetadataValue::try_from(format!("Bearer {key}"));
-        let value =
-            value.map_err(|_| Failure::usage(anyhow!("--api-key: it is none; it begins with lhk_")))?;
+        let value = value
+            .map_err(|_| Failure::usage(anyhow!("--api-key: not an API key; a key begins with lhk_")))?;
         Ok(Self { authorization: Some(value), ..self })
     }
 
@@ -176,22 +176,20 @@ impl Remote {
         let failure = Failure { code_of_server: Some(status.code()), ..failure };
         match status.code() {
             _ if is_no_grpc(status) => failure.next(
-                "ask the other port (checks go to --server, everything else to --admin), or by https://HOST:PORT, with --ca, \
-                 where a server has certificates",
+                "use the other port (checks go to --server, everything else to --admin), or https://HOST:PORT with --ca if the server uses TLS",
             ),
             Code::Unimplemented => {
-                failure.next("ask the other port: checks go to --server, everything else to --admin")
+                failure.next("use the other port: checks go to --server, everything else to --admin")
             }
             Code::DeadlineExceeded => failure.next("give it longer with --timeout"),
             Code::Cancelled => failure.next(
-                "give it longer with --timeout; a server that knows its operators by certificates hangs up on whoever shows \
-                 none with --cert and --key",
+                "give it longer with --timeout; a server that requires mTLS closes the connection without --cert and --key",
             ),
             Code::Aborted => {
                 failure.next("read the rules again with `leasehold rules get`, then apply to that version")
             }
             Code::Unauthenticated => failure.next(
-                "show a certificate with --ca, --cert and --key (LEASEHOLD_CA, LEASEHOLD_CERT, LEASEHOLD_KEY), or for checks an \
+                "authenticate with --ca, --cert and --key (LEASEHOLD_CA, LEASEHOLD_CERT, LEASEHOLD_KEY), or for checks an \
                  API key (LEASEHOLD_API_KEY)",
             ),
             Code::Ok

@@ -44,7 +44,7 @@ pub use standing::{Counts, Peer};
 /// Notices that wait for the wallet: as many as one message holds. Beyond, the oldest are lost.
 const NOTICES_MAX: usize = 4 << 10;
 /// Too much waits already.
-const FULL: &str = "more asks wait for the node than may";
+const FULL: &str = "too many requests are waiting for the node";
 /// The stream is closed.
 const CLOSED: &str = "the connection to the node was closed";
 

@@ -121,7 +121,7 @@ pub struct Grant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoGrant {
     /// Nobody answered in time. Whether it was carried out isn't known.
-    #[error("nobody answered in time")]
+    #[error("no node answered in time")]
     Unreachable,
     /// Nothing was done: too much is going on.
     #[error("too much is going on")]

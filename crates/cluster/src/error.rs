@@ -97,7 +97,7 @@ pub enum Unanswered {
     #[error("no leader could be reached in time")]
     Unreached,
     /// Too much waits already. Nothing was done.
-    #[error("too many asks wait")]
+    #[error("too many requests are waiting")]
     Overloaded,
     /// The node belongs to no cluster yet. Nothing was done.
     #[error("the cluster is still forming")]

@@ -46,7 +46,7 @@ impl Timing {
             return Err("`lease` has to last two heartbeats or more: one may be late");
         }
         if self.election_min < self.lease {
-            return Err("`election_min` has to be `lease` or more: before that nobody votes");
+            return Err("`election_min` has to be `lease` or more: no node votes before that");
         }
         if self.election_max.0 <= self.election_min.0.saturating_add(self.heartbeat.0) {
             return Err(

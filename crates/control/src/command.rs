@@ -120,7 +120,7 @@ pub enum Refusal {
     #[error("the cluster exists already")]
     Exists,
     /// There is no cluster yet.
-    #[error("there is no cluster yet: it is created when its founding nodes have met")]
+    #[error("there is no cluster yet: it is created when all seed nodes have connected")]
     NotCreated,
     /// No such node.
     #[error("no node has the id {0}")]

@@ -48,7 +48,7 @@ pub enum RestoreError {
         cluster: u32,
     },
     /// An id stands twice.
-    #[error("node {0} stands twice")]
+    #[error("node {0} is listed twice")]
     Twice(NodeId),
     /// A domain's version is newer than the whole set's.
     #[error("rules of {0} are newer than the rule set")]

@@ -114,7 +114,7 @@ impl Core {
             return Ok(());
         }
         Err(CheckError::Forbidden(format!(
-            "domain: this edge, {}, may spend {}, not {domain:?}; ask another, or issue it a certificate for that domain",
+            "domain: this sidecar, {}, may use {}, not {domain:?}; use another, or issue it a certificate for that domain",
             name.name, name.domains
         )))
     }

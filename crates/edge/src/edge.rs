@@ -199,7 +199,7 @@ impl Edge {
     /// its leases, unspent.
     pub async fn drain(self) -> bool {
         tracing::info!(seconds = self.drain.as_secs(), "draining");
-        let text = "this edge stops: what is in flight is finished, what it holds is handed back";
+        let text = "this sidecar is stopping: it finishes requests in flight and returns its leases";
         self.core.events.record(clock::wall(), Happened::new(EventKind::Draining, text));
         self.core.gate.drain();
         let within = self.drain.saturating_add(CUT_OFF_WITHIN);
@@ -233,13 +233,13 @@ fn check_certificate(security: &Security) -> Result<(), StartError> {
     let Some(name) = security.credentials.as_ref().and_then(Credentials::name) else { return Ok(()) };
     if name.role != Role::Edge {
         return Err(StartError::Certificate(format!(
-            "it is for {}, and an edge shows an edge's; make one with leasehold certs issue edge NAME --domain DOMAIN",
+            "it is for {}, but a sidecar needs the role edge; make one with leasehold certs issue edge NAME --domain DOMAIN",
             name.who()
         )));
     }
     if matches!(&name.domains, Domains::These(these) if these.is_empty()) {
         return Err(StartError::Certificate(format!(
-            "{} may spend no domain by it; make one with leasehold certs issue edge NAME --domain DOMAIN",
+            "{} is not allowed any domain by it; make one with leasehold certs issue edge NAME --domain DOMAIN",
             name.who()
         )));
     }

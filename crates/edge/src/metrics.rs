@@ -17,7 +17,7 @@ pub(crate) fn metrics(authority: &Arc<LeaseAuthority<NodeStream>>) -> Metrics {
     let mut registry = Registry::default();
     let collector = EdgeCollector { authority: Arc::clone(authority), hops: Recent::default() };
     registry.register_collector(Box::new(collector));
-    Metrics::new(registry, "Counters of which this edge holds units, or remembers a refusal")
+    Metrics::new(registry, "Counters with a lease or a cached denial")
 }
 
 #[derive(Debug)]
@@ -31,37 +31,33 @@ impl Collector for EdgeCollector {
         let (stream, counts) = (self.authority.upstream(), self.authority.counts());
         let (traffic, wallet) = (stream.counts(), counts.wallet);
         let counters = [
-            ("leasehold_wallet_hops", "Asks of counters' owners, each a part of a message", counts.hops),
+            (
+                "leasehold_wallet_hops",
+                "Requests to counters' owners; a message can carry several",
+                counts.hops,
+            ),
             ("leasehold_wallet_waited_requests", "Requests that waited for an owner", counts.waited),
-            ("leasehold_wallet_undecided", "Demands that nobody could be asked about", counts.undecided),
+            ("leasehold_wallet_undecided", "Demands for which no owner was reachable", counts.undecided),
             ("leasehold_wallet_leases", "Leases received", wallet.leases),
-            ("leasehold_wallet_granted_units", "Units lent to this edge", wallet.granted),
-            ("leasehold_wallet_returned_units", "Units handed back", wallet.returned),
+            ("leasehold_wallet_granted_units", "Tokens leased to this sidecar", wallet.granted),
+            ("leasehold_wallet_returned_units", "Unused tokens returned", wallet.returned),
             (
                 "leasehold_wallet_put_back_units",
-                "Units put back because another limit of the request refused",
+                "Tokens refunded because another limit denied the request",
                 counts.put_back,
             ),
             (
                 "leasehold_wallet_put_back_lost_units",
-                "Units that could not be put back, because their owner had been told that they are spent",
+                "Tokens that could not be refunded because they were already reported as spent",
                 wallet.put_back_lost,
             ),
-            ("leasehold_upstream_connections", "Connections that a node welcomed", traffic.connections),
-            (
-                "leasehold_upstream_connection_failures",
-                "Attempts to connect that came to nothing",
-                traffic.failures,
-            ),
-            ("leasehold_upstream_messages", "Messages with asks", traffic.messages),
-            (
-                "leasehold_upstream_expired_asks",
-                "Asks whose deadline passed without an answer",
-                traffic.expired,
-            ),
+            ("leasehold_upstream_connections", "Connections accepted by a node", traffic.connections),
+            ("leasehold_upstream_connection_failures", "Failed connection attempts", traffic.failures),
+            ("leasehold_upstream_messages", "Messages with requests sent to the node", traffic.messages),
+            ("leasehold_upstream_expired_asks", "Requests to the node that timed out", traffic.expired),
             (
                 "leasehold_upstream_rules_refused",
-                "Rule sets of nodes that were not understood",
+                "Rule sets from a node that could not be parsed",
                 traffic.rules_refused,
             ),
         ];
@@ -74,18 +70,18 @@ impl Collector for EdgeCollector {
         let gauges = [
             (
                 "leasehold_wallet_shards_without_share",
-                "Shards on which rules set something aside and this process has no share of it",
+                "Shards on which rules have a fallback reserve and this process has no fallback slot",
                 self.authority.shards_without_share(),
             ),
-            ("leasehold_upstream_connected", "Whether a node is at the other end now", connected),
-            ("leasehold_upstream_waiting_asks", "Asks without an answer now", waiting),
+            ("leasehold_upstream_connected", "Whether the sidecar is connected to a node", connected),
+            ("leasehold_upstream_waiting_asks", "Requests to the node in flight", waiting),
         ];
         for (name, help, value) in gauges {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
         let round_trip = ConstGauge::new(stream.round_trip().0 as f64 / 1e9);
-        let help = "How long an answer takes, smoothed";
+        let help = "Smoothed round-trip time to the node";
         let unit = Some(&Unit::Seconds);
         round_trip.encode(encoder.encode_descriptor(
             "leasehold_upstream_round_trip",
@@ -93,8 +89,7 @@ impl Collector for EdgeCollector {
             unit,
             MetricType::Gauge,
         )?)?;
-        let help =
-            "Asks of a node for each decision here, in the last minute or since it was last read before that";
+        let help = "Requests to a node per decision; over the last minute, or since the previous scrape if that is longer";
         let hops = ConstGauge::new(self.hops.ratio(SystemClock.boot(), counts.hops, counts.decisions()));
         let name = "leasehold_hops_per_decision";
         hops.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)

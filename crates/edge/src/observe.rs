@@ -31,7 +31,7 @@ struct Seen {
 
 /// Records until stopped.
 pub(crate) async fn observe(core: Arc<Core>, stop: CancellationToken) {
-    let text = format!("leasehold {} started as an edge", env!("CARGO_PKG_VERSION"));
+    let text = format!("leasehold {} started as a sidecar", env!("CARGO_PKG_VERSION"));
     core.events.record(clock::wall(), Happened::new(EventKind::Started, text));
     let mut seen = Seen::default();
     let mut reported = Reported::default();
@@ -62,7 +62,7 @@ impl Seen {
         let before = std::mem::replace(&mut self.node, node.clone());
         match (before, node) {
             (_, Some(node)) => {
-                let text = format!("this edge leases from {node}");
+                let text = format!("this sidecar leases from {node}");
                 Some(Happened::new(EventKind::NodeReached, text).node(node))
             }
             (Some(node), None) => {
@@ -84,11 +84,11 @@ impl Seen {
         let was_ready = std::mem::replace(&mut self.ready, readiness == Readiness::Ready);
         match readiness {
             Readiness::Ready if !was_ready => {
-                Some(Happened::new(EventKind::Ready, "this edge is ready for clients"))
+                Some(Happened::new(EventKind::Ready, "this sidecar is ready for clients"))
             }
             Readiness::NotReady(reason) if was_ready => Some(Happened::new(
                 EventKind::NotReady,
-                format!("this edge is not ready for clients: {reason}"),
+                format!("this sidecar is not ready for clients: {reason}"),
             )),
             Readiness::Ready | Readiness::NotReady(_) => None,
         }

@@ -20,7 +20,7 @@ use crate::core::Core;
 
 fn ask_a_node() -> AdminError {
     AdminError::ReadOnly(
-        "this is an edge: it has its rules from the nodes that it leases from; ask one of them".to_owned(),
+        "this is a sidecar: its rules come from its nodes; send this request to a node".to_owned(),
     )
 }
 

@@ -189,7 +189,7 @@ pub enum AdminError {
     #[error("{0}")]
     Failed(String),
     /// Only a cluster can be asked this.
-    #[error("this node runs alone: it is part of no cluster")]
+    #[error("this node is standalone: it is not part of a cluster")]
     Alone,
     /// There is no such node or shard.
     #[error("{0}")]

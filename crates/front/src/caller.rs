@@ -78,7 +78,7 @@ pub(crate) fn may_reset(extensions: &Extensions) -> bool {
 pub(crate) fn may_ask(extensions: &Extensions, domain: &str) -> Result<(), CheckError> {
     match extensions.get::<Caller>() {
         Some(caller) if !caller.domains().has(domain) => Err(CheckError::Forbidden(format!(
-            "domain: {} may ask about {}, not about {domain:?}",
+            "domain: {} may use {}, not {domain:?}",
             caller.who(),
             caller.domains()
         ))),

@@ -258,7 +258,7 @@ fn roots(text: &str) -> Result<(Arc<RootCertStore>, u64), PemError> {
     let mut roots = RootCertStore::empty();
     let mut first = u64::MAX;
     for certificate in certificates {
-        let told = told(&certificate).ok_or_else(|| error("a block in it is no X.509 certificate"))?;
+        let told = told(&certificate).ok_or_else(|| error("a block in it is not an X.509 certificate"))?;
         first = first.min(told.not_after);
         roots.add(certificate).map_err(|error| wrong(Part::Ca, &error))?;
     }
@@ -273,7 +273,7 @@ fn certificates(part: Part, text: &str, most: usize) -> Result<Chain, PemError> 
     let error = |message: String| PemError { part, message };
     let read: Result<Chain, _> = CertificateDer::pem_slice_iter(text.as_bytes()).take(most + 1).collect();
     let read = read.map_err(|_| {
-        error("it is no PEM file; it must hold -----BEGIN CERTIFICATE----- blocks".to_owned())
+        error("it is not a PEM file; it must hold -----BEGIN CERTIFICATE----- blocks".to_owned())
     })?;
     match read.len() {
         0 => {
@@ -296,7 +296,8 @@ fn key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
 /// Whose certificate the first of a chain is.
 fn named(chain: &Chain) -> Result<Own, PemError> {
     let error = |message: String| PemError { part: Part::Certificate, message };
-    let told = chain.first().and_then(told).ok_or_else(|| error("it is no X.509 certificate".to_owned()))?;
+    let told =
+        chain.first().and_then(told).ok_or_else(|| error("it is not an X.509 certificate".to_owned()))?;
     let Told { name, not_after } = told;
     let name = name.map_err(|no_name| error(no_name.to_string()))?;
     Ok(Own { name: Arc::new(name), not_after, chain: chain.clone() })
@@ -317,4 +318,4 @@ fn unfitting(error: rustls::Error) -> PemError {
 /// Roles in words.
 pub(crate) const NODES: (&[Role], &str) = (&[Role::Node], "a node");
 /// Whoever serves clients.
-pub(crate) const SERVERS: (&[Role], &str) = (&[Role::Node, Role::Edge], "a node or an edge");
+pub(crate) const SERVERS: (&[Role], &str) = (&[Role::Node, Role::Edge], "a node or a sidecar");

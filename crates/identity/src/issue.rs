@@ -54,7 +54,7 @@ pub struct Term {
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
     /// A name or address that a certificate can't hold.
-    #[error("{0:?} is no DNS name and no address")]
+    #[error("{0:?} is neither a DNS name nor an address")]
     Address(String),
     /// More than a certificate takes here.
     #[error("{0} names and addresses; at most {ADDRESSES_MAX} fit")]

@@ -71,18 +71,18 @@ pub enum NameError {
     #[error("it is not {SCHEME}CLUSTER/ROLE/NAME")]
     Shape,
     /// The role is none.
-    #[error("{0:?} is no role; there are node, edge, admin and observer")]
+    #[error("{0:?} is not a role; there are node, edge, admin and observer")]
     Role(String),
     /// The cluster's name or the holder's is none.
     #[error(
-        "{0:?} is no name; use a letter or digit, then letters, digits, _ . or -, {NAME_BYTES_MAX} bytes at most"
+        "{0:?} is not a name; use a letter or digit, then letters, digits, _ . or -, {NAME_BYTES_MAX} bytes at most"
     )]
     Name(String),
     /// Only an edge is bound to domains.
-    #[error("only an edge is bound to domains")]
+    #[error("only the role edge is bound to domains")]
     DomainsOfOther,
     /// A query is only `domain=NAME`.
-    #[error("{0:?} is no domain; write ?domain=NAME, or ?domain=* for every domain")]
+    #[error("{0:?} is not a domain; write ?domain=NAME, or ?domain=* for every domain")]
     Domain(String),
     /// More than [`DOMAINS_MAX`].
     #[error("more than {DOMAINS_MAX} domains; use ?domain=* for every domain")]

@@ -34,7 +34,7 @@ pub(crate) enum NoName {
     None,
     #[error("it holds several leasehold:// URIs, and one is taken")]
     Several,
-    #[error("its URI is none of ours: {0}")]
+    #[error("its URI is not a Leasehold identity: {0}")]
     Wrong(#[from] NameError),
 }
 

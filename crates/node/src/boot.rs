@@ -95,7 +95,7 @@ pub(crate) fn security(config: &Config) -> Result<Security, StartError> {
     let wrong = |message| Err(StartError::Setting { field: "tls.certificate", message });
     match (security.credentials.as_ref().and_then(Credentials::name), &config.cluster) {
         (Some(name), _) if name.role != Role::Node => wrong(format!(
-            "it is for {}, and a node shows a node's; make one with leasehold certs issue node NAME",
+            "it is for {}, but a node needs the role node; make one with leasehold certs issue node NAME",
             name.who()
         )),
         (Some(name), Some(cluster)) if name.cluster != cluster.name => wrong(format!(

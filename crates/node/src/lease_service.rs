@@ -144,7 +144,7 @@ impl<O: Owners, L: Lender> lease_service_server::LeaseService for LeaseService<O
         }
         let Ok(place) = Arc::clone(&self.0.streams).try_acquire_owned() else {
             self.0.meters.refused.inc();
-            return Err(Status::unavailable("the node has as many edges as it may; try another one"));
+            return Err(Status::unavailable("the node is at its limit on sidecars; try another one"));
         };
         let (responses, received) = mpsc::channel(MESSAGES_WAITING_MAX);
         let (_, extensions, requests) = request.into_parts();

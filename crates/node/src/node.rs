@@ -175,7 +175,7 @@ impl Node {
         part.credentials = security.credentials.clone().filter(|_| !named.peers.plaintext);
         if part.credentials.is_none() && !part.peers_listen.ip().is_loopback() {
             let addr = part.peers_listen;
-            tracing::warn!(door = "cluster.peers.listen", %addr, "nodes talk unencrypted, and take whoever calls for a node");
+            tracing::warn!(door = "cluster.peers.listen", %addr, "peer traffic is unencrypted and unauthenticated");
         }
         let (clock, fatal) = (Arc::new(SystemClock), boot::cluster::fatal());
         let cluster = match peers {

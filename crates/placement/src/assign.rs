@@ -33,7 +33,7 @@ pub enum LayoutError {
     #[error("0 replicas: use an odd number, usually 3")]
     NoReplicas,
     /// One id twice.
-    #[error("node {0} stands twice among the members")]
+    #[error("node {0} is listed twice among the members")]
     Twice(NodeId),
 }
 

@@ -31,7 +31,7 @@ impl FallbackWatch {
         match &mut self.now {
             None if more => {
                 self.now = Some(Fallback { since: now, last: now, seen_before: before });
-                let text = "counters can't be asked: what their rules declare for that stands in for answers";
+                let text = "counters are unavailable: their rules' failure modes decide";
                 Some(Happened::new(EventKind::FallbackBegan, text))
             }
             Some(fallback) if more => {
@@ -43,7 +43,7 @@ impl FallbackWatch {
                 let took = fallback.last.since(fallback.since);
                 self.now = None;
                 let text =
-                    format!("counters can be asked again: {requests} requests were decided without them");
+                    format!("counters are available again: {requests} requests were decided without them");
                 Some(Happened::new(EventKind::FallbackEnded, text).took(took))
             }
             Some(_) | None => None,

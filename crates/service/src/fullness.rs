@@ -19,7 +19,7 @@ impl Fullness {
         if self.is_due(domain, now) {
             tracing::warn!(
                 domain,
-                "no room for new counters: their rules' on_unavailable stands in; raise counters.keys_per_domain_max or \
+                "no room for new counters: their rules' on_unavailable decides; raise counters.keys_per_domain_max or \
                  counters.keys_max"
             );
         }

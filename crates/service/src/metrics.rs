@@ -109,20 +109,20 @@ impl Metrics {
         let duration = Arc::<Durations>::default();
         registry.register_collector(Box::new(DurationHistogram {
             name: "leasehold_decision_duration",
-            help: "From a checked request to its answer",
+            help: "Time from a validated request to its response",
             durations: Arc::clone(&duration),
         }));
         registry.register_collector(Box::new(spans::Spans));
         registry.register_collector(Box::new(process::Process));
         let reloads = Family::<ReloadLabels, Counter>::default();
-        registry.register("leasehold_rules_reloads", "Rule sets read since start", reloads.clone());
+        registry.register("leasehold_rules_reloads", "Rule reloads", reloads.clone());
         let certificates = CertificateMeters::register(&mut registry);
         let unmatched = Family::<UnmatchedLabels, Counter>::default();
         let help = "Requests allowed because no rule applied to them";
         registry.register("leasehold_unmatched_requests", help, unmatched.clone());
         let unmatched = |reason| unmatched.get_or_create_owned(&UnmatchedLabels { reason });
         let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
-        registry.register("leasehold_build", "The program", version);
+        registry.register("leasehold_build", "Build information", version);
         let mut gauge = |name, help| {
             let gauge = GaugeU64::default();
             registry.register(name, help, gauge.clone());
@@ -131,7 +131,7 @@ impl Metrics {
         let rules_version = gauge("leasehold_rules_version", "Version of the rules in force");
         let keys = gauge("leasehold_keys", keys_help);
         let evictions = Counter::default();
-        let help = "Counters dropped because they equalled fresh ones";
+        let help = "Idle counters evicted because they equalled new ones";
         registry.register("leasehold_evictions", help, evictions.clone());
         Self {
             rules,

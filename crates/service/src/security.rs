@@ -110,7 +110,7 @@ impl Security {
         if entrance.keys.is_some() {
             tracing::warn!(door, %addr, "served unencrypted to other machines: API keys can be read on the way");
         } else {
-            tracing::warn!(door, %addr, "served unencrypted to other machines, and nobody is asked who they are");
+            tracing::warn!(door, %addr, "served to other machines without TLS or authentication");
         }
     }
 }

@@ -44,7 +44,7 @@ impl Supervisor {
         match Self::at(&path, watchdog) {
             Ok(supervisor) => Some(supervisor),
             Err(error) => {
-                tracing::warn!(%error, "{SOCKET} names no socket: the service manager is told nothing");
+                tracing::warn!(%error, "{SOCKET} names no socket: the service manager is not notified");
                 None
             }
         }

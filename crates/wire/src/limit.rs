@@ -12,10 +12,10 @@ use crate::proto::leasehold::v1;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LimitProtoError {
     /// No algorithm, or one that this version doesn't know.
-    #[error("algorithm: {0} is none; use ALGORITHM_TOKEN_BUCKET (1) to ALGORITHM_SLIDING_COUNTER (6)")]
+    #[error("algorithm: {0} is not valid; use ALGORITHM_TOKEN_BUCKET (1) to ALGORITHM_SLIDING_COUNTER (6)")]
     Algorithm(i32),
     /// A calendar without a unit that this version knows.
-    #[error("calendar.unit: {0} is none; use CALENDAR_UNIT_MINUTE (1) to CALENDAR_UNIT_YEAR (6)")]
+    #[error("calendar.unit: {0} is not valid; use CALENDAR_UNIT_MINUTE (1) to CALENDAR_UNIT_YEAR (6)")]
     CalendarUnit(i32),
     /// The period is absent.
     #[error("period: it is absent; send the length that n counts over, for example 60s")]

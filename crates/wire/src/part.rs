@@ -58,7 +58,7 @@ pub enum Problem {
         max: u64,
     },
     /// A position beyond the end of its list.
-    #[error("{position} is no position in a list of {length}")]
+    #[error("{position} is not a position in a list of {length}")]
     NoPosition {
         /// As it came.
         position: u32,

@@ -38,7 +38,7 @@ pub enum RlsRequestError {
         descriptor: usize,
     },
     /// The unit of an override is UNKNOWN, or none that Envoy defines.
-    #[error("{unit} is no unit to count over; use SECOND (1) to YEAR (6)")]
+    #[error("{unit} is not a unit to count over; use SECOND (1) to YEAR (6)")]
     OverrideUnit {
         /// Position of the descriptor.
         descriptor: usize,

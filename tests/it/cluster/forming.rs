@@ -24,12 +24,12 @@ async fn check_that_none_forms(old: &str, new: &str, complaint: &str) {
     for (node, missed) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
         let said =
             cluster.wait_until_unready(node, &format!("{} (says", peers[missed]), SETTLES_WITHIN).await;
-        assert!(said.contains("waiting for founders"), "n{node}: {said}");
+        assert!(said.contains("waiting for seed nodes"), "n{node}: {said}");
     }
     cluster.wait_until_unready(0, complaint, SETTLES_WITHIN).await;
     tokio::time::sleep(WOULD_HAVE_FORMED).await;
     for node in 0..3 {
-        cluster.wait_until_unready(node, "waiting for founders", Duration::from_secs(2)).await;
+        cluster.wait_until_unready(node, "waiting for seed nodes", Duration::from_secs(2)).await;
         assert!(!cluster.printed(node).contains("cluster founded"), "{}", cluster.printed(node));
     }
 }

@@ -78,7 +78,7 @@ async fn a_node_whose_cluster_is_away_is_healthy_by_itself_until_it_is_restarted
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_other_machines_reach_unencrypted_say_so_at_start() {
-    const SAID: &str = "nodes talk unencrypted, and take whoever calls for a node";
+    const SAID: &str = "peer traffic is unencrypted and unauthenticated";
     let mut cluster = TestCluster::start(Plan { founders: 1, replicas: 1, ..Plan::of_three(RULES) }).await;
     assert!(!cluster.printed(0).contains(SAID), "nobody else is on the loopback: {}", cluster.printed(0));
     cluster.stop(0).await;

@@ -129,7 +129,7 @@ pub(crate) fn target(text: &str) -> Result<(String, SocketAddr)> {
     let authority = url.trim_start_matches("http://").trim_end_matches('/');
     ensure!(
         authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()),
-        "TARGET: {text:?} is no server; write http://HOST:PORT, for example http://127.0.0.1:7600"
+        "TARGET: {text:?} is not a server; write http://HOST:PORT, for example http://127.0.0.1:7600"
     );
     let addresses = authority
         .to_socket_addrs()

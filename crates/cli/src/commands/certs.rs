@@ -29,7 +29,7 @@ const CA_KEY: &str = "ca.key";
 pub(crate) enum Command {
     /// Create a CA for a cluster. Distribute ca.pem and keep ca.key secret.
     Init(InitArgs),
-    /// Issue a certificate for a node, an edge, an admin or an observer.
+    /// Issue a certificate for a node, a sidecar (edge), an admin or an observer.
     Issue(IssueArgs),
     /// Create an API key and add it to the file that `access.api_keys` names.
     Key(key::Args),
@@ -111,7 +111,7 @@ fn init(args: &InitArgs, format: Format) -> Result<Outcome, Failure> {
     let (certificate, key) = (args.dir.join(CA_CERTIFICATE), args.dir.join(CA_KEY));
     write(&args.dir, [(&certificate, &made.certificate), (&key, &made.key)], args.force)?;
     let next = format!(
-        "keep {} to yourself: whoever has it lets in whom they like\n\
+        "keep {} to yourself: anyone who has it can issue certificates\n\
          next: leasehold certs issue node NAME --dir {}",
         key.display(),
         args.dir.display()
@@ -151,15 +151,14 @@ fn name(args: &IssueArgs, cluster: Option<String>) -> Result<Name, Failure> {
     };
     let domains = match (role, args.domains.as_slice()) {
         (Role::Edge, []) => {
-            let text =
-                "an edge spends limits of domains; name each with --domain, or say --domain '*' for all";
+            let text = "a sidecar's certificate needs its domains; name each with --domain, or use --domain '*' for all";
             return Err(Failure::usage(anyhow!(text)));
         }
         (Role::Edge, named) => Domains::of(named.iter().map(String::as_str))
             .map_err(|error| Failure::usage(anyhow!("--domain: {error}")))?,
         (Role::Node | Role::Admin | Role::Observer, []) => Domains::All,
         (Role::Node | Role::Admin | Role::Observer, _) => {
-            return Err(Failure::usage(anyhow!("--domain: only an edge is bound to domains")));
+            return Err(Failure::usage(anyhow!("--domain: only the role edge is bound to domains")));
         }
     };
     Ok(Name { cluster, role, name: args.name.clone(), domains })

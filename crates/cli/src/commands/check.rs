@@ -147,9 +147,9 @@ fn to_table(answer: &pb::CheckResponse, peek: bool) -> String {
         (pb::Verdict::Allowed, true) => "would be allowed",
         (pb::Verdict::OverLimit, false) => "denied: over the limit, nothing was charged",
         (pb::Verdict::OverLimit, true) => "would be denied: over the limit",
-        (pb::Verdict::Unavailable | pb::Verdict::Unspecified, _) => "denied: the limit could not be asked",
+        (pb::Verdict::Unavailable | pb::Verdict::Unspecified, _) => "denied: the limit is unavailable",
     };
-    let degraded = if answer.degraded { " (degraded: a limit could not be asked)" } else { "" };
+    let degraded = if answer.degraded { " (degraded: a limit is unavailable)" } else { "" };
     if answer.unknown_domain {
         return format!(
             "{verdict}: no rule matched, because the domain is unknown; `leasehold rules status` lists the domains\n"

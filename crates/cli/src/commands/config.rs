@@ -28,7 +28,7 @@ pub(crate) enum Command {
 /// Arguments of `leasehold config print`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct PrintArgs {
-    /// The configuration of a node or of an edge. Without one: the defaults.
+    /// The configuration of a node or a sidecar. Without one: the defaults.
     #[arg(value_name = "CONFIG")]
     file: Option<PathBuf>,
     /// The kind of configuration, if it cannot be detected.
@@ -76,7 +76,7 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
     Ok(Outcome::Done)
 }
 
-/// Reads a configuration of a node or an edge.
+/// Reads a configuration of a node or a sidecar.
 pub(super) fn read(file: &Path, kind: Option<Kind>) -> Result<Read, Failure> {
     let name = file.display().to_string();
     let text = read_text(file, CONFIG_BYTES_MAX).with_context(|| format!("cannot read {name}")).map_err(

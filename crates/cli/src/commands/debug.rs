@@ -70,7 +70,9 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
     let Command::Bundle(args) = command;
     let to_stdout = args.out.as_os_str() == "-";
     if to_stdout && io::stdout().is_terminal() {
-        return Err(Failure::usage(anyhow!("-: a bundle is no text for a terminal")).next("name a file"));
+        return Err(
+            Failure::usage(anyhow!("-: a bundle is binary; name a file or use a pipe")).next("name a file")
+        );
     }
     // Before anybody is asked: a file that can't be made should not cost a minute.
     let file = if to_stdout { None } else { Some(create(&args.out, args.force)?) };
@@ -90,7 +92,7 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
         report(args, format, &bundle, packed.len(), &unanswered);
     }
     if unanswered.len() == asked {
-        return Err(Failure::error(anyhow!("no node answered: the bundle tells of this machine only"))
+        return Err(Failure::error(anyhow!("no node answered: the bundle covers only this machine"))
             .next("name the operators' port of a node with --admin"));
     }
     Ok(Outcome::Done)

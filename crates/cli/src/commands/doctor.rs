@@ -35,7 +35,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
                   failure; warnings do not count."
 )]
 pub(crate) struct Args {
-    /// The configuration of a node or of an edge. Without one: a node's defaults.
+    /// The configuration of a node or a sidecar. Without one: a node's defaults.
     #[arg(value_name = "CONFIG")]
     file: Option<PathBuf>,
     /// The kind of configuration, if it cannot be detected.
@@ -105,9 +105,9 @@ fn said_of(read: &Read, args: &Args) -> String {
     let whose = match read {
         Read::Node(node) => match &node.cluster {
             Some(ClusterConfig { name, .. }) => format!("a node of the cluster {name}"),
-            None => "a node that runs alone".to_owned(),
+            None => "a standalone node".to_owned(),
         },
-        Read::Edge(edge) => format!("the edge {}", edge.name),
+        Read::Edge(edge) => format!("the sidecar {}", edge.name),
     };
     format!("{file}: no mistakes; {whose}")
 }

@@ -126,7 +126,7 @@ fn follow(server: &AdminServer, mut seen: u64, format: Format) {
             }
             Err(failure) if !lost => {
                 lost = true;
-                output::note(format!("{}; asking again", output::describe(&failure, false)));
+                output::note(format!("{}; retrying", output::describe(&failure, false)));
             }
             Err(_) => {}
         }

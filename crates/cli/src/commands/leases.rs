@@ -88,9 +88,9 @@ fn summary(told: &pb::LeasesResponse) -> Vec<String> {
     let totals = told.totals.unwrap_or_default();
     let leases = usize::try_from(totals.leases).unwrap_or(usize::MAX);
     let mut lines = vec![
-        format!("{} with {} units out", plural(leases, "lease"), count(totals.out)),
+        format!("{} with {} tokens out", plural(leases, "lease"), count(totals.out)),
         format!(
-            "ever: {} granted, {} spent, {} returned, {} lapsed",
+            "total: {} granted, {} spent, {} returned, {} expired",
             count(totals.granted),
             count(totals.spent),
             count(totals.returned),
@@ -102,7 +102,7 @@ fn summary(told: &pb::LeasesResponse) -> Vec<String> {
     }
     if told.shards_unanswered > 0 {
         let shards = plural(usize::try_from(told.shards_unanswered).unwrap_or(usize::MAX), "shard");
-        lines.push(format!("{shards} without a leader that answers: what they lend is missing"));
+        lines.push(format!("{shards} without a reachable leader: their leases are missing"));
     }
     if totals.violations > 0 {
         lines.push(format!("{} UNITS NOT ACCOUNTED FOR, times: please report it", count(totals.violations)));
@@ -199,10 +199,10 @@ mod tests {
 KEY       DOMAIN    SHARD  EDGE      GRANTED  SPENT  BACK    OUT  ENDS IN
 00112233  checkout     12  ffeeddcc   12,000  7,000   500  4,500     4.2s
 00112233  ?            12  gateway    12,000  7,000   500  4,500     4.2s
-3 leases with 9,100 units out
-ever: 24,000 granted, 0 spent, 0 returned, 0 lapsed
+3 leases with 9,100 tokens out
+total: 24,000 granted, 0 spent, 0 returned, 0 expired
 there are more than are shown: list more with --limit N
-1 shard without a leader that answers: what they lend is missing
+1 shard without a reachable leader: their leases are missing
 "
         );
         assert!(as_text(&told()).lines().all(|line| line.chars().count() <= 80));
@@ -211,7 +211,7 @@ there are more than are shown: list more with --limit N
     #[test]
     fn without_leases_there_is_no_table() {
         let none = pb::LeasesResponse::default();
-        let text = "0 leases with 0 units out\never: 0 granted, 0 spent, 0 returned, 0 lapsed\n";
+        let text = "0 leases with 0 tokens out\ntotal: 0 granted, 0 spent, 0 returned, 0 expired\n";
         assert_eq!(as_text(&none), text);
         assert_eq!(as_json(&told())["leases"][0]["out"], 4_500);
     }

@@ -47,7 +47,7 @@ pub(super) fn until_stopped_or<T>(
             started = start => started?,
             // Reading the rules can take as long as a disk that doesn't answer, and a cluster as long as another node.
             () = told_to_stop(&mut terminate, &mut interrupt) => {
-                output::note("told to stop before it served");
+                output::note("stopped before it was ready");
                 return Ok(Outcome::Done);
             }
         };

@@ -37,7 +37,7 @@ fn simulate_takes_a_policy_or_a_comparison_not_both() {
         "cannot be used with",
     );
     check_refuses("leasehold simulate policy.json events.jsonl --limit 5/min", "cannot be used with");
-    check_refuses("leasehold simulate --compare events.jsonl --limit 5", "is no rate");
+    check_refuses("leasehold simulate --compare events.jsonl --limit 5", "is not a rate");
 }
 
 #[test]

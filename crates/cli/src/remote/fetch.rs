@@ -18,7 +18,7 @@ use crate::failure::Failure;
 pub(crate) const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// What to do about a connection that ends before the answer: TLS is spoken at the other end alone, or a certificate is missed.
-const HUNG_UP: &str = "a server that has certificates is https://HOST:PORT, with --ca; operators show it theirs with --cert and --key";
+const HUNG_UP: &str = "a server with TLS needs https://HOST:PORT and --ca; for mTLS, add --cert and --key";
 
 impl AdminServer {
     /// Another server, to be reached as this one is.

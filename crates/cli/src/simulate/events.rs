@@ -78,7 +78,7 @@ fn parse(text: &[u8]) -> Result<Event> {
     let what = match (line.cost, line.set_policy) {
         (Some(cost), None) => What::Take(
             cost.as_i128()
-                .with_context(|| format!("cost: {cost} is no whole number from -2^63 to 2^64 - 1"))?,
+                .with_context(|| format!("cost: {cost} is not a whole number from -2^63 to 2^64 - 1"))?,
         ),
         (None, Some(policy)) => What::SetPolicy(policy.limit().context("set_policy")?),
         (Some(_), Some(_)) => bail!("cost: an event has a cost or a set_policy, not both"),

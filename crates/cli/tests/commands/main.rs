@@ -105,7 +105,7 @@ fn a_server_that_is_not_there_exits_1_and_says_what_to_do() {
     check_fails(&["check", "api", "a=b", "--server", nobody], 1, "next: start a server with `leasehold dev`");
     check_fails(&["rules", "status", "--admin", nobody], 1, "--admin");
     check_fails(&["bench", nobody, "--requests", "1"], 1, "cannot connect");
-    check_fails(&["check", "api", "--server", "http://a b"], 2, "is no URL");
+    check_fails(&["check", "api", "--server", "http://a b"], 2, "is not a URL");
 }
 
 #[test]
@@ -368,9 +368,9 @@ fn a_node_that_runs_alone_has_no_members() {
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&file(&folder, "rules.yaml", RULES));
     let (code, status) = operate(&dev.admin, &["status"]);
-    assert!(code == 0 && status.contains("this node runs alone"), "{status}");
+    assert!(code == 0 && status.contains("this node is standalone"), "{status}");
     let (code, said) = operate(&dev.admin, &["members"]);
-    assert!(code == 1 && said.contains("runs alone"), "{said}");
+    assert!(code == 1 && said.contains("standalone"), "{said}");
     check_fails(&["dev", "--data", "x"], 2, "--nodes 3");
     let config = file(&folder, "node.yaml", "{}");
     check_fails(&["node", "--config", &config, "--node", "a"], 2, "no section `cluster:`");
@@ -446,7 +446,7 @@ fn an_operator_sees_what_is_lent_and_which_keys_are_asked_for_most_often() {
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&file(&folder, "rules.yaml", RULES));
     let (code, said) = operate(&dev.admin, &["leases", "ls", "--domain", "api"]);
-    assert!(code == 0 && said.starts_with("0 leases with 0 units out\n"), "{said}");
+    assert!(code == 0 && said.starts_with("0 leases with 0 tokens out\n"), "{said}");
     let (_, json) = operate(&dev.admin, &["leases", "ls", "--output", "json"]);
     assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["totals"]["violations"], 0);
     check_fails(&["leases", "ls", "--limit", "0"], 2, "--limit");

@@ -73,7 +73,7 @@ fn a_node_that_waits_for_others_is_unhealthy_and_the_doctor_says_for_whom() {
     for line in [
         "runs here",
         "in use, as the process runs (cluster.peers.listen)",
-        "127.0.0.1:1 is there, and nobody listens",
+        "127.0.0.1:1 is reachable, but nothing listens",
     ] {
         let flat = said.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(flat.contains(line), "{line} in\n{said}");

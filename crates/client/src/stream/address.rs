@@ -38,7 +38,7 @@ pub enum Address {
 
 /// A text that is no address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no node's address: write https://HOST:PORT, http://HOST:PORT or unix:/PATH")]
+#[error("{0:?} is not a node's address: write https://HOST:PORT, http://HOST:PORT or unix:/PATH")]
 pub struct AddressError(String);
 
 impl FromStr for Address {

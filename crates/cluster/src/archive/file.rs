@@ -51,7 +51,7 @@ pub enum Section {
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// Another kind of file.
-    #[error("it is no archive of a cluster; `leasehold snapshot save` writes one")]
+    #[error("it is not an archive of a cluster; `leasehold snapshot save` writes one")]
     NotAnArchive,
     /// Written by a later version.
     #[error(

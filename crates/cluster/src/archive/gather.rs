@@ -40,7 +40,7 @@ pub enum SaveError {
     #[error("{0} has no leader that answers; look at `leasehold shards`, then save again")]
     Leaderless(Section),
     /// A leader went away while it told its state.
-    #[error("the leader of {0} went away while it told its state; save again")]
+    #[error("the leader of {0} became unreachable while it sent its state; save again")]
     BrokenOff(Section),
     /// The cluster isn't made yet.
     #[error("the cluster isn't made yet")]
@@ -95,7 +95,7 @@ async fn gather(parts: &Parts, head: &ArchiveHead, to: &To) -> Result<(), SaveEr
         }
     }
     if send(to, encoder.end()).await {
-        tracing::info!(seconds = begun.elapsed().as_secs(), "a snapshot of the cluster was told");
+        tracing::info!(seconds = begun.elapsed().as_secs(), "a snapshot of the cluster was sent");
     }
     Ok(())
 }

@@ -101,7 +101,7 @@ fn forming(me: &FormRequest, heard: &BTreeMap<String, Heard>) -> Step {
     let mut missing: Vec<String> = Vec::new();
     for seed in &me.seeds {
         match heard.get(seed) {
-            None => missing.push(format!("{seed} (not asked yet)")),
+            None => missing.push(format!("{seed} (not contacted yet)")),
             Some(Heard::Nothing(why)) => missing.push(format!("{seed} ({why})")),
             Some(Heard::Said(FormReply::Forming(other))) => match disagreement(me, other) {
                 Some(says) => missing.push(format!("{seed} (says {says})")),
@@ -114,7 +114,7 @@ fn forming(me: &FormRequest, heard: &BTreeMap<String, Heard>) -> Step {
         }
     }
     if !missing.is_empty() {
-        return Step::Wait(format!("waiting for founders: {}", missing.join(", ")));
+        return Step::Wait(format!("waiting for seed nodes: {}", missing.join(", ")));
     }
     if let Some(clash) = clash(&others) {
         return Step::Wait(format!("waiting: {clash}"));
@@ -168,7 +168,7 @@ fn clash(others: &BTreeMap<&str, &FormRequest>) -> Option<String> {
     for ((seed, one), (other_seed, other)) in pairs {
         if one.nonce == other.nonce {
             return Some(format!(
-                "{seed} and {other_seed} are the same node; name each founder once in `cluster.seeds`"
+                "{seed} and {other_seed} are the same node; name each seed once in `cluster.seeds`"
             ));
         }
         if one.record.id == other.record.id {
@@ -186,7 +186,7 @@ fn clash(others: &BTreeMap<&str, &FormRequest>) -> Option<String> {
         }
         if one.record.peer_address == other.record.peer_address {
             return Some(format!(
-                "{seed} and {other_seed} both tell others to reach them at {}; \
+                "{seed} and {other_seed} both advertise {}; \
                  let each advertise its own address",
                 one.record.peer_address
             ));

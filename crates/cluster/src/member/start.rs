@@ -141,7 +141,7 @@ async fn join(inner: &Arc<Inner>) -> Result<(), StartError> {
 fn check(config: &ClusterConfig) -> Result<(), StartError> {
     let fail = |field, message: String| Err(StartError::Setting { field, message });
     if config.seeds.is_empty() || config.seeds.len() > FORM_NODES_MAX {
-        return fail("cluster.seeds", format!("name 1 to {FORM_NODES_MAX} founders"));
+        return fail("cluster.seeds", format!("name 1 to {FORM_NODES_MAX} seeds"));
     }
     let is_address = |seed: &String| {
         seed.len() <= FORM_TEXT_BYTES_MAX

@@ -60,9 +60,11 @@ impl Vitals {
             return Err("the control group's leader says that this node has no part in the group".to_owned());
         }
         if silent > SILENT_MAX {
-            return Err("no leader of the control group is heard: this node is cut off from most others, \
+            return Err(
+                "no leader of the control group is reachable: this node is cut off from most others, \
                         or most of them are down"
-                .to_owned());
+                    .to_owned(),
+            );
         }
         heard.caught_up.unwrap_or_else(|| Err("this node's replicas are catching up".to_owned()))
     }

@@ -161,7 +161,7 @@ impl Recovered {
             Record::Purge(upto) => Effect::Purge(upto),
             Record::Clear => Effect::Clear,
             Record::Head(_) | Record::Bounds { .. } | Record::Marker { .. } => {
-                return Err("a record stands where it can't");
+                return Err("a record is out of place");
             }
         };
         self.index.apply(group, effect);

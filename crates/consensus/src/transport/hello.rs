@@ -29,7 +29,7 @@ pub(super) enum HelloError {
     OtherLevel,
     #[error("it belongs to no cluster yet")]
     Unformed,
-    #[error("what answers is no peer")]
+    #[error("the other end is not a peer")]
     NoPeer,
     #[error("{0}")]
     Io(#[from] std::io::Error),

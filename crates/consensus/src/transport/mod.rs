@@ -142,7 +142,7 @@ pub enum Refusal {
     #[error("it is overloaded")]
     Busy,
     /// The caller isn't a member. Nothing was done.
-    #[error("only members may ask this")]
+    #[error("only members may send this request")]
     NotAllowed,
     /// It didn't understand the payload. Nothing was done.
     #[error("it didn't understand the call")]

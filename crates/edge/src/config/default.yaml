@@ -1,17 +1,16 @@
-# The configuration of a Leasehold edge, the sidecar beside a service. Every field is shown with its default: a file holds only
-# what differs. Checked as a whole before a port opens; a mistake is named with its line and ends the program with exit code 2.
+# The configuration of a Leasehold sidecar (leasehold edge), with every field at its default. A file needs only the fields
+# that differ. It is validated before any port opens; a mistake is reported with its line, and the exit code is 2.
 
-# Where nodes serve their clients: one that runs alone, or some of one cluster. It is connected to one of them at a time.
-# Their order says nothing: which one is tried first is drawn, so that many edges spread over them. https:// takes the
-# certificates of tls, below.
+# Client addresses of a standalone node, or of nodes of one cluster. The sidecar connects to one at a time, chosen at random
+# so that sidecars spread out. https:// uses the certificates of tls, below.
 upstreams: [http://127.0.0.1:7600]
 
-# The region that this edge is in, as the nodes have it (cluster.region). Of the upstreams those of this region are leased from;
-# one of another only while none of them answers, and it is left as soon as one does. Limits with scope: region count in the
-# region of the node that is leased from. null: any node will do, so name only near ones.
+# This sidecar's region, as in the nodes' cluster.region. It leases from upstreams in this region, and from another region
+# only while none of them answers. Limits with scope: region count in the connected node's region. null: any node, so list
+# only nearby ones.
 region: null
 
-# What the nodes' operators see of this edge.
+# The name that nodes show for this sidecar.
 name: edge
 
 # The rules to start from when no node is reachable. The sidecar is then ready and answers as their on_unavailable declares,
@@ -22,99 +21,99 @@ rules:
   # Rule files, or directories of them, for when there is no cache yet.
   files: []
 
-# The doors for clients: HTTP, gRPC and Envoy RLS, as a node has them.
+# The client listeners: HTTP, gRPC and Envoy RLS, as on a node.
 clients:
   # null: no port.
   listen: 127.0.0.1:7680
-  # Unencrypted. Without certificates (tls, below) an address that other machines reach needs this word; with them every
-  # port is encrypted that doesn't have it, the one that a proxy on this machine asks as well.
+  # Serve without TLS. Non-loopback listeners require TLS unless this is set. With tls (below), every listener without it uses
+  # TLS, on loopback too.
   plaintext: false
-  # A socket file, such as /run/leasehold/edge.sock. Whoever connects counts as a client on loopback. A socket that a dead
-  # process left is replaced, one that somebody listens on is not.
+  # A Unix socket, such as /run/leasehold/edge.sock. Its callers count as loopback clients. A stale socket file is replaced;
+  # one that is in use is not.
   unix: null
   unix_mode: "0660"
 
-# The door for operators: status, metrics, readiness.
+# The admin listener: status, metrics and readiness.
 admin:
   listen: 127.0.0.1:7682
   plaintext: false
 
-# Certificates, as PEM files: shown to nodes at https:// addresses, and at the doors. null: nothing is encrypted. Replaced
-# files are in use within seconds, without a restart; a bad one changes nothing but the log.
+# PEM files for mTLS to https:// upstreams and on the listeners. null: no encryption. Replaced files are reloaded within
+# seconds; an invalid one is logged and ignored.
 #
 #tls:
-#  # Whose certificates are taken.
+#  # The trusted CA.
 #  ca: /etc/leasehold/ca.pem
-#  # This edge's: its URI is leasehold://CLUSTER/edge/NAME?domain=DOMAIN, with each domain that it may spend (or domain=*).
-#  # Make one with leasehold certs issue edge NAME --domain DOMAIN.
+#  # This sidecar's certificate, with the URI leasehold://CLUSTER/edge/NAME?domain=DOMAIN for each allowed domain (or
+#  # domain=*). Use `leasehold certs issue edge NAME --domain DOMAIN`.
 #  certificate: /etc/leasehold/edge.pem
 #  key: /etc/leasehold/edge.key
 tls: null
 
-# Who may ask at the clients' port, besides who shows a certificate.
+# Who may use the client listener, besides callers with a certificate.
 access:
-  # A file of API keys: leasehold certs key NAME --domain DOMAIN --file FILE makes them. They are sent as x-leasehold-key or
-  # Authorization: Bearer. Watched, as certificates are.
+  # A file of API keys, created by `leasehold certs key NAME --domain DOMAIN --file FILE`. Callers send a key as
+  # x-leasehold-key or Authorization: Bearer. The file is reloaded when it changes.
   api_keys: null
-  # Let in who shows neither. Where nothing is encrypted and there is no key file, everybody is let in anyway.
+  # Accept callers without credentials. Without TLS and a key file, all callers are accepted anyway.
   anonymous: false
 
 # How a client's address is found, for the attribute `ip`.
 addresses:
-  # Proxies whose forwarding headers are believed: networks such as 10.0.0.0/8, or single addresses. With [] the
-  # client is whoever connects.
+  # Proxies whose forwarding headers are trusted: networks such as 10.0.0.0/8, or addresses. With [], the client is the
+  # connecting address.
   trusted_proxies: [127.0.0.0/8, "::1"]
   # The header they write: x-forwarded-for or forwarded (RFC 7239).
   header: x-forwarded-for
-  # IPv6 clients count by networks of this many bits: one customer has a /64 at least.
+  # IPv6 clients are counted by networks of this prefix length, because one customer has at least a /64.
   v6_prefix: 64
 
-# The door for proxies (nginx auth_request, Traefik, Caddy): /v1/authorize.
+# Forward auth for proxies (nginx auth_request, Traefik, Caddy): /v1/authorize.
 authorize:
   # The domain when the query names none (?domain=...). null: such requests are refused.
   domain: null
-  # The status of a refusal when the query names none (?deny_status=403). null: 429, or 503 when it could not be decided.
+  # The status of a denial when the query names none (?deny_status=403). null: 429, or 503 if the rule fails closed.
   deny_status: null
   # How long the proxy waits, when the query does not say (?timeout_ms=100). The answer leaves a margin before that, by
   # on_unavailable if necessary. A shaper refuses requests whose turn is later.
   timeout_ms: 100
-  # Which headers tell the original request: either, x_forwarded (Traefik, Caddy), x_original (nginx) or own (Envoy).
-  # `either` refuses a request that has both pairs: one of them would be the client's invention.
+  # Which headers describe the original request: either, x_forwarded (Traefik, Caddy), x_original (nginx) or own (Envoy).
+  # `either` rejects a request with both pairs, because the client could have forged one.
   forwarded_by: either
   # Request headers that become attributes.
   headers:
     x-api-key: api_key
 
-# How HTTP answers look.
+# HTTP responses.
 http:
-  # RateLimit and RateLimit-Policy, as the IETF's draft has them.
+  # Send RateLimit and RateLimit-Policy, as in the IETF draft.
   rate_limit: true
-  # X-RateLimit-* beside them, and what their Reset holds: off, delta_seconds or epoch_seconds.
+  # Also send X-RateLimit-*, with this form of Reset: off, delta_seconds or epoch_seconds.
   x_rate_limit: off
   # Whether callers may reset counters, over HTTP (/v1/reset) and gRPC alike.
   reset: true
 
-# What the client door takes in at once. Nothing waits in a queue: beyond a bound a caller is told so at once.
+# Limits of the client listener. Nothing is queued: past a limit, a caller is rejected immediately.
 intake:
   connections_max: 8192
-  # Of one IPv4 address, or one IPv6 network of 64 bits: raise it where all callers come through few proxies.
+  # Per IPv4 address or IPv6 /64. Raise it if all callers come through a few proxies.
   connections_per_source_max: 4096
   requests_max: 8192
   streams_per_connection_max: 512
   header_bytes_max: 65536
   request_timeout_ms: 10000
 
-# What is held, and how long a request waits for more.
+# Leases, and how long a request waits for one.
 wallet:
-  # How long a request waits that names no time itself. Then its rule's on_unavailable stands in.
+  # The timeout of a request that sets none. Then its rule's on_unavailable decides.
   patience_ms: 1000
-  # For how long to ask for leases. What a killed edge held is lost to its limits for so long.
+  # The lease lifetime to request. A killed sidecar's tokens stay outstanding for this long.
   lifetime_ms: 5000
-  # Demand of so much time is held, besides that of a round trip.
+  # Lease enough tokens for this much demand, plus one round trip.
   horizon_ms: 500
-  # After so long without a request a counter's units go back.
+  # Return a counter's tokens after this long without a request.
   idle_ms: 500
-  # Counters that units are held of, about. Others are asked for each time.
+  # The approximate maximum of counters with a lease. Further keys go to the owner on every request.
   keys_max: 100000
 
 log:
@@ -123,15 +122,15 @@ log:
   # error, warn, info, debug, trace, or a list such as info,leasehold_client=debug. LEASEHOLD_LOG replaces it.
   level: info
 
-# Spans of requests, from the front door to the log entry, sent to an OpenTelemetry collector. No key is in them.
+# OpenTelemetry traces, from the listener to the log entry. They contain no keys.
 traces:
-  # Where the collector takes OTLP over gRPC, such as http://127.0.0.1:4317. Unencrypted. null: nothing is traced.
+  # The collector's OTLP/gRPC endpoint, without TLS, such as http://127.0.0.1:4317. null: no tracing.
   endpoint: null
-  # Share of the requests that are traced whose callers say nothing of it. A caller's traceparent decides for its request.
+  # The sampling ratio for requests without a traceparent. Otherwise the caller's sampling decision applies.
   sample: 0.01
-  # Spans that wait to be sent. Beyond, and while the collector is away for long, they are dropped and counted; no request waits.
+  # The export queue. When it is full, spans are dropped and counted; no request waits.
   queue_max: 4096
 
-# At SIGTERM: not ready first, then no new connections; what is in flight may take this long to finish, and what is held to be
-# handed back.
+# On SIGTERM the sidecar reports not ready and stops accepting connections. It has this long to finish requests in flight and
+# return its leases.
 drain_seconds: 10

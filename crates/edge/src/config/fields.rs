@@ -66,7 +66,7 @@ pub(super) fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String,
 /// Whether an edge can be called so; what to write instead.
 pub(super) fn check_name(name: &str) -> Result<(), String> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
-        return Err(format!("{name:?} is no name; use 1 to {NAME_BYTES_MAX} bytes of text"));
+        return Err(format!("{name:?} is not a name; use 1 to {NAME_BYTES_MAX} bytes of text"));
     }
     Ok(())
 }
@@ -81,7 +81,7 @@ pub(super) fn region<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Optio
 pub(super) fn check_region(region: &str) -> Result<(), String> {
     if region.is_empty() || region.len() > REGION_BYTES_MAX || region.chars().any(char::is_control) {
         return Err(format!(
-            "{region:?} is no region; write cluster.region of the nodes beside this edge, or null for any node"
+            "{region:?} is not a region; write cluster.region of the nodes near this sidecar, or null for any node"
         ));
     }
     Ok(())
@@ -111,7 +111,7 @@ pub(super) fn check_socket_path(path: &Path) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{} is no path of a socket; write one from the root, such as /run/leasehold/edge.sock, of at most \
+        "{} is not a socket path; write an absolute path, such as /run/leasehold/edge.sock, of at most \
          {SOCKET_PATH_BYTES_MAX} bytes",
         path.display()
     ))
@@ -124,7 +124,7 @@ impl<'de> Deserialize<'de> for Mode {
         let mode = u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o777 && digits.len() >= 3);
         mode.map(Self).ok_or_else(|| {
             D::Error::custom(format!(
-                "{text:?} are no permissions; write octal digits in quotes, such as \"0660\""
+                "{text:?} is not a file mode; write octal digits in quotes, such as \"0660\""
             ))
         })
     }

@@ -41,7 +41,7 @@ fn check(config: &Config, clients: Option<Location>, admin: Option<Location>) ->
             Err(Mistake {
                 field: "clients",
                 place: clients,
-                message: "no door for clients".to_owned(),
+                message: "no client listener".to_owned(),
                 fix: "write listen: 127.0.0.1:7680, or unix: with the path of a socket".to_owned(),
             })
         };

@@ -31,7 +31,7 @@ fn an_edge_leases_from_somebody() {
 fn a_region_is_one_that_nodes_are_in() {
     check(
         "region: ''\n",
-        ":1:9: region: \"\" is no region; write cluster.region of the nodes beside this edge, or null for any node",
+        ":1:9: region: \"\" is not a region; write cluster.region of the nodes near this sidecar, or null for any node",
     );
     assert_eq!(
         Config::from_yaml("edge.yaml", "region: eu\n").expect("a region").region,
@@ -43,7 +43,7 @@ fn a_region_is_one_that_nodes_are_in() {
 fn an_edge_has_a_door() {
     check(
         "clients: { listen: null }\n",
-        ": clients: no door for clients; write listen: 127.0.0.1:7680, or unix: with the path of a socket",
+        ": clients: no client listener; write listen: 127.0.0.1:7680, or unix: with the path of a socket",
     );
     let only = Config::from_yaml("edge.yaml", "clients: { listen: null, unix: /run/edge.sock }\n")
         .expect("one door");
@@ -54,11 +54,11 @@ fn an_edge_has_a_door() {
 fn a_socket_has_a_path_from_the_root_and_octal_permissions() {
     check(
         "clients: { unix: edge.sock }\n",
-        ":1:18: clients.unix: edge.sock is no path of a socket; write one from the root, such as /run/leasehold/edge.sock, of at most 90 bytes",
+        ":1:18: clients.unix: edge.sock is not a socket path; write an absolute path, such as /run/leasehold/edge.sock, of at most 90 bytes",
     );
     check(
         "clients: { unix_mode: rw }\n",
-        ":1:23: clients.unix_mode: \"rw\" are no permissions; write octal digits in quotes, such as \"0660\"",
+        ":1:23: clients.unix_mode: \"rw\" is not a file mode; write octal digits in quotes, such as \"0660\"",
     );
     let read = Config::from_yaml("edge.yaml", "clients: { unix_mode: '0600' }\n").expect("permissions");
     assert_eq!(read.clients.unix_mode, Mode(0o600));
@@ -100,9 +100,9 @@ fn a_flag_is_checked_as_its_field_is() {
     };
     refused(
         Flags { unix: Some("edge.sock".into()), ..Flags::default() },
-        "--unix: edge.sock is no path of a socket; ",
+        "--unix: edge.sock is not a path of a socket; ",
     );
-    refused(Flags { name: Some(String::new()), ..Flags::default() }, "--name: \"\" is no name; ");
+    refused(Flags { name: Some(String::new()), ..Flags::default() }, "--name: \"\" is not a name; ");
     let admin = Some(SocketAddr::from(([127, 0, 0, 1], 7680)));
     refused(Flags { admin, ..Flags::default() }, "127.0.0.1:7680 is for clients and for operators; ");
 }

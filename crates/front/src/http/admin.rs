@@ -217,7 +217,9 @@ fn expected(headers: &HeaderMap) -> Result<Option<RulesVersion>, Problem> {
     let number = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
     match number.parse() {
         Ok(version) => Ok(Some(RulesVersion(version))),
-        Err(_) => Err(Problem::field("If-Match", "it is no version; send the ETag of GET /v1/rules/DOMAIN")),
+        Err(_) => {
+            Err(Problem::field("If-Match", "it is not a version; send the ETag of GET /v1/rules/DOMAIN"))
+        }
     }
 }
 

@@ -205,7 +205,7 @@ impl Names {
     fn read<'a>(&self, headers: &'a HeaderMap, own: Original<'a>) -> Result<Original<'a>, Problem> {
         let path = match once(headers, &self.target)? {
             Some(target) => path_of(target.as_bytes()).ok_or_else(|| {
-                Problem::field(self.target.as_str(), "it is no URI; send the path or the whole URI")
+                Problem::field(self.target.as_str(), "it is not a URI; send the path or the whole URI")
             })?,
             None => own.path,
         };

@@ -105,7 +105,7 @@ impl<'a> Check<'a> {
         let parts = match descriptors {
             None => vec![Part::parse(&root, attributes, cost, mode)?],
             Some(_) if attributes.is_some() || cost.is_some() => {
-                let message = "it stands beside attributes or cost; put those into each descriptor";
+                let message = "it cannot be combined with attributes or cost; put those into each descriptor";
                 return Err(bounds::invalid("descriptors", message));
             }
             Some(list) => descriptors_of(list, &root.field("descriptors"), mode)?,
@@ -275,7 +275,10 @@ fn attribute_of<'a>(item: Json<'a>, at: &Path<'_>) -> Result<(Cow<'a, str>, Cow<
         (Some(value), None) => bytes_of(value.scalar(&at.field("value"))?),
         (None, Some(encoded)) => decode(&encoded.text(&at_encoded)?, &at_encoded)?,
         (Some(_), Some(_)) => {
-            return Err(bounds::invalid(at_encoded.to_string(), "it stands beside value; send one of them"));
+            return Err(bounds::invalid(
+                at_encoded.to_string(),
+                "it cannot be combined with value; send one of them",
+            ));
         }
         (None, None) => return Err(at.field("value").missing("a string, or raw bytes as value_base64")),
     };

@@ -63,11 +63,11 @@ impl Entrance {
             Right::Of(who) if who.meets(caller.roles()) => Ok(Some(caller)),
             Right::Of(who) => Err(Turned {
                 status: StatusCode::FORBIDDEN,
-                message: format!("{} may not ask this; it takes {who}", caller.who()),
+                message: format!("{} is not authorized; this needs {who}", caller.who()),
             }),
             Right::OtherMethod => Err(Turned {
                 status: StatusCode::METHOD_NOT_ALLOWED,
-                message: "nothing is asked here by this method".to_owned(),
+                message: "this method is not allowed here".to_owned(),
             }),
             Right::None => Err(Turned {
                 status: StatusCode::NOT_FOUND,
@@ -108,10 +108,10 @@ impl Entrance {
     const fn wanted(&self) -> &'static str {
         match (&self.tls, &self.keys) {
             (Some(_), Some(_)) => {
-                "show a certificate of this cluster, or send an API key in x-leasehold-key or Authorization: Bearer"
+                "present a client certificate of this cluster, or send an API key in x-leasehold-key or Authorization: Bearer"
             }
             (None, Some(_)) => "send an API key in x-leasehold-key or Authorization: Bearer",
-            (_, None) => "show a certificate of this cluster",
+            (_, None) => "present a client certificate of this cluster",
         }
     }
 }

@@ -33,7 +33,7 @@ pub enum SocketError {
     #[error("another process listens on it")]
     InUse,
     /// Choose another path, or remove the file.
-    #[error("there is a file of this name that is no socket")]
+    #[error("there is a file of this name that is not a socket")]
     NoSocket,
     /// The system refuses it.
     #[error(transparent)]

@@ -214,7 +214,7 @@ impl Supervisor {
             return Err("it is stuck");
         }
         if report.ids > IDS_MAX || report.values > VALUES_MAX {
-            return Err("it was told of more nodes or values than are kept");
+            return Err("it received more nodes or values than it can keep");
         }
         self.ask_seeds(handle, report.sightings.iter().filter(|seen| seen.live).count() > 1, now, progress);
         self.take_in(report, now);
@@ -231,9 +231,9 @@ impl Supervisor {
         counters.dropped_many(Reason::Members, left_out);
         for change in roster.members().changes_since(&before) {
             match change {
-                Change::Joined(id) => info!(node = %id, "node heard of"),
-                Change::Died(id) => info!(node = %id, "node no longer heard"),
-                Change::Returned(id) => info!(node = %id, "node heard again"),
+                Change::Joined(id) => info!(node = %id, "node discovered"),
+                Change::Died(id) => info!(node = %id, "node unreachable"),
+                Change::Returned(id) => info!(node = %id, "node reachable again"),
                 Change::Gone(id) => info!(node = %id, "node made room for another"),
                 Change::Changed(id) => debug!(node = %id, "node tells something new"),
             }

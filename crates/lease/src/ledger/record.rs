@@ -121,7 +121,7 @@ pub enum LedgerError {
         index: usize,
     },
     /// Units are missing or there are too many.
-    #[error("the totals don't account for every unit that was lent")]
+    #[error("the totals don't account for every leased token")]
     Totals,
 }
 

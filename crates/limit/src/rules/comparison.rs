@@ -116,7 +116,7 @@ impl Reader<'_> {
             // The earlier lines repeat the pattern.
             let error = error.to_string();
             let reason = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
-            let message = format!("{} is no regular expression: {reason}", quoted(given));
+            let message = format!("{} is not a regular expression: {reason}", quoted(given));
             report.add(node.at, path, message, "use RE2 syntax, without look-around or backreferences");
         });
         let regex = Arc::new(built.ok()?);
@@ -141,7 +141,7 @@ fn read_route(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Matche
     if !is_path(given) || stray_brace || warnings::with_braces(given) != given {
         let fix =
             "write a path without a query, each parameter a whole segment in braces: '/users/{id}/posts'";
-        report.add(node.at, path, format!("{} is no route", quoted(given)), fix);
+        report.add(node.at, path, format!("{} is not a route", quoted(given)), fix);
         return None;
     }
     Some(Matcher::Route(Route::new(given)))
@@ -175,7 +175,7 @@ fn read_network(node: &Node, path: &str, report: &mut Report<'_>) -> Option<IpNe
     let given = text(node, path, "a network such as 10.0.0.0/8", report)?;
     let Some(network) = parse_network(given) else {
         let fix = "write an address and a length, such as 10.0.0.0/8 or 2001:db8::/32";
-        report.add(node.at, path, format!("{} is no network", quoted(given)), fix);
+        report.add(node.at, path, format!("{} is not a network", quoted(given)), fix);
         return None;
     };
     if network.trunc() != network {

@@ -78,9 +78,9 @@ fn read_local_share(rule: &Fields<'_>, is_local: Option<bool>, report: &mut Repo
         (Some(false), _) => {
             ("local_share without on_unavailable: local", "leave it out, or write on_unavailable: local")
         }
-        (_, 0) => ("a share of 0 leaves edges nothing", "write on_unavailable: deny instead of local"),
+        (_, 0) => ("a share of 0 leaves sidecars nothing", "write on_unavailable: deny instead of local"),
         (_, ppm) if ppm > LOCAL_SHARE_PPM_MAX => {
-            ("more than half is set aside, which nobody can use while all is well", "write at most 0.5")
+            ("more than half is reserved, which is unavailable in normal operation", "write at most 0.5")
         }
         (is_local, ppm) => return is_local.map(|_| ppm),
     };
@@ -94,12 +94,12 @@ fn read_edges(rule: &Fields<'_>, used: Option<bool>, report: &mut Report<'_>) ->
     let edges = count(node, &path, report)?;
     if used == Some(false) {
         let fix = "leave it out, or write on_unavailable: local or a max_overshoot";
-        report.add(node.at, &path, "edges without anything to share out among them", fix);
+        report.add(node.at, &path, "edges is set, but there is no reserve to divide", fix);
         return None;
     }
     let fits = u16::try_from(edges).ok().filter(|edges| (1..=EDGES_MAX).contains(edges));
     if fits.is_none() {
-        let message = format!("{edges} edges can't share a limit");
+        let message = format!("{edges} sidecars cannot share a limit");
         report.add(node.at, &path, message, format!("write how many may, from 1 to {EDGES_MAX}"));
     }
     fits

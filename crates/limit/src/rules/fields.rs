@@ -255,7 +255,7 @@ pub(super) fn name<'n>(node: &'n Node, path: &str, report: &mut Report<'_>) -> O
         && name.bytes().all(body);
     if !good {
         let fix = "a name is a letter, then up to 63 letters, digits, _ . or -";
-        report.add(node.at, path, format!("{} is no name", quoted(name)), fix);
+        report.add(node.at, path, format!("{} is not a name", quoted(name)), fix);
     }
     good.then_some(name)
 }
@@ -266,7 +266,7 @@ pub(super) fn domain_name<'n>(node: &'n Node, path: &str, report: &mut Report<'_
     let good = is_domain_name(name);
     if !good {
         let fix = "a domain is a letter or digit, then up to 127 letters, digits, _ . : / or -";
-        report.add(node.at, path, format!("{} is no domain name", quoted(name)), fix);
+        report.add(node.at, path, format!("{} is not a domain name", quoted(name)), fix);
     }
     good.then_some(name)
 }

@@ -246,7 +246,7 @@ fn read_attributes<'n>(node: &'n Node, report: &mut Report<'_>) -> Option<Vec<&'
         let Some(name) = text(item, &path, "an attribute's name, such as ip", report) else { continue };
         if !is_attribute_name(name) {
             let fix = "an attribute's name has 1 to 128 bytes and no blanks";
-            report.add(item.at, &path, format!("{} is no attribute name", quoted(name)), fix);
+            report.add(item.at, &path, format!("{} is not an attribute name", quoted(name)), fix);
         } else if names.contains(&name) {
             report.add(item.at, &path, format!("{} is listed twice", quoted(name)), "list it once");
         }

@@ -326,7 +326,7 @@ fn read_timing(from: &Fields<'_>, report: &mut Report<'_>) -> Option<(Option<Nan
         let length = rate::spelling::duration(given);
         if length.is_none() {
             let fix = "write a number above 0 with its unit, such as 90s, 15m or 1h30m";
-            report.add(node.at, &path, format!("{} is no duration", quoted(given)), fix);
+            report.add(node.at, &path, format!("{} is not a duration", quoted(given)), fix);
         }
         length
     });
@@ -376,7 +376,7 @@ pub(super) fn read_share(node: &Node, path: &str, report: &mut Report<'_>) -> Op
     let share = parse_share(given);
     if share.is_none() {
         let fix = "write a number from 0 to 1 with at most six decimals, such as 0.05 for five percent";
-        report.add(node.at, path, format!("{} is no share", quoted(given)), fix);
+        report.add(node.at, path, format!("{} is not a share", quoted(given)), fix);
     }
     share
 }

@@ -49,16 +49,16 @@ impl Period {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RateError {
     /// It has no slash.
-    #[error("{0} is no rate: it has no unit of time")]
+    #[error("{0} is not a rate: it has no unit of time")]
     NoSlash(String),
     /// What is before the slash is no whole number.
-    #[error("{0} is no whole number")]
+    #[error("{0} is not a whole number")]
     NotWhole(String),
     /// A whole number past 2^64 - 1.
     #[error("{0} is too large")]
     TooLarge(String),
     /// What is after the slash is neither a unit nor a duration.
-    #[error("{unit} is no unit of time")]
+    #[error("{unit} is not a unit of time")]
     UnknownUnit {
         /// As written.
         unit: String,
@@ -69,7 +69,7 @@ pub enum RateError {
     #[error("`M` may mean minute or month")]
     AmbiguousUnit,
     /// A duration that isn't number and unit, from the largest unit to the smallest.
-    #[error("{0} is no duration")]
+    #[error("{0} is not a duration")]
     NoDuration(String),
     /// A duration of no length.
     #[error("a duration of zero")]

@@ -93,7 +93,7 @@ impl Declared<'_> {
     pub(super) fn check(&self, name: &str, at: Place, path: &str, report: &mut Report<'_>) -> bool {
         if !is_attribute_name(name) {
             let fix = "an attribute's name has 1 to 128 bytes and no blanks";
-            report.add(at, path, format!("{} is no attribute name", quoted(name)), fix);
+            report.add(at, path, format!("{} is not an attribute name", quoted(name)), fix);
             return false;
         }
         match &self.0 {

@@ -176,7 +176,7 @@ impl NodeAuthority for ClusterAuthority {
 pub(super) fn error(unanswered: Unanswered) -> ProposeError {
     match unanswered {
         Unanswered::Deadline | Unanswered::Unreached => ProposeError::Unreachable,
-        Unanswered::Overloaded => ProposeError::Overloaded("more asks wait for the counters than may"),
+        Unanswered::Overloaded => ProposeError::Overloaded("too many requests are waiting for the counters"),
         Unanswered::Forming => ProposeError::Overloaded("the cluster is forming"),
         Unanswered::Stopping => ProposeError::Overloaded("the node is stopping"),
     }

@@ -55,9 +55,9 @@ pub(crate) fn prepare(config: &Config, cluster: &ClusterConfig) -> Result<Prepar
     let node = cluster.node.clone().map_or_else(host_name, Ok)?;
     let (gossip_key, gossip_key_other) = gossip_keys(&cluster.name, &cluster.gossip)?;
     if cluster.gossip.key_file.is_none() {
-        tracing::warn!("gossip is sealed with a key that everybody knows: good enough on one machine only");
+        tracing::warn!("gossip uses the built-in public key, which is safe on one machine only");
     }
-    let edge = EdgeId(u128::from_be_bytes(random("drawing an edge's number")?));
+    let edge = EdgeId(u128::from_be_bytes(random("generating a sidecar id")?));
     let rule_cache = RuleCache::in_directory(&cluster.data);
     let cached_rules = rule_cache.read(&secret).map(Arc::new);
     Ok(Prepared { first, node, secret, rule_cache, cached_rules, edge, gossip_key, gossip_key_other })
@@ -188,7 +188,7 @@ pub(crate) fn host_name() -> Result<String, StartError> {
     check_node_name(name).map_err(|_| StartError::Setting {
         field: "cluster.node",
         message: format!(
-            "the machine's host name {name:?} is none for a node; write one, or give --node NAME"
+            "the machine's host name {name:?} is not a valid node name; write one, or give --node NAME"
         ),
     })?;
     Ok(name.to_owned())

@@ -63,7 +63,7 @@ fn check_cluster(config: &Config, cluster: &ClusterConfig, places: &ClusterPlace
         return Err(Mistake {
             field: "key_secret_file",
             place: places.key_secret_file,
-            message: "a cluster draws a secret of its own when it is created".to_owned(),
+            message: "a cluster generates its own secret when it is created".to_owned(),
             fix: "leave it out".to_owned(),
         });
     }

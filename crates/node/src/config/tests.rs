@@ -151,7 +151,7 @@ fn header_names_fold_to_lower_case() {
 fn a_header_becomes_an_attribute_that_rules_can_name_and_no_request_has_by_itself() {
     check(
         "authorize: { headers: { x-plan: 'the plan' } }\n",
-        ":1:23: authorize.headers: \"the plan\" is no attribute name; use 1 to 128 bytes without blanks",
+        ":1:23: authorize.headers: \"the plan\" is not an attribute name; use 1 to 128 bytes without blanks",
     );
     check(
         "authorize: { headers: { x-ip: ip } }\n",
@@ -173,11 +173,11 @@ fn as_many_headers_may_become_attributes_as_one_request_may_have_beside_its_own(
 fn the_domain_for_proxies_is_one_that_rules_can_have() {
     check(
         "authorize: { domain: 'my api' }\n",
-        ":1:22: authorize.domain: \"my api\" is no domain name; use a letter or digit, then up to 127 letters, digits, _ . : / or -",
+        ":1:22: authorize.domain: \"my api\" is not a domain name; use a letter or digit, then up to 127 letters, digits, _ . : / or -",
     );
     check(
         "authorize: { domain: '' }\n",
-        ":1:22: authorize.domain: \"\" is no domain name; use a letter or digit, then up to 127 letters, digits, _ . : / or -",
+        ":1:22: authorize.domain: \"\" is not a domain name; use a letter or digit, then up to 127 letters, digits, _ . : / or -",
     );
     assert!(Config::from_yaml("n", "authorize: { domain: api }").is_ok());
 }

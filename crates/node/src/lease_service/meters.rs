@@ -37,7 +37,7 @@ impl LeaseMeters {
     /// Puts them on the page.
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let streams = Gauge::default();
-        registry.register("leasehold_edge_streams", "Streams with edges", streams.clone());
+        registry.register("leasehold_edge_streams", "Open streams from sidecars", streams.clone());
         let mut counter = |name, help| {
             let counter = Counter::default();
             registry.register(name, help, counter.clone());
@@ -46,20 +46,26 @@ impl LeaseMeters {
         Self {
             streams,
             decisions: Mutex::default(),
-            refused: counter("leasehold_edge_streams_refused", "Streams refused for want of a place"),
+            refused: counter("leasehold_edge_streams_refused", "Streams rejected at the limit on sidecars"),
             malformed: counter(
                 "leasehold_edge_streams_malformed",
-                "Streams ended because the edge sent what can't be",
+                "Streams closed because the sidecar sent a malformed message",
             ),
-            asks: counter("leasehold_edge_asks", "Edges' asks for tokens"),
-            exact: counter("leasehold_edge_exact", "Edges' asks that only owners can answer"),
-            grants: counter("leasehold_edge_grants", "Leases granted to edges"),
-            granted_units: counter("leasehold_edge_granted_units", "Units lent to edges"),
+            asks: counter("leasehold_edge_asks", "Lease requests from sidecars"),
+            exact: counter(
+                "leasehold_edge_exact",
+                "Requests from sidecars that only a counter's owner can decide",
+            ),
+            grants: counter("leasehold_edge_grants", "Leases granted to sidecars"),
+            granted_units: counter("leasehold_edge_granted_units", "Tokens leased to sidecars"),
             sync_units: counter(
                 "leasehold_edge_sync_units",
-                "Units consumed for requests that waited at edges",
+                "Tokens charged for requests that waited at sidecars",
             ),
-            unanswered: counter("leasehold_edge_unanswered", "Edges' asks that could not be answered"),
+            unanswered: counter(
+                "leasehold_edge_unanswered",
+                "Requests from sidecars that could not be answered",
+            ),
         }
     }
 }

@@ -26,7 +26,7 @@ impl Collector for ClusterCollector {
         let peers = [
             (
                 "leasehold_cluster_leader_changes",
-                "Times that a group with a replica on this node was led by another than before",
+                "Leader changes of Raft groups with a replica on this node",
                 now.leader_changes,
             ),
             ("leasehold_cluster_peer_messages", "Messages written to other nodes", traffic.frames),
@@ -41,8 +41,7 @@ impl Collector for ClusterCollector {
         round_trips(&self.0, &mut encoder)?;
         space(&self.0, &mut encoder)?;
         if let Some(times) = self.0.commit_times() {
-            let help =
-                "From an entry's proposal by a shard's leader until it was applied: on disks of a majority";
+            let help = "Time from proposing a log entry until it is committed by a majority and applied";
             encode_durations(&mut encoder, "leasehold_commit_duration", help, &times)?;
         }
         watched(&self.0, &mut encoder)?;
@@ -59,54 +58,62 @@ fn gauges(gauges: Gauges) -> [Row; 8] {
     [
         ("leasehold_cluster_member", "Whether this node knows its cluster's state", member.into()),
         ("leasehold_cluster_replicas", "Replicas of shards on this node", replicas),
-        ("leasehold_cluster_shards_led", "Shards that this node leads and answers for", leads),
+        ("leasehold_cluster_shards_led", "Shards that this node leads and serves", leads),
         (
             "leasehold_cluster_shards_leaderless",
-            "Shards with a replica on this node of which it knows no leader",
+            "Shards with a replica on this node and no known leader",
             leaderless,
         ),
         ("leasehold_cluster_control_led", "Whether this node leads the control group", leads_control.into()),
         ("leasehold_cluster_log_full", "Whether the disk of this node's log is full", log_full.into()),
-        ("leasehold_cluster_drained", "Whether this node is drained: it leads nothing", drained.into()),
+        ("leasehold_cluster_drained", "Whether this node is drained and takes no leadership", drained.into()),
         ("leasehold_cluster_feature_level", "The feature level that the cluster runs at", feature_level),
     ]
 }
 
 fn counters(counts: Counts) -> [Row; Count::MANY] {
     [
-        (Count::Entries, "leasehold_cluster_entries", "Log entries that shards led here committed for asks"),
-        (Count::Commands, "leasehold_cluster_entry_commands", "Commands in those entries"),
+        (
+            Count::Entries,
+            "leasehold_cluster_entries",
+            "Log entries with requests committed by shards that this node leads",
+        ),
+        (Count::Commands, "leasehold_cluster_entry_commands", "Commands in committed log entries"),
         (Count::Unlogged, "leasehold_cluster_unlogged_commands", "Commands answered without a log entry"),
-        (Count::Forwards, "leasehold_cluster_forwards", "Messages with asks sent to other nodes"),
-        (Count::Forwarded, "leasehold_cluster_forwarded_commands", "Commands in those messages"),
+        (Count::Forwards, "leasehold_cluster_forwards", "Messages that forward requests to other nodes"),
+        (Count::Forwarded, "leasehold_cluster_forwarded_commands", "Commands forwarded to other nodes"),
         (
             Count::Far,
             "leasehold_cluster_far_calls",
-            "Messages with asks or looks to leaders in other regions",
+            "Messages with checks or peeks sent to leaders in other regions",
         ),
-        (Count::Retries, "leasehold_cluster_retries", "Attempts after the first"),
-        (Count::Unknown, "leasehold_cluster_unknown", "Attempts whose outcome nobody knows"),
-        (Count::Overloaded, "leasehold_cluster_overloaded", "Asks refused because too much waited"),
-        (Count::Spread, "leasehold_cluster_spread_requests", "Requests whose limits lie on several shards"),
+        (Count::Retries, "leasehold_cluster_retries", "Retries of requests to shard leaders"),
+        (Count::Unknown, "leasehold_cluster_unknown", "Attempts with an unknown outcome"),
+        (Count::Overloaded, "leasehold_cluster_overloaded", "Requests rejected because a queue was full"),
+        (Count::Spread, "leasehold_cluster_spread_requests", "Requests whose counters are on several shards"),
         (
             Count::Returns,
             "leasehold_cluster_returns",
-            "Returns of what a refused request had taken elsewhere",
+            "Refunds of what a denied request had charged on other shards",
         ),
-        (Count::Stranded, "leasehold_cluster_stranded_returns", "Returns that were given up"),
+        (
+            Count::Stranded,
+            "leasehold_cluster_stranded_returns",
+            "Refunds that were abandoned, which wastes their tokens",
+        ),
     ]
     .map(|(count, name, help)| (name, help, counts.of(count)))
 }
 
 fn of_gossip(counts: &GossipCounts) -> [Row; 2] {
     [
-        ("leasehold_cluster_gossip_heard", "Datagrams that passed every check", counts.heard),
-        ("leasehold_cluster_gossip_sent", "Datagrams sent", counts.sent),
+        ("leasehold_cluster_gossip_heard", "Valid gossip datagrams received", counts.heard),
+        ("leasehold_cluster_gossip_sent", "Gossip datagrams sent", counts.sent),
     ]
 }
 
 fn dropped(counts: &GossipCounts, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-    let help = "Datagrams, or values in them, that were dropped";
+    let help = "Gossip datagrams, or values in them, that were dropped";
     let name = "leasehold_cluster_gossip_dropped";
     let mut encoder = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     for reason in Reason::ALL {
@@ -120,8 +127,8 @@ fn dropped(counts: &GossipCounts, mut encoder: DescriptorEncoder<'_>) -> fmt::Re
 fn space(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let Some(Disk { free_bytes, size_bytes }) = cluster.disk() else { return Ok(()) };
     for (name, help, bytes) in [
-        ("leasehold_data_free", "Left for this process on the file system of the data directory", free_bytes),
-        ("leasehold_data_size", "Of the file system of the data directory", size_bytes),
+        ("leasehold_data_free", "Available space on the file system of the data directory", free_bytes),
+        ("leasehold_data_size", "Size of the file system of the data directory", size_bytes),
     ] {
         let gauge = ConstGauge::new(bytes);
         gauge.encode(encoder.encode_descriptor(name, help, Some(&Unit::Bytes), MetricType::Gauge)?)?;
@@ -132,7 +139,7 @@ fn space(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result 
 fn round_trips(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let phase = cluster.phase().borrow().clone();
     let Phase::Member(control) = phase else { return Ok(()) };
-    let help = "How long a message to another node and back takes, smoothed";
+    let help = "Smoothed round-trip time to a peer";
     let unit = Unit::Seconds;
     let name = "leasehold_peer_round_trip";
     let mut encoder = encoder.encode_descriptor(name, help, Some(&unit), MetricType::Gauge)?;
@@ -152,14 +159,14 @@ fn watched(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
         Warning::ClockApart { .. } => (low, apart + 1),
     });
     let counts = [
-        ("leasehold_disk_low", "Whether less is free for this node's data than is configured", low),
-        ("leasehold_clocks_apart", "Nodes whose clocks are farther away than is configured", apart),
+        ("leasehold_disk_low", "Whether free disk space is below cluster.disk_free_min_mib", low),
+        ("leasehold_clocks_apart", "Peers whose clock offset exceeds cluster.clock_offset_max_ms", apart),
     ];
     for (name, help, value) in counts {
         let gauge = ConstGauge::new(value);
         gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
     }
-    let help = "How far another node's clock is ahead of this one's, as far as the way there and back tells";
+    let help = "How far a peer's clock is ahead of this node's, estimated from round trips";
     let name = "leasehold_clock_offset";
     let mut encoder = encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
     for (peer, offset) in cluster.clocks().into_values() {

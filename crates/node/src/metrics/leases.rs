@@ -41,12 +41,12 @@ impl Collector for LeasesCollector {
         let gauges = [
             (
                 "leasehold_wallet_shards_without_share",
-                "Shards on which rules set something aside and this process has no share of it",
+                "Shards on which rules have a fallback reserve and this process has no fallback slot",
                 self.leases.shards_without_share(),
             ),
             ("leasehold_wallet_keys", "Counters of other nodes that this node holds tokens of", counts.keys),
-            ("leasehold_sub_leases", "Leases that edges hold of this node's now", count(sub_leases)),
-            ("leasehold_children", "Edges that hold some", count(children)),
+            ("leasehold_sub_leases", "Live sub-leases that sidecars hold from this node", count(sub_leases)),
+            ("leasehold_children", "Sidecars that hold sub-leases from this node", count(children)),
         ];
         for (name, help, value) in gauges {
             let gauge = ConstGauge::new(value);
@@ -56,8 +56,7 @@ impl Collector for LeasesCollector {
             let counter = ConstCounter::new(value);
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }
-        let help = "Asks of other nodes for each decision here or by what was lent to edges, of one unit each; in the last \
-                    minute or since it was last read before that";
+        let help = "Requests to other nodes per decision, counting each token leased to sidecars as one; over the last minute, or since the previous scrape if that is longer";
         let hops = ConstGauge::new(self.hops(&counts));
         let name = "leasehold_hops_per_decision";
         hops.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
@@ -67,25 +66,29 @@ impl Collector for LeasesCollector {
 fn counters(counts: Counts) -> [(&'static str, &'static str, u64); 12] {
     let Counts { waited, hops, undecided, put_back, wallet, .. } = counts;
     [
-        ("leasehold_wallet_hops", "Asks of this node to counters' leaders, itself included", hops),
-        ("leasehold_wallet_waited_requests", "Requests that waited for such an answer", waited),
-        ("leasehold_wallet_undecided", "Demands that no leader answered in time", undecided),
-        ("leasehold_wallet_leases", "Leases that this node was granted", wallet.leases),
-        ("leasehold_wallet_granted_units", "Units lent to this node", wallet.granted),
-        ("leasehold_wallet_returned_units", "Units that this node handed back", wallet.returned),
+        ("leasehold_wallet_hops", "Requests from this node to counters' owners, itself included", hops),
+        ("leasehold_wallet_waited_requests", "Requests that waited for a counter's owner", waited),
+        ("leasehold_wallet_undecided", "Demands that no owner answered in time", undecided),
+        ("leasehold_wallet_leases", "Leases granted to this node", wallet.leases),
+        ("leasehold_wallet_granted_units", "Tokens leased to this node", wallet.granted),
+        ("leasehold_wallet_returned_units", "Unused tokens that this node returned", wallet.returned),
         (
             "leasehold_wallet_put_back_units",
-            "Units put back because another limit of the request refused",
+            "Tokens refunded because another limit denied the request",
             put_back,
         ),
         (
             "leasehold_wallet_put_back_lost_units",
-            "Units that could not be put back, because their owner had been told that they are spent",
+            "Tokens that could not be refunded because they were already reported as spent",
             wallet.put_back_lost,
         ),
-        ("leasehold_wallet_resent_asks", "Asks sent again for want of an answer", wallet.resends),
-        ("leasehold_sub_leases_granted", "Leases granted to edges out of this node's", wallet.sub_leases),
-        ("leasehold_sub_leased_units", "Units lent to edges by them", wallet.lent),
-        ("leasehold_sub_lease_stranded_units", "Units that edges said nothing of in time", wallet.stranded),
+        ("leasehold_wallet_resent_asks", "Requests resent after a timeout", wallet.resends),
+        (
+            "leasehold_sub_leases_granted",
+            "Sub-leases granted to sidecars from this node's leases",
+            wallet.sub_leases,
+        ),
+        ("leasehold_sub_leased_units", "Tokens sub-leased to sidecars", wallet.lent),
+        ("leasehold_sub_lease_stranded_units", "Sub-leased tokens that expired unreported", wallet.stranded),
     ]
 }

@@ -44,27 +44,27 @@ type Read = fn(&LeaseNumbers) -> u64;
 type Row = (&'static str, &'static str, Read);
 
 const GAUGES: [Row; 4] = [
-    ("leasehold_leases", "Leases of counters that this node answers for", |shard| shard.leases),
-    ("leasehold_lease_out_units", "Units out on them", |shard| shard.out),
+    ("leasehold_leases", "Live leases on counters that this node owns", |shard| shard.leases),
+    ("leasehold_lease_out_units", "Outstanding leased tokens", |shard| shard.out),
     (
         "leasehold_lease_entries",
-        "Leases, and edges whose demand on a counter is known: bounded in each shard",
+        "Lease table entries: leases and demand records, bounded per shard",
         |shard| shard.entries,
     ),
     (
         "leasehold_lease_excess_units",
-        "Most units by which what a counter has left and what is out of it passed its capacity together: anything but 0 is a bug",
+        "Largest excess of a counter's remaining and outstanding tokens over its capacity; anything but 0 is a bug",
         |shard| shard.excess_max,
     ),
 ];
 
 const COUNTERS: [Row; 4] = [
     ("leasehold_lease_grants", "Leases granted", |shard| shard.grants),
-    ("leasehold_lease_granted_units", "Units lent by them", |shard| shard.granted),
-    ("leasehold_lease_gates", "Times an edge was told to refuse by itself", |shard| shard.gates),
+    ("leasehold_lease_granted_units", "Tokens leased", |shard| shard.granted),
+    ("leasehold_lease_gates", "Times a sidecar was told to deny locally", |shard| shard.gates),
     (
         "leasehold_lease_violations",
-        "Times that lent units were not accounted for: anything but 0 is a bug",
+        "Times that leased tokens were unaccounted for; anything but 0 is a bug",
         |shard| shard.violations,
     ),
 ];
@@ -81,8 +81,7 @@ impl Collector for LeaseFigures {
             let gauge = ConstGauge::new(read(&sum));
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
-        let help = "Estimate of what leasing loses: the share of units lent by shards led here that wasn't heard of \
-                    until their lease ended; in the last minute or since it was last read before that";
+        let help = "Share of the tokens leased by this node's shards that expired unreported; over the last minute, or since the previous scrape if that is longer";
         let undershoot = ConstGauge::new(self.undershoot(&sum));
         let name = "leasehold_undershoot_ratio";
         undershoot.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
@@ -92,7 +91,7 @@ impl Collector for LeaseFigures {
                 ConstCounter::new(read(numbers)).encode(family.encode_family(&[("shard", shard.0)])?)?;
             }
         }
-        let help = "Units that were lent: spent, returned, or not heard of until their lease ended (lapsed)";
+        let help = "Leased tokens that were spent, returned, or expired unreported (lapsed)";
         let mut family =
             encoder.encode_descriptor("leasehold_lease_ended_units", help, None, MetricType::Counter)?;
         for (shard, numbers) in &*shards {

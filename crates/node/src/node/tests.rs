@@ -62,7 +62,7 @@ async fn a_door_that_other_machines_reach_unencrypted_is_warned_of_at_start() {
     let node = Node::start(Config::dev(options)).await.expect("it starts");
     let text = log.text();
     let said: Vec<_> =
-        text.lines().filter(|line| line.contains("served unencrypted to other machines")).collect();
+        text.lines().filter(|line| line.contains("served to other machines without TLS")).collect();
     assert!(matches!(*said, [line] if line.contains("WARN") && line.contains("clients.listen")), "{text}");
     assert!(node.drain().await);
 }

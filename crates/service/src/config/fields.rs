@@ -133,7 +133,7 @@ pub fn domain<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Strin
     let Some(name) = Option::<String>::deserialize(deserializer)? else { return Ok(None) };
     if !is_domain_name(&name) {
         return Err(D::Error::custom(format!(
-            "{name:?} is no domain name; use a letter or digit, then up to 127 letters, digits, _ . : / or -"
+            "{name:?} is not a domain name; use a letter or digit, then up to 127 letters, digits, _ . : / or -"
         )));
     }
     Ok(Some(name))
@@ -238,7 +238,7 @@ where
         }
         if !is_attribute_name(attribute) {
             return Err(D::Error::custom(format!(
-                "{attribute:?} is no attribute name; use 1 to 128 bytes without blanks"
+                "{attribute:?} is not an attribute name; use 1 to 128 bytes without blanks"
             )));
         }
         if AUTHORIZE_OWN.contains(&attribute.as_str()) {

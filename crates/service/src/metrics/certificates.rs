@@ -47,10 +47,10 @@ impl CertificateMeters {
     /// Registers them.
     pub fn register(registry: &mut Registry) -> Self {
         let ends = Family::<Labels, Gauge<u64, AtomicU64>>::default();
-        let help = "When a certificate in use ends, in seconds since the Unix epoch";
+        let help = "Expiry time of a certificate in use, in seconds since the Unix epoch";
         registry.register("leasehold_certificate_expiry_timestamp_seconds", help, ends.clone());
         let reloads = Family::<ReloadLabels, Counter>::default();
-        registry.register("leasehold_certificate_reloads", "Certificates read since start", reloads.clone());
+        registry.register("leasehold_certificate_reloads", "Certificate reloads", reloads.clone());
         let handshake_failures = Family::<FailureLabels, Counter>::default();
         // Series start at 0, so that `increase()` sees the first failure.
         for cause in FailureCause::ALL {

@@ -126,9 +126,9 @@ enum ModeLabel {
 impl RuleFamilies {
     pub(super) fn register(registry: &mut Registry) -> Self {
         let families = Self { decisions: Family::default(), degraded: Family::default() };
-        let help = "What each rule said of the requests it applied to, peeks aside";
+        let help = "Decisions of each rule, excluding peeks";
         registry.register("leasehold_decisions", help, families.decisions.clone());
-        let help = "Decisions by what stands in for a counter that could not be asked";
+        let help = "Decisions by a rule's failure mode because the counter was unavailable";
         registry.register("leasehold_degraded", help, families.degraded.clone());
         families
     }

@@ -22,7 +22,7 @@ impl Collector for Process {
             ("process_open_fds", "Open file descriptors", None, usage.open_fds),
             (
                 "process_max_fds",
-                "File descriptors that may be open",
+                "Maximum number of open file descriptors",
                 None,
                 getrlimit(Resource::Nofile).current,
             ),
@@ -34,7 +34,7 @@ impl Collector for Process {
         let (name, help) = ("process_start_time", "When the process started, in Unix time");
         start.encode(encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?)?;
         let cpu = ConstCounter::new(usage.cpu.as_secs_f64());
-        let (name, help) = ("process_cpu", "Processor time, of user and system together");
+        let (name, help) = ("process_cpu", "User and system CPU time");
         cpu.encode(encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Counter)?)
     }
 }

@@ -17,15 +17,11 @@ pub(super) struct Spans;
 impl Collector for Spans {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let Some(counts) = traces::counts() else { return Ok(()) };
-        let ended = "Spans that ended; what is neither sent nor failed of them waits, or was dropped since too many waited";
+        let ended = "Spans ended; those neither sent nor failed are queued or were dropped from a full queue";
         for (name, help, count) in [
             ("leasehold_trace_spans", ended, &counts.ended),
-            ("leasehold_trace_sent_spans", "Spans that the collector took", &counts.sent),
-            (
-                "leasehold_trace_failed_spans",
-                "Spans lost since the collector did not take them",
-                &counts.failed,
-            ),
+            ("leasehold_trace_sent_spans", "Spans exported", &counts.sent),
+            ("leasehold_trace_failed_spans", "Spans lost because the export failed", &counts.failed),
         ] {
             let counter = ConstCounter::new(count.load(Relaxed));
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;

@@ -185,7 +185,7 @@ impl Watch {
         self.warned_at = Some(now);
         let which = if ca < own { "the CA's certificate" } else { "the certificate" };
         if left == 0 {
-            tracing::warn!(which, "has ended: nobody takes it any more; issue another");
+            tracing::warn!(which, "has expired and is no longer accepted; issue another");
         } else {
             tracing::warn!(which, days = left / DAY_SECONDS, "ends soon; issue another");
         }

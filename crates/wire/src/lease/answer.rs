@@ -43,7 +43,7 @@ pub enum Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unanswered {
     /// Nobody could be reached, or nobody knows what became of it.
-    #[error("nobody could be reached, or nobody knows what became of it")]
+    #[error("no owner was reachable, or the outcome is unknown")]
     Unreachable,
     /// Nothing was done.
     #[error("too much is going on")]

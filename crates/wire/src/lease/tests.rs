@@ -237,13 +237,13 @@ fn an_ask_under_a_limit_that_isnt_there_is_refused() {
     let lease = proto::LeaseAsk { limit: 1, ..proto::LeaseAsk::default() };
     check_refused(
         asking(proto::ask::Ask::Lease(lease)),
-        "asks.asks[0].lease.limit: 1 is no position in a list of 1",
+        "asks.asks[0].lease.limit: 1 is not a position in a list of 1",
     );
     let demands = vec![proto::ExactDemand { limit: 7, ..proto::ExactDemand::default() }];
     let acquire = proto::ExactDemands { demands };
     check_refused(
         asking(proto::ask::Ask::Acquire(acquire)),
-        "asks.asks[0].acquire.demands[0].limit: 7 is no position in a list of 1",
+        "asks.asks[0].acquire.demands[0].limit: 7 is not a position in a list of 1",
     );
 }
 
@@ -251,7 +251,7 @@ fn an_ask_under_a_limit_that_isnt_there_is_refused() {
 fn an_ask_of_a_session_that_isnt_there_is_refused() {
     let asks = vec![proto::Ask { session: 2, ..proto::Ask::default() }];
     let asks = proto::Asks { sessions: vec![proto::Session::default()], asks, ..proto::Asks::default() };
-    check_refused(asks, "asks.asks[0].session: 2 is no position in a list of 1");
+    check_refused(asks, "asks.asks[0].session: 2 is not a position in a list of 1");
 }
 
 #[test]

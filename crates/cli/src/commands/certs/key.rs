@@ -49,8 +49,8 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
         Format::Table | Format::Svg => {
             output::line(&new.key);
             output::note(format!(
-                "that is the key of {}, which may ask about {domains}: it is shown this once, and {file} holds its hash\n\
-                 next: access: {{ api_keys: {file} }} in the node's configuration; nodes that have it notice by themselves\n\
+                "that is the key of {}, which may use {domains}: it is shown only once, and {file} holds its hash\n\
+                 next: access: {{ api_keys: {file} }} in the node's configuration; nodes reload the file when it changes\n\
                  curl -H 'x-leasehold-key: KEY' https://NODE:7600/v1/check ...",
                 args.name
             ));

@@ -68,8 +68,8 @@ fn what_cannot_be_issued_is_said_before_anything_is_written() {
     assert!(refused("issue node n1 --dir DIR").contains("cannot read"));
     certs(dir, "init --cluster prod --dir DIR").unwrap();
     assert!(refused("issue edge e1 --dir DIR").contains("--domain"));
-    assert!(refused("issue node n1 --domain api --dir DIR").contains("only an edge"));
-    assert!(refused("issue node n1 --address a/b --dir DIR").contains("no DNS name"));
+    assert!(refused("issue node n1 --domain api --dir DIR").contains("only the role edge"));
+    assert!(refused("issue node n1 --address a/b --dir DIR").contains("neither a DNS name"));
     assert!(refused("issue node a/b --dir DIR").contains("use a letter"));
     assert_eq!(fs::read_dir(dir).unwrap().count(), 2);
 }

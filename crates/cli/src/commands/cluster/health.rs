@@ -191,8 +191,8 @@ fn headline(told: &Told, reasons: &[Reason]) -> String {
     let verdict = verdict(reasons);
     let Some(cluster) = &told.cluster else {
         return match (told.overview.ready, &*told.overview.role) {
-            (true, EDGE) => format!("{verdict}: an edge\n"),
-            (true, _) => format!("{verdict}: a node that runs alone\n"),
+            (true, EDGE) => format!("{verdict}: a sidecar\n"),
+            (true, _) => format!("{verdict}: a standalone node\n"),
             (false, _) => format!("{verdict}\n"),
         };
     };

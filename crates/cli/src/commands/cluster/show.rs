@@ -36,8 +36,8 @@ pub(in crate::commands) fn status_text(
     ];
     match cluster {
         Some(cluster) => lines.extend(cluster_lines(cluster)),
-        None if status.role == "edge" => lines.push(("cluster", "none: this is an edge".to_owned())),
-        None if status.ready => lines.push(("cluster", "none: this node runs alone".to_owned())),
+        None if status.role == "edge" => lines.push(("cluster", "none: this is a sidecar".to_owned())),
+        None if status.ready => lines.push(("cluster", "none: this node is standalone".to_owned())),
         None => {}
     }
     lines.iter().map(|(what, line)| format!("{what:<10} {}\n", crate::output::visible(line))).collect()
@@ -69,7 +69,7 @@ fn cluster_lines(cluster: &pb::ClusterResponse) -> Vec<(&'static str, String)> {
         ("rules", format!("version {}", cluster.rules_version)),
         (
             "control",
-            format!("led by {}", names.get(control).unwrap_or_else(|| "nobody that answers".to_owned())),
+            format!("led by {}", names.get(control).unwrap_or_else(|| "no reachable node".to_owned())),
         ),
     ];
     let levels = match cluster.feature_level_max {

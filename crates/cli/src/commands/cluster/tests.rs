@@ -190,7 +190,9 @@ fn a_status_tells_the_cluster_or_that_there_is_none() {
     ] {
         assert!(told.contains(line), "{line} in\n{told}");
     }
-    assert!(show::status_text(&status, None, "healthy").ends_with("cluster    none: this node runs alone\n"));
+    assert!(
+        show::status_text(&status, None, "healthy").ends_with("cluster    none: this node is standalone\n")
+    );
     let waiting = Overview { ready: false, reason: Some("waiting for b".to_owned()), ..status };
     let told = show::status_text(&waiting, None, "healthy");
     assert!(told.contains("not ready: waiting for b") && !told.contains("alone"), "{told}");

@@ -34,7 +34,7 @@ pub(super) fn configuration(file: &Path, bundle: &mut Bundle) {
         }
         // What is wrong with it may quote it.
         Err(_) => {
-            bundle.note(format!("{} is no configuration: leasehold doctor {0} says why", file.display()))
+            bundle.note(format!("{} is not a configuration: leasehold doctor {0} says why", file.display()))
         }
     }
 }

@@ -147,7 +147,7 @@ impl Running {
                     loads.spawn(load.clone().run(beside.clients, latencies.clone()));
                 }
             }
-            None if per_second > 0 => output::note("no rule is leased: there is no load to put on"),
+            None if per_second > 0 => output::note("no rule is leased, so there is no load to generate"),
             None => {}
         }
         watch(seats, &self.nodes, &self.edges, &latencies).await;

@@ -85,7 +85,7 @@ pub(super) async fn start(doors: Doors, seats: &[Seat], nodes: &[Node]) -> Resul
     };
     timeout(READY_WITHIN, ready)
         .await
-        .map_err(|_| Failure::error(anyhow!("the edges are not ready: {}", waiting().join("; "))))?;
+        .map_err(|_| Failure::error(anyhow!("the sidecars are not ready: {}", waiting().join("; "))))?;
     Ok(edges)
 }
 

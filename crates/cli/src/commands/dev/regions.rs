@@ -78,7 +78,7 @@ impl Regions {
             Some((a, b)) => Ok((a.min(b), a.max(b))),
             None => {
                 let fix = format!("name two of {}, for example {}", self.names.join(", "), self.example());
-                Err(wrong(format!("--rtt: {pair:?} is no pair of --regions"), fix))
+                Err(wrong(format!("--rtt: {pair:?} is not a pair of --regions"), fix))
             }
         }
     }
@@ -133,7 +133,7 @@ fn check_names(names: &[String]) -> Result<(), Failure> {
     };
     if let Some(bad) = names.iter().find(|name| !good(name)) {
         let fix = format!("use letters, digits, - and _, at most {NAME_BYTES_MAX}, {example}");
-        return Err(wrong(format!("--regions: {bad:?} is no name of a region"), fix));
+        return Err(wrong(format!("--regions: {bad:?} is not a name of a region"), fix));
     }
     let mut seen = BTreeSet::new();
     match names.iter().find(|name| !seen.insert(*name)) {

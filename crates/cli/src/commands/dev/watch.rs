@@ -18,10 +18,10 @@ const REGION_WIDTH: usize = 10;
 
 /// What stands above the lines, and what they say.
 const LEGEND: &str = "\
-What edges decided in each second: by the owner of a counter, by a lease, by a
-refusal that was known (deny), by what is set aside (fallb); late: by nobody.
-hops/k: for each 1000 decisions of an edge, what it asked its region's nodes;
-far/k: and what they asked nodes of other regions.
+Sidecar decisions per second, by source: the counter's owner, a lease, the
+deny cache (deny), the fallback reserve (fallb); late: undecided.
+hops/k: requests to nodes of the sidecar's region per 1000 decisions;
+far/k: requests from those nodes to other regions.
 
 ";
 

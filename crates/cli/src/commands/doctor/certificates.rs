@@ -75,7 +75,7 @@ fn none(read: &Read, findings: &mut Findings) {
     if listens.iter().all(|listen| listen.ip().is_loopback()) {
         return findings.ok("certs", "none: nothing is encrypted, and everything listens on loopback");
     }
-    let says = "none: other machines reach it, nothing is encrypted and nobody is asked who they are";
+    let says = "none: other machines can reach it without TLS or authentication";
     findings.warn("certs", says, "make some with leasehold certs init, and name them under tls:");
 }
 

@@ -50,7 +50,7 @@ pub(super) fn rules(config: &Config, findings: &mut Findings) {
 /// The key that gossip is sealed with.
 pub(super) fn gossip_key(cluster: &ClusterConfig, findings: &mut Findings) {
     let Some(path) = &cluster.gossip.key_file else {
-        return findings.ok("key", "gossip is sealed with a key that everybody knows: for one machine only");
+        return findings.ok("key", "gossip uses the built-in public key, which is safe on one machine only");
     };
     match gossip_keys_of(cluster) {
         Ok(_) => {

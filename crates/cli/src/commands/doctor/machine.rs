@@ -63,8 +63,7 @@ pub(super) fn judge_descriptors(limit: Option<u64>, connections: u32, needed: u6
         return findings.ok("files", format!("{limit} open files, {needed} needed at most"));
     };
     let says = format!(
-        "{limit} files may be open, and {connections} connections with what else is open take {needed}: beyond, \
-         connections are closed at once"
+        "{limit} files may be open, and {connections} connections plus other files need {needed}: further connections are closed immediately"
     );
     let next = format!(
         "LimitNOFILE={needed} in its unit, ulimit -Hn {needed} in a shell, or lower intake.connections_max"

@@ -120,7 +120,7 @@ fn judge_seed(seed: &str, reached: Reached, findings: &mut Findings) {
         Reached::Yes(time) => findings.ok("peers", format!("{seed} reached in {}", took(time))),
         Reached::Refused => findings.warn(
             "peers",
-            format!("{seed} is there, and nobody listens"),
+            format!("{seed} is reachable, but nothing listens"),
             "start that node; a new cluster begins when all its seeds run",
         ),
         Reached::Silence => findings.fail(
@@ -188,7 +188,7 @@ pub(super) fn judge_gossip(address: SocketAddr, probed: io::Result<Probed>, find
             "let UDP through both ways, and see that all nodes have the same key and cluster name; is its port another?",
         ),
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            findings.warn("gossip", format!("{address}/udp: nobody listens"), "start that node; is its port another?");
+            findings.warn("gossip", format!("{address}/udp: nothing listens"), "start that node; is its port another?");
         }
         Err(error) => findings.warn("gossip", format!("{address}/udp: {error}"), "see the route to it"),
     }

@@ -154,7 +154,8 @@ fn judge(place: &Place, bound: io::Result<()>, ours: Option<&Ours>, findings: &m
     if kind == io::ErrorKind::AddrInUse {
         let flag = if *protocol == Protocol::Tcp { "t" } else { "u" };
         let port = address.port();
-        let next = format!("see who has it: ss -ln{flag}p 'sport = :{port}'; or choose another with {field}");
+        let next =
+            format!("find the process: ss -ln{flag}p 'sport = :{port}'; or choose another with {field}");
         return findings.fail("ports", format!("{address} is in use by another process ({field})"), next);
     }
     let next = if kind == io::ErrorKind::AddrNotAvailable {

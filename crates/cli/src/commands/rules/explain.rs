@@ -134,7 +134,7 @@ fn why_not(mismatch: Mismatch<'_>, attributes: &[Attribute<'_>]) -> String {
         Mismatch::Predicate(predicate) => differs(predicate.attribute(), predicate.written()),
         Mismatch::Exempt(all) => format!("the request is exempt by {}", exemption(all, Values::Shown)),
         Mismatch::Absent(dimension) => {
-            format!("{} is absent, and tells its counters apart", dimension.attribute)
+            format!("{} is absent, and is part of its key", dimension.attribute)
         }
         Mismatch::Unlimited => "it is unlimited for these values".to_owned(),
         Mismatch::OtherDescriptor => {
@@ -168,15 +168,15 @@ fn to_text(request: &Request, verdicts: &[Verdict<'_>], fresh: bool) -> String {
                     rule.name
                 );
                 if let Some(aside) = set_aside(matched) {
-                    let _ = writeln!(text, "  set aside {aside}");
+                    let _ = writeln!(text, "  reserve   {aside}");
                 }
                 match matched.key {
                     Some(key) => {
                         let _ = writeln!(text, "  counter   {key}");
                     }
-                    None => text.push_str(
-                        "  counter   none: an attribute that tells counters apart is absent, so it refuses\n",
-                    ),
+                    None => {
+                        text.push_str("  counter   none: an attribute of the key is absent, so it refuses\n")
+                    }
                 }
                 if let (Some(decision), true) = (decision, fresh) {
                     let _ = writeln!(text, "  answer    {}", answer(decision));
@@ -187,7 +187,7 @@ fn to_text(request: &Request, verdicts: &[Verdict<'_>], fresh: bool) -> String {
             }
         }
     }
-    text.push_str("\nA server names its counters by a secret of its own, so there the names differ.\n");
+    text.push_str("\nA server hashes keys with its own secret, so its counter names differ.\n");
     if fresh {
         text.push_str("The answers are those of fresh counters; --server asks a running node for its own.\n");
     }
@@ -200,13 +200,13 @@ fn set_aside(matched: &Matched) -> Option<String> {
     let each = matched.escrow.as_ref().and_then(|Escrow { owner, each }| each.scale(owner));
     match each {
         Some(each) => Some(format!(
-            "each of {} edges may spend {} while it can't reach the owner, which decides by {}",
+            "each of {} sidecars may spend {} while the owner is unreachable; the owner enforces {}",
             rule.edges,
             describe(&each),
             describe(matched.owner())
         )),
         None if rule.on_unavailable == OnUnavailable::Local => Some(format!(
-            "nothing: the part of each of {} edges would be less than a unit, so local is as deny",
+            "nothing: the share of each of {} sidecars is less than one token, so local acts as deny",
             rule.edges
         )),
         None => None,

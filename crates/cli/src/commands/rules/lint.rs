@@ -96,7 +96,7 @@ fn notes(domain: &Domain) -> impl Iterator<Item = String> {
     let without = |rule: &&Arc<Rule>| rule.on_unavailable == OnUnavailable::Local && rule.escrow.is_none();
     domain.rules.iter().filter(without).map(|rule| {
         format!(
-            "{}: on_unavailable: local is as deny here, for the part of each of {} edges is less than a unit; \
+            "{}: on_unavailable: local acts as deny here, because the share of each of {} sidecars is less than one token; \
              lower edges, or raise local_share",
             rule.name, rule.edges
         )

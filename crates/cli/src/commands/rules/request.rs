@@ -131,10 +131,10 @@ impl File {
     fn client(&self) -> Result<Option<String>> {
         let Some(peer) = &self.peer else { return Ok(None) };
         let peer = address(peer)
-            .ok_or_else(|| anyhow!("peer: {peer:?} is no address; write 10.0.0.1 or 10.0.0.1:4000"))?;
-        ensure!(self.v6_prefix <= 128, "v6_prefix: {} is no prefix; use 0 to 128", self.v6_prefix);
+            .ok_or_else(|| anyhow!("peer: {peer:?} is not an address; write 10.0.0.1 or 10.0.0.1:4000"))?;
+        ensure!(self.v6_prefix <= 128, "v6_prefix: {} is not a prefix; use 0 to 128", self.v6_prefix);
         let network = |text: &String| {
-            parse_network(text).ok_or_else(|| anyhow!("trusted: {text:?} is no network; write 10.0.0.0/8"))
+            parse_network(text).ok_or_else(|| anyhow!("trusted: {text:?} is not a network; write 10.0.0.0/8"))
         };
         let trusted = self.trusted.iter().map(network).collect::<Result<Vec<_>>>()?;
         let proxies = TrustedProxies::new(trusted, &self.header);

@@ -83,7 +83,7 @@ fn title(model: &Model) -> String {
     let whose = match &look.told.cluster {
         Some(cluster) => format!("{} as {} sees it", cluster.name, Names::of(cluster).or_dash(cluster.node)),
         None if look.told.overview.role == "edge" => "an edge".to_owned(),
-        None => "a node that runs alone".to_owned(),
+        None => "a standalone node".to_owned(),
     };
     visible(&format!("{whose}, {}, up {}", model.server, look.told.overview.uptime()))
 }
@@ -163,7 +163,7 @@ fn held(look: &Look) -> String {
         || "leases unknown".to_owned(),
         |totals| {
             format!(
-                "{} with {} units out, {} lapsed ever",
+                "{} with {} tokens out, {} expired in all",
                 counted(totals.leases, "lease"),
                 count(totals.out),
                 count(totals.lapsed)

@@ -89,13 +89,13 @@ fn who_is_missing_is_said() {
         heard.insert(seed(1), Heard::Nothing("unreachable".to_owned()));
         heard.remove(&seed(2));
     };
-    check_waits(0, missing, "waiting for founders: h1:1 (unreachable), h2:1 (not asked yet)");
+    check_waits(0, missing, "waiting for seed nodes: h1:1 (unreachable), h2:1 (not contacted yet)");
 }
 
 #[test]
 fn another_name_is_said() {
     let change = third(|other| other.cluster = "x".to_owned());
-    check_waits(0, change, "waiting for founders: h2:1 (says cluster name \"x\")");
+    check_waits(0, change, "waiting for seed nodes: h2:1 (says cluster name \"x\")");
 }
 
 #[test]
@@ -103,19 +103,19 @@ fn other_seeds_are_said() {
     let change = third(|other| {
         other.seeds.pop_first();
     });
-    check_waits(0, change, "waiting for founders: h2:1 (says seeds h1:1,h2:1)");
+    check_waits(0, change, "waiting for seed nodes: h2:1 (says seeds h1:1,h2:1)");
 }
 
 #[test]
 fn another_shape_is_said() {
     let change = third(|other| (other.shards, other.replicas) = (16, 5));
-    check_waits(1, change, "waiting for founders: h2:1 (says 16 shards and 5 replicas)");
+    check_waits(1, change, "waiting for seed nodes: h2:1 (says 16 shards and 5 replicas)");
 }
 
 #[test]
 fn one_node_behind_two_seeds_never_founds() {
     let change = says(2, FormReply::Forming(request(1, 2, 3)));
-    let expected = "waiting: h1:1 and h2:1 are the same node; name each founder once in `cluster.seeds`";
+    let expected = "waiting: h1:1 and h2:1 are the same node; name each seed once in `cluster.seeds`";
     check_waits(0, change, expected);
 }
 
@@ -136,7 +136,7 @@ fn two_nodes_of_one_name_never_found() {
 #[test]
 fn two_nodes_at_one_address_never_found() {
     let change = third(|other| other.record.peer_address = "h1:1".into());
-    let expected = "waiting: h1:1 and h2:1 both tell others to reach them at h1:1; \
+    let expected = "waiting: h1:1 and h2:1 both advertise h1:1; \
                     let each advertise its own address";
     check_waits(0, change, expected);
 }

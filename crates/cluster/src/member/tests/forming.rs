@@ -58,7 +58,7 @@ async fn with_a_founder_missing_the_others_wait_and_say_for_whom() {
     let _turn = turn().await;
     let spots = spots(3, 0);
     let mut nodes = vec![spots[0].start().await, spots[1].start().await];
-    let missing = format!("waiting for founders: {} (unreachable)", spots[2].peers());
+    let missing = format!("waiting for seed nodes: {} (unreachable)", spots[2].peers());
     for node in &nodes {
         waits(node, &missing).await;
         assert_eq!(node.health(), Err(missing.clone()));

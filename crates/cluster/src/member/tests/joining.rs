@@ -72,7 +72,7 @@ async fn a_node_that_is_no_seed_waits_until_there_is_a_cluster() {
     let _turn = turn().await;
     let spots = spots(3, 1);
     let fourth = spots[3].start().await;
-    waits(&fourth, "waiting for founders").await;
+    waits(&fourth, "waiting for seed nodes").await;
     let mut nodes = start_all(&spots[..3]).await;
     nodes.push(fourth);
     formed(&nodes).await;

@@ -93,7 +93,7 @@ async fn a_node_without_the_others_says_so_and_is_ready_again_when_they_are_back
     nodes[1].0.kill().await;
     nodes[2].0.kill().await;
     until("it says so", async || {
-        nodes[0].health().is_err_and(|why| why.starts_with("no leader of the control group is heard"))
+        nodes[0].health().is_err_and(|why| why.starts_with("no leader of the control group is reachable"))
     })
     .await;
     let back = start_all(&spots[1..]).await;

@@ -112,7 +112,7 @@ async fn lead<D: Admin>(
     let (parts, body) = request.into_parts();
     let work = async {
         let Path(shard) =
-            shard.map_err(|_| Problem::field("shard", "it is no number; see GET /v1/cluster"))?;
+            shard.map_err(|_| Problem::field("shard", "it is not a number; see GET /v1/cluster"))?;
         let body = body::read_json(&parts.headers, body, BODY_BYTES_MAX).await?;
         let Lead { to } = serde_json::from_slice(&body)
             .map_err(|_| Problem::field("to", r#"name the node that shall lead it: {"to": "NODE"}"#))?;

@@ -19,7 +19,7 @@ type Endpoint = (&'static str, &'static str, &'static str);
 
 /// Every route of the port, gRPC's and the page's files aside.
 pub(super) const ENDPOINTS: [Endpoint; 25] = [
-    ("GET", "/", "the status page, for a browser; this list, for everybody else"),
+    ("GET", "/", "the status page in a browser, otherwise this list"),
     ("GET", "/metrics", "OpenMetrics"),
     ("GET", "/v1/admin", "this list, in JSON"),
     ("GET", "/v1/status", "the process in numbers"),
@@ -34,11 +34,11 @@ pub(super) const ENDPOINTS: [Endpoint; 25] = [
     ("POST", "/v1/rules:validate", "every mistake in a rule file, without putting it in force"),
     ("POST", "/v1/peek", "which rules match a request and what they would say; takes nothing"),
     ("GET", "/v1/traffic", "what each rule said over the last minutes: ?limit=20&this_node=true"),
-    ("GET", "/v1/leases", "units lent to edges: ?domain=DOMAIN&limit=50"),
+    ("GET", "/v1/leases", "tokens leased to sidecars: ?domain=DOMAIN&limit=50"),
     (
         "GET",
         "/v1/keys/top",
-        "keys asked for most often: ?domain=DOMAIN&limit=20&show_values=true&this_node=true",
+        "the most requested keys: ?domain=DOMAIN&limit=20&show_values=true&this_node=true",
     ),
     ("GET", "/v1/requests/ID", "what became of a request, by its id: ?domain=DOMAIN; charges nothing"),
     ("GET", "/v1/regions", "regions, and the leases that flow between them"),

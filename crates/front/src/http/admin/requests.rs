@@ -44,7 +44,7 @@ async fn recall<D: Decider + Admin>(
 ) -> Result<Response, Problem> {
     let Path(id) = id.map_err(|_| Problem::field("request_id", "it can't be read from the path"))?;
     let Query(RecallQuery { domain }) =
-        query.map_err(|_| Problem::field("domain", "name the one that was asked: ?domain=DOMAIN"))?;
+        query.map_err(|_| Problem::field("domain", "name the request's domain: ?domain=DOMAIN"))?;
     bounds::request_id(&id)?;
     bounds::domain(&domain)?;
     let recalled = admin.recall(admin.request_id(&domain, &id)).await?;

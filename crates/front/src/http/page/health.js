@@ -24,7 +24,7 @@ export function showHealth({ overview, cluster, traffic }) {
 function where({ name, role, version, uptime_ms }, cluster) {
   const parts = [
     cluster ? `cluster ${cluster.name}` : null,
-    role === "edge" ? "an edge" : name ? `seen from ${name}` : "a node alone",
+    role === "edge" ? "a sidecar" : name ? `seen from ${name}` : "a standalone node",
     version,
     `up ${span(uptime_ms)}`,
   ];
@@ -52,7 +52,7 @@ function leaderless({ role }, cluster) {
     term: "Shards without leader",
     text: `${without} of ${cluster.shards.length}`,
     kind: without > 0 || cluster.control.leader === null ? "bad" : "",
-    more: without > 0 || cluster.control.leader === null ? control : "all are led",
+    more: without > 0 || cluster.control.leader === null ? control : "all have a leader",
   };
 }
 
@@ -68,7 +68,7 @@ function clocks({ role, nodes }) {
   const far = told.reduce((a, b) => (Math.abs(b.clock_offset_us) > Math.abs(a.clock_offset_us) ? b : a), told[0]);
   if (!far) return null;
   const apart = Math.abs(far.clock_offset_us) > CLOCK_APART_US;
-  return { term: "Clocks", text: offset(far.clock_offset_us), kind: apart ? "warn" : "", more: told.length > 1 ? "the furthest from this node's" : "of this node alone" };
+  return { term: "Clocks", text: offset(far.clock_offset_us), kind: apart ? "warn" : "", more: told.length > 1 ? "the furthest from this node's" : "of this node only" };
 }
 
 function failover({ role, last_leader_change: change, now_unix_ms }) {

@@ -71,14 +71,14 @@ function banner() {
 function trouble() {
   if (live === false) {
     const since = heardAt ? `since ${time(heardAt)}: what follows is as it was then` : "yet";
-    return `This page has not heard from its node ${since}. It keeps trying.`;
+    return `This page has had no update from its node ${since}. It keeps trying.`;
   }
   const overview = last.overview?.value;
   if (!overview) return null;
   const silent = overview.nodes.filter((node) => !node.answers).map((node) => node.name);
   const cut = silent.length > 0 ? `${names(silent)} did not answer this node: what they hold is missing, or as it was.` : "";
   if (!overview.ready) return `This node is not ready for clients: ${overview.reason}. ${cut}`.trim();
-  if (overview.degraded) return `Some answers are what stands in for counters: ${overview.degraded}.`;
+  if (overview.degraded) return `Failure modes decide some requests: ${overview.degraded}.`;
   return cut || null;
 }
 
@@ -87,7 +87,7 @@ function state(now, at) {
   heardAt = at;
   const shown = byId("state");
   shown.dataset.state = live ? "live" : "lost";
-  setText(shown, live ? "live" : "not heard");
+  setText(shown, live ? "live" : "disconnected");
   Object.keys(last).forEach(note);
   banner();
 }

@@ -26,7 +26,7 @@ function row(rule, { step_ms, steps_max }) {
       { text: rate(latest(rule.allowed_steps)) },
       { text: rate(latest(rule.denied_steps)) },
       { text: percent(denied, allowed + denied) },
-      { text: count(rule.degraded), title: "answers by what stands in for a counter that could not be asked, since start" },
+      { text: count(rule.degraded), title: "decisions by the failure mode since the start" },
     ],
   };
 }

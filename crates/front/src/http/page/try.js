@@ -22,7 +22,7 @@ async function submit(event) {
   event.preventDefault();
   const button = event.target.querySelector("button");
   button.disabled = true;
-  const answer = await ask().catch((error) => [said(`It could not be asked: ${error.message}`, "bad")]);
+  const answer = await ask().catch((error) => [said(`The request failed: ${error.message}`, "bad")]);
   button.disabled = false;
   byId("try-answer").replaceChildren(...answer);
 }
@@ -52,7 +52,7 @@ function attributes(text) {
 const said = (text, kind) => element("p", { class: `verdict ${kind}` }, text);
 
 function verdict({ verdict, matched, retry_after_ms, retryable, degraded, wait_ms }) {
-  const by = degraded ? " Counters could not be asked; what stands in for them decided." : "";
+  const by = degraded ? " Counters were unavailable, so the failure mode decided." : "";
   if (matched.length === 0) return said(`It would pass: no rule matches.${by}`, "");
   if (verdict === "allowed") return said(`It would be allowed${wait_ms ? `, after waiting ${left(wait_ms)}` : ""}.${by}`, "good");
   const when = retryable === false ? "; no wait helps" : retry_after_ms ? `; retry in ${left(retry_after_ms)}` : "";
@@ -77,7 +77,7 @@ function table(matched) {
 
 function outcome(rule) {
   if (rule.outcome === "unidentified") return "refuses: an attribute that it counts by is absent";
-  if (rule.outcome === "unavailable") return `could not be asked: ${rule.on_unavailable}`;
+  if (rule.outcome === "unavailable") return `unavailable: ${rule.on_unavailable}`;
   if (rule.allowed) return "allows";
   return rule.retry_after_ms ? `refuses, for ${left(rule.retry_after_ms)}` : "refuses";
 }

@@ -17,7 +17,7 @@ export function showKeys({ keys }) {
       { text: count(key.refused) },
     ],
   }));
-  rows(byId("keys-rows"), items, "no key was asked for often enough to be seen");
+  rows(byId("keys-rows"), items, "no key has enough requests to be sampled");
 }
 
 export function showLeases({ leases }) {
@@ -25,14 +25,14 @@ export function showLeases({ leases }) {
   const { totals } = leases;
   terms(byId("leases-totals"), [
     { term: "Leases now", text: count(totals.leases) },
-    { term: "Units out now", text: count(totals.out) },
-    { term: "Ever lent", text: count(totals.granted) },
+    { term: "Outstanding tokens", text: count(totals.out) },
+    { term: "Leased in total", text: count(totals.granted) },
     { term: "Spent", text: count(totals.spent) },
     { term: "Returned", text: count(totals.returned) },
-    { term: "Lapsed", text: count(totals.lapsed) },
+    { term: "Expired", text: count(totals.lapsed) },
   ]);
   showBound(leases);
-  rows(byId("leases-rows"), leases.leases.map(row), "nothing is out on a lease");
+  rows(byId("leases-rows"), leases.leases.map(row), "no tokens are leased");
 }
 
 /** The proof says what can't be; the counters say whether it was. They count units, not what callers were let do. */
@@ -40,7 +40,7 @@ function showBound({ totals, shards_unanswered }) {
   const missing = totals.granted - totals.spent - totals.returned - totals.lapsed - totals.out;
   const unheard = shards_unanswered > 0 ? `; ${count(shards_unanswered)} shards did not answer` : "";
   const items = [
-    { term: "Proven", text: "Leases add nothing to a limit: what a counter has left and what is out of it never pass its capacity together. A rule's max_overshoot, 0 unless it says otherwise, is all that may be added." },
+    { term: "Proven", text: "Leases add nothing to a limit: a counter's remaining and outstanding tokens never exceed its capacity. A rule's max_overshoot, 0 unless it says otherwise, is all that may be added." },
     {
       term: "Measured",
       text: `${count(totals.excess_max)} units: the most that left and out together ever passed a counter's capacity; looked at with each lease since the leaders started`,
@@ -48,7 +48,7 @@ function showBound({ totals, shards_unanswered }) {
     },
     {
       term: "Counted",
-      text: `${count(Math.abs(missing))} of ${count(totals.granted)} units lent are unaccounted for: neither spent, returned, lapsed nor out${unheard}`,
+      text: `${count(Math.abs(missing))} of ${count(totals.granted)} leased tokens are unaccounted for: neither spent, returned, expired nor outstanding${unheard}`,
       kind: missing === 0 ? "" : "bad",
     },
     {

@@ -176,7 +176,7 @@ async fn edges_and_keys_are_held_to_their_domains() {
     let mut limiter = LimiterClient::new(clients.channel(Shows::Good(EDGE)).await.unwrap());
     let other = v1::CheckRequest { domain: "web".into(), ..message() };
     let refused = limiter.check(other).await.unwrap_err();
-    assert_eq!(refused.message(), "domain: edge gateway may ask about domain api, not about \"web\"");
+    assert_eq!(refused.message(), "domain: edge gateway may use domain api, not \"web\"");
 }
 
 #[tokio::test]

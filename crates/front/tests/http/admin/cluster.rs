@@ -138,7 +138,7 @@ async fn each_way_not_to_be_carried_out_has_its_status() {
     let (_, router) = routes(Ok(RulesVersion(4)));
     for path in ["/v1/cluster", "/v1/audit"] {
         let reply = ask(&router, Method::GET, path, "").await;
-        assert!(reply.status == 404 && reply.body.contains("runs alone"), "{}", reply.body);
+        assert!(reply.status == 404 && reply.body.contains("standalone"), "{}", reply.body);
     }
 }
 

@@ -170,7 +170,7 @@ async fn a_panel_that_can_not_be_told_says_why() {
             break text;
         }
     };
-    assert!(text.contains(r#"{"problem":{"#) && text.contains("runs alone"), "{text}");
+    assert!(text.contains(r#"{"problem":{"#) && text.contains("standalone"), "{text}");
 }
 
 #[tokio::test]

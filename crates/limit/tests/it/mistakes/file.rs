@@ -32,7 +32,7 @@ fn limits_are_required() {
 fn a_domain_follows_its_pattern() {
     file(
         "domain: \"a b\"\nlimits: []\n",
-        "1:9: domain: \"a b\" is no domain name; a domain is a letter or digit, then up to 127 letters, digits, _ . : / or -",
+        "1:9: domain: \"a b\" is not a domain name; a domain is a letter or digit, then up to 127 letters, digits, _ . : / or -",
     );
 }
 
@@ -149,7 +149,7 @@ fn a_rule_needs_a_limit() {
 fn a_name_follows_its_pattern() {
     file(
         "domain: api\nlimits:\n  - { name: 1st, limit: 1/s }\n",
-        "3:13: limits[0].name: \"1st\" is no name; a name is a letter, then up to 63 letters, digits, _ . or -",
+        "3:13: limits[0].name: \"1st\" is not a name; a name is a letter, then up to 63 letters, digits, _ . or -",
     );
 }
 

@@ -6,7 +6,7 @@ use crate::mistakes::{rule, rule_with};
 fn a_rate_needs_a_time() {
     rule(
         "limit: 5",
-        "3:23: limits[0].limit: \"5\" is no rate: it has no unit of time; write units per time, such as 5/min or 100/90s",
+        "3:23: limits[0].limit: \"5\" is not a rate: it has no unit of time; write units per time, such as 5/min or 100/90s",
     );
 }
 
@@ -14,7 +14,7 @@ fn a_rate_needs_a_time() {
 fn an_unknown_unit_suggests_the_nearest() {
     rule(
         "limit: 5/mintue",
-        "3:23: limits[0].limit: \"mintue\" is no unit of time; did you mean minute? use second, minute, hour, day, week, month, year, or a duration such as 90s or 1h30m",
+        "3:23: limits[0].limit: \"mintue\" is not a unit of time; did you mean minute? use second, minute, hour, day, week, month, year, or a duration such as 90s or 1h30m",
     );
 }
 
@@ -27,7 +27,7 @@ fn a_capital_m_is_ambiguous() {
 fn a_negative_rate_is_no_number() {
     rule(
         "limit: -5/s",
-        "3:23: limits[0].limit: \"-5\" is no whole number; write a whole number without sign, point or separators, such as 1000",
+        "3:23: limits[0].limit: \"-5\" is not a whole number; write a whole number without sign, point or separators, such as 1000",
     );
 }
 
@@ -35,7 +35,7 @@ fn a_negative_rate_is_no_number() {
 fn a_point_before_three_digits_is_ambiguous() {
     rule(
         "limit: 1.500/s",
-        "3:23: limits[0].limit: \"1.500\" is no whole number; write a whole number without sign, point or separators, such as 1000",
+        "3:23: limits[0].limit: \"1.500\" is not a whole number; write a whole number without sign, point or separators, such as 1000",
     );
 }
 
@@ -51,7 +51,7 @@ fn a_rate_fits_64_bits() {
 fn a_duration_has_a_unit() {
     rule(
         "limit: 5/90",
-        "3:23: limits[0].limit: \"90\" is no duration; write numbers with units w, d, h, m, s, ms, us, ns from large to small, such as 90s or 1h30m",
+        "3:23: limits[0].limit: \"90\" is not a duration; write numbers with units w, d, h, m, s, ms, us, ns from large to small, such as 90s or 1h30m",
     );
 }
 
@@ -59,7 +59,7 @@ fn a_duration_has_a_unit() {
 fn a_duration_goes_from_large_to_small() {
     rule(
         "limit: 5/30m1h",
-        "3:23: limits[0].limit: \"30m1h\" is no duration; write numbers with units w, d, h, m, s, ms, us, ns from large to small, such as 90s or 1h30m",
+        "3:23: limits[0].limit: \"30m1h\" is not a duration; write numbers with units w, d, h, m, s, ms, us, ns from large to small, such as 90s or 1h30m",
     );
 }
 
@@ -107,7 +107,7 @@ fn a_burst_of_nothing_is_refused() {
 fn a_burst_is_a_number() {
     rule_with(
         "burst: many",
-        "3:35: limits[0].burst: \"many\" is no whole number; write a whole number without sign, point or separators, such as 1000",
+        "3:35: limits[0].burst: \"many\" is not a whole number; write a whole number without sign, point or separators, such as 1000",
     );
 }
 
@@ -211,7 +211,7 @@ fn a_zone_is_known() {
 fn a_share_is_no_percentage() {
     rule_with(
         "max_overshoot: 5%",
-        "3:43: limits[0].max_overshoot: \"5%\" is no share; write a number from 0 to 1 with at most six decimals, such as 0.05 for five percent",
+        "3:43: limits[0].max_overshoot: \"5%\" is not a share; write a number from 0 to 1 with at most six decimals, such as 0.05 for five percent",
     );
 }
 
@@ -219,7 +219,7 @@ fn a_share_is_no_percentage() {
 fn a_share_is_at_most_one() {
     rule_with(
         "max_overshoot: 1.5",
-        "3:43: limits[0].max_overshoot: \"1.5\" is no share; write a number from 0 to 1 with at most six decimals, such as 0.05 for five percent",
+        "3:43: limits[0].max_overshoot: \"1.5\" is not a share; write a number from 0 to 1 with at most six decimals, such as 0.05 for five percent",
     );
 }
 
@@ -227,7 +227,7 @@ fn a_share_is_at_most_one() {
 fn a_share_has_six_decimals() {
     rule_with(
         "max_overshoot: 0.0000001",
-        "3:43: limits[0].max_overshoot: \"0.0000001\" is no share; write a number from 0 to 1 with at most six decimals, such as 0.05 for five percent",
+        "3:43: limits[0].max_overshoot: \"0.0000001\" is not a share; write a number from 0 to 1 with at most six decimals, such as 0.05 for five percent",
     );
 }
 
@@ -264,7 +264,7 @@ fn a_condition_is_a_map() {
 fn a_route_has_whole_segments_as_parameters() {
     rule_with(
         "when: { path: { route: '/a/:id' } }",
-        "3:51: limits[0].when.path.route: \"/a/:id\" is no route; write a path without a query, each parameter a whole segment in braces: '/users/{id}/posts'",
+        "3:51: limits[0].when.path.route: \"/a/:id\" is not a route; write a path without a query, each parameter a whole segment in braces: '/users/{id}/posts'",
     );
 }
 
@@ -272,7 +272,7 @@ fn a_route_has_whole_segments_as_parameters() {
 fn a_regular_expression_compiles() {
     rule_with(
         "when: { path: { regex: '(' } }",
-        "3:51: limits[0].when.path.regex: \"(\" is no regular expression: unclosed group; use RE2 syntax, without look-around or backreferences",
+        "3:51: limits[0].when.path.regex: \"(\" is not a regular expression: unclosed group; use RE2 syntax, without look-around or backreferences",
     );
 }
 
@@ -312,7 +312,7 @@ fn an_unknown_comparison_lists_the_known() {
 fn a_network_has_four_parts() {
     rule_with(
         "when: { ip: { cidr: [10.0.0/8] } }",
-        "3:49: limits[0].when.ip.cidr[0]: \"10.0.0/8\" is no network; write an address and a length, such as 10.0.0.0/8 or 2001:db8::/32",
+        "3:49: limits[0].when.ip.cidr[0]: \"10.0.0/8\" is not a network; write an address and a length, such as 10.0.0.0/8 or 2001:db8::/32",
     );
 }
 
@@ -328,7 +328,7 @@ fn a_network_has_no_bits_beyond_its_length() {
 fn an_attribute_has_a_good_name() {
     rule_with(
         "when: { a b: c }",
-        "3:36: limits[0].when[\"a b\"]: \"a b\" is no attribute name; an attribute's name has 1 to 128 bytes and no blanks",
+        "3:36: limits[0].when[\"a b\"]: \"a b\" is not an attribute name; an attribute's name has 1 to 128 bytes and no blanks",
     );
 }
 
@@ -386,7 +386,7 @@ fn a_local_share_goes_with_local() {
 fn a_local_share_is_a_share() {
     rule_with(
         "on_unavailable: local, local_share: 10%",
-        "3:64: limits[0].local_share: \"10%\" is no share; write a number from 0 to 1 with at most six decimals, such as 0.05 for five percent",
+        "3:64: limits[0].local_share: \"10%\" is not a share; write a number from 0 to 1 with at most six decimals, such as 0.05 for five percent",
     );
 }
 
@@ -394,7 +394,7 @@ fn a_local_share_is_a_share() {
 fn a_local_share_of_nothing_is_deny() {
     rule_with(
         "on_unavailable: local, local_share: 0",
-        "3:64: limits[0].local_share: a share of 0 leaves edges nothing; write on_unavailable: deny instead of local",
+        "3:64: limits[0].local_share: a share of 0 leaves sidecars nothing; write on_unavailable: deny instead of local",
     );
 }
 
@@ -402,7 +402,7 @@ fn a_local_share_of_nothing_is_deny() {
 fn an_owner_keeps_half() {
     rule_with(
         "on_unavailable: local, local_share: 0.500001",
-        "3:64: limits[0].local_share: more than half is set aside, which nobody can use while all is well; write at most 0.5",
+        "3:64: limits[0].local_share: more than half is reserved, which is unavailable in normal operation; write at most 0.5",
     );
 }
 
@@ -410,7 +410,7 @@ fn an_owner_keeps_half() {
 fn edges_share_something() {
     rule_with(
         "edges: 8",
-        "3:35: limits[0].edges: edges without anything to share out among them; leave it out, or write on_unavailable: local or a max_overshoot",
+        "3:35: limits[0].edges: edges is set, but there is no reserve to divide; leave it out, or write on_unavailable: local or a max_overshoot",
     );
 }
 
@@ -418,11 +418,11 @@ fn edges_share_something() {
 fn a_limit_is_shared_by_1_to_1024_edges() {
     rule_with(
         "max_overshoot: 0.1, edges: 0",
-        "3:55: limits[0].edges: 0 edges can't share a limit; write how many may, from 1 to 1024",
+        "3:55: limits[0].edges: 0 sidecars cannot share a limit; write how many may, from 1 to 1024",
     );
     rule_with(
         "on_unavailable: local, edges: 1025",
-        "3:58: limits[0].edges: 1025 edges can't share a limit; write how many may, from 1 to 1024",
+        "3:58: limits[0].edges: 1025 sidecars cannot share a limit; write how many may, from 1 to 1024",
     );
 }
 

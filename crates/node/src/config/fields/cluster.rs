@@ -62,7 +62,7 @@ pub(in crate::config) fn check_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{name:?} is no name; use a letter or digit, then up to {} letters, digits, _ . or -, and not only digits",
+        "{name:?} is not a name; use a letter or digit, then up to {} letters, digits, _ . or -, and not only digits",
         NAME_BYTES_MAX - 1
     ))
 }
@@ -106,7 +106,7 @@ pub(in crate::config) fn seeds<'de, D: Deserializer<'de>>(deserializer: D) -> Re
     }
     let mut seen = BTreeSet::new();
     if let Some(twice) = seeds.iter().find(|seed| !seen.insert(*seed)) {
-        return Err(D::Error::custom(format!("{twice:?} stands twice; name each node once")));
+        return Err(D::Error::custom(format!("{twice:?} is listed twice; name each node once")));
     }
     Ok(seeds)
 }
@@ -130,7 +130,7 @@ fn check_host_port(text: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{text:?} is no host and port that others reach; write for example 10.0.0.1:7601 or node-1.example:7601"
+        "{text:?} is not a host and port that peers can reach; write for example 10.0.0.1:7601 or node-1.example:7601"
     ))
 }
 
@@ -152,7 +152,7 @@ pub(in crate::config) fn socket_addr_or_none<'de, D: Deserializer<'de>>(
     match parse_listen(&text) {
         Ok(address) if address.port() != 0 && !address.ip().is_unspecified() => Ok(Some(address)),
         Ok(_) | Err(_) => Err(D::Error::custom(format!(
-            "{text:?} is no address and port that others reach; write for example 10.0.0.1:7603"
+            "{text:?} is not an address and port that peers can reach; write for example 10.0.0.1:7603"
         ))),
     }
 }
@@ -165,7 +165,9 @@ pub(in crate::config) fn shards<'de, D: Deserializer<'de>>(deserializer: D) -> R
     let count: u32 = within(deserializer, 1, Shards::MAX)?;
     match Shards::new(count) {
         Ok(shards) => Ok(shards.count()),
-        Err(_) => Err(D::Error::custom(format!("{count} is no power of two; use for example 16, 32 or 64"))),
+        Err(_) => {
+            Err(D::Error::custom(format!("{count} is not a power of two; use for example 16, 32 or 64")))
+        }
     }
 }
 

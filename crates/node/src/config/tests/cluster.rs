@@ -62,7 +62,7 @@ fn a_name_is_not_only_a_number_and_has_no_blanks() {
         check(
             &with(&format!("node: {name}")),
             &format!(
-                ":5:9: cluster.node: {line} is no name; use a letter or digit, then up to 63 letters, digits, _ . or -, and not only digits"
+                ":5:9: cluster.node: {line} is not a name; use a letter or digit, then up to 63 letters, digits, _ . or -, and not only digits"
             ),
         );
     }
@@ -71,7 +71,8 @@ fn a_name_is_not_only_a_number_and_has_no_blanks() {
 
 #[test]
 fn a_seed_is_found_in_its_list() {
-    let fix = "is no host and port that others reach; write for example 10.0.0.1:7601 or node-1.example:7601";
+    let fix =
+        "is not a host and port that peers can reach; write for example 10.0.0.1:7601 or node-1.example:7601";
     for seed in ["0.0.0.0:7601", "node-1", "node-1:0", ":7601"] {
         check(
             &format!("cluster:\n  name: c\n  data: /d\n  seeds:\n    - a:1\n    - '{seed}'\n"),
@@ -80,7 +81,7 @@ fn a_seed_is_found_in_its_list() {
     }
     check(
         "cluster: { name: c, data: /d, seeds: ['a:1', 'b:1', 'a:1'] }\n",
-        ":1:38: cluster.seeds: \"a:1\" stands twice; name each node once",
+        ":1:38: cluster.seeds: \"a:1\" is listed twice; name each node once",
     );
     check(
         "cluster: { name: c, data: /d, seeds: [] }\n",
@@ -90,7 +91,10 @@ fn a_seed_is_found_in_its_list() {
 
 #[test]
 fn numbers_of_a_cluster_keep_their_ranges() {
-    check(&with("shards: 24"), ":5:11: cluster.shards: 24 is no power of two; use for example 16, 32 or 64");
+    check(
+        &with("shards: 24"),
+        ":5:11: cluster.shards: 24 is not a power of two; use for example 16, 32 or 64",
+    );
     check(&with("shards: 2048"), ":5:11: cluster.shards: 2048 is out of range; use 1 to 1024");
     check(&with("replicas: 0"), ":5:13: cluster.replicas: 0 is out of range; use 1 to 7");
     check(&with("weight: -1"), ":5:11: cluster.weight: -1 is out of range; use 0 to 10000");
@@ -139,7 +143,7 @@ fn peers_have_a_port_of_their_own() {
 fn the_secret_of_a_cluster_is_its_own() {
     check(
         &("key_secret_file: secret\n".to_owned() + &with("")),
-        ":1:18: key_secret_file: a cluster draws a secret of its own when it is created; leave it out",
+        ":1:18: key_secret_file: a cluster generates its own secret when it is created; leave it out",
     );
 }
 
@@ -147,11 +151,11 @@ fn the_secret_of_a_cluster_is_its_own() {
 fn advertised_addresses_are_such_that_others_reach() {
     check(
         &with("gossip: { advertise: '0.0.0.0:7603' }"),
-        ":5:24: cluster.gossip.advertise: \"0.0.0.0:7603\" is no address and port that others reach; write for example 10.0.0.1:7603",
+        ":5:24: cluster.gossip.advertise: \"0.0.0.0:7603\" is not an address and port that peers can reach; write for example 10.0.0.1:7603",
     );
     check(
         &with("clients_advertise: here"),
-        ":5:22: cluster.clients_advertise: \"here\" is no host and port that others reach; write for example 10.0.0.1:7601 or node-1.example:7601",
+        ":5:22: cluster.clients_advertise: \"here\" is not a host and port that peers can reach; write for example 10.0.0.1:7601 or node-1.example:7601",
     );
 }
 

@@ -314,7 +314,7 @@ async fn what_no_edge_says_ends_its_own_stream_with_a_reason_and_nothing_else() 
     let mut asks = one_ask(EdgeId(1), &counter, 1);
     asks.limits.clear();
     let nowhere = LeaseRequest::Asks(asks).into();
-    check_ends(&node, true, nowhere, Code::InvalidArgument, "asks.asks[0].lease.limit: 0 is no position")
+    check_ends(&node, true, nowhere, Code::InvalidArgument, "asks.asks[0].lease.limit: 0 is not a position")
         .await;
     let huge = vec![proto::Ask::default(); REQUEST_BYTES_MAX];
     let huge = proto::Asks { asks: huge, ..proto::Asks::default() };

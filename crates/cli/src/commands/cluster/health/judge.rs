@@ -98,7 +98,7 @@ fn ready(told: &Told, level: Level) -> Option<Reason> {
 /// Counters that can't be asked for.
 fn counters(told: &Told, level: Level) -> Option<Reason> {
     let why = told.overview.degraded.as_ref()?;
-    let says = format!("what rules declare stands in for some counters: {why}");
+    let says = format!("failure modes decide for some counters: {why}");
     Some(Reason::new(level, "counters", says, "see whom it can't reach"))
 }
 
@@ -128,7 +128,7 @@ fn nodes(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
 fn control(cluster: &pb::ClusterResponse) -> Option<Reason> {
     let led = cluster.control.as_ref().is_some_and(|control| control.leader != 0);
     (!led).then(|| {
-        let says = "nobody that answers leads the control group: rules and members can't be changed";
+        let says = "the control group has no reachable leader: rules and members cannot be changed";
         Reason::new(Level::Ill, "control", says, "have a majority of its voters running (leasehold members)")
     })
 }

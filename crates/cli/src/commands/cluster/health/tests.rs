@@ -79,7 +79,7 @@ fn a_shard_without_a_leader_and_one_without_a_quorum_are_told_apart() {
 fn a_cluster_without_a_control_leader_is_ill() {
     check(
         |cluster| cluster.control = None,
-        &["Ill control: nobody that answers leads the control group: rules and members can't be changed"],
+        &["Ill control: the control group has no reachable leader: rules and members cannot be changed"],
     );
 }
 
@@ -162,7 +162,7 @@ fn an_edge_that_answers_for_counters_it_cannot_ask_is_ill() {
         told.overview.role = "edge".to_owned();
         told.overview.degraded = Some("no node is reached".to_owned());
     });
-    assert!(to_text(&edge, &judge(&edge)).starts_with("unhealthy, 1 reason: an edge\n"));
+    assert!(to_text(&edge, &judge(&edge)).starts_with("unhealthy, 1 reason: a sidecar\n"));
 }
 
 /// What is said of the process that was asked alone, after a change to a node whose cluster lost the third one.

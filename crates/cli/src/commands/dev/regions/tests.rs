@@ -50,12 +50,12 @@ fn wrong_flags_are_told_with_what_to_write_instead() {
     check_wrong(
         "eu,u s",
         "",
-        "--regions: \"u s\" is no name of a region",
+        "--regions: \"u s\" is not a name of a region",
         "use letters, digits, - and _, at most 32, for example --regions eu,us,ap",
     );
     let pair = "name two of eu, us, for example eu-us=80ms";
-    check_wrong("eu,us", "eu-ap=80ms", "--rtt: \"eu-ap\" is no pair of --regions", pair);
-    check_wrong("eu,us", "euus=80ms", "--rtt: \"euus\" is no pair of --regions", pair);
+    check_wrong("eu,us", "eu-ap=80ms", "--rtt: \"eu-ap\" is not a pair of --regions", pair);
+    check_wrong("eu,us", "euus=80ms", "--rtt: \"euus\" is not a pair of --regions", pair);
     check_wrong("eu,us", "eu-us", "--rtt: \"eu-us\" has no time", "write --rtt eu-us=80ms");
     check_wrong(
         "eu,us",
