@@ -57,7 +57,7 @@ fn end_midway(signal: Signal, scenario: &str, more: &[&str]) -> Option<Option<i3
     let history = out.join("long-1/history.jsonl");
     let deadline = Deadline::after(WITHIN);
     while !fs::read_to_string(&history).is_ok_and(|text| text.contains("\"trouble\"")) {
-        if harness.printed().contains("skipped: needs") {
+        if harness.printed().contains(": skipped") {
             missing("namespaces");
             return None;
         }

@@ -89,6 +89,7 @@ fn mistakes_exit_2_before_anything_starts() {
     check_fails(&["chaos", &rules], 2, "write --rules");
     check_fails(&["chaos", "--rules", &rules, "--only", "logon"], 2, "logon");
     check_fails(&["chaos", "--rules", &rules, "--rate", "2001"], 2, "--rate");
+    check_fails(&["chaos", "--traffic", "access.log"], 2, "--rules");
     check_ok(&["chaos", "--print", "kill-owners"], "[[fault]]");
     check_ok(&["chaos", "--list"], "libfaketime");
 }

@@ -24,7 +24,7 @@ const LOG_RATE: u32 = 200;
 /// The arguments for a user's rules.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Your rules and traffic")]
-#[group(id = "traffic-args", requires = "rules")]
+#[group(id = "traffic-args", args = ["only", "rate", "timeout", "traffic"], requires = "rules")]
 pub(super) struct Args {
     /// Test these rules instead of the scenario's limits. Traffic is generated from their conditions and keys.
     #[arg(long, value_name = "FILE|DIR")]
