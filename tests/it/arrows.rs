@@ -28,7 +28,7 @@ enum Layer {
     Test,
 }
 
-const PURE: &[&str] = &["model", "limit", "placement", "control", "lease", "shard"];
+const PURE: &[&str] = &["model", "limit", "placement", "control", "lease", "shard", "router"];
 const BELOW_CONSENSUS: &[&str] = &with::<{ PURE.len() + 2 }>(PURE, &["platform", "wire"]);
 const BELOW_PROCESSES: &[&str] = &[
     "platform",
@@ -39,6 +39,7 @@ const BELOW_PROCESSES: &[&str] = &[
     "control",
     "lease",
     "shard",
+    "router",
     "decide",
     "wire",
     "consensus",
@@ -73,6 +74,11 @@ const ARROWS: &[Row] = &[
     Row { name: "lease", layer: Layer::Pure, may_use: &["model", "limit"] },
     Row { name: "shard", layer: Layer::Pure, may_use: &["model", "limit", "lease"] },
     Row {
+        name: "router",
+        layer: Layer::Pure,
+        may_use: &["model", "limit", "placement", "control", "lease", "shard"],
+    },
+    Row {
         name: "decide",
         layer: Layer::Library,
         may_use: &["model", "observe", "limit", "placement", "lease", "shard"],
@@ -93,6 +99,7 @@ const ARROWS: &[Row] = &[
             "placement",
             "control",
             "shard",
+            "router",
             "wire",
             "consensus",
             "gossip",
@@ -300,6 +307,9 @@ const PURE_MAY_USE: &[&str] = &[
     "hashbrown",
     "bytes",
     "smallvec",
+    "futures-channel",
+    "futures-util",
+    "parking_lot",
 ];
 
 /// The short name of one of our crates.

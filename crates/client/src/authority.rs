@@ -4,6 +4,7 @@
 //! own request id, a limit that is never leased, a shaper) is decided by its owner, exactly.
 
 mod decision;
+mod heat;
 mod local;
 mod several;
 
@@ -26,6 +27,7 @@ use crate::holder::{Begun, Heard, Holder, Lending, Patience, Spent, Way};
 use crate::set_aside::Wanted;
 use crate::{Clock, Counts, NoGrant, Upstream, UpstreamAsk};
 use decision::{denied, denied_by, taken};
+use heat::Heat;
 
 /// How a [`LeaseAuthority`] behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +48,7 @@ impl Default for AuthoritySettings {
 #[derive(Debug)]
 pub struct LeaseAuthority<U: Upstream> {
     holder: Holder<U>,
+    heat: Heat,
     meters: Meters,
     patience: Duration,
 }
@@ -58,7 +61,12 @@ impl<U: Upstream> LeaseAuthority<U> {
     #[must_use]
     pub fn start(upstream: Arc<U>, clock: Arc<dyn Clock>, settings: AuthoritySettings) -> Self {
         let AuthoritySettings { patience, wallet } = settings;
-        Self { holder: Holder::start(upstream, clock, wallet), meters: Meters::default(), patience }
+        Self {
+            holder: Holder::start(upstream, clock, wallet),
+            heat: Heat::default(),
+            meters: Meters::default(),
+            patience,
+        }
     }
 
     /// Who is asked for what isn't held.
@@ -134,7 +142,14 @@ impl<U: Upstream> LeaseAuthority<U> {
 
     /// Whether units of the counter may be held here.
     pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &Terms) -> bool {
-        terms.lease == Lease::Auto && limit.lends() && !self.upstream().is_here(key)
+        terms.lease == Lease::Auto
+            && limit.lends()
+            && (!self.upstream().is_here(key) || self.is_leased_only_when_hot(key, limit, terms))
+    }
+
+    /// Whether the owner answers so quickly that a key with few requests is better served without the wallet.
+    fn is_leased_only_when_hot(&self, key: Key, limit: &Limit, terms: &Terms) -> bool {
+        limit.writes_behind(1) && !terms.sets_aside() && self.upstream().is_near(key)
     }
 
     /// The units that a demand asks of a counter that may be held here.
@@ -203,7 +218,11 @@ impl<U: Upstream> LeaseAuthority<U> {
         if cost > 1 && Pace::of(limit) == Pace::Slow {
             return self.several(proposal, deadline).await;
         }
-        if let Some(spent) = self.holder.spend(demand.key, cost, now) {
+        let spent = self.holder.spend(demand.key, cost, now);
+        if spent.is_none() && self.is_leased_only_when_hot(demand.key, limit, terms) {
+            return self.several(proposal, deadline).await;
+        }
+        if let Some(spent) = spent {
             self.note(demand.key, &spent, now);
             match spent {
                 Spent::Taken { left, known: Known { beside, reset_after }, .. } => {

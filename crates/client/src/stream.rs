@@ -325,6 +325,10 @@ impl Upstream for NodeStream {
         shards.map_or(ShardId(0), |shards| shards.of(key))
     }
 
+    fn is_near(&self, key: Key) -> bool {
+        self.shared.rules.borrow().as_ref().is_some_and(|known| known.is_home(key))
+    }
+
     fn away(&self) -> Option<Away> {
         self.shared.standing.away(Instant::now())
     }

@@ -63,6 +63,13 @@ pub trait Upstream: Send + Sync + 'static {
         false
     }
 
+    /// Whether the counter's owner is in this region. A check that it may answer from memory then goes straight to it, and
+    /// only hot keys are leased, even if the owner [is here](Self::is_here).
+    fn is_near(&self, key: Key) -> bool {
+        let _ = key;
+        false
+    }
+
     /// Why nobody can be asked now, if that is known: what stands in for an answer is used without waiting then.
     fn away(&self) -> Option<Away> {
         None

@@ -1,16 +1,12 @@
-//! Holds an exact check back while its owner recalls leased tokens.
-//!
-//! Invariant: a check is submitted again only after a denial that changed nothing. It waits at the node that received it,
-//! by polling with previews: waiting at the owner would block the batch queue that the tokens come back through.
+//! [`leasehold_router::await_recall`] on tokio's clock, for a node that runs without a cluster.
 
-use std::time::Duration;
+use leasehold_router::await_recall;
+use leasehold_shard::{Acquire, Batch, Reply};
+use tokio::time::Instant;
 
-use leasehold_lease::recall;
-use leasehold_model::Nanos;
-use leasehold_shard::{Acquire, Batch, Command, Reply};
-use tokio::time::{Instant, sleep, timeout_at};
+use crate::timer::TokioTimer;
 
-/// The replies to `batch`. If it is one acquire and gets a provisional denial, it is submitted again after the recall.
+/// See [`await_recall::submit`].
 ///
 /// # Errors
 /// Those of the first `submit`, and of the one that records a deferred answer under its id.
@@ -24,31 +20,11 @@ where
     S: Future<Output = Result<Vec<Reply>, E>>,
     P: Future<Output = Result<Reply, E>>,
 {
-    let (mut wait, mut replies) = (None, submit().await?);
-    loop {
-        let ([Command::Acquire(acquire)], [reply]) = (&batch.commands[..], &replies[..]) else {
-            return Ok(replies);
-        };
-        let recorded = acquire.id.is_some() && acquire.remember_denial && !reply.is_deferred();
-        if recorded || !reply.is_provisional(&batch.limits, acquire) {
-            return Ok(replies);
-        }
-        let wait = wait.get_or_insert_with(|| Wait::new(deadline));
-        let is_final = |reply: &Reply| !reply.is_provisional(&batch.limits, acquire);
-        match Box::pin(wait.poll(|| preview(acquire), is_final)).await {
-            _ if reply.is_deferred() => replies = submit().await?,
-            // Another attempt could only turn this denial into a timeout, which may fail open.
-            Some(Reply::Acquired(denied)) if !denied.admitted => return Ok(vec![Reply::Acquired(denied)]),
-            Some(_) => match Box::pin(wait.attempt(submit())).await {
-                Some(next) => replies = next,
-                None => return Ok(replies),
-            },
-            None => return Ok(replies),
-        }
-    }
+    let timer = TokioTimer::new();
+    await_recall::submit(&timer, batch, deadline.map(|at| timer.time(at)), submit, preview).await
 }
 
-/// The first preview that `is_final`, or the first of all if the recall takes too long.
+/// See [`await_recall::preview`].
 ///
 /// # Errors
 /// Those of the first `preview`.
@@ -57,57 +33,8 @@ pub async fn preview<E, P: Future<Output = Result<Reply, E>>>(
     preview: impl Fn() -> P,
     is_final: impl Fn(&Reply) -> bool,
 ) -> Result<Reply, E> {
-    let first = preview().await?;
-    if is_final(&first) {
-        return Ok(first);
-    }
-    Ok(Box::pin(Wait::new(deadline).poll(preview, is_final)).await.unwrap_or(first))
-}
-
-/// The time that one check may spend waiting.
-#[derive(Clone, Copy, Debug)]
-struct Wait {
-    since: Instant,
-    until: Instant,
-    /// When the denial stands, whatever is under way. `None`: the caller has no deadline.
-    answer_by: Option<Instant>,
-}
-
-impl Wait {
-    /// Leaves half of the remaining time for the last attempt, and half of that for the response.
-    fn new(deadline: Option<Instant>) -> Self {
-        let since = Instant::now();
-        let left = deadline.map(|deadline| deadline.saturating_duration_since(since));
-        let half = left.map_or(Duration::MAX, |left| left / 2);
-        let until = since + half.min(Duration::from_nanos(recall::WAIT_MAX.0));
-        Self { since, until, answer_by: left.map(|left| since + left / 4 * 3) }
-    }
-
-    /// The replies to another attempt. `None`: it failed or took too long, and may still be charged.
-    async fn attempt<T, E>(self, attempt: impl Future<Output = Result<T, E>>) -> Option<T> {
-        match self.answer_by {
-            Some(answer_by) => timeout_at(answer_by, attempt).await.ok()?.ok(),
-            None => attempt.await.ok(),
-        }
-    }
-
-    async fn poll<E, P: Future<Output = Result<Reply, E>>>(
-        self,
-        preview: impl Fn() -> P,
-        is_final: impl Fn(&Reply) -> bool,
-    ) -> Option<Reply> {
-        let polling = async move {
-            loop {
-                let waited = Nanos(u64::try_from(self.since.elapsed().as_nanos()).unwrap_or(u64::MAX));
-                sleep(Duration::from_nanos(recall::backoff(waited).0)).await;
-                let reply = preview().await.ok()?;
-                if is_final(&reply) {
-                    return Some(reply);
-                }
-            }
-        };
-        timeout_at(self.until, polling).await.ok().flatten()
-    }
+    let timer = TokioTimer::new();
+    await_recall::preview(&timer, deadline.map(|at| timer.time(at)), preview, is_final).await
 }
 
 #[cfg(test)]

@@ -99,7 +99,7 @@ async fn give_back(parts: &Parts, group: GroupId, to: NodeId) {
     if !ready(parts, &status).contains(&to) || change::would_lead(parts, group, to).await.is_err() {
         return;
     }
-    match parts.runner.transfer(group, to, HAND_OVER_WITHIN).await {
+    match parts.transfer(group, to, HAND_OVER_WITHIN).await {
         Ok(()) => tracing::debug!(group = group.0, %to, "gave a group to its preferred leader"),
         Err(error) => tracing::debug!(group = group.0, %to, %error, "a group stays"),
     }
@@ -154,7 +154,7 @@ async fn hand_over_one(parts: &Parts, group: GroupId) {
         if change::would_lead(parts, group, to).await.is_err() {
             continue;
         }
-        match parts.runner.transfer(group, to, HAND_OVER_WITHIN).await {
+        match parts.transfer(group, to, HAND_OVER_WITHIN).await {
             Ok(()) => return,
             Err(error) => tracing::debug!(group = group.0, %to, %error, "a group wasn't handed over"),
         }

@@ -1,6 +1,9 @@
 //! The kinds of calls that nodes make to each other beside Raft's own. Their messages are in `wire::peer`.
 
 use leasehold_consensus::transport::Kind;
+use leasehold_model::NodeId;
+use leasehold_router::AttemptError;
+use leasehold_wire::peer::Answered;
 
 /// A node without a cluster asks a seed what it knows. Open to strangers.
 pub(crate) const FORM: Kind = Kind::app(1);
@@ -34,3 +37,13 @@ pub(crate) const CLOCK: Kind = Kind::app(13);
 pub(crate) const RECALL: Kind = Kind::app(17);
 /// Which keys the receiver is asked for most often.
 pub(crate) const TOP_KEYS: Kind = Kind::app(11);
+
+/// The outcome of a call that only a leader can answer, as the caller is told. `hint` is the leader, if another is known.
+pub(crate) fn answered<T>(outcome: Result<T, AttemptError>, hint: Option<NodeId>) -> Answered<T> {
+    match outcome {
+        Ok(reply) => Answered::Reply(reply),
+        Err(AttemptError::NotLeader) => Answered::NotLeader { hint },
+        Err(AttemptError::Overloaded) => Answered::Overloaded,
+        Err(AttemptError::Unknown) => Answered::Unknown { hint },
+    }
+}

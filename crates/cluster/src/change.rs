@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_consensus::runner::{MemberError, Runner, TransferError};
+use leasehold_consensus::runner::{MemberError, TransferError};
 use leasehold_consensus::transport::{CallError, Incoming, Refusal};
 use leasehold_consensus::types::GroupId;
 use leasehold_model::NodeId;
@@ -78,7 +78,7 @@ async fn carry_out(parts: &Parts, request: &ChangeRequest, within: Duration) -> 
         Change::RemoveLearner(node) => changed(runner.remove_learner(group, *node, within).await),
         Change::Voters(voters) => changed(runner.change_voters(group, voters, within).await),
         Change::Transfer(to) if *to == parts.node => take_over(parts, group),
-        Change::Transfer(to) => transfer(runner, group, *to, within).await,
+        Change::Transfer(to) => transfer(parts, group, *to, within).await,
     }
 }
 
@@ -95,8 +95,8 @@ fn take_over(parts: &Parts, group: GroupId) -> ChangeReply {
     }
 }
 
-async fn transfer(runner: &Runner, group: GroupId, to: NodeId, within: Duration) -> ChangeReply {
-    match runner.transfer(group, to, within).await {
+async fn transfer(parts: &Parts, group: GroupId, to: NodeId, within: Duration) -> ChangeReply {
+    match parts.transfer(group, to, within).await {
         Ok(()) => ChangeReply::Done,
         Err(TransferError::NotLeader { hint }) => ChangeReply::NotLeader { hint },
         Err(TransferError::NoGroup) => ChangeReply::NotLeader { hint: None },

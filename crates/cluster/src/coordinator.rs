@@ -10,8 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_consensus::runner::Runner;
+use leasehold_consensus::runner::{Runner, TransferError};
 use leasehold_consensus::transport::{Access, Transport};
+use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control, Reply};
 use leasehold_gossip::Members;
 use leasehold_model::{NodeId, RequestId, ShardId, TenantId, WallTime};
@@ -25,6 +26,7 @@ use crate::archive::export::{self, Exports};
 use crate::archive::{ArchiveStream, SaveError, gather};
 use crate::recall::{self, Recalled};
 use crate::report::Report;
+use crate::router::Leaders;
 use crate::warnings::Warnings;
 use crate::{
     Lent, Question, Told, Unanswered, balance, calls, change, lent, plan, questions, report, status,
@@ -41,6 +43,7 @@ pub(crate) struct Parts {
     /// The cluster's name.
     pub(crate) name: String,
     pub(crate) runner: Runner,
+    pub(crate) leaders: Arc<Leaders>,
     pub(crate) transport: Transport,
     pub(crate) control: watch::Receiver<Arc<Control>>,
     /// Who is heard by gossip.
@@ -166,6 +169,17 @@ impl Parts {
     /// The control group's state, as far as this node has it.
     pub(crate) fn control(&self) -> Arc<Control> {
         Arc::clone(&self.control.borrow())
+    }
+
+    /// Has another voter lead a group, after committing what this node has answered from memory.
+    pub(crate) async fn transfer(
+        &self,
+        group: GroupId,
+        to: NodeId,
+        within: Duration,
+    ) -> Result<(), TransferError> {
+        self.leaders.close(group).await;
+        self.runner.transfer(group, to, within).await
     }
 
     /// A node's standing, as far as this node knows.

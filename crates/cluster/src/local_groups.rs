@@ -7,20 +7,20 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_consensus::runner::Runner;
+use leasehold_consensus::runner::{ProposeError, Runner};
 use leasehold_consensus::types::GroupId;
 use leasehold_model::{NodeId, Stamp};
+use leasehold_router::AttemptError;
 use leasehold_shard::Ground;
 use tokio::time::{Instant, sleep};
 
-use crate::attempt::AttemptError;
 use crate::clock::CatchUp;
 use crate::lines::Lines;
 use crate::machine::{ControlMachine, ShardMachine};
 
 /// An entry that isn't applied after so long is given up: its asks are asked again, maybe of another leader. Beyond what a
 /// slow disk takes.
-const APPLIED_MAX: Duration = Duration::from_secs(2);
+pub(crate) const APPLIED_MAX: Duration = Duration::from_secs(2);
 /// How often a proposal under way looks whether its replica still serves. One that doesn't may never be told.
 const SERVES_EVERY: Duration = Duration::from_millis(50);
 
@@ -44,18 +44,27 @@ impl LocalGroups {
         self.runner.leader(group).filter(|leader| *leader != self.node)
     }
 
-    /// The time of what is proposed or read now. None when this node doesn't serve the group, or is still reading
-    /// the other replicas' clocks.
-    pub(crate) fn stamp(&self, group: GroupId) -> Option<Stamp> {
+    /// Whether this node leads the group, with or without its Raft lease.
+    pub(crate) fn leads(&self, group: GroupId) -> bool {
+        self.runner.leadership(group).is_some_and(|leadership| leadership.borrow().serving)
+    }
+
+    /// The term and the timestamp of what is proposed or read now. None when this node doesn't serve the group, or is still
+    /// reading the other replicas' clocks.
+    pub(crate) fn serving(&self, group: GroupId) -> Option<(u64, Stamp)> {
         let leadership = *self.runner.leadership(group)?.borrow();
         if !leadership.serving {
             return None;
         }
-        if let Some(stamp) = self.lines.known(group, leadership.term) {
-            return stamp;
-        }
-        let ground = self.ground(group)?;
-        self.lines.stamp(group, leadership.term, || ground)
+        let stamp = match self.lines.known(group, leadership.term) {
+            Some(stamp) => stamp,
+            None => {
+                let ground = self.ground(group)?;
+                self.lines.stamp(group, leadership.term, || ground)
+            }
+        };
+        // After the timestamp: the process may have been suspended in between.
+        self.serves(group).then_some((leadership.term, stamp?))
     }
 
     fn ground(&self, group: GroupId) -> Option<Ground> {
@@ -84,7 +93,7 @@ impl LocalGroups {
         loop {
             tokio::select! {
                 outcome = &mut proposal => {
-                    let answer = outcome?.downcast();
+                    let answer = outcome.map_err(attempt_error)?.downcast();
                     return Ok(*answer.expect("the group's machine answers so"));
                 }
                 () = sleep(SERVES_EVERY) => {
@@ -94,5 +103,13 @@ impl LocalGroups {
                 }
             }
         }
+    }
+}
+
+const fn attempt_error(error: ProposeError) -> AttemptError {
+    match error {
+        ProposeError::NotLeader { .. } | ProposeError::NoGroup => AttemptError::NotLeader,
+        ProposeError::Overloaded | ProposeError::TooLarge => AttemptError::Overloaded,
+        ProposeError::Unknown { .. } => AttemptError::Unknown,
     }
 }

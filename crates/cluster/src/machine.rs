@@ -88,8 +88,7 @@ impl ShardMachine {
 /// Answers with the `Vec` of its [`Reply`](leasehold_shard::Reply)s.
 impl Machine for ShardMachine {
     fn apply(&mut self, entry: &[u8], arrival: Arrival) -> Result<Answer, MachineError> {
-        let (at, batch) = entry::decode_entry(entry).map_err(unread)?;
-        let replies = self.shard.apply(&batch, at);
+        let replies = self.shard.apply_entry(&entry::decode_log_entry(entry).map_err(unread)?);
         self.noted.note(self.shard.last(), arrival.age);
         Ok(Box::new(replies))
     }

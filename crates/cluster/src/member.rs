@@ -25,7 +25,7 @@ use leasehold_consensus::log::Log;
 use leasehold_consensus::transport::{Traffic, Transport};
 use leasehold_control as control;
 use leasehold_control::Control;
-use leasehold_model::{NodeId, RequestId, RulesVersion, ShardId, TenantId};
+use leasehold_model::{Key, NodeId, RequestId, RulesVersion, ShardId, TenantId};
 use leasehold_observe::TimesTaken;
 use leasehold_placement::Shards;
 use leasehold_shard::{Acquire, Batch, LeaseNumbers, LimitSpec, Reply};
@@ -219,6 +219,12 @@ impl Cluster {
     #[must_use]
     pub fn leads(&self, shard: ShardId) -> bool {
         self.0.part.get().is_some_and(|part| part.router.leads(shard))
+    }
+
+    /// Whether the counter's shard is at home in this node's region, or has no home.
+    #[must_use]
+    pub fn is_home(&self, key: Key) -> bool {
+        self.0.part.get().is_some_and(|part| part.router.is_home(key))
     }
 
     /// The node that leads a shard, as far as is known here: a hint.
@@ -446,6 +452,7 @@ impl Inner {
             let _ = timeout(END_MAX, forming).await;
         }
         if let Some(part) = self.part.get() {
+            part.router.leaders().close_all().await;
             part.router.stop();
             if *self.log.full().borrow() {
                 // Replicas would wait for room that nobody makes.
@@ -473,6 +480,9 @@ impl Inner {
             forming.abort();
         }
         self.transport.shutdown();
+        if let Some(part) = self.part.get() {
+            part.router.stop();
+        }
         self.whereabouts.fall_silent();
         self.shutdown().await;
     }

@@ -18,7 +18,7 @@ impl FeatureLevels {
     /// Those of a node that says nothing of them.
     pub const FIRST: Self = Self { min: 1, max: 1 };
     /// Those of this program.
-    pub const THIS: Self = Self { min: 1, max: 4 };
+    pub const THIS: Self = Self { min: 1, max: 5 };
     /// The first level at which nodes can be decommissioned.
     pub const DECOMMISSION: u32 = 2;
     /// The first level at which edges say which numbers for shares they have use for, and hand them back.
@@ -28,6 +28,8 @@ impl FeatureLevels {
     pub const USAGE_REPORTS: u32 = 4;
     /// The first level at which a dead node can rejoin with its data.
     pub const REINSTATE: u32 = 4;
+    /// The first level at which leaders answer from memory under a standing lease.
+    pub const WRITE_BEHIND: u32 = 5;
 
     /// Whether a cluster at `level` can have a node with such a program.
     #[must_use]

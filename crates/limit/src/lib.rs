@@ -6,6 +6,7 @@
 pub mod address;
 mod algorithm;
 pub mod check;
+mod commit;
 mod decision;
 mod key;
 mod operation;
@@ -16,6 +17,7 @@ mod share;
 pub mod slots;
 mod state;
 
+pub use commit::{CommitMode, UNCOMMITTED_LOSS_MAX};
 pub use decision::{Ask, Decision, RetryAfter};
 pub use key::{DomainSecret, KeyBuilder, KeySecret, RuleKeys, region_bits, rule_key};
 pub use operation::Operation;

@@ -2,7 +2,7 @@
 
 use leasehold_model::Nanos;
 
-use crate::Operation;
+use crate::{CommitMode, Operation};
 
 /// Rate, capacity and algorithm of one limit. Checked when it is made; everything after trusts it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -15,6 +15,7 @@ pub struct Limit {
     /// Zero: no lockout.
     block_for: Nanos,
     operation: Operation,
+    commit_mode: CommitMode,
 }
 
 /// How a limit counts.
@@ -230,6 +231,7 @@ impl Limit {
             billing_day: None,
             block_for: Nanos::ZERO,
             operation: Operation::Check,
+            commit_mode: CommitMode::Unspecified,
         })
     }
 
@@ -237,6 +239,12 @@ impl Limit {
     #[must_use]
     pub fn with_operation(self, operation: Operation) -> Self {
         Self { operation, ..self }
+    }
+
+    /// The same limit, for a request whose rule has this mode.
+    #[must_use]
+    pub fn with_commit_mode(self, commit_mode: CommitMode) -> Self {
+        Self { commit_mode, ..self }
     }
 
     /// The same limit, where a refusal locks the key out for `block_for`. Zero means no lockout.
@@ -263,17 +271,23 @@ impl Limit {
             billing_day: other.billing_day,
             block_for: other.block_for,
             operation: other.operation,
+            commit_mode: other.commit_mode,
             ..self
         }
     }
 
-    /// The limit as a counter stores it: without the operation and the lockout, which each request brings along.
+    /// The limit as a counter stores it: without the operation, the lockout and the permission to write behind, which each
+    /// request brings along.
     #[must_use]
     pub fn stored(&self) -> Self {
-        self.clone().with_operation(Operation::Check).with_block_for(Nanos::ZERO)
+        let commit_mode = match self.commit_mode {
+            CommitMode::Unspecified | CommitMode::WriteBehind => CommitMode::Unspecified,
+            CommitMode::WriteThrough => CommitMode::WriteThrough,
+        };
+        Self { operation: Operation::Check, block_for: Nanos::ZERO, commit_mode, ..self.clone() }
     }
 
-    /// Whether both are [stored](Self::stored) alike.
+    /// Whether both have the same numbers, so that they can share a counter's state.
     #[must_use]
     pub fn counts_like(&self, other: &Self) -> bool {
         (&self.algorithm, self.n, self.period, self.billing_day)
@@ -292,6 +306,12 @@ impl Limit {
     #[must_use]
     pub const fn operation(&self) -> Operation {
         self.operation
+    }
+
+    /// When its charges are committed.
+    #[must_use]
+    pub const fn commit_mode(&self) -> CommitMode {
+        self.commit_mode
     }
 
     /// How long a shard locks a key out after refusing it.

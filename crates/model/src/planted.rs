@@ -4,6 +4,8 @@
 //! nothing; with it the crate only builds where assertions are on, which releases never are.
 //! Each site says which bug it is; none is more than the line or two that somebody could have written by mistake.
 
+pub mod write_behind;
+
 use std::fmt;
 use std::str::FromStr;
 

@@ -8,7 +8,7 @@ use crate::hash::{fingerprint_acquire, fingerprint_refund};
 use crate::intern::Under;
 use crate::replies::{Remembered, weight};
 use crate::table::Held;
-use crate::{Acquire, Command, LimitSpec, Refund, RefundItem, Refusal, Reply, Reset, Shard};
+use crate::{Acquire, Command, LimitSpec, Refund, RefundItem, Refusal, Reply, Reset, Shard, Uncommitted};
 
 /// Expired replies dropped, and keys whose leases ended looked at, with each command, which adds one at most: a backlog
 /// shrinks, and no command pays for all of it.
@@ -22,7 +22,7 @@ const CLAIM_DIVISOR: u32 = 2;
 
 /// An acquire that has no reply yet.
 pub(crate) struct Open {
-    evaluation: Evaluation,
+    pub(crate) evaluation: Evaluation,
     /// Under which id, with what content and on whose account its reply is to be remembered.
     remember: Option<(RequestId, u64, TenantId)>,
 }
@@ -42,7 +42,13 @@ impl Shard {
     }
 
     /// The reply to an acquire when it changes nothing, else what is to be committed.
-    pub(crate) fn consider(&self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Result<Open, Reply> {
+    pub(crate) fn consider(
+        &self,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        at: Stamp,
+        uncommitted: Option<&Uncommitted>,
+    ) -> Result<Open, Reply> {
         let refused = |refusal| Err(Reply::Refused(refusal));
         if self.too_many(acquire.demands.len()) || acquire.demands.iter().any(|d| d.ask.min > d.ask.max) {
             return refused(Refusal::Malformed);
@@ -68,7 +74,7 @@ impl Shard {
                 remember = Some((id, fingerprint, spec.tenant));
             }
         }
-        match self.evaluate(limits, &acquire.demands, at) {
+        match self.evaluate(limits, &acquire.demands, at, uncommitted) {
             Ok(evaluation) => {
                 let has_effect = evaluation.acquired.admitted || !evaluation.touched.is_empty();
                 let remember = remember
@@ -87,7 +93,7 @@ impl Shard {
     }
 
     fn acquire(&mut self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Reply {
-        let open = match self.consider(limits, acquire, at) {
+        let open = match self.consider(limits, acquire, at, None) {
             Ok(open) => open,
             Err(reply) => return reply,
         };
@@ -246,6 +252,11 @@ impl Shard {
     fn too_many(&self, items: usize) -> bool {
         items > usize::try_from(self.bounds.items_max).unwrap_or(usize::MAX)
     }
+}
+
+/// The reply that [`Shard::consider`] gave, unless it refuses a full tenant: applying that makes the sweep look for room.
+pub(crate) fn unless_full(reply: Reply) -> Option<Reply> {
+    (!matches!(reply, Reply::Refused(Refusal::KeysFull(_) | Refusal::RepliesFull(_)))).then_some(reply)
 }
 
 impl Open {

@@ -64,6 +64,20 @@ pub enum Command {
     Lease(LeaseCommand),
 }
 
+impl Command {
+    /// The counters that it names.
+    pub fn keys(&self) -> impl Iterator<Item = Key> {
+        let (demands, items, keys): (&[Demand], &[RefundItem], &[Key]) = match self {
+            Self::Acquire(acquire) => (&acquire.demands, &[], &[]),
+            Self::Refund(refund) => (&[], &refund.items, &[]),
+            Self::Reset(reset) => (&[], &[], &reset.keys),
+            Self::Lease(lease) => (&[], &[], std::slice::from_ref(&lease.ask.key)),
+        };
+        let refunded = items.iter().map(|item| item.key);
+        demands.iter().map(|demand| demand.key).chain(refunded).chain(keys.iter().copied())
+    }
+}
+
 /// Takes from every counter or from none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acquire {

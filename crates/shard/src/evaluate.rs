@@ -4,14 +4,14 @@
 //! fresh one counts as absent, so whether the sweep has been there yet changes no answer. Fresh is what its own numbers
 //! say, since the sweep knows no others.
 
-use leasehold_limit::{Ask, Decision, Operation, RetryAfter, State};
+use leasehold_limit::{Ask, Decision, Limit, Operation, RetryAfter, State};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, Stamp, TenantId};
 
 use crate::intern::Under;
 use crate::lockout::locked;
 use crate::table::Held;
-use crate::{Acquired, Demand, LimitSpec, Refusal, Shard};
+use crate::{Acquired, Demand, LimitSpec, Refusal, Shard, Uncommitted};
 
 /// An acquire, decided.
 #[derive(Debug)]
@@ -40,6 +40,12 @@ pub(crate) struct Touched {
 }
 
 impl Touched {
+    /// A counter in `state`, under the numbers at index `asked` of the batch.
+    pub(crate) fn new(key: Key, asked: usize, state: State, stored: bool) -> Self {
+        let (numbers, state) = (Numbers::Asked(asked), Some(state));
+        Self { key, numbers, state, taken: 0, carried: Stamp::ZERO, stored, changed: false, enforced: false }
+    }
+
     fn note_grant(&mut self, demand: &Demand, decision: &Decision) {
         self.changed |= decision.granted > 0;
         self.enforced |= decision.granted > 0 && !demand.shadow;
@@ -58,6 +64,7 @@ pub(crate) enum Numbers {
 /// One evaluation under way.
 struct Evaluator<'a> {
     shard: &'a Shard,
+    uncommitted: Option<&'a Uncommitted>,
     limits: &'a [LimitSpec],
     at: Stamp,
     touched: Vec<Touched>,
@@ -71,9 +78,10 @@ impl Shard {
         limits: &[LimitSpec],
         demands: &[Demand],
         at: Stamp,
+        uncommitted: Option<&Uncommitted>,
     ) -> Result<Evaluation, Refusal> {
         let touched = Vec::with_capacity(demands.len());
-        let mut evaluator = Evaluator { shard: self, limits, at, touched, lockouts: Vec::new() };
+        let mut evaluator = Evaluator { shard: self, uncommitted, limits, at, touched, lockouts: Vec::new() };
         let (demands, mut admitted) = match demands.split_last() {
             Some((last, rest)) if last.operation(limits) == Operation::Bind => (rest, true),
             Some((last, rest)) if last.operation(limits) == Operation::BindRefused => (rest, false),
@@ -98,17 +106,7 @@ impl Shard {
     /// The counter as a command finds it at `at`, under the numbers that hold for it. Leases that have ended by then are
     /// spent in it.
     pub(crate) fn load(&self, key: Key, asked: usize, spec: &LimitSpec, at: Stamp) -> Touched {
-        let numbers = Numbers::Asked(asked);
-        let fresh = |stored| Touched {
-            key,
-            numbers,
-            state: Some(spec.limit.fresh()),
-            taken: 0,
-            carried: Stamp::ZERO,
-            stored,
-            changed: false,
-            enforced: false,
-        };
+        let fresh = |stored| Touched::new(key, asked, self.standing.absent(&spec.limit, at), stored);
         let Some(counter) = self.table.get(key) else { return fresh(false) };
         let Under { spec: under, carried } = self.limits.get(counter.limit);
         let held = self.beside(key, &under.limit, counter.state, at);
@@ -116,7 +114,7 @@ impl Shard {
         if out.units() == 0 && under.limit.fresh_at(held.get()) <= at {
             return fresh(true);
         }
-        let stored = Touched { carried: *carried, ..fresh(true) };
+        let stored = Touched { carried: *carried, ..Touched::new(key, asked, spec.limit.fresh(), true) };
         if under.same_numbers(spec) || is_older(spec, under) {
             let state = match held {
                 Held::Narrow(state) => Some(state),
@@ -134,13 +132,25 @@ impl Shard {
 
     /// Whether one more counter of `tenant` has room beside these new ones.
     pub(crate) fn has_room(&self, tenant: TenantId, new: &[TenantId]) -> bool {
-        let of_tenant = new.iter().filter(|&&other| other == tenant).count();
+        self.has_room_after(tenant, new.iter().filter(|&&other| other == tenant).count(), new.len())
+    }
+
+    /// The same beside so many new counters of this tenant and of all.
+    pub(crate) fn has_room_after(&self, tenant: TenantId, of_tenant: usize, of_all: usize) -> bool {
         let within = |held: usize, new: usize, max: u32| {
             held.saturating_add(new) < usize::try_from(max).unwrap_or(usize::MAX)
         };
         let held = usize::try_from(self.limits.keys_of(tenant)).unwrap_or(usize::MAX);
         within(held, of_tenant, self.bounds.keys_per_tenant_max)
-            && within(self.table.len(), new.len(), self.bounds.keys_max)
+            && within(self.table.len(), of_all, self.bounds.keys_max)
+    }
+
+    /// The limit that a loaded counter is decided by.
+    pub(crate) fn limit_of<'a>(&'a self, numbers: Numbers, limits: &'a [LimitSpec]) -> &'a Limit {
+        match numbers {
+            Numbers::Stored(id) => &self.limits.get(id).spec.limit,
+            Numbers::Asked(asked) => &limits[asked].limit,
+        }
     }
 }
 
@@ -159,7 +169,9 @@ impl<'a> Evaluator<'a> {
                 i
             }
             None => {
-                self.touched.push(self.shard.load(demand.key, asked, spec, self.at));
+                let ahead =
+                    self.uncommitted.and_then(|uncommitted| uncommitted.load(demand.key, asked, spec));
+                self.touched.push(ahead.unwrap_or_else(|| self.shard.load(demand.key, asked, spec, self.at)));
                 self.touched.len() - 1
             }
         };

@@ -7,11 +7,11 @@ use std::hash::Hasher as _;
 
 use leasehold_lease::Leased;
 use leasehold_lease::ledger::{HolderRecord, LeaseRecord, LedgerRecord, SlotRecord, Totals};
-use leasehold_limit::{Algorithm, CalendarUnit, Decision, Operation, RetryAfter, State, Window};
+use leasehold_limit::{Algorithm, CalendarUnit, CommitMode, Decision, Operation, RetryAfter, State, Window};
 use leasehold_model::{Key, RequestId, Stamp};
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
-use crate::{Acquire, LeaseCommand, LimitSpec, Refund, Refusal, Reply, View};
+use crate::{Acquire, LeaseCommand, LimitSpec, Refund, Refusal, Reply, Standing, View};
 
 /// Feeds numbers to SipHash-1-3.
 struct Feed(SipHasher13);
@@ -146,7 +146,17 @@ pub(crate) fn state_hash(shard: &View) -> u128 {
         feed_reply(&mut feed, &remembered.reply);
     }
     feed_ledger(&mut feed, &shard.head.ledger);
+    feed_standing(&mut feed, &shard.head.standing);
     feed.0.finish128().as_u128()
+}
+
+/// Feeds nothing for a shard without write-behind, which hashes as it does in older programs.
+fn feed_standing(feed: &mut Feed, standing: &Standing) {
+    if *standing != Standing::default() {
+        optional(standing.lease.map(|lease| lease.holder)).into_iter().for_each(|n| feed.u64(n));
+        feed.u64(standing.lease.map_or(0, |lease| lease.until.0));
+        standing.takeovers.iter().for_each(|takeover| feed.u64(takeover.0));
+    }
 }
 
 fn feed_spec(feed: &mut Feed, spec: &LimitSpec) {
@@ -155,6 +165,9 @@ fn feed_spec(feed: &mut Feed, spec: &LimitSpec) {
     feed.u64(spec.since.0);
     feed.u64(spec.limit.n());
     feed.u64(spec.limit.period().0);
+    if spec.limit.commit_mode() == CommitMode::WriteThrough {
+        feed.u64(8);
+    }
     match spec.limit.algorithm() {
         Algorithm::TokenBucket { burst } => [0, *burst].map(|n| feed.u64(n)),
         Algorithm::LeakyBucket { burst } => [1, *burst].map(|n| feed.u64(n)),

@@ -55,10 +55,7 @@ impl Shard {
         let Some((touched, _)) = self.load_lease(limits, command, at) else {
             return Some(Reply::Refused(Refusal::Malformed));
         };
-        let limit = match touched.numbers {
-            Numbers::Stored(id) => &self.limits.get(id).spec.limit,
-            Numbers::Asked(asked) => &limits[asked].limit,
-        };
+        let limit = self.limit_of(touched.numbers, limits);
         let leased = self.ledger.settled(limit, touched.state.as_ref()?, at, &command.ask, self.leases_max());
         leased.map(Reply::Leased)
     }

@@ -20,8 +20,10 @@ mod pages;
 mod replies;
 mod review;
 mod snapshot;
+mod standing;
 mod sweep;
 mod table;
+mod uncommitted;
 
 pub use clock::SteeredClock;
 pub use command::{
@@ -34,6 +36,8 @@ pub use intern::Under;
 pub use lent::{LeaseNumbers, LentLease, LentLeases};
 pub use replies::Remembered;
 pub use snapshot::{Head, Loader, RestoreError, Snapshot, SnapshotCounter, View};
+pub use standing::{Charge, Entry, STANDING_LEASE, Standing, StandingLease, Usage};
+pub use uncommitted::Uncommitted;
 
 use leasehold_lease::Ledger;
 use leasehold_limit::State;
@@ -53,6 +57,7 @@ pub struct Shard {
     replies: Replies,
     /// A counter is kept as long as units of it are out.
     ledger: Ledger,
+    standing: Standing,
     /// Where the sweep looks next.
     cursor: Key,
     /// For operators; influences nothing.
@@ -70,6 +75,7 @@ impl Shard {
             limits: Interned::default(),
             replies: Replies::default(),
             ledger: Ledger::default(),
+            standing: Standing::default(),
             cursor: Key::MIN,
             evicted: 0,
         }
@@ -98,7 +104,8 @@ impl Shard {
     /// What `acquire` would be answered at `at`, without taking, recording or moving time.
     #[must_use]
     pub fn preview(&self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Reply {
-        self.consider(limits, acquire, self.time.read(at)).map_or_else(|reply| reply, apply::Open::into_reply)
+        self.consider(limits, acquire, self.time.read(at), None)
+            .map_or_else(|reply| reply, apply::Open::into_reply)
     }
 
     /// The reply to `acquire` if applying it would change nothing, so that it needs no entry in a log: a peek, a denial
@@ -107,9 +114,8 @@ impl Shard {
     /// `None` for the refusal of a full tenant: applying that one makes the sweep look for room.
     #[must_use]
     pub fn settled(&self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Option<Reply> {
-        match self.consider(limits, acquire, self.time.read(at)) {
-            Err(Reply::Refused(Refusal::KeysFull(_) | Refusal::RepliesFull(_))) => None,
-            Err(reply) => Some(reply),
+        match self.consider(limits, acquire, self.time.read(at), None) {
+            Err(reply) => apply::unless_full(reply),
             Ok(open) => open.changes_nothing().then(|| open.into_reply()),
         }
     }
@@ -141,7 +147,7 @@ impl Shard {
     /// Whether it holds anything that the passing of time would change.
     #[must_use]
     pub fn holds_anything(&self) -> bool {
-        self.keys() > 0 || self.replies() > 0
+        self.keys() > 0 || self.replies() > 0 || self.standing != Standing::default()
     }
 
     /// A counter as it is stored, and the numbers it was last charged under. For operators and tests.

@@ -35,22 +35,6 @@ impl Shard {
         }
     }
 
-    /// Reviews the replies that are `known` without a log entry, one place a command, and adds those of [`Shard::defer`].
-    pub fn review_unlogged(
-        &self,
-        recalls: &mut Recalls,
-        batch: &Batch,
-        known: &mut [Option<Reply>],
-        at: Stamp,
-    ) {
-        for (command, known) in batch.commands.iter().zip(known) {
-            match known {
-                Some(reply) => self.review_reply(recalls, &batch.limits, command, reply, at),
-                None => *known = self.defer(recalls, &batch.limits, command, at),
-            }
-        }
-    }
-
     /// Applies and reviews a batch in one step, for an owner without a log. A lone command may be [deferred](Shard::defer).
     pub fn apply_reviewed(&mut self, recalls: &mut Recalls, batch: &Batch, at: Stamp) -> Vec<Reply> {
         if let [command] = &batch.commands[..]
@@ -73,7 +57,9 @@ impl Shard {
         at: Stamp,
     ) {
         match (command, reply) {
-            (Command::Acquire(acquire), reply) => self.review_acquire(recalls, limits, acquire, reply, at),
+            (Command::Acquire(acquire), reply) => {
+                self.review_acquire(recalls, limits, acquire, reply, at, |_| true)
+            }
             (Command::Lease(lease), Reply::Leased(leased))
                 if leased.sync < lease.ask.need || leased.gate.is_some() =>
             {
@@ -101,7 +87,7 @@ impl Shard {
         at: Stamp,
     ) -> Reply {
         let mut reply = self.preview(limits, acquire, at);
-        self.review_acquire(recalls, limits, acquire, &mut reply, at);
+        self.review_acquire(recalls, limits, acquire, &mut reply, at, |_| true);
         reply
     }
 
@@ -126,13 +112,15 @@ impl Shard {
         (reply.is_provisional(limits, acquire) && recalls.defer(id, at)).then_some(reply)
     }
 
-    fn review_acquire(
+    /// Reviews the denials of the counters that `is_current` here.
+    pub(crate) fn review_acquire(
         &self,
         recalls: &mut Recalls,
         limits: &[LimitSpec],
         acquire: &Acquire,
         reply: &mut Reply,
         at: Stamp,
+        is_current: impl Fn(Key) -> bool,
     ) {
         let Reply::Acquired(acquired) = reply else { return };
         // A retry gets the recorded reply, whatever has become of the counter since.
@@ -140,7 +128,9 @@ impl Shard {
             return;
         }
         let decided = acquire.demands.iter().zip(&mut acquired.decisions);
-        for (demand, decision) in decided.filter(|(_, decision)| !decision.allowed) {
+        for (demand, decision) in
+            decided.filter(|(demand, decision)| !decision.allowed && is_current(demand.key))
+        {
             let spec = demand.spec(limits).filter(|spec| spec.limit.lends());
             if let Some((counter, _)) = spec.and_then(|spec| self.counter_at(demand.key, spec, at)) {
                 let same = acquire.demands.iter().filter(|other| other.key == demand.key);

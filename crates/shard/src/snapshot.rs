@@ -16,7 +16,7 @@ use crate::intern::{Interned, Ranks, Under};
 use crate::pages::PagedMap;
 use crate::replies::{Remembered, Replies};
 use crate::table::Table;
-use crate::{Bounds, Shard, hash};
+use crate::{Bounds, Shard, Standing, hash};
 
 /// The small part of a shard's state: everything but its counters and replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub struct Head {
     pub limits: Vec<Under>,
     /// Outstanding leases, and sidecars' slots.
     pub ledger: LedgerRecord,
+    /// The standing lease and recent takeovers.
+    pub standing: Standing,
 }
 
 /// A shard's state at one moment, to be read on another thread while the shard goes on. It shares the shard's memory: the
@@ -160,16 +162,17 @@ impl Shard {
             cursor: self.cursor,
             limits: self.limits.sorted().cloned().collect(),
             ledger: self.ledger.record(),
+            standing: self.standing.clone(),
         };
         View { head, table: self.table.clone(), ranks: self.limits.ranks(), replies: self.replies.share() }
     }
 
-    /// Everything the shard's answers rest on.
+    /// Everything the shard's answers rest on, except for its [standing lease](Self::standing).
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         let view = self.view();
         let (counters, replies) = (view.counters().collect(), view.replies().cloned().collect());
-        let Head { last, cursor, limits, ledger } = view.head;
+        let Head { last, cursor, limits, ledger, standing: _ } = view.head;
         Snapshot { last, cursor, limits, counters, replies, ledger }
     }
 
@@ -182,7 +185,7 @@ impl Shard {
         let Snapshot { last, cursor, limits, counters, replies, ledger } = snapshot;
         let mut loader = Loader::new(counters.len());
         counters.into_iter().try_for_each(|counter| loader.push(counter))?;
-        loader.finish(Head { last, cursor, limits, ledger }, replies, bounds)
+        loader.finish(Head { last, cursor, limits, ledger, standing: Standing::default() }, replies, bounds)
     }
 }
 
@@ -238,7 +241,7 @@ impl Loader {
     /// # Errors
     /// [`RestoreError`] names the first thing that contradicts another.
     pub fn finish(self, head: Head, replies: Vec<Remembered>, bounds: Bounds) -> Result<Shard, RestoreError> {
-        let Head { last, cursor, limits, ledger: record } = head;
+        let Head { last, cursor, limits, ledger: record, standing } = head;
         let table = self.table;
         let limits = restore_limits(limits, &table)?;
         let replies = restore_replies(replies, last)?;
@@ -246,7 +249,17 @@ impl Loader {
         if let Some(index) = record.leases.iter().position(|lease| table.get(lease.key).is_none()) {
             return Err(RestoreError::LeaseCounter { index });
         }
-        Ok(Shard { bounds, time: TimeLine::from(last), table, limits, replies, ledger, cursor, evicted: 0 })
+        Ok(Shard {
+            bounds,
+            time: TimeLine::from(last),
+            table,
+            limits,
+            replies,
+            ledger,
+            standing,
+            cursor,
+            evicted: 0,
+        })
     }
 }
 

@@ -23,6 +23,10 @@ impl Shard {
         self.sweep(looks, at);
     }
 
+    pub(crate) fn sweep_after_charge(&mut self, at: Stamp) {
+        self.sweep(LOOKS_PER_ITEM, at);
+    }
+
     pub(crate) fn tick(&mut self, at: Stamp) {
         self.replies.expire(at, self.bounds.retry_window, LOOKS_PER_TICK);
         self.end_leases(at, LOOKS_PER_TICK);

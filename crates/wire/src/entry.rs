@@ -4,11 +4,12 @@
 //! bytes to the same value or to the same error. What a command may refer to is checked by `Shard::apply`, not here.
 
 mod command;
+mod write_behind;
 
 use bytes::{Buf, Bytes};
 use leasehold_limit::Limit;
 use leasehold_model::{Nanos, RulesVersion, Stamp, TenantId, TraceContext};
-use leasehold_shard::{Batch, Bounds, LimitSpec, Reply};
+use leasehold_shard::{Batch, Bounds, Entry, LimitSpec, Reply};
 use prost::{DecodeError, Message as _};
 
 use crate::limit::{LimitProtoError, options};
@@ -92,14 +93,33 @@ pub fn encode_entry(at: Stamp, batch: &Batch) -> Bytes {
     encode(Some(at), batch, &[])
 }
 
-/// The entry that `from` holds.
+/// The bytes of an entry with its standing lease and usage.
+#[must_use]
+pub fn encode_log_entry(entry: &Entry) -> Bytes {
+    let write_behind = write_behind::to_proto(entry);
+    storage::Batch { write_behind, ..to_proto(Some(entry.at), &entry.batch, &[]) }.encode_to_vec().into()
+}
+
+/// The entry that `from` holds, with its standing lease and usage.
+///
+/// # Errors
+/// [`EntryError`] names what is wrong about it.
+pub fn decode_log_entry(from: impl Buf) -> Result<Entry, EntryError> {
+    let mut proto = storage::Batch::decode(from)?;
+    let at = Stamp(proto.at.ok_or(EntryError::NoStamp)?);
+    let behind = proto.write_behind.take();
+    let entry = Entry { at, batch: batch_from_proto(proto)?, ..Entry::default() };
+    let Some(behind) = behind else { return Ok(entry) };
+    let usage = write_behind::usage_from_proto(at, &behind)?;
+    Ok(Entry { usage, holder: Some(behind.holder), renew: behind.renew, ..entry })
+}
+
+/// The stamp and the commands of the entry that `from` holds.
 ///
 /// # Errors
 /// [`EntryError`] names what is wrong about it.
 pub fn decode_entry(from: impl Buf) -> Result<(Stamp, Batch), EntryError> {
-    let proto = storage::Batch::decode(from)?;
-    let at = proto.at.ok_or(EntryError::NoStamp)?;
-    Ok((Stamp(at), batch_from_proto(proto)?))
+    decode_log_entry(from).map(|entry| (entry.at, entry.batch))
 }
 
 /// The bytes of commands that have no stamp yet.
@@ -109,7 +129,8 @@ pub fn encode_batch(batch: &Batch) -> Bytes {
 }
 
 /// The same, with the first [`TRACES_MAX`] of the traces that they belong to.
-pub(crate) fn encode_traced(batch: &Batch, traces: &[TraceContext]) -> Bytes {
+#[must_use]
+pub fn encode_traced(batch: &Batch, traces: &[TraceContext]) -> Bytes {
     encode(None, batch, traces)
 }
 
@@ -145,15 +166,19 @@ pub fn decode_replies(from: impl Buf) -> Result<Vec<Reply>, RepliesError> {
 }
 
 fn encode(at: Option<Stamp>, batch: &Batch, traces: &[TraceContext]) -> Bytes {
-    let proto = storage::Batch {
+    to_proto(at, batch, traces).encode_to_vec().into()
+}
+
+fn to_proto(at: Option<Stamp>, batch: &Batch, traces: &[TraceContext]) -> storage::Batch {
+    storage::Batch {
         at: at.map(|at| at.0),
         limits: limits_to_proto(&batch.limits),
         commands: batch.commands.iter().map(command::to_proto).collect(),
         settled: batch.settled.iter().map(command::settled_to_proto).collect(),
         bounds: batch.bounds.as_ref().map(bounds_to_proto),
         traces: traces.iter().take(TRACES_MAX).copied().map(trace::to_proto).collect(),
-    };
-    proto.encode_to_vec().into()
+        write_behind: None,
+    }
 }
 
 fn batch_from_proto(proto: storage::Batch) -> Result<Batch, EntryError> {

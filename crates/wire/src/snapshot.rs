@@ -99,7 +99,7 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
 }
 
 fn decode_body(body: storage::Snapshot) -> Result<Snapshot, SnapshotError> {
-    let Head { last, cursor, limits, ledger } = head::from_proto(&body)?;
+    let Head { last, cursor, limits, ledger, standing: _ } = head::from_proto(&body)?;
     let counters = body.counters.into_iter().enumerate();
     let counters =
         counters.map(|(index, proto)| counter::from_proto(index, proto)).collect::<Result<_, _>>()?;

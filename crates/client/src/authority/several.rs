@@ -150,26 +150,28 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
         let open: Vec<usize> = (0..demands.len()).filter(|&place| hand.is_open(place)).collect();
         let rest = open.iter().map(|&place| demands[place]).collect();
-        let leased = self.ways(demands, &open, &batch.limits, terms);
-        let commands = vec![Command::Acquire(Acquire { demands: rest, ..acquire.clone() })];
-        let batch = Batch { commands, ..batch.clone() };
-        let answered = match self.exact(Proposal { batch, terms: terms.clone() }, deadline).await {
+        let commands = vec![Command::Acquire(Acquire { demands: rest, ..*acquire })];
+        let rest = Batch {
+            limits: batch.limits.clone(),
+            commands,
+            settled: batch.settled.clone(),
+            bounds: batch.bounds,
+        };
+        let answered = match self.exact(Proposal { batch: rest, terms: terms.clone() }, deadline).await {
             Ok(answered) => answered,
             Err(error) => return Ok((hand.without_owners(demands, error)?, Vec::new())),
         };
         let Proposed { reply: Reply::Acquired(acquired), .. } = answered else {
             return Ok((answered, Vec::new()));
         };
+        let mut refused = Vec::new();
         for (&place, decision) in open.iter().zip(&acquired.decisions) {
             hand.found[place] = Some((*decision, Source::Owner));
-        }
-        let mut refused = Vec::new();
-        for (place, way) in leased {
-            if let Some((decision, _)) = &hand.found[place] {
-                let Demand { key, ask, shadow, .. } = demands[place];
-                self.holder.decided_elsewhere(key, &way, ask.max, decision);
-                if !decision.allowed && !shadow {
-                    refused.push(key);
+            let demand = &demands[place];
+            if let Some(way) = self.way_to_hold(demand, decision, &batch.limits, terms) {
+                self.holder.decided_elsewhere(demand.key, &way, demand.ask.max, decision);
+                if !decision.allowed && !demand.shadow {
+                    refused.push(demand.key);
                 }
             }
         }
@@ -211,21 +213,20 @@ impl<U: Upstream> LeaseAuthority<U> {
         hand
     }
 
-    /// Of the places, those whose counters may be held here, with what their asks need.
-    fn ways(
+    /// What the wallet needs, if it is to cache the owner's denial of a demand or to lease its counter.
+    fn way_to_hold(
         &self,
-        demands: &[Demand],
-        places: &[usize],
+        demand: &Demand,
+        decision: &Decision,
         limits: &[LimitSpec],
         terms: &[Terms],
-    ) -> Vec<(usize, Way)> {
-        let way = |&place: &usize| {
-            let demand = &demands[place];
-            self.leased_cost(demand, limits, terms).filter(|&cost| cost > 0)?;
-            let (spec, terms) = at(demand, limits, terms)?;
-            Some((place, Way { spec: Arc::new(spec.clone()), terms: *terms }))
-        };
-        places.iter().filter_map(way).collect()
+    ) -> Option<Way> {
+        self.leased_cost(demand, limits, terms).filter(|&cost| cost > 0)?;
+        let (spec, terms) = at(demand, limits, terms)?;
+        let is_cold = decision.allowed
+            && self.is_leased_only_when_hot(demand.key, &spec.limit, terms)
+            && !self.heat.note(demand.key, self.holder.now());
+        (!is_cold).then(|| Way { spec: Arc::new(spec.clone()), terms: *terms })
     }
 
     /// What an acquire would be answered: by what is held, and by the owners for the rest.

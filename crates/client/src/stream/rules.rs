@@ -10,7 +10,8 @@ use std::sync::Arc;
 use leasehold_decide::Region;
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{Domain, RuleBook, RuleError, SENT_TEXT, parse, parse_one};
-use leasehold_model::RulesVersion;
+use leasehold_model::{Key, RulesVersion};
+use leasehold_placement::Shards;
 use leasehold_wire::lease::{DOMAINS_MAX, RuleSet};
 use tokio::sync::watch;
 
@@ -46,6 +47,14 @@ impl KnownRules {
         let domains = read(domains.into_iter().map(|text| parse(SENT_TEXT, &text, &secret)))?;
         let book = Arc::new(RuleBook::new(version, domains)?);
         Ok(Self { book, region: None, shards: 0, origin: secret.origin(), received: None })
+    }
+
+    /// Whether the counter's shard is at home in the node's region, or there are no regions.
+    pub(super) fn is_home(&self, key: Key) -> bool {
+        self.received.as_deref().is_some_and(|(set, region)| {
+            region.is_empty()
+                || Shards::new(set.shards).map_or(true, |shards| set.home_shards.contains(&shards.of(key)))
+        })
     }
 
     /// Reads a whole set, which a node in `region` handed out.

@@ -10,13 +10,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use leasehold_consensus::transport::{Incoming, Refusal};
 use leasehold_consensus::types::GroupId;
+use leasehold_router::AttemptError;
 use leasehold_wire::peer::{ExportPiece, ExportRequest};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::file::PIECE_BYTES_MAX;
-use crate::attempt::AttemptError;
+use crate::calls;
 use crate::coordinator::Parts;
 
 /// States kept at once, encoded: one that is read, and one whose asker may have gone. At the bound further askers are told to
@@ -47,7 +48,7 @@ pub(crate) async fn answer(parts: Arc<Parts>, call: Incoming) -> Result<Bytes, R
     let request = ExportRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
     let outcome = piece(&parts, call.group, request).await;
     let hint = parts.runner.leader(call.group).filter(|leader| *leader != parts.node);
-    Ok(AttemptError::told(outcome, hint).encode())
+    Ok(calls::answered(outcome, hint).encode())
 }
 
 /// A piece of a state that this node tells.
@@ -78,6 +79,8 @@ async fn begin(parts: &Parts, group: GroupId) -> Result<u64, AttemptError> {
     if parts.exports.is_full() {
         return Err(AttemptError::Overloaded);
     }
+    // An archive holds no standing lease, so everything that was admitted must be in the state.
+    parts.leaders.close(group).await;
     let runner = parts.runner.clone();
     let taken = spawn_blocking(move || runner.snapshot(group)).await;
     let (applied, state) = taken.ok().flatten().ok_or(AttemptError::NotLeader)?;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use leasehold_consensus::types::GroupId;
 use leasehold_model::{NodeId, WallTime};
+use leasehold_router::AttemptError;
 use leasehold_wire::archive::{ARCHIVE_FORMAT, ArchiveHead, ArchivePart};
 use leasehold_wire::peer::{Answered, ExportPiece, ExportRequest};
 use tokio::sync::mpsc;
@@ -17,7 +18,6 @@ use tokio::time::{Instant, sleep};
 
 use super::export;
 use super::file::{Encoder, Section, groups};
-use crate::attempt::AttemptError;
 use crate::calls;
 use crate::coordinator::Parts;
 

@@ -138,3 +138,39 @@ fn a_command_of_a_level_that_the_program_does_not_support_is_one_that_it_cannot_
     let MachineError(said) = machine.apply(&entry, Arrival::default()).unwrap_err();
     assert!(said.contains("feature level 2"), "{said}");
 }
+
+#[test]
+fn a_standing_lease_its_usage_and_takeovers_survive_the_log_and_a_snapshot() {
+    use leasehold_limit::{Algorithm, CommitMode, Limit};
+    use leasehold_model::{Key, RulesVersion, TenantId};
+    use leasehold_shard::{Charge, Entry, LimitSpec, Usage};
+
+    let clock: Arc<dyn Clock> = Arc::new(crate::SystemClock);
+    let limit = Limit::new(Algorithm::SlidingLog, 100, Nanos::from_secs(60)).unwrap();
+    let limits = [CommitMode::WriteBehind, CommitMode::WriteThrough].map(|mode| LimitSpec {
+        tenant: TenantId(1),
+        version: RulesVersion(1),
+        since: Stamp::ZERO,
+        limit: limit.clone().with_commit_mode(mode),
+    });
+    let (mut machine, mut direct) =
+        (ShardMachine::new(Bounds::default(), &clock), Shard::new(Bounds::default()));
+    for holder in [1, 2] {
+        let at = Stamp(Nanos::from_secs(holder).0);
+        let charge = |limit| Charge {
+            key: Key { high: u64::from(limit), low: 0 },
+            limit,
+            units: 2,
+            at: at.before(Nanos(7)),
+        };
+        let usage = Usage { limits: limits.to_vec(), charges: vec![charge(0), charge(1)] };
+        let entry = Entry { at, usage, holder: Some(holder), renew: true, ..Entry::default() };
+        machine.apply(&entry::encode_log_entry(&entry), Arrival::default()).unwrap();
+        direct.apply_entry(&entry);
+    }
+    assert!(direct.standing().lease.is_some() && direct.standing().takeovers.len() == 1);
+    let mut restored = ShardMachine::new(Bounds::default(), &clock);
+    restored.restore(&machine.snapshot()).unwrap();
+    assert_eq!(restored.shard.standing(), direct.standing());
+    assert_eq!(restored.shard.state_hash(), direct.state_hash());
+}

@@ -110,6 +110,7 @@ fn coordinator(
         node: inner.data.node(),
         name: inner.config.name.clone(),
         runner: runner.clone(),
+        leaders: Arc::clone(router.leaders()),
         transport: inner.transport.clone(),
         control: inner.control.subscribe(),
         members: Arc::new(move || {

@@ -1,19 +1,265 @@
-//! Who leads a shard, as far as this node knows: for those who choose a way by it, never for those who grant.
+//! The groups that this node leads: a [`Leader`] for each shard, with a task that commits its entries.
+//!
+//! Invariant: a leader's timestamp is taken under its lock, and before the Raft lease is checked.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use leasehold_consensus::types::GroupId;
-use leasehold_model::{NodeId, ShardId};
+use leasehold_control::{self as control, Control};
+use leasehold_model::{Nanos, ShardId};
+use leasehold_observe::Durations;
+use leasehold_router::{AttemptError, Leader, Meters, Next, Replica, Submitted};
+use leasehold_shard::{Acquire, Batch, Command, Entry, LimitSpec, Reply};
+use leasehold_wire::entry::encode_log_entry;
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
-use super::Router;
+use super::notices::Notifier;
+use crate::local_groups::{APPLIED_MAX, LocalGroups};
+use crate::machine::ShardMachine;
 
-impl Router {
-    /// Whether this node answers for the shard itself now.
-    pub(crate) fn leads(&self, shard: ShardId) -> bool {
-        self.0.local.serves(GroupId::of_shard(shard))
+/// How often a leader with uncommitted usage checks whether it has its Raft lease back.
+const SUSPENDED_POLL: Duration = Duration::from_millis(20);
+/// A handover waits this long for the last usage to commit. Then the successor treats it as a crash.
+const CLOSE_MAX: Duration = Duration::from_millis(500);
+const CLOSE_POLL: Duration = Duration::from_millis(2);
+
+type Ticket = oneshot::Sender<Result<Vec<Reply>, AttemptError>>;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Leaders {
+    pub(super) local: LocalGroups,
+    pub(super) control: watch::Receiver<Arc<Control>>,
+    pub(super) notifier: Notifier,
+    pub(super) meters: Arc<Meters>,
+    /// From an entry's proposal until it was applied.
+    pub(super) commits: Durations,
+    /// Those that this node has ever led.
+    shards: RwLock<BTreeMap<ShardId, Arc<Led>>>,
+    stop: CancellationToken,
+}
+
+#[derive(Debug)]
+struct Led {
+    group: GroupId,
+    leader: Mutex<Leader<Ticket>>,
+    work: Notify,
+}
+
+impl Leaders {
+    pub(super) fn new(
+        local: LocalGroups,
+        control: watch::Receiver<Arc<Control>>,
+        notifier: Notifier,
+        meters: Arc<Meters>,
+        stop: CancellationToken,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local,
+            control,
+            notifier,
+            meters,
+            commits: Durations::default(),
+            shards: RwLock::default(),
+            stop,
+        })
     }
 
-    /// The node that leads the shard most probably; `None` while none is known to.
-    pub(crate) fn leader(&self, shard: ShardId) -> Option<NodeId> {
-        let group = GroupId::of_shard(shard);
-        if self.0.local.serves(group) { Some(self.0.local.node) } else { self.0.leaders.known(group) }
+    /// See [`Leader::answer`].
+    pub(super) fn answer(
+        self: &Arc<Self>,
+        shard: ShardId,
+        limits: &[LimitSpec],
+        command: &Command,
+    ) -> Option<Reply> {
+        self.serve(&*self.led(shard)?, |leader, replica| leader.answer(replica, limits, command))?
+    }
+
+    /// The replies to a batch, after a commit if it needs one.
+    pub(super) async fn submit(
+        self: &Arc<Self>,
+        shard: ShardId,
+        batch: Arc<Batch>,
+        timeout: Duration,
+    ) -> Result<Vec<Reply>, AttemptError> {
+        let led = self.led(shard).ok_or(AttemptError::NotLeader)?;
+        let mut replies = None;
+        let ticket = || {
+            let (ticket, receiver) = oneshot::channel();
+            replies = Some(receiver);
+            ticket
+        };
+        match (self.serve(&led, |leader, replica| leader.submit(replica, batch, timeout, ticket)), replies) {
+            (Some(Submitted::Done(done)), _) => done,
+            (Some(Submitted::Waiting), Some(replies)) => replies.await.unwrap_or(Err(AttemptError::Unknown)),
+            _ => Err(AttemptError::NotLeader),
+        }
+    }
+
+    pub(super) fn preview(
+        self: &Arc<Self>,
+        shard: ShardId,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+    ) -> Result<Reply, AttemptError> {
+        let led = self.led(shard).ok_or(AttemptError::NotLeader)?;
+        self.serve(&led, |leader, replica| leader.preview(replica, limits, acquire))
+            .ok_or(AttemptError::NotLeader)
+    }
+
+    /// Proposes to the control group.
+    pub(super) async fn command(
+        &self,
+        command: &control::Command,
+        deadline: Instant,
+    ) -> Result<control::Reply, AttemptError> {
+        let (_, at) = self.local.serving(GroupId::CONTROL).ok_or(AttemptError::NotLeader)?;
+        // An older replica cannot decode the entry, so the state machine's own check would come too late.
+        if command.level() > self.control.borrow().feature_level() {
+            return Ok(control::Reply::Refused(control::Refusal::NeedsLevel(command.level())));
+        }
+        self.local
+            .propose(GroupId::CONTROL, leasehold_wire::control::encode_command(at, command), deadline)
+            .await
+    }
+
+    pub(super) fn tick(self: &Arc<Self>) {
+        for led in self.local.runner.groups().into_iter().filter_map(|group| self.led(group.shard()?)) {
+            self.serve(&led, |leader, replica| {
+                if replica.shard.holds_anything() && !leader.is_writing_behind() {
+                    leader.tick();
+                }
+            });
+        }
+    }
+
+    /// Commits a shard's usage and closes its standing lease, so that handing it over costs its counters nothing.
+    pub(crate) async fn close(&self, group: GroupId) {
+        let Some(led) = group.shard().and_then(|shard| self.shards.read().get(&shard).cloned()) else {
+            return;
+        };
+        let closing = async {
+            while self.serve(&led, Leader::close) == Some(false) {
+                led.work.notify_one();
+                sleep(CLOSE_POLL).await;
+            }
+        };
+        if timeout(CLOSE_MAX, closing).await.is_err() {
+            tracing::info!(group = group.0, "the standing lease was not closed in time");
+        }
+    }
+
+    /// [`Self::close`] for every shard, before the node stops.
+    pub(crate) async fn close_all(&self) {
+        join_all(self.local.runner.groups().into_iter().map(|group| self.close(group))).await;
+    }
+
+    /// `None` if this node has never served the shard.
+    fn led(self: &Arc<Self>, shard: ShardId) -> Option<Arc<Led>> {
+        if let Some(led) = self.shards.read().get(&shard) {
+            return Some(Arc::clone(led));
+        }
+        let group = Some(GroupId::of_shard(shard)).filter(|&group| self.local.serves(group))?;
+        let bounds = self.local.runner.with_machine(group, ShardMachine::bounds)?;
+        let mut shards = self.shards.write();
+        let led = shards.entry(shard).or_insert_with(|| {
+            let leader = Mutex::new(Leader::new(bounds, rand::random(), Arc::clone(&self.meters)));
+            let led = Arc::new(Led { group, leader, work: Notify::new() });
+            tokio::spawn(Arc::clone(self).commit_until_stopped(Arc::clone(&led)));
+            led
+        });
+        Some(Arc::clone(led))
+    }
+
+    /// Runs `work` if this node serves the shard.
+    fn serve<R>(&self, led: &Led, work: impl FnOnce(&mut Leader<Ticket>, Replica<'_>) -> R) -> Option<R> {
+        let mut leader = led.leader.lock();
+        let (term, at) = self.local.serving(led.group).filter(|_| !self.stop.is_cancelled())?;
+        let (level, spans_regions) = {
+            let control = self.control.borrow();
+            let mut regions = control.nodes().values().map(|node| &node.region);
+            (
+                control.feature_level(),
+                regions.next().is_some_and(|first| regions.any(|region| region != first)),
+            )
+        };
+        let had_work = leader.has_work();
+        let result = self.local.runner.with_machine(led.group, |machine: &ShardMachine| {
+            work(&mut leader, Replica { shard: &machine.shard, term, at, level, spans_regions })
+        });
+        if !had_work && leader.has_work() {
+            led.work.notify_one();
+        }
+        self.release(leader);
+        result
+    }
+
+    /// Unlocks a leader, and passes on what it has produced.
+    fn release(&self, mut leader: MutexGuard<'_, Leader<Ticket>>) {
+        let (finished, notices) = (leader.take_finished(), leader.take_notices());
+        drop(leader);
+        self.notifier.publish(&notices);
+        for (ticket, replies) in finished {
+            // The caller may be gone.
+            let _ = ticket.send(replies);
+        }
+    }
+
+    async fn commit_until_stopped(self: Arc<Self>, led: Arc<Led>) {
+        self.stop.run_until_cancelled(self.commit_all(&led)).await;
+        let mut leader = led.leader.lock();
+        leader.failed(AttemptError::Unknown);
+        leader.step_down();
+        self.release(leader);
+    }
+
+    async fn commit_all(&self, led: &Led) {
+        loop {
+            let pause = match self.serve(led, |leader, replica| (leader.poll(replica), replica.at)) {
+                Some((Next::Propose(entry), _)) => {
+                    self.commit(led, &entry).await;
+                    continue;
+                }
+                Some((Next::At(due), now)) => Some(Duration::from_nanos(due.since(now).0)),
+                Some((Next::Idle, _)) => None,
+                None => {
+                    let mut leader = led.leader.lock();
+                    leader.step_down();
+                    let may_resume = leader.is_writing_behind() && self.local.leads(led.group);
+                    self.release(leader);
+                    may_resume.then_some(SUSPENDED_POLL)
+                }
+            };
+            match pause {
+                Some(pause) => drop(timeout(pause, led.work.notified()).await),
+                None => led.work.notified().await,
+            }
+        }
+    }
+
+    async fn commit(&self, led: &Led, entry: &Entry) {
+        let proposed = Instant::now();
+        let outcome = self
+            .local
+            .propose::<Vec<Reply>>(led.group, encode_log_entry(entry), proposed + APPLIED_MAX)
+            .await;
+        let took = Nanos(u64::try_from(proposed.elapsed().as_nanos()).unwrap_or(u64::MAX));
+        let level = self.control.borrow().feature_level();
+        let mut leader = led.leader.lock();
+        let applied = outcome.and_then(|replies| {
+            self.commits.observe(took);
+            let apply = |machine: &ShardMachine| leader.applied(&machine.shard, level, replies, took);
+            self.local.runner.with_machine(led.group, apply).ok_or(AttemptError::Unknown)
+        });
+        if let Err(error) = applied {
+            leader.failed(error);
+        }
+        self.release(leader);
     }
 }

@@ -9,3 +9,4 @@ mod nodes;
 mod request_ids;
 mod spread;
 mod usage;
+mod write_behind;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
-use leasehold_limit::rules::{Matched, Rule, RuleBook, drop_replaced};
-use leasehold_limit::{Algorithm, Ask, Limit, Operation, RuleKeys};
+use leasehold_limit::rules::{Lease, Matched, Rule, RuleBook, drop_replaced};
+use leasehold_limit::{Algorithm, Ask, CommitMode, Limit, Operation, RuleKeys};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Demand, LimitSpec};
 
@@ -125,7 +125,10 @@ impl Planner<'_> {
 impl Plan {
     /// The index in the batch of the limit that the owner decides by. A batch carries equal limits once.
     fn limit(&mut self, matched: &Matched, operation: Operation) -> u32 {
-        let limit = Limit::clone(matched.owner()).with_operation(operation);
+        // A lockout would turn the few units that a crash costs into a long refusal.
+        let is_exact = matched.rule.lease == Lease::Never || matched.limit.block_for().is_some();
+        let commit_mode = if is_exact { CommitMode::WriteThrough } else { CommitMode::WriteBehind };
+        let limit = Limit::clone(matched.owner()).with_operation(operation).with_commit_mode(commit_mode);
         let spec = LimitSpec { tenant: matched.rule.tenant, version: self.version, since: self.since, limit };
         let terms = Terms::of(matched);
         let known = self.limits.iter().zip(&self.terms).position(|known| known == (&spec, &terms));

@@ -146,6 +146,10 @@ impl Upstream for NodeUpstream {
         self.cluster.leads(self.shard(key))
     }
 
+    fn is_near(&self, key: Key) -> bool {
+        self.cluster.is_home(key)
+    }
+
     fn round_trip(&self) -> Nanos {
         Nanos(self.asking.round_trip_ns.load(Relaxed))
     }

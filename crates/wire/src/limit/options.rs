@@ -1,12 +1,12 @@
-//! A limit's operation, lockout and billing day between `leasehold.v1.LimitOptions` and [`Limit`].
+//! A limit's operation, lockout, billing day and commit mode between `leasehold.v1.LimitOptions` and [`Limit`].
 //!
 //! Invariant: a limit without options encodes to the same bytes as before feature level 4.
 
-use leasehold_limit::{Limit, Operation};
+use leasehold_limit::{CommitMode, Limit, Operation};
 use leasehold_model::Nanos;
 
 use super::LimitProtoError;
-use crate::proto::leasehold::v1::{CounterOperation, LimitOptions};
+use crate::proto::leasehold::v1::{self, CounterOperation, LimitOptions};
 
 pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
     let (operation, wait_max) = match limit.operation() {
@@ -20,11 +20,17 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
         Operation::BindRefused => (CounterOperation::BindRefused, 0),
         other => unreachable!("{other:?} was added without a wire format"),
     };
+    let commit_mode = match limit.commit_mode() {
+        CommitMode::Unspecified => v1::CommitMode::Unspecified,
+        CommitMode::WriteBehind => v1::CommitMode::WriteBehind,
+        CommitMode::WriteThrough => v1::CommitMode::WriteThrough,
+    };
     let options = LimitOptions {
         operation: operation.into(),
         wait_max,
         block_for: limit.block_for().map_or(0, |length| length.0),
         billing_day: limit.billing_day().map_or(0, u32::from),
+        commit_mode: commit_mode.into(),
     };
     (options != LimitOptions::default()).then_some(options)
 }
@@ -43,7 +49,16 @@ pub(crate) fn apply(limit: Limit, options: Option<LimitOptions>) -> Result<Limit
         CounterOperation::Bind => Operation::Bind,
         CounterOperation::BindRefused => Operation::BindRefused,
     };
-    let limit = limit.with_operation(operation).with_block_for(Nanos(options.block_for));
+    // A mode of a later version reads as unspecified, which is always safe.
+    let commit_mode = match options.commit_mode() {
+        v1::CommitMode::Unspecified => CommitMode::Unspecified,
+        v1::CommitMode::WriteBehind => CommitMode::WriteBehind,
+        v1::CommitMode::WriteThrough => CommitMode::WriteThrough,
+    };
+    let limit = limit
+        .with_operation(operation)
+        .with_block_for(Nanos(options.block_for))
+        .with_commit_mode(commit_mode);
     match options.billing_day {
         0 => Ok(limit),
         day => u8::try_from(day)

@@ -3,7 +3,7 @@
 use leasehold_lease::ledger::LedgerRecord;
 use leasehold_limit::Limit;
 use leasehold_model::{Key, RulesVersion, Stamp, TenantId};
-use leasehold_shard::{Head, LimitSpec, Under};
+use leasehold_shard::{Head, LimitSpec, Standing, StandingLease, Under};
 
 use super::{SnapshotError, ledger};
 use crate::limit::options;
@@ -20,6 +20,11 @@ pub(super) fn to_proto(head: &Head) -> storage::Snapshot {
         slots: head.ledger.slots.iter().map(ledger::slot_to_proto).collect(),
         lease_totals: Some(ledger::totals_to_proto(&head.ledger.totals)),
         next_lease: head.ledger.next,
+        standing_lease: head
+            .standing
+            .lease
+            .map(|lease| storage::StandingLease { holder: lease.holder, until: lease.until.0 }),
+        takeovers: head.standing.takeovers.iter().map(|at| at.0).collect(),
         ..storage::Snapshot::default()
     }
 }
@@ -39,6 +44,12 @@ pub(super) fn from_proto(body: &storage::Snapshot) -> Result<Head, SnapshotError
         cursor: Key { high: body.cursor_high, low: body.cursor_low },
         limits: limits.collect::<Result<_, _>>()?,
         ledger,
+        standing: Standing {
+            lease: body
+                .standing_lease
+                .map(|lease| StandingLease { holder: lease.holder, until: Stamp(lease.until) }),
+            takeovers: body.takeovers.iter().copied().map(Stamp).collect(),
+        },
     })
 }
 

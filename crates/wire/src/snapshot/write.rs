@@ -43,7 +43,13 @@ pub fn write_shard(view: &View, out: &mut dyn Write) -> io::Result<()> {
 #[must_use]
 pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
     let Snapshot { last, cursor, limits, counters, replies, ledger } = snapshot;
-    let head = Head { last: *last, cursor: *cursor, limits: limits.clone(), ledger: ledger.clone() };
+    let head = Head {
+        last: *last,
+        cursor: *cursor,
+        limits: limits.clone(),
+        ledger: ledger.clone(),
+        standing: Default::default(),
+    };
     let mut body = Vec::new();
     encode_body(&head, counters.iter(), replies.iter(), &mut |piece| body.write_all(piece))
         .expect("a vector has room for everything");

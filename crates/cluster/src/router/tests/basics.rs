@@ -1,16 +1,19 @@
 //! A cluster that nothing happens to.
 
+use std::time::Duration;
+
 use leasehold_control::{Command as ControlCommand, Refusal as ControlRefusal, Reply as ControlReply};
 use leasehold_limit::Algorithm;
 use leasehold_model::{Nanos, RequestId, RulesVersion};
 use leasehold_shard::{Bounds, Command, Reset};
 use leasehold_wire::peer::{Answered, AskRequest};
 use tokio::task::JoinSet;
+use tokio::time::sleep_until;
 
 use super::super::*;
 use super::nodes::*;
+use crate::Count;
 use crate::calls;
-use crate::counts::Count;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_answers_and_all_together_admit_exactly_the_limit() {
@@ -100,7 +103,7 @@ async fn a_deposed_leader_answers_who_leads() {
     assert_eq!(nodes.leader(0).await, 3);
     let batch = one_of_each(None, &quota(1), &[key(0, 1)]);
     let ask = AskRequest { batch, traces: Vec::new() }.encode();
-    let transport = &nodes.nodes[&2].router.0.leaders.transport;
+    let transport = &nodes.nodes[&2].router.host().transport;
     let answer = transport.call(NodeId(1), calls::ASK, group, ask, SOON).await.unwrap();
     let expected = Answered::<Vec<Reply>>::NotLeader { hint: Some(NodeId(3)) };
     assert_eq!(Answered::decode(answer), Ok(expected));

@@ -1,6 +1,7 @@
 //! Nodes whose clocks are off lead one after the other.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use leasehold_limit::Algorithm;
 use leasehold_model::Nanos;

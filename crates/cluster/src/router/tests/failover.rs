@@ -1,5 +1,7 @@
 //! Leaders that die or fall silent under load.
 
+use std::time::Duration;
+
 use leasehold_model::RequestId;
 use tokio::task::JoinSet;
 use tokio::time::sleep;

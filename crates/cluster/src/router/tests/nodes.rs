@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use leasehold_consensus::log::{Log, LogConfig};
 use leasehold_consensus::runner::{OnFatal, RunnerConfig};
 use leasehold_consensus::transport::{ClusterId, Identity, TransportConfig};
+use leasehold_control::FeatureLevels;
 use leasehold_control::{Cluster, Command as ControlCommand, Reply as ControlReply};
 use leasehold_limit::{Algorithm, Ask, Limit};
 use leasehold_model::{BootTime, Epoch, Key, Nanos, RequestId, RulesVersion, Stamp, TenantId, WallTime};
@@ -19,6 +21,7 @@ use tokio::time::sleep;
 
 use super::super::*;
 use super::net::Silence;
+use crate::machine::ShardMachine;
 use crate::{Count, SystemClock, machines};
 
 /// How long a test waits for what has to happen.
@@ -123,8 +126,8 @@ impl Nodes {
         self.formed().await;
         for shard in 0..self.shards {
             let (leader, group) = (self.router(self.leader(shard).await), GroupId::of_shard(ShardId(shard)));
-            let local = &leader.0.local;
-            until("the shard clock runs", || local.stamp(group).is_some() || !local.serves(group)).await;
+            let local = &leader.leaders().local;
+            until("the shard clock runs", || local.serving(group).is_some() || !local.serves(group)).await;
         }
     }
 

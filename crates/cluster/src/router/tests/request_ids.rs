@@ -1,12 +1,14 @@
 //! Request ids over several shards: reuse, rollbacks, and what refused requests cost.
 
 use leasehold_limit::Algorithm;
+use leasehold_model::Nanos;
 use leasehold_shard::{Bounds, Refusal, Settled};
 use tokio::task::JoinSet;
 
 use super::super::*;
 use super::nodes::*;
 use super::spread::{id, one_each_of};
+use crate::Count;
 
 const REUSED: Reply = Reply::Refused(Refusal::RequestIdReused);
 

@@ -1,5 +1,7 @@
 //! Requests whose counters lie on several shards.
 
+use std::time::Duration;
+
 use leasehold_limit::Algorithm;
 use leasehold_model::{Key, Nanos, RequestId};
 use leasehold_shard::{Acquire, Bounds, Command, LimitSpec, Refusal, Reset, Settled};
@@ -7,6 +9,7 @@ use tokio::task::JoinSet;
 
 use super::super::*;
 use super::nodes::*;
+use crate::Count;
 
 /// One unit of each counter, each under its own limit.
 pub(super) fn one_each_of(id: Option<RequestId>, of: &[(Key, LimitSpec)]) -> Batch {
@@ -189,7 +192,7 @@ async fn looks_and_resets_go_over_all_shards() {
 
 /// Waits until it is known what became of every request that ended unanswered, and what a late shard took is back.
 async fn once_all_is_known(router: &Router) {
-    until("all is known", || router.asking_on().available_permits() == SPREAD_MAX).await;
+    until("all is known", || router.core.resolving() == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -327,7 +330,12 @@ async fn looks_over_several_shards_have_the_room_of_requests_over_several_shards
         let limits: Vec<_> = of.iter().map(|(_, limit)| limit.clone()).collect();
         router.preview(&limits, &looked, Instant::now() + SOON).await
     };
-    let all = router.spreading().try_acquire_many_owned(SPREAD_MAX.try_into().unwrap()).unwrap();
+    // A look keeps its room as long as it is not polled again.
+    let mut all = Vec::new();
+    while all.len() < 5_000 {
+        all.push(Box::pin(look(&of)));
+        _ = futures_util::FutureExt::now_or_never(all.last_mut().unwrap());
+    }
     assert_eq!(look(&of).await, Err(Unanswered::Overloaded));
     assert!(look(&of[..1]).await.is_ok());
     drop(all);

@@ -1,6 +1,10 @@
 //! Usage reports, refunds and lockouts over several shards.
 
+use std::time::Duration;
+
+use leasehold_control::FeatureLevels;
 use leasehold_limit::{Operation, RetryAfter};
+use leasehold_model::Nanos;
 use leasehold_shard::{Bounds, LimitSpec, Refusal};
 
 use super::super::*;

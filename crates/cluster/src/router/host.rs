@@ -1,0 +1,137 @@
+//! A node as the router's [`Host`].
+
+use std::fmt;
+use std::sync::Arc;
+
+use leasehold_consensus::transport::Transport;
+use leasehold_consensus::types::GroupId;
+use leasehold_control::Control;
+use leasehold_model::{Nanos, NodeId, ShardId, TraceContext};
+use leasehold_router::{Group, Host, Leaders as Candidates, Span, Task, Time, Timer};
+use leasehold_shard::{Command, LimitSpec, Reply};
+use tokio::sync::Notify;
+use tracing::Instrument as _;
+
+use super::{Hint, Leaders, planted};
+use crate::machine::ShardMachine;
+use crate::timer::TokioTimer;
+
+pub(super) struct NodeHost {
+    pub(super) leaders: Arc<Leaders>,
+    pub(super) transport: Transport,
+    pub(super) hint: Hint,
+    pub(super) timer: TokioTimer,
+    pub(super) wake: Notify,
+}
+
+pub(super) struct CallSpan(tracing::Span);
+
+pub(super) const fn group_id(group: Group) -> GroupId {
+    match group {
+        Group::Control => GroupId::CONTROL,
+        Group::Shard(shard) => GroupId::of_shard(shard),
+    }
+}
+
+impl fmt::Debug for NodeHost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeHost").field("node", &self.node()).finish_non_exhaustive()
+    }
+}
+
+impl Timer for NodeHost {
+    fn now(&self) -> Time {
+        self.timer.now()
+    }
+
+    fn sleep_until(&self, at: Time) -> impl Future<Output = ()> + Send {
+        self.timer.sleep_until(at)
+    }
+}
+
+impl Host for NodeHost {
+    type Span = CallSpan;
+
+    fn node(&self) -> NodeId {
+        self.leaders.local.node
+    }
+
+    fn control(&self) -> Arc<Control> {
+        Arc::clone(&self.leaders.control.borrow())
+    }
+
+    fn retry_window(&self) -> Nanos {
+        let runner = &self.leaders.local.runner;
+        let shard = runner.groups().into_iter().find(|group| group.shard().is_some());
+        shard
+            .and_then(|group| runner.with_machine(group, ShardMachine::bounds))
+            .unwrap_or_default()
+            .retry_window
+    }
+
+    /// The node that gossip names, the one that the map prefers, and whoever else may lead. A node without control state
+    /// still knows its connections.
+    fn leaders(&self, group: Group) -> Candidates {
+        let (local, id) = (&self.leaders.local, group_id(group));
+        if local.serves(id) {
+            return Candidates::Here;
+        }
+        let control = self.control();
+        let mut others: Vec<_> = (self.hint)(id).into_iter().collect();
+        match group {
+            Group::Shard(shard) => {
+                if let Some(placed) =
+                    usize::try_from(shard.0).ok().and_then(|shard| control.map().shards.get(shard))
+                {
+                    others.extend(placed.leader.iter().chain(&placed.replicas));
+                }
+            }
+            Group::Control => {
+                let connected =
+                    self.transport.peers().into_iter().filter(|(_, up)| *up).map(|(node, _)| node);
+                others.extend(control.nodes().keys().copied().chain(connected));
+            }
+        }
+        Candidates::Elsewhere { followed: local.hint(id), others }
+    }
+
+    fn answer_locally(&self, shard: ShardId, limits: &[LimitSpec], command: &Command) -> Option<Reply> {
+        let reply = self.leaders.answer(shard, limits, command);
+        reply.or_else(|| planted::answer_as_follower(&self.leaders.local, &self.hint, shard, limits, command))
+    }
+
+    fn random(&self) -> u128 {
+        rand::random()
+    }
+
+    fn spawn(&self, task: Task) {
+        tokio::spawn(task.instrument(leasehold_observe::trace::here()));
+    }
+
+    fn wake(&self) {
+        self.wake.notify_one();
+    }
+
+    fn span(&self, shard: ShardId) -> CallSpan {
+        CallSpan(leasehold_observe::child!(
+            "ask",
+            leasehold.shard = i64::from(shard.0),
+            leasehold.attempts = tracing::field::Empty,
+            leasehold.outcome = tracing::field::Empty,
+        ))
+    }
+}
+
+impl Span for CallSpan {
+    fn context(&self) -> Option<TraceContext> {
+        leasehold_observe::trace::context(&self.0)
+    }
+
+    fn attempts(&self, attempts: u32) {
+        self.0.record("leasehold.attempts", i64::from(attempts));
+    }
+
+    fn outcome(&self, outcome: &'static str) {
+        self.0.record("leasehold.outcome", outcome);
+    }
+}

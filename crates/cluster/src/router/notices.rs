@@ -1,0 +1,82 @@
+//! Sends the notices of this node's leaders to the lease holders at every node.
+//!
+//! Invariant: no reply waits for a notice. A lost recall is repeated when the denied request polls again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_consensus::transport::Transport;
+use leasehold_control::Control;
+use leasehold_lease::recall::Notice;
+use leasehold_model::NodeId;
+use leasehold_wire::lease::encode_notices;
+use tokio::sync::{Semaphore, broadcast, watch};
+use tokio::time::{Instant, sleep_until};
+
+use crate::calls;
+use crate::survey::{Survey, others};
+
+/// Notices that wait for this node's subscribers. Beyond, the oldest are lost.
+const QUEUED_MAX: usize = 4 << 10;
+/// Messages that are being sent. Beyond, notices reach this node only.
+const SENDING_MAX: usize = 4 << 10;
+/// How often a message is sent to a node that does not confirm it.
+const ATTEMPTS_MAX: usize = 3;
+/// The time between those attempts: longer than a round trip between regions.
+const ATTEMPT: Duration = Duration::from_millis(400);
+
+/// The notices of one node.
+#[derive(Debug)]
+pub(crate) struct Notifier {
+    node: NodeId,
+    transport: Transport,
+    control: watch::Receiver<Arc<Control>>,
+    local: broadcast::Sender<Notice>,
+    sending: Arc<Semaphore>,
+}
+
+impl Notifier {
+    pub(crate) fn new(node: NodeId, transport: Transport, control: watch::Receiver<Arc<Control>>) -> Self {
+        let (local, sending) = (broadcast::Sender::new(QUEUED_MAX), Arc::new(Semaphore::new(SENDING_MAX)));
+        Self { node, transport, control, local, sending }
+    }
+
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Notice> {
+        self.local.subscribe()
+    }
+
+    /// Hands notices to the subscribers of every node.
+    pub(crate) fn publish(&self, notices: &[Notice]) {
+        if !notices.is_empty() {
+            self.deliver(notices);
+            self.send_to_peers(notices);
+        }
+    }
+
+    /// Hands notices to this node's subscribers, if it has any.
+    pub(crate) fn deliver(&self, notices: &[Notice]) {
+        for &notice in notices {
+            let _ = self.local.send(notice);
+        }
+    }
+
+    /// An owner does not know which node a holder is connected to, so all of them get every notice.
+    fn send_to_peers(&self, notices: &[Notice]) {
+        let Ok(permit) = Arc::clone(&self.sending).try_acquire_owned() else { return };
+        let survey = Survey { kind: calls::NOTICES, payload: encode_notices(notices), within: ATTEMPT };
+        let mut nodes: Vec<_> = others(&self.control.borrow(), self.node).into_keys().collect();
+        let transport = self.transport.clone();
+        tokio::spawn(async move {
+            for _ in 0..ATTEMPTS_MAX {
+                let next = Instant::now() + ATTEMPT;
+                let responses = survey.ask(&transport, nodes).await;
+                nodes = responses.iter().filter(|peer| peer.answer.is_none()).map(|peer| peer.node).collect();
+                if nodes.is_empty() {
+                    break;
+                }
+                sleep_until(next).await;
+            }
+            drop(permit);
+        });
+    }
+}

@@ -1,0 +1,89 @@
+//! Leaders that answer from memory, over real Raft groups.
+
+use std::time::Duration;
+
+use leasehold_limit::{Algorithm, CommitMode};
+use leasehold_model::Nanos;
+use leasehold_shard::Bounds;
+
+use super::super::*;
+use super::nodes::*;
+use crate::Count;
+use crate::machine::ShardMachine;
+
+const GROUP: GroupId = GroupId::of_shard(ShardId(0));
+
+/// 1,000 units in any minute, of which 50 may be uncommitted.
+fn limit() -> LimitSpec {
+    let spec = spec(Algorithm::SlidingLog, 1_000, Nanos::from_secs(60));
+    LimitSpec { limit: spec.limit.with_commit_mode(CommitMode::WriteBehind), ..spec }
+}
+
+/// Checks key 1 through `node` until `leader` has admitted one check from memory. Returns how many were admitted in all.
+async fn check_until_answered_from_memory(nodes: &Nodes, node: u64, leader: u64) -> u64 {
+    let unlogged = || nodes.router(leader).counts().of(Count::Unlogged);
+    let (before, mut admitted) = (unlogged(), 0);
+    while unlogged() == before {
+        assert!(acquire(&nodes.router(node), one_of_each(None, &limit(), &[key(0, 1)])).await.admitted);
+        admitted += 1;
+    }
+    admitted
+}
+
+/// Commits an entry, and so any takeover that is due.
+async fn commit(router: &Router) {
+    assert!(acquire(router, one_of_each(None, &quota(10), &[key(0, 9)])).await.admitted);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn usage_from_memory_is_seen_at_once_and_reaches_every_replica() {
+    let nodes = Nodes::of_three(1).await;
+    let leader = nodes.leader(0).await;
+    let mut admitted = 0;
+    for node in 1..=3 {
+        admitted += check_until_answered_from_memory(&nodes, node, leader).await;
+        assert_eq!(remaining(&nodes.router(node % 3 + 1), &limit(), key(0, 1)).await, 1_000 - admitted);
+    }
+    for node in nodes.nodes.values() {
+        let is_closed = |machine: &ShardMachine| machine.shard.standing().lease.is_none();
+        until("the idle lease is closed", || node.runner.with_machine(GROUP, is_closed) == Some(true)).await;
+    }
+    nodes.agree(0).await;
+    assert_eq!(remaining(&nodes.router(1), &limit(), key(0, 1)).await, 1_000 - admitted);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_leader_costs_a_counter_at_most_its_allowance_and_gives_it_nothing() {
+    let mut nodes = Nodes::of_three(1).await;
+    let leader = nodes.leader(0).await;
+    let admitted = check_until_answered_from_memory(&nodes, leader, leader).await;
+    nodes.kill(leader).await;
+    let router = nodes.router(nodes.leader(0).await);
+    commit(&router).await;
+    let left = remaining(&router, &limit(), key(0, 1)).await;
+    assert!((950 - admitted..=1_000 - admitted).contains(&left), "{left} left after {admitted}");
+    nodes.agree(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handover_costs_nothing() {
+    let nodes = Nodes::of_three(1).await;
+    let leader = nodes.leader(0).await;
+    let admitted = check_until_answered_from_memory(&nodes, leader, leader).await;
+    nodes.router(leader).leaders().close(GROUP).await;
+    nodes.nodes[&leader].runner.transfer(GROUP, NodeId(leader % 3 + 1), SOON).await.unwrap();
+    commit(&nodes.router(leader)).await;
+    assert_eq!(remaining(&nodes.router(leader), &limit(), key(0, 1)).await, 1_000 - admitted);
+    assert_eq!(remaining(&nodes.router(leader), &limit(), key(0, 2)).await, 1_000);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_its_feature_level_every_check_commits_first() {
+    let nodes = Nodes::at_first_level(1, Bounds::default(), |_, _| {}).await;
+    nodes.raise_level(control::FeatureLevels::WRITE_BEHIND - 1).await;
+    for router in nodes.routers().into_iter().cycle().take(30) {
+        let batch = one_of_each(None, &limit(), &[key(0, 1)]);
+        assert!(acquire_within(&router, batch, Duration::from_secs(20)).await.unwrap().admitted);
+    }
+    assert_eq!(nodes.logged().1, 30);
+}

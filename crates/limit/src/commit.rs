@@ -1,0 +1,105 @@
+//! When a charge is committed: before its answer, or in the background.
+//!
+//! A leader may admit a few units of each counter before they are in the log. After a crash its successor does not know
+//! which counters those were, so it charges that many to all of them. The allowance is therefore small, and zero wherever
+//! the loss would last.
+
+use leasehold_model::Nanos;
+
+use crate::{Algorithm, Limit};
+
+/// A crash costs a counter at most one part in this many of its capacity,
+const CAPACITY_DIVISOR: u64 = 10;
+/// at most what it earns in this time,
+const REFILL_MAX: Nanos = Nanos::from_secs(3);
+/// and at most this many units. Busier counters are served from leases.
+const UNITS_MAX: u64 = 1_000;
+/// A window keeps a loss until it ends, so longer ones always commit first.
+const WINDOW_MAX: Nanos = Nanos::from_secs(60);
+/// Deciding from memory copies a counter's state, which for a sliding log grows with its limit.
+const LOG_UNITS_MAX: u64 = 1_000;
+
+/// After this long, the units that a crash cost have left every counter. A sliding counter remembers two windows.
+pub const UNCOMMITTED_LOSS_MAX: Nanos = Nanos(2 * WINDOW_MAX.0);
+
+/// What a request's rule says about committing its charges.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum CommitMode {
+    /// This request commits first, but others on the same counter may not.
+    #[default]
+    Unspecified,
+    /// This request may be answered before its charge is committed.
+    WriteBehind,
+    /// Every request on the counter commits first, so a crash costs it nothing.
+    WriteThrough,
+}
+
+impl Limit {
+    /// The units of one counter that a leader may have admitted and not yet committed.
+    #[must_use]
+    pub fn uncommitted_max(&self) -> u64 {
+        let is_short = match self.algorithm() {
+            Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => true,
+            Algorithm::FixedWindow(_) | Algorithm::SlidingCounter => self.period() <= WINDOW_MAX,
+            Algorithm::SlidingLog => self.period() <= WINDOW_MAX && self.n() <= LOG_UNITS_MAX,
+            Algorithm::Shaper { .. } => false,
+        };
+        if !is_short || self.commit_mode() == CommitMode::WriteThrough {
+            return 0;
+        }
+        let refill = self.n().saturating_mul(REFILL_MAX.0) / self.period().0;
+        refill.min(self.cap() / CAPACITY_DIVISOR).min(UNITS_MAX)
+    }
+
+    /// Whether a check of `cost` units under this limit may be answered before it is committed.
+    #[must_use]
+    pub fn writes_behind(&self, cost: u64) -> bool {
+        self.commit_mode() == CommitMode::WriteBehind && self.lends() && cost.max(1) <= self.uncommitted_max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Operation, Window};
+
+    fn limit(algorithm: Algorithm, n: u64, secs: u64) -> Limit {
+        Limit::new(algorithm, n, Nanos::from_secs(secs)).unwrap()
+    }
+
+    fn bucket(n: u64, secs: u64) -> Limit {
+        limit(Algorithm::TokenBucket { burst: n }, n, secs)
+    }
+
+    #[test]
+    fn the_allowance_is_small_and_zero_where_a_loss_would_last() {
+        for (limit, expected) in [
+            (bucket(100, 60), 5),
+            (bucket(10, 1), 1),
+            (bucket(1_000_000, 1), 1_000),
+            (bucket(u64::MAX, 1), 1_000),
+            (limit(Algorithm::TokenBucket { burst: 200 }, 6_000, 3_600), 5),
+            (limit(Algorithm::FixedWindow(Window::Epoch), 100, 60), 5),
+            (limit(Algorithm::SlidingLog, 100, 60), 5),
+            (limit(Algorithm::SlidingCounter, 100, 60), 5),
+            (bucket(5, 60), 0),
+            (bucket(9, 1), 0),
+            (bucket(1_000, 3_600), 0),
+            (limit(Algorithm::FixedWindow(Window::Epoch), 1_000_000, 3_600), 0),
+            (limit(Algorithm::SlidingLog, 1_001, 60), 0),
+            (limit(Algorithm::Shaper { queue: 100 }, 100, 1), 0),
+            (bucket(100, 60).with_commit_mode(CommitMode::WriteThrough), 0),
+        ] {
+            assert_eq!(limit.uncommitted_max(), expected, "{limit:?}");
+        }
+    }
+
+    #[test]
+    fn only_plain_checks_within_the_allowance_write_behind() {
+        let behind = bucket(100, 60).with_commit_mode(CommitMode::WriteBehind);
+        assert!(behind.writes_behind(5) && !behind.writes_behind(6));
+        assert!(!bucket(100, 60).writes_behind(1));
+        assert!(!behind.clone().with_operation(Operation::Report).writes_behind(1));
+        assert!(!behind.with_block_for(Nanos(1)).writes_behind(1));
+    }
+}

@@ -1,0 +1,64 @@
+//! Known wrong versions of answering from memory, planted in the same way as the other [bugs](super::Bug).
+
+/// A wrong version that can be put back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+#[repr(u8)]
+pub enum Bug {
+    /// A new leader charges nothing for what its predecessor did not commit.
+    NoTakeoverCharge = 1,
+    /// A leader admits any number of units ahead of the commit.
+    UncommittedUnbounded,
+    /// A new leader charges only the counters that have state.
+    AbsentKeysNotCharged,
+    /// A leader answers from memory after its standing lease has ended.
+    StandingLeaseOverrun,
+    /// A leader answers from memory while an entry in flight changes the same counter.
+    InFlightIgnored,
+}
+
+impl Bug {
+    /// All of them.
+    pub const ALL: &[Self] = &[
+        Self::NoTakeoverCharge,
+        Self::UncommittedUnbounded,
+        Self::AbsentKeysNotCharged,
+        Self::StandingLeaseOverrun,
+        Self::InFlightIgnored,
+    ];
+
+    /// Its name on command lines and in reports.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::NoTakeoverCharge => "no-takeover-charge",
+            Self::UncommittedUnbounded => "uncommitted-unbounded",
+            Self::AbsentKeysNotCharged => "absent-keys-not-charged",
+            Self::StandingLeaseOverrun => "standing-lease-overrun",
+            Self::InFlightIgnored => "in-flight-ignored",
+        }
+    }
+}
+
+#[cfg(feature = "planted")]
+static PLANTED: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
+
+/// Puts `bug` into this process, in place of the one before; `None` takes it out.
+#[cfg(feature = "planted")]
+pub fn plant(bug: Option<Bug>) {
+    PLANTED.store(bug.map_or(0, |bug| bug as u8), std::sync::atomic::Ordering::Relaxed);
+}
+
+/// Whether `bug` is in.
+#[cfg(feature = "planted")]
+#[must_use]
+pub fn is(bug: Bug) -> bool {
+    PLANTED.load(std::sync::atomic::Ordering::Relaxed) == bug as u8
+}
+
+/// Whether `bug` is in: never, in a build that knows no bugs.
+#[cfg(not(feature = "planted"))]
+#[must_use]
+pub const fn is(_: Bug) -> bool {
+    false
+}

@@ -1,0 +1,101 @@
+//! Holds an exact check back while its owner recalls leased tokens.
+//!
+//! Invariant: a check is submitted again only after a denial that changed nothing. It waits at the node that received it,
+//! by polling with previews: waiting at the owner would block the queue that the tokens come back through.
+
+use std::time::Duration;
+
+use leasehold_lease::recall;
+use leasehold_shard::{Acquire, Batch, Command, Reply};
+
+use crate::time::{nanos, timeout_at};
+use crate::{Time, Timer};
+
+/// The replies to `batch`. If it is one acquire and gets a provisional denial, it is submitted again after the recall.
+///
+/// # Errors
+/// Those of `submit`.
+pub async fn submit<'a, E, S, P>(
+    timer: &impl Timer,
+    batch: &'a Batch,
+    deadline: Option<Time>,
+    submit: impl Fn() -> S,
+    preview: impl Fn(&'a Acquire) -> P,
+) -> Result<Vec<Reply>, E>
+where
+    S: Future<Output = Result<Vec<Reply>, E>>,
+    P: Future<Output = Result<Reply, E>>,
+{
+    let mut wait = None;
+    loop {
+        let replies = submit().await?;
+        let ([Command::Acquire(acquire)], [reply]) = (&batch.commands[..], &replies[..]) else {
+            return Ok(replies);
+        };
+        let recorded = acquire.id.is_some() && acquire.remember_denial && !reply.is_deferred();
+        if recorded || !reply.is_provisional(&batch.limits, acquire) {
+            return Ok(replies);
+        }
+        let wait = wait.get_or_insert_with(|| Wait::new(timer.now(), deadline));
+        let is_final = |reply: &Reply| !reply.is_provisional(&batch.limits, acquire);
+        match Box::pin(wait.poll(timer, || preview(acquire), is_final)).await {
+            _ if reply.is_deferred() => {}
+            // Another attempt could only turn this denial into a timeout, which may fail open.
+            Some(Reply::Acquired(denied)) if !denied.admitted => return Ok(vec![Reply::Acquired(denied)]),
+            Some(_) => {}
+            None => return Ok(replies),
+        }
+    }
+}
+
+/// The first preview that `is_final`, or the first of all if the recall takes too long.
+///
+/// # Errors
+/// Those of the first `preview`.
+pub async fn preview<E, P: Future<Output = Result<Reply, E>>>(
+    timer: &impl Timer,
+    deadline: Option<Time>,
+    preview: impl Fn() -> P,
+    is_final: impl Fn(&Reply) -> bool,
+) -> Result<Reply, E> {
+    let first = preview().await?;
+    if is_final(&first) {
+        return Ok(first);
+    }
+    Ok(Box::pin(Wait::new(timer.now(), deadline).poll(timer, preview, is_final)).await.unwrap_or(first))
+}
+
+/// The time that one check may spend waiting.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    since: Time,
+    until: Time,
+}
+
+impl Wait {
+    /// Leaves half of the remaining time for the last attempt and the response.
+    fn new(since: Time, deadline: Option<Time>) -> Self {
+        let half = deadline.map_or(Duration::MAX, |deadline| deadline.since(since) / 2);
+        Self { since, until: since + half.min(Duration::from_nanos(recall::WAIT_MAX.0)) }
+    }
+
+    async fn poll<E, P: Future<Output = Result<Reply, E>>>(
+        self,
+        timer: &impl Timer,
+        preview: impl Fn() -> P,
+        is_final: impl Fn(&Reply) -> bool,
+    ) -> Option<Reply> {
+        let polling = async move {
+            loop {
+                let now = timer.now();
+                let backoff = recall::backoff(nanos(now.since(self.since)));
+                timer.sleep_until(now + Duration::from_nanos(backoff.0)).await;
+                let reply = preview().await.ok()?;
+                if is_final(&reply) {
+                    return Some(reply);
+                }
+            }
+        };
+        timeout_at(timer, self.until, polling).await.flatten()
+    }
+}

@@ -1,0 +1,486 @@
+//! The calls of one node that wait for a leader: batched per group, retried until their deadline, with one timer for all.
+//!
+//! Invariant: every call is finished once, by its deadline. It is reported as not carried out only if no attempt left
+//! that open. Batching is by back-pressure: what arrives while a group's message is in flight forms the next one.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_channel::oneshot;
+use leasehold_control as control;
+use leasehold_model::planted::{self, Bug};
+use leasehold_model::{NodeId, TraceContext};
+use leasehold_shard::{Batch, Command, Reply};
+
+use crate::merge::{COMMANDS_WAITING_MAX, Merger, Size};
+use crate::route::{Asked, Route};
+use crate::sessions::Session;
+use crate::{
+    AttemptError, Count, Group, Leaders, Message, MessageId, Meters, Request, Response, Time, Unanswered,
+};
+
+/// Commands wait at most this long for the message in flight, which may itself wait for a commit or another region.
+const HOLD_MAX: Duration = Duration::from_millis(10);
+/// This many commands are worth a message of their own, and do not wait at all.
+const COMMANDS_UNHELD: usize = 256;
+/// Messages of commands in flight per group.
+const IN_FLIGHT_MAX: usize = 16;
+/// The pause before a retry is between these, times the attempts so far up to [`PAUSE_FACTOR_MAX`]. That is short beside an
+/// election, yet thousands of waiting calls do not take the CPU that it needs.
+const PAUSE_MS: (u64, u64) = (5, 20);
+const PAUSE_FACTOR_MAX: u32 = 4;
+
+/// The reply to a call.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Finished {
+    pub(crate) replies: Vec<Reply>,
+    pub(crate) control: Option<control::Reply>,
+    pub(crate) attempts: u32,
+    /// Whether an earlier attempt may have been carried out too.
+    pub(crate) repeated: bool,
+}
+
+/// Where a call's outcome arrives. Dropping it cancels further attempts.
+pub(crate) type Pending = oneshot::Receiver<Result<Finished, Unanswered>>;
+
+type CallId = u64;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Calls {
+    node: NodeId,
+    seed: u128,
+    meters: Arc<Meters>,
+    next_id: u64,
+    calls: BTreeMap<CallId, Call>,
+    /// Each call once: at its deadline, or at the end of its pause.
+    timers: BTreeSet<(Time, CallId)>,
+    queues: BTreeMap<Group, Queue>,
+    /// The groups with queued commands.
+    backlog: BTreeSet<Group>,
+    /// Queued previews and control commands, which are not batched.
+    singles: VecDeque<CallId>,
+    flights: BTreeMap<MessageId, Flight>,
+    /// When the host polls next by itself. `None`: not before it is woken.
+    polled_by: Option<Time>,
+    stopped: bool,
+}
+
+#[derive(Debug)]
+struct Call {
+    group: Group,
+    request: Request,
+    deadline: Time,
+    trace: Option<TraceContext>,
+    state: State,
+    attempts: u32,
+    unknown: bool,
+    done: oneshot::Sender<Result<Finished, Unanswered>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Queued,
+    Sent,
+    Paused(Time),
+}
+
+#[derive(Debug)]
+struct Queue {
+    route: Route,
+    session: Arc<Session>,
+    /// May name calls that have finished since.
+    calls: VecDeque<CallId>,
+    /// Commands that are queued, and that are in flight.
+    queued: usize,
+    sent: usize,
+    messages: usize,
+    sent_at: Time,
+}
+
+#[derive(Debug)]
+struct Flight {
+    group: Group,
+    to: NodeId,
+    sent_at: Time,
+    /// Its callers' deadlines made its timeout shorter than the route's.
+    hurried: bool,
+    /// Each with its number of commands.
+    calls: Vec<(CallId, usize)>,
+    is_batch: bool,
+}
+
+impl Call {
+    fn commands(&self) -> usize {
+        match &self.request {
+            Request::Commands(batch) => batch.commands.len(),
+            Request::Preview(_) | Request::Control(_) => 0,
+        }
+    }
+
+    fn due(&self) -> Time {
+        match self.state {
+            State::Paused(until) => until.min(self.deadline),
+            State::Queued | State::Sent => self.deadline,
+        }
+    }
+
+    fn fail(self, why: Unanswered) {
+        let is_open =
+            self.unknown || (self.state == State::Sent && !matches!(self.request, Request::Preview(_)));
+        // The caller may be gone.
+        let _ = self.done.send(Err(if is_open { Unanswered::Deadline } else { why }));
+    }
+}
+
+impl Queue {
+    /// When its queued commands may leave. `None`: after a response.
+    fn leaves_at(&self) -> Option<Time> {
+        match self.messages {
+            IN_FLIGHT_MAX.. => None,
+            1.. if self.queued < COMMANDS_UNHELD => Some(self.sent_at + HOLD_MAX),
+            _ => Some(Time(0)),
+        }
+    }
+}
+
+impl Calls {
+    /// `seed` is random: no other process's sessions, and no caller's, may follow from it.
+    pub(crate) fn new(node: NodeId, seed: u128, meters: Arc<Meters>) -> Self {
+        let (calls, timers, queues, backlog, singles, flights) = Default::default();
+        let (next_id, polled_by, stopped) = (0, None, false);
+        Self {
+            node,
+            seed,
+            meters,
+            next_id,
+            calls,
+            timers,
+            queues,
+            backlog,
+            singles,
+            flights,
+            polled_by,
+            stopped,
+        }
+    }
+
+    /// The session of this node's own request ids for a group.
+    pub(crate) fn session(&mut self, group: Group) -> Arc<Session> {
+        Arc::clone(&self.queue(group).session)
+    }
+
+    /// The node that led a group according to the last response.
+    pub(crate) fn last_leader(&self, group: Group) -> Option<NodeId> {
+        self.queues.get(&group)?.route.last()
+    }
+
+    /// Queues a call. Also returns whether the host must be woken to poll.
+    pub(crate) fn start(
+        &mut self,
+        group: Group,
+        request: Request,
+        deadline: Time,
+        trace: Option<TraceContext>,
+    ) -> (Pending, bool) {
+        let (done, pending) = oneshot::channel();
+        let call =
+            Call { group, request, deadline, trace, state: State::Queued, attempts: 0, unknown: false, done };
+        let is_batch = matches!(call.request, Request::Commands(_));
+        self.next_id += 1;
+        self.enqueue(self.next_id, call);
+        let leaves_at = if is_batch { self.queue(group).leaves_at() } else { Some(Time(0)) };
+        let due = leaves_at.map_or(deadline, |at| at.min(deadline));
+        let wake = self.polled_by.is_none_or(|at| due < at);
+        if wake {
+            self.polled_by = Some(Time(0));
+        }
+        (pending, wake)
+    }
+
+    /// Ends the calls and pauses that are due, and returns the messages to send and when to poll again.
+    pub(crate) fn poll(
+        &mut self,
+        now: Time,
+        leaders: impl Fn(Group) -> Leaders,
+    ) -> (Vec<Message>, Option<Time>) {
+        while let Some(&(_, id)) = self.timers.first().filter(|&&(due, _)| due <= now) {
+            let call = self.remove(id).expect("a timer belongs to a call");
+            if call.deadline <= now {
+                call.fail(Unanswered::Unreached);
+            } else {
+                self.retry(id, call);
+            }
+        }
+        let mut messages = Vec::new();
+        while let Some(id) = self.singles.pop_front() {
+            if let Some((group, request)) = self.calls.get(&id).map(|call| (call.group, call.request.clone()))
+            {
+                messages.extend(self.send(group, vec![id], request, &leaders(group), now));
+            }
+        }
+        let mut held = None;
+        for group in std::mem::take(&mut self.backlog) {
+            while self.queue(group).leaves_at().is_some_and(|at| at <= now)
+                && let Some((ids, batch)) = self.gather(group)
+            {
+                messages.extend(self.send(group, ids, Request::Commands(batch), &leaders(group), now));
+            }
+            if !self.queue(group).calls.is_empty() {
+                self.backlog.insert(group);
+                held = held.into_iter().chain(self.queue(group).leaves_at()).min();
+            }
+        }
+        self.polled_by = held.into_iter().chain(self.timers.first().map(|&(due, _)| due)).min();
+        (messages, self.polled_by)
+    }
+
+    /// Finishes or retries the calls of a message. Poll afterwards.
+    pub(crate) fn respond(&mut self, id: MessageId, response: Response, now: Time) {
+        let Some(flight) = self.flights.remove(&id) else { return };
+        let expected =
+            if flight.is_batch { flight.calls.iter().map(|&(_, commands)| commands).sum() } else { 1 };
+        let response = match response {
+            Response::Replies(replies) if replies.len() != expected => Response::Malformed { sent: true },
+            response @ (Response::Replies(_)
+            | Response::Control(_)
+            | Response::Failed(..)
+            | Response::Unreachable { .. }
+            | Response::Malformed { .. }
+            | Response::TimedOut) => response,
+        };
+        let (asked, failed) = judge(&response, &flight, now);
+        let is_remote = flight.to != self.node;
+        let queue = self.queue(flight.group);
+        queue.messages -= usize::from(flight.is_batch);
+        if let Some(asked) = asked.filter(|_| is_remote) {
+            queue.route.note(flight.to, asked, now);
+        }
+        let (mut replies, control) = match response {
+            Response::Replies(replies) => (replies.into_iter(), None),
+            Response::Control(reply) => (Vec::new().into_iter(), Some(reply)),
+            Response::Failed(..)
+            | Response::Unreachable { .. }
+            | Response::Malformed { .. }
+            | Response::TimedOut => (Vec::new().into_iter(), None),
+        };
+        for (id, commands) in flight.calls {
+            let replies = replies.by_ref().take(if flight.is_batch { commands } else { 1 }).collect();
+            let Some(call) = self.remove(id) else { continue };
+            if let Some(failed) = failed {
+                self.attempt_failed(id, call, failed, true, now);
+            } else {
+                let (attempts, repeated) = (call.attempts + 1, call.unknown);
+                let _ = call.done.send(Ok(Finished { replies, control, attempts, repeated }));
+            }
+        }
+    }
+
+    /// Ends all calls, and refuses later ones.
+    pub(crate) fn stop(&mut self) {
+        self.stopped = true;
+        while let Some(call) = self.calls.keys().next().copied().and_then(|id| self.remove(id)) {
+            call.fail(Unanswered::Stopping);
+        }
+    }
+
+    fn enqueue(&mut self, id: CallId, mut call: Call) {
+        call.state = State::Queued;
+        if self.stopped {
+            return call.fail(Unanswered::Stopping);
+        }
+        if matches!(call.request, Request::Commands(_)) {
+            let queue = self.queue(call.group);
+            if queue.queued + queue.sent + call.commands() > COMMANDS_WAITING_MAX {
+                self.meters.count(Count::Overloaded);
+                return call.fail(Unanswered::Overloaded);
+            }
+            queue.queued += call.commands();
+            queue.calls.push_back(id);
+            self.backlog.insert(call.group);
+        } else {
+            self.singles.push_back(id);
+        }
+        self.insert(id, call);
+    }
+
+    fn insert(&mut self, id: CallId, call: Call) {
+        self.timers.insert((call.due(), id));
+        self.calls.insert(id, call);
+    }
+
+    fn remove(&mut self, id: CallId) -> Option<Call> {
+        let call = self.calls.remove(&id)?;
+        self.timers.remove(&(call.due(), id));
+        let queue = self.queue(call.group);
+        match call.state {
+            State::Queued => queue.queued -= call.commands(),
+            State::Sent => queue.sent -= call.commands(),
+            State::Paused(_) => {}
+        }
+        Some(call)
+    }
+
+    /// The oldest queued calls of a group that fit into one message, and their commands.
+    fn gather(&mut self, group: Group) -> Option<(Vec<CallId>, Arc<Batch>)> {
+        let queue = self.queues.get_mut(&group)?;
+        let (mut ids, mut size, mut merger) = (Vec::new(), Size::default(), Merger::default());
+        while let Some(&id) = queue.calls.front() {
+            if let Some(Call { request: Request::Commands(batch), .. }) = self.calls.get(&id) {
+                if !size.add(batch) {
+                    break;
+                }
+                merger.add(batch, |_| true);
+                ids.push(id);
+            }
+            queue.calls.pop_front();
+        }
+        merger.settle(queue.session.settled());
+        (!ids.is_empty()).then(|| (ids, Arc::new(merger.finish())))
+    }
+
+    fn send(
+        &mut self,
+        group: Group,
+        ids: Vec<CallId>,
+        request: Request,
+        leaders: &Leaders,
+        now: Time,
+    ) -> Option<Message> {
+        let node = self.node;
+        let route = &mut self.queue(group).route;
+        let picked = match leaders {
+            Leaders::Here => Some((node, Duration::MAX)),
+            Leaders::Elsewhere { followed, others } => {
+                let others = others.iter().copied().filter(|&other| other != node);
+                route.pick(*followed, others, now).map(|to| (to, route.patience(to)))
+            }
+        };
+        let Some((to, patience)) = picked else {
+            for id in ids {
+                let call = self.remove(id).expect("it was queued");
+                self.attempt_failed(id, call, AttemptError::NotLeader, false, now);
+            }
+            return None;
+        };
+        let (mut calls, mut traces, mut deadline, mut commands) =
+            (Vec::with_capacity(ids.len()), Vec::new(), now, 0);
+        for id in ids {
+            let call = self.calls.get_mut(&id).expect("it was queued");
+            call.state = State::Sent;
+            calls.push((id, call.commands()));
+            traces.extend(call.trace);
+            (deadline, commands) = (deadline.max(call.deadline), commands + call.commands());
+        }
+        let is_batch = matches!(request, Request::Commands(_));
+        if is_batch {
+            let queue = self.queue(group);
+            (queue.queued, queue.sent) = (queue.queued - commands, queue.sent + commands);
+            (queue.messages, queue.sent_at) = (queue.messages + 1, now);
+        }
+        if is_batch && to != node {
+            self.meters.count(Count::Forwards);
+            self.meters.count_all(Count::Forwarded, commands);
+        }
+        self.next_id += 1;
+        let (id, timeout) = (MessageId(self.next_id), patience.min(deadline.since(now)));
+        self.flights
+            .insert(id, Flight { group, to, sent_at: now, hurried: timeout < patience, calls, is_batch });
+        Some(Message { id, to, group, request, timeout, traces })
+    }
+
+    /// `was_sent`: there was a node to try.
+    fn attempt_failed(
+        &mut self,
+        id: CallId,
+        mut call: Call,
+        failed: AttemptError,
+        was_sent: bool,
+        now: Time,
+    ) {
+        (call.attempts, call.state) = (call.attempts + 1, State::Queued);
+        match failed {
+            AttemptError::Overloaded => {
+                self.meters.count(Count::Overloaded);
+                return call.fail(Unanswered::Overloaded);
+            }
+            AttemptError::Unknown if !matches!(call.request, Request::Preview(_)) => {
+                self.meters.count(Count::Unknown);
+                call.unknown = true;
+                if planted::is(Bug::RetryUnderNewId) {
+                    self.rename(&mut call);
+                }
+            }
+            AttemptError::Unknown | AttemptError::NotLeader => {}
+        }
+        // The first attempt may only have had a stale hint.
+        let pause =
+            if was_sent && call.attempts == 1 { Duration::ZERO } else { self.pause(id, call.attempts) };
+        call.state = State::Paused(now + pause);
+        self.insert(id, call);
+    }
+
+    fn retry(&mut self, id: CallId, call: Call) {
+        if !call.done.is_canceled() {
+            self.meters.count(Count::Retries);
+            self.enqueue(id, call);
+        }
+    }
+
+    fn pause(&self, id: CallId, attempts: u32) -> Duration {
+        let mixed = (self.seed ^ u128::from(id) ^ (u128::from(attempts) << 32))
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            >> 48;
+        let jitter = u64::try_from(mixed % u128::from(PAUSE_MS.1 - PAUSE_MS.0 + 1)).unwrap_or(0);
+        Duration::from_millis(PAUSE_MS.0 + jitter) * attempts.min(PAUSE_FACTOR_MAX)
+    }
+
+    /// The planted bug of retrying under new ids.
+    fn rename(&mut self, call: &mut Call) {
+        let Request::Commands(batch) = &mut call.request else { return };
+        let mut ids = self.queue(call.group).session.open();
+        for command in &mut Arc::make_mut(batch).commands {
+            if let Command::Acquire(acquire) = command {
+                acquire.id = Some(ids.draw());
+            }
+        }
+    }
+
+    fn queue(&mut self, group: Group) -> &mut Queue {
+        let offset = match group {
+            Group::Control => 0,
+            Group::Shard(shard) => u128::from(shard.0) + 1,
+        };
+        self.queues.entry(group).or_insert_with(|| Queue {
+            route: Route::default(),
+            session: Session::new(self.seed.wrapping_add(offset)),
+            calls: VecDeque::new(),
+            queued: 0,
+            sent: 0,
+            messages: 0,
+            sent_at: Time(0),
+        })
+    }
+}
+
+/// What a response says about the node that it came from, and why the attempt failed if it did.
+fn judge(response: &Response, flight: &Flight, now: Time) -> (Option<Asked>, Option<AttemptError>) {
+    let unless_unsent = |sent| Some(if sent { AttemptError::Unknown } else { AttemptError::NotLeader });
+    match *response {
+        Response::Replies(_) | Response::Control(_) => {
+            (Some(Asked::Answered { took: Some(now.since(flight.sent_at)) }), None)
+        }
+        Response::Failed(AttemptError::Overloaded, _) => (None, Some(AttemptError::Overloaded)),
+        Response::Failed(failed, hint) => (Some(Asked::Elsewhere { hint }), Some(failed)),
+        Response::Unreachable { sent } => (Some(Asked::Unreachable), unless_unsent(sent)),
+        Response::Malformed { sent } => (Some(Asked::Silent), unless_unsent(sent)),
+        Response::TimedOut if flight.hurried => {
+            (Some(Asked::Late { since: flight.sent_at }), unless_unsent(true))
+        }
+        Response::TimedOut => (Some(Asked::Silent), unless_unsent(true)),
+    }
+}
+
+#[cfg(test)]
+mod tests;

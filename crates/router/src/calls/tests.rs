@@ -1,0 +1,209 @@
+//! Batching, retries and deadlines, with time as an argument.
+
+use leasehold_model::{Key, ShardId};
+use leasehold_shard::{Acquire, Reset};
+
+use super::*;
+use crate::merge::COMMANDS_MAX;
+
+const SHARD: Group = Group::Shard(ShardId(0));
+const SECOND: Duration = Duration::from_secs(1);
+
+struct Node {
+    calls: Calls,
+    now: Time,
+}
+
+impl Node {
+    fn new() -> Self {
+        Self { calls: Calls::new(NodeId(1), 7, Arc::default()), now: Time(0) + SECOND }
+    }
+
+    fn start(&mut self, commands: usize) -> Pending {
+        self.start_within(commands, SECOND).0
+    }
+
+    fn start_within(&mut self, commands: usize, timeout: Duration) -> (Pending, bool) {
+        let commands = vec![Command::Reset(Reset { keys: vec![Key::MIN] }); commands];
+        let request = Request::Commands(Arc::new(Batch { commands, ..Batch::default() }));
+        self.calls.start(SHARD, request, self.now + timeout, None)
+    }
+
+    fn poll(&mut self) -> Vec<Message> {
+        let leaders =
+            |_| Leaders::Elsewhere { followed: None, others: vec![NodeId(1), NodeId(2), NodeId(3)] };
+        self.calls.poll(self.now, leaders).0
+    }
+
+    fn poll_after(&mut self, time: Duration) -> Vec<Message> {
+        self.now = self.now + time;
+        self.poll()
+    }
+
+    fn respond(&mut self, message: &Message, response: Response) {
+        self.calls.respond(message.id, response, self.now);
+    }
+
+    /// Replies to each command with its position.
+    fn reply(&mut self, message: &Message) {
+        self.respond(message, Response::Replies((0..).map(Reply::Reset).take(size(message)).collect()));
+    }
+}
+
+fn size(message: &Message) -> usize {
+    let Request::Commands(batch) = &message.request else { panic!("{message:?}") };
+    batch.commands.len()
+}
+
+fn sizes(messages: &[Message]) -> Vec<usize> {
+    messages.iter().map(size).collect()
+}
+
+fn outcome(pending: &mut Pending) -> Option<Result<Vec<Reply>, Unanswered>> {
+    pending.try_recv().unwrap().map(|outcome| outcome.map(|finished| finished.replies))
+}
+
+#[test]
+fn calls_share_a_message_and_each_gets_its_own_replies() {
+    let mut node = Node::new();
+    let (mut first, mut second) = (node.start(2), node.start(1));
+    let messages = node.poll();
+    assert_eq!((sizes(&messages), messages[0].to), (vec![3], NodeId(2)));
+    node.reply(&messages[0]);
+    assert_eq!(outcome(&mut first), Some(Ok(vec![Reply::Reset(0), Reply::Reset(1)])));
+    assert_eq!(outcome(&mut second), Some(Ok(vec![Reply::Reset(2)])));
+}
+
+#[test]
+fn what_arrives_while_a_message_is_in_flight_forms_the_next_one() {
+    let mut node = Node::new();
+    let _first = node.start(1);
+    let messages = node.poll();
+    let _later = [node.start(1), node.start(1)];
+    assert!(node.poll().is_empty());
+    node.reply(&messages[0]);
+    assert_eq!(sizes(&node.poll()), [2]);
+}
+
+#[test]
+fn commands_do_not_wait_for_a_slow_message_if_they_are_many_or_have_waited() {
+    let mut node = Node::new();
+    let _first = node.start(1);
+    node.poll();
+    let _many = node.start(COMMANDS_UNHELD);
+    assert_eq!(sizes(&node.poll()), [COMMANDS_UNHELD]);
+    let _one = node.start(1);
+    assert_eq!(node.calls.poll(node.now, |_| Leaders::Here).1, Some(node.now + HOLD_MAX));
+    assert_eq!(sizes(&node.poll_after(HOLD_MAX)), [1]);
+}
+
+#[test]
+fn messages_and_queues_are_bounded() {
+    let mut node = Node::new();
+    let _all: Vec<_> = (0..COMMANDS_WAITING_MAX).map(|_| node.start(1)).collect();
+    assert_eq!(outcome(&mut node.start(1)), Some(Err(Unanswered::Overloaded)));
+    let messages = node.poll();
+    assert_eq!(sizes(&messages), [COMMANDS_MAX; COMMANDS_WAITING_MAX / COMMANDS_MAX]);
+    assert_eq!(outcome(&mut node.start(1)), Some(Err(Unanswered::Overloaded)));
+    node.reply(&messages[0]);
+    assert_eq!(outcome(&mut node.start(1)), None);
+}
+
+#[test]
+fn a_call_ends_at_its_deadline_and_is_unknown_only_if_it_was_sent() {
+    let mut node = Node::new();
+    let mut sent = node.start_within(1, HOLD_MAX / 2).0;
+    node.poll();
+    let mut held = node.start_within(1, HOLD_MAX / 2).0;
+    assert!(node.poll_after(HOLD_MAX).is_empty());
+    assert_eq!(outcome(&mut sent), Some(Err(Unanswered::Deadline)));
+    assert_eq!(outcome(&mut held), Some(Err(Unanswered::Unreached)));
+}
+
+#[test]
+fn an_expired_call_does_not_shift_the_replies_of_the_others() {
+    let mut node = Node::new();
+    let (_hurried, mut patient) = (node.start_within(2, HOLD_MAX), node.start(1));
+    let messages = node.poll();
+    node.poll_after(HOLD_MAX);
+    node.reply(&messages[0]);
+    assert_eq!(outcome(&mut patient), Some(Ok(vec![Reply::Reset(2)])));
+}
+
+#[test]
+fn a_redirect_is_followed_at_once_and_later_failures_after_a_pause() {
+    let mut node = Node::new();
+    let mut call = node.start(1);
+    let first = node.poll().remove(0);
+    node.respond(&first, Response::Failed(AttemptError::NotLeader, Some(NodeId(3))));
+    let second = node.poll().remove(0);
+    assert_eq!(second.to, NodeId(3));
+    node.respond(&second, Response::Unreachable { sent: false });
+    assert!(node.poll().is_empty());
+    let third = node.poll_after(Duration::from_millis(2 * PAUSE_MS.1)).remove(0);
+    node.respond(&third, Response::Failed(AttemptError::Overloaded, None));
+    assert_eq!(outcome(&mut call), Some(Err(Unanswered::Overloaded)));
+}
+
+#[test]
+fn after_an_unknown_outcome_no_error_promises_that_nothing_was_done() {
+    let wrong_count = Response::Replies(Vec::new());
+    for unknown in [Response::TimedOut, Response::Unreachable { sent: true }, wrong_count] {
+        let mut node = Node::new();
+        let mut call = node.start(1);
+        let first = node.poll().remove(0);
+        node.respond(&first, unknown);
+        let second = node.poll().remove(0);
+        assert_ne!(second.to, first.to);
+        // Only the first response to a message counts.
+        node.reply(&first);
+        node.respond(&second, Response::Failed(AttemptError::Overloaded, None));
+        assert_eq!(outcome(&mut call), Some(Err(Unanswered::Deadline)));
+    }
+}
+
+#[test]
+fn a_call_is_not_retried_for_a_caller_that_has_gone() {
+    let mut node = Node::new();
+    let call = node.start(1);
+    let first = node.poll().remove(0);
+    drop(call);
+    node.respond(&first, Response::TimedOut);
+    assert!(node.poll().is_empty() && node.calls.calls.is_empty() && node.calls.timers.is_empty());
+}
+
+#[test]
+fn a_preview_waits_for_no_commands_and_leaves_nothing_unknown() {
+    let mut node = Node::new();
+    let _commands = node.start(1);
+    node.poll();
+    let request = Request::Preview(Arc::new((Vec::new(), Acquire::default())));
+    let (mut preview, wake) = node.calls.start(SHARD, request, node.now + HOLD_MAX, None);
+    assert!(wake && node.poll().len() == 1);
+    node.poll_after(HOLD_MAX);
+    assert_eq!(outcome(&mut preview), Some(Err(Unanswered::Unreached)));
+}
+
+#[test]
+fn the_host_is_woken_only_for_work_that_is_due_before_its_next_poll() {
+    let mut node = Node::new();
+    let calls = [node.start_within(1, SECOND), node.start_within(1, SECOND)];
+    assert!(calls[0].1 && !calls[1].1);
+    node.poll();
+    assert!(node.start_within(1, SECOND).1);
+    node.poll();
+    assert!(!node.start_within(1, SECOND).1);
+    assert!(node.start_within(1, HOLD_MAX / 2).1);
+}
+
+#[test]
+fn a_stopped_router_leaves_nobody_waiting() {
+    let mut node = Node::new();
+    let mut sent = node.start(1);
+    node.poll();
+    let mut queued = node.start(1);
+    node.calls.stop();
+    assert_eq!(outcome(&mut sent), Some(Err(Unanswered::Deadline)));
+    assert_eq!(outcome(&mut queued), Some(Err(Unanswered::Stopping)));
+    assert_eq!(outcome(&mut node.start(1)), Some(Err(Unanswered::Stopping)));
+}

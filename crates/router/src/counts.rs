@@ -1,0 +1,73 @@
+//! What a node's data path counts, for operators.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Something that is counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Count {
+    /// Entries that shards led here committed for asks.
+    Entries,
+    /// Commands in them.
+    Commands,
+    /// Commands answered without waiting for an entry.
+    Unlogged,
+    /// Messages with asks sent to other nodes.
+    Forwards,
+    /// Commands in them.
+    Forwarded,
+    /// Messages to leaders of shards in other regions, looks included.
+    Far,
+    /// Attempts after the first.
+    Retries,
+    /// Attempts whose outcome nobody knows: they were made again under the same id, or given up.
+    Unknown,
+    /// Asks refused because too much waited.
+    Overloaded,
+    /// Requests whose limits lie on several shards.
+    Spread,
+    /// Of these, returns of what one had taken that was refused or not answered.
+    Returns,
+    /// Of these, returns that were given up, and shards of which it never was known what they took: units are stranded.
+    Stranded,
+}
+
+impl Count {
+    /// How many there are.
+    pub const MANY: usize = Self::Stranded as usize + 1;
+}
+
+/// Since the process started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts([u64; Count::MANY]);
+
+impl Counts {
+    /// How often.
+    #[must_use]
+    pub const fn of(&self, count: Count) -> u64 {
+        self.0[count as usize]
+    }
+}
+
+/// Counts up.
+#[derive(Debug, Default)]
+pub struct Meters {
+    counts: [AtomicU64; Count::MANY],
+}
+
+impl Meters {
+    /// One more.
+    pub fn count(&self, count: Count) {
+        self.count_all(count, 1);
+    }
+
+    /// So many more.
+    pub fn count_all(&self, count: Count, many: usize) {
+        self.counts[count as usize].fetch_add(u64::try_from(many).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// The totals so far.
+    #[must_use]
+    pub fn read(&self) -> Counts {
+        Counts(self.counts.each_ref().map(|meter| meter.load(Ordering::Relaxed)))
+    }
+}

@@ -1,0 +1,371 @@
+//! The leader of one shard: it answers what it can from memory, and puts the rest into one log entry at a time.
+//!
+//! Invariant: a command is answered before a commit only if it changes nothing, or under this leader's own standing lease.
+//! Whenever uncommitted usage may be lost, the leader becomes another holder, so its next entry is a takeover.
+//!
+//! The acquires of a batch are independent, and may be decided out of order. A batch with a refund or a reset is not.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_control::FeatureLevels;
+use leasehold_lease::recall::{Notice, Recalls};
+use leasehold_model::{Nanos, Stamp};
+use leasehold_shard::{Acquire, Batch, Bounds, Charge, Command, Entry, LimitSpec, Reply, Shard, Uncommitted};
+
+use crate::merge::{COMMANDS_MAX, COMMANDS_WAITING_MAX, Merger, Size};
+use crate::time::nanos;
+use crate::{AttemptError, Count, Meters};
+
+/// Usage is committed, and the standing lease renewed, this often.
+const FLUSH_INTERVAL: Nanos = Nanos::from_millis(100);
+/// This many charges are committed without waiting for the interval.
+const FLUSH_CHARGES: usize = 2 << 10;
+/// A standing lease is kept while two checks that can use it arrive within this time. Fewer are cheaper to commit one by one.
+const DEMAND_WINDOW: Nanos = Nanos::from_millis(200);
+/// How long [`Leader::close`] keeps the standing lease closed if the handover does not happen.
+const CLOSED_FOR: Nanos = Nanos::from_secs(2);
+/// After an entry of several batches that took [`BUSY`], the next one waits this long, so that the callers just answered
+/// can join it. Otherwise two halves of them would take turns.
+const REST: Nanos = Nanos::from_millis(1);
+const BUSY: Nanos = Nanos::from_millis(2);
+
+/// A replica that serves its shard: it leads, holds its Raft lease, and has applied all earlier terms.
+#[derive(Clone, Copy, Debug)]
+pub struct Replica<'a> {
+    /// The applied state.
+    pub shard: &'a Shard,
+    /// The Raft term.
+    pub term: u64,
+    /// The shard's clock. It never runs backwards between two calls of a leader in one term.
+    pub at: Stamp,
+    /// The cluster's feature level.
+    pub level: u32,
+    /// Whether the cluster has nodes in several regions.
+    pub spans_regions: bool,
+}
+
+/// What became of a submitted batch.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Submitted {
+    /// It is finished.
+    Done(Result<Vec<Reply>, AttemptError>),
+    /// Its ticket comes back from [`Leader::take_finished`].
+    Waiting,
+}
+
+/// What a leader's host does next.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Next {
+    /// Proposes this entry, and reports [`Leader::applied`] or [`Leader::failed`].
+    Propose(Arc<Entry>),
+    /// Polls again at this timestamp, or when the leader [has work](Leader::has_work).
+    At(Stamp),
+    /// Polls again when the leader has work.
+    Idle,
+}
+
+/// See the module. `T` identifies a waiting batch to the host.
+#[derive(Debug)]
+pub struct Leader<T> {
+    bounds: Bounds,
+    meters: Arc<Meters>,
+    term: u64,
+    holder: u64,
+    /// Whether the newest proposed entry renews the standing lease.
+    renewed: bool,
+    closed_until: Stamp,
+    /// When the last two checks arrived that can use a standing lease.
+    demand: [Option<Stamp>; 2],
+    uncommitted: Uncommitted,
+    recalls: Recalls,
+    waiting: VecDeque<Waiter<T>>,
+    commands_waiting: usize,
+    wants_tick: bool,
+    in_flight: Option<(Arc<Entry>, Vec<Waiter<T>>)>,
+    proposed_at: Stamp,
+    rests_until: Stamp,
+    finished: Vec<(T, Result<Vec<Reply>, AttemptError>)>,
+}
+
+#[derive(Debug)]
+struct Waiter<T> {
+    ticket: T,
+    batch: Arc<Batch>,
+    /// The replies that need no entry, by position.
+    replies: Vec<Option<Reply>>,
+    deadline: Stamp,
+}
+
+impl<T> Leader<T> {
+    /// A leader that puts `bounds` into its entries. `seed` is random, and differs after every restart.
+    #[must_use]
+    pub fn new(bounds: Bounds, seed: u64, meters: Arc<Meters>) -> Self {
+        Self {
+            bounds,
+            meters,
+            term: 0,
+            holder: seed,
+            renewed: false,
+            closed_until: Stamp::ZERO,
+            demand: [None; 2],
+            uncommitted: Uncommitted::default(),
+            recalls: Recalls::default(),
+            waiting: VecDeque::new(),
+            commands_waiting: 0,
+            wants_tick: false,
+            in_flight: None,
+            proposed_at: Stamp::ZERO,
+            rests_until: Stamp::ZERO,
+            finished: Vec::new(),
+        }
+    }
+
+    /// The reply to a command that needs no commit first. `None`: nothing was done, and it has to be [submitted](Self::submit).
+    pub fn answer(&mut self, replica: Replica<'_>, limits: &[LimitSpec], command: &Command) -> Option<Reply> {
+        self.enter(replica);
+        let Replica { shard, at, .. } = replica;
+        let queued = self.uncommitted.queued().len();
+        let reply = self.uncommitted.answer(shard, self.renewed.then_some(self.holder), limits, command, at);
+        if self.uncommitted.queued().len() > queued {
+            self.note_demand(at);
+        }
+        let reply = match (reply, command) {
+            (reply, _) if !reviews(replica) => reply,
+            (None, _) => shard.defer(&mut self.recalls, limits, command, at),
+            (Some(mut reply), Command::Acquire(acquire)) => {
+                self.uncommitted.review(shard, &mut self.recalls, limits, acquire, &mut reply, at);
+                Some(reply)
+            }
+            (Some(mut reply), _) => {
+                shard.review_reply(&mut self.recalls, limits, command, &mut reply, at);
+                Some(reply)
+            }
+        };
+        reply.inspect(|_| self.meters.count(Count::Unlogged))
+    }
+
+    /// Answers a batch at once, or queues what it cannot answer for an entry. After `timeout` nothing more is done for it.
+    pub fn submit(
+        &mut self,
+        replica: Replica<'_>,
+        batch: Arc<Batch>,
+        timeout: Duration,
+        ticket: impl FnOnce() -> T,
+    ) -> Submitted {
+        if self.commands_waiting + batch.commands.len() > COMMANDS_WAITING_MAX {
+            return Submitted::Done(Err(AttemptError::Overloaded));
+        }
+        self.enter(replica);
+        let is_ordered =
+            batch.commands.iter().any(|command| matches!(command, Command::Refund(_) | Command::Reset(_)));
+        let mut replies = Vec::with_capacity(batch.commands.len());
+        for command in &batch.commands {
+            let reply = if is_ordered { None } else { self.answer(replica, &batch.limits, command) };
+            if reply.is_none()
+                && matches!(command, Command::Acquire(acquire) if acquire.writes_behind(&batch.limits))
+            {
+                self.note_demand(replica.at);
+            }
+            replies.push(reply);
+        }
+        // An empty batch moves the shard's time, which takes an entry.
+        if !replies.is_empty() && replies.iter().all(Option::is_some) {
+            return Submitted::Done(Ok(replies.into_iter().flatten().collect()));
+        }
+        self.commands_waiting += batch.commands.len();
+        self.waiting.push_back(Waiter {
+            ticket: ticket(),
+            batch,
+            replies,
+            deadline: replica.at.after(nanos(timeout)),
+        });
+        Submitted::Waiting
+    }
+
+    /// What an acquire would be answered now.
+    pub fn preview(&mut self, replica: Replica<'_>, limits: &[LimitSpec], acquire: &Acquire) -> Reply {
+        self.enter(replica);
+        let mut reply = self.uncommitted.preview(replica.shard, limits, acquire, replica.at);
+        if reviews(replica) {
+            self.uncommitted.review(
+                replica.shard,
+                &mut self.recalls,
+                limits,
+                acquire,
+                &mut reply,
+                replica.at,
+            );
+        }
+        reply
+    }
+
+    /// Wants an entry even without commands, so that the shard drops what has become fresh.
+    pub const fn tick(&mut self) {
+        self.wants_tick = true;
+    }
+
+    /// Stops answering from memory and commits what is left, so that a successor has nothing to charge. Returns whether
+    /// that is complete; until then, poll and call it again.
+    pub fn close(&mut self, replica: Replica<'_>) -> bool {
+        self.enter(replica);
+        self.closed_until = replica.at.after(CLOSED_FOR);
+        !self.renewed
+            && !self.holds_lease(replica.shard)
+            && self.in_flight.as_ref().is_none_or(|(entry, _)| entry.holder.is_none())
+    }
+
+    /// Whether to poll now.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        self.in_flight.is_none()
+            && (!self.waiting.is_empty()
+                || self.wants_tick
+                || self.uncommitted.queued().len() >= FLUSH_CHARGES)
+    }
+
+    /// What was admitted from memory and is in no entry yet, oldest first.
+    #[must_use]
+    pub fn uncommitted(&self) -> &[Charge] {
+        self.uncommitted.queued()
+    }
+
+    /// Whether it has a standing lease to renew or close, so that it must be polled when its replica serves again.
+    #[must_use]
+    pub const fn is_writing_behind(&self) -> bool {
+        self.renewed
+    }
+
+    /// The next entry, if one is due.
+    pub fn poll(&mut self, replica: Replica<'_>) -> Next {
+        self.enter(replica);
+        let Replica { shard, at, .. } = replica;
+        let due = match () {
+            () if self.in_flight.is_some() => return Next::Idle,
+            () if self.commands_waiting >= COMMANDS_MAX || (self.renewed && at < self.closed_until) => at,
+            () if self.has_work() => self.rests_until,
+            () if self.renewed => self.proposed_at.after(FLUSH_INTERVAL),
+            () => return Next::Idle,
+        };
+        // A takeover must be dated after everything that the former holder can have admitted.
+        let foreign = shard.standing().lease.filter(|lease| lease.holder != self.holder);
+        let due = foreign.map_or(due, |lease| due.max(lease.until));
+        if at < due { Next::At(due) } else { self.build_entry(replica) }
+    }
+
+    /// The entry in flight was applied to `shard` with these replies, `took` after it was proposed.
+    pub fn applied(&mut self, shard: &Shard, level: u32, mut replies: Vec<Reply>, took: Nanos) {
+        let Some((entry, waiters)) = self.in_flight.take() else { return };
+        self.uncommitted.applied();
+        self.meters.count(Count::Entries);
+        self.meters.count_all(Count::Commands, entry.batch.commands.len());
+        if level >= FeatureLevels::USAGE_REPORTS {
+            shard.review(&mut self.recalls, &entry.batch, &mut replies, entry.at);
+        }
+        if waiters.len() > 1 && took >= BUSY {
+            self.rests_until = entry.at.after(took).after(REST);
+        }
+        let mut logged = replies.into_iter();
+        for Waiter { ticket, replies, .. } in waiters {
+            let replies: Option<Vec<_>> =
+                replies.into_iter().map(|reply| reply.or_else(|| logged.next())).collect();
+            self.finished.push((ticket, replies.ok_or(AttemptError::Unknown)));
+        }
+    }
+
+    /// The entry in flight was refused, or its fate is unknown.
+    pub fn failed(&mut self, error: AttemptError) {
+        let Some((entry, waiters)) = self.in_flight.take() else { return };
+        if entry.holder.is_some() {
+            self.abandon();
+        }
+        self.uncommitted.applied();
+        self.finished.extend(waiters.into_iter().map(|waiter| (waiter.ticket, Err(error))));
+    }
+
+    /// The replica does not serve at the moment, so what waits is sent elsewhere.
+    pub fn step_down(&mut self) {
+        (self.commands_waiting, self.wants_tick) = (0, false);
+        self.finished
+            .extend(self.waiting.drain(..).map(|waiter| (waiter.ticket, Err(AttemptError::NotLeader))));
+    }
+
+    /// The batches that have finished since the last call.
+    pub fn take_finished(&mut self) -> Vec<(T, Result<Vec<Reply>, AttemptError>)> {
+        std::mem::take(&mut self.finished)
+    }
+
+    /// The notices for lease holders that replies have produced since the last call.
+    pub fn take_notices(&mut self) -> Vec<Notice> {
+        self.recalls.take_notices()
+    }
+
+    fn enter(&mut self, replica: Replica<'_>) {
+        self.recalls.set_spans_regions(replica.spans_regions);
+        if self.term != replica.term {
+            (self.term, self.demand) = (replica.term, [None; 2]);
+            (self.closed_until, self.rests_until) = (Stamp::ZERO, Stamp::ZERO);
+            self.abandon();
+        }
+    }
+
+    fn abandon(&mut self) {
+        (self.holder, self.renewed) = (self.holder.wrapping_add(1), false);
+        self.uncommitted = Uncommitted::default();
+    }
+
+    const fn note_demand(&mut self, at: Stamp) {
+        self.demand = [self.demand[1], Some(at)];
+    }
+
+    fn holds_lease(&self, shard: &Shard) -> bool {
+        shard.standing().lease.is_some_and(|lease| lease.holder == self.holder)
+    }
+
+    fn build_entry(&mut self, replica: Replica<'_>) -> Next {
+        let at = replica.at;
+        let waiters = self.gather(at);
+        if !std::mem::take(&mut self.wants_tick) && waiters.is_empty() && !self.renewed {
+            return Next::Idle;
+        }
+        let mut merger = Merger::default();
+        for waiter in &waiters {
+            merger.add(&waiter.batch, |position| waiter.replies[position].is_none());
+        }
+        let batch = Batch { bounds: Some(self.bounds), ..merger.finish() };
+        let renew = replica.level >= FeatureLevels::WRITE_BEHIND
+            && at >= self.closed_until
+            && self.demand[0].is_some_and(|demand| at.since(demand) < DEMAND_WINDOW);
+        let holder = (renew || self.renewed).then_some(self.holder);
+        let usage = if holder.is_some() { self.uncommitted.start_entry(&batch) } else { Default::default() };
+        (self.renewed, self.proposed_at) = (renew, at);
+        let entry = Arc::new(Entry { at, batch, usage, holder, renew });
+        self.in_flight = Some((Arc::clone(&entry), waiters));
+        Next::Propose(entry)
+    }
+
+    /// The oldest waiters that fit into one entry. Those whose deadline has passed are finished instead.
+    fn gather(&mut self, at: Stamp) -> Vec<Waiter<T>> {
+        let (mut waiters, mut size) = (Vec::new(), Size::default());
+        while let Some(waiter) =
+            self.waiting.pop_front_if(|waiter| waiter.deadline <= at || size.add(&waiter.batch))
+        {
+            self.commands_waiting -= waiter.batch.commands.len();
+            if waiter.deadline <= at {
+                self.finished.push((waiter.ticket, Err(AttemptError::Unknown)));
+            } else {
+                waiters.push(waiter);
+            }
+        }
+        waiters
+    }
+}
+
+/// Below this level the cluster may have nodes that do not know recalls.
+const fn reviews(replica: Replica<'_>) -> bool {
+    replica.level >= FeatureLevels::USAGE_REPORTS
+}
+
+#[cfg(test)]
+mod tests;

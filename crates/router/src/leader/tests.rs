@@ -1,0 +1,335 @@
+//! One leader over one shard, with the log and the clock in the test's hands.
+
+use leasehold_limit::{Algorithm, Ask, CommitMode, Limit, Window};
+use leasehold_model::{Key, RequestId, RulesVersion, TenantId};
+use leasehold_shard::{Demand, Reset, STANDING_LEASE};
+use proptest::prelude::*;
+
+use super::*;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+struct Group {
+    shard: Shard,
+    leader: Leader<()>,
+    term: u64,
+    level: u32,
+    now: Stamp,
+    in_flight: Option<Arc<Entry>>,
+}
+
+fn limit(algorithm: Algorithm, mode: CommitMode) -> LimitSpec {
+    let limit = Limit::new(algorithm, 100, Nanos::from_secs(60)).unwrap().with_commit_mode(mode);
+    LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit }
+}
+
+/// `100/min`, of which five units may be uncommitted.
+fn bucket() -> LimitSpec {
+    limit(Algorithm::TokenBucket { burst: 100 }, CommitMode::WriteBehind)
+}
+
+fn algorithms() -> [LimitSpec; 4] {
+    let windows = [Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog, Algorithm::SlidingCounter];
+    let [window, log, counter] = windows.map(|algorithm| limit(algorithm, CommitMode::WriteBehind));
+    [bucket(), window, log, counter]
+}
+
+fn key(n: u64) -> Key {
+    Key { high: n.wrapping_mul(0x9e37_79b9_7f4a_7c15), low: 0 }
+}
+
+fn acquire(n: u64, cost: u64) -> Acquire {
+    Acquire {
+        demands: vec![Demand { key: key(n), limit: 0, ask: Ask::exactly(cost), shadow: false }],
+        ..Acquire::default()
+    }
+}
+
+fn batch(spec: &LimitSpec, command: Command) -> Batch {
+    Batch { limits: vec![spec.clone()], commands: vec![command], ..Batch::default() }
+}
+
+impl Group {
+    fn new() -> Self {
+        let (bounds, now) = (Bounds::default(), Stamp(Nanos::from_secs(600).0));
+        let (leader, level) = (Leader::new(bounds, 1, Arc::default()), FeatureLevels::THIS.max);
+        Self { shard: Shard::new(bounds), leader, term: 1, level, now, in_flight: None }
+    }
+
+    /// A group whose leader has a standing lease.
+    fn busy() -> Self {
+        let mut group = Self::new();
+        group.warm_up();
+        assert!(group.shard.standing().lease.is_some());
+        group
+    }
+
+    fn warm_up(&mut self) {
+        for _ in 0..2 {
+            self.check(&bucket(), 1_000, 1);
+        }
+        self.commit();
+    }
+
+    fn with<R>(&mut self, work: impl FnOnce(&mut Leader<()>, Replica<'_>) -> R) -> R {
+        let replica = Replica {
+            shard: &self.shard,
+            term: self.term,
+            at: self.now,
+            level: self.level,
+            spans_regions: false,
+        };
+        work(&mut self.leader, replica)
+    }
+
+    fn submit(&mut self, batch: Batch) -> Submitted {
+        self.with(|leader, replica| leader.submit(replica, Arc::new(batch), TIMEOUT, || ()))
+    }
+
+    /// Whether it was answered at once.
+    fn check(&mut self, spec: &LimitSpec, n: u64, cost: u64) -> bool {
+        self.submit(batch(spec, Command::Acquire(acquire(n, cost)))) != Submitted::Waiting
+    }
+
+    fn remaining(&mut self, spec: &LimitSpec, n: u64) -> u64 {
+        let reply =
+            self.with(|leader, replica| leader.preview(replica, std::slice::from_ref(spec), &acquire(n, 0)));
+        let Reply::Acquired(acquired) = reply else { panic!("{reply:?}") };
+        acquired.decisions[0].remaining
+    }
+
+    /// Waits until an entry is due, and proposes it.
+    fn propose(&mut self) -> bool {
+        loop {
+            match self.with(Leader::poll) {
+                Next::Propose(entry) => return self.in_flight.replace(entry).is_none(),
+                Next::At(due) => self.now = due,
+                Next::Idle => return false,
+            }
+        }
+    }
+
+    fn apply(&mut self) -> Vec<Reply> {
+        let replies = self.shard.apply_entry(&self.in_flight.take().unwrap());
+        self.leader.applied(&self.shard, self.level, replies, Nanos::ZERO);
+        self.leader.take_finished().into_iter().flat_map(|((), replies)| replies.unwrap()).collect()
+    }
+
+    fn commit(&mut self) -> Vec<Reply> {
+        assert!(self.propose());
+        self.apply()
+    }
+
+    /// Another leader follows, and commits its first entry.
+    fn fail_over(&mut self) {
+        self.term += 1;
+        self.leader = Leader::new(Bounds::default(), self.term << 32, Arc::default());
+        self.leader.tick();
+        self.commit();
+    }
+}
+
+#[test]
+fn a_lone_check_commits_first_and_opens_no_standing_lease() {
+    let mut group = Group::new();
+    assert!(!group.check(&bucket(), 1, 1));
+    assert_eq!(group.commit().len(), 1);
+    assert!(group.shard.standing().lease.is_none() && !group.propose());
+}
+
+#[test]
+fn below_its_feature_level_a_leader_writes_only_what_older_replicas_read() {
+    let mut group = Group { level: FeatureLevels::WRITE_BEHIND - 1, ..Group::new() };
+    assert!((0..5).all(|n| !group.check(&bucket(), n, 1)));
+    assert!(group.propose());
+    assert_eq!(group.in_flight.unwrap().holder, None);
+}
+
+#[test]
+fn a_key_is_answered_from_memory_up_to_its_allowance_including_the_entry_in_flight() {
+    let mut group = Group::busy();
+    assert!(group.check(&bucket(), 1, 3));
+    assert!(group.propose());
+    assert!(group.check(&bucket(), 1, 2));
+    assert_eq!(group.remaining(&bucket(), 1), 95);
+    assert!(!group.check(&bucket(), 1, 1));
+    group.apply();
+    assert!(group.check(&bucket(), 1, 3));
+    assert_eq!(group.commit().len(), 1);
+    assert_eq!(group.remaining(&bucket(), 1), 91);
+}
+
+#[test]
+fn request_ids_and_other_commit_modes_commit_first() {
+    let mut group = Group::busy();
+    let with_id = Acquire { id: Some(RequestId { session: 1, seq: 1 }), ..acquire(1, 1) };
+    assert_eq!(group.submit(batch(&bucket(), Command::Acquire(with_id))), Submitted::Waiting);
+    for mode in [CommitMode::Unspecified, CommitMode::WriteThrough] {
+        assert!(!group.check(&limit(Algorithm::TokenBucket { burst: 100 }, mode), 2, 1));
+    }
+}
+
+#[test]
+fn a_counter_that_the_entry_in_flight_changes_waits_for_it() {
+    let mut group = Group::busy();
+    group.check(&bucket(), 1, 100);
+    assert!(group.propose());
+    assert!(!group.check(&bucket(), 1, 1) && group.check(&bucket(), 2, 1));
+    group.apply();
+    assert!(matches!(&group.commit()[..], [Reply::Acquired(denied)] if !denied.admitted));
+}
+
+#[test]
+fn a_reset_follows_the_usage_before_it() {
+    let mut group = Group::busy();
+    assert!(group.check(&bucket(), 1, 5));
+    group.submit(batch(&bucket(), Command::Reset(Reset { keys: vec![key(1)] })));
+    assert_eq!(group.commit(), [Reply::Reset(1)]);
+    assert_eq!(group.remaining(&bucket(), 1), 100);
+}
+
+#[test]
+fn a_denial_needs_no_entry_and_waits_for_none() {
+    let mut group = Group::new();
+    group.check(&bucket(), 1, 100);
+    group.commit();
+    group.check(&bucket(), 2, 1);
+    assert!(group.propose());
+    assert!(group.check(&bucket(), 1, 1));
+}
+
+#[test]
+fn nothing_is_answered_from_memory_after_the_standing_lease_has_run_out() {
+    let mut group = Group::busy();
+    group.now = group.now.after(STANDING_LEASE);
+    assert!(!group.check(&bucket(), 1, 1));
+}
+
+#[test]
+fn a_takeover_charges_every_counter_that_may_have_lost_usage_and_no_other() {
+    let exact = limit(Algorithm::TokenBucket { burst: 100 }, CommitMode::WriteThrough);
+    for spec in algorithms() {
+        let mut group = Group::busy();
+        group.check(&spec, 1, 10);
+        group.check(&spec, 2, 98);
+        group.check(&exact, 3, 10);
+        group.commit();
+        assert!(group.check(&spec, 1, 5) && group.check(&spec, 2, 2) && group.check(&spec, 4, 5));
+        let lease = group.shard.standing().lease.unwrap();
+        group.fail_over();
+        assert_eq!(group.now, lease.until);
+        assert_eq!([1, 2, 4].map(|n| group.remaining(&spec, n)), [85, 0, 95], "{spec:?}");
+        assert_eq!([3, 5].map(|n| group.remaining(&exact, n)), [90, 100]);
+        group.now = group.now.after(Nanos::from_secs(121));
+        assert_eq!(group.remaining(&spec, 4), 100);
+        group.leader.tick();
+        group.commit();
+        assert!(group.shard.standing().takeovers.is_empty());
+    }
+}
+
+#[test]
+fn an_entry_of_unknown_fate_is_taken_over_like_a_crash() {
+    let mut group = Group::busy();
+    assert!(group.check(&bucket(), 1, 5) && group.propose());
+    group.in_flight = None;
+    group.leader.failed(AttemptError::Unknown);
+    assert!(!group.check(&bucket(), 1, 1));
+    group.commit();
+    assert_eq!(group.remaining(&bucket(), 1), 94);
+}
+
+#[test]
+fn a_handover_or_a_crash_while_idle_costs_nothing() {
+    for is_handover in [true, false] {
+        let mut group = Group::busy();
+        assert!(group.check(&bucket(), 1, 2));
+        while if is_handover { !group.with(Leader::close) } else { group.leader.is_writing_behind() } {
+            group.commit();
+        }
+        assert!(!group.check(&bucket(), 3, 1));
+        group.fail_over();
+        assert_eq!([1, 2].map(|n| group.remaining(&bucket(), n)), [98, 100]);
+    }
+}
+
+#[test]
+fn after_many_takeovers_checks_commit_first() {
+    let mut group = Group::new();
+    for _ in 0..20 {
+        group.warm_up();
+        group.fail_over();
+    }
+    group.warm_up();
+    assert_eq!(group.shard.standing().takeovers.len(), 8);
+    assert!(!group.check(&bucket(), 1, 1));
+}
+
+#[test]
+fn uncommitted_counters_count_against_the_key_bound() {
+    let mut group = Group::new();
+    group.leader = Leader::new(Bounds { keys_per_tenant_max: 20, ..Bounds::default() }, 1, Arc::default());
+    group.warm_up();
+    assert!((0..40).filter(|&n| group.check(&bucket(), n, 1)).count() > 10);
+    group.commit();
+    assert_eq!(group.shard.keys(), 20);
+}
+
+#[test]
+fn what_waits_is_bounded_expires_and_is_sent_elsewhere_when_the_leader_steps_down() {
+    let mut group = Group::new();
+    let many = |commands| Batch {
+        commands: vec![Command::Reset(Reset { keys: Vec::new() }); commands],
+        ..Batch::default()
+    };
+    assert_eq!(group.submit(many(COMMANDS_WAITING_MAX)), Submitted::Waiting);
+    assert_eq!(group.submit(many(1)), Submitted::Done(Err(AttemptError::Overloaded)));
+    group.now = group.now.after(nanos(TIMEOUT));
+    assert!(!group.propose());
+    group.submit(many(1));
+    group.leader.step_down();
+    assert_eq!(
+        group.leader.take_finished(),
+        [((), Err(AttemptError::Unknown)), ((), Err(AttemptError::NotLeader))]
+    );
+}
+
+#[test]
+fn a_leader_rests_only_after_a_slow_entry_of_several_batches() {
+    for (batches, took, rests) in [(2, BUSY, true), (1, BUSY, false), (2, Nanos::ZERO, false)] {
+        let mut group = Group::new();
+        (0..batches).for_each(|n| assert!(!group.check(&bucket(), n, 50)));
+        assert!(group.propose());
+        let replies = group.shard.apply_entry(&group.in_flight.take().unwrap());
+        group.now = group.now.after(took);
+        group.leader.applied(&group.shard, group.level, replies, took);
+        group.check(&bucket(), 9, 50);
+        assert_eq!(matches!(group.with(Leader::poll), Next::At(_)), rests);
+    }
+}
+
+proptest! {
+    /// Whether a check is answered from memory or by an entry, its reply is that of a shard that applies it at once.
+    #[test]
+    fn without_faults_writing_behind_changes_no_answer(
+        algorithm in 0..4_usize,
+        checks in prop::collection::vec((0..3_u64, 0..7_u64, 0..90_u64), 1..200),
+    ) {
+        let spec = &algorithms()[algorithm];
+        let (mut group, mut exact) = (Group::busy(), Shard::new(Bounds::default()));
+        for (n, cost, pause_ms) in checks {
+            group.now = group.now.after(Nanos::from_millis(pause_ms));
+            let batch = batch(spec, Command::Acquire(acquire(n, cost)));
+            let expected = exact.apply(&batch, group.now);
+            let mut replies = match group.submit(batch) {
+                Submitted::Done(replies) => replies.unwrap(),
+                Submitted::Waiting => Vec::new(),
+            };
+            if let Next::Propose(entry) = group.with(Leader::poll) {
+                group.in_flight = Some(entry);
+                replies.extend(group.apply());
+            }
+            prop_assert_eq!(replies, expected);
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! A node's request path without I/O. A [`Router`] takes commands to the leaders of their shards, and a [`Leader`] answers
+//! them for one shard.
+//!
+//! Invariant: nothing here reads a clock, opens a socket or needs a runtime. A [`Host`] supplies time, randomness and
+//! delivery, so the simulator runs the code that is shipped. A command whose outcome is unknown is repeated under the same
+//! id or reported as unknown, and never undone on a guess.
+
+pub mod await_recall;
+mod calls;
+mod counts;
+mod error;
+mod host;
+mod leader;
+mod merge;
+mod message;
+mod permits;
+mod route;
+mod router;
+mod sessions;
+mod shard_call;
+mod spread;
+mod time;
+
+pub use counts::{Count, Counts, Meters};
+pub use error::{AttemptError, Unanswered};
+pub use host::{Host, Leaders, Span, Task};
+pub use leader::{Leader, Next, Replica, Submitted};
+pub use merge::fits;
+pub use message::{Group, Message, MessageId, Request, Response};
+pub use router::{ControlReply, Router};
+pub use time::{Time, Timer};

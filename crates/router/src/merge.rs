@@ -1,0 +1,107 @@
+//! Many batches become one message or one log entry, within its bounds.
+//!
+//! Invariant: commands keep their order and their meaning, so replies can be handed back by position.
+
+use std::collections::BTreeMap;
+
+use leasehold_shard::{Batch, Command, LimitSpec, Settled};
+
+/// Commands that may wait for one shard, at a router and at its leader. Further ones are refused as overloaded: this is
+/// about 100 ms of commits, and a caller that waits longer has no use for the reply.
+pub(crate) const COMMANDS_WAITING_MAX: usize = 8 << 10;
+/// Commands of one message or entry, unless one batch alone has more.
+pub(crate) const COMMANDS_MAX: usize = 1 << 10;
+/// Parts of one message or entry (see [`weight`]). At about 60 bytes each, half of what an entry may have.
+const WEIGHT_MAX: usize = 32 << 10;
+
+/// How full a message or entry is.
+#[derive(Debug, Default)]
+pub(crate) struct Size {
+    commands: usize,
+    weight: usize,
+}
+
+impl Size {
+    /// Counts a batch in, unless that would exceed a bound. The first always fits.
+    pub(crate) fn add(&mut self, batch: &Batch) -> bool {
+        let (commands, weight) = (self.commands + batch.commands.len(), self.weight + weight(batch));
+        let fits = self.weight == 0 || (commands <= COMMANDS_MAX && weight <= WEIGHT_MAX);
+        if fits {
+            *self = Self { commands, weight };
+        }
+        fits
+    }
+}
+
+/// Whether a batch fits into a message at all.
+#[must_use]
+pub fn fits(batch: &Batch) -> bool {
+    batch.commands.len() <= COMMANDS_WAITING_MAX && weight(batch) <= WEIGHT_MAX
+}
+
+/// In parts of similar size: commands, what they name, and limits.
+fn weight(batch: &Batch) -> usize {
+    let named = |command: &Command| match command {
+        Command::Acquire(acquire) => acquire.demands.len(),
+        Command::Refund(refund) => refund.items.len(),
+        Command::Reset(reset) => reset.keys.len(),
+        Command::Lease(lease) => lease.ask.usage.len() + 1,
+    };
+    let limits = batch.limits.len() * 2;
+    batch.commands.iter().map(|command| named(command) + 1).sum::<usize>() + limits + batch.settled.len()
+}
+
+/// Builds one batch with each distinct limit once, and the furthest that each session has settled.
+#[derive(Debug, Default)]
+pub(crate) struct Merger<'a> {
+    batch: Batch,
+    indexes: BTreeMap<&'a LimitSpec, u32>,
+    settled: BTreeMap<u128, u64>,
+}
+
+impl<'a> Merger<'a> {
+    /// Appends the commands of `batch` whose position `is_wanted`.
+    pub(crate) fn add(&mut self, batch: &'a Batch, is_wanted: impl Fn(usize) -> bool) {
+        self.settle(batch.settled.iter().copied());
+        for (_, command) in batch.commands.iter().enumerate().filter(|&(position, _)| is_wanted(position)) {
+            let mut command = command.clone();
+            match &mut command {
+                Command::Acquire(acquire) => {
+                    acquire
+                        .demands
+                        .iter_mut()
+                        .for_each(|demand| demand.limit = self.index(batch, demand.limit));
+                }
+                Command::Lease(lease) => lease.limit = self.index(batch, lease.limit),
+                Command::Refund(_) | Command::Reset(_) => {}
+            }
+            self.batch.commands.push(command);
+        }
+    }
+
+    pub(crate) fn settle(&mut self, settled: impl IntoIterator<Item = Settled>) {
+        for Settled { session, below } in settled {
+            let furthest = self.settled.entry(session).or_default();
+            *furthest = below.max(*furthest);
+        }
+    }
+
+    pub(crate) fn finish(self) -> Batch {
+        let settled = self.settled.into_iter().map(|(session, below)| Settled { session, below });
+        Batch { settled: settled.collect(), ..self.batch }
+    }
+
+    /// Where a limit of `batch` is in the merged batch. An invalid index stays invalid.
+    fn index(&mut self, batch: &'a Batch, limit: u32) -> u32 {
+        let Some(spec) = usize::try_from(limit).ok().and_then(|index| batch.limits.get(index)) else {
+            return u32::MAX;
+        };
+        *self.indexes.entry(spec).or_insert_with(|| {
+            self.batch.limits.push(spec.clone());
+            u32::try_from(self.batch.limits.len() - 1).unwrap_or(u32::MAX)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,177 @@
+//! The router of one node: callers start calls here, and the host moves their messages.
+
+use std::fmt;
+use std::sync::Arc;
+
+use futures_channel::oneshot;
+use leasehold_control as control;
+use leasehold_model::{NodeId, ShardId, TraceContext};
+use leasehold_placement::Shards;
+use leasehold_shard::{Acquire, LimitSpec, Reply};
+use parking_lot::Mutex;
+
+use crate::calls::{Calls, Finished};
+use crate::permits::Permits;
+use crate::spread::Refusers;
+use crate::{Group, Host, Message, MessageId, Meters, Request, Response, Time, Unanswered};
+
+/// See the module. Clones are handles to the same one.
+pub struct Router<H>(pub(crate) Arc<Shared<H>>);
+
+pub(crate) struct Shared<H> {
+    pub(crate) host: H,
+    pub(crate) meters: Arc<Meters>,
+    pub(crate) calls: Mutex<Calls>,
+    pub(crate) refusers: Mutex<Refusers>,
+    /// For requests over several shards. Further ones are refused as overloaded.
+    pub(crate) spreading: Permits,
+    /// For rollbacks. Beyond, their tokens are wasted.
+    pub(crate) rolling_back: Permits,
+    /// For finding out what a shard charged that did not answer. Separate, so that one failed shard does not crowd out the
+    /// rollbacks of healthy ones.
+    pub(crate) resolving: Permits,
+    /// For usage reports to outlive their deadline.
+    pub(crate) reporting: Permits,
+}
+
+/// The control group's reply to a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ControlReply {
+    /// To the last attempt.
+    pub reply: control::Reply,
+    /// Whether an earlier attempt may have been applied too.
+    pub repeated: bool,
+}
+
+impl<H> Clone for Router<H> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<H> fmt::Debug for Router<H> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Router").finish_non_exhaustive()
+    }
+}
+
+impl<H: Host> Router<H> {
+    /// A router without calls, which counts into `meters`.
+    pub fn new(host: H, meters: Arc<Meters>) -> Self {
+        let calls = Mutex::new(Calls::new(host.node(), host.random(), Arc::clone(&meters)));
+        let (refusers, spreading, rolling_back, resolving, reporting) = Default::default();
+        Self(Arc::new(Shared {
+            host,
+            meters,
+            calls,
+            refusers,
+            spreading,
+            rolling_back,
+            resolving,
+            reporting,
+        }))
+    }
+
+    /// What it runs in.
+    #[must_use]
+    pub fn host(&self) -> &H {
+        &self.0.host
+    }
+
+    /// The messages to send now, and when to poll again at the latest. Also poll after [`Host::wake`] and
+    /// [`Self::respond`].
+    #[must_use]
+    pub fn poll(&self) -> (Vec<Message>, Option<Time>) {
+        let now = self.host().now();
+        self.0.calls.lock().poll(now, |group| self.host().leaders(group))
+    }
+
+    /// Delivers the response to a message.
+    pub fn respond(&self, id: MessageId, response: Response) {
+        let now = self.host().now();
+        self.0.calls.lock().respond(id, response, now);
+    }
+
+    /// Ends all calls, as unknown where they are, and refuses later ones.
+    pub fn stop(&self) {
+        self.0.calls.lock().stop();
+    }
+
+    /// The node that led a group according to the last response.
+    #[must_use]
+    pub fn last_leader(&self, group: Group) -> Option<NodeId> {
+        self.0.calls.lock().last_leader(group)
+    }
+
+    /// How many parts of unanswered requests are being retried to find out what they charged.
+    #[must_use]
+    pub fn resolving(&self) -> usize {
+        self.0.resolving.taken()
+    }
+
+    /// Has the control group apply a command. It is repeated after an unknown outcome.
+    ///
+    /// # Errors
+    /// [`Unanswered`] says whether it may have been applied.
+    pub async fn command(
+        &self,
+        command: control::Command,
+        deadline: Time,
+    ) -> Result<ControlReply, Unanswered> {
+        let finished = self.call(Group::Control, Request::Control(Arc::new(command)), deadline, None).await?;
+        Ok(ControlReply { reply: finished.control.ok_or(Unanswered::Deadline)?, repeated: finished.repeated })
+    }
+
+    /// What one shard would answer an acquire now, without waiting for a recall.
+    pub(crate) async fn preview_once(
+        &self,
+        shard: ShardId,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        deadline: Time,
+    ) -> Result<Reply, Unanswered> {
+        let request = Request::Preview(Arc::new((limits.to_vec(), acquire.clone())));
+        self.call(Group::Shard(shard), request, deadline, None)
+            .await?
+            .replies
+            .pop()
+            .ok_or(Unanswered::Unreached)
+    }
+
+    pub(crate) async fn call(
+        &self,
+        group: Group,
+        request: Request,
+        deadline: Time,
+        trace: Option<TraceContext>,
+    ) -> Result<Finished, Unanswered> {
+        let (pending, wake) = self.0.calls.lock().start(group, request, deadline, trace);
+        if wake {
+            self.host().wake();
+        }
+        pending.await.unwrap_or(Err(Unanswered::Deadline))
+    }
+
+    /// Runs `work` to its end, whether or not anybody waits for the result.
+    pub(crate) fn detach<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (done, result) = oneshot::channel();
+        self.host().spawn(Box::pin(async move {
+            let _ = done.send(work.await);
+        }));
+        result
+    }
+
+    /// How keys map to shards, and the cluster's feature level.
+    pub(crate) fn layout(&self) -> Result<(Shards, u32), Unanswered> {
+        let control = self.host().control();
+        Ok((control.layout().ok_or(Unanswered::Forming)?.shards, control.feature_level()))
+    }
+
+    /// Whether every replica applies operations other than a check, and revokes the replies that it rolls back.
+    pub(crate) fn has_operations(&self) -> bool {
+        self.host().control().feature_level() >= control::FeatureLevels::USAGE_REPORTS
+    }
+}

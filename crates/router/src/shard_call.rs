@@ -1,0 +1,140 @@
+//! A batch for one shard, as something that can be sent again.
+//!
+//! Invariant: every attempt uses the same ids, and those drawn here stay open as long as the call lives. So it is applied
+//! once, and a reply tells what became of all earlier attempts. Only a check that [writes behind](Acquire::writes_behind) has
+//! no id: repeating it can waste tokens, but never over-admits.
+
+use std::sync::Arc;
+
+use leasehold_control::FeatureLevels;
+use leasehold_lease::SlotAsk;
+use leasehold_model::ShardId;
+use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Refusal, Reply};
+
+use crate::sessions::OpenIds;
+use crate::{Group, Host, Request, Router, Span as _, Time, Unanswered, await_recall, fits};
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct ShardCall<H> {
+    router: Router<H>,
+    shard: ShardId,
+    batch: Arc<Batch>,
+    _ids: Option<OpenIds>,
+}
+
+impl<H: Host> Router<H> {
+    /// Gives the acquires and leases of `batch` their ids. Nothing is sent yet.
+    pub(crate) fn shard_call(&self, shard: ShardId, mut batch: Batch) -> ShardCall<H> {
+        let mut ids = None;
+        for command in &mut batch.commands {
+            let id = match command {
+                Command::Acquire(acquire) if !acquire.writes_behind(&batch.limits) => &mut acquire.id,
+                Command::Lease(lease) => &mut lease.id,
+                Command::Acquire(_) | Command::Refund(_) | Command::Reset(_) => continue,
+            };
+            id.get_or_insert_with(|| {
+                ids.get_or_insert_with(|| self.0.calls.lock().session(Group::Shard(shard)).open()).draw()
+            });
+        }
+        keep_to_level(&mut batch, || self.host().control().feature_level());
+        ShardCall { router: self.clone(), shard, batch: Arc::new(batch), _ids: ids }
+    }
+
+    /// What one shard would answer an acquire now, after a recall if it needs one.
+    pub(crate) async fn preview_shard(
+        &self,
+        shard: ShardId,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        deadline: Time,
+    ) -> Result<Reply, Unanswered> {
+        let preview = || self.preview_once(shard, limits, acquire, deadline);
+        await_recall::preview(self.host(), Some(deadline), preview, |reply| {
+            !reply.is_provisional(limits, acquire)
+        })
+        .await
+    }
+}
+
+impl<H: Host> ShardCall<H> {
+    /// Whether sending it again tells what an earlier attempt charged.
+    pub(crate) fn is_idempotent(&self) -> bool {
+        !self
+            .batch
+            .commands
+            .iter()
+            .any(|command| matches!(command, Command::Acquire(Acquire { id: None, .. })))
+    }
+
+    /// Sends it until a leader answers; one reply a command.
+    ///
+    /// # Errors
+    /// [`Unanswered`] says whether anything may have been done this time. It says nothing about earlier times.
+    pub(crate) async fn replies(&self, deadline: Time) -> Result<Vec<Reply>, Unanswered> {
+        let Self { router, shard, batch, .. } = self;
+        if !fits(batch) {
+            return Ok(vec![Reply::Refused(Refusal::Malformed); batch.commands.len()]);
+        }
+        let span = router.host().span(*shard);
+        let submit = || async {
+            if let [command] = &batch.commands[..]
+                && let Some(reply) = router.host().answer_locally(*shard, &batch.limits, command)
+            {
+                span.attempts(1);
+                return Ok(vec![reply]);
+            }
+            let request = Request::Commands(Arc::clone(batch));
+            let finished = router.call(Group::Shard(*shard), request, deadline, span.context()).await?;
+            span.attempts(finished.attempts);
+            Ok(finished.replies)
+        };
+        let preview = |acquire| router.preview_once(*shard, &batch.limits, acquire, deadline);
+        let replies = await_recall::submit(router.host(), batch, Some(deadline), submit, preview).await;
+        span.outcome(replies.as_ref().err().copied().map_or("answered", Unanswered::name));
+        replies
+    }
+
+    /// The reply to its only command.
+    ///
+    /// # Errors
+    /// As for [`Self::replies`].
+    pub(crate) async fn reply(&self, deadline: Time) -> Result<Reply, Unanswered> {
+        Ok(self.replies(deadline).await?.pop().unwrap_or(Reply::Refused(Refusal::Malformed)))
+    }
+}
+
+/// Leaves out what replicas of an older program would pass over: their state would part from the others'.
+fn keep_to_level(batch: &mut Batch, level: impl Fn() -> u32) {
+    for command in &mut batch.commands {
+        if let Command::Lease(lease) = command
+            && level() < FeatureLevels::SLOT_ASKS
+        {
+            lease.ask.slot = SlotAsk::ANY;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate};
+    use leasehold_model::Key;
+    use leasehold_shard::LeaseCommand;
+
+    use super::*;
+
+    fn asking(slot: SlotAsk) -> Batch {
+        let (edge, rate, lifetime) = (EdgeId(1), MilliRate(0), LIFETIME_DEFAULT);
+        let ask = LeaseAsk { edge, key: Key::MIN, need: 0, want: 0, rate, lifetime, usage: Vec::new(), slot };
+        Batch { commands: vec![Command::Lease(LeaseCommand { id: None, limit: 0, ask })], ..Batch::default() }
+    }
+
+    #[test]
+    fn no_number_is_released_in_a_log_that_older_programs_may_apply() {
+        for (level, logged) in [(2, SlotAsk::ANY), (3, SlotAsk::Release)] {
+            let mut batch = asking(SlotAsk::Release);
+            keep_to_level(&mut batch, || level);
+            assert_eq!(batch, asking(logged));
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Routes commands to the shards of their counters, and splits those that span several.
+//!
+//! Invariant: an acquire is charged on all of its shards or on none, without a lock over shards ([`acquire`]). Tokens are
+//! wasted if the node stops between two shards or a [`rollback`] cannot be delivered; none are ever gained.
+
+mod acquire;
+mod refusers;
+mod request_id;
+mod rollback;
+mod split;
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use leasehold_control::FeatureLevels;
+use leasehold_limit::{CommitMode, Operation};
+use leasehold_model::ShardId;
+use leasehold_placement::Shards;
+use leasehold_shard::{
+    Acquire, Batch, Command, Demand, LeaseCommand, LimitSpec, Refund, Refusal, Reply, Reset,
+};
+
+use crate::permits::Permit;
+use crate::time::timeout_at;
+use crate::{Count, Host, Router, Time, Unanswered};
+use acquire::Spread;
+pub(crate) use refusers::Refusers;
+use split::{Outcome, merge_acquired, only_shard, split_acquire, split_refund, split_reset};
+
+/// A usage report or refund is retried for this long, even after its caller has gone; then it is lost. Longer than an
+/// election, and well within the default retry window.
+const REPORT_MAX: Duration = Duration::from_secs(30);
+
+impl<H: Host> Router<H> {
+    /// Applies a batch to the shards of its counters; one reply a command, in order. Commands of several shards are
+    /// carried out one after the other. A batch that needs a higher feature level is refused as malformed.
+    ///
+    /// # Errors
+    /// [`Unanswered`] says whether anything may have been done. A retry under the same request ids is safe.
+    pub async fn propose(&self, mut batch: Batch, deadline: Time) -> Result<Vec<Reply>, Unanswered> {
+        let (shards, level) = self.layout()?;
+        if !fit_to_level(&mut batch.limits, level) {
+            return Ok(vec![Reply::Refused(Refusal::Malformed); batch.commands.len()]);
+        }
+        // The rare paths are boxed, so that the future of a plain check does not carry their size.
+        if let Some(claim) = self.claim(&batch)
+            && Box::pin(self.is_claimed_by_another(claim, deadline)).await
+        {
+            return Ok(vec![Reply::Refused(Refusal::RequestIdReused)]);
+        }
+        request_id::prepare(&mut batch, || self.host().random());
+        if is_report(&batch)
+            && let Some(permit) = self.0.reporting.try_acquire()
+        {
+            let report =
+                self.detach_spread(batch, shards, deadline.max(self.host().now() + REPORT_MAX), permit);
+            return Box::pin(timeout_at(self.host(), deadline, report))
+                .await
+                .unwrap_or(Err(Unanswered::Deadline));
+        }
+        match only_shard(&batch, shards) {
+            Some(shard) => self.shard_call(shard, batch).replies(deadline).await,
+            None => self.detach_spread(batch, shards, deadline, self.spread_permit()?).await,
+        }
+    }
+
+    /// What an acquire would be answered now. Takes and records nothing.
+    ///
+    /// # Errors
+    /// The leader of a shard didn't answer.
+    pub async fn preview(
+        &self,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        deadline: Time,
+    ) -> Result<Reply, Unanswered> {
+        let (shards, _) = self.layout()?;
+        let parts = split_acquire(limits, acquire, shards);
+        match parts.as_slice() {
+            [] => self.preview_shard(ShardId(0), limits, acquire, deadline).await,
+            [part] => self.preview_shard(part.shard, limits, acquire, deadline).await,
+            _ => {
+                let _permit = self.spread_permit()?;
+                let mut outcomes = Vec::with_capacity(parts.len());
+                let mut previews = Vec::with_capacity(parts.len());
+                for part in &parts {
+                    previews.push(self.preview_shard(part.shard, &part.limits, &part.acquire, deadline));
+                }
+                for reply in try_join_all(previews).await? {
+                    match reply {
+                        Reply::Acquired(acquired) => outcomes.push(Outcome::Decided(acquired)),
+                        other @ (Reply::Refused(_)
+                        | Reply::Refunded(_)
+                        | Reply::Reset(_)
+                        | Reply::Leased(_)) => {
+                            return Ok(other);
+                        }
+                    }
+                }
+                Ok(Reply::Acquired(merge_acquired(&parts, &outcomes)))
+            }
+        }
+    }
+
+    fn spread_permit(&self) -> Result<Permit, Unanswered> {
+        self.0.spreading.try_acquire().ok_or_else(|| {
+            self.0.meters.count(Count::Overloaded);
+            Unanswered::Overloaded
+        })
+    }
+
+    /// Runs in a task of its own: a caller that goes away must not leave the batch half done.
+    fn detach_spread(
+        &self,
+        batch: Batch,
+        shards: Shards,
+        deadline: Time,
+        permit: Permit,
+    ) -> impl Future<Output = Result<Vec<Reply>, Unanswered>> + Send + use<H> {
+        let router = self.clone();
+        let replies = self.detach(async move {
+            let _permit = permit;
+            router.one_by_one(&batch, shards, deadline).await
+        });
+        async move { replies.await.unwrap_or(Err(Unanswered::Deadline)) }
+    }
+
+    async fn one_by_one(
+        &self,
+        batch: &Batch,
+        shards: Shards,
+        deadline: Time,
+    ) -> Result<Vec<Reply>, Unanswered> {
+        let mut replies = Vec::with_capacity(batch.commands.len());
+        for command in &batch.commands {
+            let answered = match command {
+                Command::Acquire(acquire) => Spread::new(self, batch, acquire, shards, deadline).run().await,
+                Command::Refund(refund) => self.refund(refund, shards, deadline).await,
+                Command::Reset(reset) => self.reset(reset, shards, deadline).await,
+                Command::Lease(lease) => self.lease(&batch.limits, lease, shards, deadline).await,
+            };
+            replies.push(answered.map_err(|error| error.of_whole(!replies.is_empty()))?);
+        }
+        Ok(replies)
+    }
+
+    async fn refund(&self, refund: &Refund, shards: Shards, deadline: Time) -> Result<Reply, Unanswered> {
+        let mut units = vec![0; refund.items.len()];
+        for (nth, (shard, (part, places))) in split_refund(refund, shards).into_iter().enumerate() {
+            let answered = self.call_one(shard, Vec::new(), Command::Refund(part), deadline).await;
+            match answered.map_err(|error| error.of_whole(nth > 0))? {
+                Reply::Refunded(returned) => {
+                    places.iter().zip(returned).for_each(|(&place, returned)| units[place] = returned);
+                }
+                other @ (Reply::Refused(_) | Reply::Acquired(_) | Reply::Reset(_) | Reply::Leased(_)) => {
+                    return Ok(other);
+                }
+            }
+        }
+        Ok(Reply::Refunded(units))
+    }
+
+    async fn reset(&self, reset: &Reset, shards: Shards, deadline: Time) -> Result<Reply, Unanswered> {
+        let mut held: u32 = 0;
+        for (nth, (shard, part)) in split_reset(reset, shards).into_iter().enumerate() {
+            let answered = self.call_one(shard, Vec::new(), Command::Reset(part), deadline).await;
+            match answered.map_err(|error| error.of_whole(nth > 0))? {
+                Reply::Reset(part) => held = held.saturating_add(part),
+                other @ (Reply::Refused(_) | Reply::Acquired(_) | Reply::Refunded(_) | Reply::Leased(_)) => {
+                    return Ok(other);
+                }
+            }
+        }
+        Ok(Reply::Reset(held))
+    }
+
+    async fn lease(
+        &self,
+        limits: &[LimitSpec],
+        lease: &LeaseCommand,
+        shards: Shards,
+        deadline: Time,
+    ) -> Result<Reply, Unanswered> {
+        let spec = usize::try_from(lease.limit).ok().and_then(|at| limits.get(at));
+        let Some(spec) = spec else { return Ok(Reply::Refused(Refusal::Malformed)) };
+        let command = Command::Lease(LeaseCommand { limit: 0, ..lease.clone() });
+        self.call_one(shards.of(lease.ask.key), vec![spec.clone()], command, deadline).await
+    }
+
+    async fn call_one(
+        &self,
+        shard: ShardId,
+        limits: Vec<LimitSpec>,
+        command: Command,
+        deadline: Time,
+    ) -> Result<Reply, Unanswered> {
+        self.shard_call(shard, alone(limits, command)).reply(deadline).await
+    }
+}
+
+/// Removes what older replicas would ignore. Returns `false` if the limits would then count differently.
+fn fit_to_level(limits: &mut [LimitSpec], level: u32) -> bool {
+    if level >= FeatureLevels::WRITE_BEHIND {
+        return true;
+    }
+    let has_options = level >= FeatureLevels::USAGE_REPORTS;
+    let fits = has_options || !limits.iter().any(|spec| spec.limit.needs_options());
+    for LimitSpec { limit, .. } in limits {
+        *limit = if has_options { limit.clone() } else { limit.stored() }
+            .with_commit_mode(CommitMode::Unspecified);
+    }
+    fits
+}
+
+/// Whether the batch is one request that only reports or refunds usage.
+fn is_report(batch: &Batch) -> bool {
+    let reports =
+        |demand: &Demand| matches!(demand.operation(&batch.limits), Operation::Report | Operation::Refund);
+    matches!(&batch.commands[..], [Command::Acquire(Acquire { demands, .. })] if !demands.is_empty() && demands.iter().all(reports))
+}
+
+fn alone(limits: Vec<LimitSpec>, command: Command) -> Batch {
+    Batch { limits, commands: vec![command], ..Batch::default() }
+}

@@ -1,0 +1,173 @@
+//! One acquire over several shards: they are asked in turn, likeliest refusal first, and a refusal rolls back the others.
+//!
+//! Invariant: a request is admitted only if every shard holds a charge for it. Under a request id, several copies may run
+//! at once and in different orders, so:
+//!
+//! - every part carries the digest of the whole request, and no other request can use its cached reply;
+//! - a charge is rolled back only while a shard remembers the denial, which stops every copy. After a refusal that is not
+//!   remembered (no room, no leader) the charges stay for the retry;
+//! - a rollback revokes the cached reply of its charge.
+//!
+//! Below feature level 4 there is no digest and no revocation, and a caller's id keeps the order by shard.
+
+use futures_util::future::{join, join_all};
+use leasehold_limit::Operation;
+use leasehold_placement::Shards;
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Reply};
+
+use super::alone;
+use super::request_id::IdOrigin;
+use super::rollback::{Denial, RETURN_MAX};
+use super::split::{Outcome, Part, bind, merge_acquired, split_acquire};
+use crate::shard_call::ShardCall;
+use crate::{Count, Host, Router, Time, Unanswered};
+
+/// One attempt at an acquire.
+pub(super) struct Spread<'a, H> {
+    router: &'a Router<H>,
+    batch: &'a Batch,
+    acquire: &'a Acquire,
+    origin: IdOrigin,
+    /// Present if the parts carry it.
+    digest: Option<u64>,
+    /// In the order in which they are asked.
+    parts: Vec<Part>,
+    deadline: Time,
+}
+
+impl<'a, H: Host> Spread<'a, H> {
+    pub(super) fn new(
+        router: &'a Router<H>,
+        batch: &'a Batch,
+        acquire: &'a Acquire,
+        shards: Shards,
+        deadline: Time,
+    ) -> Self {
+        let mut parts = split_acquire(&batch.limits, acquire, shards);
+        let origin = IdOrigin::of(acquire.id, &batch.settled);
+        let bound = origin != IdOrigin::Node && parts.len() > 1 && router.has_operations();
+        if bound || origin != IdOrigin::Caller {
+            router.0.refusers.lock().sort(&mut parts, router.host().now());
+        }
+        let digest = bound.then(|| acquire.digest(&batch.limits));
+        Self { router, batch, acquire, origin, digest, parts, deadline }
+    }
+
+    pub(super) async fn run(&self) -> Result<Reply, Unanswered> {
+        if self.parts.len() > 1 {
+            self.router.0.meters.count(Count::Spread);
+        }
+        if self.acquire.demands.iter().all(|demand| demand.operation(&self.batch.limits).is_unconditional()) {
+            self.all_at_once().await
+        } else {
+            self.in_turn().await
+        }
+    }
+
+    /// Unconditional demands do not depend on each other, and nothing of them is rolled back.
+    async fn all_at_once(&self) -> Result<Reply, Unanswered> {
+        let asks: Vec<_> = self.parts.iter().map(|part| self.ask(part, Operation::Bind, false)).collect();
+        let mut outcomes = Vec::with_capacity(asks.len());
+        for reply in join_all(asks.iter().map(|ask| ask.reply(self.deadline))).await {
+            match reply {
+                Ok(Reply::Acquired(acquired)) => outcomes.push(Outcome::Decided(acquired)),
+                Ok(other) => return Ok(other),
+                Err(error) => return Err(error.of_whole(asks.len() > 1)),
+            }
+        }
+        Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
+    }
+
+    async fn in_turn(&self) -> Result<Reply, Unanswered> {
+        let known_by = self.router.host().now() + RETURN_MAX;
+        let mut passed: Vec<Acquired> = Vec::with_capacity(self.parts.len());
+        for part in &self.parts {
+            let ask = self.ask(part, Operation::Bind, !passed.is_empty());
+            let failure = match ask.reply(self.deadline).await {
+                Ok(Reply::Acquired(denied)) if is_denial(&denied) => {
+                    return Ok(Reply::Acquired(self.refused(passed, denied).await));
+                }
+                Ok(Reply::Acquired(acquired)) => {
+                    passed.push(acquired);
+                    continue;
+                }
+                failure => failure,
+            };
+            // A router that has stopped sends no rollbacks either.
+            let undone = self.origin == IdOrigin::Node && failure != Err(Unanswered::Stopping);
+            if undone {
+                self.router.roll_back(self.parts.iter().zip(&passed).collect(), None, self.deadline).await;
+            }
+            if undone && self.parts.len() > 1 && failure.as_ref().is_err_and(|error| !error.is_undone()) {
+                self.router.roll_back_unknown(part.clone(), ask, known_by);
+            }
+            return failure.map_err(|error| error.of_whole(!undone && !passed.is_empty()));
+        }
+        if passed.iter().any(|acquired| !acquired.admitted) {
+            // The denial has expired a moment before the replies that it revoked. The caller must retry: any other error
+            // could fail open.
+            return Err(Unanswered::Overloaded);
+        }
+        let outcomes: Vec<Outcome> = passed.into_iter().map(Outcome::Decided).collect();
+        Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
+    }
+
+    /// Rolls back the parts before the one that was denied, and completes the answer with those after it.
+    async fn refused(&self, passed: Vec<Acquired>, denied: Acquired) -> Acquired {
+        let (refuser, rest) = (&self.parts[passed.len()], &self.parts[passed.len() + 1..]);
+        self.router.0.refusers.lock().note(&refuser.acquire.demands, &denied, self.router.host().now());
+        let denial =
+            (self.origin == IdOrigin::Caller).then_some(Denial { shard: refuser.shard, at: denied.at });
+        let ((), later) = join(
+            self.router.roll_back(self.parts.iter().zip(&passed).collect(), denial, self.deadline),
+            join_all(rest.iter().map(|part| self.after_refusal(part))),
+        )
+        .await;
+        if denial.is_some() {
+            // An earlier attempt may have charged them, in another order.
+            let charged = rest.iter().zip(&later).filter_map(|(part, outcome)| match outcome {
+                Outcome::Returned(acquired) => Some((part, acquired)),
+                Outcome::Decided(_) | Outcome::Looked(_) | Outcome::Unseen => None,
+            });
+            let charged: Vec<_> = charged.collect();
+            self.router.roll_back(charged, denial, self.deadline).await;
+        }
+        let earlier = passed.into_iter().map(Outcome::Returned);
+        let outcomes: Vec<_> = earlier.chain([Outcome::Decided(denied)]).chain(later).collect();
+        let answer = merge_acquired(&self.parts, &outcomes);
+        self.router.0.refusers.lock().note(&self.acquire.demands, &answer, self.router.host().now());
+        answer
+    }
+
+    /// A preview is enough, unless the shard has usage to record, a lockout to start, or an answer to keep for a retry.
+    async fn after_refusal(&self, part: &Part) -> Outcome {
+        let writes =
+            part.changes_when_refused() || (self.origin == IdOrigin::Caller && self.digest.is_some());
+        let reply = if writes {
+            self.ask(part, Operation::BindRefused, false).reply(self.deadline).await
+        } else {
+            self.router.preview_once(part.shard, &part.limits, &part.acquire, self.deadline).await
+        };
+        match reply {
+            Ok(Reply::Acquired(acquired)) if writes => Outcome::Returned(acquired),
+            Ok(Reply::Acquired(acquired)) => Outcome::Looked(acquired),
+            Ok(_) | Err(_) => Outcome::Unseen,
+        }
+    }
+
+    /// `after_charges`: a denial of this part would roll back others.
+    fn ask(&self, part: &Part, marker: Operation, after_charges: bool) -> ShardCall<H> {
+        let (mut limits, mut acquire) = (part.limits.clone(), part.acquire.clone());
+        acquire.remember_denial |= after_charges && self.origin == IdOrigin::Session;
+        if self.digest.is_some() || marker == Operation::BindRefused {
+            bind(&mut limits, &mut acquire, marker, self.digest.unwrap_or_default());
+        }
+        let settled = self.batch.settled.clone();
+        self.router.shard_call(part.shard, Batch { settled, ..alone(limits, Command::Acquire(acquire)) })
+    }
+}
+
+/// Whether a limit of this part refused. A part that only remembers another shard's denial is not admitted either.
+fn is_denial(acquired: &Acquired) -> bool {
+    !acquired.admitted && acquired.decisions.iter().any(|decision| !decision.allowed)
+}

@@ -1,0 +1,70 @@
+//! Which part of a request over several shards is asked first: the one that is likeliest to refuse.
+//!
+//! A bucket takes back only what it hasn't refilled since the charge, which at a thousand a second is nothing. Were it charged
+//! before a counter that refuses, one caller beyond its own limit would drain what all share.
+//!
+//! Invariant: a hint. It changes in which order shards are asked, never what one may answer.
+
+use leasehold_limit::{Operation, RetryAfter};
+use leasehold_model::{Key, Nanos};
+use leasehold_shard::{Acquired, Demand};
+
+use super::split::{Part, order};
+use crate::Time;
+
+/// Counters that are remembered. Two that fall on one place take turns; keys are keyed hashes, so nobody can aim at one.
+const PLACES: usize = 4 << 10;
+/// A counter is expected to refuse for so long after it has room again: whoever was refused is about to take that.
+const LINGERS: Nanos = Nanos::from_secs(10);
+
+/// Counters that refused lately, and until when they are expected to.
+#[derive(Debug)]
+pub(crate) struct Refusers(Box<[(Key, Time)]>);
+
+impl Default for Refusers {
+    fn default() -> Self {
+        Self(vec![(Key::MIN, Time(0)); PLACES].into())
+    }
+}
+
+impl Refusers {
+    /// Remembers which of the demands were refused.
+    pub(super) fn note(&mut self, demands: &[Demand], answer: &Acquired, now: Time) {
+        for (demand, decision) in demands.iter().zip(&answer.decisions) {
+            let wait = match decision.retry_after {
+                Some(RetryAfter::In(wait)) => wait,
+                Some(RetryAfter::Never) => Nanos::ZERO,
+                None => continue,
+            };
+            let until = now.0.saturating_add(wait.0).saturating_add(LINGERS.0);
+            self.0[place(demand.key)] = (demand.key, Time(until));
+        }
+    }
+
+    /// Among the parts that take: first those that refused lately, and of equals the slower limit, which runs out sooner and
+    /// loses less by a return. Refunds come last, because a request that finds no room on another shard is proposed again.
+    pub(super) fn sort(&self, parts: &mut [Part], now: Time) {
+        parts.sort_by_key(|part| {
+            let enforced = part.acquire.demands.iter().filter(|demand| !demand.shadow);
+            let likeliest =
+                enforced.map(|demand| (self.refuses(demand.key, now), unit_time(part, demand))).max();
+            let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
+            (refunds, order(&part.acquire.demands), std::cmp::Reverse(likeliest))
+        });
+    }
+
+    fn refuses(&self, key: Key, now: Time) -> bool {
+        let (known, until) = self.0[place(key)];
+        known == key && now < until
+    }
+}
+
+/// The time in which a demand's limit earns one unit.
+fn unit_time(part: &Part, demand: &Demand) -> Option<Nanos> {
+    let limit = &demand.spec(&part.limits)?.limit;
+    Some(limit.period().0.checked_div(limit.n()).map_or(Nanos::MAX, Nanos))
+}
+
+fn place(key: Key) -> usize {
+    usize::try_from((key.high ^ key.low) % PLACES as u64).expect("it is below the number of places")
+}

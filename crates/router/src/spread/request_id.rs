@@ -1,0 +1,101 @@
+//! Request ids across shards: whose id a request has, and detecting an id that is reused for another request.
+//!
+//! Two requests under one id may have no shard in common. A caller's id is therefore first claimed, with the digest of its
+//! request, on a shard that the id itself selects. Invariant: no limit depends on the claim. If that shard does not answer,
+//! the request goes on, and each of its own shards still checks the digest.
+
+use leasehold_control::Control;
+use leasehold_limit::Operation;
+use leasehold_model::{NodeId, RequestId, ShardId};
+use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply, Settled};
+
+use super::split::bind;
+use crate::{Host, Router, Time};
+
+/// A claim may take one part in this many of the time that its request has left.
+const CLAIM_TIME_DIVISOR: u32 = 4;
+/// Keeps a claim apart from its request on a shard that has both.
+const CLAIM_SALT: u128 = u128::from_be_bytes(*b"claim-of-request");
+/// Moves a refund out of its session.
+const REFUND_SALT: u128 = u128::from_be_bytes(*b"refund-by-caller");
+
+/// Who chose the id of an acquire, and so who may send it again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IdOrigin {
+    /// It came without one. This node draws one for each shard.
+    Node,
+    /// A sidecar's session, which resends only while it has no answer.
+    Session,
+    /// The caller, who may retry at any time and expects the first answer.
+    Caller,
+}
+
+impl IdOrigin {
+    pub(super) fn of(id: Option<RequestId>, settled: &[Settled]) -> Self {
+        match id {
+            None => Self::Node,
+            Some(id) if settled.iter().any(|settled| settled.session == id.session) => Self::Session,
+            Some(_) => Self::Caller,
+        }
+    }
+}
+
+/// Decides which replies shards must remember.
+///
+/// Only a caller's denial is remembered, so the others need no log entry. A refund gets an id that is never settled: a
+/// delayed copy of a settled request is applied again, which for a refund would over-admit. A sidecar's check that
+/// may be answered from memory loses its id.
+pub(super) fn prepare(batch: &mut Batch, random: impl Fn() -> u128) {
+    for command in &mut batch.commands {
+        let Command::Acquire(acquire) = command else { continue };
+        if acquire.demands.iter().any(|demand| demand.operation(&batch.limits) == Operation::Refund) {
+            let id = acquire.id.unwrap_or_else(|| RequestId { session: random(), seq: 0 });
+            acquire.id = Some(RequestId { session: id.session ^ REFUND_SALT, ..id });
+        }
+        acquire.remember_denial = IdOrigin::of(acquire.id, &batch.settled) == IdOrigin::Caller;
+        let id = acquire.id.take();
+        if acquire.remember_denial || !acquire.writes_behind(&batch.limits) {
+            acquire.id = id;
+        }
+    }
+}
+
+impl<H: Host> Router<H> {
+    /// Sends a claim, and returns whether another request holds the id.
+    pub(super) async fn is_claimed_by_another(
+        &self,
+        (shard, claim): (ShardId, Batch),
+        deadline: Time,
+    ) -> bool {
+        let now = self.host().now();
+        let deadline = now + deadline.since(now) / CLAIM_TIME_DIVISOR;
+        self.shard_call(shard, claim).reply(deadline).await == Ok(Reply::Refused(Refusal::RequestIdReused))
+    }
+
+    /// The claim of the caller's id of a batch's only command.
+    pub(super) fn claim(&self, batch: &Batch) -> Option<(ShardId, Batch)> {
+        let [Command::Acquire(acquire)] = &batch.commands[..] else { return None };
+        if IdOrigin::of(acquire.id, &batch.settled) != IdOrigin::Caller || !self.has_operations() {
+            return None;
+        }
+        let spec = acquire.demands.iter().find(|demand| !demand.ask.is_peek())?.spec(&batch.limits)?;
+        let id = acquire.id.map(|id| RequestId { session: id.session ^ CLAIM_SALT, ..id })?;
+        let shard = claim_shard(&self.host().control(), self.host().node(), id)?;
+        let mut limits = vec![spec.clone()];
+        let mut claim = Acquire { id: Some(id), remember_denial: true, demands: Vec::new() };
+        bind(&mut limits, &mut claim, Operation::Bind, acquire.digest(&batch.limits));
+        Some((shard, super::alone(limits, Command::Acquire(claim))))
+    }
+}
+
+/// A shard of the node's own region if there is one, so that regional limits wait for no other region. `None` in a
+/// cluster of one shard, which sees every request anyway.
+fn claim_shard(control: &Control, node: NodeId, id: RequestId) -> Option<ShardId> {
+    let shards = Some(&control.map().shards).filter(|shards| shards.len() > 1)?;
+    let region = control.nodes().get(&node).map(|node| &node.region);
+    let any_near = shards.iter().any(|shard| shard.home.as_ref() == region);
+    let mut candidates = (0..).zip(shards).filter(|(_, shard)| !any_near || shard.home.as_ref() == region);
+    let count = u128::try_from(candidates.clone().count()).ok()?;
+    let index = id.session.wrapping_add(u128::from(id.seq)).checked_rem(count)?;
+    candidates.nth(usize::try_from(index).ok()?).map(|(shard, _)| ShardId(shard))
+}

@@ -1,0 +1,128 @@
+//! Returns what the shards of a refused or unanswered request have charged.
+//!
+//! Invariant: only a charge that a shard has confirmed is returned, and only once. A request can therefore waste tokens, but
+//! never gains any.
+
+use std::time::Duration;
+
+use leasehold_model::{RequestId, ShardId, Stamp};
+use leasehold_shard::{Acquire, Acquired, Command, Refund, RefundItem, Refusal, Reply};
+
+use super::split::{Part, taken};
+use crate::shard_call::ShardCall;
+use crate::time::timeout_at;
+use crate::{Count, Host, Router, Time, Unanswered};
+
+/// A rollback is retried for this long, and so is a part whose outcome is unknown; then the tokens are wasted. Longer than
+/// an election, and no longer than replies are remembered.
+pub(super) const RETURN_MAX: Duration = Duration::from_secs(60);
+/// A refusal waits this long for its rollbacks, so that the refused caller finds the tokens back.
+const RETURN_WAIT: Duration = Duration::from_millis(100);
+/// Pause before an overloaded shard is asked again.
+const RETURN_PAUSE: Duration = Duration::from_millis(100);
+/// Derives the id of a rollback from its request's, below feature level 4.
+const RETURN_SALT: u128 = 0x7265_7475_726e_2d6f_662d_7265_7175_6573;
+
+/// The remembered denial of a request with a caller's id. Once it expires, a retry may be admitted and need its charges.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Denial {
+    pub(super) shard: ShardId,
+    /// On that shard's clock.
+    pub(super) at: Stamp,
+}
+
+impl<H: Host> Router<H> {
+    /// Returns the charges in the background, and waits a moment for that.
+    pub(super) async fn roll_back(
+        &self,
+        charges: Vec<(&Part, &Acquired)>,
+        denial: Option<Denial>,
+        deadline: Time,
+    ) {
+        let until = deadline.min(self.host().now() + RETURN_WAIT);
+        let mut tasks = Vec::new();
+        for (part, acquired) in charges {
+            let (router, shard, id, items) =
+                (self.clone(), part.shard, part.acquire.id, taken(part, acquired));
+            if !items.is_empty() {
+                tasks.push(self.detach(async move { router.give_back(shard, items, id, denial).await }));
+            }
+        }
+        for task in tasks {
+            // The task outlives the wait.
+            let _ = timeout_at(self.host(), until, task).await;
+        }
+    }
+
+    /// Retries a part in the background until its outcome is known, and returns what it charged.
+    pub(super) fn roll_back_unknown(&self, part: Part, call: ShardCall<H>, known_by: Time) {
+        let Some(permit) = self.0.resolving.try_acquire().filter(|_| call.is_idempotent()) else {
+            return self.0.meters.count(Count::Stranded);
+        };
+        let router = self.clone();
+        self.host().spawn(Box::pin(async move {
+            let _permit = permit;
+            let items = match router.retry(&call, known_by).await {
+                Ok(Reply::Acquired(acquired)) => taken(&part, &acquired),
+                // That no leader was reached this time says nothing about the first attempt.
+                Err(_) => return router.0.meters.count(Count::Stranded),
+                Ok(_) => return,
+            };
+            if !items.is_empty() {
+                router.give_back(part.shard, items, None, None).await;
+            }
+        }));
+    }
+
+    async fn give_back(
+        &self,
+        shard: ShardId,
+        items: Vec<RefundItem>,
+        id: Option<RequestId>,
+        denial: Option<Denial>,
+    ) {
+        let meters = &self.0.meters;
+        meters.count(Count::Returns);
+        let Some(_permit) = self.0.rolling_back.try_acquire() else {
+            return meters.count(Count::Stranded);
+        };
+        let Some(deadline) = self.rollback_deadline(denial).await else {
+            return meters.count(Count::Stranded);
+        };
+        let id = match id {
+            // Not of a session that settles: a copy of a rollback must find its reply.
+            None => RequestId { session: self.host().random(), seq: 0 },
+            Some(id) if self.has_operations() => Refund::rollback_id(id),
+            Some(id) => RequestId { session: id.session ^ RETURN_SALT, ..id },
+        };
+        let call = self.shard_call(shard, super::alone(Vec::new(), Command::Refund(Refund { id, items })));
+        if !matches!(self.retry(&call, deadline).await, Ok(Reply::Refunded(_))) {
+            meters.count(Count::Stranded);
+        }
+    }
+
+    /// Until when a rollback is safe: a quarter of the retry window before its denial expires. `None`: no longer.
+    async fn rollback_deadline(&self, denial: Option<Denial>) -> Option<Time> {
+        let began = self.host().now();
+        let Some(Denial { shard, at }) = denial else { return Some(began + RETURN_MAX) };
+        // An empty preview reads the shard's clock.
+        let reply = self.preview_shard(shard, &[], &Acquire::default(), began + RETURN_MAX).await;
+        let Ok(Reply::Acquired(now)) = reply else { return None };
+        let left = (self.host().retry_window().0 / 4 * 3).checked_sub(now.at.since(at).0)?;
+        Some(began + Duration::from_nanos(left).min(RETURN_MAX)).filter(|&until| self.host().now() < until)
+    }
+
+    /// Sends a call until there is a reply, through overload.
+    async fn retry(&self, call: &ShardCall<H>, deadline: Time) -> Result<Reply, Unanswered> {
+        loop {
+            match call.reply(deadline).await {
+                Err(Unanswered::Overloaded) | Ok(Reply::Refused(Refusal::RepliesFull(_)))
+                    if self.host().now() < deadline =>
+                {
+                    self.host().sleep_until(self.host().now() + RETURN_PAUSE).await;
+                }
+                answered => return answered,
+            }
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The standing lease: the log's permission for one leader to admit a few units of any counter ahead of the commit.
+//!
+//! An entry from anyone but the lease's holder is a takeover. What the holder admitted since its last entry is unknown, so
+//! every counter is charged the most that it may have been: stored counters at once, absent ones when they are next read.
+//!
+//! Invariant: after a takeover no counter has more left than it would have with the lost usage. See
+//! [`Limit::uncommitted_max`] for the amount, and [`crate::Uncommitted`] for the leader's side.
+
+use leasehold_limit::{Ask, Limit, State, UNCOMMITTED_LOSS_MAX};
+use leasehold_model::planted::write_behind::{self as planted, Bug};
+use leasehold_model::{Key, Nanos, Stamp};
+
+use crate::{Batch, LimitSpec, Reply, Shard};
+
+/// How long a standing lease lasts from the entry that renews it. A successor waits for its end, so it is no longer than
+/// an election takes anyway.
+pub const STANDING_LEASE: Nanos = Nanos::from_millis(300);
+/// Recent takeovers that a shard remembers. At the bound it grants no standing lease, and every check commits first.
+const TAKEOVERS_MAX: usize = 8;
+
+/// The replicated state of write-behind.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Standing {
+    /// The lease that has not been closed, which may have run out.
+    pub lease: Option<StandingLease>,
+    /// The timestamps at which recent takeovers charged every counter, ascending.
+    pub takeovers: Vec<Stamp>,
+}
+
+/// One leader's permission to answer from memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StandingLease {
+    /// A random number, which a leader replaces whenever it may have lost uncommitted usage.
+    pub holder: u64,
+    /// It covers earlier timestamps only.
+    pub until: Stamp,
+}
+
+/// One entry of a shard's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Entry {
+    /// The leader's timestamp. Not before the end of another holder's standing lease.
+    pub at: Stamp,
+    /// Applied after `usage`.
+    pub batch: Batch,
+    /// Everything that `holder` admitted from memory since its previous entry.
+    pub usage: Usage,
+    /// Absent if the leader neither has nor wants a standing lease.
+    pub holder: Option<u64>,
+    /// Whether `holder` has a standing lease after this entry.
+    pub renew: bool,
+}
+
+/// Checks that were admitted from memory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// The distinct limits of the charges.
+    pub limits: Vec<LimitSpec>,
+    /// In the order in which they were decided.
+    pub charges: Vec<Charge>,
+}
+
+/// Units that were admitted from one counter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Charge {
+    /// The counter.
+    pub key: Key,
+    /// Index into [`Usage::limits`].
+    pub limit: u32,
+    /// How many.
+    pub units: u64,
+    /// When they were decided. Replicas charge them at the same timestamp, and so reach the leader's state.
+    pub at: Stamp,
+}
+
+impl Standing {
+    /// The state of a counter that is not stored, or equals a fresh one.
+    pub(crate) fn absent(&self, limit: &Limit, at: Stamp) -> State {
+        let mut state = limit.fresh();
+        if self.takeovers.is_empty() || planted::is(Bug::AbsentKeysNotCharged) {
+            return state;
+        }
+        for &takeover in &self.takeovers {
+            charge_lost(limit, &mut state, takeover);
+        }
+        if limit.fresh_at(&state) <= at { limit.fresh() } else { state }
+    }
+}
+
+impl Shard {
+    /// Applies one log entry; one reply a command, in order.
+    pub fn apply_entry(&mut self, entry: &Entry) -> Vec<Reply> {
+        if let Some(lease) = self.standing.lease.take().filter(|lease| Some(lease.holder) != entry.holder) {
+            self.take_over(lease.until.min(entry.at));
+        }
+        for charge in &entry.usage.charges {
+            self.replay(&entry.usage.limits, charge);
+        }
+        let replies = self.apply(&entry.batch, entry.at);
+        let at = self.last();
+        self.standing.takeovers.retain(|&takeover| at.since(takeover) <= UNCOMMITTED_LOSS_MAX);
+        if entry.renew && self.standing.takeovers.len() < TAKEOVERS_MAX {
+            let until = at.after(STANDING_LEASE);
+            self.standing.lease = entry.holder.map(|holder| StandingLease { holder, until });
+        }
+        replies
+    }
+
+    /// The state of write-behind. A [`View`](crate::View) contains it, and a [`Snapshot`](crate::Snapshot) does not.
+    #[must_use]
+    pub const fn standing(&self) -> &Standing {
+        &self.standing
+    }
+
+    /// A [restored](Self::restore) shard with the [`Standing`] that was stored beside its snapshot.
+    #[must_use]
+    pub fn with_standing(self, standing: Standing) -> Self {
+        Self { standing, ..self }
+    }
+
+    fn take_over(&mut self, at: Stamp) {
+        let at = self.time.advance(at);
+        if planted::is(Bug::NoTakeoverCharge) {
+            return;
+        }
+        self.standing.takeovers.push(at);
+        let mut next = Some(Key::MIN);
+        while let Some(counter) = next.and_then(|from| self.table.first_from(from)) {
+            let (key, id) = (counter.key, counter.limit);
+            next = key.to_u128().checked_add(1).map(Key::from_u128);
+            let limit = &self.limits.get(id).spec.limit;
+            // A leased counter is never decided from memory, and a fresh one counts as absent.
+            if limit.uncommitted_max() > 0
+                && !self.ledger.holds(key)
+                && limit.fresh_at(counter.state.get()) > at
+            {
+                let mut state = counter.state.into_owned();
+                charge_lost(limit, &mut state, at);
+                self.table.put(key, id, state);
+            }
+        }
+    }
+
+    /// The leader has checked the limit and the key bounds, so this refuses nothing.
+    fn replay(&mut self, limits: &[LimitSpec], charge: &Charge) {
+        let Some(index) = usize::try_from(charge.limit).ok().filter(|&index| index < limits.len()) else {
+            return;
+        };
+        let at = self.time.advance(charge.at);
+        let mut touched = self.load(charge.key, index, &limits[index], at);
+        match &mut touched.state {
+            Some(state) => self.limit_of(touched.numbers, limits).charge(state, at, charge.units),
+            None => touched.taken = charge.units,
+        }
+        self.commit(limits, touched, at);
+        self.sweep_after_charge(at);
+    }
+}
+
+/// The lost usage cannot have been more than the counter has left.
+fn charge_lost(limit: &Limit, state: &mut State, at: Stamp) {
+    let units = limit.uncommitted_max();
+    if units > 0 {
+        limit.acquire(state, at, Ask { min: 1, max: units });
+    }
+}

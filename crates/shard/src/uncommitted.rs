@@ -1,0 +1,211 @@
+//! What a leader has admitted from memory and not yet committed: a layer of counters over its applied shard.
+//!
+//! Invariant: a counter here equals what every replica will have once the usage is applied, and is at most
+//! [`Limit::uncommitted_max`] units ahead of the log. One entry is in flight at a time, and it carries all usage before its
+//! commands. Counters that those commands name are not decided from memory until it is applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+
+use leasehold_lease::recall::Recalls;
+use leasehold_limit::{Limit, State};
+use leasehold_model::planted::write_behind::{self as planted, Bug};
+use leasehold_model::{Key, Stamp};
+
+use crate::apply::{Open, unless_full};
+use crate::evaluate::Touched;
+use crate::{Acquire, Batch, Charge, Command, Demand, LimitSpec, Reply, Shard, Usage};
+
+/// Charges that wait for an entry. At the bound, checks commit first.
+const CHARGES_MAX: usize = 8 << 10;
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub struct Uncommitted {
+    counters: BTreeMap<Key, Counter>,
+    /// What the next entry will carry.
+    usage: Usage,
+    /// Indexes into `usage.limits`.
+    limit_indexes: BTreeMap<LimitSpec, u32>,
+    /// The counters that the commands in flight name.
+    in_flight: BTreeSet<Key>,
+}
+
+#[derive(Clone, Debug)]
+struct Counter {
+    limit: Limit,
+    state: State,
+    /// Units in `usage`.
+    queued: u64,
+    /// Units in the entry in flight.
+    in_flight: u64,
+}
+
+impl Acquire {
+    /// Whether a leader may answer this before it commits it. Nothing remembers such an answer, so it can have no id.
+    #[must_use]
+    pub fn writes_behind(&self, limits: &[LimitSpec]) -> bool {
+        let allowed = |demand: &Demand| {
+            demand.spec(limits).is_some_and(|spec| spec.limit.writes_behind(demand.ask.max))
+        };
+        self.id.is_none() && !self.demands.is_empty() && self.demands.iter().all(allowed)
+    }
+}
+
+impl Uncommitted {
+    /// Charges that no entry carries yet.
+    #[must_use]
+    pub fn queued(&self) -> &[Charge] {
+        &self.usage.charges
+    }
+
+    /// The reply to a command that needs no commit first, because it changes nothing or because `holder` has a standing
+    /// lease that covers it.
+    pub fn answer(
+        &mut self,
+        shard: &Shard,
+        holder: Option<u64>,
+        limits: &[LimitSpec],
+        command: &Command,
+        at: Stamp,
+    ) -> Option<Reply> {
+        let at = shard.time.read(at);
+        let acquire = match command {
+            Command::Acquire(acquire) => acquire,
+            Command::Lease(lease) => return shard.settled_lease(limits, lease, at),
+            Command::Refund(_) | Command::Reset(_) => return None,
+        };
+        let open = match shard.consider(limits, acquire, at, Some(self)) {
+            Err(reply) => return unless_full(reply),
+            Ok(open) if open.changes_nothing() => return Some(open.into_reply()),
+            Ok(open) => open,
+        };
+        let is_covered = shard.standing.lease.is_some_and(|lease| {
+            Some(lease.holder) == holder && (at < lease.until || planted::is(Bug::StandingLeaseOverrun))
+        });
+        let admits = is_covered
+            && acquire.writes_behind(limits)
+            && self.queued().len() < CHARGES_MAX
+            && open
+                .evaluation
+                .touched
+                .iter()
+                .all(|touched| self.may_charge(shard, limits, acquire, touched.key, at));
+        admits.then(|| self.charge(shard, limits, acquire, open, at))
+    }
+
+    /// What `acquire` would be answered at `at`.
+    #[must_use]
+    pub fn preview(&self, shard: &Shard, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Reply {
+        shard
+            .consider(limits, acquire, shard.time.read(at), Some(self))
+            .map_or_else(|reply| reply, Open::into_reply)
+    }
+
+    /// [`Shard::review_reply`] for a reply of [`Self::answer`] or [`Self::preview`]. Counters here have no leases to recall.
+    pub fn review(
+        &self,
+        shard: &Shard,
+        recalls: &mut Recalls,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        reply: &mut Reply,
+        at: Stamp,
+    ) {
+        shard.review_acquire(recalls, limits, acquire, reply, at, |key| !self.counters.contains_key(&key));
+    }
+
+    /// The usage for the entry that carries `batch`. Call [`Self::applied`] before the next, or drop `self` if the entry's
+    /// fate is unknown.
+    pub fn start_entry(&mut self, batch: &Batch) -> Usage {
+        self.in_flight = batch.commands.iter().flat_map(Command::keys).collect();
+        for counter in self.counters.values_mut() {
+            counter.in_flight = mem::take(&mut counter.queued);
+        }
+        self.limit_indexes.clear();
+        mem::take(&mut self.usage)
+    }
+
+    /// The entry in flight has been applied to the shard.
+    pub fn applied(&mut self) {
+        self.in_flight.clear();
+        self.counters.retain(|_, counter| {
+            counter.in_flight = 0;
+            counter.queued > 0
+        });
+    }
+
+    /// The counter, if it is ahead of the log under these numbers.
+    pub(crate) fn load(&self, key: Key, asked: usize, spec: &LimitSpec) -> Option<Touched> {
+        let counter = self.counters.get(&key).filter(|counter| counter.limit.counts_like(&spec.limit))?;
+        Some(Touched::new(key, asked, counter.state.clone(), true))
+    }
+
+    /// Whether a takeover would charge the counter at least what it is then ahead by.
+    fn may_charge(
+        &self,
+        shard: &Shard,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        key: Key,
+        at: Stamp,
+    ) -> bool {
+        let mut demands = acquire.demands.iter().filter(|demand| demand.key == key);
+        let (Some(demand), None) = (demands.next(), demands.next()) else { return false };
+        let Some(spec) = demand.spec(limits) else { return false };
+        if shard.ledger.holds(key) || (self.in_flight.contains(&key) && !planted::is(Bug::InFlightIgnored)) {
+            return false;
+        }
+        if let Some(counter) = self.counters.get(&key) {
+            let ahead = counter.queued + counter.in_flight + demand.ask.max;
+            let fits = ahead <= spec.limit.uncommitted_max() || planted::is(Bug::UncommittedUnbounded);
+            return fits && counter.limit.counts_like(&spec.limit);
+        }
+        // Replicas may have swept a fresh counter by the time they replay this, so it needs room like a new one.
+        let unlogged = self.counters.len() + self.in_flight.len() + acquire.demands.len();
+        match shard.table.get(key).map(|stored| (&shard.limits.get(stored.limit).spec.limit, stored.state)) {
+            Some((stored, state)) if stored.fresh_at(state.get()) > at => {
+                stored.counts_like(&spec.limit) && stored.uncommitted_max() > 0
+            }
+            Some(_) | None => shard.has_room_after(spec.tenant, unlogged, unlogged),
+        }
+    }
+
+    fn charge(
+        &mut self,
+        shard: &Shard,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        open: Open,
+        at: Stamp,
+    ) -> Reply {
+        let (mut touched, acquired) = (open.evaluation.touched, open.evaluation.acquired);
+        for (demand, decision) in acquire.demands.iter().zip(&acquired.decisions) {
+            let touched = touched.iter_mut().find(|touched| touched.key == demand.key);
+            let Some((touched, spec)) = touched.zip(demand.spec(limits)) else { continue };
+            let state = touched.state.take().unwrap_or_else(|| {
+                let stored = shard.table.get(demand.key).expect("a counter without a copy is stored");
+                let mut state = stored.state.into_owned();
+                spec.limit.charge(&mut state, at, touched.taken);
+                state
+            });
+            let (queued, in_flight) =
+                self.counters.get(&demand.key).map_or((0, 0), |counter| (counter.queued, counter.in_flight));
+            let (limit, units) = (spec.limit.clone(), decision.granted);
+            self.counters.insert(demand.key, Counter { limit, state, queued: queued + units, in_flight });
+            let limit = self.limit_index(spec);
+            self.usage.charges.push(Charge { key: demand.key, limit, units, at });
+        }
+        Reply::Acquired(acquired)
+    }
+
+    fn limit_index(&mut self, spec: &LimitSpec) -> u32 {
+        if let Some(&index) = self.limit_indexes.get(spec) {
+            return index;
+        }
+        let index = u32::try_from(self.usage.limits.len()).expect("there are no more limits than charges");
+        self.usage.limits.push(spec.clone());
+        self.limit_indexes.insert(spec.clone(), index);
+        index
+    }
+}
