@@ -83,7 +83,7 @@ impl Client {
         let Some(open) = self.open.get_mut(&id) else { return };
         open.attempt += 1;
         let node = ctx.chance.place(ctx.plan.nodes);
-        let message = Message::Check { id, costs: Rc::clone(&open.costs) };
+        let message = Message::Check { id: Some(id), costs: Rc::clone(&open.costs) };
         ctx.send(Place::Client(self.id), Place::Node(node), message);
         let patience = if ctx.is_calm() { PATIENCE[0] } else { *ctx.chance.pick(&PATIENCE) };
         ctx.at(ctx.now + patience, Event::Patience { client: self.id, id, attempt: open.attempt });

@@ -5,11 +5,13 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use leasehold_lease::recall::Notice;
 use leasehold_lease::{LeaseAsk, Leased};
 use leasehold_model::{Key, RequestId, RulesVersion, Stamp};
-use leasehold_shard::{Command, LimitSpec, Reply, Settled};
+use leasehold_router::{MessageId, Request, Response};
+use leasehold_shard::{LimitSpec, Settled};
 
 use crate::chance::Chance;
 use crate::clocks::Time;
@@ -30,24 +32,26 @@ pub(crate) enum Message {
     },
     /// A node asks the one that it takes for a group's leader.
     Route {
-        /// Names the answer.
-        call: (u64, u32, u64),
+        /// The message, and the life of its sender.
+        call: (MessageId, u64),
         /// Which group.
         group: usize,
         /// What is asked.
-        asked: Rc<Asked>,
+        request: Request,
+        /// How long the sender waits.
+        timeout: Duration,
     },
     /// The answer.
     Routed {
         /// As it came.
-        call: (u64, u32, u64),
+        call: (MessageId, u64),
         /// What came of it.
-        outcome: Outcome,
+        response: Response,
     },
     /// A client's request: units of several counters, all or none.
     Check {
-        /// Its id.
-        id: RequestId,
+        /// Its id. Without one it gets no answer.
+        id: Option<RequestId>,
         /// What of which.
         costs: Rc<[(Key, u64)]>,
     },
@@ -82,39 +86,6 @@ pub(crate) enum Message {
     WantRules,
     /// They are these.
     Rules(Rules),
-}
-
-/// What a leader is asked.
-#[derive(Clone, Debug)]
-pub(crate) struct Asked {
-    /// What to do.
-    pub(crate) what: What,
-    /// The numbers that it names.
-    pub(crate) limits: Vec<LimitSpec>,
-    /// What a session won't ask again.
-    pub(crate) settled: Option<Settled>,
-}
-
-/// What to do.
-#[derive(Clone, Debug)]
-pub(crate) enum What {
-    /// On a shard.
-    Shard(Command),
-    /// On the control state.
-    Control(leasehold_control::Command),
-}
-
-/// What came of asking a leader.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    /// It is done.
-    Reply(Reply),
-    /// It is done on the control state.
-    Control(leasehold_control::Reply),
-    /// It doesn't lead; who does, as far as it knows. Nothing was done.
-    NotLeader(Option<usize>),
-    /// It has too much to do. Nothing was done.
-    Overloaded,
 }
 
 /// A client's answer.
@@ -167,16 +138,21 @@ pub(crate) enum Event {
         /// In which of its lives.
         life: u64,
     },
-    /// A job has waited long enough for an answer, or for its next try.
-    Job {
+    /// A router's timer fires.
+    Router {
+        /// Whose.
+        node: usize,
+        /// In which of its lives.
+        life: u64,
+    },
+    /// A router's message has had its time.
+    Timeout {
         /// Whose.
         node: usize,
         /// In which of its lives.
         life: u64,
         /// Which.
-        job: u64,
-        /// Which try.
-        attempt: u32,
+        id: MessageId,
     },
     /// A wallet wanted to be called.
     Wake {
@@ -201,6 +177,11 @@ pub(crate) enum Event {
     Think {
         /// Which.
         client: usize,
+    },
+    /// The caller without request ids sends a check.
+    Anonymous {
+        /// The counter that it is busy with.
+        key: usize,
     },
     /// The client that probes asks once more.
     Probe,
@@ -243,6 +224,8 @@ pub(crate) enum Mend {
     Net,
     /// An edge starts.
     Edge(usize),
+    /// A leader (first) hands a group over to a node (second) once its standing lease is closed, in so many tries.
+    HandOver(usize, (usize, usize), u64),
     /// An election in a group that one node led is looked at, and so often again.
     Doubt(usize, usize, u64),
 }

@@ -4,9 +4,8 @@
 //! never loses what it synced; whole clusters go down, and come back with their disks.
 
 use crate::clocks::{MILLI, SECOND, Time};
-use crate::ctx::{Ctx, Event, Mend, What};
+use crate::ctx::{Ctx, Event, Mend};
 use crate::net::Place;
-use crate::node::Cont;
 use crate::plan::Class;
 use crate::world::World;
 
@@ -231,17 +230,27 @@ impl World {
             map.epoch.0 += 1;
             return self.operate(leasehold_control::Command::SetMap { map });
         }
-        self.nodes[leader].hand_over(group, node, &mut self.ctx);
+        let tries = *self.ctx.chance.pick(&[0, 50]);
+        self.hand_over(group, (leader, node), tries);
+    }
+
+    /// Without tries left, the leader hands over with its standing lease open.
+    pub(crate) fn hand_over(&mut self, group: usize, (from, to): (usize, usize), tries: u64) {
+        if tries == 0 || self.is_asleep(Place::Node(from)) || self.nodes[from].close(group, &mut self.ctx) {
+            return self.nodes[from].hand_over(group, to, &mut self.ctx);
+        }
+        self.ctx.at(self.ctx.now + 10 * MILLI, Event::Mend(Mend::HandOver(group, (from, to), tries - 1)));
     }
 
     /// An operator wants something of the control group.
     pub(crate) fn operate(&mut self, command: leasehold_control::Command) {
-        let running: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].up).collect();
+        let running: Vec<usize> = (0..self.nodes.len())
+            .filter(|node| self.nodes[*node].up && !self.is_asleep(Place::Node(*node)))
+            .collect();
         if running.is_empty() {
             return;
         }
         let node = *self.ctx.chance.pick(&running);
-        let asked = crate::ctx::Asked { what: What::Control(command), limits: Vec::new(), settled: None };
-        self.nodes[node].job(0, asked, 3 * SECOND, Cont::Operator, &mut self.ctx);
+        self.nodes[node].operate(command, &mut self.ctx);
     }
 }

@@ -1,10 +1,10 @@
 //! Whole clusters of the pure crates in one thread, from a seed: virtual time, three clocks a machine, a network that loses,
 //! repeats, reorders and cuts, disks that forget what wasn't synced, and an ordered log that stands in for Raft.
 //!
-//! Invariant: a seed decides everything. One generator, ordered maps, no thread and nothing asynchronous inside a world; the
-//! code that decides, lends and counts is the product's. What isn't: the log, routing, and who talks to whom; those the
-//! chaos harness breaks for real.
+//! Invariant: a seed decides everything: one generator, ordered maps and no thread inside a world. The code that decides,
+//! leases, routes and rolls back is the product's. The log and the listeners are not; the chaos harness breaks those for real.
 
+mod anonymous;
 mod chance;
 mod client;
 mod clocks;
@@ -20,6 +20,7 @@ mod net;
 mod node;
 mod plan;
 pub mod reached;
+pub mod standing_model;
 pub mod sweep;
 mod world;
 

@@ -67,7 +67,7 @@ impl Machine {
     pub(crate) fn apply(&mut self, entry: &Entry, boot: BootTime) -> Replies {
         let receipt = self.receipts.remove(&entry.index).filter(|(term, _)| *term == entry.term);
         let replies = match (&mut self.state, &entry.body) {
-            (State::Shard(shard), Body::Shard(batch)) => Replies::Shard(shard.apply(batch, entry.stamp)),
+            (State::Shard(shard), Body::Shard(entry)) => Replies::Shard(shard.apply_entry(entry)),
             (State::Control(control), Body::Control(command)) => {
                 Replies::Control(control.apply(command.clone(), entry.stamp))
             }
@@ -114,7 +114,7 @@ impl Machine {
     #[must_use]
     pub(crate) fn snapshot(&self, index: u64, term: u64) -> Snap {
         let content = match &self.state {
-            State::Shard(shard) => Content::Shard(shard.snapshot()),
+            State::Shard(shard) => Content::Shard(shard.snapshot(), shard.standing().clone()),
             State::Control(control) => Content::Control(control.snapshot()),
         };
         Snap { index, term, content }
@@ -126,9 +126,11 @@ impl Machine {
     /// If the snapshot contradicts itself.
     pub(crate) fn restore(&mut self, snap: &Snap, boot: BootTime) {
         self.state = match snap.content.clone() {
-            Content::Shard(values) => {
+            Content::Shard(values, standing) => {
                 let shard = Shard::restore(values, self.bounds);
-                State::Shard(Box::new(shard.expect("a shard starts from what a shard wrote")))
+                State::Shard(Box::new(
+                    shard.expect("a shard starts from what a shard wrote").with_standing(standing),
+                ))
             }
             Content::Control(values) => {
                 let control = Control::restore(values);

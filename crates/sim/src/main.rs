@@ -12,6 +12,7 @@ use anyhow::{Context as _, ensure};
 use clap::{Args, Parser, Subcommand};
 use leasehold_sim::invariants::ALL;
 use leasehold_sim::reached::State;
+use leasehold_sim::standing_model::{Explored, explore};
 use leasehold_sim::sweep::{Swept, sweep};
 use leasehold_sim::{Outcome, replay, run};
 
@@ -76,6 +77,12 @@ enum What {
         #[command(flatten)]
         length: Length,
     },
+    /// Try every order of a few steps around a standing lease.
+    Model {
+        /// Steps in a row.
+        #[arg(long, default_value_t = 7)]
+        depth: usize,
+    },
     /// Put each known bug back, and see in how many seeds it is caught.
     Planted {
         /// Seeds for each bug.
@@ -125,6 +132,14 @@ fn main() -> anyhow::Result<ExitCode> {
             Ok(code(outcome.findings.is_empty()))
         }
         What::Twice { seed, length } => twice(seed, length.seconds),
+        What::Model { depth } => {
+            let Explored { sequences, counterexample } = explore(depth);
+            println!(
+                "{sequences} sequences of up to {depth} steps: {}",
+                counterexample.as_deref().unwrap_or("overshoot 0")
+            );
+            Ok(code(counterexample.is_none()))
+        }
         What::Planted { seeds, from, bug, first, length } => {
             planted(seeds, from, &bug, first, length.seconds)
         }
@@ -209,25 +224,35 @@ fn planted(_: u64, _: u64, _: &[String], _: bool, _: u64) -> anyhow::Result<Exit
 
 #[cfg(feature = "planted")]
 fn planted(seeds: u64, from: u64, only: &[String], first: bool, seconds: u64) -> anyhow::Result<ExitCode> {
-    use leasehold_model::planted::{Bug, plant};
+    use leasehold_model::planted::{Bug, plant, write_behind};
 
-    let bugs = only.iter().map(|name| name.parse()).collect::<Result<Vec<Bug>, _>>().context("read --bug")?;
-    let bugs = if bugs.is_empty() { Bug::ALL.to_vec() } else { bugs };
+    /// Enough for the shortest counterexample to each wrong version of the standing lease.
+    const MODEL_DEPTH: usize = 5;
+
+    let general = Bug::ALL.into_iter().map(|bug| (bug.name(), Some(bug), None));
+    let mut bugs: Vec<_> =
+        general.chain(write_behind::Bug::ALL.iter().map(|&bug| (bug.name(), None, Some(bug)))).collect();
+    for name in only {
+        ensure!(bugs.iter().any(|(known, ..)| known == name), "--bug: no bug is called `{name}`");
+    }
+    bugs.retain(|(name, ..)| only.is_empty() || only.iter().any(|wanted| wanted == name));
     let mut caught_all = true;
     println!("| bug | caught in | first seed | by |");
     println!("|---|--:|--:|---|");
-    for bug in bugs {
-        plant(bug);
+    for (bug, general, behind) in bugs {
+        plant(general);
+        write_behind::plant(behind);
         let swept = sweep(from, seeds, seconds, cores(), first);
-        plant(None);
-        caught_all &= !swept.failed.is_empty();
+        let by_model = behind.is_some() && explore(MODEL_DEPTH).counterexample.is_some();
+        caught_all &= !swept.failed.is_empty() && (by_model || behind.is_none());
         let mut by = std::collections::BTreeMap::<&str, u64>::new();
         for failed in &swept.failed {
             let names: std::collections::BTreeSet<&str> =
                 failed.findings.iter().map(|f| f.invariant).collect();
             names.into_iter().for_each(|name| *by.entry(name).or_default() += 1);
         }
-        let by: Vec<String> = by.into_iter().map(|(name, times)| format!("{name} ({times})")).collect();
+        let by = by.into_iter().map(|(name, times)| format!("{name} ({times})"));
+        let by: Vec<String> = by.chain(by_model.then(|| "the exhaustive model".to_owned())).collect();
         let seed = swept.failed.first().map_or("-".to_owned(), |failed| failed.seed.to_string());
         println!("| {bug} | {} of {} | {seed} | {} |", swept.failed.len(), swept.worlds, by.join(", "));
     }

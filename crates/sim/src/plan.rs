@@ -126,6 +126,8 @@ pub(crate) struct Plan {
     pub(crate) end_at: Time,
 }
 
+/// The first counters of a plan are those that checks without an id use.
+pub(crate) const WRITE_BEHIND_KEYS: usize = 16;
 /// The tenant of the keys that are asked for.
 pub(crate) const TENANT: TenantId = TenantId(1);
 /// The tenant whose keys a flood makes up.
@@ -142,6 +144,7 @@ impl Plan {
         let count = chance.within(4, 8);
         let keys = (0..count).map(|place| key_plan(place, place + 1 == count, rule_sets, &mut chance));
         let mut keys: Vec<_> = keys.collect();
+        keys.splice(..0, (0..WRITE_BEHIND_KEYS).map(|_| write_behind_key_plan(rule_sets, &mut chance)));
         keys.insert(keys.len() - 1, legal_key_plan(rule_sets, &mut Chance::new(!seed)));
         let end_at = seconds * SECOND;
         let calm = (seconds / 6).max(8) * SECOND;
@@ -160,7 +163,7 @@ impl Plan {
             bounds: Bounds {
                 keys_per_tenant_max: 60,
                 keys_max: 100,
-                replies_per_tenant_max: 2_000,
+                replies_per_tenant_max: 4_000,
                 retry_window: Nanos::from_secs(20),
                 items_max: 16,
                 leases_max: *chance.pick(&[40, 1_000]),
@@ -225,6 +228,16 @@ fn key_plan(place: u64, probe: bool, rule_sets: usize, chance: &mut Chance) -> K
     }
     let milli_rate = if probe { 0 } else { chance.within(1_000, 16_000) };
     KeyPlan { key, tenant: TENANT, limits, milli_rate }
+}
+
+/// A limit that no rule set changes, slow enough for lost usage to show after a failover. Edges lease some of them.
+fn write_behind_key_plan(rule_sets: usize, chance: &mut Chance) -> KeyPlan {
+    let key = Key { high: chance.below(u64::MAX), low: chance.below(u64::MAX) };
+    let algorithms =
+        [Algorithm::TokenBucket { burst: 30 }, Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog];
+    let limit = Limit::new(chance.pick(&algorithms).clone(), 30, Nanos::from_secs(chance.within(2, 6)));
+    let milli_rate = *chance.pick(&[0, 0, 0, 1_000]);
+    KeyPlan { key, tenant: TENANT, limits: vec![limit.expect("a valid limit"); rule_sets], milli_rate }
 }
 
 /// A fast or slow limit that no rule set changes.

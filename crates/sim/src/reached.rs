@@ -30,11 +30,13 @@ pub enum State {
     TenantFull,
     /// A sub-lease was spent after its broker had died.
     OutlivedBroker,
+    /// A leader took over while its predecessor had usage that was never committed.
+    UsageLost,
 }
 
 impl State {
     /// All of them.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::KilledBeforeReply,
         Self::KilledBeforeReplyThenSnapshot,
         Self::ResumedPastExpiry,
@@ -47,6 +49,7 @@ impl State {
         Self::ReturnedAcrossShards,
         Self::TenantFull,
         Self::OutlivedBroker,
+        Self::UsageLost,
     ];
 
     const fn name(self) -> &'static str {
@@ -65,6 +68,7 @@ impl State {
             Self::ReturnedAcrossShards => "what a refused request took on another shard came back",
             Self::TenantFull => "a tenant's bound of counters reached",
             Self::OutlivedBroker => "a sub-lease spent after its broker died",
+            Self::UsageLost => "usage that was admitted from memory and never committed",
         }
     }
 }

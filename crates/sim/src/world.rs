@@ -10,14 +10,16 @@ use std::sync::Arc;
 use leasehold_control::{Cluster, ClusterId, FeatureLevels, NodeRecord};
 use leasehold_model::NodeId;
 use leasehold_placement::{Layout, Member, ShardMap, Standing, first_map};
+use leasehold_router::Response;
 
+use crate::anonymous;
 use crate::client::Client;
 use crate::clocks::{Clocks, MILLI, SECOND, Time};
 use crate::ctx::{Ctx, Event, Mend, Message};
 use crate::edge::Edge;
 use crate::invariants::Finding;
 use crate::net::Place;
-use crate::node::Node;
+use crate::node::{Node, node_id};
 use crate::plan::{Class, Plan};
 use crate::reached::{Reached, State};
 
@@ -132,7 +134,8 @@ impl World {
             self.ctx.at(first, Event::Think { client });
         }
         let plan = Rc::clone(&self.ctx.plan);
-        self.ctx.at(3 * SECOND, Event::Look);
+        self.ctx.at(SECOND, Event::Look);
+        self.ctx.at(2 * SECOND, Event::Anonymous { key: 0 });
         self.ctx.at(5 * SECOND, Event::Fault);
         self.ctx.at(plan.heal_at, Event::Heal);
         self.ctx.at(plan.calm_at, Event::Probe);
@@ -148,9 +151,11 @@ impl World {
             Event::Deliver { from, to, message } => self.deliver(from, to, message),
             Event::Tick { node, life } => alive(nodes, node, life, |node| node.tick(ctx)),
             Event::Synced { node, life } => alive(nodes, node, life, |node| node.synced(ctx)),
-            Event::Job { node, life, job, attempt } => {
-                alive(nodes, node, life, |node| node.job_due(job, attempt, ctx));
+            Event::Router { node, life } => alive(nodes, node, life, |node| node.wake_router(ctx)),
+            Event::Timeout { node, life, id } => {
+                alive(nodes, node, life, |node| node.respond(id, Response::TimedOut, ctx));
             }
+            Event::Anonymous { key } => anonymous::send(key, ctx),
             Event::Wake { place: Place::Node(node), life } => {
                 alive(nodes, node, life, |node| node.wake_broker(ctx));
             }
@@ -189,12 +194,12 @@ impl World {
                 let Some(node) = self.nodes.get_mut(to).filter(|node| node.up) else { return };
                 match (from, message) {
                     (Place::Node(from), Message::Log { group, speech }) => node.log(group, from, speech, ctx),
-                    (Place::Node(from), Message::Route { call, group, asked }) => {
-                        node.serve(group, asked, crate::node::Back::There(from, call), ctx);
+                    (Place::Node(from), Message::Route { call, group, request, timeout }) => {
+                        node.serve(group, request, timeout, (from, call), ctx);
                     }
-                    (Place::Node(_), Message::Routed { call: (job, attempt, life), outcome }) => {
+                    (Place::Node(_), Message::Routed { call: (id, life), response }) => {
                         if life == node.life {
-                            node.job_answered(job, attempt, outcome, ctx);
+                            node.respond(id, response, ctx);
                         }
                     }
                     (Place::Client(client), Message::Check { id, costs }) => {
@@ -285,6 +290,7 @@ impl World {
                 self.nodes[node].disk.slow = 0;
             }
             Mend::Doubt(group, old, rounds) => self.doubt_again(group, old, rounds),
+            Mend::HandOver(group, nodes, tries) => self.hand_over(group, nodes, tries),
             Mend::Net => {
                 let net = &mut self.ctx.net;
                 (net.lost, net.doubled, net.reordered) = (0, 0, 0);
@@ -361,6 +367,10 @@ impl World {
         }
     }
 
+    pub(crate) fn is_asleep(&self, place: Place) -> bool {
+        self.asleep.contains_key(&place)
+    }
+
     /// A machine that is down doesn't sleep.
     pub(crate) fn forget_sleep(&mut self, place: Place) {
         self.resume(place);
@@ -398,12 +408,14 @@ fn alive(nodes: &mut [Node], node: usize, life: u64, act: impl FnOnce(&mut Node)
 fn whose(event: &Event) -> Option<Place> {
     match event {
         Event::Deliver { to, .. } => Some(*to),
-        Event::Tick { node, .. } | Event::Synced { node, .. } | Event::Job { node, .. } => {
-            Some(Place::Node(*node))
-        }
+        Event::Tick { node, .. }
+        | Event::Synced { node, .. }
+        | Event::Router { node, .. }
+        | Event::Timeout { node, .. } => Some(Place::Node(*node)),
         Event::Wake { place, .. } => Some(*place),
         Event::Arrive { edge, .. } | Event::Poll { edge } => Some(Place::Edge(*edge)),
         Event::Think { .. }
+        | Event::Anonymous { .. }
         | Event::Probe
         | Event::Legal { .. }
         | Event::Patience { .. }
@@ -426,7 +438,7 @@ fn clocks(ctx: &mut Ctx) -> Clocks {
 
 fn member(node: usize, plan: &Plan) -> Member {
     Member {
-        id: NodeId(u64::try_from(node).unwrap_or(u64::MAX) + 1),
+        id: node_id(node),
         weight: 100,
         zone: Arc::from(format!("zone {node}")),
         region: Arc::from(format!("region {}", node % plan.regions)),

@@ -59,3 +59,10 @@ fn worlds_that_found_something_once_find_nothing_now() {
         assert_eq!(outcome.findings, [], "seed {seed} of {seconds} s");
     }
 }
+
+#[test]
+fn no_order_of_a_few_steps_around_a_standing_lease_overshoots() {
+    let explored = leasehold_sim::standing_model::explore(5);
+    assert_eq!(explored.counterexample, None);
+    assert!(explored.sequences > 40_000, "{explored:?}");
+}

@@ -4,15 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_model::RequestId;
-use leasehold_shard::Reply;
+use leasehold_shard::{Refund, Reply};
 
 use super::Findings;
 use super::lease_once::LeaseOnce;
 use crate::clocks::Time;
 use crate::ctx::Verdict;
-
-/// Makes the id of a return from its request's.
-pub(crate) const RETURN_SALT: u128 = 0x7265_7475_726e_2d6f_662d_7265_7175_6573;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -44,7 +41,7 @@ impl AllOrNone {
                     |record| matches!(&record.reply, Reply::Acquired(acquired) if acquired.admitted),
                 )
             };
-            let back = RequestId { session: id.session ^ RETURN_SALT, ..*id };
+            let back = Refund::rollback_id(*id);
             let returned = |group: &usize| records.record(*group, back).is_some();
             let broken = match verdict {
                 Verdict::Allowed => groups.iter().find(|group| !charged(group) || returned(group)),

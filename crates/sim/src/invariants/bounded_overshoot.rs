@@ -114,6 +114,15 @@ impl BoundedOvershoot {
         self.keys[key].record(consumed.at, seq, What::Consumed(consumed));
     }
 
+    /// Units that a check without an id consumed at `line` were rolled back.
+    pub(crate) fn returned(&mut self, key: usize, line: Stamp, units: u64) {
+        let records = &mut self.keys[key].records;
+        let is_charge = |record: &Record| matches!(record.what, What::Consumed(consumed) if (consumed.line, consumed.units, consumed.of) == (line, units, None));
+        if let Some(position) = records.iter().rposition(is_charge) {
+            records.remove(position);
+        }
+    }
+
     /// A command of an entry came with these numbers and took units: so many, which may be none, are consumed at once.
     /// [`Self::touched`] follows when the entry is through.
     pub(crate) fn charged(&mut self, key: usize, consumed: Consumed, limit: Option<&Limit>) {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_model::{Nanos, RequestId, Stamp};
-use leasehold_shard::{Reply, Settled};
+use leasehold_shard::{Refund, Reply, Settled};
 
 use super::Findings;
 use crate::clocks::Time;
@@ -60,7 +60,10 @@ impl LeaseOnce {
             self.records.insert((group, id), record);
             return true;
         };
-        if known.reply == record.reply {
+        // A rollback revokes the reply of its charge.
+        let is_revoked = matches!(&record.reply, Reply::Acquired(acquired) if !acquired.admitted)
+            && self.records.contains_key(&(group, Refund::rollback_id(id)));
+        if known.reply == record.reply || is_revoked {
             return false;
         }
         let settled = self.settled.get(&(group, id.session)).is_some_and(|below| id.seq < *below);
@@ -79,8 +82,11 @@ impl LeaseOnce {
 
     /// Whether an entry ever answered an ask so.
     pub(crate) fn is_in_log(&self, group: usize, id: RequestId, reply: &Reply) -> bool {
-        let last = self.records.get(&(group, id)).is_some_and(|record| record.reply == *reply);
-        last || self.earlier.get(&(group, id)).is_some_and(|earlier| earlier.contains(reply))
+        let last = self.records.get(&(group, id)).is_some_and(|record| grants_alike(&record.reply, reply));
+        last || self
+            .earlier
+            .get(&(group, id))
+            .is_some_and(|all| all.iter().any(|earlier| grants_alike(earlier, reply)))
     }
 
     /// A client was answered.
@@ -92,5 +98,16 @@ impl LeaseOnce {
         if known != verdict {
             findings.add("lease_once", now, || format!("{id:?} was told {known:?} and {verdict:?}"));
         }
+    }
+}
+
+/// A leader may change the retry times of a reply, but not what it grants.
+fn grants_alike(logged: &Reply, told: &Reply) -> bool {
+    match (logged, told) {
+        (Reply::Leased(logged), Reply::Leased(told)) => {
+            (logged.at, logged.lease, logged.granted, logged.sync)
+                == (told.at, told.lease, told.granted, told.sync)
+        }
+        _ => logged == told,
     }
 }

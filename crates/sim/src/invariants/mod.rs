@@ -18,7 +18,6 @@ mod rules_monotonic;
 mod stops_first;
 mod watch;
 
-pub(crate) use all_or_none::RETURN_SALT;
 pub(crate) use watch::{Applied, Watch};
 
 use crate::clocks::Time;

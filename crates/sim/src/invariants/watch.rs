@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use leasehold_lease::{LeaseId, owner_lifetime};
-use leasehold_limit::{Limit, State as Counter};
+use leasehold_limit::{Limit, Operation, State as Counter};
 use leasehold_model::{Key, RequestId, Stamp};
-use leasehold_shard::{Batch, Command, Reply, Shard};
+use leasehold_shard::{Batch, Charge, Command, Refund, Reply, Shard};
 
 use super::acked_survives::AckedSurvives;
-use super::all_or_none::{AllOrNone, RETURN_SALT};
+use super::all_or_none::AllOrNone;
 use super::bounded_overshoot::{BoundedOvershoot, Consumed};
 use super::bounded_resources::BoundedResources;
 use super::conservation::Conservation;
@@ -80,6 +80,8 @@ pub(crate) struct Watch {
     unknown: BTreeMap<RequestId, BTreeSet<usize>>,
     /// Sub-leases by the life of the node that lent them.
     brokers: BTreeMap<(Key, LeaseId), (usize, u64)>,
+    /// Charges that were admitted from memory and are in no committed entry.
+    uncommitted: u64,
     /// Units admitted and requests, for the figures.
     pub(crate) units: u64,
 }
@@ -112,6 +114,7 @@ impl Watch {
             granted_at: BTreeMap::new(),
             unknown: BTreeMap::new(),
             brokers: BTreeMap::new(),
+            uncommitted: 0,
             units: 0,
             plan,
         }
@@ -166,7 +169,8 @@ impl Watch {
     ) {
         let record = self.once.record(group, id);
         let grants = match reply {
-            Reply::Acquired(acquired) => acquired.admitted,
+            // A claim of an id grants nothing.
+            Reply::Acquired(acquired) => acquired.admitted && !acquired.decisions.is_empty(),
             Reply::Leased(leased) => leased.granted > 0 || leased.sync > 0,
             Reply::Refunded(_) | Reply::Reset(_) | Reply::Refused(_) => false,
         };
@@ -185,6 +189,15 @@ impl Watch {
         }
     }
 
+    /// A leader admitted units before committing them.
+    pub(crate) fn admitted_from_memory(&mut self, charge: &Charge, now: Time) {
+        self.uncommitted += 1;
+        self.units += charge.units;
+        if let Some(place) = self.plan.place_of(charge.key) {
+            self.overshoot.spent(place, Consumed { at: now, units: charge.units, line: charge.at, of: None });
+        }
+    }
+
     /// A replica applied an entry.
     pub(crate) fn applied(&mut self, applied: &Applied<'_>, now: Time) {
         let Applied { group, entry, replies, machine, node, life } = *applied;
@@ -198,11 +211,12 @@ impl Watch {
             return;
         }
         *newest = entry.index;
-        if let (Body::Shard(batch), Replies::Shard(replies), Some(shard)) =
+        if let (Body::Shard(logged), Replies::Shard(replies), Some(shard)) =
             (&entry.body, replies, machine.shard())
         {
             self.stops.line(group, shard.last(), entry.proposed.0);
-            self.committed(group, entry, batch, replies, shard, now);
+            self.uncommitted -= u64::try_from(logged.usage.charges.len()).unwrap_or(0);
+            self.committed(group, entry, &logged.batch, replies, shard, now);
         }
     }
 
@@ -244,18 +258,24 @@ impl Watch {
         let window = self.plan.bounds.retry_window;
         match (command, reply) {
             (Command::Acquire(acquire), Reply::Acquired(acquired)) => {
-                let Some(id) = acquire.id else { return };
-                if !acquired.admitted && !acquire.remember_denial {
+                // Neither a claim of an id nor the echo of another shard's denial has to be remembered.
+                let marker =
+                    acquire.demands.last().and_then(|last| limit_of(entry, last.limit)).map(Limit::operation);
+                let is_kept = acquire.remember_denial && marker != Some(Operation::BindRefused);
+                if acquired.decisions.is_empty() || (!acquired.admitted && !is_kept) {
                     return;
                 }
-                if !self.once.answered((group, id), record(acquired.at), window, now, &mut self.findings) {
+                if let Some(id) = acquire.id
+                    && !self.once.answered((group, id), record(acquired.at), window, now, &mut self.findings)
+                {
                     return;
                 }
+                let of = acquire.id.filter(|_| acquire.remember_denial).map(|id| (group, id));
                 for (demand, decision) in acquire.demands.iter().zip(&acquired.decisions) {
                     let Some(key) = self.plan.place_of(demand.key) else { continue };
                     let units = if acquired.admitted { decision.granted } else { 0 };
                     if units > 0 {
-                        self.consume(key, (units, demand.limit), entry, Some((group, id)));
+                        self.consume(key, (units, demand.limit), entry, of);
                     }
                     touched.insert(key);
                 }
@@ -266,6 +286,9 @@ impl Watch {
                 for item in &refund.items {
                     if let Some(key) = self.plan.place_of(item.key) {
                         touched.insert(key);
+                        if first && self.once.record(group, Refund::rollback_id(refund.id)).is_none() {
+                            self.overshoot.returned(key, item.charged_at, item.cost);
+                        }
                     }
                 }
                 if first {
@@ -323,7 +346,7 @@ impl Watch {
     ) {
         self.units += units;
         let consumed = Consumed { at: entry.proposed.0, units, line: entry.stamp, of };
-        self.overshoot.charged(key, consumed, limit_of(entry, limit));
+        self.overshoot.charged(key, consumed, limit_of(entry, limit).map(Limit::stored).as_ref());
     }
 
     /// What an entry left of a counter.
@@ -469,11 +492,12 @@ impl Watch {
                 reached.iter().filter(|(of, ..)| *of == group).map(|(_, _, applied, _)| *applied).max();
             self.acked.finish(group, applied.unwrap_or(0), now, &mut self.findings);
         }
+        if self.uncommitted > 0 {
+            self.reached.note(State::UsageLost);
+        }
         let first = first_limits(&self.plan);
         let once = &self.once;
-        let came_back = |group, id: RequestId| {
-            once.record(group, RequestId { session: id.session ^ RETURN_SALT, ..id }).is_some()
-        };
+        let came_back = |group, id: RequestId| once.record(group, Refund::rollback_id(id)).is_some();
         self.overshoot.finish(&first, came_back, &mut self.findings);
         if !self.plan.has(Class::BrokenClocks) {
             self.stops.finish(&mut self.findings);
@@ -491,8 +515,8 @@ impl Watch {
 }
 
 fn limit_of(entry: &Entry, index: u32) -> Option<&Limit> {
-    let Body::Shard(batch) = &entry.body else { return None };
-    batch.limits.get(usize::try_from(index).ok()?).map(|spec| &spec.limit)
+    let Body::Shard(entry) = &entry.body else { return None };
+    entry.batch.limits.get(usize::try_from(index).ok()?).map(|spec| &spec.limit)
 }
 
 fn first_limits(plan: &Plan) -> Vec<Limit> {

@@ -44,7 +44,7 @@ pub(crate) enum Body {
     /// A leader begins.
     Begin,
     /// For a shard.
-    Shard(leasehold_shard::Batch),
+    Shard(std::sync::Arc<leasehold_shard::Entry>),
     /// For the control group.
     Control(leasehold_control::Command),
 }
@@ -64,7 +64,7 @@ pub(crate) struct Snap {
 #[derive(Clone, Debug)]
 pub(crate) enum Content {
     /// Of a shard.
-    Shard(leasehold_shard::Snapshot),
+    Shard(leasehold_shard::Snapshot, leasehold_shard::Standing),
     /// Of the control group.
     Control(leasehold_control::Snapshot),
 }

@@ -4,12 +4,12 @@ use std::rc::Rc;
 
 use leasehold_lease::LeaseAsk;
 use leasehold_model::RequestId;
-use leasehold_shard::{Command, LeaseCommand, LimitSpec, Reply, Settled};
+use leasehold_shard::{Batch, Command, LeaseCommand, LimitSpec, Reply, Settled};
 
-use super::job::{Cont, Failed};
+use super::route::Purpose;
 use super::{Node, group_of};
 use crate::clocks::{SECOND, Time};
-use crate::ctx::{Asked, Ctx, Event, Message, What};
+use crate::ctx::{Ctx, Event, Message};
 use crate::holder::Wants;
 use crate::net::Place;
 
@@ -38,35 +38,26 @@ impl Node {
             let mut wants = Wants::default();
             self.broker.child_ask((edge, id), ask, spec, now, &mut wants, ctx);
             self.poll_broker(wants, ctx);
-        } else if !self.asks_for(edge, id) {
-            let command = LeaseCommand { id: Some(id), limit: 0, ask: (**ask).clone() };
-            let what = What::Shard(Command::Lease(command));
-            let asked = Asked { what, limits: vec![(**spec).clone()], settled: Some(settled) };
-            self.job(group, asked, ASK_BUDGET, Cont::Ask(edge, id), ctx);
+        } else {
+            self.route(batch(id, (**ask).clone(), spec, settled), ASK_BUDGET, Purpose::Lease(edge, id), ctx);
         }
     }
 
-    pub(super) fn ask_done(
-        &mut self,
-        edge: usize,
-        id: RequestId,
-        answer: Result<Option<Reply>, Failed>,
-        ctx: &mut Ctx,
-    ) {
+    pub(super) fn lease_done(&mut self, edge: usize, id: RequestId, answer: Option<Reply>, ctx: &mut Ctx) {
         let leased = match answer {
-            Ok(Some(Reply::Leased(leased))) => Some(leased),
-            Ok(Some(Reply::Refused(_))) => None,
+            Some(Reply::Leased(leased)) => Some(leased),
+            Some(Reply::Refused(_)) => None,
             // Nobody could say: the edge asks again.
-            Ok(_) | Err(_) => return,
+            Some(_) | None => return,
         };
         ctx.send(Place::Node(self.id), Place::Edge(edge), Message::Leased { id, leased });
     }
 
-    pub(super) fn own_done(&mut self, id: RequestId, answer: Result<Option<Reply>, Failed>, ctx: &mut Ctx) {
+    pub(super) fn own_done(&mut self, id: RequestId, answer: Option<Reply>, ctx: &mut Ctx) {
         let leased = match answer {
-            Ok(Some(Reply::Leased(leased))) => Some(leased),
-            Ok(Some(Reply::Refused(_))) => None,
-            Ok(_) | Err(_) => return,
+            Some(Reply::Leased(leased)) => Some(leased),
+            Some(Reply::Refused(_)) => None,
+            Some(_) | None => return,
         };
         let now = self.boot(ctx);
         let mut wants = Wants::default();
@@ -93,15 +84,8 @@ impl Node {
             ctx.send(Place::Node(self.id), Place::Edge(edge), message);
         }
         for outgoing in wants.asks {
-            if self.asks_itself(outgoing.id) {
-                continue;
-            }
-            let group = group_of(outgoing.ask.key, &ctx.plan);
-            let command = LeaseCommand { id: Some(outgoing.id), limit: 0, ask: outgoing.ask };
-            let what = What::Shard(Command::Lease(command));
-            let limits = vec![(*outgoing.limit).clone()];
-            let asked = Asked { what, limits, settled: Some(self.broker.settled()) };
-            self.job(group, asked, ASK_BUDGET, Cont::Own(outgoing.id), ctx);
+            let batch = batch(outgoing.id, outgoing.ask, &outgoing.limit, self.broker.settled());
+            self.route(batch, ASK_BUDGET, Purpose::Own(outgoing.id), ctx);
         }
         self.set_alarm(ctx);
     }
@@ -117,4 +101,9 @@ impl Node {
         self.broker.wake_at = Some(at);
         ctx.at(at, Event::Wake { place: Place::Node(self.id), life: self.life });
     }
+}
+
+fn batch(id: RequestId, ask: LeaseAsk, spec: &LimitSpec, settled: Settled) -> Batch {
+    let commands = vec![Command::Lease(LeaseCommand { id: Some(id), limit: 0, ask })];
+    Batch { limits: vec![spec.clone()], commands, settled: vec![settled], bounds: None }
 }

@@ -1,28 +1,20 @@
-//! A group's replica, as its leader serves it: what is settled is answered at once, the rest goes into one entry at a time.
-//!
-//! Invariant: what waits is bounded. Whoever waits is answered, told that nothing was done, or never hears of it: that is an
-//! unknown outcome.
+//! A group's replica as its leader serves it. For a shard that is the product's [`Leader`] over the simulated log.
 
 use std::collections::VecDeque;
-use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
 
-use leasehold_lease::recall::Recalls;
-use leasehold_model::RequestId;
 use leasehold_model::planted::{self, Bug};
-use leasehold_shard::{Acquire, Acquired, Batch, Command, LeaseCommand, LimitSpec, Reply};
+use leasehold_router::{self as router, AttemptError, Leader, MessageId, Next, Request, Response, Submitted};
+use leasehold_shard::{Batch, Command, Reply};
 
-use super::Node;
+use super::{Node, node_id};
 use crate::clocks::SECOND;
-use crate::ctx::{Asked, Ctx, Message, Outcome, What};
-use crate::log::{Body, Out, Replica};
-use crate::machine::Machine;
+use crate::ctx::{Ctx, Message};
+use crate::log::{Body, Entry, Out, Replica};
+use crate::machine::{Machine, Replies};
 use crate::net::Place;
 use crate::reached::State;
-
-/// What waits for the next entry. At the bound nothing more is taken.
-const WAITING_MAX: usize = 256;
-/// Commands of one entry.
-const COMMANDS_MAX: usize = 64;
 
 /// One replica and its machine.
 #[derive(Debug)]
@@ -31,113 +23,128 @@ pub(crate) struct Seat {
     pub(crate) replica: Replica,
     /// What it applies to.
     pub(crate) machine: Machine,
-    pub(super) recalls: Recalls,
-    waiting: VecDeque<(Rc<Asked>, Back)>,
-    /// The entry under way.
-    pub(super) flying: Option<Flying>,
+    leader: Leader<(Caller, Arc<Batch>)>,
+    /// Commands for the control group, one for each entry.
+    commands: VecDeque<(Caller, Arc<leasehold_control::Command>)>,
+    in_flight: Option<InFlight>,
     pub(super) since_snapshot: u64,
 }
 
-/// An entry under way, and who waits for it.
 #[derive(Debug)]
-pub(super) struct Flying {
-    pub(super) index: u64,
-    pub(super) term: u64,
-    pub(super) backs: Vec<(Back, Rc<Asked>)>,
+struct InFlight {
+    index: u64,
+    term: u64,
+    /// Of a control command.
+    caller: Option<Caller>,
 }
 
-/// Who is to be answered.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Back {
-    /// A job of this node, on this try.
-    Here(u64, u32),
-    /// Another node's call.
-    There(usize, (u64, u32, u64)),
-}
+/// A node, its message, and the life in which it sent it.
+pub(crate) type Caller = (usize, (MessageId, u64));
 
 impl Seat {
-    pub(super) fn new(replica: Replica, machine: Machine) -> Self {
-        Self {
-            replica,
-            machine,
-            recalls: Recalls::default(),
-            waiting: VecDeque::new(),
-            flying: None,
-            since_snapshot: 0,
-        }
+    pub(super) fn new(replica: Replica, machine: Machine, leader: Leader<(Caller, Arc<Batch>)>) -> Self {
+        Self { replica, machine, leader, commands: VecDeque::new(), in_flight: None, since_snapshot: 0 }
     }
 }
 
 impl Node {
     /// Somebody takes this node for a group's leader.
-    pub(crate) fn serve(&mut self, group: usize, asked: Rc<Asked>, back: Back, ctx: &mut Ctx) {
-        if let Some(outcome) = self.look_up(group, &asked, ctx) {
-            return self.answer(group, back, &asked, outcome, ctx);
+    pub(crate) fn serve(
+        &mut self,
+        group: usize,
+        request: Request,
+        timeout: Duration,
+        caller: Caller,
+        ctx: &mut Ctx,
+    ) {
+        let (now, hinted) = (self.boot(ctx), self.hints.get(&group) == Some(&self.id));
+        let Some(seat) = self.seats.get_mut(&group) else {
+            return self.reply(caller, Response::Failed(AttemptError::NotLeader, None), ctx);
+        };
+        let term = seat.replica.term();
+        if seat.replica.serves() && ctx.watch.is_deposed(group, term) {
+            ctx.watch.reached.note(State::DeposedAsked);
         }
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        if seat.waiting.len() >= WAITING_MAX {
-            return self.answer(group, back, &asked, Outcome::Overloaded, ctx);
+        if !seat.replica.holds_lease(now) {
+            let is_planted =
+                planted::is(Bug::FollowerGrants) || (planted::is(Bug::GossipPicksOwner) && hinted);
+            return match (&request, is_planted.then(|| granted_alone(seat, &request)).flatten()) {
+                (Request::Commands(batch), Some(replies)) => {
+                    self.finish(group, (caller, Arc::clone(batch)), Ok(replies), ctx)
+                }
+                _ => self.fail(group, caller, AttemptError::NotLeader, ctx),
+            };
         }
-        seat.waiting.push_back((asked, back));
+        match request {
+            Request::Control(command) => seat.commands.push_back((caller, command)),
+            Request::Preview(preview) => {
+                let reply =
+                    self.lead(group, ctx, |leader, replica| leader.preview(replica, &preview.0, &preview.1));
+                ctx.watch.served(group, term, self.id, ctx.now);
+                self.reply(caller, Response::Replies(reply.into_iter().collect()), ctx);
+            }
+            Request::Commands(batch) => {
+                let ticket = (caller, Arc::clone(&batch));
+                let submit = |leader: &mut Leader<_>, replica: router::Replica<'_>| {
+                    let before = leader.uncommitted().len();
+                    let submitted = leader.submit(replica, batch, timeout, || ticket.clone());
+                    (submitted, leader.uncommitted().get(before..).unwrap_or_default().to_vec())
+                };
+                let Some((submitted, charges)) = self.lead(group, ctx, submit) else { return };
+                charges.iter().for_each(|charge| ctx.watch.admitted_from_memory(charge, ctx.now));
+                if let Submitted::Done(replies) = submitted {
+                    ctx.watch.served(group, term, self.id, ctx.now);
+                    self.finish(group, ticket, replies, ctx);
+                }
+            }
+        }
         self.pump(group, ctx);
     }
 
-    /// The answer, if it needs no entry.
-    fn look_up(&mut self, group: usize, asked: &Asked, ctx: &mut Ctx) -> Option<Outcome> {
-        let hinted = self.hints.get(&group) == Some(&self.id);
-        let Some(seat) = self.seats.get_mut(&group) else { return Some(Outcome::NotLeader(None)) };
-        let term = seat.replica.term();
-        if !seat.replica.serves() {
-            if planted::is(Bug::FollowerGrants) || (planted::is(Bug::GossipPicksOwner) && hinted) {
-                return granted_alone(seat, asked);
-            }
-            return Some(Outcome::NotLeader(seat.replica.leader().filter(|leader| *leader != self.id)));
-        }
-        if ctx.watch.is_deposed(group, term) {
-            ctx.watch.reached.note(State::DeposedAsked);
-        }
-        let now = self.clocks.boot(ctx.now);
-        if !seat.replica.holds_lease(now) {
-            return None;
-        }
-        let stamp = seat.machine.stamp(term, &self.clocks, ctx.now);
-        let What::Shard(command) = &asked.what else { return None };
-        let shard = seat.machine.shard()?;
-        let reply = match command {
-            Command::Acquire(acquire) => shard.settled(&asked.limits, acquire, stamp),
-            Command::Lease(lease) => shard.settled_lease(&asked.limits, lease, stamp),
-            Command::Refund(_) | Command::Reset(_) => None,
-        }?;
-        ctx.watch.served(group, term, self.id, ctx.now);
-        Some(Outcome::Reply(reply))
+    /// Runs `work` on a shard's leader, if this node serves the shard.
+    fn lead<R>(
+        &mut self,
+        group: usize,
+        ctx: &Ctx,
+        work: impl FnOnce(&mut Leader<(Caller, Arc<Batch>)>, router::Replica<'_>) -> R,
+    ) -> Option<R> {
+        let (now, level) = (self.boot(ctx), self.runtime.shared().control.feature_level());
+        let seat = self.seats.get_mut(&group).filter(|seat| seat.replica.holds_lease(now))?;
+        let (term, spans_regions) = (seat.replica.term(), ctx.plan.regions > 1);
+        let at = seat.machine.stamp(term, &self.clocks, ctx.now);
+        Some(work(
+            &mut seat.leader,
+            router::Replica { shard: seat.machine.shard()?, term, at, level, spans_regions },
+        ))
     }
 
-    /// Puts what waits into an entry, when none is under way.
+    /// Proposes the next entry if one is due, and passes on what the leader has produced.
     pub(super) fn pump(&mut self, group: usize, ctx: &mut Ctx) {
+        let now = self.boot(ctx);
         let Some(seat) = self.seats.get_mut(&group) else { return };
-        if !seat.replica.is_leader() {
-            // What is under way may still be committed: nobody knows.
-            seat.flying = None;
-            let leader = seat.replica.leader();
-            for (asked, back) in std::mem::take(&mut seat.waiting) {
-                self.answer(group, back, &asked, Outcome::NotLeader(leader), ctx);
+        if !seat.replica.holds_lease(now) {
+            // What is in flight may still be committed.
+            let unknown = seat.in_flight.take().and_then(|in_flight| in_flight.caller);
+            let unsent: Vec<_> = seat.commands.drain(..).collect();
+            seat.leader.failed(AttemptError::Unknown);
+            seat.leader.step_down();
+            unknown.into_iter().for_each(|caller| self.fail(group, caller, AttemptError::Unknown, ctx));
+            unsent.into_iter().for_each(|(caller, _)| self.fail(group, caller, AttemptError::NotLeader, ctx));
+        } else if seat.in_flight.is_none() && !seat.replica.full {
+            if let Some((caller, command)) = seat.commands.pop_front() {
+                return self.propose(group, Body::Control((*command).clone()), Some(caller), ctx);
             }
-            return;
+            if let Some(Next::Propose(entry)) = self.lead(group, ctx, Leader::poll) {
+                return self.propose(group, Body::Shard(entry), None, ctx);
+            }
         }
-        if seat.flying.is_some() || seat.waiting.is_empty() || !seat.replica.serves() || seat.replica.full {
-            return;
+        let Some(seat) = self.seats.get_mut(&group) else { return };
+        let (finished, notices) = (seat.leader.take_finished(), seat.leader.take_notices());
+        for notice in notices {
+            (0..ctx.plan.nodes)
+                .for_each(|node| ctx.send(Place::Node(self.id), Place::Node(node), Message::Notice(notice)));
         }
-        let taken = match group {
-            0 => 1,
-            _ => seat.waiting.len().min(COMMANDS_MAX),
-        };
-        let taken: Vec<(Rc<Asked>, Back)> = seat.waiting.drain(..taken).collect();
-        let body = match &taken[0].0.what {
-            What::Control(command) => Body::Control(command.clone()),
-            What::Shard(_) => Body::Shard(gather(&taken, ctx)),
-        };
-        let backs = taken.into_iter().map(|(asked, back)| (back, asked)).collect();
-        self.propose(group, body, backs, ctx);
+        finished.into_iter().for_each(|(ticket, replies)| self.finish(group, ticket, replies, ctx));
     }
 
     /// An idle shard forgets.
@@ -145,89 +152,98 @@ impl Node {
         let Some(seat) = self.seats.get_mut(&group) else { return };
         ctx.watch.look(&seat.machine, seat.replica.entries(), ctx.now);
         // At the end all replicas come to the same.
-        let goes_on = ctx.now + SECOND < ctx.plan.end_at;
-        if goes_on && group > 0 && seat.replica.serves() && seat.flying.is_none() && !seat.replica.full {
-            let batch = Batch { bounds: Some(ctx.plan.bounds), ..Batch::default() };
-            self.propose(group, Body::Shard(batch), Vec::new(), ctx);
+        if ctx.now + SECOND < ctx.plan.end_at && group > 0 {
+            seat.leader.tick();
+            self.pump(group, ctx);
         }
     }
 
-    fn propose(&mut self, group: usize, body: Body, backs: Vec<(Back, Rc<Asked>)>, ctx: &mut Ctx) {
+    /// Closes a shard's standing lease. Returns whether there is nothing left to wait for.
+    pub(crate) fn close(&mut self, group: usize, ctx: &mut Ctx) -> bool {
+        let closed = self.lead(group, ctx, Leader::close);
+        self.pump(group, ctx);
+        closed.unwrap_or(true)
+    }
+
+    /// An entry was applied here.
+    pub(super) fn applied(&mut self, group: usize, entry: &Entry, replies: Replies, ctx: &mut Ctx) {
+        let level = self.runtime.shared().control.feature_level();
+        let Some(seat) = self.seats.get_mut(&group) else { return };
+        let Some(in_flight) = seat.in_flight.take_if(|in_flight| in_flight.index <= entry.index) else {
+            return;
+        };
+        if (in_flight.index, in_flight.term) != (entry.index, entry.term) {
+            return seat.leader.failed(AttemptError::Unknown);
+        }
+        ctx.watch.acked(group, entry.index, entry.term);
+        match (replies, seat.machine.shard(), in_flight.caller) {
+            (Replies::Shard(replies), Some(shard), _) => {
+                seat.leader.applied(
+                    shard,
+                    level,
+                    replies,
+                    leasehold_model::Nanos(ctx.now - entry.proposed.0),
+                );
+            }
+            (Replies::Control(reply), _, Some(caller)) => self.reply(caller, Response::Control(reply), ctx),
+            _ => {}
+        }
+    }
+
+    fn propose(&mut self, group: usize, body: Body, caller: Option<Caller>, ctx: &mut Ctx) {
         let now = self.boot(ctx);
         let Some(seat) = self.seats.get_mut(&group) else { return };
         let term = seat.replica.term();
         let stamp = seat.machine.stamp(term, &self.clocks, ctx.now);
         let mut out = Out::default();
-        let proposed = (ctx.now, self.id, self.life);
-        if let Some(index) = seat.replica.propose(body, stamp, proposed, now, &mut out) {
-            seat.flying = Some(Flying { index, term, backs });
+        match seat.replica.propose(body, stamp, (ctx.now, self.id, self.life), now, &mut out) {
+            Some(index) => seat.in_flight = Some(InFlight { index, term, caller }),
+            None => seat.leader.failed(AttemptError::NotLeader),
         }
         self.absorb(group, out, ctx);
     }
 
-    /// Answers somebody.
-    pub(super) fn answer(
-        &mut self,
+    fn finish(
+        &self,
         group: usize,
-        back: Back,
-        asked: &Asked,
-        mut outcome: Outcome,
+        (caller, batch): (Caller, Arc<Batch>),
+        replies: Result<Vec<Reply>, AttemptError>,
         ctx: &mut Ctx,
     ) {
-        if let (Some(id), Outcome::Reply(reply)) = (id_of(asked), &mut outcome) {
-            let restored = self.seats.get(&group).map_or(0, |seat| seat.machine.restored_at);
-            ctx.watch.telling((group, self.id), id, reply, restored, ctx.now);
-            self.review(group, asked, reply, ctx);
+        let replies = match replies {
+            Ok(replies) => replies,
+            Err(error) => return self.fail(group, caller, error, ctx),
+        };
+        let restored = self.seats.get(&group).map_or(0, |seat| seat.machine.restored_at);
+        for (command, reply) in batch.commands.iter().zip(&replies) {
+            let id = match command {
+                Command::Acquire(acquire) => acquire.id,
+                Command::Lease(lease) => lease.id,
+                Command::Refund(refund) => Some(refund.id),
+                Command::Reset(_) => None,
+            };
+            id.into_iter().for_each(|id| ctx.watch.telling((group, self.id), id, reply, restored, ctx.now));
         }
-        match back {
-            Back::Here(job, attempt) => self.job_answered(job, attempt, outcome, ctx),
-            Back::There(node, call) => {
-                ctx.send(Place::Node(self.id), Place::Node(node), Message::Routed { call, outcome });
-            }
-        }
+        self.reply(caller, Response::Replies(replies), ctx);
     }
-}
 
-/// The id of what is asked.
-fn id_of(asked: &Asked) -> Option<RequestId> {
-    match &asked.what {
-        What::Shard(Command::Acquire(Acquire { id, .. }) | Command::Lease(LeaseCommand { id, .. })) => *id,
-        What::Shard(Command::Refund(refund)) => Some(refund.id),
-        What::Shard(Command::Reset(_)) | What::Control(_) => None,
+    fn fail(&self, group: usize, caller: Caller, error: AttemptError, ctx: &mut Ctx) {
+        let leader =
+            self.seats.get(&group).and_then(|seat| seat.replica.leader()).filter(|leader| *leader != self.id);
+        self.reply(caller, Response::Failed(error, leader.map(node_id)), ctx);
     }
-}
 
-/// One batch of all that is asked.
-fn gather(taken: &[(Rc<Asked>, Back)], ctx: &Ctx) -> Batch {
-    let mut batch = Batch { bounds: Some(ctx.plan.bounds), ..Batch::default() };
-    for (asked, _) in taken {
-        let What::Shard(command) = &asked.what else { continue };
-        let first = u32::try_from(batch.limits.len()).unwrap_or(u32::MAX);
-        batch.limits.extend(asked.limits.iter().cloned());
-        batch.settled.extend(asked.settled);
-        let mut command = command.clone();
-        match &mut command {
-            Command::Acquire(acquire) => acquire.demands.iter_mut().for_each(|demand| demand.limit += first),
-            Command::Lease(lease) => lease.limit += first,
-            Command::Refund(_) | Command::Reset(_) => {}
-        }
-        batch.commands.push(command);
+    fn reply(&self, (node, call): Caller, response: Response, ctx: &mut Ctx) {
+        self.post(node, Message::Routed { call, response }, ctx);
     }
-    batch
 }
 
 /// What a replica would say that asks nobody: the bug, where it is planted.
-fn granted_alone(seat: &Seat, asked: &Asked) -> Option<Outcome> {
-    let What::Shard(Command::Acquire(acquire)) = &asked.what else {
-        return Some(Outcome::NotLeader(seat.replica.leader()));
+fn granted_alone(seat: &Seat, request: &Request) -> Option<Vec<Reply>> {
+    let (Request::Commands(batch), shard) = (request, seat.machine.shard()?) else { return None };
+    let preview = |command: &Command| {
+        let Command::Acquire(acquire) = command else { return None };
+        Some(shard.preview(&batch.limits, acquire, shard.last()))
     };
-    let limits: &[LimitSpec] = &asked.limits;
-    let shard = seat.machine.shard()?;
-    let reply = shard.preview(limits, acquire, shard.last());
-    match reply {
-        Reply::Acquired(Acquired { admitted: true, .. }) => Some(Outcome::Reply(reply)),
-        Reply::Acquired(_) | Reply::Refunded(_) | Reply::Reset(_) | Reply::Refused(_) | Reply::Leased(_) => {
-            Some(Outcome::NotLeader(None))
-        }
-    }
+    batch.commands.iter().map(preview).collect()
 }

@@ -4,33 +4,35 @@
 
 mod ask;
 mod check;
-mod job;
+mod host;
 mod lead;
 mod notice;
+mod route;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use leasehold_lease::{EdgeId, Settings};
-use leasehold_model::{BootTime, Key};
+use leasehold_model::{BootTime, Key, Nanos};
+use leasehold_router::{Leader, MessageId};
 use leasehold_shard::LimitSpec;
 
-pub(crate) use job::Cont;
-use job::Job;
-pub(crate) use lead::{Back, Seat};
+use host::Runtime;
+pub(crate) use lead::Seat;
+use route::Purpose;
+pub(crate) use route::node_id;
 
 use crate::clocks::{Clocks, MILLI, Time};
-use crate::ctx::{Ctx, Event, Message, Outcome, Rules};
+use crate::ctx::{Ctx, Event, Message, Rules};
 use crate::disk::Disk;
 use crate::holder::{Holder, Wants};
 use crate::invariants::Applied;
-use crate::log::{BEAT, Content, Entry, Out, Replica};
-use crate::machine::{Machine, Replies};
+use crate::log::{BEAT, Content, Out, Replica};
+use crate::machine::Machine;
 use crate::net::Place;
 use crate::plan::{FLOODED, Plan};
 use crate::reached::State;
-
-use self::check::Check;
 
 /// A node's replicas look at their clocks so often.
 const TICK: Time = 25 * MILLI;
@@ -56,9 +58,13 @@ pub(crate) struct Node {
     pub(crate) seats: BTreeMap<usize, Seat>,
     /// Who holds which group.
     groups: Rc<Vec<Vec<usize>>>,
-    jobs: BTreeMap<u64, Job>,
-    checks: BTreeMap<u64, Check>,
-    next: u64,
+    runtime: Runtime,
+    /// When the router's timer fires.
+    router_due: Option<Time>,
+    /// The router's messages that have no response yet.
+    awaited: BTreeSet<MessageId>,
+    /// Lease requests in progress.
+    leasing: BTreeSet<Purpose>,
     broker: Holder,
     /// The edges that have sent it lease requests.
     edges: BTreeMap<EdgeId, usize>,
@@ -81,9 +87,10 @@ impl Node {
             disk: Disk::default(),
             seats: BTreeMap::new(),
             groups,
-            jobs: BTreeMap::new(),
-            checks: BTreeMap::new(),
-            next: 0,
+            runtime: Runtime::new(node_id(id), Nanos::ZERO, 0),
+            router_due: None,
+            awaited: BTreeSet::new(),
+            leasing: BTreeSet::new(),
             broker: Holder::new(0, Settings::default(), Some(id)),
             rules: Rules::default(),
             edges: BTreeMap::new(),
@@ -99,6 +106,7 @@ impl Node {
         let now = self.boot(ctx);
         self.broker = Holder::new(ctx.chance.session(), Settings::default(), Some(self.id));
         self.rules = Rules::default();
+        self.runtime = Runtime::new(node_id(self.id), ctx.plan.bounds.retry_window, ctx.chance.session());
         ctx.watch.born(self.id, self.life);
         for (group, peers) in self.groups.iter().enumerate() {
             if !peers.contains(&self.id) {
@@ -111,8 +119,11 @@ impl Node {
             }
             let mut replica = Replica::new(self.id, peers.clone(), log, now, &mut ctx.chance);
             replica.full = self.disk.full;
-            self.seats.insert(group, Seat::new(replica, machine));
+            let leader =
+                Leader::new(ctx.plan.bounds, ctx.chance.below(u64::MAX), Arc::clone(&self.runtime.meters));
+            self.seats.insert(group, Seat::new(replica, machine, leader));
         }
+        self.adopt(ctx);
         ctx.tell(|| format!("node {} starts, life {}", self.id, self.life));
         let first = ctx.now + ctx.chance.below(TICK);
         ctx.at(first, Event::Tick { node: self.id, life: self.life });
@@ -122,12 +133,10 @@ impl Node {
     pub(crate) fn crash(&mut self, torn: bool, ctx: &mut Ctx) {
         self.up = false;
         self.seats.clear();
-        let lost: Vec<_> = self.returns().collect();
-        lost.into_iter().for_each(|id| ctx.watch.lost_return(id));
-        self.jobs.clear();
-        for check in std::mem::take(&mut self.checks).into_values() {
-            ctx.watch.lost_return(check.id);
-        }
+        self.runtime.running().into_iter().for_each(|id| ctx.watch.lost_return(id));
+        self.router_due = None;
+        self.awaited.clear();
+        self.leasing.clear();
         self.hints.clear();
         self.edges.clear();
         if self.disk.crash(torn, &mut ctx.chance) {
@@ -248,29 +257,11 @@ impl Node {
             };
             ctx.watch.applied(&applied, ctx.now);
             ctx.mark(entry.index ^ entry.term.rotate_left(20) ^ entry.stamp.0.rotate_left(7));
-            self.answer_entry(group, &entry, replies, ctx);
+            self.applied(group, &entry, replies, ctx);
             if group == 0 {
                 self.adopt(ctx);
             }
             self.rest(group, ctx);
-        }
-    }
-
-    /// Answers whoever waits for an entry.
-    fn answer_entry(&mut self, group: usize, entry: &Rc<Entry>, replies: Replies, ctx: &mut Ctx) {
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        let Some(flying) = seat.flying.take_if(|flying| flying.index <= entry.index) else { return };
-        if flying.index != entry.index || flying.term != entry.term {
-            return;
-        }
-        ctx.watch.acked(group, entry.index, entry.term);
-        let outcomes: Vec<Outcome> = match replies {
-            Replies::None => Vec::new(),
-            Replies::Shard(replies) => replies.into_iter().map(Outcome::Reply).collect(),
-            Replies::Control(reply) => vec![Outcome::Control(reply)],
-        };
-        for ((back, asked), outcome) in flying.backs.into_iter().zip(outcomes) {
-            self.answer(group, back, &asked, outcome, ctx);
         }
     }
 
@@ -293,6 +284,7 @@ impl Node {
     /// Goes by the rules that its replica of the control state has.
     fn adopt(&mut self, ctx: &mut Ctx) {
         let Some(control) = self.seats.get(&0).and_then(|seat| seat.machine.control()) else { return };
+        self.runtime.shared().control = Arc::new(control.clone());
         let text = control.rules().values().next().and_then(|rules| rules.text.parse().ok());
         let rules =
             Rules { version: control.rules_version(), since: control.rules_since(), set: text.unwrap_or(0) };

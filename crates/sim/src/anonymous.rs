@@ -1,0 +1,28 @@
+//! A caller without request ids, whose checks leaders may answer from memory.
+//!
+//! It stays with one counter for a while. Now and then it asks for nearly the whole capacity, which shows usage that a
+//! crash has lost.
+
+use crate::clocks::MILLI;
+use crate::ctx::{Ctx, Event, Message};
+use crate::net::Place;
+use crate::plan::WRITE_BEHIND_KEYS;
+
+/// Sends one check, and schedules the next.
+pub(crate) fn send(key: usize, ctx: &mut Ctx) {
+    if ctx.now >= ctx.plan.quiet_at {
+        return;
+    }
+    let next = if ctx.chance.per_mille(300) { ctx.chance.place(WRITE_BEHIND_KEYS) } else { key };
+    let pause = ctx.chance.below(40 * MILLI);
+    ctx.at(ctx.now + pause, Event::Anonymous { key: next });
+    let planned = &ctx.plan.keys[key];
+    let is_large = ctx.chance.per_mille(150);
+    let cost = if is_large { planned.limits[0].cap() - ctx.chance.below(8) } else { ctx.chance.within(1, 3) };
+    let mut costs = vec![(planned.key, cost)];
+    if next != key && ctx.chance.per_mille(200) {
+        costs.push((ctx.plan.keys[next].key, 1));
+    }
+    let node = Place::Node(ctx.chance.place(ctx.plan.nodes));
+    ctx.send(Place::Client(0), node, Message::Check { id: None, costs: costs.into() });
+}

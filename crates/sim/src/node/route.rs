@@ -1,0 +1,162 @@
+//! Hands requests to the product's router, and carries its messages over the simulated network.
+
+use std::time::Duration;
+
+use leasehold_model::{NodeId, RequestId, ShardId};
+use leasehold_router::{self as router, Group, Leaders, MessageId, Response};
+use leasehold_shard::{Batch, Command};
+
+use super::Node;
+use crate::clocks::{SECOND, Time};
+use crate::ctx::{Ctx, Event, Message};
+use crate::net::Place;
+
+/// How long an operator's command is tried.
+const OPERATOR_BUDGET: Time = 3 * SECOND;
+
+/// What a routed batch is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Purpose {
+    /// A client's check under its own id.
+    Check(usize, RequestId),
+    /// A check without an id. Only the watch cares about its answer.
+    Anonymous,
+    /// An edge's lease request.
+    Lease(usize, RequestId),
+    /// This node's own lease request, as a broker.
+    Own(RequestId),
+}
+
+/// Groups are numbered from the control group, 0.
+pub(super) fn group_index(group: Group) -> usize {
+    match group {
+        Group::Control => 0,
+        Group::Shard(ShardId(shard)) => usize::try_from(shard).unwrap_or(0) + 1,
+    }
+}
+
+pub(crate) fn node_id(node: usize) -> NodeId {
+    NodeId(u64::try_from(node).unwrap_or(u64::MAX) + 1)
+}
+
+impl Node {
+    /// Routes a batch. A lease request that is already in progress is not routed again.
+    pub(super) fn route(&mut self, batch: Batch, budget: Time, purpose: Purpose, ctx: &mut Ctx) {
+        let is_lease = matches!(batch.commands[..], [Command::Lease(_)]);
+        if is_lease && !self.leasing.insert(purpose) {
+            return;
+        }
+        let (router, deadline) = (self.runtime.router.clone(), self.deadline(budget, ctx));
+        let request = if let Purpose::Check(_, id) = purpose { Some(id) } else { None };
+        let task = async move {
+            let replies = router.propose(batch, deadline).await;
+            router.host().shared().finished.push((purpose, replies));
+        };
+        self.runtime.spawn(request, Box::pin(task));
+        self.drive(ctx);
+    }
+
+    /// An operator wants something of the control group.
+    pub(crate) fn operate(&mut self, command: leasehold_control::Command, ctx: &mut Ctx) {
+        let (router, deadline) = (self.runtime.router.clone(), self.deadline(OPERATOR_BUDGET, ctx));
+        self.runtime.spawn(None, Box::pin(async move { _ = router.command(command, deadline).await }));
+        self.drive(ctx);
+    }
+
+    /// A response arrives, or a message has timed out.
+    pub(crate) fn respond(&mut self, id: MessageId, response: Response, ctx: &mut Ctx) {
+        if self.awaited.remove(&id) {
+            self.runtime.shared().now = self.deadline(0, ctx);
+            self.runtime.router.respond(id, response);
+            self.drive(ctx);
+        }
+    }
+
+    /// The router's timer fires.
+    pub(crate) fn wake_router(&mut self, ctx: &mut Ctx) {
+        if self.router_due.take_if(|due| *due <= ctx.now).is_some() {
+            self.drive(ctx);
+        }
+    }
+
+    fn deadline(&self, budget: Time, ctx: &Ctx) -> router::Time {
+        router::Time(self.clocks.monotonic(ctx.now) + budget)
+    }
+
+    /// Runs the router until it waits, and acts on what it has produced.
+    fn drive(&mut self, ctx: &mut Ctx) {
+        let now = self.deadline(0, ctx);
+        let leaders = (0..self.groups.len()).map(|group| self.leaders(group, ctx)).collect();
+        {
+            let mut shared = self.runtime.shared();
+            (shared.now, shared.leaders) = (now, leaders);
+        }
+        // The first poll finishes the calls that are due, the tasks start others, and the second poll sends those.
+        let (mut messages, _) = self.runtime.router.poll();
+        let sleep_ends = self.runtime.run();
+        let (more, due) = self.runtime.router.poll();
+        messages.extend(more);
+        messages.into_iter().for_each(|message| self.send(message, ctx));
+        if let Some(due) = due.into_iter().chain(sleep_ends).min() {
+            let at = after(ctx.now, due.since(now));
+            if self.router_due.is_none_or(|known| at < known) {
+                self.router_due = Some(at);
+                ctx.at(at, Event::Router { node: self.id, life: self.life });
+            }
+        }
+        let (finished, stranded) = {
+            let mut shared = self.runtime.shared();
+            (std::mem::take(&mut shared.finished), std::mem::take(&mut shared.stranded))
+        };
+        stranded.into_iter().for_each(|id| ctx.watch.lost_return(id));
+        for (purpose, replies) in finished {
+            self.leasing.remove(&purpose);
+            let reply = replies.ok().and_then(|mut replies| replies.pop());
+            match purpose {
+                Purpose::Check(client, id) => self.check_done(client, id, reply, ctx),
+                Purpose::Anonymous => {}
+                Purpose::Lease(edge, id) => self.lease_done(edge, id, reply, ctx),
+                Purpose::Own(id) => self.own_done(id, reply, ctx),
+            }
+        }
+    }
+
+    fn leaders(&self, group: usize, ctx: &Ctx) -> Leaders {
+        if self.seats.get(&group).is_some_and(|seat| seat.replica.holds_lease(self.boot(ctx))) {
+            return Leaders::Here;
+        }
+        let followed = self.leader(group).filter(|leader| *leader != self.id).map(node_id);
+        Leaders::Elsewhere { followed, others: self.groups[group].iter().copied().map(node_id).collect() }
+    }
+
+    fn send(
+        &mut self,
+        router::Message { id, to, group, request, timeout, .. }: router::Message,
+        ctx: &mut Ctx,
+    ) {
+        self.awaited.insert(id);
+        ctx.at(after(ctx.now, timeout), Event::Timeout { node: self.id, life: self.life, id });
+        let to = usize::try_from(to.0 - 1).unwrap_or(0);
+        self.post(
+            to,
+            Message::Route { call: (id, self.life), group: group_index(group), request, timeout },
+            ctx,
+        );
+    }
+
+    /// A message to this node itself bypasses the network.
+    pub(super) fn post(&self, to: usize, message: Message, ctx: &mut Ctx) {
+        let (from, to) = (Place::Node(self.id), Place::Node(to));
+        if from == to {
+            ctx.at(ctx.now, Event::Deliver { from, to, message });
+        } else {
+            ctx.send(from, to, message);
+        }
+    }
+}
+
+/// When `wait` has surely passed on a node's clock, which may be slow.
+fn after(now: Time, wait: Duration) -> Time {
+    let wait = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX / 4);
+    now + wait + wait / 900 + 1
+}
