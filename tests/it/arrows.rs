@@ -405,3 +405,45 @@ fn a_folder_is_named_as_its_package_without_the_prefix() {
         assert_eq!(package, format!("leasehold-{folder}"), "package and folder differ");
     }
 }
+
+/// The top-level modules of `crates/cluster`. Each may use only those before it.
+const CLUSTER_MODULES: &[&str] = &[
+    "clock",
+    "config",
+    "error",
+    "warnings",
+    "machine",
+    "data",
+    "peers",
+    "router",
+    "context",
+    "inspect",
+    "membership",
+    "rebalance",
+    "archive",
+    "coordinator",
+    "member",
+];
+
+#[test]
+fn the_modules_of_the_cluster_crate_form_no_cycle() {
+    let src = crate::style::root().join("crates/cluster/src");
+    for file in crate::style::sources(&src).iter().filter(|file| !crate::style::is_test(file)) {
+        let top =
+            file.strip_prefix(&src).unwrap().iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+        if top == "lib" {
+            continue;
+        }
+        let rank =
+            CLUSTER_MODULES.iter().position(|module| *module == top).unwrap_or_else(|| panic!("list {top}"));
+        let text = std::fs::read_to_string(file).unwrap();
+        let code = text
+            .lines()
+            .take_while(|line| *line != "mod tests {")
+            .filter(|line| !line.trim().starts_with("//"));
+        for path in code.flat_map(|line| line.split("crate::").skip(1)) {
+            let used = path.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
+            assert!(CLUSTER_MODULES[..=rank].contains(&used), "{} uses crate::{path}", file.display());
+        }
+    }
+}

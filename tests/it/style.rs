@@ -28,12 +28,12 @@ const NOT_IN_PURE: &[&str] = &[
     "tokio::",
 ];
 
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("the workspace's folder is there")
 }
 
 /// All `.rs` files below a folder; nothing when there is no such folder.
-fn sources(folder: &Path) -> Vec<PathBuf> {
+pub(crate) fn sources(folder: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
     let mut found: Vec<PathBuf> = entries
         .map(|entry| entry.expect("a folder of the workspace can be read").path())
@@ -53,7 +53,7 @@ fn crate_sources() -> Vec<PathBuf> {
     crates.flat_map(|entry| sources(&entry.expect("crates/ can be read").path().join("src"))).collect()
 }
 
-fn is_test(path: &Path) -> bool {
+pub(crate) fn is_test(path: &Path) -> bool {
     let path = path.strip_prefix(root()).unwrap_or(path);
     path.components().any(|part| part.as_os_str() == "tests") || path.ends_with("tests.rs")
 }

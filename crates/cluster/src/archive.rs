@@ -5,6 +5,7 @@
 //! group's leader had applied at one moment; the moments of two groups are some time apart. It names counters (the cluster's
 //! secret is in it), so whoever has the file can tell whose counters are whose.
 
+mod dir;
 pub(crate) mod export;
 mod file;
 pub(crate) mod gather;

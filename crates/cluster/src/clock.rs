@@ -1,13 +1,8 @@
 //! The clocks of one process, as an argument: tests bring their own.
 
-mod catch_up;
-mod majority;
-
 use std::fmt;
 
 use leasehold_model::{BootTime, WallTime};
-
-pub(crate) use catch_up::{CatchUp, READING_MAX};
 
 /// What shards are stamped by.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {

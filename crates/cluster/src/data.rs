@@ -18,8 +18,7 @@ use leasehold_model::{NodeId, WallTime};
 use leasehold_wire::peer::Founding;
 use parking_lot::Mutex;
 
-use crate::StartError;
-use crate::archive::RestoreError;
+use crate::error::StartError;
 
 /// Node ids have so many bits: few enough to be typed, too many to meet by chance.
 const NODE_BITS: u32 = 48;
@@ -27,14 +26,14 @@ const NODE_BITS: u32 = 48;
 const PEERS_BYTES_MAX: usize = 48 << 10;
 
 /// Where the replicas are.
-const GROUPS: &str = "groups";
+pub(crate) const GROUPS: &str = "groups";
 /// Stands in a directory that a restore is being written into.
-const UNFINISHED: &str = "restore.unfinished";
+pub(crate) const UNFINISHED: &str = "restore.unfinished";
 
 const CANDIDATE: &str = "node/candidate";
 const BOOT: &str = "node/boot";
 const LOG: &str = "node/log";
-const NAME: &str = "cluster/name";
+pub(crate) const NAME: &str = "cluster/name";
 const FOUNDING: &str = "cluster/founding";
 const PEERS: &str = "cluster/peers";
 const LEVEL: &str = "cluster/level";
@@ -238,76 +237,6 @@ impl DataDir {
     }
 }
 
-/// A data directory that a node of a new cluster is restored into. Marked until [`Self::finish`].
-#[derive(Debug)]
-pub(crate) struct RestoreDir {
-    path: PathBuf,
-    node: NodeId,
-    meta: Meta,
-    /// Let go after the metadata.
-    _lock: DirLock,
-}
-
-impl RestoreDir {
-    /// Takes an absent or empty directory, marks it, and draws the node's id.
-    ///
-    /// # Errors
-    /// [`RestoreError`]: there is something in it, or the disk fails.
-    pub(crate) fn begin(path: &Path) -> Result<Self, RestoreError> {
-        let system = |source| RestoreError::System { what: "looking into the data directory", source };
-        if !is_empty(path).map_err(system)? {
-            return Err(RestoreError::NotEmpty { path: path.to_owned() });
-        }
-        let lock =
-            DirLock::acquire(path).map_err(|source| RestoreError::Data { path: path.to_owned(), source })?;
-        let mark = || {
-            fs::File::create(path.join(UNFINISHED))?.sync_all()?;
-            fs::create_dir(path.join(GROUPS))?;
-            fs::File::open(path)?.sync_all()
-        };
-        mark().map_err(|source| RestoreError::System { what: "marking the data directory", source })?;
-        let meta = Meta::open(&path.join("meta")).map_err(StartError::from)?;
-        let node = candidate(&meta)?;
-        Ok(Self { path: path.to_owned(), node, meta, _lock: lock })
-    }
-
-    /// The node that this directory is.
-    pub(crate) const fn node(&self) -> NodeId {
-        self.node
-    }
-
-    /// Where the replicas are.
-    pub(crate) fn groups(&self) -> PathBuf {
-        self.path.join(GROUPS)
-    }
-
-    /// Makes the directory one of `cluster`, called `name`, and takes the mark away.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub(crate) fn finish(self, cluster: ClusterId, name: &str) -> Result<(), MetaError> {
-        self.meta.put(NAME, name.as_bytes())?;
-        self.meta.set_identity(Identity { cluster: cluster.0, node: self.node.0 })?;
-        fs::remove_file(self.path.join(UNFINISHED))?;
-        Ok(fs::File::open(&self.path)?.sync_all()?)
-    }
-}
-
-/// Whether nothing is there but what every directory or file system may have.
-fn is_empty(path: &Path) -> io::Result<bool> {
-    let entries = match fs::read_dir(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
-        entries => entries?,
-    };
-    for entry in entries {
-        let name = entry?.file_name();
-        if name != "LOCK" && name != "lost+found" {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
 /// Works with the directory on a thread that may block.
 ///
 /// # Errors
@@ -371,7 +300,7 @@ fn check_level(meta: &Meta, supported: FeatureLevels) -> Result<(), StartError> 
     if supported.hold(level) { Ok(()) } else { Err(StartError::Level { level, supported }) }
 }
 
-fn candidate(meta: &Meta) -> Result<NodeId, StartError> {
+pub(crate) fn candidate(meta: &Meta) -> Result<NodeId, StartError> {
     if let Some(node) = read_number(meta, CANDIDATE)? {
         return Ok(NodeId(node));
     }

@@ -3,52 +3,48 @@
 //!
 //! Invariant: a grant rests on Raft alone. Gossip and hints only say whom to ask first; a node that asks the wrong one is
 //! told so. What may have been charged is asked again under the same id or reported as unknown, never taken back.
+//!
+//! A module uses only those in the rows above it; a test checks this.
+//!
+//! | modules | responsibility |
+//! |---|---|
+//! | `clock`, `config`, `error`, `warnings`, `machine`, `data` | settings, the replicated machines, the data directory |
+//! | `peers` | calls between nodes, TLS, gossip |
+//! | `router` | the request path |
+//! | `context` | what background work shares |
+//! | `inspect` | status and reports |
+//! | `membership` | bootstrap, joining, following the shard map |
+//! | `rebalance`, `archive` | moving replicas and leaders; backup and restore |
+//! | `coordinator`, `member` | start all of these, and present them as a [`Cluster`] |
 
 pub mod archive;
-pub mod await_recall;
-mod balance;
-mod calls;
-mod change;
 mod clock;
 mod config;
+mod context;
 mod coordinator;
 mod data;
 mod error;
-mod follow;
-mod form;
-mod join;
-mod lent;
-mod lines;
-mod local_groups;
+mod inspect;
 mod machine;
 mod member;
-mod misplaced;
-mod own;
-mod plan;
-mod questions;
-mod recall;
-mod removal;
-mod report;
+mod membership;
+mod peers;
+mod rebalance;
 mod router;
-mod secure;
-mod status;
-mod survey;
-mod timer;
 mod warnings;
-mod whereabouts;
 
 pub use clock::{Clock, SystemClock};
 pub use config::{ClusterConfig, Fatal};
 pub use error::StartError;
+pub use inspect::lent::Lent;
+pub use inspect::questions::{Question, Told};
+pub use inspect::recall::Recalled;
+pub use inspect::removal::QuorumLoss;
+pub use inspect::report::{GroupReport, MemberReport, ReplicaReport, Report};
 pub use leasehold_gossip::{Counts as GossipCounts, Key as GossipKey, Load, Reason};
 pub use leasehold_router::{Count, Counts, Unanswered};
 pub use leasehold_wire::peer::{RecalledPart, Role, StateHash};
-pub use lent::Lent;
 pub use machine::machines;
 pub use member::{Addresses, Cluster, Gauges, Happening, Holdings, LeaderChange, Phase};
-pub use questions::{Question, Told};
-pub use recall::Recalled;
-pub use removal::QuorumLoss;
-pub use report::{GroupReport, MemberReport, ReplicaReport, Report};
-pub use router::{Hint, Router, RouterParts};
+pub use router::{Hint, Router, RouterParts, await_recall};
 pub use warnings::{ClockOffset, Clocks, Disk, Warning};

@@ -17,7 +17,7 @@ use leasehold_shard::{Anchor, Bounds, Ground, Shard, checksum};
 use leasehold_wire::{control, entry, snapshot};
 use tokio::sync::watch;
 
-use crate::Clock;
+use crate::clock::Clock;
 
 /// One shard's replica.
 #[derive(Debug)]

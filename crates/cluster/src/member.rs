@@ -28,6 +28,7 @@ use leasehold_control::Control;
 use leasehold_model::{Key, NodeId, RequestId, RulesVersion, ShardId, TenantId};
 use leasehold_observe::TimesTaken;
 use leasehold_placement::Shards;
+use leasehold_router::{Counts, Unanswered};
 use leasehold_shard::{Acquire, Batch, LeaseNumbers, LimitSpec, Reply};
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
@@ -37,15 +38,18 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::archive::{ArchiveStream, SaveError};
+use crate::clock::Clock;
+use crate::config::{ClusterConfig, Fatal};
 use crate::data::DataDir;
-use crate::form::ClusterIdentity;
+use crate::error::StartError;
+use crate::inspect::lent::Lent;
+use crate::inspect::questions::{self, Question, Told};
+use crate::inspect::recall::Recalled;
+use crate::inspect::report::Report;
 use crate::machine::ShardMachine;
-use crate::recall::Recalled;
+use crate::membership::form::ClusterIdentity;
+use crate::peers::whereabouts::Whereabouts;
 use crate::warnings::{Warning, Warnings};
-use crate::whereabouts::Whereabouts;
-use crate::{
-    Clock, ClusterConfig, Counts, Fatal, Lent, Question, Report, StartError, Told, Unanswered, questions,
-};
 pub use gauges::Gauges;
 use happenings::Happenings;
 pub use happenings::{Happening, LeaderChange};

@@ -1,11 +1,17 @@
 //! The request path of a node: [`leasehold_router`] on tokio, the peer transport and this node's Raft groups.
 
+pub mod await_recall;
+mod catch_up;
 mod deliver;
 mod host;
 mod leaders;
+mod lines;
+mod local_groups;
+mod majority;
 mod notices;
 mod planted;
 mod serve;
+mod timer;
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,10 +30,12 @@ use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::clock::{CatchUp, Clock};
-use crate::lines::Lines;
-use crate::local_groups::LocalGroups;
-use crate::timer::TokioTimer;
+use crate::clock::Clock;
+use crate::router::lines::Lines;
+use crate::router::local_groups::LocalGroups;
+use crate::router::timer::TokioTimer;
+use catch_up::CatchUp;
+pub(crate) use catch_up::READING_MAX;
 use host::NodeHost;
 pub(crate) use leaders::Leaders;
 use notices::Notifier;

@@ -13,12 +13,13 @@ use leasehold_consensus::types::GroupId;
 use leasehold_router::AttemptError;
 use leasehold_wire::peer::{ExportPiece, ExportRequest};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::file::PIECE_BYTES_MAX;
-use crate::calls;
-use crate::coordinator::Parts;
+use crate::context::Context;
+use crate::peers::calls;
 
 /// States kept at once, encoded: one that is read, and one whose asker may have gone. At the bound further askers are told to
 /// come later.
@@ -26,9 +27,24 @@ const EXPORTS_MAX: usize = 2;
 /// An export that nobody asked a piece of for so long is let go.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
+/// This node's part in saving archives.
+#[derive(Debug)]
+pub(crate) struct Backups {
+    pub(super) context: Arc<Context>,
+    exports: Exports,
+    /// One archive at a time is put together here: each holds a state in its leader's memory.
+    pub(super) saving: Arc<Semaphore>,
+}
+
+impl Backups {
+    pub(crate) fn new(context: Arc<Context>) -> Self {
+        Self { context, exports: Exports::default(), saving: Arc::new(Semaphore::new(1)) }
+    }
+}
+
 /// The states that this node is telling.
 #[derive(Debug, Default)]
-pub(crate) struct Exports(Mutex<Kept>);
+struct Exports(Mutex<Kept>);
 
 #[derive(Debug, Default)]
 struct Kept {
@@ -44,51 +60,51 @@ struct Export {
 }
 
 /// Answers another node.
-pub(crate) async fn answer(parts: Arc<Parts>, call: Incoming) -> Result<Bytes, Refusal> {
+pub(crate) async fn answer(backups: Arc<Backups>, call: Incoming) -> Result<Bytes, Refusal> {
     let request = ExportRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
-    let outcome = piece(&parts, call.group, request).await;
-    let hint = parts.runner.leader(call.group).filter(|leader| *leader != parts.node);
+    let outcome = piece(&backups, call.group, request).await;
+    let hint = backups.context.runner.leader(call.group).filter(|leader| *leader != backups.context.node);
     Ok(calls::answered(outcome, hint).encode())
 }
 
 /// A piece of a state that this node tells.
 pub(crate) async fn piece(
-    parts: &Parts,
+    backups: &Backups,
     group: GroupId,
     request: ExportRequest,
 ) -> Result<ExportPiece, AttemptError> {
     let export = match request.export {
         Some(export) => export,
-        None => begin(parts, group).await?,
+        None => begin(backups, group).await?,
     };
-    let (state, applied) = parts.exports.look(export).ok_or(AttemptError::NotLeader)?;
+    let (state, applied) = backups.exports.look(export).ok_or(AttemptError::NotLeader)?;
     let offset = usize::try_from(request.offset).unwrap_or(usize::MAX).min(state.len());
     let end = offset.saturating_add(PIECE_BYTES_MAX).min(state.len());
     if end == state.len() {
-        parts.exports.end(export);
+        backups.exports.end(export);
     }
     let bytes = u64::try_from(state.len()).unwrap_or(u64::MAX);
-    Ok(ExportPiece { export, node: parts.node, applied, bytes, piece: state.slice(offset..end) })
+    Ok(ExportPiece { export, node: backups.context.node, applied, bytes, piece: state.slice(offset..end) })
 }
 
 /// Encoding takes as long as the state is large: not on a thread that others wait for.
-async fn begin(parts: &Parts, group: GroupId) -> Result<u64, AttemptError> {
-    if !parts.runner.is_leader(group) {
+async fn begin(backups: &Backups, group: GroupId) -> Result<u64, AttemptError> {
+    if !backups.context.runner.is_leader(group) {
         return Err(AttemptError::NotLeader);
     }
-    if parts.exports.is_full() {
+    if backups.exports.is_full() {
         return Err(AttemptError::Overloaded);
     }
     // An archive holds no standing lease, so everything that was admitted must be in the state.
-    parts.leaders.close(group).await;
-    let runner = parts.runner.clone();
+    backups.context.leaders.close(group).await;
+    let runner = backups.context.runner.clone();
     let taken = spawn_blocking(move || runner.snapshot(group)).await;
     let (applied, state) = taken.ok().flatten().ok_or(AttemptError::NotLeader)?;
     // The lease has to hold after the reading: before it, the process may have been stopped in between.
-    if !parts.runner.is_leader(group) {
+    if !backups.context.runner.is_leader(group) {
         return Err(AttemptError::NotLeader);
     }
-    parts.exports.keep(applied, state.into()).ok_or(AttemptError::Overloaded)
+    backups.exports.keep(applied, state.into()).ok_or(AttemptError::Overloaded)
 }
 
 impl Exports {

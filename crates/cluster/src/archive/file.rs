@@ -161,8 +161,8 @@ pub(super) struct Reader<R> {
     part: Sha256,
     /// Bytes read.
     bytes: u64,
-    /// Parts read.
-    parts: usize,
+    /// Context read.
+    context: usize,
 }
 
 /// What is left at the end of a good archive.
@@ -195,7 +195,7 @@ impl<R: Read> Reader<R> {
             program: String::new(),
         };
         let whole = Sha256::new_with_prefix(MAGIC);
-        let mut reader = Self { from, head, whole, part: Sha256::new(), bytes, parts: 0 };
+        let mut reader = Self { from, head, whole, part: Sha256::new(), bytes, context: 0 };
         let payload = reader.record(Section::Head, Tag::Head)?;
         reader.check_hash(Section::Head)?;
         reader.head = ArchiveHead::decode(&*payload).map_err(|error| damaged(Section::Head, error))?;
@@ -211,7 +211,7 @@ impl<R: Read> Reader<R> {
 
     /// The next group's state; none after the last, when the hash of all is right as well.
     pub(super) fn next(&mut self) -> Result<Option<(ArchivePart, Vec<u8>)>, ArchiveError> {
-        let Some(group) = groups(self.head.shards).nth(self.parts) else { return Ok(None) };
+        let Some(group) = groups(self.head.shards).nth(self.context) else { return Ok(None) };
         let section = Section::Group(group);
         let payload = self.record(section, Tag::Part)?;
         let part = ArchivePart::decode(&*payload).map_err(|error| damaged(section, error))?;
@@ -223,7 +223,7 @@ impl<R: Read> Reader<R> {
         if part.group != group.0 || u64::try_from(state.len()) != Ok(part.bytes) {
             return Err(damaged(section, "it is of another group or length"));
         }
-        self.parts += 1;
+        self.context += 1;
         Ok(Some((part, state)))
     }
 

@@ -18,8 +18,9 @@ use tokio::time::{Instant, sleep};
 
 use super::export;
 use super::file::{Encoder, Section, groups};
-use crate::calls;
-use crate::coordinator::Parts;
+use crate::archive::export::Backups;
+use crate::context::Context;
+use crate::peers::calls;
 
 /// How long a group's leader is looked for. An election takes under a second; one that is overloaded gets time.
 const LEADER_WITHIN: Duration = Duration::from_secs(20);
@@ -51,14 +52,14 @@ pub enum SaveError {
 }
 
 /// Puts an archive together, as fast as it is read.
-pub(crate) fn start(parts: &Arc<Parts>, wall: WallTime) -> Result<ArchiveStream, SaveError> {
-    let head = head(parts, wall).ok_or(SaveError::Forming)?;
-    let place = Arc::clone(&parts.saving).try_acquire_owned().map_err(|_| SaveError::Busy)?;
+pub(crate) fn start(backups: &Arc<Backups>, wall: WallTime) -> Result<ArchiveStream, SaveError> {
+    let head = head(&backups.context, wall).ok_or(SaveError::Forming)?;
+    let place = Arc::clone(&backups.saving).try_acquire_owned().map_err(|_| SaveError::Busy)?;
     let (to, stream) = mpsc::channel(WAITING_MAX);
-    let parts = Arc::clone(parts);
+    let backups = Arc::clone(backups);
     tokio::spawn(async move {
         let _place = place;
-        if let Err(error) = gather(&parts, &head, &to).await {
+        if let Err(error) = gather(&backups, &head, &to).await {
             tracing::warn!(%error, "a snapshot of the cluster was not saved");
             // Whoever reads may have gone.
             let _ = to.send(Err(error)).await;
@@ -67,13 +68,13 @@ pub(crate) fn start(parts: &Arc<Parts>, wall: WallTime) -> Result<ArchiveStream,
     Ok(stream)
 }
 
-fn head(parts: &Parts, saved_at: WallTime) -> Option<ArchiveHead> {
-    let control = parts.control();
+fn head(context: &Context, saved_at: WallTime) -> Option<ArchiveHead> {
+    let control = context.control();
     let cluster = control.cluster()?;
     Some(ArchiveHead {
         format: ARCHIVE_FORMAT,
         cluster: cluster.id,
-        name: parts.name.clone(),
+        name: context.name.clone(),
         saved_at,
         shards: cluster.shards,
         feature_level: control.feature_level(),
@@ -83,14 +84,14 @@ fn head(parts: &Parts, saved_at: WallTime) -> Option<ArchiveHead> {
 
 type To = mpsc::Sender<Result<Bytes, SaveError>>;
 
-async fn gather(parts: &Parts, head: &ArchiveHead, to: &To) -> Result<(), SaveError> {
+async fn gather(backups: &Backups, head: &ArchiveHead, to: &To) -> Result<(), SaveError> {
     let mut encoder = Encoder::default();
     let begun = Instant::now();
     if !send(to, encoder.head(head)).await {
         return Ok(());
     }
     for group in groups(head.shards) {
-        if !tell_group(parts, group, &mut encoder, to).await? {
+        if !tell_group(backups, group, &mut encoder, to).await? {
             return Ok(());
         }
     }
@@ -102,12 +103,12 @@ async fn gather(parts: &Parts, head: &ArchiveHead, to: &To) -> Result<(), SaveEr
 
 /// Tells one group's state; whether anybody still reads.
 async fn tell_group(
-    parts: &Parts,
+    backups: &Backups,
     group: GroupId,
     encoder: &mut Encoder,
     to: &To,
 ) -> Result<bool, SaveError> {
-    let mut told = first_piece(parts, group).await?;
+    let mut told = first_piece(backups, group).await?;
     let ExportPiece { export, node, applied, bytes, .. } = told;
     if !send(to, encoder.part(&ArchivePart { group: group.0, node, applied, bytes })).await {
         return Ok(false);
@@ -122,7 +123,7 @@ async fn tell_group(
             return Ok(send(to, encoder.hash()).await);
         }
         let request = ExportRequest { export: Some(export), offset };
-        let next = ask(parts, node, group, request).await;
+        let next = ask(backups, node, group, request).await;
         told = next
             .ok()
             .filter(|next| !next.piece.is_empty() && next.bytes == bytes)
@@ -139,12 +140,12 @@ async fn send(to: &To, bytes: Bytes) -> bool {
 }
 
 /// Looks for the group's leader and has it begin.
-async fn first_piece(parts: &Parts, group: GroupId) -> Result<ExportPiece, SaveError> {
+async fn first_piece(backups: &Backups, group: GroupId) -> Result<ExportPiece, SaveError> {
     let deadline = Instant::now() + LEADER_WITHIN;
     let request = ExportRequest { export: None, offset: 0 };
     while Instant::now() < deadline {
-        for node in candidates(parts, group) {
-            match ask(parts, node, group, request).await {
+        for node in candidates(&backups.context, group) {
+            match ask(backups, node, group, request).await {
                 Ok(piece) => return Ok(piece),
                 Err(AttemptError::NotLeader | AttemptError::Overloaded | AttemptError::Unknown) => {}
             }
@@ -155,17 +156,17 @@ async fn first_piece(parts: &Parts, group: GroupId) -> Result<ExportPiece, SaveE
 }
 
 /// Those that may lead, the most probable first.
-fn candidates(parts: &Parts, group: GroupId) -> Vec<NodeId> {
-    let control = parts.control();
+fn candidates(context: &Context, group: GroupId) -> Vec<NodeId> {
+    let control = context.control();
     let mapped = group.shard().and_then(|shard| control.map().shards.get(usize::try_from(shard.0).ok()?));
-    let named = parts.runner.leader(group).into_iter().chain(mapped.and_then(|mapped| mapped.leader));
+    let named = context.runner.leader(group).into_iter().chain(mapped.and_then(|mapped| mapped.leader));
     let others = match (group.shard(), mapped) {
         (Some(_), mapped) => mapped.map(|mapped| mapped.replicas.clone()).unwrap_or_default(),
         (None, _) => control.nodes().keys().copied().collect(),
     };
     let mut candidates: Vec<NodeId> = Vec::new();
     for node in named.chain(others) {
-        if parts.connected(node) && !candidates.contains(&node) {
+        if context.connected(node) && !candidates.contains(&node) {
             candidates.push(node);
         }
     }
@@ -173,15 +174,16 @@ fn candidates(parts: &Parts, group: GroupId) -> Vec<NodeId> {
 }
 
 async fn ask(
-    parts: &Parts,
+    backups: &Backups,
     node: NodeId,
     group: GroupId,
     request: ExportRequest,
 ) -> Result<ExportPiece, AttemptError> {
-    if node == parts.node {
-        return export::piece(parts, group, request).await;
+    if node == backups.context.node {
+        return export::piece(backups, group, request).await;
     }
-    let answer = parts.transport.call(node, calls::EXPORT, group, request.encode(), PIECE_WITHIN).await;
+    let answer =
+        backups.context.transport.call(node, calls::EXPORT, group, request.encode(), PIECE_WITHIN).await;
     match answer.ok().and_then(|answer| Answered::<ExportPiece>::decode(answer).ok()) {
         Some(Answered::Reply(piece)) => Ok(piece),
         Some(Answered::NotLeader { .. }) => Err(AttemptError::NotLeader),

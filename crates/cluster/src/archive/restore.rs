@@ -23,8 +23,8 @@ use leasehold_wire::{control, snapshot};
 
 use super::file::{ArchiveError, Reader, Section, damaged};
 use super::summary::{self, ArchiveSummary};
-use crate::StartError;
-use crate::data::RestoreDir;
+use crate::archive::dir::RestoreDir;
+use crate::error::StartError;
 
 /// Where to, and for whom.
 #[derive(Clone, Debug, PartialEq, Eq)]

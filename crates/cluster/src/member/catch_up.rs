@@ -14,8 +14,8 @@ use leasehold_placement::Standing;
 use tokio::time::{Instant, sleep};
 
 use super::{Inner, each_second};
-use crate::plan::GroupView;
-use crate::status::{self, Statuses};
+use crate::inspect::group_view::GroupView;
+use crate::inspect::status::{self, Statuses};
 
 /// The pause between two checks while the node catches up.
 const CHECK_EVERY: Duration = Duration::from_millis(200);

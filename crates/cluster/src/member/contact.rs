@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use super::catch_up::is_dead;
 use super::vitals::Word;
 use super::{Inner, Part, Phase, each_second};
-use crate::calls::{FORM, JOIN, STATUS};
-use crate::follow::is_leaving_empty;
+use crate::membership::follow::is_leaving_empty;
+use crate::peers::calls::{FORM, JOIN, STATUS};
 
 /// How long the leader may take to say that it leads.
 const STATUS_MAX: Duration = Duration::from_secs(1);

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use leasehold_gossip::Load;
 use leasehold_model::{BootTime, Nanos};
+use leasehold_router::Count;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::{Inner, each_second};
-use crate::Count;
 
 /// Goes on until the node stops.
 pub(super) async fn tell(inner: Arc<Inner>) {
@@ -20,7 +20,7 @@ pub(super) async fn tell(inner: Arc<Inner>) {
         let Some(part) = inner.part.get() else { return };
         part.router.tick();
         let now = Usage::read(&inner);
-        let led = crate::whereabouts::led(&part.runner, inner.data.node());
+        let led = crate::peers::whereabouts::led(&part.runner, inner.data.node());
         let leading = u64::try_from(led.len()).unwrap_or(u64::MAX);
         inner.whereabouts.tell(now.load_since(before, leading), led);
         before = now;

@@ -12,16 +12,15 @@ use leasehold_control::NodeRecord;
 use leasehold_model::NodeId;
 use leasehold_wire::peer::Founding;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use super::{Inner, Phase, catch_up, contact, happenings, load, place, standing, watched};
-use crate::StartError;
-use crate::archive::export::Exports;
-use crate::coordinator::{Coordinator, Parts};
+use crate::context::Context;
+use crate::coordinator::Coordinator;
 use crate::data::blocking;
-use crate::follow::{self, Follower};
-use crate::join::{self, JoinHandler};
+use crate::error::StartError;
 use crate::machine::machines;
+use crate::membership::follow::{self, Follower};
+use crate::membership::join::{self, JoinHandler};
 use crate::router::{Router, RouterParts};
 
 /// Founders that vote in the control group at first. More would slow it down; the planner changes who votes later.
@@ -60,7 +59,8 @@ pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Re
         router.catch_up().disable();
     }
     router.serve();
-    let coordinator = coordinator(inner, &runner, &router, founding.clone());
+    let context = context(inner, &runner, &router, founding.clone());
+    let coordinator = Coordinator::new(Arc::clone(&context));
     let joins = Arc::new(JoinHandler {
         name: inner.config.name.clone(),
         request: inner.identity.request().clone(),
@@ -68,7 +68,7 @@ pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Re
         transport: inner.transport.clone(),
         router: router.clone(),
         control,
-        coordinator: coordinator.clone(),
+        context,
         replace_after: inner.config.replace_after,
         claims: Mutex::default(),
     });
@@ -99,14 +99,9 @@ pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Re
     Ok(())
 }
 
-fn coordinator(
-    inner: &Arc<Inner>,
-    runner: &Runner,
-    router: &Router,
-    founding: Option<Founding>,
-) -> Coordinator {
+fn context(inner: &Arc<Inner>, runner: &Runner, router: &Router, founding: Option<Founding>) -> Arc<Context> {
     let (hearing, router) = (Arc::downgrade(inner), router.clone());
-    Coordinator::new(Parts {
+    Arc::new(Context {
         node: inner.data.node(),
         name: inner.config.name.clone(),
         runner: runner.clone(),
@@ -126,8 +121,6 @@ fn coordinator(
         full: inner.log.full(),
         leaving: false.into(),
         warnings: Arc::clone(&inner.warnings),
-        exports: Exports::default(),
-        saving: Arc::new(Semaphore::new(1)),
     })
 }
 

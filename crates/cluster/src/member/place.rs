@@ -10,8 +10,8 @@ use leasehold_consensus::transport::{ClusterId, Identity};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::{Inner, Phase, part};
-use crate::StartError;
-use crate::misplaced::{Question, in_words};
+use crate::error::StartError;
+use crate::membership::misplaced::{Question, in_words};
 
 /// How often a node whose directory is misplaced asks again.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);

@@ -20,12 +20,14 @@ use tokio_util::task::TaskTracker;
 use super::happenings::Happenings;
 use super::vitals::Vitals;
 use super::{Addresses, Ending, Inner, Phase, part, place, watched};
+use crate::clock::Clock;
+use crate::config::{ClusterConfig, Fatal};
 use crate::data::DataDir;
-use crate::form::{self, ClusterIdentity};
-use crate::own;
-use crate::secure::secure;
-use crate::whereabouts::Whereabouts;
-use crate::{Clock, ClusterConfig, Fatal, StartError};
+use crate::error::StartError;
+use crate::membership::form::{self, ClusterIdentity};
+use crate::peers::own;
+use crate::peers::secure::secure;
+use crate::peers::whereabouts::Whereabouts;
 
 /// Opens everything, then takes part or begins to look for the others.
 ///

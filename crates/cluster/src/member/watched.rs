@@ -14,9 +14,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{Cluster, Inner};
-use crate::calls::CLOCK;
-use crate::clock::READING_MAX;
-use crate::survey::{Heard, Survey, others};
+use crate::peers::calls::CLOCK;
+use crate::peers::survey::{Heard, Survey, others};
+use crate::router::READING_MAX;
 use crate::warnings::{ClockOffset, Clocks, Disk};
 
 /// Time between two looks at the disk.

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::host::{NodeHost, group_id};
-use crate::calls;
+use crate::peers::calls;
 
 pub(super) async fn run(router: Router<NodeHost>, stop: CancellationToken) {
     stop.run_until_cancelled(deliver_all(&router)).await;

@@ -14,7 +14,7 @@ use tracing::Instrument as _;
 
 use super::{Hint, Leaders, planted};
 use crate::machine::ShardMachine;
-use crate::timer::TokioTimer;
+use crate::router::timer::TokioTimer;
 
 pub(super) struct NodeHost {
     pub(super) leaders: Arc<Leaders>,

@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::notices::Notifier;
-use crate::local_groups::{APPLIED_MAX, LocalGroups};
 use crate::machine::ShardMachine;
+use crate::router::local_groups::{APPLIED_MAX, LocalGroups};
 
 /// How often a leader with uncommitted usage checks whether it has its Raft lease back.
 const SUSPENDED_POLL: Duration = Duration::from_millis(20);

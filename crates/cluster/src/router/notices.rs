@@ -13,8 +13,8 @@ use leasehold_wire::lease::encode_notices;
 use tokio::sync::{Semaphore, broadcast, watch};
 use tokio::time::{Instant, sleep_until};
 
-use crate::calls;
-use crate::survey::{Survey, others};
+use crate::peers::calls;
+use crate::peers::survey::{Survey, others};
 
 /// Notices that wait for this node's subscribers. Beyond, the oldest are lost.
 const QUEUED_MAX: usize = 4 << 10;

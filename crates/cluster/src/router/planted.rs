@@ -7,8 +7,8 @@ use leasehold_shard::{Batch, Command, LimitSpec, Reply, Shard};
 
 use super::Hint;
 use crate::clock::{Clock, SystemClock};
-use crate::local_groups::LocalGroups;
 use crate::machine::ShardMachine;
+use crate::router::local_groups::LocalGroups;
 
 /// What a replica that doesn't serve answers from its own state, if that is the bug: always, or when gossip names this node.
 pub(super) fn answer_as_follower(

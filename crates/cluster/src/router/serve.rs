@@ -12,7 +12,7 @@ use leasehold_wire::peer::{AskRequest, CommandRequest, Payload, PreviewRequest};
 use tokio::time::Instant;
 
 use super::Leaders;
-use crate::calls;
+use crate::peers::calls;
 
 type Served = Result<Bytes, Refusal>;
 

@@ -13,7 +13,7 @@ use tokio::time::sleep_until;
 use super::super::*;
 use super::nodes::*;
 use crate::Count;
-use crate::calls;
+use crate::peers::calls;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_answers_and_all_together_admit_exactly_the_limit() {

@@ -1,0 +1,241 @@
+//! How a node is let in: by the leader of the control group, whichever node it asks.
+//!
+//! Invariant: a node is registered under the id of its own data directory, and two living nodes never have one name. A node
+//! that lost its data comes back under a new id; the old one is declared dead first, and only when it is gone and no quorum
+//! depends on it. A dead node that returns with its data is reinstated, unless it was removed on purpose or has a successor.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use leasehold_consensus::runner::Runner;
+use leasehold_consensus::transport::{Access, Incoming, Refusal as Refused, Transport};
+use leasehold_consensus::types::GroupId;
+use leasehold_control::{ClusterId, Command, Control, NodeRecord, Refusal, Reply};
+use leasehold_model::NodeId;
+use leasehold_placement::Standing;
+use leasehold_wire::peer::{FormRequest, JoinReply, JoinRequest};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::context::Context;
+use crate::inspect::removal::was_deliberate;
+use crate::inspect::report;
+use crate::peers::calls::{FORM, JOIN};
+use crate::router::Router;
+
+/// How long whoever answers at a namesake's address may take.
+const ASK_MAX: Duration = Duration::from_secs(1);
+/// How long the control group may take for one command of a join.
+const COMMAND_MAX: Duration = Duration::from_secs(3);
+/// What is taken off the caller's patience, so that its answer still reaches it.
+const MARGIN: Duration = Duration::from_millis(100);
+/// How long an unreachable node keeps its name against a successor at another address. It may only be restarting.
+const TAKEOVER_AFTER: Duration = Duration::from_secs(10);
+/// The longest name a node may have, in bytes: gossip tells no longer ones.
+const NAME_BYTES_MAX: usize = 64;
+
+/// Lets nodes in.
+#[derive(Debug)]
+pub(crate) struct JoinHandler {
+    /// The cluster's name.
+    pub(crate) name: String,
+    /// What this node asks others with.
+    pub(crate) request: FormRequest,
+    pub(crate) runner: Runner,
+    pub(crate) transport: Transport,
+    pub(crate) router: Router,
+    pub(crate) control: watch::Receiver<Arc<Control>>,
+    pub(crate) context: Arc<Context>,
+    /// `replace_after_seconds`, which also bounds [`TAKEOVER_AFTER`].
+    pub(crate) replace_after: Duration,
+    /// By unreachable node: the successor that claims its name, and since when.
+    pub(crate) claims: Mutex<BTreeMap<NodeId, (NodeId, Instant)>>,
+}
+
+/// What to do with a node that wants in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// Register it.
+    Register,
+    /// It was declared dead and has returned with its data.
+    Reinstate,
+    /// Its name is another's: see who answers there first.
+    Namesake(NodeRecord),
+    /// Never so: the reason.
+    Refuse(String),
+}
+
+/// What to do with the node that asks for `name` with `record`, in the cluster of `own`.
+pub(crate) fn consider(own: &str, control: &Control, name: &str, record: &NodeRecord) -> Admission {
+    if name != own {
+        return Admission::Refuse(format!("this cluster is named {own:?}, not {name:?}"));
+    }
+    if record.name.is_empty()
+        || record.name.len() > NAME_BYTES_MAX
+        || record.name.chars().any(char::is_control)
+    {
+        return Admission::Refuse(format!(
+            "node.name: use 1 to {NAME_BYTES_MAX} bytes without control characters"
+        ));
+    }
+    let namesake = control
+        .nodes()
+        .values()
+        .find(|known| known.name == record.name && known.id != record.id && known.standing != Standing::Dead);
+    let dead = control.nodes().get(&record.id).is_some_and(|known| known.standing == Standing::Dead);
+    match (namesake, dead) {
+        (None, false) => Admission::Register,
+        (None, true) => Admission::Reinstate,
+        (Some(known), false) => Admission::Namesake(known.clone()),
+        (Some(known), true) => Admission::Refuse(format!(
+            "this node (id {}) was declared dead, and node {} now has the name {:?}. To rejoin with this data \
+             directory, start it under another name (--node NAME)",
+            record.id, known.id, known.name
+        )),
+    }
+}
+
+/// Has nodes let in, as long as the handler lives.
+pub(crate) fn serve(joins: &Arc<JoinHandler>) {
+    let weak: Weak<JoinHandler> = Arc::downgrade(joins);
+    joins.transport.register(JOIN, Access::Anyone, move |call: Incoming| {
+        let joins = weak.upgrade();
+        async move {
+            let joins = joins.ok_or(Refused::NotServed)?;
+            let request = JoinRequest::decode(call.payload.clone()).map_err(|_| Refused::Malformed)?;
+            if joins.runner.is_leader(GroupId::CONTROL) {
+                return Ok(joins.admit(request).await.encode());
+            }
+            joins.forward(call).await
+        }
+    });
+}
+
+impl JoinHandler {
+    /// Another leads: it is asked, once.
+    async fn forward(&self, call: Incoming) -> Result<bytes::Bytes, Refused> {
+        let later = |why: &str| Ok(JoinReply::Later(why.to_owned()).encode());
+        let leader = self.runner.leader(GroupId::CONTROL).filter(|leader| Some(*leader) != self.own());
+        let Some(leader) = leader.filter(|_| call.from.is_none()) else {
+            return later("the control group has no leader now");
+        };
+        let within = call.deadline.saturating_duration_since(Instant::now()).saturating_sub(MARGIN);
+        match self.transport.call(leader, JOIN, GroupId::CONTROL, call.payload, within).await {
+            Ok(answer) => Ok(answer),
+            Err(error) => {
+                later(&format!("the control group's leader (node {leader}) gave no answer: {error}"))
+            }
+        }
+    }
+
+    /// Answers a join request. This node leads the control group.
+    pub(crate) async fn admit(&self, request: JoinRequest) -> JoinReply {
+        let control = Arc::clone(&self.control.borrow());
+        let Some(cluster) = control.cluster().map(|cluster| cluster.id) else {
+            return JoinReply::Later("the cluster is just being made".to_owned());
+        };
+        let JoinRequest { name, record } = request;
+        match consider(&self.name, &control, &name, &record) {
+            Admission::Refuse(why) => JoinReply::Refused(why),
+            Admission::Register => self.register(cluster, record.id, Command::Register(record)).await,
+            Admission::Reinstate => {
+                if was_deliberate(&control, record.id)
+                    && report::gather(&self.context, false).await.check_removal(record.id).is_ok()
+                {
+                    return JoinReply::Refused(format!(
+                        "this node (id {}) was decommissioned, or declared dead while it was running. To add \
+                         this machine again, start it with a new data directory",
+                        record.id
+                    ));
+                }
+                self.register(cluster, record.id, Command::Reinstate(record)).await
+            }
+            Admission::Namesake(known) => {
+                if let Some(reply) = self.is_there(&known, record.id).await {
+                    return reply;
+                }
+                if let Err(loss) = report::gather(&self.context, false).await.check_removal(known.id) {
+                    return JoinReply::Later(format!(
+                        "this node would replace node {}, but {loss}",
+                        known.id
+                    ));
+                }
+                self.claims.lock().remove(&known.id);
+                let (node, by) = (known.id, format!("its successor {}", record.id).into());
+                tracing::info!(node = node.0, successor = record.id.0, name = %record.name, "node replaced");
+                match self.command(Command::SetStanding { node, standing: Standing::Dead, by }).await {
+                    Ok(()) => self.register(cluster, record.id, Command::Register(record)).await,
+                    Err(reply) => reply,
+                }
+            }
+        }
+    }
+
+    /// The answer to a node whose name another has, unless that other is gone.
+    async fn is_there(&self, known: &NodeRecord, successor: NodeId) -> Option<JoinReply> {
+        let taken = || {
+            self.claims.lock().remove(&known.id);
+            Some(JoinReply::Refused(format!(
+                "another node, at {}, is named {:?} (id {}); names are unique",
+                known.peer_address, known.name, known.id
+            )))
+        };
+        if self.own() == Some(known.id) || self.transport.peers().contains(&(known.id, true)) {
+            return taken();
+        }
+        let question = self.request.clone().encode();
+        match self.transport.call_address(&known.peer_address, FORM, question, ASK_MAX).await {
+            Ok((Some(answers), _)) if answers.node == known.id => taken(),
+            Ok(_) => None,
+            Err(_) => {
+                let grace = TAKEOVER_AFTER.min(self.replace_after);
+                (self.claimed_for(known.id, successor) < grace).then(|| {
+                    JoinReply::Later(format!(
+                        "a node named {:?} (id {}) is registered at {} and is unreachable; this node replaces \
+                         it unless it returns within {grace:?}",
+                        known.name, known.id, known.peer_address
+                    ))
+                })
+            }
+        }
+    }
+
+    /// For how long `successor` has been claiming the name of an unreachable node.
+    fn claimed_for(&self, node: NodeId, successor: NodeId) -> Duration {
+        let mut claims = self.claims.lock();
+        claims.retain(|node, _| self.control.borrow().nodes().contains_key(node));
+        let earlier = claims.get(&node).filter(|(claimant, _)| *claimant == successor);
+        let since = earlier.map_or_else(Instant::now, |(_, since)| *since);
+        claims.insert(node, (successor, since));
+        since.elapsed()
+    }
+
+    async fn register(&self, cluster: ClusterId, node: NodeId, command: Command) -> JoinReply {
+        if let Err(reply) = self.command(command).await {
+            return reply;
+        }
+        let control = Arc::clone(&self.control.borrow());
+        let others =
+            control.nodes().values().filter(|known| known.id != node && known.standing != Standing::Dead);
+        let peers = others.map(|known| (known.id, known.peer_address.to_string())).collect();
+        JoinReply::Welcome { cluster, peers }
+    }
+
+    async fn command(&self, command: Command) -> Result<(), JoinReply> {
+        match self.router.command(command, Instant::now() + COMMAND_MAX).await {
+            Ok(Reply::Refused(why @ Refusal::NeedsLevel(_))) => Err(JoinReply::Later(why.to_string())),
+            Ok(Reply::Refused(why)) => Err(JoinReply::Refused(why.to_string())),
+            Ok(Reply::Done | Reply::Rules(_) | Reply::Map(_)) => Ok(()),
+            Err(error) => Err(JoinReply::Later(error.to_string())),
+        }
+    }
+
+    fn own(&self) -> Option<NodeId> {
+        self.transport.identity().map(|identity| identity.node)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,5 @@
+//! Moving replicas and leaders to where the shard map wants them.
+
+pub(crate) mod balance;
+pub(crate) mod change;
+pub(crate) mod plan;

@@ -1,0 +1,96 @@
+//! Where a group's clock resumes when its new leader has not seen it run: after an outage, or in a new group.
+//!
+//! Invariant: the clock catches up before the term's first timestamp, or not at all. A later jump would refill what was just
+//! spent and end leases that sidecars still hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use leasehold_consensus::transport::{Access, Incoming, Refusal, Transport};
+use leasehold_consensus::types::GroupId;
+use leasehold_model::{BootTime, Nanos, NodeId, Stamp};
+use leasehold_shard::{Anchor, Ground};
+use leasehold_wire::peer::ClockReply;
+use parking_lot::Mutex;
+
+use super::majority::{AGREEMENT, MajorityClock};
+use crate::clock::Clock;
+use crate::peers::calls::CLOCK;
+
+/// A leader waits this long for a missing replica to settle a disagreement. Then it takes the earlier time.
+const WAIT_MAX: Nanos = Nanos::from_secs(3);
+/// Pause between two requests for one peer's time while a leader waits.
+const POLL_EVERY: Nanos = Nanos::from_millis(50);
+/// A reading that takes longer says little about the clock.
+pub(crate) const READING_MAX: Duration = Duration::from_secs(1);
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct CatchUp {
+    pub(crate) clock: Arc<MajorityClock>,
+    node: NodeId,
+    transport: Transport,
+    enabled: AtomicBool,
+    waiting_since: Mutex<BTreeMap<GroupId, BootTime>>,
+    polled_at: Mutex<BTreeMap<NodeId, BootTime>>,
+}
+
+impl CatchUp {
+    /// From now on, peers can read this node's `own` clock.
+    pub(crate) fn new(node: NodeId, own: Arc<dyn Clock>, transport: Transport) -> Self {
+        let clock = Arc::new(MajorityClock::new(node, Arc::clone(&own)));
+        transport.register(CLOCK, Access::Members, move |_: Incoming| {
+            std::future::ready(Ok::<_, Refusal>(ClockReply { wall: own.wall() }.encode()))
+        });
+        let (waiting_since, polled_at) = Default::default();
+        Self { clock, node, transport, enabled: AtomicBool::new(true), waiting_since, polled_at }
+    }
+
+    /// Stored clocks resume where they stopped. For a node's first start, where a restore has set them on purpose.
+    pub(crate) fn disable(&self) {
+        self.enabled.store(false, Relaxed);
+    }
+
+    /// `ground`, moved up to the time of a majority of `voters`. `None` while their clocks are being read.
+    pub(crate) fn resume(&self, group: GroupId, voters: &BTreeSet<NodeId>, ground: Ground) -> Option<Ground> {
+        let (reached, now) = (self.clock.reached_by(voters), self.clock.boot());
+        if !reached.is_some_and(|reached| reached.conclusive) {
+            if now.since(*self.waiting_since.lock().entry(group).or_insert(now)) < WAIT_MAX {
+                self.poll(voters, now);
+                return None;
+            }
+            tracing::warn!(group = group.0, "no majority of wall clocks agrees: the shard clock may lag");
+        }
+        let Some((anchor, reached)) = ground.anchor.zip(reached) else { return Some(ground) };
+        // The former leader's clock may have been behind by that much. Slewing closes the rest.
+        let stamp = Stamp(reached.wall.0).before(AGREEMENT);
+        let lag = stamp.since(anchor.stamp.after(now.since(anchor.boot)));
+        if lag == Nanos::ZERO || !self.enabled.load(Relaxed) {
+            return Some(ground);
+        }
+        tracing::info!(group = group.0, %lag, "shard clock caught up with the majority of wall clocks");
+        Some(Ground { anchor: Some(Anchor { boot: now, stamp }), ..ground })
+    }
+
+    /// Reads the voters' clocks in the background.
+    fn poll(&self, voters: &BTreeSet<NodeId>, now: BootTime) {
+        let mut polled_at = self.polled_at.lock();
+        polled_at.retain(|_, at| now.since(*at) < POLL_EVERY);
+        for &peer in voters {
+            if peer == self.node || polled_at.contains_key(&peer) {
+                continue;
+            }
+            polled_at.insert(peer, now);
+            let (transport, clock) = (self.transport.clone(), Arc::clone(&self.clock));
+            tokio::spawn(async move {
+                let reply = transport.call(peer, CLOCK, GroupId::CONTROL, Bytes::new(), READING_MAX).await;
+                if let Ok(Ok(ClockReply { wall })) = reply.map(ClockReply::decode) {
+                    clock.note(peer, wall);
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The wall time that a majority of nodes agree on. Shard clocks start at it, slew toward it, and catch up to it after an
+//! outage.
+//!
+//! Invariant: a time counts only if a majority of clocks have reached it, so a minority of wrong clocks cannot move a shard
+//! clock ahead. Readings are arguments; nothing here sends a message.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use leasehold_model::{BootTime, Nanos, NodeId, WallTime};
+use parking_lot::Mutex;
+
+use crate::clock::Clock;
+
+/// Clocks this close agree: far more than NTP and a round trip leave open.
+pub(crate) const AGREEMENT: Nanos = Nanos::from_millis(250);
+
+/// This node's clock, whose wall time yields to the majority's when they disagree.
+#[derive(Debug)]
+pub(crate) struct MajorityClock {
+    node: NodeId,
+    own: Arc<dyn Clock>,
+    /// Each peer's latest reading, and when it arrived. The boot clock carries it forward.
+    peers: Mutex<BTreeMap<NodeId, (WallTime, BootTime)>>,
+}
+
+/// The latest time that a majority of some nodes' clocks have reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Reached {
+    pub(crate) wall: WallTime,
+    /// Missing readings could not raise it by more than [`AGREEMENT`].
+    pub(crate) conclusive: bool,
+}
+
+impl MajorityClock {
+    pub(crate) fn new(node: NodeId, own: Arc<dyn Clock>) -> Self {
+        Self { node, own, peers: Mutex::default() }
+    }
+
+    /// Records that a peer's clock shows at least `wall` now.
+    pub(crate) fn note(&self, peer: NodeId, wall: WallTime) {
+        self.peers.lock().insert(peer, (wall, self.own.boot()));
+    }
+
+    /// Forgets the nodes that have left the cluster.
+    pub(crate) fn retain(&self, is_member: impl Fn(&NodeId) -> bool) {
+        self.peers.lock().retain(|peer, _| is_member(peer));
+    }
+
+    /// `None` until a majority of `voters` have been read.
+    pub(crate) fn reached_by(&self, voters: &BTreeSet<NodeId>) -> Option<Reached> {
+        reached(self.readings(|node| voters.contains(node)), voters.len())
+    }
+
+    fn readings(&self, counts: impl Fn(&NodeId) -> bool) -> Vec<WallTime> {
+        let (now, peers) = (self.own.boot(), self.peers.lock());
+        let carried =
+            peers.iter().map(|(peer, (wall, at))| (peer, WallTime(wall.0.saturating_add(now.since(*at).0))));
+        let all = carried.chain([(&self.node, self.own.wall())]);
+        all.filter(|(node, _)| counts(node)).map(|(_, wall)| wall).collect()
+    }
+}
+
+impl Clock for MajorityClock {
+    fn boot(&self) -> BootTime {
+        self.own.boot()
+    }
+
+    fn wall(&self) -> WallTime {
+        let (own, readings) = (self.own.wall(), self.readings(|_| true));
+        let clocks = readings.len();
+        match reached(readings, clocks) {
+            // Of two clocks neither outvotes the other.
+            Some(Reached { wall, .. }) if clocks > 2 && wall.0.abs_diff(own.0) > AGREEMENT.0 => wall,
+            Some(_) | None => own,
+        }
+    }
+}
+
+/// From the `readings` that are known of `clocks` in all.
+fn reached(mut readings: Vec<WallTime>, clocks: usize) -> Option<Reached> {
+    readings.sort_unstable_by_key(|wall| std::cmp::Reverse(wall.0));
+    let wall = *readings.get(clocks / 2)?;
+    let missing = clocks.saturating_sub(readings.len());
+    let if_missing_are_ahead = readings[(clocks / 2).saturating_sub(missing)];
+    Some(Reached { wall, conclusive: if_missing_are_ahead.0 - wall.0 <= AGREEMENT.0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(seconds: &[u64], clocks: usize, expected: Option<(u64, bool)>) {
+        let wall = |seconds| WallTime(Nanos::from_secs(seconds).0);
+        let expected = expected.map(|(seconds, conclusive)| Reached { wall: wall(seconds), conclusive });
+        assert_eq!(reached(seconds.iter().copied().map(wall).collect(), clocks), expected);
+    }
+
+    #[test]
+    fn a_minority_of_wrong_clocks_is_outvoted() {
+        check(&[100], 1, Some((100, true)));
+        check(&[100, 9_000], 2, Some((100, true)));
+        check(&[9_000, 100, 100], 3, Some((100, true)));
+        check(&[100, 0, 100], 3, Some((100, true)));
+        check(&[9_000, 9_000, 100, 100, 100], 5, Some((100, true)));
+    }
+
+    #[test]
+    fn missing_readings_matter_only_while_the_known_ones_disagree() {
+        check(&[9_000], 3, None);
+        check(&[100, 100], 3, Some((100, true)));
+        check(&[100, 9_000], 3, Some((100, false)));
+        check(&[100, 0], 3, Some((0, false)));
+        check(&[9_000, 100, 100, 100], 5, Some((100, true)));
+    }
+}
