@@ -279,7 +279,8 @@ impl Desk {
 
     /// Since when the oldest ask of this connection has no answer.
     pub(super) fn oldest_under_way(&self) -> Option<Instant> {
-        self.under_way.values().min().copied()
+        // Asks are sent in the order of their tags.
+        self.under_way.values().next().copied()
     }
 
     /// Whether every ask of this connection has its answer.

@@ -132,7 +132,7 @@ impl Leaders {
     pub(super) fn tick(self: &Arc<Self>) {
         for led in self.local.runner.groups().into_iter().filter_map(|group| self.led(group.shard()?)) {
             self.serve(&led, |leader, replica| {
-                if replica.shard.holds_anything() && !leader.is_writing_behind() {
+                if replica.shard.holds_anything() {
                     leader.tick();
                 }
             });
