@@ -148,6 +148,18 @@ pub use site::is;
 #[cfg(feature = "planted")]
 pub use site::plant;
 
+/// Puts the bug of this name into this process, in place of any other. It may be one of [`write_behind`].
+///
+/// # Errors
+/// No bug has the name.
+#[cfg(feature = "planted")]
+pub fn plant_named(name: &str) -> Result<(), UnknownBug> {
+    let behind = write_behind::Bug::ALL.iter().copied().find(|bug| bug.name() == name);
+    plant(if behind.is_some() { None } else { Some(name.parse::<Bug>()?) });
+    write_behind::plant(behind);
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

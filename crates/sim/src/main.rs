@@ -224,27 +224,23 @@ fn planted(_: u64, _: u64, _: &[String], _: bool, _: u64) -> anyhow::Result<Exit
 
 #[cfg(feature = "planted")]
 fn planted(seeds: u64, from: u64, only: &[String], first: bool, seconds: u64) -> anyhow::Result<ExitCode> {
-    use leasehold_model::planted::{Bug, plant, write_behind};
+    use leasehold_model::planted::{Bug, plant_named, write_behind};
 
     /// Enough for the shortest counterexample to each wrong version of the standing lease.
     const MODEL_DEPTH: usize = 5;
 
-    let general = Bug::ALL.into_iter().map(|bug| (bug.name(), Some(bug), None));
-    let mut bugs: Vec<_> =
-        general.chain(write_behind::Bug::ALL.iter().map(|&bug| (bug.name(), None, Some(bug)))).collect();
-    for name in only {
-        ensure!(bugs.iter().any(|(known, ..)| known == name), "--bug: no bug is called `{name}`");
-    }
-    bugs.retain(|(name, ..)| only.is_empty() || only.iter().any(|wanted| wanted == name));
+    let behind: Vec<&str> = write_behind::Bug::ALL.iter().map(|bug| bug.name()).collect();
+    let all = Bug::ALL.into_iter().map(Bug::name).chain(behind.iter().copied());
+    let bugs: Vec<&str> =
+        if only.is_empty() { all.collect() } else { only.iter().map(String::as_str).collect() };
     let mut caught_all = true;
     println!("| bug | caught in | first seed | by |");
     println!("|---|--:|--:|---|");
-    for (bug, general, behind) in bugs {
-        plant(general);
-        write_behind::plant(behind);
+    for bug in bugs {
+        plant_named(bug).context("read --bug")?;
         let swept = sweep(from, seeds, seconds, cores(), first);
-        let by_model = behind.is_some() && explore(MODEL_DEPTH).counterexample.is_some();
-        caught_all &= !swept.failed.is_empty() && (by_model || behind.is_none());
+        let by_model = behind.contains(&bug) && explore(MODEL_DEPTH).counterexample.is_some();
+        caught_all &= !swept.failed.is_empty() && (by_model || !behind.contains(&bug));
         let mut by = std::collections::BTreeMap::<&str, u64>::new();
         for failed in &swept.failed {
             let names: std::collections::BTreeSet<&str> =

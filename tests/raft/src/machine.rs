@@ -65,20 +65,21 @@ impl ShardMachine {
 
 impl Machine for ShardMachine {
     fn apply(&mut self, bytes: &[u8], arrival: Arrival) -> Result<Answer, MachineError> {
-        let (at, batch) = entry::decode_entry(bytes).map_err(|error| MachineError(error.to_string()))?;
-        let replies = self.shard.apply(&batch, at);
+        let entry = entry::decode_log_entry(bytes).map_err(|error| MachineError(error.to_string()))?;
+        let replies = self.shard.apply_entry(&entry);
         self.note(BootTime(now().0.saturating_sub(arrival.age.0)));
         Ok(Box::new(replies))
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        snapshot::encode_snapshot(&self.shard.snapshot())
+        let mut bytes = Vec::new();
+        snapshot::write_shard(&self.shard.view(), &mut bytes).expect("a vector has room for everything");
+        bytes
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), MachineError> {
-        let values = snapshot::decode_snapshot(bytes).map_err(|error| MachineError(error.to_string()))?;
-        self.shard =
-            Shard::restore(values, Bounds::default()).map_err(|error| MachineError(error.to_string()))?;
+        let shard = snapshot::read_shard(&mut &*bytes, bytes.len() as u64, Bounds::default());
+        self.shard = shard.map_err(|error| MachineError(error.to_string()))?;
         self.anchor = None;
         self.restored += 1;
         self.note(now());

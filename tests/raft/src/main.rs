@@ -10,6 +10,7 @@ mod machine;
 mod node;
 mod observed;
 mod world;
+mod write_behind;
 
 use std::cell::Cell;
 use std::process::{self, Command, ExitCode};
@@ -18,7 +19,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use clap::{Parser, Subcommand};
-use leasehold_model::planted::{Bug, plant};
+use leasehold_model::planted::{self, Bug};
 
 use observed::Reached;
 use world::Outcome;
@@ -38,7 +39,7 @@ enum Wanted {
         seed: u64,
         /// With a known bug put back.
         #[arg(long)]
-        bug: Option<Bug>,
+        bug: Option<String>,
     },
     /// Many seeds; fails when a promise didn't hold, gives no result when something wasn't visited.
     Sweep {
@@ -57,18 +58,21 @@ enum Wanted {
         #[arg(long, default_value_t = 40)]
         seeds: u64,
         /// All that this simulation is for, unless some are named.
-        bugs: Vec<Bug>,
+        bugs: Vec<String>,
     },
 }
 
-/// The bugs that need real Raft, disks or snapshots to show, and one each for the invariants over leases and rules.
-const BUGS: [Bug; 6] = [
-    Bug::AckBeforeSync,
-    Bug::VoteNotSynced,
-    Bug::ReplyCacheNotInSnapshot,
-    Bug::NonFreshEvicted,
-    Bug::TtlFromReply,
-    Bug::RulesOutOfOrder,
+/// The bugs that need real Raft, disks or snapshots to show, and some for leases, rules and the standing lease.
+const BUGS: [&str; 9] = [
+    Bug::AckBeforeSync.name(),
+    Bug::VoteNotSynced.name(),
+    Bug::ReplyCacheNotInSnapshot.name(),
+    Bug::NonFreshEvicted.name(),
+    Bug::TtlFromReply.name(),
+    Bug::RulesOutOfOrder.name(),
+    planted::write_behind::Bug::NoTakeoverCharge.name(),
+    planted::write_behind::Bug::UncommittedUnbounded.name(),
+    planted::write_behind::Bug::AbsentKeysNotCharged.name(),
 ];
 
 thread_local! {
@@ -82,7 +86,7 @@ fn run(seed: u64) -> Outcome {
 }
 
 /// What `run` prints for a seed, in a process of its own.
-fn run_apart(seed: u64, bug: Option<Bug>) -> String {
+fn run_apart(seed: u64, bug: Option<&str>) -> String {
     let mut run = Command::new(std::env::current_exe().expect("this program has a path"));
     run.args(["run", "--seed", &seed.to_string()]).args(bug.map(|bug| format!("--bug={bug}")));
     String::from_utf8_lossy(&run.output().expect("this program can be started").stdout).into_owned()
@@ -98,13 +102,16 @@ fn main() -> ExitCode {
         Wanted::Run { seed, bug } => one(seed, bug),
         Wanted::Sweep { seeds, from } => sweep(from, seeds),
         Wanted::Twice { seed } => twice(seed),
-        Wanted::Planted { seeds, bugs } => planted(seeds, if bugs.is_empty() { &BUGS } else { &bugs }),
+        Wanted::Planted { seeds, bugs } => {
+            planted(seeds, &if bugs.is_empty() { BUGS.map(String::from).into() } else { bugs })
+        }
     }
 }
 
-fn one(seed: u64, bug: Option<Bug>) -> ExitCode {
-    if let Some(bug) = bug {
-        plant(bug);
+fn one(seed: u64, bug: Option<String>) -> ExitCode {
+    if let Some(Err(unknown)) = bug.as_deref().map(planted::plant_named) {
+        eprintln!("--bug: {unknown}");
+        return ExitCode::FAILURE;
     }
     let outcome = run(seed);
     for line in &outcome.story {
@@ -165,12 +172,12 @@ fn sweep(from: u64, seeds: u64) -> ExitCode {
     }
 }
 
-fn planted(seeds: u64, bugs: &[Bug]) -> ExitCode {
+fn planted(seeds: u64, bugs: &[String]) -> ExitCode {
     let mut missed = 0;
     for bug in bugs {
         let began = Instant::now();
         let caught = (0..seeds).find_map(|seed| {
-            let printed = run_apart(seed, Some(*bug));
+            let printed = run_apart(seed, Some(bug));
             let (_, finding) = printed.split_once(&format!("seed {seed} broke "))?;
             let invariant = finding.split(' ').next()?.to_owned();
             // A panic may be the harness's own.

@@ -25,11 +25,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::machine::{ShardMachine, now, wall};
 use crate::observed::Observed;
+use crate::write_behind::{self, Traffic};
 
 /// Ids of the nodes.
 pub const NODES: [u64; 3] = [1, 2, 3];
-/// The groups that they replicate.
+/// The groups that clients and edges use.
 pub const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
+/// Every group that the nodes replicate.
+pub const ALL_GROUPS: [GroupId; 3] = [GROUPS[0], GROUPS[1], write_behind::GROUP];
 /// How long a node tries to have an entry committed.
 pub const WITHIN: Duration = Duration::from_secs(2);
 
@@ -109,9 +112,18 @@ pub struct Shared {
     pub entries: BTreeMap<(GroupId, u64), u64>,
     /// The simulation's steps.
     pub tick: u64,
+    /// The checks without ids.
+    pub write_behind: Traffic,
+    starts: u64,
 }
 
 impl Shared {
+    /// A number far from all earlier ones.
+    pub fn next_seed(&mut self) -> u64 {
+        self.starts += 1;
+        self.starts << 32
+    }
+
     /// Sends an ask, mostly to who serves its group. Returns the node, if that is up.
     pub fn send(&self, asked: Asked, chance: &mut SmallRng) -> Option<u64> {
         let known = self.serving.get(&asked.group).copied().filter(|_| chance.random_ratio(9, 10));
@@ -177,7 +189,7 @@ async fn start(me: u64, disk: SimDisk, dir: PathBuf, world: &World) -> Result<(R
     let runner =
         Runner::open(config, log.clone(), transport, machines).await.map_err(|error| error.to_string())?;
     let voters: BTreeSet<NodeId> = NODES.map(NodeId).into();
-    for group in GROUPS {
+    for group in ALL_GROUPS {
         match runner.create_group(group, &voters).await {
             Ok(()) | Err(CreateError::Exists) => {}
             Err(error) => return Err(error.to_string()),
@@ -198,6 +210,7 @@ async fn serve(
     world: World,
 ) -> turmoil::Result {
     let lines = Arc::new(Mutex::new(BTreeMap::new()));
+    tokio::spawn(write_behind::run(runner.clone(), Arc::clone(&lines), Arc::clone(&world)));
     loop {
         while let Ok(asked) = asks.try_recv() {
             let (runner, world, lines) = (runner.clone(), Arc::clone(&world), Arc::clone(&lines));
@@ -212,7 +225,8 @@ async fn serve(
     }
 }
 
-type Lines = Mutex<BTreeMap<GroupId, (u64, SteeredClock)>>;
+/// The clock of each group that a node leads, with its term.
+pub type Lines = Mutex<BTreeMap<GroupId, (u64, SteeredClock)>>;
 
 async fn answer(runner: &Runner, asked: Asked, lines: &Lines) -> Told {
     let Some(stamp) = stamp(runner, asked.group, lines) else { return Told::Elsewhere };
@@ -231,7 +245,7 @@ async fn answer(runner: &Runner, asked: Asked, lines: &Lines) -> Told {
 }
 
 /// The leader's line, made anew in each term.
-fn stamp(runner: &Runner, group: GroupId, lines: &Lines) -> Option<Stamp> {
+pub fn stamp(runner: &Runner, group: GroupId, lines: &Lines) -> Option<Stamp> {
     let term = runner.leadership(group)?.borrow().term;
     if !runner.is_leader(group) {
         return None;
@@ -250,7 +264,7 @@ fn look(me: u64, runner: &Runner, log: &Log, world: &World) {
     let at = now().0;
     let mut world = open(world);
     let tick = world.tick;
-    for group in GROUPS {
+    for group in ALL_GROUPS {
         let serving = runner.is_leader(group);
         world.observed.serves(me, group, serving, tick, at);
         if serving {

@@ -41,6 +41,8 @@ pub struct Reached {
     pub spent_without_leader: u64,
     /// An edge asked again under an id, and got the grant that it had missed.
     pub granted_again: u64,
+    /// A leader answered a check before committing it.
+    pub answered_from_memory: u64,
 }
 
 impl Reached {
@@ -55,10 +57,11 @@ impl Reached {
         self.full_disks += other.full_disks;
         self.spent_without_leader += other.spent_without_leader;
         self.granted_again += other.granted_again;
+        self.answered_from_memory += other.answered_from_memory;
     }
 
     /// Name and count of each.
-    pub fn rows(&self) -> [(&'static str, u64); 9] {
+    pub fn rows(&self) -> [(&'static str, u64); 10] {
         [
             ("a leader killed while it was asked", self.killed_while_asked),
             ("a lost answer, later found committed", self.unknown_committed),
@@ -69,6 +72,7 @@ impl Reached {
             ("a full disk", self.full_disks),
             ("a lease spent while its owner was dead", self.spent_without_leader),
             ("a grant repeated under its id", self.granted_again),
+            ("a check answered from memory", self.answered_from_memory),
         ]
     }
 }

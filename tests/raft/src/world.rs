@@ -13,13 +13,13 @@ use turmoil::Sim;
 
 use crate::clients::{Clients, HEALED_WITHIN};
 use crate::edges::{Edges, LIFETIME_MAX_NS};
-use crate::node::{self, Asker, ENTRIES_MAX, GROUPS, NODES, World, name, open};
+use crate::node::{self, ALL_GROUPS, Asker, ENTRIES_MAX, GROUPS, NODES, World, name, open};
 use crate::observed::{Breach, Reached};
 
 /// One step, in nanoseconds.
 pub const MS: u64 = 1_000_000;
 /// How long faults go on.
-const TROUBLE: u64 = 12_000 * MS;
+pub const TROUBLE: u64 = 12_000 * MS;
 /// What edges spend after this was lent when the faults were over.
 const LENT_ANEW: u64 = TROUBLE + LIFETIME_MAX_NS;
 /// Two new asks in this many steps, on average.
@@ -179,14 +179,16 @@ impl Run<'_> {
     /// P9: no fault keeps a log from being purged for good.
     fn unpurged(&self) -> Option<String> {
         let shared = open(&self.world);
-        let ((group, node), entries) = shared.entries.iter().find(|(_, entries)| **entries > ENTRIES_MAX)?;
+        // Only these groups go on committing, which is when Raft looks whether a snapshot is due.
+        let mut logs = shared.entries.iter().filter(|((group, _), _)| GROUPS.contains(group));
+        let ((group, node), entries) = logs.find(|(_, entries)| **entries > ENTRIES_MAX)?;
         Some(format!("group {group}: node {node} keeps {entries} entries, at most {ENTRIES_MAX}"))
     }
 
     /// P5: all replicas come to the same state.
     fn differing(&self) -> Option<String> {
         let shared = open(&self.world);
-        GROUPS.iter().find_map(|group| {
+        ALL_GROUPS.iter().find_map(|group| {
             let states: Vec<_> =
                 NODES.iter().map(|node| shared.states.get(&(*group, *node)).copied()).collect();
             let differ = states.iter().any(|state| state.is_none() || *state != states[0]);
@@ -199,6 +201,7 @@ impl Run<'_> {
         self.tell("end".to_owned());
         let mut shared = open(&self.world);
         self.edges.judge(self.now, &mut shared.observed);
+        std::mem::take(&mut shared.write_behind).judge(self.now, &mut shared.observed);
         let judged = self.clients.judge(&shared, self.now);
         let mut breaches = std::mem::take(&mut shared.observed.breaches);
         breaches.extend(judged);
