@@ -53,7 +53,7 @@ fn arguments() -> Vec<OsString> {
 #[cfg(feature = "planted")]
 fn plant() -> Result<(), leasehold_model::planted::UnknownBug> {
     if let Ok(name) = std::env::var("LEASEHOLD_PLANT") {
-        leasehold_model::planted::plant(name.parse::<leasehold_model::planted::Bug>()?);
+        leasehold_model::planted::plant_named(&name)?;
     }
     Ok(())
 }

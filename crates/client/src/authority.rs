@@ -53,6 +53,17 @@ pub struct LeaseAuthority<U: Upstream> {
     patience: Duration,
 }
 
+/// How a proposal is decided.
+#[derive(Clone, Copy, Debug)]
+enum Path {
+    /// By its owners alone.
+    Exact,
+    /// From what is held, and by one request to the owners for the rest.
+    Several,
+    /// From a lease, which is requested if need be.
+    Single { demand: Demand, cost: u64 },
+}
+
 impl<U: Upstream> LeaseAuthority<U> {
     /// Holds nothing yet. `clock` is the process's one.
     ///
@@ -176,30 +187,28 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
-    /// What is held decides, or the owners.
-    async fn answer(&self, proposal: Proposal, deadline: Instant) -> Result<Proposed, ProposeError> {
-        let Some(Command::Acquire(acquire)) = proposal.batch.commands.first() else {
-            return self.exact(proposal, deadline).await;
-        };
-        let leased = |demand: &Demand| {
-            self.leased_cost(demand, &proposal.batch.limits, &proposal.terms).filter(|&cost| cost > 0)
-        };
-        let limits = &proposal.batch.limits;
-        match acquire.demands[..] {
-            // `several` may submit a request twice, which would record its usage twice.
-            _ if acquire.id.is_some()
-                || limits.iter().any(|spec| spec.limit.operation().is_unconditional()) => {}
-            [demand] => {
-                if let Some(cost) = leased(&demand) {
-                    return self.single(proposal, demand, cost, deadline).await;
-                }
-            }
-            _ if acquire.demands.iter().any(|demand| leased(demand).is_some()) => {
-                return self.several(proposal, deadline).await;
-            }
-            _ => {}
+    fn path(&self, Proposal { batch, terms }: &Proposal) -> Path {
+        let Some(Command::Acquire(acquire)) = batch.commands.first() else { return Path::Exact };
+        let limits = &batch.limits;
+        // `several` may submit a request twice, which would record its usage twice.
+        if acquire.id.is_some() || limits.iter().any(|spec| spec.limit.operation().is_unconditional()) {
+            return Path::Exact;
         }
-        self.exact(proposal, deadline).await
+        let leased = |demand: &Demand| self.leased_cost(demand, limits, terms).filter(|&cost| cost > 0);
+        let [demand] = acquire.demands[..] else {
+            let is_leased = acquire.demands.iter().any(|demand| leased(demand).is_some());
+            return if is_leased { Path::Several } else { Path::Exact };
+        };
+        let Some((cost, (spec, terms))) = leased(&demand).zip(at(&demand, limits, terms)) else {
+            return Path::Exact;
+        };
+        // A lease request can be met in part, which wastes that part, and it tells when one unit is back, not `cost` of them.
+        let is_large = cost > 1 && Pace::of(&spec.limit) == Pace::Slow;
+        let is_cold = || {
+            self.holder.cell(demand.key).is_none()
+                && self.is_leased_only_when_hot(demand.key, &spec.limit, terms)
+        };
+        if is_large || is_cold() { Path::Several } else { Path::Single { demand, cost } }
     }
 
     /// One demand: from the cell, or by waiting for the wallet.
@@ -214,15 +223,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         let (spec, terms) =
             at(&demand, &proposal.batch.limits, &proposal.terms).expect("a leased demand has a limit");
         let limit = &spec.limit;
-        // A lease request can be met in part, which wastes that part, and it tells when one unit is back, not `cost` of them.
-        if cost > 1 && Pace::of(limit) == Pace::Slow {
-            return self.several(proposal, deadline).await;
-        }
-        let spent = self.holder.spend(demand.key, cost, now);
-        if spent.is_none() && self.is_leased_only_when_hot(demand.key, limit, terms) {
-            return self.several(proposal, deadline).await;
-        }
-        if let Some(spent) = spent {
+        if let Some(spent) = self.holder.spend(demand.key, cost, now) {
             self.note(demand.key, &spent, now);
             match spent {
                 Spent::Taken { left, known: Known { beside, reset_after }, .. } => {
@@ -273,7 +274,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         if cost > 1
             && matches!(heard, Some(Heard::Answer(Answer::Denied { asked: true, .. })))
             && !matches!(self.holder.spend(demand.key, 0, self.holder.now()), Some(Spent::Denied(_)))
-            && let Ok(proposed) = self.several(proposal, deadline).await
+            && let Ok(proposed) = self.several(&proposal, deadline).await
         {
             return Ok(proposed);
         }
@@ -384,7 +385,15 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
 
     async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {
         let span = leasehold_observe::child!("wallet", leasehold.source = tracing::field::Empty);
-        let proposed = self.answer(proposal, self.until(deadline)).instrument(span.clone()).await;
+        let deadline = self.until(deadline);
+        let proposed = match self.path(&proposal) {
+            Path::Exact => self.exact(proposal, deadline).instrument(span.clone()).await,
+            Path::Several => self.several(&proposal, deadline).instrument(span.clone()).await,
+            // Boxed, so that the future of a cold key's request does not carry its size.
+            Path::Single { demand, cost } => {
+                Box::pin(self.single(proposal, demand, cost, deadline)).instrument(span.clone()).await
+            }
+        };
         if !span.is_none() {
             span.record("leasehold.source", said_by(&proposed));
         }

@@ -48,15 +48,15 @@ impl Deadline {
 
     /// What an authority answers in time. Overload is an error: to let pass by it would be to let everybody pass who sends
     /// enough.
-    pub(crate) async fn keep<T>(
+    pub(crate) async fn keep<T, A: Future<Output = Result<T, ProposeError>>>(
         self,
-        asked: impl Future<Output = Result<T, ProposeError>>,
+        ask: impl FnOnce() -> A,
     ) -> Result<Asked<T>, CheckError> {
         // Not worth a counter's time. An answer that nobody waits for must not be charged, so it isn't even begun.
         if self.0.is_some_and(|deadline| deadline <= Instant::now()) {
             return Ok(Asked::Late);
         }
-        match asked.await {
+        match ask().await {
             Ok(answer) => Ok(Asked::Answered(answer)),
             Err(error @ ProposeError::Unreachable) => {
                 tracing::debug!(%error, "not decided");

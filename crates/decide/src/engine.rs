@@ -241,7 +241,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
         deadline: Deadline,
     ) -> Result<Settled, CheckError> {
         let records_usage = plan.records_usage();
-        match deadline.keep(self.authority.propose(plan.take_proposal(id), deadline.0)).await? {
+        let proposal = plan.take_proposal(id);
+        match deadline.keep(|| self.authority.propose(proposal, deadline.0)).await? {
             // An older node cannot say more than that it does not understand the command. No retry changes that.
             Asked::Answered(Proposed { reply: Reply::Refused(Refusal::Malformed), .. }) if records_usage => {
                 Err(bounds::invalid("cost", NO_USAGE))
@@ -311,7 +312,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         acquire: Acquire,
         deadline: Deadline,
     ) -> Result<Asked<Proposed>, CheckError> {
-        deadline.keep(self.authority.preview(plan.limits(), plan.terms(), &acquire, deadline.0)).await
+        deadline.keep(|| self.authority.preview(plan.limits(), plan.terms(), &acquire, deadline.0)).await
     }
 }
 

@@ -87,31 +87,44 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// final only once no units are on their way here.
     pub(super) async fn several(
         &self,
-        proposal: Proposal,
+        proposal: &Proposal,
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
         let started = Instant::now();
-        let (mut proposed, mut refused) = self.acquire(&proposal, deadline).await?;
+        let (proposed, refused) = self.acquire(proposal, deadline).await?;
+        if refused.is_empty() && !is_provisional(proposal, &proposed) {
+            return Ok(proposed);
+        }
+        Ok(Box::pin(self.retry_denied(proposal, (proposed, refused), started, deadline)).await)
+    }
+
+    /// Asks again once recalled or requested tokens have arrived. The denial stands if that fails: an error could fail open.
+    async fn retry_denied(
+        &self,
+        proposal: &Proposal,
+        (mut proposed, mut refused): (Proposed, Vec<Key>),
+        started: Instant,
+        deadline: Instant,
+    ) -> Proposed {
         // The owner may have recorded this denial under the attempt's id, so it takes a new attempt to wait for the recall.
         let retry_until = started
             + (deadline.saturating_duration_since(started) / 2).min(Duration::from_nanos(recall::WAIT_MAX.0));
-        while is_provisional(&proposal, &proposed) {
+        while is_provisional(proposal, &proposed) {
             let waited = Nanos(u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX));
             let retry_at = Instant::now() + Duration::from_nanos(recall::backoff(waited).0);
             if retry_at >= retry_until {
                 break;
             }
             sleep_until(retry_at).await;
-            let Ok(attempt) = self.acquire(&proposal, deadline).await else { return Ok(proposed) };
+            let Ok(attempt) = self.acquire(proposal, deadline).await else { return proposed };
             (proposed, refused) = attempt;
         }
         for key in refused {
             if self.has_come(key, deadline).await {
-                // The denial stands if this attempt fails: an error could fail open.
-                return Ok(self.acquire(&proposal, deadline).await.map_or(proposed, |(attempt, _)| attempt));
+                return self.acquire(proposal, deadline).await.map_or(proposed, |(attempt, _)| attempt);
             }
         }
-        Ok(proposed)
+        proposed
     }
 
     /// Whether units of a counter that its owner refused are here, now or with the answer to the ask under way.

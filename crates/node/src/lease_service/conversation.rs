@@ -25,6 +25,7 @@ use leasehold_wire::status;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Status, Streaming};
+use tracing::Instrument as _;
 
 use crate::clock;
 
@@ -291,9 +292,9 @@ impl<O: Owners, L: Lender> Talk<O, L> {
         self.answer(answers);
         for piece in work {
             let (shared, places) = (Arc::clone(&self.shared), Arc::clone(&places));
-            let spans = traces.spans(piece.tags());
+            let mut spans = traces.spans(piece.tags());
             self.under_way.push(Box::pin(async move {
-                let answers = spans.around(carry_out(&shared, piece)).await;
+                let answers = carry_out(&shared, piece).instrument(spans.take_first()).await;
                 Done { answers, _places: places }
             }));
         }

@@ -3,11 +3,9 @@
 //! Asks for tokens of one shard are carried out together: what their leader does is in the trace of the first of them, and in
 //! the others' is how long it took.
 
-use std::future::Future;
-
 use leasehold_model::TraceContext;
 use leasehold_wire::lease::Asks;
-use tracing::{Instrument as _, Span};
+use tracing::Span;
 
 /// Where the traced asks of a message stand, by tag.
 #[derive(Debug)]
@@ -37,9 +35,8 @@ impl Traces {
 }
 
 impl Spans {
-    /// They last as long as that.
-    pub(super) async fn around<T>(mut self, work: impl Future<Output = T>) -> T {
-        let first = if self.0.is_empty() { Span::none() } else { self.0.swap_remove(0) };
-        work.instrument(first).await
+    /// The span that the work runs in. The others end when `self` is dropped.
+    pub(super) fn take_first(&mut self) -> Span {
+        if self.0.is_empty() { Span::none() } else { self.0.swap_remove(0) }
     }
 }
