@@ -70,6 +70,10 @@ chaos *scenarios="all":
 sim seeds="2000" from="0":
     cargo run --release -p leasehold-sim -- sweep --seeds {{seeds}} --from {{from}}
 
+# Write-behind under every sequence of checks, commits and crashes up to a depth.
+sim-model depth="5":
+    cargo run --release -p leasehold-sim -- model --depth {{depth}}
+
 # Puts each known bug back: in how many of 200 seeds the simulator catches it.
 sim-planted seeds="200":
     cargo run --profile planted --features planted -p leasehold-sim -- planted --seeds {{seeds}}
