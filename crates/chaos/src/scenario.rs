@@ -40,6 +40,7 @@ const FILES: &[(&str, &str)] = &[
     ("kill-owners", include_str!("../scenarios/kill-owners.toml")),
     ("lapsed-leases", include_str!("../scenarios/lapsed-leases.toml")),
     ("late-rules", include_str!("../scenarios/late-rules.toml")),
+    ("long-tail", include_str!("../scenarios/long-tail.toml")),
     ("lossy-network", include_str!("../scenarios/lossy-network.toml")),
     ("partitions", include_str!("../scenarios/partitions.toml")),
     ("quiet", include_str!("../scenarios/quiet.toml")),
