@@ -1,10 +1,12 @@
 //! An owner that stops answering between a recall and the last attempt.
 
 use std::cell::Cell;
+use std::time::Duration;
 
+use leasehold_lease::recall;
 use leasehold_limit::{Ask, Decision};
 use leasehold_model::{Key, Stamp};
-use leasehold_shard::{Acquired, Demand};
+use leasehold_shard::{Acquired, Command, Demand};
 use tokio::time::sleep_until;
 
 use super::*;
