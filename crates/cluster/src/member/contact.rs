@@ -128,7 +128,7 @@ async fn register(inner: &Inner, part: &Part, leader: NodeId) {
         Ok(Reply::Refused(Refusal::Replaced(_))) => rejoin(inner, part, leader).await,
         Ok(Reply::Refused(Refusal::OtherLevel(level))) => {
             let supported = inner.config.levels;
-            inner.fatal.tell(&crate::StartError::Level { level, supported }.to_string());
+            inner.fatal.tell(&crate::error::StartError::Level { level, supported }.to_string());
         }
         Ok(Reply::Refused(Refusal::NotCreated)) => tracing::debug!("there is nothing to register with yet"),
         Ok(Reply::Refused(why)) => tracing::warn!(%why, "this node can't register"),
