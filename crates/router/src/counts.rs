@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Something that is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Count {
-    /// Entries that shards led here committed for asks.
+    /// Entries with commands or usage that shards led here have committed.
     Entries,
     /// Commands in them.
     Commands,

@@ -258,7 +258,9 @@ impl<T> Leader<T> {
     pub fn applied(&mut self, shard: &Shard, level: u32, mut replies: Vec<Reply>, took: Nanos) {
         let Some((entry, waiters)) = self.in_flight.take() else { return };
         self.uncommitted.applied();
-        self.meters.count(Count::Entries);
+        if !entry.batch.commands.is_empty() || !entry.usage.charges.is_empty() {
+            self.meters.count(Count::Entries);
+        }
         self.meters.count_all(Count::Commands, entry.batch.commands.len());
         if level >= FeatureLevels::USAGE_REPORTS {
             shard.review(&mut self.recalls, &entry.batch, &mut replies, entry.at);
