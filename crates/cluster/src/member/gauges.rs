@@ -33,15 +33,17 @@ impl Cluster {
     /// How this node stands now.
     #[must_use]
     pub fn gauges(&self) -> Gauges {
+        // Read once: a second borrow beside the first deadlocks with a sender that waits between them.
+        let feature_level = match &*self.0.phase.borrow() {
+            Phase::Member(control) => Some(control.feature_level()),
+            Phase::Waiting(_) => None,
+        };
         let mut gauges = Gauges {
-            member: matches!(&*self.0.phase.borrow(), Phase::Member(_)),
+            member: feature_level.is_some(),
             log_full: *self.0.log.full().borrow(),
             leader_changes: self.0.happenings.leader_changes(),
             drained: self.0.drained.load(Ordering::Relaxed),
-            feature_level: match &*self.0.phase.borrow() {
-                Phase::Member(control) => control.feature_level().into(),
-                Phase::Waiting(_) => 0,
-            },
+            feature_level: feature_level.map_or(0, Into::into),
             ..Gauges::default()
         };
         let Some(part) = self.0.part.get() else { return gauges };

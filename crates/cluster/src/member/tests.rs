@@ -2,6 +2,7 @@
 
 mod forming;
 mod full;
+mod gauges;
 mod joining;
 mod regions;
 mod returning;
