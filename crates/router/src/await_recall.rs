@@ -14,7 +14,7 @@ use crate::{Time, Timer};
 /// The replies to `batch`. If it is one acquire and gets a provisional denial, it is submitted again after the recall.
 ///
 /// # Errors
-/// Those of the first `submit`, and of the one that records a deferred answer under its id.
+/// Those of `submit`.
 pub async fn submit<'a, E, S, P>(
     timer: &impl Timer,
     batch: &'a Batch,
@@ -26,8 +26,9 @@ where
     S: Future<Output = Result<Vec<Reply>, E>>,
     P: Future<Output = Result<Reply, E>>,
 {
-    let (mut wait, mut replies) = (None, submit().await?);
+    let mut wait = None;
     loop {
+        let replies = submit().await?;
         let ([Command::Acquire(acquire)], [reply]) = (&batch.commands[..], &replies[..]) else {
             return Ok(replies);
         };
@@ -38,13 +39,11 @@ where
         let wait = wait.get_or_insert_with(|| Wait::new(timer.now(), deadline));
         let is_final = |reply: &Reply| !reply.is_provisional(&batch.limits, acquire);
         match Box::pin(wait.poll(timer, || preview(acquire), is_final)).await {
-            _ if reply.is_deferred() => replies = submit().await?,
+            _ if reply.is_deferred() => {}
             // Another attempt could only turn this denial into a timeout, which may fail open.
             Some(Reply::Acquired(denied)) if !denied.admitted => return Ok(vec![Reply::Acquired(denied)]),
-            Some(_) => match Box::pin(wait.attempt(timer, submit())).await {
-                Some(next) => replies = next,
-                None => return Ok(replies),
-            },
+            // If this attempt times out it may still be charged, so the provisional denial cannot stand in for it.
+            Some(_) => {}
             None => return Ok(replies),
         }
     }
@@ -72,29 +71,13 @@ pub async fn preview<E, P: Future<Output = Result<Reply, E>>>(
 struct Wait {
     since: Time,
     until: Time,
-    /// When the denial stands, whatever is in flight. `None`: the caller has no deadline.
-    answer_by: Option<Time>,
 }
 
 impl Wait {
-    /// Leaves half of the remaining time for the last attempt, and half of that for the response.
+    /// Leaves half of the remaining time for the last attempt and the response.
     fn new(since: Time, deadline: Option<Time>) -> Self {
-        let left = deadline.map(|deadline| deadline.since(since));
-        let half = left.map_or(Duration::MAX, |left| left / 2);
-        let until = since + half.min(Duration::from_nanos(recall::WAIT_MAX.0));
-        Self { since, until, answer_by: left.map(|left| since + left / 4 * 3) }
-    }
-
-    /// The replies to another attempt. `None`: it failed or took too long, and may still be charged.
-    async fn attempt<T, E>(
-        self,
-        timer: &impl Timer,
-        attempt: impl Future<Output = Result<T, E>>,
-    ) -> Option<T> {
-        match self.answer_by {
-            Some(answer_by) => timeout_at(timer, answer_by, attempt).await?.ok(),
-            None => attempt.await.ok(),
-        }
+        let half = deadline.map_or(Duration::MAX, |deadline| deadline.since(since) / 2);
+        Self { since, until: since + half.min(Duration::from_nanos(recall::WAIT_MAX.0)) }
     }
 
     async fn poll<E, P: Future<Output = Result<Reply, E>>>(

@@ -54,7 +54,7 @@ fn a_story_is_told_of_the_world_that_was_run() {
 /// Worlds that found something once, the last two in the judge: with seconds, since a seed is another world at another length.
 #[test]
 fn worlds_that_found_something_once_find_nothing_now() {
-    for (seed, seconds) in [(0, 120), (6, 120), (9, 120), (11, 120), (1239, 120), (1240, 120)] {
+    for (seed, seconds) in [(0, 120), (6, 120), (9, 120), (11, 120), (39, 60), (1239, 120), (1240, 120)] {
         let outcome = run(seed, seconds);
         assert_eq!(outcome.findings, [], "seed {seed} of {seconds} s");
     }

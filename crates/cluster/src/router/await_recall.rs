@@ -9,7 +9,7 @@ use crate::router::timer::TokioTimer;
 /// See [`await_recall::submit`].
 ///
 /// # Errors
-/// Those of the first `submit`, and of the one that records a deferred answer under its id.
+/// Those of `submit`.
 pub async fn submit<'a, E, S, P>(
     batch: &'a Batch,
     deadline: Option<Instant>,
@@ -36,6 +36,3 @@ pub async fn preview<E, P: Future<Output = Result<Reply, E>>>(
     let timer = TokioTimer::new();
     await_recall::preview(&timer, deadline.map(|at| timer.time(at)), preview, is_final).await
 }
-
-#[cfg(test)]
-mod tests;

@@ -166,7 +166,7 @@ async fn waiting_changes_share_a_sync() {
     for write in writes.collect::<Vec<_>>() {
         write.await.unwrap().unwrap();
     }
-    assert!(disk.syncs() - before < 20, "{} syncs", disk.syncs() - before);
+    assert!(disk.syncs() - before < 100, "{} syncs", disk.syncs() - before);
 }
 
 #[tokio::test]

@@ -100,7 +100,7 @@ fn a_flag_is_checked_as_its_field_is() {
     };
     refused(
         Flags { unix: Some("edge.sock".into()), ..Flags::default() },
-        "--unix: edge.sock is not a path of a socket; ",
+        "--unix: edge.sock is not a socket path; ",
     );
     refused(Flags { name: Some(String::new()), ..Flags::default() }, "--name: \"\" is not a name; ");
     let admin = Some(SocketAddr::from(([127, 0, 0, 1], 7680)));

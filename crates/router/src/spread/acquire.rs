@@ -99,7 +99,7 @@ impl<'a, H: Host> Spread<'a, H> {
                 self.router.roll_back(self.parts.iter().zip(&passed).collect(), None, self.deadline).await;
             }
             if undone && self.parts.len() > 1 && failure.as_ref().is_err_and(|error| !error.is_undone()) {
-                self.router.roll_back_unknown(part.clone(), ask, known_by);
+                self.router.roll_back_unknown(part.clone(), ask, None, known_by);
             }
             return failure.map_err(|error| error.of_whole(!undone && !passed.is_empty()));
         }
@@ -120,7 +120,7 @@ impl<'a, H: Host> Spread<'a, H> {
             (self.origin == IdOrigin::Caller).then_some(Denial { shard: refuser.shard, at: denied.at });
         let ((), later) = join(
             self.router.roll_back(self.parts.iter().zip(&passed).collect(), denial, self.deadline),
-            join_all(rest.iter().map(|part| self.after_refusal(part))),
+            join_all(rest.iter().map(|part| self.after_refusal(part, denial))),
         )
         .await;
         if denial.is_some() {
@@ -140,11 +140,18 @@ impl<'a, H: Host> Spread<'a, H> {
     }
 
     /// A preview is enough, unless the shard has usage to record, a lockout to start, or an answer to keep for a retry.
-    async fn after_refusal(&self, part: &Part) -> Outcome {
+    async fn after_refusal(&self, part: &Part, denial: Option<Denial>) -> Outcome {
         let writes =
             part.changes_when_refused() || (self.origin == IdOrigin::Caller && self.digest.is_some());
         let reply = if writes {
-            self.ask(part, Operation::BindRefused, false).reply(self.deadline).await
+            let call = self.ask(part, Operation::BindRefused, false);
+            let reply = call.reply(self.deadline).await;
+            if reply.is_err() && denial.is_some() {
+                // An earlier attempt may have charged it, and the caller has no reason to retry.
+                let known_by = self.router.host().now() + RETURN_MAX;
+                self.router.roll_back_unknown(part.clone(), call, denial, known_by);
+            }
+            reply
         } else {
             self.router.preview_once(part.shard, &part.limits, &part.acquire, self.deadline).await
         };

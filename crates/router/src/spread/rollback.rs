@@ -55,7 +55,13 @@ impl<H: Host> Router<H> {
     }
 
     /// Retries a part in the background until its outcome is known, and returns what it charged.
-    pub(super) fn roll_back_unknown(&self, part: Part, call: ShardCall<H>, known_by: Time) {
+    pub(super) fn roll_back_unknown(
+        &self,
+        part: Part,
+        call: ShardCall<H>,
+        denial: Option<Denial>,
+        known_by: Time,
+    ) {
         let Some(permit) = self.0.resolving.try_acquire().filter(|_| call.is_idempotent()) else {
             return self.0.meters.count(Count::Stranded);
         };
@@ -69,7 +75,7 @@ impl<H: Host> Router<H> {
                 Ok(_) => return,
             };
             if !items.is_empty() {
-                router.give_back(part.shard, items, None, None).await;
+                router.give_back(part.shard, items, part.acquire.id, denial).await;
             }
         }));
     }
