@@ -27,7 +27,7 @@ async fn nodes_form_a_cluster_over_tls_and_an_edge_spends_its_domains_alone() {
     assert_eq!(reply.status, 200, "{}", reply.text());
     let reply = edge.http().post("/v1/check", &ask("web")).await;
     assert_eq!(reply.status, 403, "{}", reply.text());
-    assert!(reply.text().contains("may spend domain shop"), "{}", reply.text());
+    assert!(reply.text().contains("may use domain shop"), "{}", reply.text());
 }
 
 /// The certificate that clients are shown.
