@@ -57,7 +57,7 @@ fn wrong_enums_are_refused() {
     let limits = vec![storage::LimitSpec { limit, ..storage::LimitSpec::default() }];
     check_refused(
         &storage::Batch { limits, ..storage::Batch::default() },
-        "limits[0].limit: algorithm: 99 is none",
+        "limits[0].limit: algorithm: 99 is not valid",
     );
     for number in [0, 5, -1] {
         let refused = storage::reply::Reply::Refused(v1::AskRefused { refusal: number, tenant: 1 });

@@ -40,14 +40,14 @@ fn every_kind_of_limit_survives_the_way_there_and_back() {
 fn what_is_no_limit_is_refused_with_its_field() {
     let minute = Some(prost_types::Duration { seconds: 60, nanos: 0 });
     let window = v1::Limit { algorithm: 4, n: 5, period: minute, ..v1::Limit::default() };
-    check_refused(v1::Limit::default(), "algorithm: 0 is none");
-    check_refused(v1::Limit { algorithm: 99, ..window.clone() }, "algorithm: 99 is none");
+    check_refused(v1::Limit::default(), "algorithm: 0 is not valid");
+    check_refused(v1::Limit { algorithm: 99, ..window.clone() }, "algorithm: 99 is not valid");
     check_refused(v1::Limit { period: None, ..window.clone() }, "period: it is absent");
     check_refused(v1::Limit { algorithm: 1, ..window.clone() }, "burst is 0");
     let calendar = Some(v1::Calendar { unit: 3, zone: "Mars/Base".to_owned() });
     check_refused(v1::Limit { calendar, ..window.clone() }, "unknown time zone");
     let calendar = Some(v1::Calendar { unit: 0, zone: "UTC".to_owned() });
-    check_refused(v1::Limit { calendar, ..window }, "calendar.unit: 0 is none");
+    check_refused(v1::Limit { calendar, ..window }, "calendar.unit: 0 is not valid");
 }
 
 proptest! {

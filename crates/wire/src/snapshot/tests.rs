@@ -258,7 +258,7 @@ fn parts_that_are_absent_or_unknown_are_named() {
         body.slots.push(storage::EdgeSlot { slot: 1 << 16, ..storage::EdgeSlot::default() });
     };
     check_refused(&with(slot), "slots[0]: 65535 is the largest slot");
-    check_refused(&with(limit), "limits[0]: algorithm: 0 is none");
+    check_refused(&with(limit), "limits[0]: algorithm: 0 is not valid");
 }
 
 #[test]
