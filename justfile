@@ -37,6 +37,10 @@ bench *options:
     [ -n "${PROGRAMS:-}" ] || cargo build --profile dist -p leasehold-cli -p leasehold-tests --features leasehold-tests/bench --bin leasehold --example load --example floor
     "${PROGRAMS:-target/dist}/examples/load" "$@"
 
+# Global limits in three regions of three nodes, behind Envoy. The trace is CSV with the header t_ms,client.
+bench-regions trace:
+    LEASEHOLD_TRACE={{absolute_path(trace)}} cargo test --release -p leasehold-tests --test it -- proxies::regions --nocapture
+
 # In process: nanoseconds per decision, and bytes per key.
 bench-core:
     cargo bench -p leasehold-limit
@@ -73,6 +77,10 @@ sim seeds="2000" from="0":
 # Write-behind under every sequence of checks, commits and crashes up to a depth.
 sim-model depth="5":
     cargo run --release -p leasehold-sim -- model --depth {{depth}}
+
+# Regional shares under every sequence of checks, transfers and elections up to a depth, and under random faults.
+sim-shares depth="6":
+    cargo run --release -p leasehold-sim -- shares --depth {{depth}}
 
 # Puts each known bug back: in how many of 200 seeds the simulator catches it.
 sim-planted seeds="200":

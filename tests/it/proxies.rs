@@ -11,5 +11,6 @@ mod hostile;
 mod oracle;
 mod outage;
 mod proxy;
+mod regions;
 mod replay;
 mod tls;

@@ -1,5 +1,7 @@
 //! Regions in one process, as somebody tries them out: an edge in each, and what it shows of them.
 
+mod shares;
+
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;

@@ -16,6 +16,7 @@ pub mod load;
 pub mod machine;
 pub mod metrics;
 pub mod node;
+pub mod regions;
 pub mod require;
 pub mod upstream;
 

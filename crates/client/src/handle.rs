@@ -11,7 +11,7 @@ use leasehold_decide::top_keys::AskedKey;
 use leasehold_decide::{CheckError, Host, Terms, bounds};
 use leasehold_lease::Held;
 use leasehold_limit::check::{Answer, Attribute, Verdict};
-use leasehold_limit::rules::Rule;
+use leasehold_limit::rules::{Rule, Scope};
 use leasehold_model::{Key, Nanos};
 
 use crate::holder::Spent;
@@ -47,6 +47,8 @@ struct Resolved {
     generation: u64,
     /// The only one that applies.
     rule: Option<Arc<Rule>>,
+    /// What operators know the counter as, which is the same in all regions for a global limit.
+    reported: Option<Key>,
     counter: Option<Key>,
     cell: Option<Held>,
 }
@@ -147,7 +149,7 @@ impl<U: Upstream> Handle<U> {
 /// Tells operators of a request that was drawn.
 #[cold]
 fn note(keys: &AskedKeys, resolved: &Resolved, said: AtOnce) {
-    let (Some(rule), Some(key)) = (&resolved.rule, resolved.counter) else { return };
+    let (Some(rule), Some(key)) = (&resolved.rule, resolved.reported.or(resolved.counter)) else { return };
     let (domain, rule) = (Arc::clone(&rule.domain), Arc::clone(&rule.name));
     keys.note(AskedKey {
         domain,
@@ -170,7 +172,7 @@ const fn at_once(spent: Spent) -> AtOnce {
 fn resolve<U: Upstream>(client: &Client<U>, domain: &str, attributes: &[(String, Vec<u8>)]) -> Resolved {
     // Read first: rules that come in between are noticed at the next spend.
     let generation = client.in_force().generation();
-    let mut rule = None;
+    let (mut rule, mut reported) = (None, None);
     let counter = client.in_force().active().and_then(|active| {
         let matched = active.book.matching(domain, &borrowed(attributes))?;
         let [only] = &matched[..] else { return None };
@@ -178,10 +180,11 @@ fn resolve<U: Upstream>(client: &Client<U>, domain: &str, attributes: &[(String,
             !only.rule.shadow && client.authority().is_leasable(*key, only.owner(), &Terms::of(only))
         };
         rule = Some(Arc::clone(&only.rule));
+        reported = only.key.filter(|_| only.rule.scope == Scope::Global);
         active.counter(only).filter(leasable)
     });
     let cell = counter.and_then(|key| client.authority().cell(key));
-    Resolved { generation, rule, counter, cell }
+    Resolved { generation, rule, reported, counter, cell }
 }
 
 fn borrowed(attributes: &[(String, Vec<u8>)]) -> Vec<Attribute<'_>> {

@@ -15,6 +15,7 @@
 //! | `inspect` | status and reports |
 //! | `membership` | bootstrap, joining, following the shard map |
 //! | `rebalance`, `archive` | moving replicas and leaders; backup and restore |
+//! | `divide` | carrying used quota over to regional shares |
 //! | `coordinator`, `member` | start all of these, and present them as a [`Cluster`] |
 
 pub mod archive;
@@ -23,6 +24,7 @@ mod config;
 mod context;
 mod coordinator;
 mod data;
+mod divide;
 mod error;
 mod inspect;
 mod machine;
@@ -35,6 +37,7 @@ mod warnings;
 
 pub use clock::{Clock, SystemClock};
 pub use config::{ClusterConfig, Fatal};
+pub use divide::DivideError;
 pub use error::StartError;
 pub use inspect::lent::Lent;
 pub use inspect::questions::{Question, Told};

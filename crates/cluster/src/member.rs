@@ -41,6 +41,7 @@ use crate::archive::{ArchiveStream, SaveError};
 use crate::clock::Clock;
 use crate::config::{ClusterConfig, Fatal};
 use crate::data::DataDir;
+use crate::divide::DivideError;
 use crate::error::StartError;
 use crate::inspect::lent::Lent;
 use crate::inspect::questions::{self, Question, Told};
@@ -247,6 +248,24 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<control::Reply, Unanswered> {
         self.0.part()?.router.command(command, deadline).await
+    }
+
+    /// Raises the feature level, for which the control group has `within`. If that divides global limits among regions,
+    /// their used quota is carried over first, which goes on when the caller stops waiting.
+    ///
+    /// # Errors
+    /// [`DivideError`]. What the group refuses is a reply.
+    pub async fn raise_level(
+        &self,
+        level: u32,
+        by: Arc<str>,
+        within: Duration,
+    ) -> Result<control::Reply, DivideError> {
+        let part = self.0.part()?;
+        let (coordinator, router) = (part.coordinator.clone(), part.router.clone());
+        let raising = async move { coordinator.raise_level(&router, level, by, within).await };
+        let raised = tokio::spawn(self.0.stop.clone().run_until_cancelled_owned(raising)).await;
+        raised.ok().flatten().ok_or(Unanswered::Stopping)?
     }
 
     /// What the replicas here hold.

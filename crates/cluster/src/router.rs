@@ -12,6 +12,7 @@ mod notices;
 mod planted;
 mod serve;
 mod timer;
+mod transfers;
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use leasehold_observe::TimesTaken;
 use leasehold_placement::Shards;
 use leasehold_router::{ControlReply, Counts, Group, Meters, Unanswered};
 use leasehold_shard::{Acquire, Batch, LimitSpec, Reply};
-use tokio::sync::{Notify, broadcast, watch};
+use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -85,10 +86,12 @@ impl Router {
         let local = LocalGroups { node, runner, lines: Lines::new(catch_up.clock.clone()), catch_up };
         let (meters, stop) = (Arc::<Meters>::default(), CancellationToken::new());
         let notifier = Notifier::new(node, transport.clone(), control.clone());
-        let leaders = Leaders::new(local, control, notifier, Arc::clone(&meters), stop.clone());
+        let (to_transfer, started) = mpsc::unbounded_channel();
+        let leaders = Leaders::new(local, control, notifier, to_transfer, Arc::clone(&meters), stop.clone());
         let host = NodeHost { leaders, transport, hint, timer: TokioTimer::new(), wake: Notify::new() };
         let core = leasehold_router::Router::new(host, meters);
         tokio::spawn(deliver::run(core.clone(), stop.clone()));
+        tokio::spawn(transfers::run(core.clone(), started, stop.clone()));
         Self { core, _stop_on_drop: Arc::new(stop.clone().drop_guard()), stop }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Epoch, NodeId, RulesVersion, ShardId, Stamp, TimeLine};
-use leasehold_placement::{Layout, Member, Move, ShardMap, Shards, Standing};
+use leasehold_placement::{Layout, Member, Move, ShardMap, Shards, ShareMap, Standing};
 
 use crate::{
     AuditEntry, Cluster, Command, FeatureLevels, NodeRecord, Refusal, Reply, RulesChange, RulesText,
@@ -194,11 +194,15 @@ impl Control {
         if level <= now {
             return if level == now { Ok(Reply::Done) } else { Err(Refusal::LevelHigher(now)) };
         }
-        let behind = |record: &&NodeRecord| record.standing != Standing::Dead && !record.levels.hold(level);
-        if let Some(record) = self.nodes.values().find(behind) {
-            return Err(Refusal::MemberBehind(record.id));
+        if let Some(node) = self.node_without(level) {
+            return Err(Refusal::MemberBehind(node));
         }
+        let had_shares = self.share_map().is_some();
         self.level = level;
+        // The same rules now name other counters, so nodes and sidecars must load them again.
+        if !had_shares && self.share_map().is_some() {
+            self.rules_version = RulesVersion(self.rules_version.0 + 1);
+        }
         self.record(at, by, format!("feature level {level}"));
         Ok(Reply::Done)
     }
@@ -274,6 +278,12 @@ impl Control {
         &self.map
     }
 
+    /// Where the regional shares of global limits are. `None`: limits are not divided.
+    #[must_use]
+    pub fn share_map(&self) -> Option<ShareMap> {
+        (self.feature_level() >= FeatureLevels::REGION_SHARES).then(|| ShareMap::of(&self.map))?
+    }
+
     /// Its epoch.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
@@ -301,6 +311,13 @@ impl Control {
             living().map(|record| record.levels.max).min()?,
         );
         (min <= max).then_some(FeatureLevels { min, max })
+    }
+
+    /// A node that is not dead and does not support `level`.
+    #[must_use]
+    pub fn node_without(&self, level: u32) -> Option<NodeId> {
+        let mut living = self.nodes.values().filter(|record| record.standing != Standing::Dead);
+        living.find(|record| !record.levels.hold(level)).map(|record| record.id)
     }
 
     /// Who changed what and when, oldest first.

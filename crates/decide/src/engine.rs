@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, Verdict};
-use leasehold_limit::rules::{Domain, Rule, RuleBook};
+use leasehold_limit::rules::{Domain, Matched, Rule, RuleBook};
 use leasehold_limit::{Decision, KeySecret};
 use leasehold_model::{Key, Nanos, RequestId};
 use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply, Reset};
@@ -22,7 +22,7 @@ use self::outage::Local;
 use crate::breaker::Breaker;
 use crate::deadline::{Asked, Deadline};
 use crate::plan::{Plan, Planner, Told};
-use crate::region::counter;
+use crate::region::{counter, shares};
 use crate::shaping::Holds;
 use crate::{
     Authority, CheckError, CheckOptions, Decider, Host, Proposal, Proposed, Readiness, Region, ResetTarget,
@@ -110,7 +110,8 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
 
     async fn reset<'a>(&'a self, target: ResetTarget<'a>) -> Result<u32, CheckError> {
         let active = self.host.active().ok_or_else(|| self.without_rules())?;
-        let keys = reset_keys(&active.book, active.region.as_ref(), target)?;
+        let counters = reset_keys(&active.book, active.region.as_ref(), target)?;
+        let keys = counters.concat();
         if let Some(local) = self.local.get() {
             keys.iter().for_each(|&key| local.counters.forget(key));
         }
@@ -118,7 +119,9 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
         let batch = Batch { commands: vec![Command::Reset(Reset { keys })], ..Batch::default() };
         let proposal = Proposal { batch, terms: Vec::new() };
         match self.authority.propose(proposal, deadline.0).await {
-            Ok(Proposed { reply: Reply::Reset(held), .. }) => Ok(held),
+            Ok(Proposed { reply: Reply::Reset(held), .. }) => {
+                Ok(held.min(u32::try_from(counters.len()).unwrap_or(held)))
+            }
             Ok(_) => Err(bounds::invalid("attributes", "they match more rules than one reset may name")),
             Err(error) => Err(overloaded(error)),
         }
@@ -387,15 +390,20 @@ fn domain_with<'a>(book: &'a RuleBook, domain: &str, rule: Option<&str>) -> Resu
     Ok(domain)
 }
 
+/// For each counter, its key and those of its shares.
 fn reset_keys(
     book: &RuleBook,
     region: Option<&Region>,
     target: ResetTarget<'_>,
-) -> Result<Vec<Key>, CheckError> {
+) -> Result<Vec<Vec<Key>>, CheckError> {
     let domain = domain_with(book, target.domain, target.rule)?;
     let named = |rule: &&Arc<Rule>| target.rule.is_none_or(|name| *rule.name == *name);
     let matched = domain.rules.iter().filter(named).filter_map(|rule| Rule::matched(rule, target.attributes));
-    Ok(matched.filter_map(|matched| Some(counter(region, &matched.rule, matched.key?))).collect())
+    let keys = |matched: Matched| {
+        let key = counter(region, &matched.rule, matched.key?);
+        Some([vec![key], shares(region, &matched, key)].concat())
+    };
+    Ok(matched.filter_map(keys).collect())
 }
 
 #[cfg(test)]

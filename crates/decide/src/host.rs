@@ -70,6 +70,7 @@ impl<M> Active<M> {
     /// The counter that a matched rule is charged to here. `None`: it refuses what lacks an attribute.
     #[must_use]
     pub fn counter(&self, matched: &Matched) -> Option<Key> {
-        matched.key.map(|key| region::counter(self.region.as_ref(), &matched.rule, key))
+        let key = region::counter(self.region.as_ref(), &matched.rule, matched.key?);
+        Some(region::share(self.region.as_ref(), matched, key, false).map_or(key, |(share, _)| share))
     }
 }

@@ -47,7 +47,7 @@ impl Limit {
         if !is_short || self.commit_mode() == CommitMode::WriteThrough {
             return 0;
         }
-        let refill = self.n().saturating_mul(REFILL_MAX.0) / self.period().0;
+        let refill = self.n().saturating_mul(REFILL_MAX.0) / self.rate_period();
         refill.min(self.cap() / CAPACITY_DIVISOR).min(UNITS_MAX)
     }
 

@@ -27,12 +27,19 @@ pub enum Operation {
     Bind,
     /// As [`Self::Bind`], for a request that another shard has refused: this part is not admitted either.
     BindRefused,
+    /// Takes over usage from another region's share: charges as much of the cost as leaves this counter `keep` units.
+    TransferIn {
+        /// Units that stay available here.
+        keep: u64,
+    },
+    /// Credits usage that another region's share has taken over, less what a bucket refills in this time. Always allowed.
+    TransferOut(Nanos),
 }
 
 impl Operation {
     /// Whether it changes the counter even if the request is refused. Such a change is never rolled back.
     #[must_use]
     pub const fn is_unconditional(self) -> bool {
-        matches!(self, Self::Report | Self::Count | Self::Refund)
+        matches!(self, Self::Report | Self::Count | Self::Refund | Self::TransferOut(_))
     }
 }

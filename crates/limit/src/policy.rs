@@ -2,7 +2,7 @@
 
 use leasehold_model::Nanos;
 
-use crate::{CommitMode, Operation};
+use crate::{CommitMode, Operation, RegionShare};
 
 /// Rate, capacity and algorithm of one limit. Checked when it is made; everything after trusts it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -16,6 +16,7 @@ pub struct Limit {
     block_for: Nanos,
     operation: Operation,
     commit_mode: CommitMode,
+    region_share: Option<RegionShare>,
 }
 
 /// How a limit counts.
@@ -232,6 +233,7 @@ impl Limit {
             block_for: Nanos::ZERO,
             operation: Operation::Check,
             commit_mode: CommitMode::Unspecified,
+            region_share: None,
         })
     }
 
@@ -251,6 +253,15 @@ impl Limit {
     #[must_use]
     pub fn with_block_for(self, block_for: Nanos) -> Self {
         Self { block_for, ..self }
+    }
+
+    /// One region's share of the same limit. `None` unless it [divides](Self::divides_among).
+    ///
+    /// [`Self::n`], [`Self::period`] and [`Self::algorithm`] still describe the whole limit. [`Self::cap`] and decisions are
+    /// the share's.
+    #[must_use]
+    pub fn with_region_share(self, share: RegionShare) -> Option<Self> {
+        self.divides_among(share.regions()).then_some(Self { region_share: Some(share), ..self })
     }
 
     /// The same monthly quota, renewed on `day` of each month, or on the last day of a shorter month.
@@ -290,16 +301,17 @@ impl Limit {
     /// Whether both have the same numbers, so that they can share a counter's state.
     #[must_use]
     pub fn counts_like(&self, other: &Self) -> bool {
-        (&self.algorithm, self.n, self.period, self.billing_day)
-            == (&other.algorithm, other.n, other.period, other.billing_day)
+        (&self.algorithm, self.n, self.period, self.billing_day, self.region_share)
+            == (&other.algorithm, other.n, other.period, other.billing_day, other.region_share)
     }
 
-    /// Whether a program that ignores operations, lockouts and billing days would count wrongly under it.
+    /// Whether a program that ignores operations, lockouts, billing days and shares would count wrongly under it.
     #[must_use]
     pub const fn needs_options(&self) -> bool {
         !matches!(self.operation, Operation::Check | Operation::CheckWithin(_))
             || self.block_for().is_some()
             || self.billing_day.is_some()
+            || self.region_share.is_some()
     }
 
     /// What a shard does with a demand under this limit. [`Self::decide`] and [`Self::acquire`] always check.
@@ -312,6 +324,12 @@ impl Limit {
     #[must_use]
     pub const fn commit_mode(&self) -> CommitMode {
         self.commit_mode
+    }
+
+    /// The share that its counter is, if the limit is divided among regions.
+    #[must_use]
+    pub const fn region_share(&self) -> Option<RegionShare> {
+        self.region_share
     }
 
     /// How long a shard locks a key out after refusing it.

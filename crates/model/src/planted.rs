@@ -4,6 +4,7 @@
 //! nothing; with it the crate only builds where assertions are on, which releases never are.
 //! Each site says which bug it is; none is more than the line or two that somebody could have written by mistake.
 
+pub mod shares;
 pub mod write_behind;
 
 use std::fmt;
@@ -155,8 +156,10 @@ pub use site::plant;
 #[cfg(feature = "planted")]
 pub fn plant_named(name: &str) -> Result<(), UnknownBug> {
     let behind = write_behind::Bug::ALL.iter().copied().find(|bug| bug.name() == name);
-    plant(if behind.is_some() { None } else { Some(name.parse::<Bug>()?) });
+    let share = shares::Bug::ALL.iter().copied().find(|bug| bug.name() == name);
+    plant(if behind.is_some() || share.is_some() { None } else { Some(name.parse::<Bug>()?) });
     write_behind::plant(behind);
+    shares::plant(share);
     Ok(())
 }
 

@@ -15,6 +15,7 @@ mod owners;
 mod plan;
 mod relay;
 mod traces;
+mod undivided;
 
 use std::sync::Arc;
 use std::time::Duration;

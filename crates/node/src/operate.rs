@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_cluster::archive::SaveError;
-use leasehold_cluster::{Cluster, Phase, RecalledPart, Report, Unanswered};
+use leasehold_cluster::{Cluster, DivideError, Phase, RecalledPart, Report, Unanswered};
 use leasehold_control::{Command, Control, Refusal, Reply};
 use leasehold_front::cluster::{AuditEntry, ClusterStatus, Standing};
 use leasehold_front::recall::{PartStatus, RecallStatus};
@@ -132,8 +132,14 @@ pub(crate) async fn raise_feature_level(
         Ok(control.common_levels().map_or(control.feature_level(), |levels| levels.max))
     };
     let level = level.map_or_else(common, Ok)?;
-    command(cluster, Command::RaiseLevel { level, by: by.into() }).await?;
-    Ok(level)
+    match cluster.raise_level(level, by.into(), CARRIED_OUT_WITHIN).await {
+        Ok(Reply::Done) => Ok(level),
+        Ok(reply) => Err(not_done(reply)),
+        Err(DivideError::Unanswered(error)) => Err(unanswered(error)),
+        Err(error) => Err(AdminError::Unavailable(format!(
+            "the level was not raised, because {error}; run `leasehold health`, and try again when every region is up"
+        ))),
+    }
 }
 
 /// The whole cluster as the bytes of one file.

@@ -13,6 +13,7 @@ mod member;
 mod moves;
 mod quota;
 mod score;
+mod share_map;
 
 pub use assign::{Layout, LayoutError, assign};
 pub use homes::first_map;
@@ -20,3 +21,4 @@ pub use leaders::{prefer_leader, prefer_leaders};
 pub use map::{Placement, ShardMap, Shards, ShardsError};
 pub use member::{Member, Standing};
 pub use moves::{Move, MoveBounds, Phase, Progress, Step, next_steps};
+pub use share_map::ShareMap;

@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
 use leasehold_lease::recall::{Notice, Recalls};
-use leasehold_model::{Nanos, Stamp};
-use leasehold_shard::{Acquire, Batch, Bounds, Charge, Command, Entry, LimitSpec, Reply, Shard, Uncommitted};
+use leasehold_model::{Nanos, RequestId, Stamp};
+use leasehold_shard::{
+    Acquire, Batch, Bounds, Charge, Command, Entry, LimitSpec, Reply, Shard, Transfer, Transfers, Uncommitted,
+};
 
 use crate::merge::{COMMANDS_MAX, COMMANDS_WAITING_MAX, Merger, Size};
 use crate::time::nanos;
@@ -80,6 +82,7 @@ pub struct Leader<T> {
     demand: [Option<Stamp>; 2],
     uncommitted: Uncommitted,
     recalls: Recalls,
+    transfers: Transfers,
     waiting: VecDeque<Waiter<T>>,
     commands_waiting: usize,
     wants_tick: bool,
@@ -112,6 +115,7 @@ impl<T> Leader<T> {
             demand: [None; 2],
             uncommitted: Uncommitted::default(),
             recalls: Recalls::default(),
+            transfers: Transfers::default(),
             waiting: VecDeque::new(),
             commands_waiting: 0,
             wants_tick: false,
@@ -133,13 +137,17 @@ impl<T> Leader<T> {
         }
         let reply = match (reply, command) {
             (reply, _) if !reviews(replica) => reply,
+            (None, Command::Acquire(acquire)) if has_share(limits, acquire) => {
+                self.defer(replica, limits, acquire)
+            }
             (None, _) => shard.defer(&mut self.recalls, limits, command, at),
             (Some(mut reply), Command::Acquire(acquire)) => {
-                self.uncommitted.review(shard, &mut self.recalls, limits, acquire, &mut reply, at);
+                self.review_acquire(replica, limits, acquire, &mut reply);
                 Some(reply)
             }
             (Some(mut reply), _) => {
                 shard.review_reply(&mut self.recalls, limits, command, &mut reply, at);
+                self.transfers.review(shard, &mut self.recalls, limits, command, &mut reply, at);
                 Some(reply)
             }
         };
@@ -189,14 +197,7 @@ impl<T> Leader<T> {
         self.enter(replica);
         let mut reply = self.uncommitted.preview(replica.shard, limits, acquire, replica.at);
         if reviews(replica) {
-            self.uncommitted.review(
-                replica.shard,
-                &mut self.recalls,
-                limits,
-                acquire,
-                &mut reply,
-                replica.at,
-            );
+            self.review_acquire(replica, limits, acquire, &mut reply);
         }
         reply
     }
@@ -222,6 +223,7 @@ impl<T> Leader<T> {
         self.in_flight.is_none()
             && (!self.waiting.is_empty()
                 || self.wants_tick
+                || self.transfers.has_credits()
                 || self.uncommitted.queued().len() >= FLUSH_CHARGES)
     }
 
@@ -258,12 +260,23 @@ impl<T> Leader<T> {
     pub fn applied(&mut self, shard: &Shard, level: u32, mut replies: Vec<Reply>, took: Nanos) {
         let Some((entry, waiters)) = self.in_flight.take() else { return };
         self.uncommitted.applied();
+        self.transfers.applied();
         if !entry.batch.commands.is_empty() || !entry.usage.charges.is_empty() {
             self.meters.count(Count::Entries);
         }
         self.meters.count_all(Count::Commands, entry.batch.commands.len());
         if level >= FeatureLevels::USAGE_REPORTS {
             shard.review(&mut self.recalls, &entry.batch, &mut replies, entry.at);
+            for (command, reply) in entry.batch.commands.iter().zip(&mut replies) {
+                self.transfers.review(
+                    shard,
+                    &mut self.recalls,
+                    &entry.batch.limits,
+                    command,
+                    reply,
+                    entry.at,
+                );
+            }
         }
         if waiters.len() > 1 && took >= BUSY {
             self.rests_until = entry.at.after(took).after(REST);
@@ -303,11 +316,55 @@ impl<T> Leader<T> {
         self.recalls.take_notices()
     }
 
+    /// The transfers to other regions that replies have started since the last call. Report each to [`Self::transferred`].
+    pub fn take_transfers(&mut self) -> Vec<Transfer> {
+        self.transfers.take_started()
+    }
+
+    /// A transfer has ended, with the other region's reply or without one.
+    pub fn transferred(&mut self, replica: Replica<'_>, transfer: &Transfer, reply: Option<&Reply>) {
+        self.enter(replica);
+        self.transfers.answered(&mut self.recalls, transfer, reply, replica.at);
+    }
+
+    /// A [`Notice::Credit`] has arrived, which may concern another region's share of a counter here.
+    pub fn credited(&mut self, replica: Replica<'_>, key_high: u64) {
+        self.transfers.credited_elsewhere(key_high, replica.at);
+    }
+
+    fn review_acquire(
+        &mut self,
+        replica: Replica<'_>,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        reply: &mut Reply,
+    ) {
+        let Replica { shard, at, .. } = replica;
+        self.uncommitted.review(shard, &mut self.recalls, limits, acquire, reply, at);
+        if let Reply::Acquired(acquired) = reply {
+            self.transfers.review_acquire(shard, &mut self.recalls, limits, acquire, acquired, at);
+        }
+    }
+
+    /// As [`Shard::defer`], for a request with a regional share. It is deferred once for each credit that others used up.
+    fn defer(&mut self, replica: Replica<'_>, limits: &[LimitSpec], acquire: &Acquire) -> Option<Reply> {
+        let id = acquire.id.filter(|_| acquire.remember_denial)?;
+        let mut reply = self.uncommitted.preview(replica.shard, limits, acquire, replica.at);
+        if !matches!(&reply, Reply::Acquired(acquired) if !acquired.admitted) {
+            return None;
+        }
+        self.review_acquire(replica, limits, acquire, &mut reply);
+        reply.mark_deferred();
+        let attempt = RequestId { session: id.session ^ u128::from(self.transfers.progress(acquire)), ..id };
+        (reply.is_provisional(limits, acquire) && self.recalls.defer(attempt, replica.at)).then_some(reply)
+    }
+
     fn enter(&mut self, replica: Replica<'_>) {
         self.recalls.set_spans_regions(replica.spans_regions);
         if self.term != replica.term {
             (self.term, self.demand) = (replica.term, [None; 2]);
             (self.closed_until, self.rests_until) = (Stamp::ZERO, Stamp::ZERO);
+            self.transfers.clear();
             self.abandon();
         }
     }
@@ -328,14 +385,19 @@ impl<T> Leader<T> {
     fn build_entry(&mut self, replica: Replica<'_>) -> Next {
         let at = replica.at;
         let waiters = self.gather(at);
-        if !std::mem::take(&mut self.wants_tick) && waiters.is_empty() && !self.renewed {
+        if !std::mem::take(&mut self.wants_tick)
+            && waiters.is_empty()
+            && !self.renewed
+            && !self.transfers.has_credits()
+        {
             return Next::Idle;
         }
         let mut merger = Merger::default();
         for waiter in &waiters {
             merger.add(&waiter.batch, |position| waiter.replies[position].is_none());
         }
-        let batch = Batch { bounds: Some(self.bounds), ..merger.finish() };
+        let mut batch = Batch { bounds: Some(self.bounds), ..merger.finish() };
+        self.transfers.start_entry(&mut batch, at);
         let renew = replica.level >= FeatureLevels::WRITE_BEHIND
             && at >= self.closed_until
             && self.demand[0].is_some_and(|demand| at.since(demand) < DEMAND_WINDOW);
@@ -362,6 +424,14 @@ impl<T> Leader<T> {
         }
         waiters
     }
+}
+
+fn has_share(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+    acquire
+        .demands
+        .iter()
+        .filter_map(|demand| demand.spec(limits))
+        .any(|spec| spec.limit.region_share().is_some())
 }
 
 /// Below this level the cluster may have nodes that do not know recalls.

@@ -18,6 +18,7 @@ mod route;
 mod router;
 mod sessions;
 mod shard_call;
+mod shares;
 mod spread;
 mod time;
 

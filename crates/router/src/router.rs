@@ -32,6 +32,8 @@ pub(crate) struct Shared<H> {
     pub(crate) resolving: Permits,
     /// For usage reports to outlive their deadline.
     pub(crate) reporting: Permits,
+    /// For transfers between regional shares.
+    pub(crate) transferring: Permits,
 }
 
 /// The control group's reply to a command.
@@ -59,7 +61,7 @@ impl<H: Host> Router<H> {
     /// A router without calls, which counts into `meters`.
     pub fn new(host: H, meters: Arc<Meters>) -> Self {
         let calls = Mutex::new(Calls::new(host.node(), host.random(), Arc::clone(&meters)));
-        let (refusers, spreading, rolling_back, resolving, reporting) = Default::default();
+        let (refusers, spreading, rolling_back, resolving, reporting, transferring) = Default::default();
         Self(Arc::new(Shared {
             host,
             meters,
@@ -69,6 +71,7 @@ impl<H: Host> Router<H> {
             rolling_back,
             resolving,
             reporting,
+            transferring,
         }))
     }
 

@@ -21,6 +21,7 @@ use leasehold_shard::{
 };
 
 use crate::permits::Permit;
+use crate::shares::Divided;
 use crate::time::timeout_at;
 use crate::{Count, Host, Router, Time, Unanswered};
 use acquire::Spread;
@@ -49,6 +50,17 @@ impl<H: Host> Router<H> {
             return Ok(vec![Reply::Refused(Refusal::RequestIdReused)]);
         }
         request_id::prepare(&mut batch, || self.host().random());
+        if let [Command::Acquire(acquire)] = &batch.commands[..]
+            && let Some(divided) = self.divide(&batch.limits, acquire)
+        {
+            let (limits, commands) =
+                (divided.limits.clone(), vec![Command::Acquire(divided.acquire.clone())]);
+            let batch = Batch { limits, commands, ..batch };
+            let mut replies =
+                Box::pin(self.detach_spread(batch, shards, deadline, self.spread_permit()?)).await?;
+            replies.iter_mut().for_each(|reply| divided.merge(reply));
+            return Ok(replies);
+        }
         if is_report(&batch)
             && let Some(permit) = self.0.reporting.try_acquire()
         {
@@ -69,6 +81,24 @@ impl<H: Host> Router<H> {
     /// # Errors
     /// The leader of a shard didn't answer.
     pub async fn preview(
+        &self,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        deadline: Time,
+    ) -> Result<Reply, Unanswered> {
+        let Some(divided) = self.divide(limits, acquire) else {
+            return self.preview_parts(limits, acquire, deadline).await;
+        };
+        let mut reply = Box::pin(self.preview_parts(&divided.limits, &divided.acquire, deadline)).await?;
+        divided.merge(&mut reply);
+        Ok(reply)
+    }
+
+    fn divide(&self, limits: &[LimitSpec], acquire: &Acquire) -> Option<Box<Divided>> {
+        Divided::new(limits, acquire, || self.host().control().share_map()).map(Box::new)
+    }
+
+    async fn preview_parts(
         &self,
         limits: &[LimitSpec],
         acquire: &Acquire,
@@ -200,6 +230,9 @@ impl<H: Host> Router<H> {
 
 /// Removes what older replicas would ignore. Returns `false` if the limits would then count differently.
 fn fit_to_level(limits: &mut [LimitSpec], level: u32) -> bool {
+    if level < FeatureLevels::REGION_SHARES && limits.iter().any(|spec| spec.limit.region_share().is_some()) {
+        return false;
+    }
     if level >= FeatureLevels::WRITE_BEHIND {
         return true;
     }

@@ -168,6 +168,9 @@ fn feed_spec(feed: &mut Feed, spec: &LimitSpec) {
     if spec.limit.commit_mode() == CommitMode::WriteThrough {
         feed.u64(8);
     }
+    if let Some(share) = spec.limit.region_share() {
+        [9, share.region(), share.regions()].into_iter().for_each(|n| feed.u64(n.into()));
+    }
     match spec.limit.algorithm() {
         Algorithm::TokenBucket { burst } => [0, *burst].map(|n| feed.u64(n)),
         Algorithm::LeakyBucket { burst } => [1, *burst].map(|n| feed.u64(n)),

@@ -23,6 +23,7 @@ mod snapshot;
 mod standing;
 mod sweep;
 mod table;
+mod transfers;
 mod uncommitted;
 
 pub use clock::SteeredClock;
@@ -37,6 +38,7 @@ pub use lent::{LeaseNumbers, LentLease, LentLeases};
 pub use replies::Remembered;
 pub use snapshot::{Head, Loader, RestoreError, Snapshot, SnapshotCounter, View};
 pub use standing::{Charge, Entry, STANDING_LEASE, Standing, StandingLease, Usage};
+pub use transfers::{Transfer, Transfers};
 pub use uncommitted::Uncommitted;
 
 use leasehold_lease::Ledger;

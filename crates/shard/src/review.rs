@@ -106,9 +106,7 @@ impl Shard {
             return None;
         }
         let mut reply = self.reviewed_preview(recalls, limits, acquire, at);
-        if let Reply::Acquired(acquired) = &mut reply {
-            acquired.at = DEFERRED;
-        }
+        reply.mark_deferred();
         (reply.is_provisional(limits, acquire) && recalls.defer(id, at)).then_some(reply)
     }
 
@@ -141,7 +139,12 @@ impl Shard {
     }
 
     /// The counter as a command under `spec` finds it, and the answer to a peek.
-    fn counter_at<'a>(&'a self, key: Key, spec: &'a LimitSpec, at: Stamp) -> Option<(Counter<'a>, Decision)> {
+    pub(crate) fn counter_at<'a>(
+        &'a self,
+        key: Key,
+        spec: &'a LimitSpec,
+        at: Stamp,
+    ) -> Option<(Counter<'a>, Decision)> {
         let at = self.time.read(at);
         let loaded = self.load(key, 0, spec, at);
         let limit = match loaded.numbers {
@@ -171,6 +174,13 @@ impl Reply {
             && decided.all(|(demand, decision)| {
                 demand.shadow || decision.allowed || decision.retry_after == Some(PROVISIONAL)
             })
+    }
+
+    /// Marks a provisional denial as one that was not recorded under its request id.
+    pub const fn mark_deferred(&mut self) {
+        if let Self::Acquired(acquired) = self {
+            acquired.at = DEFERRED;
+        }
     }
 
     /// Whether this came from [`Shard::defer`], so that nothing is recorded under the request id yet.

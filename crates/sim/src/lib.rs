@@ -20,6 +20,7 @@ mod net;
 mod node;
 mod plan;
 pub mod reached;
+pub mod shares;
 pub mod standing_model;
 pub mod sweep;
 mod world;

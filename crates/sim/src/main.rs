@@ -12,6 +12,7 @@ use anyhow::{Context as _, ensure};
 use clap::{Args, Parser, Subcommand};
 use leasehold_sim::invariants::ALL;
 use leasehold_sim::reached::State;
+use leasehold_sim::shares::{self, Scenario};
 use leasehold_sim::standing_model::{Explored, explore};
 use leasehold_sim::sweep::{Swept, sweep};
 use leasehold_sim::{Outcome, replay, run};
@@ -83,6 +84,15 @@ enum What {
         #[arg(long, default_value_t = 7)]
         depth: usize,
     },
+    /// Try every order of a few steps around a transfer between regional shares, then random traffic and faults.
+    Shares {
+        /// Steps in a row.
+        #[arg(long, default_value_t = 6)]
+        depth: usize,
+        /// Random scenarios.
+        #[arg(long, default_value_t = 2_000)]
+        seeds: u64,
+    },
     /// Put each known bug back, and see in how many seeds it is caught.
     Planted {
         /// Seeds for each bug.
@@ -140,10 +150,24 @@ fn main() -> anyhow::Result<ExitCode> {
             );
             Ok(code(counterexample.is_none()))
         }
+        What::Shares { depth, seeds } => {
+            let Explored { sequences, counterexample } = shares::explore(depth);
+            let failed = overshooting(0..seeds);
+            println!(
+                "{sequences} sequences of up to {depth} steps: {}",
+                counterexample.as_deref().unwrap_or("overshoot 0")
+            );
+            println!("{seeds} scenarios; seeds that overshoot: {failed:?}");
+            Ok(code(counterexample.is_none() && failed.is_empty()))
+        }
         What::Planted { seeds, from, bug, first, length } => {
             planted(seeds, from, &bug, first, length.seconds)
         }
     }
+}
+
+fn overshooting(seeds: std::ops::Range<u64>) -> Vec<u64> {
+    seeds.filter(|&seed| Scenario::random(seed).run().overshoot > 0).collect()
 }
 
 fn code(well: bool) -> ExitCode {
@@ -224,13 +248,17 @@ fn planted(_: u64, _: u64, _: &[String], _: bool, _: u64) -> anyhow::Result<Exit
 
 #[cfg(feature = "planted")]
 fn planted(seeds: u64, from: u64, only: &[String], first: bool, seconds: u64) -> anyhow::Result<ExitCode> {
-    use leasehold_model::planted::{Bug, plant_named, write_behind};
+    use leasehold_model::planted::{Bug, plant_named, shares::Bug as ShareBug, write_behind};
 
-    /// Enough for the shortest counterexample to each wrong version of the standing lease.
+    /// Enough for the shortest counterexample to each wrong version of the standing lease and of transfers.
     const MODEL_DEPTH: usize = 5;
 
     let behind: Vec<&str> = write_behind::Bug::ALL.iter().map(|bug| bug.name()).collect();
-    let all = Bug::ALL.into_iter().map(Bug::name).chain(behind.iter().copied());
+    let all = Bug::ALL
+        .into_iter()
+        .map(Bug::name)
+        .chain(behind.iter().copied())
+        .chain(ShareBug::ALL.iter().map(|bug| bug.name()));
     let bugs: Vec<&str> =
         if only.is_empty() { all.collect() } else { only.iter().map(String::as_str).collect() };
     let mut caught_all = true;
@@ -238,6 +266,18 @@ fn planted(seeds: u64, from: u64, only: &[String], first: bool, seconds: u64) ->
     println!("|---|--:|--:|---|");
     for bug in bugs {
         plant_named(bug).context("read --bug")?;
+        if ShareBug::ALL.iter().any(|known| known.name() == bug) {
+            let (failed, by_model) =
+                (overshooting(from..from + seeds), shares::explore(MODEL_DEPTH).counterexample.is_some());
+            caught_all &= by_model;
+            let seed = failed.first().map_or("-".to_owned(), u64::to_string);
+            println!(
+                "| {bug} | {} of {seeds} | {seed} | {} |",
+                failed.len(),
+                if by_model { "the exhaustive model" } else { "" }
+            );
+            continue;
+        }
         let swept = sweep(from, seeds, seconds, cores(), first);
         let by_model = behind.contains(&bug) && explore(MODEL_DEPTH).counterexample.is_some();
         caught_all &= !swept.failed.is_empty() && (by_model || !behind.contains(&bug));

@@ -13,6 +13,7 @@ mod notice;
 
 use leasehold_lease::recall::Notice;
 use leasehold_limit::Limit;
+use leasehold_placement::ShareMap;
 
 use crate::limit::LimitProtoError;
 use crate::part::{PartError, Problem};
@@ -26,7 +27,9 @@ pub use greeting::{DomainRules, Hello, RuleSet, Welcome};
 pub use notice::{decode_notices, encode_notices};
 
 /// The highest feature level that this version speaks. Both sides use what the lower one of theirs has.
-pub const FEATURE_LEVEL: u32 = 1;
+pub const FEATURE_LEVEL: u32 = 2;
+/// The first level of a stream at which a sidecar names regional shares by itself.
+pub const SHARES_LEVEL: u32 = 2;
 
 /// Asks in one message, and limits that they refer to. An edge with more to ask sends another message; a node refuses more
 /// as malformed. As many as one entry of a shard's log may carry.
@@ -79,6 +82,8 @@ pub enum LeaseResponse {
     GoAway,
     /// Recalls of leases, and counters whose cached denials are void.
     Notices(Vec<Notice>),
+    /// Where the regional shares are under the rules that follow.
+    ShareMap(ShareMap),
     /// Something that a later version added: to be skipped.
     Later,
 }
@@ -162,6 +167,9 @@ impl From<LeaseResponse> for proto::LeaseResponse {
             }
             LeaseResponse::GoAway => Some(Message::GoAway(proto::GoAway {})),
             LeaseResponse::Notices(notices) => Some(Message::Notices(notice::to_proto(&notices))),
+            LeaseResponse::ShareMap(map) => {
+                Some(Message::ShareMap(proto::ShareMap { regions: map.by_shard().to_vec().into() }))
+            }
             LeaseResponse::Later => None,
         };
         Self { message }
@@ -181,6 +189,9 @@ impl TryFrom<proto::LeaseResponse> for LeaseResponse {
             }
             Some(Message::GoAway(_)) => Self::GoAway,
             Some(Message::Notices(notices)) => Self::Notices(notice::from_proto(notices)),
+            Some(Message::ShareMap(map)) => Self::ShareMap(
+                ShareMap::new(&map.regions).ok_or_else(|| PartError::absent("share_map.regions"))?,
+            ),
             None => Self::Later,
         })
     }

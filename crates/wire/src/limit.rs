@@ -32,6 +32,14 @@ pub enum LimitProtoError {
     /// A billing day that is no day, or on a limit that is no calendar month.
     #[error("options.billing_day: {0} is invalid; use 1 to 31, on a fixed window of one calendar month")]
     BillingDay(u32),
+    /// A share that is none, or of a limit that cannot be divided.
+    #[error("options.region: this limit has no share {region} of {regions}; send 0 regions")]
+    RegionShare {
+        /// Which share.
+        region: u32,
+        /// Of how many.
+        regions: u32,
+    },
 }
 
 impl From<&Limit> for v1::Limit {

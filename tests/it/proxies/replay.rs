@@ -6,8 +6,8 @@
 
 #![expect(clippy::print_stdout, reason = "the table is the result")]
 
-mod score;
-mod trace;
+pub(super) mod score;
+pub(super) mod trace;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use leasehold_model::Nanos;
 
 /// Units were taken. `left` are those held here and at the owner when it was last heard of.
 pub(super) fn taken(limit: &Limit, granted: u64, left: u64, reset_after: Nanos) -> Decision {
-    let remaining = left.min(limit.cap().saturating_sub(granted));
+    let remaining = left.min(limit.whole_cap().saturating_sub(granted));
     Decision {
         allowed: true,
         granted,

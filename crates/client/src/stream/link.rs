@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_decide::top_keys;
+use leasehold_placement::ShareMap;
 use leasehold_wire::lease::{
     Answer, AskedKey, FEATURE_LEVEL, Hello, LeaseProtoError, LeaseRequest, LeaseResponse, NAME_BYTES_MAX,
     RuleSet, Welcome,
@@ -158,6 +159,7 @@ struct Link<'a> {
     requests: mpsc::Sender<proto::LeaseRequest>,
     responses: Streaming<proto::LeaseResponse>,
     parts: Parts,
+    share_map: Option<ShareMap>,
     /// Nothing more is sent; ends then at the latest.
     leaving: Option<(Instant, Ended)>,
 }
@@ -192,6 +194,7 @@ async fn connect(shared: &Arc<Shared>, place: usize) -> Result<Link<'_>, Ended> 
         told: begun,
         requests,
         responses,
+        share_map: None,
         parts,
         leaving: None,
     })
@@ -345,6 +348,7 @@ impl Link<'_> {
                     let _ = self.shared.notices.send(notice);
                 }
             }
+            LeaseResponse::ShareMap(map) => self.share_map = Some(map),
             LeaseResponse::GoAway => {
                 self.leaving.get_or_insert((Instant::now() + LEAVING_MAX, Ended::GoAway));
             }
@@ -375,12 +379,12 @@ impl Link<'_> {
     /// Puts rules in force, off this task: reading them takes its time.
     fn adopt(&self, set: RuleSet) {
         let shared = Arc::clone(self.shared);
-        let region = self.welcome.region.clone();
+        let (region, share_map) = (self.welcome.region.clone(), self.share_map.clone());
         tokio::task::spawn_blocking(move || match KnownRules::read(&set, &region) {
             // Those of another region were read too late: a node of one's own has handed out its own since.
             Ok(_) if shared.standing.peer().is_some_and(|peer| peer.region != region) => {}
             Ok(known) => {
-                if publish(&shared.rules, known) {
+                if publish(&shared.rules, known.with_shares(share_map)) {
                     tracing::info!(version = %set.version, "the node's rules are in force");
                 }
             }

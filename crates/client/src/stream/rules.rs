@@ -11,7 +11,7 @@ use leasehold_decide::Region;
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{Domain, RuleBook, RuleError, SENT_TEXT, parse, parse_one};
 use leasehold_model::{Key, RulesVersion};
-use leasehold_placement::Shards;
+use leasehold_placement::{Shards, ShareMap};
 use leasehold_wire::lease::{DOMAINS_MAX, RuleSet};
 use tokio::sync::watch;
 
@@ -67,6 +67,11 @@ impl KnownRules {
         let received = Some(Arc::new((set.clone(), region.to_owned())));
         let region = Region::new(region, set.shards, set.home_shards.iter().copied());
         Ok(Self { book: Arc::new(book), region, shards: set.shards, origin: set.origin, received })
+    }
+
+    /// The same rules in a cluster that may divide global limits.
+    pub(super) fn with_shares(self, share_map: Option<ShareMap>) -> Self {
+        Self { region: Region::with_shares(self.region, share_map), ..self }
     }
 
     /// Whether these replace those that are known.

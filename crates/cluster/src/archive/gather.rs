@@ -109,7 +109,7 @@ async fn tell_group(
     to: &To,
 ) -> Result<bool, SaveError> {
     let mut told = first_piece(backups, group).await?;
-    let ExportPiece { export, node, applied, bytes, .. } = told;
+    let ExportPiece { node, applied, bytes, .. } = told;
     if !send(to, encoder.part(&ArchivePart { group: group.0, node, applied, bytes })).await {
         return Ok(false);
     }
@@ -122,17 +122,31 @@ async fn tell_group(
         if offset >= bytes {
             return Ok(send(to, encoder.hash()).await);
         }
-        let request = ExportRequest { export: Some(export), offset };
-        let next = ask(backups, node, group, request).await;
-        told = next
-            .ok()
-            .filter(|next| !next.piece.is_empty() && next.bytes == bytes)
-            .ok_or_else(broken(group))?;
+        told = next_piece(backups, group, &told, offset).await?;
     }
 }
 
-fn broken(group: GroupId) -> impl FnOnce() -> SaveError {
-    move || SaveError::BrokenOff(Section::Group(group))
+/// One group's whole state, from its leader.
+pub(crate) async fn state(backups: &Backups, group: GroupId) -> Result<Vec<u8>, SaveError> {
+    let first = first_piece(backups, group).await?;
+    let mut state = first.piece.to_vec();
+    while let Some(offset) = u64::try_from(state.len()).ok().filter(|&offset| offset < first.bytes) {
+        state.extend_from_slice(&next_piece(backups, group, &first, offset).await?.piece);
+    }
+    Ok(state)
+}
+
+/// The piece at `offset` of the export that `earlier` belongs to.
+async fn next_piece(
+    backups: &Backups,
+    group: GroupId,
+    earlier: &ExportPiece,
+    offset: u64,
+) -> Result<ExportPiece, SaveError> {
+    let next =
+        ask(backups, earlier.node, group, ExportRequest { export: Some(earlier.export), offset }).await.ok();
+    next.filter(|next| !next.piece.is_empty() && next.bytes == earlier.bytes)
+        .ok_or(SaveError::BrokenOff(Section::Group(group)))
 }
 
 async fn send(to: &To, bytes: Bytes) -> bool {

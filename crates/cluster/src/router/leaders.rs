@@ -12,14 +12,15 @@ use leasehold_control::{self as control, Control};
 use leasehold_model::{Nanos, ShardId};
 use leasehold_observe::Durations;
 use leasehold_router::{AttemptError, Leader, Meters, Next, Replica, Submitted};
-use leasehold_shard::{Acquire, Batch, Command, Entry, LimitSpec, Reply};
+use leasehold_shard::{Acquire, Batch, Command, Entry, LimitSpec, Reply, Transfer};
 use leasehold_wire::entry::encode_log_entry;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::notices::Notifier;
+use super::transfers::Started;
 use crate::machine::ShardMachine;
 use crate::router::local_groups::{APPLIED_MAX, LocalGroups};
 
@@ -37,6 +38,7 @@ pub(crate) struct Leaders {
     pub(super) local: LocalGroups,
     pub(super) control: watch::Receiver<Arc<Control>>,
     pub(super) notifier: Notifier,
+    transfers: mpsc::UnboundedSender<Started>,
     pub(super) meters: Arc<Meters>,
     /// From an entry's proposal until it was applied.
     pub(super) commits: Durations,
@@ -57,6 +59,7 @@ impl Leaders {
         local: LocalGroups,
         control: watch::Receiver<Arc<Control>>,
         notifier: Notifier,
+        transfers: mpsc::UnboundedSender<Started>,
         meters: Arc<Meters>,
         stop: CancellationToken,
     ) -> Arc<Self> {
@@ -64,6 +67,7 @@ impl Leaders {
             local,
             control,
             notifier,
+            transfers,
             meters,
             commits: Durations::default(),
             shards: RwLock::default(),
@@ -111,6 +115,21 @@ impl Leaders {
         let led = self.led(shard).ok_or(AttemptError::NotLeader)?;
         self.serve(&led, |leader, replica| leader.preview(replica, limits, acquire))
             .ok_or(AttemptError::NotLeader)
+    }
+
+    /// See [`Leader::transferred`]. A leader that does not serve at this moment wastes the transfer.
+    pub(super) fn transferred(self: &Arc<Self>, shard: ShardId, transfer: &Transfer, reply: Option<&Reply>) {
+        if let Some(led) = self.led(shard) {
+            self.serve(&led, |leader, replica| leader.transferred(replica, transfer, reply));
+        }
+    }
+
+    /// See [`Leader::credited`].
+    pub(super) fn credited(&self, key_high: u64) {
+        let shards: Vec<_> = self.shards.read().values().cloned().collect();
+        for led in shards {
+            self.serve(&led, |leader, replica| leader.credited(replica, key_high));
+        }
     }
 
     /// Proposes to the control group.
@@ -196,14 +215,19 @@ impl Leaders {
         if !had_work && leader.has_work() {
             led.work.notify_one();
         }
-        self.release(leader);
+        self.release(led, leader);
         result
     }
 
     /// Unlocks a leader, and passes on what it has produced.
-    fn release(&self, mut leader: MutexGuard<'_, Leader<Ticket>>) {
-        let (finished, notices) = (leader.take_finished(), leader.take_notices());
+    fn release(&self, led: &Led, mut leader: MutexGuard<'_, Leader<Ticket>>) {
+        let (finished, notices, transfers) =
+            (leader.take_finished(), leader.take_notices(), leader.take_transfers());
         drop(leader);
+        for started in transfers.into_iter().filter_map(|transfer| Some((led.group.shard()?, transfer))) {
+            // The router has stopped otherwise.
+            let _ = self.transfers.send(started);
+        }
         self.notifier.publish(&notices);
         for (ticket, replies) in finished {
             // The caller may be gone.
@@ -216,7 +240,7 @@ impl Leaders {
         let mut leader = led.leader.lock();
         leader.failed(AttemptError::Unknown);
         leader.step_down();
-        self.release(leader);
+        self.release(&led, leader);
     }
 
     async fn commit_all(&self, led: &Led) {
@@ -232,7 +256,7 @@ impl Leaders {
                     let mut leader = led.leader.lock();
                     leader.step_down();
                     let may_resume = leader.is_writing_behind() && self.local.leads(led.group);
-                    self.release(leader);
+                    self.release(led, leader);
                     may_resume.then_some(SUSPENDED_POLL)
                 }
             };
@@ -260,6 +284,6 @@ impl Leaders {
         if let Err(error) = applied {
             leader.failed(error);
         }
-        self.release(leader);
+        self.release(led, leader);
     }
 }

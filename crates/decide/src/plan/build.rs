@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
 use leasehold_limit::rules::{Lease, Matched, Rule, RuleBook, drop_replaced};
-use leasehold_limit::{Algorithm, Ask, CommitMode, Limit, Operation, RuleKeys};
+use leasehold_limit::{Algorithm, Ask, CommitMode, Limit, Operation, RegionShare, RuleKeys};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Demand, LimitSpec};
 
 use super::{Few, Plan, Slot};
 use crate::best_effort::LocalDemand;
-use crate::region::counter;
+use crate::region::{counter, share};
 use crate::{CheckError, CheckOptions, Hits, Region, Terms, Usage, bounds};
 
 /// Stands for the rule in the keys of overridden descriptors. No rule file can spell it, so no rule's counters are theirs.
@@ -72,7 +72,9 @@ impl Planner<'_> {
         matches
     }
 
-    fn add(&self, plan: &mut Plan, matched: &Matched, key: Key, slot: Slot) -> Result<(), CheckError> {
+    fn add(&self, plan: &mut Plan, matched: &Matched, counter: Key, slot: Slot) -> Result<(), CheckError> {
+        let share = share(self.region, matched, counter, self.request.request_id.is_some());
+        let key = share.map_or(counter, |(key, _)| key);
         let (rule, shadow) = (&matched.rule, matched.rule.shadow);
         let is_own_hit = |slot: &Slot| self.options.hits(slot.descriptor) == Some(Hits::OfRequest);
         // envoyproxy/ratelimit counts every descriptor.
@@ -85,12 +87,12 @@ impl Planner<'_> {
         }
         let cost = self.request.descriptors[slot.descriptor].cost;
         let operation = self.operation(matched, self.options.hits(slot.descriptor), cost)?;
-        let limit = plan.limit(matched, operation);
+        let limit = plan.limit(matched, operation, share.map(|(_, share)| share));
         plan.demands.push(Demand { key, limit, ask: Ask::exactly(cost), shadow });
         plan.slots.push(slot);
         if rule.best_effort() {
             let limit = Arc::clone(&matched.limit);
-            plan.local.push((slot, LocalDemand { key, limit, operation, cost, shadow }));
+            plan.local.push((slot, LocalDemand { key: counter, limit, operation, cost, shadow }));
         }
         Ok(())
     }
@@ -124,11 +126,12 @@ impl Planner<'_> {
 
 impl Plan {
     /// The index in the batch of the limit that the owner decides by. A batch carries equal limits once.
-    fn limit(&mut self, matched: &Matched, operation: Operation) -> u32 {
+    fn limit(&mut self, matched: &Matched, operation: Operation, share: Option<RegionShare>) -> u32 {
         // A lockout would turn the few units that a crash costs into a long refusal.
         let is_exact = matched.rule.lease == Lease::Never || matched.limit.block_for().is_some();
         let commit_mode = if is_exact { CommitMode::WriteThrough } else { CommitMode::WriteBehind };
         let limit = Limit::clone(matched.owner()).with_operation(operation).with_commit_mode(commit_mode);
+        let limit = share.and_then(|share| limit.clone().with_region_share(share)).unwrap_or(limit);
         let spec = LimitSpec { tenant: matched.rule.tenant, version: self.version, since: self.since, limit };
         let terms = Terms::of(matched);
         let known = self.limits.iter().zip(&self.terms).position(|known| known == (&spec, &terms));

@@ -88,6 +88,13 @@ impl Limit {
         charged_at: Stamp,
         out: Out<'_>,
     ) -> u64 {
+        // A share's charge may have moved to other regions, and refilled in all of them at once.
+        let charged_at = match (self.region_share(), self.kind()) {
+            (Some(share), Kind::Bucket(_)) => {
+                at.before(Nanos(at.since(charged_at).0.saturating_mul(share.regions().into())))
+            }
+            _ => charged_at,
+        };
         with!(self, state, |algorithm, own| algorithm.refund(own, at, cost, charged_at, out.units()))
     }
 

@@ -8,6 +8,7 @@ mod calendar;
 mod counter;
 mod lend;
 mod log;
+mod movable;
 mod parts;
 mod perform;
 mod queue;
@@ -20,6 +21,7 @@ use leasehold_model::{Nanos, Stamp};
 use self::bucket::Bucket;
 use self::counter::Counter;
 use self::log::Log;
+pub use self::movable::Movable;
 use self::parts::Rate;
 use self::queue::Queue;
 use self::window::Windows;
@@ -146,14 +148,14 @@ use with;
 impl Limit {
     fn kind(&self) -> Kind<'_> {
         let (n, period) = (self.n(), self.period().0);
-        let rate = Rate { n, period };
+        let rate = Rate { n, period: self.rate_period() };
         match self.algorithm() {
             Algorithm::TokenBucket { burst } | Algorithm::LeakyBucket { burst } => {
-                Kind::Bucket(Bucket { rate, burst: *burst })
+                Kind::Bucket(Bucket { rate, burst: self.own_part(*burst) })
             }
             Algorithm::Shaper { queue } => Kind::Queue(Queue { rate, queue: *queue }),
             Algorithm::FixedWindow(window) => {
-                Kind::Window(Windows { window, period, n, billing_day: self.billing_day() })
+                Kind::Window(Windows { window, period, n: self.own_part(n), billing_day: self.billing_day() })
             }
             Algorithm::SlidingLog => Kind::Log(Log { n, period: self.period() }),
             Algorithm::SlidingCounter => Kind::Counter(Counter { n, period }),

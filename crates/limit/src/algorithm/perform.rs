@@ -30,6 +30,18 @@ impl Limit {
                 with!(self, &mut *state, |algorithm, own| algorithm.credit(own, at, cost, out.units()));
                 return allowed(cost, None, self.decide_beside(state, at, Ask::PEEK, out));
             }
+            Operation::TransferIn { keep } => return self.transfer_in(keep, state, at, ask, out),
+            Operation::TransferOut(refilled) => {
+                let charged_at = at.before(refilled);
+                with!(self, &mut *state, |algorithm, own| algorithm.refund(
+                    own,
+                    at,
+                    cost,
+                    charged_at,
+                    out.units()
+                ));
+                return allowed(cost, None, self.decide_beside(state, at, Ask::PEEK, out));
+            }
             Operation::Count if cost == 0 && !self.is_in_debt(state, at, out) => {
                 return allowed(0, None, self.decide_beside(state, at, Ask::PEEK, out));
             }
@@ -71,6 +83,19 @@ impl Limit {
             self.charge_beside(state, at, decision.granted, out.units());
         }
         decision
+    }
+
+    fn transfer_in(&self, keep: u64, state: &mut State, at: Stamp, ask: Ask, out: Out<'_>) -> Decision {
+        let unchanged = self.decide_beside(state, at, Ask::PEEK, out);
+        match ask.max.min(unchanged.remaining.saturating_sub(keep)) {
+            0 if ask.is_peek() || !unchanged.allowed => unchanged,
+            0 => Decision {
+                allowed: false,
+                retry_after: Some(RetryAfter::In(unchanged.reset_after)),
+                ..unchanged
+            },
+            units => self.check_within(Nanos::MAX, state, at, Ask::exactly(units), out),
+        }
     }
 
     fn is_in_debt(&self, state: &State, at: Stamp, out: Out<'_>) -> bool {

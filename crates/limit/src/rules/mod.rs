@@ -100,6 +100,16 @@ impl Rule {
         (self.max_overshoot_ppm > 0).then(|| Share::each(self.max_overshoot_ppm, u32::from(self.edges)))
     }
 
+    /// Whether regions count shares of its limits, as far as those [divide](Limit::divides_among). Otherwise each of its
+    /// counters has one owner.
+    #[must_use]
+    pub fn has_region_shares(&self) -> bool {
+        self.scope == Scope::Global
+            && self.lease == Lease::Auto
+            && !self.sets_aside()
+            && self.ratelimit().is_none()
+    }
+
     /// Whether edges may have anything of their own to spend while they can't reach an owner.
     #[must_use]
     pub fn sets_aside(&self) -> bool {

@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use leasehold_decide::{ProposeError, top_keys};
+use leasehold_decide::{ProposeError, Region, top_keys};
 use leasehold_lease::EdgeId;
 use leasehold_lease::recall::Notice;
 use leasehold_model::RulesVersion;
 use leasehold_shard::Reply;
 use leasehold_wire::lease::{
     Answer, AskedKey, Asks, FEATURE_LEVEL, Hello, LeaseProtoError, LeaseRequest, LeaseResponse, Outcome,
-    Unanswered, Welcome, What,
+    SHARES_LEVEL, Unanswered, Welcome, What,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::status;
@@ -34,6 +34,7 @@ use super::handout::Handout;
 use super::plan::{Sessions, Terms, Work, plan};
 use super::relay::NOTICES_MAX;
 use super::traces::Traces;
+use super::undivided::Undivided;
 use super::{ASKS_MAX, Greeter, Lender, Owners, PATIENCE_MAX, Shared};
 
 /// How long an edge may take to say who it is.
@@ -113,6 +114,8 @@ impl<O: Owners, L: Lender> Conversation<O, L> {
             bound: std::mem::take(&mut self.bound),
             edge: hello.edge,
             sessions: Sessions::default(),
+            undivided: Undivided::default(),
+            knows_shares: hello.feature_level >= SHARES_LEVEL,
             under_way: FuturesUnordered::new(),
             open: 0,
             answers: VecDeque::new(),
@@ -148,6 +151,8 @@ struct Talk<O, L> {
     bound: Bound,
     edge: EdgeId,
     sessions: Sessions,
+    undivided: Undivided,
+    knows_shares: bool,
     under_way: FuturesUnordered<UnderWay>,
     /// Asks whose answer isn't written yet.
     open: usize,
@@ -255,8 +260,14 @@ impl<O: Owners, L: Lender> Talk<O, L> {
         }
     }
 
-    fn ask(&mut self, asks: Asks) -> Result<(), Status> {
-        self.bound.check(&asks, self.shared.rules.active().as_ref())?;
+    fn ask(&mut self, mut asks: Asks) -> Result<(), Status> {
+        let active = self.shared.rules.active();
+        self.bound.check(&asks, active.as_ref())?;
+        if let Some(active) = &active
+            && let Some(map) = active.region.as_ref().and_then(Region::share_map)
+        {
+            self.undivided.redirect(&mut asks, &active.book, map, self.knows_shares);
+        }
         for settled in &asks.settled {
             self.sessions.note(*settled);
             self.shared.lender.settled(*settled);

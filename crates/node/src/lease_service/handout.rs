@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
+use leasehold_decide::Region;
 use leasehold_limit::KeySecret;
+use leasehold_placement::ShareMap;
 use leasehold_wire::lease::{DomainRules, LeaseResponse, RULES_PER_MESSAGE_BYTES_MAX, RuleSet};
 
 use super::Home;
@@ -18,6 +20,8 @@ pub(super) struct Handout {
     origin: [u8; 16],
     home: Home,
     bound: Bound,
+    /// Sent before the rules.
+    share_map: Option<ShareMap>,
     /// Rule files told.
     told: usize,
     ended: bool,
@@ -25,7 +29,8 @@ pub(super) struct Handout {
 
 impl Handout {
     pub(super) fn new(active: Arc<Active>, secret: &KeySecret, home: Home, bound: Bound) -> Self {
-        Self { active, origin: secret.origin(), home, bound, told: 0, ended: false }
+        let share_map = active.region.as_ref().and_then(Region::share_map).cloned();
+        Self { active, origin: secret.origin(), home, bound, share_map, told: 0, ended: false }
     }
 
     /// Whether everything is told.
@@ -35,6 +40,9 @@ impl Handout {
 
     /// The next message: as many files as fit, one at least.
     pub(super) fn next(&mut self) -> LeaseResponse {
+        if let Some(map) = self.share_map.take() {
+            return LeaseResponse::ShareMap(map);
+        }
         let home_shards = if self.told == 0 { self.home.here.clone() } else { Vec::new() };
         let (mut domains, mut bytes) = (Vec::new(), 0);
         let theirs = self.active.book.domains.iter().filter(|(name, _)| self.bound.has(name));

@@ -78,6 +78,7 @@ impl ClusterRules {
         }
         *self.in_force.secret.lock() = KeySecret::new(cluster.secret);
         let region = Region::new(&self.region, cluster.shards, at_home(control, &self.region));
+        let region = Region::with_shares(region, control.share_map());
         let texts = control.rules().iter().map(|(domain, rules)| (domain.to_string(), &*rules.text));
         match self.in_force.build(version, control.rules_since(), region, texts) {
             Ok((first, _)) if self.in_force.active().is_none() => {

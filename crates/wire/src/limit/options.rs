@@ -1,8 +1,8 @@
-//! A limit's operation, lockout, billing day and commit mode between `leasehold.v1.LimitOptions` and [`Limit`].
+//! A limit's operation, lockout, billing day, commit mode and share between `leasehold.v1.LimitOptions` and [`Limit`].
 //!
 //! Invariant: a limit without options encodes to the same bytes as before feature level 4.
 
-use leasehold_limit::{CommitMode, Limit, Operation};
+use leasehold_limit::{CommitMode, Limit, Operation, RegionShare};
 use leasehold_model::Nanos;
 
 use super::LimitProtoError;
@@ -18,6 +18,8 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
         Operation::Refund => (CounterOperation::Refund, 0),
         Operation::Bind => (CounterOperation::Bind, 0),
         Operation::BindRefused => (CounterOperation::BindRefused, 0),
+        Operation::TransferIn { .. } => (CounterOperation::TransferIn, 0),
+        Operation::TransferOut(refilled) => (CounterOperation::TransferOut, refilled.0),
         other => unreachable!("{other:?} was added without a wire format"),
     };
     let commit_mode = match limit.commit_mode() {
@@ -31,6 +33,9 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
         block_for: limit.block_for().map_or(0, |length| length.0),
         billing_day: limit.billing_day().map_or(0, u32::from),
         commit_mode: commit_mode.into(),
+        regions: limit.region_share().map_or(0, |share| share.regions().into()),
+        region: limit.region_share().map_or(0, |share| share.region().into()),
+        keep: if let Operation::TransferIn { keep } = limit.operation() { keep } else { 0 },
     };
     (options != LimitOptions::default()).then_some(options)
 }
@@ -48,6 +53,8 @@ pub(crate) fn apply(limit: Limit, options: Option<LimitOptions>) -> Result<Limit
         CounterOperation::Refund => Operation::Refund,
         CounterOperation::Bind => Operation::Bind,
         CounterOperation::BindRefused => Operation::BindRefused,
+        CounterOperation::TransferIn => Operation::TransferIn { keep: options.keep },
+        CounterOperation::TransferOut => Operation::TransferOut(Nanos(options.wait_max)),
     };
     // A mode of a later version reads as unspecified, which is always safe.
     let commit_mode = match options.commit_mode() {
@@ -59,6 +66,12 @@ pub(crate) fn apply(limit: Limit, options: Option<LimitOptions>) -> Result<Limit
         .with_operation(operation)
         .with_block_for(Nanos(options.block_for))
         .with_commit_mode(commit_mode);
+    let limit = match (options.region, options.regions) {
+        (_, 0) => limit,
+        (region, regions) => {
+            with_share(limit, region, regions).ok_or(LimitProtoError::RegionShare { region, regions })?
+        }
+    };
     match options.billing_day {
         0 => Ok(limit),
         day => u8::try_from(day)
@@ -66,4 +79,8 @@ pub(crate) fn apply(limit: Limit, options: Option<LimitOptions>) -> Result<Limit
             .and_then(|day| limit.with_billing_day(day))
             .ok_or(LimitProtoError::BillingDay(day)),
     }
+}
+
+fn with_share(limit: Limit, region: u32, regions: u32) -> Option<Limit> {
+    limit.with_region_share(RegionShare::new(region.try_into().ok()?, regions.try_into().ok()?)?)
 }

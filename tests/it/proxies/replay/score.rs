@@ -5,16 +5,16 @@ use std::fmt;
 use crate::proxies::client::Outcome;
 use crate::proxies::oracle::{Bucket, Observed};
 
-pub(super) const TABLE_HEAD: &str = "\
+pub(in crate::proxies) const TABLE_HEAD: &str = "\
 | scenario | proxy | requests | exact limiter admits | admitted | overshoot | false denials | failed open | p50 / p99 ms |
 |---|---|--:|--:|--:|--:|--:|--:|--:|";
 
 #[derive(Default)]
-pub(super) struct Score {
-    pub(super) exact: usize,
-    pub(super) admitted: usize,
-    pub(super) overshoot: usize,
-    pub(super) false_denials: usize,
+pub(in crate::proxies) struct Score {
+    pub(in crate::proxies) exact: usize,
+    pub(in crate::proxies) admitted: usize,
+    pub(in crate::proxies) overshoot: usize,
+    pub(in crate::proxies) false_denials: usize,
     /// Admitted without rate limit headers, so no counter decided. `None` if the proxy never sends them.
     failed_open: Option<usize>,
     latencies_ns: Vec<u64>,
@@ -22,7 +22,7 @@ pub(super) struct Score {
 
 impl Score {
     /// Judges the outcomes of each client.
-    pub(super) fn new(bucket: Bucket, clients: &[Vec<Outcome>], has_headers: bool) -> Self {
+    pub(in crate::proxies) fn new(bucket: Bucket, clients: &[Vec<Outcome>], has_headers: bool) -> Self {
         let mut score = Self::default();
         for outcomes in clients {
             let observe = |outcome: &Outcome| Observed {

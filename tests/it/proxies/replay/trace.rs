@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 /// A recorded trace is cut into slices of this length, which play at once. Speeding it up would make cold keys hot.
-pub(super) const SLICE_MS: u64 = 60_000;
+pub(in crate::proxies) const SLICE_MS: u64 = 60_000;
 
 /// Offsets in milliseconds, one list per client.
-pub(super) type Trace = Vec<Vec<u64>>;
+pub(in crate::proxies) type Trace = Vec<Vec<u64>>;
 
 /// Reads CSV with the header `t_ms,client`. A client counts as a new one in each slice.
-pub(super) fn parse(csv: &str) -> Result<Trace, String> {
+pub(in crate::proxies) fn parse(csv: &str) -> Result<Trace, String> {
     let mut lines = csv.lines().zip(1..).filter(|(line, _)| !line.is_empty());
     if lines.next().is_none_or(|(header, _)| header != "t_ms,client") {
         return Err("line 1: expected the header t_ms,client".to_owned());
@@ -28,7 +28,7 @@ pub(super) fn parse(csv: &str) -> Result<Trace, String> {
 }
 
 /// Half a second of eight clients. The nth sends 18 / n requests.
-pub(super) fn long_tail() -> Trace {
+pub(in crate::proxies) fn long_tail() -> Trace {
     (1..=8).map(|rank| (0..18 / rank).map(|n| rank * (7 + n * 30)).collect()).collect()
 }
 

@@ -1,0 +1,37 @@
+//! The task that carries out the transfers which this node's leaders start, and tells them of refunds in other regions.
+
+use leasehold_lease::recall::Notice;
+use leasehold_model::ShardId;
+use leasehold_router::Router;
+use leasehold_shard::Transfer;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::host::NodeHost;
+
+/// A transfer, and the shard whose leader started it. Leaders bound how many they have in progress.
+pub(super) type Started = (ShardId, Transfer);
+
+pub(super) async fn run(
+    router: Router<NodeHost>,
+    mut started: mpsc::UnboundedReceiver<Started>,
+    stop: CancellationToken,
+) {
+    let mut notices = router.host().leaders.notifier.subscribe();
+    loop {
+        tokio::select! {
+            Some((shard, transfer)) = started.recv() => drop(tokio::spawn(carry_out(router.clone(), shard, transfer))),
+            notice = notices.recv() => {
+                if let Ok(Notice::Credit { key_high }) = notice {
+                    router.host().leaders.credited(key_high);
+                }
+            }
+            () = stop.cancelled() => return,
+        }
+    }
+}
+
+async fn carry_out(router: Router<NodeHost>, shard: ShardId, transfer: Transfer) {
+    let reply = router.transfer(&transfer).await;
+    router.host().leaders.transferred(shard, &transfer, reply.as_ref());
+}

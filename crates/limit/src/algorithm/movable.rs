@@ -1,0 +1,95 @@
+//! How much usage a [share](crate::RegionShare) may be credited after another share was charged for it.
+//!
+//! During a transfer both shares count the usage, and both refill it. If the first were credited in full, the limit could
+//! gain that second refill. Invariant: a credit is at most the usage that the counter has had during the whole transfer.
+
+use leasehold_model::planted::shares::{self as planted, Bug};
+use leasehold_model::{Nanos, Stamp};
+
+use super::Kind;
+use crate::{Limit, Operation, State};
+
+/// A unit of which at most one part in this many has refilled is still worth a transfer.
+const WASTE_DIVISOR: u128 = 8;
+
+/// The usage that a counter had when a transfer began, without leased tokens, less what has refilled or been credited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Movable {
+    /// In a bucket's parts of a unit, or a window's units.
+    amount: u128,
+    since: Stamp,
+}
+
+impl Limit {
+    /// The usage that can move out of a counter of which `out` units are leased.
+    #[must_use]
+    pub fn movable(&self, state: &State, at: Stamp, out: u64) -> Movable {
+        let amount = match (self.kind(), state) {
+            (Kind::Bucket(bucket), State::Bucket(own)) => {
+                bucket.rate.drained(own.used, at.since(own.at)).saturating_sub(bucket.rate.parts(out))
+            }
+            (Kind::Window(_), State::Window(own)) if self.is_same_window(own.start, at.max(own.start)) => {
+                u128::from(own.count.saturating_sub(out))
+            }
+            _ => 0,
+        };
+        Movable { amount, since: at }
+    }
+
+    /// The units that a transfer which ends at `at` can move with little or no waste. Half a unit counts as one, or a
+    /// share of a single unit that refills quickly could never move any.
+    #[must_use]
+    pub fn movable_units(&self, movable: &Movable, at: Stamp) -> u64 {
+        let (amount, unit) = self.amount_at(movable, at);
+        let units = u64::try_from(amount.saturating_add(unit / WASTE_DIVISOR) / unit).unwrap_or(u64::MAX);
+        units.max(u64::from(amount >= unit.div_ceil(2)))
+    }
+
+    /// Whether `units` can still be credited in full at `at`.
+    #[must_use]
+    pub fn covers(&self, movable: &Movable, at: Stamp, units: u64) -> bool {
+        let (amount, unit) = self.amount_at(movable, at);
+        amount >= u128::from(units) * unit
+    }
+
+    /// Takes up to `units` out of `movable`. Returns the operation and the cost that credit them to the counter at `at`.
+    pub fn take_movable(&self, movable: &mut Movable, at: Stamp, units: u64) -> (Operation, u64) {
+        if planted::is(Bug::CreditInFull) {
+            return (Operation::TransferOut(Nanos::ZERO), units);
+        }
+        let (amount, unit) = self.amount_at(movable, at);
+        let credit = amount.min(u128::from(units) * unit);
+        *movable = Movable { amount: amount - credit, since: at };
+        let cost = credit.div_ceil(unit);
+        let refilled = (cost * unit - credit).div_ceil(u128::from(self.n().max(1)));
+        let refilled = Nanos(u64::try_from(refilled).unwrap_or(u64::MAX));
+        (Operation::TransferOut(refilled), u64::try_from(cost).unwrap_or(units))
+    }
+
+    /// Whether usage at one timestamp counts against the same window as usage at the other. A bucket has only one.
+    #[must_use]
+    pub fn is_same_window(&self, one: Stamp, other: Stamp) -> bool {
+        let end = |at: Stamp| self.lease_max(at).map(|left| at.after(left));
+        end(one) == end(other)
+    }
+
+    /// The whole units that this counter earns in `time`. A window earns none until it ends.
+    #[must_use]
+    pub fn earned_in(&self, time: Nanos) -> u64 {
+        match self.kind() {
+            Kind::Bucket(bucket) => bucket.rate.units_floor(bucket.rate.drain(time)),
+            Kind::Queue(_) | Kind::Window(_) | Kind::Log(_) | Kind::Counter(_) => 0,
+        }
+    }
+
+    /// What is left at `at`, and how much of that makes one unit.
+    fn amount_at(&self, movable: &Movable, at: Stamp) -> (u128, u128) {
+        match self.kind() {
+            Kind::Bucket(bucket) => {
+                (bucket.rate.drained(movable.amount, at.since(movable.since)), bucket.rate.parts(1))
+            }
+            Kind::Window(_) if self.is_same_window(movable.since, at) => (movable.amount, 1),
+            Kind::Queue(_) | Kind::Window(_) | Kind::Log(_) | Kind::Counter(_) => (0, 1),
+        }
+    }
+}

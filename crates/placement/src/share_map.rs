@@ -1,0 +1,136 @@
+//! Where the regional shares of a global counter are.
+//!
+//! Invariant: the key of any share leads to the keys of all others, and differs from that of the undivided counter.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use leasehold_model::{Key, ShardId};
+
+use crate::{ShardMap, Shards};
+
+/// The bits of a key's low half between those that select its shard and those that select a share's.
+const MARK_BITS: u64 = 0xffff_fc00;
+/// What they are in a share's key.
+const MARK: u64 = 0x5348_5000;
+
+/// The home region of every shard, by index. Clones share their memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShareMap {
+    shards: Shards,
+    by_shard: Arc<[u8]>,
+    by_region: Arc<[Vec<ShardId>]>,
+}
+
+impl ShareMap {
+    /// From each shard's region. `None` unless the indexes are those of two or more regions, without a gap.
+    #[must_use]
+    pub fn new(by_shard: &[u8]) -> Option<Self> {
+        let shards = Shards::new(u32::try_from(by_shard.len()).ok()?).ok()?;
+        let regions = by_shard.iter().max()?.checked_add(1).filter(|&regions| regions >= 2)?;
+        let mut by_region = vec![Vec::new(); usize::from(regions)];
+        for (shard, &region) in shards.iter().zip(by_shard) {
+            by_region[usize::from(region)].push(shard);
+        }
+        let has_gap = by_region.iter().any(Vec::is_empty);
+        (!has_gap).then(|| Self { shards, by_shard: by_shard.into(), by_region: by_region.into() })
+    }
+
+    /// Of a cluster whose shards are at home in two or more regions, which are numbered in the order of their names.
+    #[must_use]
+    pub fn of(map: &ShardMap) -> Option<Self> {
+        let homes: Option<Vec<&Arc<str>>> = map.shards.iter().map(|shard| shard.home.as_ref()).collect();
+        let homes = homes?;
+        let names: BTreeSet<_> = homes.iter().collect();
+        let index = |home| u8::try_from(names.iter().position(|name| *name == home)?).ok();
+        Self::new(&homes.iter().map(index).collect::<Option<Vec<_>>>()?)
+    }
+
+    /// Each shard's region.
+    #[must_use]
+    pub fn by_shard(&self) -> &[u8] {
+        &self.by_shard
+    }
+
+    /// How many regions have a share.
+    #[must_use]
+    pub fn regions(&self) -> u8 {
+        u8::try_from(self.by_region.len()).expect("the last index is below 255")
+    }
+
+    /// The region of a shard.
+    #[must_use]
+    pub fn region_of(&self, shard: ShardId) -> Option<u8> {
+        self.by_shard.get(usize::try_from(shard.0).ok()?).copied()
+    }
+
+    /// The region whose share is charged by requests that must all reach the same one.
+    #[must_use]
+    pub fn home(&self, key: Key) -> u8 {
+        u8::try_from((key.low >> 48) % u64::from(self.regions())).expect("a remainder of a u8")
+    }
+
+    /// The key of a region's share. `key` is the undivided counter's or any share's.
+    ///
+    /// # Panics
+    /// If there is no such region.
+    #[must_use]
+    pub fn key(&self, key: Key, region: u8) -> Key {
+        let shards = &self.by_region[usize::from(region)];
+        let choice = usize::try_from((key.low >> 32) & 0xffff).expect("16 bits") % shards.len();
+        self.shards.place(Key { high: key.high, low: (key.low & !MARK_BITS) | MARK }, shards[choice])
+    }
+
+    /// The keys of all shares, by region.
+    pub fn keys(&self, key: Key) -> impl Iterator<Item = Key> {
+        (0..self.regions()).map(move |region| self.key(key, region))
+    }
+
+    /// Whether the key is that of a share. One undivided counter in four million looks like one.
+    #[must_use]
+    pub const fn is_share(key: Key) -> bool {
+        key.low & MARK_BITS == MARK
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Placement;
+
+    fn homes(names: &[Option<&str>]) -> Option<ShareMap> {
+        let shards = names.iter().map(|name| Placement { home: name.map(Arc::from), ..Placement::default() });
+        ShareMap::of(&ShardMap { shards: shards.collect(), ..ShardMap::default() })
+    }
+
+    #[test]
+    fn regions_are_numbered_by_name_and_need_homes() {
+        assert_eq!(
+            homes(&[Some("us"), Some("eu"), Some("us"), Some("ap")]).unwrap().by_shard(),
+            [2, 1, 2, 0]
+        );
+        assert_eq!(homes(&[Some("eu"), Some("eu")]), None);
+        assert_eq!(homes(&[None, None]), None);
+        for invalid in [&[][..], &[0, 2], &[0, 1, 0], &[0, 255]] {
+            assert_eq!(ShareMap::new(invalid), None, "{invalid:?}");
+        }
+    }
+
+    #[test]
+    fn each_share_is_in_its_region_and_leads_to_the_others() {
+        let map = ShareMap::new(&[0, 1, 2, 0, 1, 2, 0, 1]).unwrap();
+        let mut used = BTreeSet::new();
+        for seed in 1..200_u128 {
+            let key = Key::from_u128(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835));
+            let shares: Vec<_> = map.keys(key).collect();
+            for (region, &share) in (0..).zip(&shares) {
+                assert_eq!(map.region_of(map.shards.of(share)), Some(region));
+                assert_eq!(map.keys(share).collect::<Vec<_>>(), shares);
+                assert_eq!(map.home(share), map.home(key));
+                assert!(ShareMap::is_share(share) && !ShareMap::is_share(key));
+                used.insert(map.shards.of(share));
+            }
+        }
+        assert_eq!(used.len(), 8);
+    }
+}

@@ -1,0 +1,334 @@
+//! The transfers of one counter: when to start them, to which regions, and for how much.
+//!
+//! Invariant: all transfers in progress draw on one [`Movable`]. It is replaced by a newer one only while it still covers
+//! them, so no usage is moved twice.
+
+use std::cmp::Reverse;
+
+use leasehold_lease::recall::Pace;
+use leasehold_limit::{Algorithm, Ask, CommitMode, Decision, Limit, Movable, Operation, RegionShare};
+use leasehold_model::planted::shares::{self as planted, Bug};
+use leasehold_model::{Key, Nanos, Stamp};
+
+use super::peer::{Flight, LONG_WAIT, Link, OVERDUE, Peer};
+use super::{Outbox, PRUNE_INTERVAL, Transfer};
+use crate::{LimitSpec, Reply};
+
+/// Until a request is denied, a transfer moves at least one part in this many of the share. A share that is low because of
+/// its leases would otherwise send one for every report.
+const TRANSFER_MIN_DIVISOR: u64 = 8;
+/// A share is low with at most one part in this many left.
+const LOW_DIVISOR: u64 = 4;
+/// A denial for longer than [`LONG_WAIT`] is verified in the background if it rests on a reply older than this.
+const VERIFY_AFTER: Nanos = Nanos::from_millis(250);
+
+/// A counter that has used half of its share.
+#[derive(Clone, Debug)]
+pub(super) struct Tracked {
+    /// Of this region's share.
+    pub(super) spec: LimitSpec,
+    peers: Vec<Peer>,
+    /// What a share without a reply yet is taken to have left, for `remaining`.
+    assumed_left: u64,
+    movable: Option<Movable>,
+    /// Units that other regions were charged and this one is not credited yet.
+    charged: u64,
+    credits: u64,
+    used_at: Stamp,
+    /// Until when holders may have cached a denial.
+    denied_until: Stamp,
+}
+
+/// The counter after a reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Level {
+    pub(super) left: u64,
+    /// The units that a denied request needs.
+    pub(super) need: Option<u64>,
+    pub(super) at: Stamp,
+}
+
+impl Tracked {
+    pub(super) fn new(spec: &LimitSpec, share: RegionShare, assumed_left: u64) -> Self {
+        let limit = spec.limit.stored().with_commit_mode(CommitMode::Unspecified);
+        let others = share.all().filter(|other| *other != share);
+        let peer = |other: RegionShare| {
+            Some(Peer {
+                region: other.region(),
+                limit: limit.clone().with_region_share(other)?,
+                seen: None,
+                is_doubted: false,
+                flight: None,
+            })
+        };
+        Self {
+            peers: others.filter_map(peer).collect(),
+            spec: LimitSpec { limit, ..*spec },
+            assumed_left,
+            movable: None,
+            charged: 0,
+            credits: 0,
+            used_at: Stamp::ZERO,
+            denied_until: Stamp::ZERO,
+        }
+    }
+
+    /// Starts the transfers that the counter needs. `movable` is its usage now, if that is known.
+    pub(super) fn rebalance(
+        &mut self,
+        key: Key,
+        level: Level,
+        outbox: &mut Outbox,
+        movable: impl FnOnce() -> Option<Movable>,
+    ) {
+        self.used_at = level.at;
+        if level.need.is_none() && level.left > self.spec.limit.cap() / 2 {
+            return;
+        }
+        let givers = self.givers(level, outbox);
+        if !givers.is_empty()
+            && let Some(movable) = movable()
+        {
+            self.transfer(key, level, givers, movable, outbox);
+        }
+        self.probe(key, level, outbox);
+    }
+
+    /// The shares that seem to have enough to spare, as index and units, the best first.
+    fn givers(&self, Level { left, need, at }: Level, outbox: &Outbox) -> Vec<(usize, u64)> {
+        let keep = if need.is_some() { 0 } else { left };
+        let ready = self
+            .peers
+            .iter()
+            .enumerate()
+            .filter(|(_, peer)| peer.flight.is_none() && outbox.link(peer).is_up(at));
+        let spare = ready.map(|(index, peer)| (index, peer.most(at).saturating_sub(keep)));
+        let mut givers: Vec<_> = spare.filter(|&(_, spare)| spare >= keep.max(1)).collect();
+        givers
+            .sort_by_key(|&(index, spare)| (Reverse(spare), outbox.link(&self.peers[index]).transfer_time()));
+        givers
+    }
+
+    fn transfer(
+        &mut self,
+        key: Key,
+        level: Level,
+        mut givers: Vec<(usize, u64)>,
+        movable: Movable,
+        outbox: &mut Outbox,
+    ) {
+        let Level { left, need, at } = level;
+        let times = givers.iter().map(|&(index, _)| outbox.link(&self.peers[index]).transfer_time());
+        let usage = self.spec.limit.movable_units(&movable, at.after(times.max().unwrap_or_default()));
+        if !self.has_room_for_more(usage, at) {
+            self.peers.iter_mut().filter(|peer| peer.is_overdue(at)).for_each(|peer| peer.flight = None);
+        }
+        let mut units = usage.saturating_sub(self.in_transit());
+        let is_small = need.is_none() && units < self.spec.limit.cap() / TRANSFER_MIN_DIVISOR;
+        if is_small || !self.has_room_for_more(usage, at) {
+            return;
+        }
+        self.movable = Some(movable);
+        // A request that waits needs the tokens wherever they are. Otherwise as few regions as possible are asked.
+        let mut spare_total = 0_u128;
+        givers.retain(|&(_, spare)| {
+            let is_needed = need.is_some() || spare_total < u128::from(units);
+            spare_total += if is_needed { u128::from(spare) } else { 0 };
+            is_needed
+        });
+        for (index, spare) in givers {
+            let part = (u128::from(units) * u128::from(spare)).div_ceil(spare_total);
+            let part = u64::try_from(part).unwrap_or(units);
+            if part > 0 {
+                let keep = if need.is_some() { 0 } else { left };
+                self.send(key, index, (keep, part), at, outbox);
+            }
+            (units, spare_total) = (units - part, spare_total - u128::from(spare));
+        }
+    }
+
+    fn has_room_for_more(&self, usage: u64, at: Stamp) -> bool {
+        let in_transit = self.in_transit();
+        let is_covered = |movable: &Movable| self.spec.limit.covers(movable, at, in_transit);
+        usage > in_transit && self.movable.as_ref().is_none_or(is_covered)
+    }
+
+    /// Peeks at regions that are down, and at shares on which a long denial rests.
+    fn probe(&mut self, key: Key, Level { need, at, .. }: Level, outbox: &mut Outbox) {
+        for index in 0..self.peers.len() {
+            let (peer, link) = (&self.peers[index], outbox.link(&self.peers[index]));
+            let is_due = if link.is_up(at) {
+                need.is_some()
+                    && peer.next_unit_after(at) > LONG_WAIT
+                    && peer.recently_left(VERIFY_AFTER, at).is_none()
+            } else {
+                link.is_probe_due(at)
+            };
+            if is_due && peer.flight.is_none() {
+                self.send(key, index, (0, 0), at, outbox);
+            }
+        }
+    }
+
+    fn send(&mut self, key: Key, index: usize, (keep, units): (u64, u64), at: Stamp, outbox: &mut Outbox) {
+        let peer = &mut self.peers[index];
+        outbox.last_id += 1;
+        peer.flight = Some(Flight { id: outbox.last_id, sent: at, units });
+        outbox.links.entry(peer.region).or_default().sent(at);
+        let limit = peer.limit.clone().with_operation(Operation::TransferIn { keep });
+        let (spec, ask) = (LimitSpec { limit, ..self.spec }, Ask { min: units.min(1), max: units });
+        outbox.transfers.push(Transfer { key, region: peer.region, spec, ask, id: outbox.last_id, sent: at });
+    }
+
+    /// Notes a reply. Returns whether it shows tokens that holders were told not to expect yet.
+    pub(super) fn answered(&mut self, transfer: &Transfer, reply: Option<&Reply>, at: Stamp) -> bool {
+        let Some(peer) =
+            self.peers.iter_mut().find(|peer| peer.flight.is_some_and(|flight| flight.id == transfer.id))
+        else {
+            return false;
+        };
+        (peer.flight, peer.is_doubted) = (None, false);
+        let decided = match reply {
+            Some(Reply::Acquired(acquired)) => {
+                acquired.decisions.first().map(|decision| (*decision, acquired.at))
+            }
+            Some(_) | None => None,
+        };
+        let Some((decision, charged_at)) = decided else {
+            let empty = Decision { next_unit_after: LONG_WAIT, reset_after: LONG_WAIT, ..Decision::UNSEEN };
+            peer.seen = reply.map(|_| (empty, at)).or(peer.seen);
+            self.charged += if planted::is(Bug::CreditUnanswered) { transfer.ask.max } else { 0 };
+            return false;
+        };
+        let expected = peer.left(transfer.sent);
+        peer.seen = Some((decision, at));
+        // What is missing there may have moved to a third region.
+        if expected.is_some_and(|expected| decision.granted.saturating_add(decision.remaining) < expected) {
+            self.doubt(transfer.sent, at);
+        }
+        if self.spec.limit.is_same_window(transfer.sent, charged_at) || planted::is(Bug::CreditAcrossWindows)
+        {
+            self.charged +=
+                if planted::is(Bug::CreditRequested) { transfer.ask.max } else { decision.granted };
+        }
+        let is_early =
+            (decision.granted > 0 || decision.remaining > 0) && self.denied_until.since(at) > OVERDUE;
+        if is_early {
+            self.denied_until = Stamp::ZERO;
+        }
+        is_early
+    }
+
+    /// Notes that tokens may have reached other shares at `since` or later.
+    pub(super) fn doubt(&mut self, since: Stamp, at: Stamp) {
+        self.peers.iter_mut().for_each(|peer| peer.doubt(since, at));
+    }
+
+    pub(super) const fn has_credit(&self) -> bool {
+        self.charged > 0
+    }
+
+    /// The limit and cost of the demand that credits, at `at`, what other regions were charged.
+    pub(super) fn take_credit(&mut self, at: Stamp) -> Option<(LimitSpec, u64)> {
+        let charged = std::mem::take(&mut self.charged);
+        let (operation, units) = self.spec.limit.take_movable(self.movable.as_mut()?, at, charged);
+        self.credits += 1;
+        let limit = self.spec.limit.clone().with_operation(operation);
+        (units > 0).then_some((LimitSpec { limit, ..self.spec }, units))
+    }
+
+    pub(super) fn refunded(&mut self, units: u64, at: Stamp) {
+        if let Some(movable) = &mut self.movable {
+            self.spec.limit.take_movable(movable, at, units);
+        }
+    }
+
+    pub(super) const fn credits(&self) -> u64 {
+        self.credits
+    }
+
+    /// An estimate of the tokens that reachable regions have left, or have sent here.
+    pub(super) fn elsewhere(&self, outbox: &Outbox, at: Stamp) -> u64 {
+        let left = |peer: &Peer| peer.left(at).unwrap_or(self.assumed_left.min(peer.limit.cap()));
+        self.reachable(outbox, at).map(left).fold(self.charged, u64::saturating_add)
+    }
+
+    /// Whether a request that lacks `missing` units should wait for the transfers in progress.
+    ///
+    /// Under a fast limit it does not once all shares are low: every excess request would wait for a round trip.
+    pub(super) fn is_worth_waiting(
+        &self,
+        missing: u64,
+        is_crediting: bool,
+        outbox: &Outbox,
+        at: Stamp,
+    ) -> bool {
+        let reachable = || self.reachable(outbox, at);
+        let is_moving = is_crediting
+            || self.has_credit()
+            || reachable().any(|peer| peer.flight.is_some_and(|flight| flight.units > 0));
+        let most = reachable().map(|peer| peer.most(at)).fold(self.charged, u64::saturating_add);
+        let is_low = |peer: &Peer| {
+            peer.recently_left(OVERDUE, at).is_some_and(|left| left <= peer.limit.cap() / LOW_DIVISOR)
+        };
+        let is_overloaded = Pace::of(&self.spec.limit) != Pace::Slow && reachable().all(is_low);
+        is_moving && (is_crediting || most >= missing) && !is_overloaded
+    }
+
+    /// When `missing` more units can be had from any region, given that this one has them after `local`.
+    pub(super) fn retry_after(&mut self, missing: u64, local: Nanos, outbox: &Outbox, at: Stamp) -> Nanos {
+        let limit = &self.spec.limit;
+        let further = missing.saturating_sub(self.elsewhere(outbox, at)).saturating_sub(1);
+        let from = |peer: &Peer| match (Self::is_reachable(peer, outbox, at), peer.next_unit_after(at)) {
+            (false, _) => LONG_WAIT,
+            (true, first) => Nanos(
+                first.max(outbox.link(peer).transfer_time()).0.saturating_add(time_to_earn(limit, further).0),
+            ),
+        };
+        let retry_after = self.peers.iter().map(from).fold(local, Nanos::min);
+        self.denied_until = self.denied_until.max(at.after(retry_after));
+        retry_after
+    }
+
+    pub(super) fn is_idle(&self, at: Stamp) -> bool {
+        let is_awaited =
+            |peer: &Peer| peer.flight.is_some_and(|flight| at.since(flight.sent) < Transfer::TIMEOUT);
+        at.since(self.used_at) >= PRUNE_INTERVAL && !self.has_credit() && !self.peers.iter().any(is_awaited)
+    }
+
+    /// Whether another share is known not to be full.
+    pub(super) fn knows_of_usage(&self, at: Stamp) -> bool {
+        self.peers.iter().any(|peer| peer.left(at).is_some_and(|left| left < peer.limit.cap()))
+    }
+
+    fn in_transit(&self) -> u64 {
+        self.peers
+            .iter()
+            .filter_map(|peer| peer.flight)
+            .map(|flight| flight.units)
+            .fold(self.charged, u64::saturating_add)
+    }
+
+    fn reachable<'a>(&'a self, outbox: &'a Outbox, at: Stamp) -> impl Iterator<Item = &'a Peer> {
+        self.peers.iter().filter(move |peer| Self::is_reachable(peer, outbox, at))
+    }
+
+    fn is_reachable(peer: &Peer, outbox: &Outbox, at: Stamp) -> bool {
+        outbox.link(peer).is_up(at) && !peer.is_overdue(at)
+    }
+}
+
+impl Outbox {
+    fn link(&self, peer: &Peer) -> Link {
+        self.links.get(&peer.region).copied().unwrap_or_default()
+    }
+}
+
+/// How long all regions together take to earn `units`. A window earns none before it ends.
+fn time_to_earn(limit: &Limit, units: u64) -> Nanos {
+    if units > 0 && matches!(limit.algorithm(), Algorithm::FixedWindow(_)) {
+        return Nanos::MAX;
+    }
+    let time = u128::from(units) * u128::from(limit.period().0) / u128::from(limit.n().max(1));
+    Nanos(u64::try_from(time).unwrap_or(u64::MAX))
+}

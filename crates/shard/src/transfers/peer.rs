@@ -1,0 +1,112 @@
+//! What a leader knows of another region, and of that region's share of one counter.
+
+use leasehold_limit::{Decision, Limit};
+use leasehold_model::{Nanos, Stamp};
+
+/// A transfer without a reply for this long is no longer waited for. It is still credited if the reply comes.
+pub(super) const OVERDUE: Nanos = Nanos::from_secs(1);
+/// A share that is empty for longer than this is not trusted to stay so. Also how long one is left alone that is
+/// unreachable or has no room for a counter.
+pub(super) const LONG_WAIT: Nanos = Nanos::from_secs(5);
+/// Assumed until a transfer was timed.
+const ROUND_TRIP_FIRST: Nanos = Nanos::from_millis(200);
+
+/// The connection to another region.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Link {
+    round_trip: Option<Nanos>,
+    /// The first request since the last reply.
+    silent_since: Option<Stamp>,
+    sent_at: Stamp,
+}
+
+/// Another region's share of one counter.
+#[derive(Clone, Debug)]
+pub(super) struct Peer {
+    pub(super) region: u8,
+    pub(super) limit: Limit,
+    /// Its state in the last reply, and when that arrived.
+    pub(super) seen: Option<(Decision, Stamp)>,
+    /// Whether tokens may have reached it since.
+    pub(super) is_doubted: bool,
+    pub(super) flight: Option<Flight>,
+}
+
+/// A transfer without a reply yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Flight {
+    pub(super) id: u64,
+    pub(super) sent: Stamp,
+    pub(super) units: u64,
+}
+
+impl Link {
+    /// The longest that a transfer usually takes, with its credit.
+    pub(super) fn transfer_time(self) -> Nanos {
+        self.round_trip.map_or(ROUND_TRIP_FIRST, |time| Nanos(time.0 + time.0 / 4))
+    }
+
+    pub(super) fn is_up(self, at: Stamp) -> bool {
+        self.silent_since.is_none_or(|since| at.since(since) < OVERDUE)
+    }
+
+    /// Whether a region that is down should be tried again.
+    pub(super) fn is_probe_due(self, at: Stamp) -> bool {
+        at.since(self.sent_at) >= OVERDUE
+    }
+
+    pub(super) fn sent(&mut self, at: Stamp) {
+        self.silent_since.get_or_insert(at);
+        self.sent_at = at;
+    }
+
+    pub(super) fn answered(&mut self, sent: Stamp, replied: bool, at: Stamp) {
+        if replied {
+            self.silent_since = None;
+        }
+        let took = at.since(sent);
+        if replied && took < OVERDUE {
+            self.round_trip = Some(self.round_trip.map_or(took, |old| Nanos(old.0 - old.0 / 4 + took.0 / 4)));
+        }
+    }
+}
+
+impl Peer {
+    /// What the share has left if nobody has used it since the last reply. `None`: there was no reply yet.
+    pub(super) fn left(&self, at: Stamp) -> Option<u64> {
+        let (seen, since) = self.seen?;
+        let (age, cap) = (at.since(since), self.limit.cap());
+        Some(match age.0.checked_sub(seen.next_unit_after.0) {
+            _ if age >= seen.reset_after => cap,
+            None => 0,
+            Some(earning) => {
+                seen.remaining.max(1).saturating_add(self.limit.earned_in(Nanos(earning))).min(cap)
+            }
+        })
+    }
+
+    /// The most that the share may have.
+    pub(super) fn most(&self, at: Stamp) -> u64 {
+        self.left(at).filter(|_| !self.is_doubted).unwrap_or(self.limit.cap())
+    }
+
+    /// Notes that tokens may have reached the share at `since` or later. That matters only if it was empty for long.
+    pub(super) fn doubt(&mut self, since: Stamp, at: Stamp) {
+        self.is_doubted |=
+            self.seen.is_some_and(|(_, seen_at)| seen_at <= since) && self.next_unit_after(at) > LONG_WAIT;
+    }
+
+    /// When the share has a unit again.
+    pub(super) fn next_unit_after(&self, at: Stamp) -> Nanos {
+        self.seen.map_or(Nanos::ZERO, |(seen, since)| since.after(seen.next_unit_after).since(at))
+    }
+
+    /// What it had left, if its last reply came less than `within` ago.
+    pub(super) fn recently_left(&self, within: Nanos, at: Stamp) -> Option<u64> {
+        self.seen.filter(|(_, since)| at.since(*since) < within).map(|(seen, _)| seen.remaining)
+    }
+
+    pub(super) fn is_overdue(&self, at: Stamp) -> bool {
+        self.flight.is_some_and(|flight| at.since(flight.sent) >= OVERDUE)
+    }
+}

@@ -1,0 +1,188 @@
+//! Makes a share's replies speak of the whole limit, and starts the transfers that they show a need for.
+//!
+//! Invariant: a review changes only `remaining` and the waits in a reply, never a grant.
+
+use leasehold_lease::Leased;
+use leasehold_lease::recall::{PROVISIONAL, Recalls};
+use leasehold_limit::{Decision, Movable, Operation, RetryAfter};
+use leasehold_model::{Key, Nanos, Stamp};
+
+use super::key::{Level, Tracked};
+use super::peer::LONG_WAIT;
+use super::{TRACKED_MAX, Transfers};
+use crate::{Acquire, Acquired, Command, LimitSpec, Reply, Shard};
+
+/// When another region should ask again for tokens that are leased here.
+const RETRY_LEASED: Nanos = Nanos::from_millis(100);
+
+/// What a share says about itself.
+#[derive(Clone, Copy, Debug)]
+struct Local {
+    level: Level,
+    /// What the reply took.
+    granted: u64,
+    /// When the units that were needed are there.
+    retry_after: Option<RetryAfter>,
+}
+
+impl Transfers {
+    /// Reviews one reply that was decided at `at`, after [`Shard::review_reply`].
+    pub fn review(
+        &mut self,
+        shard: &Shard,
+        recalls: &mut Recalls,
+        limits: &[LimitSpec],
+        command: &Command,
+        reply: &mut Reply,
+        at: Stamp,
+    ) {
+        match (command, reply) {
+            (Command::Acquire(acquire), Reply::Acquired(acquired)) => {
+                self.review_acquire(shard, recalls, limits, acquire, acquired, at)
+            }
+            (Command::Lease(lease), Reply::Leased(leased)) => {
+                if let Some(spec) = usize::try_from(lease.limit).ok().and_then(|index| limits.get(index)) {
+                    self.review_lease(shard, lease.ask.key, spec, leased, at);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The same for the reply to an acquire or its preview.
+    pub fn review_acquire(
+        &mut self,
+        shard: &Shard,
+        recalls: &mut Recalls,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        acquired: &mut Acquired,
+        at: Stamp,
+    ) {
+        // A retry gets the recorded decision, which no transfer can overturn.
+        let is_recorded = acquired.at < at;
+        for (demand, decision) in acquire.demands.iter().zip(&mut acquired.decisions) {
+            let Some(spec) = demand.spec(limits).filter(|spec| spec.limit.region_share().is_some()) else {
+                continue;
+            };
+            let operation = spec.limit.operation();
+            if let Operation::TransferIn { keep } = operation {
+                shard.review_transfer(recalls, demand.key, spec, keep, decision, at);
+                if decision.granted > 0 {
+                    self.credited_elsewhere(demand.key.high, at);
+                }
+            } else if !matches!(operation, Operation::TransferOut(_)) {
+                let same = acquire.demands.iter().filter(|other| other.key == demand.key);
+                let need = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min.max(1)));
+                let may_fit = matches!(decision.retry_after, Some(RetryAfter::In(_))) && !is_recorded;
+                let need = may_fit.then_some(if operation == Operation::Check { need } else { 1 });
+                let level = Level { left: decision.remaining, need, at };
+                let local = Local { level, granted: decision.granted, retry_after: decision.retry_after };
+                (decision.remaining, decision.retry_after) =
+                    self.review_share(shard, demand.key, spec, local);
+                decision.next_unit_after = match decision.retry_after {
+                    _ if decision.remaining > 0 => Nanos::ZERO,
+                    Some(RetryAfter::In(wait)) => decision.next_unit_after.min(wait),
+                    Some(RetryAfter::Never) | None => decision.next_unit_after,
+                };
+            }
+        }
+    }
+
+    fn review_lease(&mut self, shard: &Shard, key: Key, spec: &LimitSpec, leased: &mut Leased, at: Stamp) {
+        // With tokens left, a refusal is a holder's fair share being used up.
+        let need = (leased.retry_after.is_some() && leased.remaining == 0).then_some(1);
+        let level = Level { left: leased.remaining, need, at };
+        let local = Local {
+            level,
+            granted: leased.granted.saturating_add(leased.sync),
+            retry_after: leased.retry_after,
+        };
+        (leased.remaining, leased.retry_after) = self.review_share(shard, key, spec, local);
+        if need.is_some() && leased.retry_after == Some(PROVISIONAL) && local.retry_after != Some(PROVISIONAL)
+        {
+            leased.gate = None;
+        }
+    }
+
+    /// The tokens left and the retry time of the whole limit.
+    fn review_share(
+        &mut self,
+        shard: &Shard,
+        key: Key,
+        spec: &LimitSpec,
+        local: Local,
+    ) -> (u64, Option<RetryAfter>) {
+        let Local { level: level @ Level { left, need, at }, granted, retry_after } = local;
+        let Some(share) = spec.limit.region_share() else { return (left, retry_after) };
+        let (cap, whole) = (spec.limit.cap(), spec.limit.whole_cap());
+        self.prune(at);
+        if self.keys.get(&key).is_some_and(|tracked| {
+            tracked.spec.version < spec.version && !tracked.spec.limit.counts_like(&spec.limit)
+        }) {
+            self.keys.remove(&key);
+        }
+        let is_low = need.is_some() || left <= cap / 2;
+        if is_low && self.keys.len() < TRACKED_MAX {
+            // A share that was low already has had usage moved to it, or by an earlier leader. The others are like it then.
+            let assumed_left = if left.saturating_add(granted) > cap / 2 { whole } else { left };
+            self.keys.entry(key).or_insert_with(|| Tracked::new(spec, share, assumed_left));
+        }
+        let Some(tracked) = self.keys.get_mut(&key) else {
+            return match need {
+                Some(_) => (left, retry_after.min(Some(RetryAfter::In(LONG_WAIT)))),
+                None => (left.saturating_add(whole - cap), retry_after),
+            };
+        };
+        let (is_lowering, current) = (self.lowering.contains(&key), tracked.spec.clone());
+        let movable = || if is_lowering { None } else { shard.movable(key, &current, at) };
+        tracked.rebalance(key, level, &mut self.outbox, movable);
+        let remaining = left.saturating_add(tracked.elsewhere(&self.outbox, at)).min(whole);
+        let (Some(need), Some(RetryAfter::In(wait))) = (need, retry_after) else {
+            return (remaining, retry_after);
+        };
+        let missing = need.saturating_sub(left);
+        if retry_after == Some(PROVISIONAL)
+            || tracked.is_worth_waiting(missing, is_lowering, &self.outbox, at)
+        {
+            return (left, Some(PROVISIONAL));
+        }
+        (remaining.min(need - 1), Some(RetryAfter::In(tracked.retry_after(missing, wait, &self.outbox, at))))
+    }
+}
+
+impl Shard {
+    /// `None` if the counter is under other numbers than `spec`.
+    fn movable(&self, key: Key, spec: &LimitSpec, at: Stamp) -> Option<Movable> {
+        let at = self.time.read(at);
+        let loaded = self.load(key, 0, spec, at);
+        let limit = self.limit_of(loaded.numbers, std::slice::from_ref(spec));
+        let out = self.ledger.out(key, at).units();
+        let movable = match &loaded.state {
+            Some(state) => limit.movable(state, at, out),
+            None => limit.movable(self.table.get(key)?.state.get(), at, out),
+        };
+        limit.counts_like(&spec.limit).then_some(movable)
+    }
+
+    /// Tells the other region that leased tokens may come back soon, and recalls them if it has run out.
+    fn review_transfer(
+        &self,
+        recalls: &mut Recalls,
+        key: Key,
+        spec: &LimitSpec,
+        keep: u64,
+        decision: &mut Decision,
+        at: Stamp,
+    ) {
+        if decision.remaining > 0 || self.ledger.out(key, at).units() == 0 {
+            return;
+        }
+        decision.next_unit_after = decision.next_unit_after.min(RETRY_LEASED);
+        if keep == 0
+            && let Some((counter, mut peek)) = self.counter_at(key, spec, at)
+        {
+            recalls.review_denial(counter, 1, &mut peek);
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Regional shares on the product's leaders and shards: an [exhaustive model](explore) of two regions, and
+//! [runs in virtual time](Scenario) with traffic and faults.
+//!
+//! Admissions are judged by the definition of the whole limit, in code that the limiter does not share.
+
+mod model;
+mod region;
+mod scenario;
+
+pub use model::explore;
+pub use scenario::{Arrival, Measured, Scenario};
+
+use leasehold_limit::{Algorithm, Limit};
+
+/// Units that were admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Admitted {
+    at_ns: u64,
+    /// On the clock of the region that admitted them, which says what window they are in.
+    local_ns: u64,
+    units: u64,
+}
+
+/// An exact limiter for one key.
+#[derive(Debug, Default)]
+struct Exact {
+    /// A bucket's usage in 1/period units, and when it had that.
+    used: u128,
+    at_ns: u64,
+    windows: std::collections::BTreeMap<u64, u64>,
+}
+
+impl Exact {
+    /// Charges the units if they fit. Calls come in the order of `at_ns`.
+    fn admits(&mut self, limit: &Limit, Admitted { at_ns, local_ns, units }: Admitted) -> bool {
+        let period = limit.period().0;
+        let Algorithm::TokenBucket { burst } = *limit.algorithm() else {
+            let count = self.windows.entry(local_ns / period).or_default();
+            let fits = *count + units <= limit.n();
+            *count += if fits { units } else { 0 };
+            return fits;
+        };
+        self.used = self.used.saturating_sub(u128::from(at_ns - self.at_ns) * u128::from(limit.n()));
+        self.at_ns = at_ns;
+        let used = self.used + u128::from(units) * u128::from(period);
+        let fits = used <= u128::from(burst) * u128::from(period);
+        self.used = if fits { used } else { self.used };
+        fits
+    }
+}
+
+/// The admitted units that an exact limiter would have refused.
+fn overshoot(limit: &Limit, admitted: &mut [Admitted]) -> u64 {
+    admitted.sort_unstable();
+    let mut exact = Exact::default();
+    admitted.iter().filter(|&&one| !exact.admits(limit, one)).map(|one| one.units).sum()
+}

@@ -1,0 +1,125 @@
+//! One region: a shard, its leader and its clock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_control::FeatureLevels;
+use leasehold_limit::{Ask, CommitMode, Limit, RegionShare};
+use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
+use leasehold_router::{Leader, Next, Replica, Submitted};
+use leasehold_shard::{Acquire, Batch, Bounds, Command, Demand, Entry, LimitSpec, Reply, Shard, Transfer};
+
+/// Who waits for a reply.
+#[derive(Clone, Debug)]
+pub(super) enum Ticket {
+    /// A caller, with a number of the world's choice.
+    Caller(usize),
+    /// The leader of this region.
+    Region(usize, Box<Transfer>),
+}
+
+pub(super) struct Region {
+    pub(super) spec: LimitSpec,
+    /// How far its clock is behind.
+    lag_ns: u64,
+    leader: Leader<Ticket>,
+    shard: Shard,
+    term: u64,
+    in_flight: Option<Arc<Entry>>,
+    replies: Vec<(Ticket, Reply)>,
+}
+
+impl Region {
+    pub(super) fn new(limit: &Limit, share: RegionShare, lag_ns: u64) -> Self {
+        let limit = limit
+            .clone()
+            .with_commit_mode(CommitMode::WriteBehind)
+            .with_region_share(share)
+            .expect("the limit divides");
+        Self {
+            spec: LimitSpec { tenant: TenantId(1), version: RulesVersion(1), since: Stamp::ZERO, limit },
+            lag_ns,
+            leader: Leader::new(Bounds::default(), 0, Arc::default()),
+            shard: Shard::new(Bounds::default()),
+            term: 1,
+            in_flight: None,
+            replies: Vec::new(),
+        }
+    }
+
+    /// The world's time of one of its timestamps.
+    pub(super) const fn world_ns(&self, at: Stamp) -> u64 {
+        at.0 + self.lag_ns
+    }
+
+    pub(super) fn submit(&mut self, now_ns: u64, spec: LimitSpec, command: Command, ticket: &Ticket) {
+        let batch = Arc::new(Batch { limits: vec![spec], commands: vec![command], ..Batch::default() });
+        let submitted = self
+            .lead(now_ns, |leader, replica| leader.submit(replica, batch, Duration::MAX, || ticket.clone()));
+        if let Submitted::Done(Ok(replies)) = submitted {
+            self.replies.extend(replies.into_iter().map(|reply| (ticket.clone(), reply)));
+        }
+    }
+
+    /// Takes over usage from the region `from`.
+    pub(super) fn charge(&mut self, now_ns: u64, from: usize, transfer: Transfer) {
+        let (spec, command) = (transfer.spec.clone(), acquire(transfer.key, transfer.ask));
+        self.submit(now_ns, spec, command, &Ticket::Region(from, Box::new(transfer)));
+    }
+
+    pub(super) fn transferred(&mut self, now_ns: u64, transfer: &Transfer, reply: Option<&Reply>) {
+        self.lead(now_ns, |leader, replica| leader.transferred(replica, transfer, reply));
+    }
+
+    pub(super) fn poll(&mut self, now_ns: u64) -> Next {
+        let next = self.lead(now_ns, Leader::poll);
+        if let Next::Propose(entry) = &next {
+            self.in_flight = Some(Arc::clone(entry));
+        }
+        next
+    }
+
+    pub(super) fn commit(&mut self) {
+        let Some(entry) = self.in_flight.take() else { return };
+        let replies = self.shard.apply_entry(&entry);
+        self.leader.applied(&self.shard, FeatureLevels::THIS.max, replies, Nanos::ZERO);
+        for (ticket, replies) in self.leader.take_finished() {
+            self.replies.extend(replies.into_iter().flatten().map(|reply| (ticket.clone(), reply)));
+        }
+    }
+
+    /// The node loses its leadership and wins it again. The entry in flight may have been `committed`.
+    pub(super) fn new_term(&mut self, committed: bool) {
+        if let Some(entry) = self.in_flight.take().filter(|_| committed) {
+            self.shard.apply_entry(&entry);
+        }
+        self.leader.failed(leasehold_router::AttemptError::Unknown);
+        self.leader.step_down();
+        self.leader.take_finished();
+        self.term += 1;
+    }
+
+    pub(super) fn take_replies(&mut self) -> Vec<(Ticket, Reply)> {
+        self.leader.take_notices();
+        std::mem::take(&mut self.replies)
+    }
+
+    pub(super) fn take_transfers(&mut self) -> Vec<Transfer> {
+        self.leader.take_transfers()
+    }
+
+    fn lead<R>(&mut self, now_ns: u64, work: impl FnOnce(&mut Leader<Ticket>, Replica<'_>) -> R) -> R {
+        let (at, level) = (Stamp(now_ns - self.lag_ns), FeatureLevels::THIS.max);
+        work(
+            &mut self.leader,
+            Replica { shard: &self.shard, term: self.term, at, level, spans_regions: true },
+        )
+    }
+}
+
+pub(super) fn acquire(key: Key, ask: Ask) -> Command {
+    Command::Acquire(Acquire {
+        demands: vec![Demand { key, limit: 0, ask, shadow: false }],
+        ..Acquire::default()
+    })
+}

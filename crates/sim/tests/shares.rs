@@ -1,0 +1,117 @@
+//! Regional shares in virtual time: the limit holds, and callers get what an exact limiter would give them.
+
+use leasehold_limit::{Algorithm, Limit, Window};
+use leasehold_model::Nanos;
+use leasehold_sim::shares::{Arrival, Measured, Scenario, explore};
+
+fn bucket(n: u64, seconds: u64) -> Limit {
+    Limit::new(Algorithm::TokenBucket { burst: n }, n, Nanos::from_secs(seconds)).expect("a valid limit")
+}
+
+fn window(n: u64, seconds: u64) -> Limit {
+    Limit::new(Algorithm::FixedWindow(Window::Epoch), n, Nanos::from_secs(seconds)).expect("a valid limit")
+}
+
+/// One user sends `percent` of the limit's rate for twenty periods, in the region that `region` gives for each period's sixth.
+fn steady(limit: &Limit, percent: u64, region: impl Fn(u64) -> u64) -> Vec<Arrival> {
+    let period_ms = limit.period().0 / 1_000_000;
+    let count = 20 * limit.n() * percent / 100;
+    let arrival = |number| {
+        let at_ms = number * 20 * period_ms / count;
+        Arrival { at_ms, region: u8::try_from(region(at_ms * 6 / period_ms)).expect("few regions"), user: 0 }
+    };
+    (0..count).map(arrival).collect()
+}
+
+fn run(limit: &Limit, regions: u8, arrivals: Vec<Arrival>) -> Measured {
+    let measured = Scenario { limit: limit.clone(), regions, arrivals, cut_off: None, faults: None }.run();
+    assert_eq!(measured.overshoot, 0, "{limit:?}");
+    measured
+}
+
+#[test]
+fn no_order_of_a_few_steps_around_a_transfer_overshoots() {
+    let explored = explore(5);
+    assert_eq!(explored.counterexample, None);
+    assert!(explored.sequences > 30_000, "{explored:?}");
+}
+
+#[test]
+fn lost_and_late_transfers_and_elections_never_overshoot() {
+    for seed in 0..100 {
+        let measured = Scenario::random(seed).run();
+        assert!(measured.overshoot == 0 && measured.transfers > 0, "seed {seed}: {measured:?}");
+    }
+}
+
+#[test]
+fn one_user_gets_97_percent_of_the_limit_in_one_region_or_moving_between_them() {
+    let mut missed = Vec::new();
+    for limit in [bucket(100, 60), window(100, 60), bucket(100, 1), bucket(1_000, 1), window(1_000, 10)] {
+        for (regions, percent, moves) in [2, 3]
+            .into_iter()
+            .flat_map(|regions| [(regions, 90, 0), (regions, 200, 0), (regions, 90, 1), (regions, 200, 1)])
+        {
+            let measured =
+                run(&limit, regions, steady(&limit, percent, |sixth| sixth * moves % u64::from(regions)));
+            if measured.admitted * 100 < measured.exact * 97 {
+                missed.push((limit.n(), limit.period(), regions, percent, moves, measured));
+            }
+        }
+    }
+    assert_eq!(missed, []);
+}
+
+#[test]
+fn users_below_half_a_share_cause_no_message() {
+    let arrivals =
+        (0..3_000).map(|number| Arrival { at_ms: number, region: (number % 3) as u8, user: number % 300 });
+    let measured = run(&bucket(100, 60), 3, arrivals.collect());
+    assert_eq!((measured.admitted, measured.transfers), (3_000, 0));
+}
+
+#[test]
+fn a_cut_leaves_each_side_its_shares() {
+    let limit = bucket(90, 60);
+    for (region, thirds) in [(0, 2), (2, 1)] {
+        let arrivals = steady(&limit, 200, |_| region);
+        let measured =
+            Scenario { limit: limit.clone(), regions: 3, arrivals, cut_off: Some(2), faults: None }.run();
+        let shares = measured.exact * thirds / 3;
+        assert!(measured.admitted <= shares && measured.admitted * 100 >= shares * 97, "{measured:?}");
+    }
+}
+
+#[test]
+fn transfers_per_decision_do_not_grow_with_traffic_or_regions() {
+    // One user in ten sends 90 % of the limit for ten minutes, and the others a tenth of that.
+    let per_thousand = |regions: u8, users: u64| {
+        let requests = |user: u64| {
+            let (step_ms, region) =
+                (if user.is_multiple_of(10) { 667 } else { 6_670 }, (user / 10 % u64::from(regions)) as u8);
+            (0..600_000).step_by(step_ms).map(move |at_ms| Arrival { at_ms: at_ms + user, region, user })
+        };
+        let measured = run(&bucket(100, 60), regions, (0..users).flat_map(requests).collect());
+        assert_eq!(measured.admitted, measured.exact);
+        measured.transfers * 1_000 / measured.admitted
+    };
+    let (small, large, wide) = (per_thousand(3, 30), per_thousand(3, 1_000), per_thousand(5, 1_000));
+    println!("transfers per 1000 decisions: {small} with 30 users, {large} with 1,000, {wide} in 5 regions");
+    assert!(large <= small + 1 && wide <= 3 * large, "{small}, {large}, {wide}");
+}
+
+#[test]
+fn a_user_who_returns_to_a_region_finds_the_tokens_that_moved_to_a_third() {
+    // For every way to split a quota over four visits, no request is refused for good before it is used up.
+    let limit = window(30, 3_600);
+    for visits in (0..81 * 64).map(|n: u64| {
+        [0, 1, 2, 3].map(|visit| (n / 3_u64.pow(visit) % 3, 3 + ((n / 81) >> (2 * visit)) % 4 * 3))
+    }) {
+        let regions =
+            visits.into_iter().flat_map(|(region, count)| (0..count).map(move |_| region as u8)).take(30);
+        let arrivals =
+            regions.zip(0..).map(|(region, number)| Arrival { at_ms: number * 1_000, region, user: 0 });
+        let measured = run(&limit, 3, arrivals.collect());
+        assert_eq!(measured.admitted + measured.provisional, measured.exact, "{visits:?}");
+    }
+}

@@ -1,0 +1,201 @@
+//! Global limits that regions share, over real processes. Nothing here refills while a test runs.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold_tests::regions::Regions;
+use leasehold_tests::require::older_build;
+use leasehold_tests::{Deadline, Http, Reply};
+use serde_json::{Value, json};
+
+const RULES: &str = "
+domain: shop
+limits:
+  - { name: bucket, per: [bucket], limit: 90/year, on_unavailable: deny }
+  - { name: window, per: [window], limit: 90/year, algorithm: fixed_window, on_unavailable: deny }
+  - { name: exact, per: [exact], limit: 60/year, lease: never }
+  - { name: regional, per: [regional], limit: 90/year, scope: region }
+";
+const LIMIT: u64 = 90;
+const DIVIDED: [&str; 2] = ["bucket", "window"];
+const WITHIN: Duration = Duration::from_secs(60);
+
+async fn start(regions: usize) -> Regions {
+    let mut regions = Regions::prepare(regions, 1, Some(4), RULES).await;
+    regions.start().await;
+    regions
+}
+
+fn request(rule: &str, user: &str, cost: u64) -> Value {
+    json!({ "domain": "shop", "attributes": { rule: user }, "cost": cost })
+}
+
+/// Repeats a request, as a client does, while it is told to come back within a second.
+async fn settled(http: &Http, request: &Value) -> Reply {
+    let deadline = Deadline::after(WITHIN);
+    loop {
+        let reply = http.post("/v1/check", request).await;
+        if reply.status == 200 || (reply.status == 429 && reply.header("retry-after") != Some("1")) {
+            return reply;
+        }
+        assert!(!deadline.passed(), "{}", reply.text());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// How many of `most` requests pass before the first refusal.
+async fn spend(http: &Http, rule: &str, user: &str, most: u64) -> u64 {
+    for passed in 0..most {
+        if settled(http, &request(rule, user, 1)).await.status != 200 {
+            return passed;
+        }
+    }
+    most
+}
+
+/// Spends through refusals until at least `least` requests have passed, and returns how many did.
+async fn spend_until(http: &Http, rule: &str, user: &str, least: u64) -> u64 {
+    let (deadline, mut passed) = (Deadline::after(WITHIN), 0);
+    while passed < least {
+        assert!(!deadline.passed(), "{rule}: only {passed} passed");
+        passed += spend(http, rule, user, LIMIT).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    passed
+}
+
+fn remaining(reply: &Reply) -> u64 {
+    reply.json()["matched"][0]["remaining"].as_u64().unwrap_or_else(|| panic!("{}", reply.text()))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn regions_decide_locally_and_together_admit_exactly_the_limit() {
+    let regions = start(3).await;
+    let sidecars: Vec<_> = regions.sidecars.iter().map(|sidecar| sidecar.http()).collect();
+    let far_calls = regions.far_calls().await;
+    for (user, sidecar) in sidecars.iter().cycle().take(30).enumerate() {
+        for rule in DIVIDED {
+            assert_eq!(
+                remaining(&settled(sidecar, &request(rule, &format!("new {user}"), 1)).await),
+                LIMIT - 1
+            );
+        }
+    }
+    assert_eq!(regions.far_calls().await, far_calls, "first requests stay in their region");
+
+    let each_rule = DIVIDED.map(async |rule| {
+        assert_eq!(spend(&sidecars[0], rule, "stays", 2 * LIMIT).await, LIMIT, "{rule}");
+        assert_eq!(spend(&sidecars[1], rule, "stays", 1).await, 0, "{rule}");
+
+        let mut passed = 0;
+        for sidecar in sidecars.iter().cycle().take(5) {
+            passed += spend(sidecar, rule, "moves", 25).await;
+        }
+        assert_eq!(passed, LIMIT, "{rule}");
+
+        let everywhere =
+            join_all(sidecars.iter().map(|sidecar| spend(sidecar, rule, "everywhere", 2 * LIMIT))).await;
+        let passed: u64 = everywhere.iter().sum();
+        assert!((LIMIT - 3..=LIMIT).contains(&passed), "{rule}: {everywhere:?}");
+
+        let reset = regions
+            .cluster
+            .http(2)
+            .post("/v1/reset", &json!({ "domain": "shop", "attributes": { rule: "stays" } }))
+            .await;
+        assert_eq!(reset.status, 200, "{}", reset.text());
+        let node = regions.cluster.http(1);
+        let large = settled(&node, &request(rule, "stays", 70)).await;
+        assert_eq!((large.status.as_u16(), remaining(&large)), (200, 20), "{rule}: a cost above one share");
+        assert_eq!(settled(&node, &request(rule, "stays", 40)).await.status, 429, "{rule}");
+        // The parts of the refused cost are rolled back in the background.
+        assert_eq!(spend_until(&node, rule, "stays", 20).await, 20, "{rule}");
+
+        let mut retried = request(rule, "retries", 10);
+        retried["request_id"] = rule.into();
+        for sidecar in &sidecars {
+            assert_eq!(remaining(&settled(sidecar, &retried).await), LIMIT - 10, "{rule}");
+        }
+        assert_eq!(spend(&sidecars[2], rule, "retries", LIMIT).await, LIMIT - 10, "{rule}: charged once");
+    });
+    join_all(each_rule).await;
+    regions.cluster.wait_until_equal(WITHIN).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_side_of_a_cut_decides_every_key_from_its_shares() {
+    let regions = start(3).await;
+    let (majority, alone) = (regions.sidecars[1].http(), regions.sidecars[0].http());
+    regions.cut_off(0);
+    for user in 0..20 {
+        for side in [&majority, &alone] {
+            let reply = settled(side, &request("bucket", &format!("new {user}"), 1)).await;
+            assert_eq!((reply.status.as_u16(), reply.header("x-leasehold-degraded")), (200, None));
+        }
+    }
+    let both = DIVIDED
+        .map(async |rule| tokio::join!(spend(&majority, rule, "a", LIMIT), spend(&alone, rule, "a", LIMIT)));
+    assert_eq!(join_all(both).await, [(60, 30); 2]);
+    assert_eq!(spend(&alone, "window", "b", LIMIT).await, 30);
+
+    regions.cluster.links().drop_cut();
+    regions.cluster.links().heal();
+    // A transfer that was in progress during the cut may be lost, with at most one share.
+    assert!(spend_until(&alone, "window", "b", 30).await <= LIMIT - 30);
+}
+
+/// Spends under `older` nodes, upgrades them, raises the feature level, and spends the rest in the other region.
+async fn upgrade(older: &Path, old_sidecar: bool) {
+    let mut regions = Regions::prepare(2, 1, Some(4), RULES).await;
+    (0..2).for_each(|node| regions.cluster.set_program(node, Some(older)));
+    regions.start().await;
+    if old_sidecar {
+        regions.sidecars[0].restart_as(older);
+        regions.sidecars[0].wait_until_ready();
+    }
+    for rule in ["bucket", "window", "exact", "regional"] {
+        assert_eq!(settled(&regions.cluster.http(0), &request(rule, "a", 50)).await.status, 200);
+    }
+    for node in 0..2 {
+        regions.cluster.stop(node).await;
+        regions.cluster.set_program(node, None);
+        regions.cluster.restart(node);
+        regions.cluster.wait_until_ready(node).await;
+    }
+    regions
+        .cluster
+        .wait_for_by(1, "the level can be raised", WITHIN, |status| {
+            (status.feature_level_max >= 6).then_some(())
+        })
+        .await;
+    let raised = tokio::task::block_in_place(|| regions.cluster.operate(1, &["feature-level", "raise"]));
+    assert!(raised.status.success(), "{raised:?}");
+
+    let (first, second) = (regions.sidecars[0].http(), regions.sidecars[1].http());
+    let far_calls = regions.far_calls().await;
+    for user in 0..10 {
+        assert_eq!(spend(&second, "bucket", &format!("new {user}"), 1).await, 1);
+    }
+    assert_eq!(regions.far_calls().await, far_calls, "the limit is divided");
+    for rule in DIVIDED {
+        assert_eq!(
+            spend(&first, rule, "a", 10).await + spend(&second, rule, "a", LIMIT).await,
+            LIMIT - 50,
+            "{rule}"
+        );
+    }
+    assert_eq!(spend(&first, "exact", "a", 5).await + spend(&second, "exact", "a", LIMIT).await, 10);
+    assert_eq!(spend(&first, "regional", "a", LIMIT).await, LIMIT - 50);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn used_quota_stays_used_when_a_cluster_begins_to_divide_its_limits() {
+    upgrade(Path::new(env!("CARGO_BIN_EXE_leasehold-previous")), false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_an_older_build_divides_its_limits_with_an_old_sidecar_attached() {
+    let Some(older) = older_build() else { return };
+    upgrade(&older, true).await;
+}

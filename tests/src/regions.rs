@@ -1,0 +1,92 @@
+//! A cluster in several regions, with delays between them and a sidecar in each.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::cluster::Plan;
+use crate::{Seat, TestCluster, TestEdge};
+
+/// The regions' names, of which a cluster uses the first few.
+pub const NAMES: [&str; 3] = ["ap", "eu", "us"];
+/// The round trips between them, in milliseconds.
+const ROUND_TRIPS: [(usize, usize, u64); 3] = [(0, 1, 150), (0, 2, 100), (1, 2, 60)];
+const LED_WITHIN: Duration = Duration::from_secs(60);
+
+/// See the module. Nodes are numbered region by region.
+#[derive(Debug)]
+pub struct Regions {
+    /// One for each region.
+    pub sidecars: Vec<TestEdge>,
+    /// All nodes.
+    pub cluster: TestCluster,
+    regions: usize,
+    nodes_each: usize,
+}
+
+impl Regions {
+    /// Writes the files of `regions` regions of `nodes_each` nodes, and starts none. A shard has a replica on each node of
+    /// its region.
+    ///
+    /// # Panics
+    /// With more regions than [`NAMES`].
+    pub async fn prepare(regions: usize, nodes_each: u32, shards: Option<u32>, rules: &str) -> Self {
+        let seat = |name: &&str| Seat { cluster_config: format!("  region: {name}\n"), ..Seat::own() };
+        let seats: Vec<_> =
+            NAMES[..regions].iter().flat_map(|name| (0..nodes_each).map(move |_| seat(name))).collect();
+        let plan = Plan {
+            founders: seats.len(),
+            shards,
+            replicas: nodes_each,
+            links: true,
+            seats,
+            ..Plan::of_three(rules)
+        };
+        let nodes_each = plan.founders / regions;
+        Self { sidecars: Vec::new(), cluster: TestCluster::prepare(plan).await, regions, nodes_each }
+    }
+
+    /// Starts the nodes and the sidecars, and then puts the distance between the regions.
+    pub async fn start(&mut self) {
+        (0..self.regions * self.nodes_each).for_each(|node| self.cluster.restart(node));
+        self.cluster.wait_until_all_ready().await;
+        self.cluster.wait_until_led(LED_WITHIN).await;
+        for region in 0..self.regions {
+            let nodes: Vec<_> = self.nodes(region).map(|node| self.cluster.clients(node)).collect();
+            self.sidecars.push(TestEdge::launch(&nodes, &format!("region: {}", NAMES[region])));
+        }
+        self.sidecars.iter_mut().for_each(TestEdge::wait_until_ready);
+        for (one, other, round_trip_ms) in
+            ROUND_TRIPS.into_iter().filter(|&(_, other, _)| other < self.regions)
+        {
+            for (from, to) in self.nodes(one).flat_map(|from| self.nodes(other).map(move |to| (from, to))) {
+                self.cluster.links().delay(from, to, Duration::from_millis(round_trip_ms / 2));
+                self.cluster.links().delay(to, from, Duration::from_millis(round_trip_ms / 2));
+            }
+        }
+    }
+
+    /// The nodes of a region.
+    #[must_use]
+    pub const fn nodes(&self, region: usize) -> Range<usize> {
+        region * self.nodes_each..(region + 1) * self.nodes_each
+    }
+
+    /// Cuts a region's nodes off from all others.
+    pub fn cut_off(&self, region: usize) {
+        self.cluster.links().isolate(&self.nodes(region).collect::<Vec<_>>());
+    }
+
+    /// The requests that running nodes have sent to shards in other regions.
+    pub async fn far_calls(&self) -> u64 {
+        let mut calls = 0;
+        for node in self.cluster.running() {
+            calls += self
+                .cluster
+                .admin_http(node)
+                .get("/metrics")
+                .await
+                .metric("leasehold_cluster_far_calls_total");
+        }
+        calls
+    }
+}
