@@ -421,6 +421,7 @@ const CLUSTER_MODULES: &[&str] = &[
     "membership",
     "rebalance",
     "archive",
+    "rehome",
     "coordinator",
     "member",
 ];

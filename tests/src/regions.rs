@@ -26,22 +26,18 @@ pub struct Regions {
 impl Regions {
     /// Writes the files of `regions` regions of `nodes_each` nodes, and starts none. A shard has a replica on each node of
     /// its region.
-    ///
-    /// # Panics
-    /// With more regions than [`NAMES`].
     pub async fn prepare(regions: usize, nodes_each: u32, shards: Option<u32>, rules: &str) -> Self {
         let seat = |name: &&str| Seat { cluster_config: format!("  region: {name}\n"), ..Seat::own() };
-        let seats: Vec<_> =
-            NAMES[..regions].iter().flat_map(|name| (0..nodes_each).map(move |_| seat(name))).collect();
+        let seats: Vec<_> = NAMES.iter().flat_map(|name| (0..nodes_each).map(move |_| seat(name))).collect();
+        let (replicas, nodes_each) = (nodes_each, seats.len() / NAMES.len());
         let plan = Plan {
-            founders: seats.len(),
+            founders: regions * nodes_each,
             shards,
-            replicas: nodes_each,
+            replicas,
             links: true,
             seats,
             ..Plan::of_three(rules)
         };
-        let nodes_each = plan.founders / regions;
         Self { sidecars: Vec::new(), cluster: TestCluster::prepare(plan).await, regions, nodes_each }
     }
 
@@ -50,9 +46,22 @@ impl Regions {
         (0..self.regions * self.nodes_each).for_each(|node| self.cluster.restart(node));
         self.cluster.wait_until_all_ready().await;
         self.cluster.wait_until_led(LED_WITHIN).await;
-        for region in 0..self.regions {
+        self.connect();
+    }
+
+    /// Lets the nodes of the next region join, and starts its sidecar.
+    pub async fn add_region(&mut self) {
+        for _ in 0..self.nodes_each {
+            self.cluster.add_node().await;
+        }
+        self.regions += 1;
+        self.connect();
+    }
+
+    fn connect(&mut self) {
+        for (region, name) in NAMES.iter().enumerate().take(self.regions).skip(self.sidecars.len()) {
             let nodes: Vec<_> = self.nodes(region).map(|node| self.cluster.clients(node)).collect();
-            self.sidecars.push(TestEdge::launch(&nodes, &format!("region: {}", NAMES[region])));
+            self.sidecars.push(TestEdge::launch(&nodes, &format!("region: {name}")));
         }
         self.sidecars.iter_mut().for_each(TestEdge::wait_until_ready);
         for (one, other, round_trip_ms) in

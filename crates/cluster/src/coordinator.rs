@@ -8,17 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_consensus::transport::Access;
-use leasehold_control::{Command, FeatureLevels, Refusal, Reply};
 use leasehold_model::{NodeId, RequestId, ShardId, TenantId, WallTime};
-use leasehold_placement::ShareMap;
 use leasehold_wire::peer::StatusRequest;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::archive::export::{self, Backups};
 use crate::archive::{ArchiveStream, SaveError, gather};
 use crate::context::Context;
-use crate::divide::{DivideError, Divider};
 use crate::inspect::lent::{self, Lent};
 use crate::inspect::questions::{self, Question, Told};
 use crate::inspect::recall::{self, Recalled};
@@ -26,6 +22,7 @@ use crate::inspect::report::{self, Report};
 use crate::inspect::status;
 use crate::peers::calls;
 use crate::rebalance::{balance, change, plan};
+use crate::rehome::Rehomer;
 use crate::router::Router;
 
 /// See the module. Clones are handles to the same one.
@@ -101,42 +98,13 @@ impl Coordinator {
         gather::start(&self.backups, wall)
     }
 
-    /// Raises the feature level. If that divides global limits among regions, their used quota is carried over.
-    pub(crate) async fn raise_level(
-        &self,
-        router: &Router,
-        level: u32,
-        by: Arc<str>,
-        within: Duration,
-    ) -> Result<Reply, DivideError> {
-        let control = self.context.control();
-        let divides =
-            control.feature_level() < FeatureLevels::REGION_SHARES && level >= FeatureLevels::REGION_SHARES;
-        let divider = ShareMap::of(control.map()).filter(|_| divides).zip(control.layout());
-        let divider = divider.map(|(map, layout)| Divider {
-            backups: &self.backups,
-            router,
-            shards: layout.shards,
-            map,
-        });
-        let raise = || router.command(Command::RaiseLevel { level, by }, Instant::now() + within);
-        let Some(divider) = divider else { return Ok(raise().await?) };
-        // The control group would refuse too, but only after the copy.
-        if let Some(node) = control.node_without(level) {
-            return Ok(Reply::Refused(Refusal::MemberBehind(node)));
+    /// What adds and retires regions.
+    pub(crate) fn rehomer(&self, router: &Router) -> Rehomer {
+        Rehomer {
+            context: Arc::clone(&self.context),
+            backups: Arc::clone(&self.backups),
+            router: router.clone(),
         }
-        tracing::info!("copying used quota to the regions' shares");
-        let copied = divider.copy().await?;
-        let reply = raise().await?;
-        if reply == Reply::Done {
-            match divider.catch_up(&copied).await {
-                Ok(()) => tracing::info!("global limits are divided among the regions"),
-                Err(error) => {
-                    tracing::warn!(%error, "global limits are divided, but usage during the switch is not counted")
-                }
-            }
-        }
-        Ok(reply)
     }
 
     /// What all other members say to a question.

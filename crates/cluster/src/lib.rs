@@ -15,7 +15,7 @@
 //! | `inspect` | status and reports |
 //! | `membership` | bootstrap, joining, following the shard map |
 //! | `rebalance`, `archive` | moving replicas and leaders; backup and restore |
-//! | `divide` | carrying used quota over to regional shares |
+//! | `rehome` | adding and retiring regions, and carrying used quota over |
 //! | `coordinator`, `member` | start all of these, and present them as a [`Cluster`] |
 
 pub mod archive;
@@ -24,7 +24,6 @@ mod config;
 mod context;
 mod coordinator;
 mod data;
-mod divide;
 mod error;
 mod inspect;
 mod machine;
@@ -32,12 +31,12 @@ mod member;
 mod membership;
 mod peers;
 mod rebalance;
+mod rehome;
 mod router;
 mod warnings;
 
 pub use clock::{Clock, SystemClock};
 pub use config::{ClusterConfig, Fatal};
-pub use divide::DivideError;
 pub use error::StartError;
 pub use inspect::lent::Lent;
 pub use inspect::questions::{Question, Told};
@@ -49,5 +48,6 @@ pub use leasehold_router::{Count, Counts, Unanswered};
 pub use leasehold_wire::peer::{RecalledPart, Role, StateHash};
 pub use machine::machines;
 pub use member::{Addresses, Cluster, Gauges, Happening, Holdings, LeaderChange, Phase};
+pub use rehome::{RehomeError, RetireError, Retirement};
 pub use router::{Hint, Router, RouterParts, await_recall};
 pub use warnings::{ClockOffset, Clocks, Disk, Warning};

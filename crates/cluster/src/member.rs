@@ -41,7 +41,6 @@ use crate::archive::{ArchiveStream, SaveError};
 use crate::clock::Clock;
 use crate::config::{ClusterConfig, Fatal};
 use crate::data::DataDir;
-use crate::divide::DivideError;
 use crate::error::StartError;
 use crate::inspect::lent::Lent;
 use crate::inspect::questions::{self, Question, Told};
@@ -50,6 +49,7 @@ use crate::inspect::report::Report;
 use crate::machine::ShardMachine;
 use crate::membership::form::ClusterIdentity;
 use crate::peers::whereabouts::Whereabouts;
+use crate::rehome::{RehomeError, RetireError, Retirement};
 use crate::warnings::{Warning, Warnings};
 pub use gauges::Gauges;
 use happenings::Happenings;
@@ -250,22 +250,34 @@ impl Cluster {
         self.0.part()?.router.command(command, deadline).await
     }
 
-    /// Raises the feature level, for which the control group has `within`. If that divides global limits among regions,
-    /// their used quota is carried over first, which goes on when the caller stops waiting.
+    /// Raises the feature level. If that divides global limits among regions, their used quota is carried over first,
+    /// which goes on when the caller stops waiting.
     ///
     /// # Errors
-    /// [`DivideError`]. What the group refuses is a reply.
-    pub async fn raise_level(
-        &self,
-        level: u32,
-        by: Arc<str>,
-        within: Duration,
-    ) -> Result<control::Reply, DivideError> {
+    /// [`RehomeError`]. What the control group refuses is a reply.
+    pub async fn raise_level(&self, level: u32, by: Arc<str>) -> Result<control::Reply, RehomeError> {
         let part = self.0.part()?;
-        let (coordinator, router) = (part.coordinator.clone(), part.router.clone());
-        let raising = async move { coordinator.raise_level(&router, level, by, within).await };
-        let raised = tokio::spawn(self.0.stop.clone().run_until_cancelled_owned(raising)).await;
-        raised.ok().flatten().ok_or(Unanswered::Stopping)?
+        let rehomer = part.coordinator.rehomer(&part.router);
+        self.detach(async move { rehomer.raise_level(level, by).await }).await?
+    }
+
+    /// What retiring a region that will not return gives up. With `by`, who asks, it is carried out.
+    ///
+    /// # Errors
+    /// [`RetireError`].
+    pub async fn retire(&self, region: String, by: Option<Arc<str>>) -> Result<Retirement, RetireError> {
+        let part = self.0.part()?;
+        let rehomer = part.coordinator.rehomer(&part.router);
+        self.detach(async move { rehomer.retire(&region, by).await }).await?
+    }
+
+    /// Runs `work` until it ends or the node stops, whether or not the caller still waits.
+    async fn detach<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Unanswered> {
+        let done = tokio::spawn(self.0.stop.clone().run_until_cancelled_owned(work)).await;
+        done.ok().flatten().ok_or(Unanswered::Stopping)
     }
 
     /// What the replicas here hold.

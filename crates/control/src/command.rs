@@ -39,6 +39,13 @@ pub enum Command {
         /// Who asked.
         by: Arc<str>,
     },
+    /// Every node of a region is dead for good: none can be reinstated or forgotten.
+    Retire {
+        /// Which.
+        region: Arc<str>,
+        /// Who asked.
+        by: Arc<str>,
+    },
     /// One domain's rules change.
     Rules(RulesChange),
     /// A replica starts to move, or comes one phase further.
@@ -73,6 +80,7 @@ impl Command {
     pub const fn level(&self) -> u32 {
         match self {
             Self::SetStanding { standing: Standing::Leaving, .. } => FeatureLevels::DECOMMISSION,
+            Self::Retire { .. } => FeatureLevels::REGION_SHARES,
             Self::Reinstate(_) => FeatureLevels::REINSTATE,
             Self::Create { .. }
             | Self::Register(_)
@@ -125,7 +133,7 @@ pub enum Refusal {
     /// No such node.
     #[error("no node has the id {0}")]
     NoSuchNode(NodeId),
-    /// The node was declared dead. Only [`Command::Reinstate`] changes that.
+    /// The node was declared dead. Only [`Command::Reinstate`] changes that, and not after [`Command::Retire`].
     #[error("node {0} was declared dead; start it with its data directory, and it requests to rejoin")]
     Replaced(NodeId),
     /// Another node has the name.

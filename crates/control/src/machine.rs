@@ -52,6 +52,7 @@ impl Control {
             Command::Reinstate(record) => self.reinstate(record, at),
             Command::SetStanding { node, standing, by } => self.set_standing(node, standing, &by, at),
             Command::Forget { node, by } => self.forget(node, &by, at),
+            Command::Retire { region, by } => Ok(self.retire(&region, &by, at)),
             Command::Rules(change) => self.change_rules(change, at),
             Command::Moving { shard, moving } => {
                 self.moves.insert(shard, moving);
@@ -107,6 +108,7 @@ impl Control {
     }
 
     fn store_record(&mut self, record: NodeRecord, at: Stamp) -> Result<Reply, Refusal> {
+        self.check_not_retired(record.id)?;
         if !record.levels.hold(self.feature_level()) {
             return Err(Refusal::OtherLevel(self.feature_level()));
         }
@@ -154,9 +156,26 @@ impl Control {
         if self.map.shards.iter().any(|placement| placement.replicas.contains(&node)) {
             return Err(Refusal::StillHolds(node));
         }
+        self.check_not_retired(node)?;
         self.nodes.remove(&node);
         self.record(at, by, format!("node {node} forgotten"));
         Ok(Reply::Done)
+    }
+
+    fn retire(&mut self, region: &str, by: &str, at: Stamp) -> Reply {
+        for node in self.nodes.values_mut().filter(|node| *node.region == *region) {
+            (node.standing, node.peer_address) = (Standing::Dead, NodeRecord::RETIRED.into());
+        }
+        self.record(at, by, format!("region {region} retired"));
+        Reply::Done
+    }
+
+    fn check_not_retired(&self, node: NodeId) -> Result<(), Refusal> {
+        if self.nodes.get(&node).is_some_and(NodeRecord::is_retired) {
+            Err(Refusal::Replaced(node))
+        } else {
+            Ok(())
+        }
     }
 
     fn change_rules(&mut self, change: RulesChange, at: Stamp) -> Result<Reply, Refusal> {
@@ -197,12 +216,7 @@ impl Control {
         if let Some(node) = self.node_without(level) {
             return Err(Refusal::MemberBehind(node));
         }
-        let had_shares = self.share_map().is_some();
-        self.level = level;
-        // The same rules now name other counters, so nodes and sidecars must load them again.
-        if !had_shares && self.share_map().is_some() {
-            self.rules_version = RulesVersion(self.rules_version.0 + 1);
-        }
+        self.keeping_rules_current(|control| control.level = level);
         self.record(at, by, format!("feature level {level}"));
         Ok(Reply::Done)
     }
@@ -215,8 +229,18 @@ impl Control {
             return Err(Refusal::MapConflict(self.map.epoch));
         }
         let epoch = if planted::is(Bug::EpochNotBumped) { self.map.epoch } else { map.epoch };
-        self.map = ShardMap { epoch, ..map };
+        self.keeping_rules_current(|control| control.map = ShardMap { epoch, ..map });
         Ok(Reply::Map(epoch))
+    }
+
+    /// Makes a change. If the same rules then name other counters, they get a new version, so that nodes and sidecars load
+    /// them again.
+    fn keeping_rules_current(&mut self, change: impl FnOnce(&mut Self)) {
+        let (map, shares) = (self.map.clone(), self.share_map());
+        change(self);
+        if self.share_map() != shares || (shares.is_some() && !self.map.has_homes_of(&map)) {
+            self.rules_version = RulesVersion(self.rules_version.0 + 1);
+        }
     }
 
     fn record(&mut self, at: Stamp, by: &str, what: String) {

@@ -66,6 +66,15 @@ pub struct NodeRecord {
 }
 
 impl NodeRecord {
+    /// Stands for the peer address of a node whose region was retired.
+    pub(crate) const RETIRED: &str = "retired";
+
+    /// Whether its region was [retired](crate::Command::Retire).
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.standing == Standing::Dead && *self.peer_address == *Self::RETIRED
+    }
+
     /// As placement sees it.
     #[must_use]
     pub fn member(&self) -> Member {

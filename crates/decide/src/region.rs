@@ -70,11 +70,7 @@ impl Region {
     #[must_use]
     pub fn key(&self, key: Key) -> Key {
         let own = Key::from_u128(key.to_u128() ^ self.bits);
-        let Some(Homes { shards, here }) = &self.homes else { return own };
-        // By bits that stay as they are, so that the choice follows from the key.
-        let count = u64::try_from(here.len()).expect("at most 1,024 shards");
-        let place = usize::try_from((own.low >> 32) % count).expect("at most 1,024 shards");
-        shards.place(own, here[place])
+        self.homes.as_ref().map_or(own, |Homes { shards, here }| shards.place_among(own, here))
     }
 }
 

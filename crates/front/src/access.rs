@@ -169,6 +169,7 @@ const ROWS: &[Row] = &[
     rpc("/leasehold.v1.Admin/SetStanding", ADMINS),
     rpc("/leasehold.v1.Admin/ForceDead", ADMINS),
     rpc("/leasehold.v1.Admin/Forget", ADMINS),
+    rpc("/leasehold.v1.Admin/RetireRegion", ADMINS),
     rpc("/leasehold.v1.Admin/RaiseFeatureLevel", ADMINS),
     rpc("/leasehold.v1.Admin/SaveSnapshot", ADMINS),
 ];

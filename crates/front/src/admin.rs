@@ -12,7 +12,7 @@ use leasehold_wire::lease::Verdicts;
 use tokio::sync::watch;
 use tokio_stream::Stream;
 
-use crate::cluster::{AuditEntry, ClusterStatus, Standing};
+use crate::cluster::{AuditEntry, ClusterStatus, Retired, Standing};
 use crate::events::EventsStatus;
 use crate::leases::LeasesStatus;
 use crate::overview::{Overview, RegionsStatus};
@@ -145,6 +145,18 @@ pub trait Admin: Send + Sync + 'static {
         member: &'a str,
         by: &'a str,
     ) -> impl Future<Output = Result<(), AdminError>> + Send + 'a;
+
+    /// What retiring a region that will not return gives up. With `by`, who asks, it is carried out.
+    fn retire_region<'a>(
+        &'a self,
+        region: &'a str,
+        by: Option<&'a str>,
+    ) -> impl Future<Output = Result<Retired, AdminError>> + Send + 'a {
+        let _ = by;
+        std::future::ready(Err(AdminError::NotFound(format!(
+            "there is no region {region:?}: this is not a node of a cluster"
+        ))))
+    }
 
     /// Has the cluster run at a higher feature level: at `level`, or at the highest that all its nodes support. `by`: who
     /// asks, for the audit. The level that it runs at then.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_model::{Epoch, NodeId, RulesVersion, Stamp};
+use leasehold_model::{Epoch, NodeId, RulesVersion, ShardId, Stamp};
 pub use leasehold_wire::peer::{Role, StateHash};
 
 /// A cluster, as the node that answers has gathered it from the others.
@@ -168,4 +168,15 @@ impl Standing {
             .into_iter()
             .find(|standing| standing.name() == name)
     }
+}
+
+/// What retiring a region gives up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Retired {
+    /// The names of its nodes.
+    pub nodes: Vec<Arc<str>>,
+    /// The shards that start again empty.
+    pub lost_shards: Vec<ShardId>,
+    /// Shards in all.
+    pub shards: usize,
 }

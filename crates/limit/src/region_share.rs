@@ -10,7 +10,7 @@ use crate::{Algorithm, Limit};
 /// would lose throughput if one region carried all of its traffic.
 const REFILL_TIME_MIN: Nanos = Nanos::from_secs(1);
 
-/// Which of several equal shares a counter is.
+/// Which of a limit's equal shares a counter is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RegionShare {
     region: u8,
@@ -18,10 +18,10 @@ pub struct RegionShare {
 }
 
 impl RegionShare {
-    /// The share of the region with this index. `None` unless there are at least two regions and it is one of them.
+    /// The share of the region with this index. `None` unless it is one of `regions`.
     #[must_use]
     pub const fn new(region: u8, regions: u8) -> Option<Self> {
-        if regions >= 2 && region < regions { Some(Self { region, regions }) } else { None }
+        if region < regions { Some(Self { region, regions }) } else { None }
     }
 
     /// The index of its region.
@@ -78,23 +78,6 @@ impl Limit {
             Algorithm::FixedWindow(_) => self.n(),
             Algorithm::Shaper { .. } | Algorithm::SlidingLog | Algorithm::SlidingCounter => self.cap(),
         }
-    }
-
-    /// A limit without a share that counts exactly as this share does, for replicas that do not know shares.
-    #[must_use]
-    pub fn share_as_limit(&self) -> Option<Self> {
-        let (cap, rate_period) = (self.cap(), Nanos(self.rate_period()));
-        let limit = match self.algorithm() {
-            Algorithm::TokenBucket { .. } => {
-                Self::new(Algorithm::TokenBucket { burst: cap }, self.n(), rate_period)
-            }
-            Algorithm::LeakyBucket { .. } => {
-                Self::new(Algorithm::LeakyBucket { burst: cap }, self.n(), rate_period)
-            }
-            window @ Algorithm::FixedWindow(_) => Self::new(window.clone(), cap, self.period()),
-            Algorithm::Shaper { .. } | Algorithm::SlidingLog | Algorithm::SlidingCounter => return None,
-        };
-        limit.ok().map(|limit| limit.with_options_of(self))
     }
 
     /// This counter's part of the limit's `units`.

@@ -143,6 +143,14 @@ impl<A: NodeAuthority> Admin for Core<A> {
         operate::forget(self.joined()?, member, by).await
     }
 
+    async fn retire_region<'a>(
+        &'a self,
+        region: &'a str,
+        by: Option<&'a str>,
+    ) -> Result<leasehold_front::cluster::Retired, AdminError> {
+        operate::retire_region(self.joined()?, region, by).await
+    }
+
     async fn raise_feature_level<'a>(&'a self, level: Option<u32>, by: &'a str) -> Result<u32, AdminError> {
         operate::raise_feature_level(self.joined()?, level, by).await
     }

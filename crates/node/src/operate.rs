@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_cluster::archive::SaveError;
-use leasehold_cluster::{Cluster, DivideError, Phase, RecalledPart, Report, Unanswered};
-use leasehold_control::{Command, Control, Refusal, Reply};
-use leasehold_front::cluster::{AuditEntry, ClusterStatus, Standing};
+use leasehold_cluster::{
+    Cluster, Phase, RecalledPart, RehomeError, Report, RetireError, Retirement, Unanswered,
+};
+use leasehold_control::{Command, Control, NodeRecord, Refusal, Reply};
+use leasehold_front::cluster::{AuditEntry, ClusterStatus, Retired, Standing};
 use leasehold_front::recall::{PartStatus, RecallStatus};
 use leasehold_front::{AdminError, SnapshotStream};
 use leasehold_model::{NodeId, RequestId, ShardId};
@@ -114,11 +116,32 @@ async fn check_removal(cluster: &Cluster, node: NodeId) -> Result<Report, AdminE
 pub(crate) async fn forget(cluster: &Cluster, member: &str, by: &str) -> Result<(), AdminError> {
     let control = control(cluster)?;
     let node = node(&control, member)?;
+    if control.nodes().get(&node).is_some_and(NodeRecord::is_retired) {
+        return Err(AdminError::Refused(format!(
+            "{member} is in a retired region, and stays listed so that it cannot rejoin with its old data"
+        )));
+    }
     // The state machine refuses a node that holds shards, but does not know who votes in the control group.
     if control.map().shards.iter().all(|shard| !shard.replicas.contains(&node)) {
         check_removal(cluster, node).await?;
     }
     command(cluster, Command::Forget { node, by: by.into() }).await
+}
+
+/// What retiring a region gives up. With `by`, it is carried out.
+pub(crate) async fn retire_region(
+    cluster: &Cluster,
+    region: &str,
+    by: Option<&str>,
+) -> Result<Retired, AdminError> {
+    match cluster.retire(region.to_owned(), by.map(Arc::from)).await {
+        Ok(Retirement { nodes, shards, shards_total, .. }) => {
+            Ok(Retired { nodes, lost_shards: shards, shards: shards_total })
+        }
+        Err(error @ RetireError::NoSuchRegion(_)) => Err(AdminError::NotFound(error.to_string())),
+        Err(RetireError::Unanswered(error)) => Err(unanswered(error)),
+        Err(error) => Err(AdminError::Refused(error.to_string())),
+    }
 }
 
 /// Has the cluster run at a higher feature level; the level that it runs at then.
@@ -132,12 +155,12 @@ pub(crate) async fn raise_feature_level(
         Ok(control.common_levels().map_or(control.feature_level(), |levels| levels.max))
     };
     let level = level.map_or_else(common, Ok)?;
-    match cluster.raise_level(level, by.into(), CARRIED_OUT_WITHIN).await {
+    match cluster.raise_level(level, by.into()).await {
         Ok(Reply::Done) => Ok(level),
         Ok(reply) => Err(not_done(reply)),
-        Err(DivideError::Unanswered(error)) => Err(unanswered(error)),
+        Err(RehomeError::Unanswered(error)) => Err(unanswered(error)),
         Err(error) => Err(AdminError::Unavailable(format!(
-            "the level was not raised, because {error}; run `leasehold health`, and try again when every region is up"
+            "global limits are not divided among regions yet, because {error}; run `leasehold health`, and try again when every region is up"
         ))),
     }
 }

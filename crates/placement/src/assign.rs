@@ -40,7 +40,8 @@ pub enum LayoutError {
 /// The map that should be, given the one before. Equal to it, epoch included, when nothing needs to move.
 ///
 /// A shard's home region is kept from `before`; its replicas are placed there when that region has as many eligible nodes
-/// as there are replicas, and anywhere otherwise.
+/// as there are replicas, and anywhere otherwise. Shards without a home that are all in one region stay there in the same
+/// way, so that it does not come to depend on nodes that join elsewhere.
 ///
 /// # Errors
 /// [`LayoutError`].
@@ -61,6 +62,7 @@ pub fn assign(layout: &Layout, members: &[Member], before: &ShardMap) -> Result<
     let count = usize::try_from(layout.shards.count()).expect("at most 1,024 shards");
     after.shards.resize(count, Placement::default());
     for (home, shards) in pools(&after) {
+        let home = home.or_else(|| only_region(&after, &shards, members));
         let near: Vec<&Member> = eligible
             .iter()
             .copied()
@@ -84,6 +86,14 @@ fn pools(map: &ShardMap) -> BTreeMap<Option<Arc<str>>, Vec<ShardId>> {
         pools.entry(placement.home.clone()).or_default().push(shard);
     }
     pools
+}
+
+/// The named region that holds all replicas of `shards`.
+fn only_region(map: &ShardMap, shards: &[ShardId], members: &[Member]) -> Option<Arc<str>> {
+    let holds =
+        |member: &&Member| shards.iter().any(|&shard| map.shards[index(shard)].replicas.contains(&member.id));
+    let mut regions = members.iter().filter(holds).map(|member| &member.region);
+    regions.next().filter(|first| !first.is_empty() && regions.all(|region| region == *first)).cloned()
 }
 
 fn index(shard: ShardId) -> usize {

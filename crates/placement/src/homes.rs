@@ -1,9 +1,8 @@
-//! Where shards are at home: settled once, when a cluster is made.
+//! Where shards are at home: at first, and after regions have come or gone.
 //!
-//! Invariant: homes follow from the first members alone. A region is a home only if it can hold a whole shard, so that what is
-//! at home in it needs no other.
+//! Invariant: a region becomes a home only if it can hold a whole shard, so that what is at home in it needs no other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::{Layout, LayoutError, Member, Placement, ShardMap, assign};
@@ -20,6 +19,40 @@ pub fn first_map(layout: &Layout, members: &[Member]) -> Result<ShardMap, Layout
         layout.shards.iter().map(|_| Placement { home: turns.next().cloned(), ..Placement::default() });
     let before = ShardMap { shards: shards.collect(), ..ShardMap::default() };
     assign(layout, members, &before)
+}
+
+/// `map` with the homes that it should have, changing as few as possible. `None`: it has them.
+///
+/// A region stays a home until its last eligible member is gone, so that replacing a node moves no counter. A map without
+/// homes gets them when a second region can hold a whole shard.
+#[must_use]
+pub fn rehome(map: &ShardMap, members: &[Member], replicas: usize) -> Option<ShardMap> {
+    let old: BTreeSet<Arc<str>> = map.shards.iter().filter_map(|shard| shard.home.clone()).collect();
+    let staying = old
+        .iter()
+        .filter(|&region| members.iter().any(|member| member.eligible() && member.region == *region));
+    let coming = homes(members, replicas).into_iter().filter(|region| !old.contains(region));
+    let regions: BTreeSet<_> =
+        staying.cloned().chain(coming).take(map.shards.len().min(u8::MAX.into())).collect();
+    if regions == old || regions.len() < if old.is_empty() { 2 } else { 1 } {
+        return None;
+    }
+    let (each, extra) = (map.shards.len() / regions.len(), map.shards.len() % regions.len());
+    let mut room: BTreeMap<_, _> = regions
+        .into_iter()
+        .enumerate()
+        .map(|(index, region)| (region, each + usize::from(index < extra)))
+        .collect();
+    let mut next = map.clone();
+    for shard in &mut next.shards {
+        match shard.home.as_ref().and_then(|home| room.get_mut(home)).filter(|room| **room > 0) {
+            Some(room) => *room -= 1,
+            None => shard.home = None,
+        }
+    }
+    let mut open = room.into_iter().flat_map(|(region, room)| std::iter::repeat_n(region, room));
+    next.shards.iter_mut().filter(|shard| shard.home.is_none()).for_each(|shard| shard.home = open.next());
+    Some(next)
 }
 
 /// The regions that shards may be at home in, in the order of their names.

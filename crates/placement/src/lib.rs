@@ -16,7 +16,7 @@ mod score;
 mod share_map;
 
 pub use assign::{Layout, LayoutError, assign};
-pub use homes::first_map;
+pub use homes::{first_map, rehome};
 pub use leaders::{prefer_leader, prefer_leaders};
 pub use map::{Placement, ShardMap, Shards, ShardsError};
 pub use member::{Member, Standing};

@@ -48,6 +48,14 @@ impl Shards {
         Key { high: key.high, low: (key.low & !mask) | (shard.0 as u64 & mask) }
     }
 
+    /// The key on one of `shards` that is `key` in all but the bits that say where it lies. `key` itself if there are none.
+    #[must_use]
+    pub fn place_among(self, key: Key, shards: &[ShardId]) -> Key {
+        // By bits that stay as they are, so that the choice follows from the key.
+        let choice = usize::try_from(key.low >> 32).ok().and_then(|bits| bits.checked_rem(shards.len()));
+        choice.map_or(key, |choice| self.place(key, shards[choice]))
+    }
+
     /// All of them, ascending.
     pub fn iter(self) -> impl Iterator<Item = ShardId> {
         (0..self.0).map(ShardId)
@@ -83,6 +91,22 @@ impl ShardMap {
             *loads.entry(*node).or_default() += 1;
         }
         loads
+    }
+
+    /// The shards that are at home in a region, ascending.
+    #[must_use]
+    pub fn at_home(&self, region: &str) -> Vec<ShardId> {
+        let shards = (0..).map(ShardId).zip(&self.shards);
+        shards
+            .filter(|(_, placement)| placement.home.as_deref() == Some(region))
+            .map(|(shard, _)| shard)
+            .collect()
+    }
+
+    /// Whether every shard has the same home in both.
+    #[must_use]
+    pub fn has_homes_of(&self, other: &Self) -> bool {
+        self.shards.iter().map(|shard| &shard.home).eq(other.shards.iter().map(|shard| &shard.home))
     }
 
     /// Replicas that stand in this map and not in `before`: what a change has to move.

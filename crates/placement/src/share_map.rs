@@ -1,6 +1,7 @@
 //! Where the regional shares of a global counter are.
 //!
-//! Invariant: the key of any share leads to the keys of all others, and differs from that of the undivided counter.
+//! Invariant: the key of any share leads to the keys of all others, and differs from that of the undivided counter
+//! and from its keys under other maps.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,32 +12,40 @@ use crate::{ShardMap, Shards};
 
 /// The bits of a key's low half between those that select its shard and those that select a share's.
 const MARK_BITS: u64 = 0xffff_fc00;
-/// What they are in a share's key.
-const MARK: u64 = 0x5348_5000;
 
 /// The home region of every shard, by index. Clones share their memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareMap {
     shards: Shards,
+    /// The [`MARK_BITS`] of its keys: a hash of the map.
+    mark: u64,
     by_shard: Arc<[u8]>,
     by_region: Arc<[Vec<ShardId>]>,
 }
 
 impl ShareMap {
-    /// From each shard's region. `None` unless the indexes are those of two or more regions, without a gap.
+    /// From each shard's region. `None` unless the indexes count from 0 without a gap.
     #[must_use]
     pub fn new(by_shard: &[u8]) -> Option<Self> {
         let shards = Shards::new(u32::try_from(by_shard.len()).ok()?).ok()?;
-        let regions = by_shard.iter().max()?.checked_add(1).filter(|&regions| regions >= 2)?;
+        let regions = by_shard.iter().max()?.checked_add(1)?;
         let mut by_region = vec![Vec::new(); usize::from(regions)];
         for (shard, &region) in shards.iter().zip(by_shard) {
             by_region[usize::from(region)].push(shard);
         }
         let has_gap = by_region.iter().any(Vec::is_empty);
-        (!has_gap).then(|| Self { shards, by_shard: by_shard.into(), by_region: by_region.into() })
+        let hash = by_shard.iter().fold(1_u64, |hash, &region| {
+            (hash ^ u64::from(region)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
+        });
+        (!has_gap).then(|| Self {
+            shards,
+            mark: hash & MARK_BITS,
+            by_shard: by_shard.into(),
+            by_region: by_region.into(),
+        })
     }
 
-    /// Of a cluster whose shards are at home in two or more regions, which are numbered in the order of their names.
+    /// Of a cluster whose shards have home regions, which are numbered in the order of their names.
     #[must_use]
     pub fn of(map: &ShardMap) -> Option<Self> {
         let homes: Option<Vec<&Arc<str>>> = map.shards.iter().map(|shard| shard.home.as_ref()).collect();
@@ -67,7 +76,7 @@ impl ShareMap {
     /// The region whose share is charged by requests that must all reach the same one.
     #[must_use]
     pub fn home(&self, key: Key) -> u8 {
-        u8::try_from((key.low >> 48) % u64::from(self.regions())).expect("a remainder of a u8")
+        u8::try_from(key.high % u64::from(self.regions())).expect("a remainder of a u8")
     }
 
     /// The key of a region's share. `key` is the undivided counter's or any share's.
@@ -76,9 +85,8 @@ impl ShareMap {
     /// If there is no such region.
     #[must_use]
     pub fn key(&self, key: Key, region: u8) -> Key {
-        let shards = &self.by_region[usize::from(region)];
-        let choice = usize::try_from((key.low >> 32) & 0xffff).expect("16 bits") % shards.len();
-        self.shards.place(Key { high: key.high, low: (key.low & !MARK_BITS) | MARK }, shards[choice])
+        let marked = Key { high: key.high, low: (key.low & !MARK_BITS) | self.mark };
+        self.shards.place_among(marked, &self.by_region[usize::from(region)])
     }
 
     /// The keys of all shares, by region.
@@ -86,10 +94,10 @@ impl ShareMap {
         (0..self.regions()).map(move |region| self.key(key, region))
     }
 
-    /// Whether the key is that of a share. One undivided counter in four million looks like one.
+    /// Whether the key of a share is one under this map.
     #[must_use]
-    pub const fn is_share(key: Key) -> bool {
-        key.low & MARK_BITS == MARK
+    pub const fn holds(&self, key: Key) -> bool {
+        key.low & MARK_BITS == self.mark
     }
 }
 
@@ -109,7 +117,7 @@ mod tests {
             homes(&[Some("us"), Some("eu"), Some("us"), Some("ap")]).unwrap().by_shard(),
             [2, 1, 2, 0]
         );
-        assert_eq!(homes(&[Some("eu"), Some("eu")]), None);
+        assert_eq!(homes(&[Some("eu"), Some("eu")]).unwrap().regions(), 1);
         assert_eq!(homes(&[None, None]), None);
         for invalid in [&[][..], &[0, 2], &[0, 1, 0], &[0, 255]] {
             assert_eq!(ShareMap::new(invalid), None, "{invalid:?}");
@@ -119,6 +127,7 @@ mod tests {
     #[test]
     fn each_share_is_in_its_region_and_leads_to_the_others() {
         let map = ShareMap::new(&[0, 1, 2, 0, 1, 2, 0, 1]).unwrap();
+        let other = ShareMap::new(&[0, 1, 1, 0, 1, 0, 0, 1]).unwrap();
         let mut used = BTreeSet::new();
         for seed in 1..200_u128 {
             let key = Key::from_u128(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835));
@@ -127,7 +136,8 @@ mod tests {
                 assert_eq!(map.region_of(map.shards.of(share)), Some(region));
                 assert_eq!(map.keys(share).collect::<Vec<_>>(), shares);
                 assert_eq!(map.home(share), map.home(key));
-                assert!(ShareMap::is_share(share) && !ShareMap::is_share(key));
+                assert!(map.holds(share) && !map.holds(key) && !other.holds(share));
+                assert_eq!(other.key(share, 1), other.key(key, 1));
                 used.insert(map.shards.of(share));
             }
         }

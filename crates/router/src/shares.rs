@@ -14,7 +14,11 @@ impl<H: Host> Router<H> {
     pub async fn transfer(&self, transfer: &Transfer) -> Option<Reply> {
         let _permit = self.0.transferring.try_acquire()?;
         let (shards, _) = self.layout().ok()?;
-        let map = self.host().control().share_map().filter(|map| transfer.region < map.regions())?;
+        let map = self
+            .host()
+            .control()
+            .share_map()
+            .filter(|map| map.holds(transfer.key) && transfer.region < map.regions())?;
         let key = map.key(transfer.key, transfer.region);
         let demands = vec![Demand { key, limit: 0, ask: transfer.ask, shadow: false }];
         let commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];
@@ -48,7 +52,7 @@ impl Divided {
             let before = demands.len();
             let spec = demand.spec(limits).filter(|_| is_large(demand));
             match spec.and_then(|spec| spec.limit.region_share().map(|share| (spec, share))) {
-                Some((spec, share)) if share.regions() == map.regions() => {
+                Some((spec, share)) if map.holds(demand.key) && share.regions() == map.regions() => {
                     for share in share.all().filter(|share| share.part_of(demand.ask.max) > 0) {
                         let (key, limit) =
                             (map.key(demand.key, share.region()), u32::try_from(divided.len()).ok()?);

@@ -101,17 +101,18 @@ fn transfers_per_decision_do_not_grow_with_traffic_or_regions() {
 }
 
 #[test]
-fn a_user_who_returns_to_a_region_finds_the_tokens_that_moved_to_a_third() {
-    // For every way to split a quota over four visits, no request is refused for good before it is used up.
+fn a_quota_is_not_refused_for_the_rest_of_its_window_while_another_region_has_tokens() {
+    // Every way to visit regions four times. Tokens move ahead of the user, also while the next visit begins.
     let limit = window(30, 3_600);
-    for visits in (0..81 * 64).map(|n: u64| {
-        [0, 1, 2, 3].map(|visit| (n / 3_u64.pow(visit) % 3, 3 + ((n / 81) >> (2 * visit)) % 4 * 3))
-    }) {
+    for (step_ms, number) in
+        [5, 40, 1_000].into_iter().flat_map(|step_ms| (0..81 * 64).map(move |number: u64| (step_ms, number)))
+    {
+        let visits = [0, 1, 2, 3]
+            .map(|visit| (number / 3_u64.pow(visit) % 3, 3 + ((number / 81) >> (2 * visit)) % 4 * 3));
         let regions =
             visits.into_iter().flat_map(|(region, count)| (0..count).map(move |_| region as u8)).take(30);
         let arrivals =
-            regions.zip(0..).map(|(region, number)| Arrival { at_ms: number * 1_000, region, user: 0 });
-        let measured = run(&limit, 3, arrivals.collect());
-        assert_eq!(measured.admitted + measured.provisional, measured.exact, "{visits:?}");
+            regions.zip(0..).map(|(region, number)| Arrival { at_ms: number * step_ms, region, user: 0 });
+        assert_eq!(run(&limit, 3, arrivals.collect()).long_denials, 0, "{visits:?}, {step_ms} ms apart");
     }
 }

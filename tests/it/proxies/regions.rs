@@ -78,12 +78,17 @@ async fn measure(trace: &Trace) {
         .play("`5/min`: a burst of 50 in each region, of three users", SMALL, &vec![every(20, 1); 3], stays)
         .await;
     deployment
-        .play("`5/min`: 30 users send 5 requests, a second apart", SMALL, &vec![every(1_000, 5); 30], stays)
+        .play(
+            "`5/min`: 30 users send 5 requests, a second apart",
+            SMALL,
+            &(0..30).map(|user| (0..5).map(|n| user * 33 + n * 1_000).collect()).collect(),
+            stays,
+        )
         .await;
-    deployment.play("one user sends 300/min in one region", MINUTE, &vec![every(200, 60)], stays).await;
-    deployment.play("the same, in another region every 10 s", MINUTE, &vec![every(200, 60)], moves).await;
+    deployment.play("one user sends 300/min in one region", MINUTE, &vec![every(200, 120)], stays).await;
+    deployment.play("the same, in another region every 10 s", MINUTE, &vec![every(200, 120)], moves).await;
     deployment
-        .play("one user sends 125/s in one region, at `100/second`", SECOND, &vec![every(8, 10)], stays)
+        .play("one user sends 125/s in one region, at `100/second`", SECOND, &vec![every(8, 20)], stays)
         .await;
 
     deployment.regions.cut_off(0);

@@ -1,68 +1,19 @@
 //! Global limits that regions share, over real processes. Nothing here refills while a test runs.
 
 use std::path::Path;
-use std::time::Duration;
 
 use futures_util::future::join_all;
+use leasehold_tests::Reply;
 use leasehold_tests::regions::Regions;
 use leasehold_tests::require::older_build;
-use leasehold_tests::{Deadline, Http, Reply};
-use serde_json::{Value, json};
+use serde_json::json;
 
-const RULES: &str = "
-domain: shop
-limits:
-  - { name: bucket, per: [bucket], limit: 90/year, on_unavailable: deny }
-  - { name: window, per: [window], limit: 90/year, algorithm: fixed_window, on_unavailable: deny }
-  - { name: exact, per: [exact], limit: 60/year, lease: never }
-  - { name: regional, per: [regional], limit: 90/year, scope: region }
-";
-const LIMIT: u64 = 90;
-const DIVIDED: [&str; 2] = ["bucket", "window"];
-const WITHIN: Duration = Duration::from_secs(60);
+use super::{DIVIDED, LIMIT, RULES, WITHIN, request, settled, spend, spend_until};
 
 async fn start(regions: usize) -> Regions {
     let mut regions = Regions::prepare(regions, 1, Some(4), RULES).await;
     regions.start().await;
     regions
-}
-
-fn request(rule: &str, user: &str, cost: u64) -> Value {
-    json!({ "domain": "shop", "attributes": { rule: user }, "cost": cost })
-}
-
-/// Repeats a request, as a client does, while it is told to come back within a second.
-async fn settled(http: &Http, request: &Value) -> Reply {
-    let deadline = Deadline::after(WITHIN);
-    loop {
-        let reply = http.post("/v1/check", request).await;
-        if reply.status == 200 || (reply.status == 429 && reply.header("retry-after") != Some("1")) {
-            return reply;
-        }
-        assert!(!deadline.passed(), "{}", reply.text());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
-/// How many of `most` requests pass before the first refusal.
-async fn spend(http: &Http, rule: &str, user: &str, most: u64) -> u64 {
-    for passed in 0..most {
-        if settled(http, &request(rule, user, 1)).await.status != 200 {
-            return passed;
-        }
-    }
-    most
-}
-
-/// Spends through refusals until at least `least` requests have passed, and returns how many did.
-async fn spend_until(http: &Http, rule: &str, user: &str, least: u64) -> u64 {
-    let (deadline, mut passed) = (Deadline::after(WITHIN), 0);
-    while passed < least {
-        assert!(!deadline.passed(), "{rule}: only {passed} passed");
-        passed += spend(http, rule, user, LIMIT).await;
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-    passed
 }
 
 fn remaining(reply: &Reply) -> u64 {
@@ -166,7 +117,7 @@ async fn upgrade(older: &Path, old_sidecar: bool) {
     regions
         .cluster
         .wait_for_by(1, "the level can be raised", WITHIN, |status| {
-            (status.feature_level_max >= 6).then_some(())
+            (status.feature_level_max >= 7).then_some(())
         })
         .await;
     let raised = tokio::task::block_in_place(|| regions.cluster.operate(1, &["feature-level", "raise"]));

@@ -92,6 +92,7 @@ pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Re
         preferred: BTreeMap::new(),
     };
     coordinator.run(&inner.stop);
+    tokio::spawn(inner.stop.clone().run_until_cancelled_owned(coordinator.rehomer(&router).run()));
     if inner.part.set(Part { runner, router, coordinator, joins }).is_err() {
         return Ok(());
     }

@@ -80,6 +80,13 @@ pub(crate) fn consider(own: &str, control: &Control, name: &str, record: &NodeRe
             "node.name: use 1 to {NAME_BYTES_MAX} bytes without control characters"
         ));
     }
+    if control.nodes().get(&record.id).is_some_and(NodeRecord::is_retired) {
+        return Admission::Refuse(format!(
+            "the region of this node (id {}) was retired, and its shards were founded again. To add this machine again, \
+             start it with a new data directory",
+            record.id
+        ));
+    }
     let namesake = control
         .nodes()
         .values()

@@ -162,6 +162,7 @@ fn tell(command: &Command) {
         Command::Register(_)
         | Command::Reinstate(_)
         | Command::Forget { .. }
+        | Command::Retire { .. }
         | Command::Rules(_)
         | Command::RaiseLevel { .. } => {}
     }

@@ -81,9 +81,6 @@ async fn deliver_here(host: &NodeHost, Message { group, request, timeout, traces
 }
 
 async fn send(host: &NodeHost, Message { to, group, request, timeout, traces, .. }: Message) -> Response {
-    if group != Group::Control && is_far(host, to) {
-        host.leaders.meters.count(Count::Far);
-    }
     let (kind, payload, read): (_, _, fn(Bytes) -> Response) = match request {
         Request::Commands(batch) => {
             (calls::ASK, encode_traced(&batch, &traces), |bytes| read(bytes, Response::Replies))
@@ -97,7 +94,11 @@ async fn send(host: &NodeHost, Message { to, group, request, timeout, traces, ..
             read(bytes, Response::Control)
         }),
     };
-    host.transport.call(to, kind, group_id(group), payload, timeout).await.map_or_else(failed, read)
+    let response = host.transport.call(to, kind, group_id(group), payload, timeout).await;
+    if group != Group::Control && is_far(host, to) && !response.as_ref().is_err_and(|error| error.unsent()) {
+        host.leaders.meters.count(Count::Far);
+    }
+    response.map_or_else(failed, read)
 }
 
 fn read<T: Payload>(bytes: Bytes, response: impl FnOnce(T) -> Response) -> Response {

@@ -289,3 +289,33 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
 fn the_secret_is_not_shown() {
     assert!(!format!("{:?}", created()).contains("secret"));
 }
+
+#[test]
+fn a_node_of_a_retired_region_is_never_reinstated_or_forgotten() {
+    let mut control = created();
+    let far = NodeRecord { region: "far".into(), ..node(4) };
+    check(&mut control, Command::Register(far.clone()), Reply::Done);
+    check(&mut control, Command::Retire { region: "far".into(), by: "somebody".into() }, Reply::Done);
+    let retired: Vec<_> =
+        control.nodes().values().filter(|node| node.is_retired()).map(|node| node.id).collect();
+    assert_eq!(retired, [NodeId(4)]);
+    for command in [
+        Command::Reinstate(far.clone()),
+        Command::Register(far),
+        Command::Forget { node: NodeId(4), by: "somebody".into() },
+    ] {
+        check(&mut control, command, Reply::Refused(Refusal::Replaced(NodeId(4))));
+    }
+}
+
+#[test]
+fn new_homes_give_the_rules_a_new_version_and_other_maps_do_not() {
+    let mut control = created();
+    for (home, version) in [(None, 0), (Some("a"), 1), (Some("a"), 1), (Some("b"), 2)] {
+        let mut map = ShardMap { epoch: Epoch(control.epoch().0 + 1), ..control.map().clone() };
+        map.shards.iter_mut().for_each(|shard| shard.home = home.map(Arc::from));
+        let epoch = map.epoch;
+        check(&mut control, Command::SetMap { map }, Reply::Map(epoch));
+        assert_eq!(control.rules_version(), RulesVersion(version));
+    }
+}

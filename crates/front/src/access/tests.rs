@@ -88,7 +88,7 @@ fn who_only_looks_changes_nothing() {
     let observer = Roles::of(Role::Observer);
     for path in rpcs() {
         let Right::Of(who) = right(&Method::POST, &path) else { continue };
-        let changes = ["Put", "Remove", "Move", "Set", "Forget", "Reset", "Check"];
+        let changes = ["Put", "Remove", "Move", "Set", "Forget", "Retire", "Reset", "Check"];
         let reads = path.contains("Health") || path.contains("Peek");
         if !reads && changes.iter().any(|word| path.rsplit('/').next().unwrap().starts_with(word)) {
             assert!(!who.meets(observer), "an observer may {path}");

@@ -216,6 +216,20 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         Ok(Response::new(v1::ForgetResponse {}))
     }
 
+    async fn retire_region(
+        &self,
+        request: tonic::Request<v1::RetireRegionRequest>,
+    ) -> Result<Response<v1::RetireRegionResponse>, Status> {
+        let (by, message) = (by(&request), request.into_inner());
+        let retired = self.admin.retire_region(&message.region, message.confirm.then_some(&*by)).await;
+        let retired = retired.map_err(|error| admin_status(&error))?;
+        Ok(Response::new(v1::RetireRegionResponse {
+            nodes: retired.nodes.iter().map(ToString::to_string).collect(),
+            lost_shards: retired.lost_shards.iter().map(|shard| shard.0).collect(),
+            shards: u32::try_from(retired.shards).unwrap_or(u32::MAX),
+        }))
+    }
+
     async fn raise_feature_level(
         &self,
         request: tonic::Request<v1::RaiseFeatureLevelRequest>,

@@ -56,17 +56,6 @@ fn limits_that_need_one_owner_are_not_divided() {
 }
 
 #[test]
-fn a_share_as_a_plain_limit_carries_over_without_loss() {
-    for limit in [bucket(100, 60, 100), window(100)] {
-        let share = share(&limit, 0);
-        let plain = share.share_as_limit().unwrap();
-        let mut state = used(&plain, 20);
-        share.carry_over(&plain, &mut state, AT);
-        assert_eq!(state, used(&share, 20));
-    }
-}
-
-#[test]
 fn a_transfer_takes_no_more_than_the_counter_can_spare() {
     let limit = share(&window(99), 0);
     for (keep, units, expected) in [(0, 50, 23), (20, 50, 3), (23, 50, 0), (0, 4, 4)] {

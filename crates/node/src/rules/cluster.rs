@@ -9,7 +9,7 @@ use leasehold_control::{Control, RulesChange};
 use leasehold_decide::Region;
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{RuleBook, RuleError, unsupported_at};
-use leasehold_model::{RulesVersion, ShardId};
+use leasehold_model::RulesVersion;
 use tokio::sync::watch;
 
 use super::source::Source;
@@ -77,7 +77,7 @@ impl ClusterRules {
             return;
         }
         *self.in_force.secret.lock() = KeySecret::new(cluster.secret);
-        let region = Region::new(&self.region, cluster.shards, at_home(control, &self.region));
+        let region = Region::new(&self.region, cluster.shards, control.map().at_home(&self.region));
         let region = Region::with_shares(region, control.share_map());
         let texts = control.rules().iter().map(|(domain, rules)| (domain.to_string(), &*rules.text));
         match self.in_force.build(version, control.rules_since(), region, texts) {
@@ -99,13 +99,6 @@ impl ClusterRules {
         }
         self.followed.send_replace(Some(version));
     }
-}
-
-/// The shards at home in a region. Homes never change, so that counters keep their places from one rule set to the next.
-fn at_home<'c>(control: &'c Control, region: &'c str) -> impl Iterator<Item = ShardId> + 'c {
-    let shards = (0..).map(ShardId).zip(&control.map().shards);
-    let here = shards.filter(move |(_, placement)| placement.home.as_deref() == Some(region));
-    here.map(|(shard, _)| shard)
 }
 
 impl FirstRules {

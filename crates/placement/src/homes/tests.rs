@@ -88,3 +88,33 @@ fn shards_stay_at_home_when_members_come_and_go() {
     let after = assign(&layout(), &members, &map).unwrap();
     assert_eq!(after, map);
 }
+
+fn homes_of(map: &ShardMap) -> String {
+    map.shards.iter().map(|placement| placement.home.as_deref().unwrap_or("-")).collect()
+}
+
+#[test]
+fn a_region_gets_shards_when_it_can_hold_one_and_keeps_them_until_its_last_node_is_gone() {
+    let next =
+        |map: &ShardMap, regions: &[(&str, u64)]| rehome(map, &members(regions), 3).map(|map| homes_of(&map));
+    let one = first(&members(&[("a", 3)]));
+    assert_eq!(next(&one, &[("a", 3)]), None);
+    assert_eq!(next(&one, &[("a", 3), ("b", 2)]), None);
+    assert_eq!(next(&one, &[("a", 3), ("b", 3)]).unwrap(), "aaaabbbb");
+    let two = first(&members(&[("a", 3), ("b", 3)]));
+    assert_eq!(next(&two, &[("a", 3), ("b", 1)]), None);
+    assert_eq!(next(&two, &[("a", 3), ("b", 3), ("c", 3)]).unwrap(), "abababcc");
+    assert_eq!(next(&two, &[("a", 3)]).unwrap(), "aaaaaaaa");
+    assert_eq!(next(&two, &[]), None);
+}
+
+#[test]
+fn nodes_that_join_elsewhere_take_no_replica_from_a_cluster_in_one_region() {
+    let one = first(&members(&[("a", 3)]));
+    assert_eq!(assign(&layout(), &members(&[("a", 3), ("b", 2)]), &one).unwrap(), one);
+    let small = first(&members(&[("a", 1)]));
+    assert_eq!(
+        assign(&layout(), &members(&[("a", 1), ("b", 1), ("c", 1)]), &small).unwrap().loads().len(),
+        3
+    );
+}

@@ -10,7 +10,7 @@ use leasehold_limit::{Algorithm, Ask, CommitMode, Decision, Limit, Movable, Oper
 use leasehold_model::planted::shares::{self as planted, Bug};
 use leasehold_model::{Key, Nanos, Stamp};
 
-use super::peer::{Flight, LONG_WAIT, Link, OVERDUE, Peer};
+use super::peer::{Flight, LONG_WAIT, Link, OVERDUE, Peer, SOON};
 use super::{Outbox, PRUNE_INTERVAL, Transfer};
 use crate::{LimitSpec, Reply};
 
@@ -173,7 +173,9 @@ impl Tracked {
     fn send(&mut self, key: Key, index: usize, (keep, units): (u64, u64), at: Stamp, outbox: &mut Outbox) {
         let peer = &mut self.peers[index];
         outbox.last_id += 1;
-        peer.flight = Some(Flight { id: outbox.last_id, sent: at, units });
+        let is_promising =
+            units > 0 && peer.seen.is_none_or(|(seen, _)| seen.remaining > 0 || seen.next_unit_after > SOON);
+        peer.flight = Some(Flight { id: outbox.last_id, sent: at, units, is_promising });
         outbox.links.entry(peer.region).or_default().sent(at);
         let limit = peer.limit.clone().with_operation(Operation::TransferIn { keep });
         let (spec, ask) = (LimitSpec { limit, ..self.spec }, Ask { min: units.min(1), max: units });
@@ -226,6 +228,15 @@ impl Tracked {
 
     pub(super) const fn has_credit(&self) -> bool {
         self.charged > 0
+    }
+
+    /// Whether tokens are probably on their way here.
+    pub(super) fn expects_tokens(&self, at: Stamp) -> bool {
+        self.has_credit()
+            || self
+                .peers
+                .iter()
+                .any(|peer| !peer.is_overdue(at) && peer.flight.is_some_and(|flight| flight.is_promising))
     }
 
     /// The limit and cost of the demand that credits, at `at`, what other regions were charged.

@@ -8,6 +8,8 @@ pub(super) const OVERDUE: Nanos = Nanos::from_secs(1);
 /// A share that is empty for longer than this is not trusted to stay so. Also how long one is left alone that is
 /// unreachable or has no room for a counter.
 pub(super) const LONG_WAIT: Nanos = Nanos::from_secs(5);
+/// When an empty share that expects tokens, from leases or transfers, tells other regions to ask again.
+pub(super) const SOON: Nanos = Nanos::from_millis(100);
 /// Assumed until a transfer was timed.
 const ROUND_TRIP_FIRST: Nanos = Nanos::from_millis(200);
 
@@ -38,6 +40,8 @@ pub(super) struct Flight {
     pub(super) id: u64,
     pub(super) sent: Stamp,
     pub(super) units: u64,
+    /// Whether it is likely to bring tokens. Two empty shares would otherwise keep promising them to each other.
+    pub(super) is_promising: bool,
 }
 
 impl Link {
@@ -61,10 +65,11 @@ impl Link {
     }
 
     pub(super) fn answered(&mut self, sent: Stamp, replied: bool, at: Stamp) {
-        if replied {
+        let took = at.since(sent);
+        // A transfer that is given up at once was never sent, and says nothing about the region.
+        if replied || (took < OVERDUE && self.silent_since == Some(sent)) {
             self.silent_since = None;
         }
-        let took = at.since(sent);
         if replied && took < OVERDUE {
             self.round_trip = Some(self.round_trip.map_or(took, |old| Nanos(old.0 - old.0 / 4 + took.0 / 4)));
         }

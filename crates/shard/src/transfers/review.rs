@@ -8,12 +8,9 @@ use leasehold_limit::{Decision, Movable, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::key::{Level, Tracked};
-use super::peer::LONG_WAIT;
+use super::peer::{LONG_WAIT, SOON};
 use super::{TRACKED_MAX, Transfers};
 use crate::{Acquire, Acquired, Command, LimitSpec, Reply, Shard};
-
-/// When another region should ask again for tokens that are leased here.
-const RETRY_LEASED: Nanos = Nanos::from_millis(100);
 
 /// What a share says about itself.
 #[derive(Clone, Copy, Debug)]
@@ -68,9 +65,7 @@ impl Transfers {
             let operation = spec.limit.operation();
             if let Operation::TransferIn { keep } = operation {
                 shard.review_transfer(recalls, demand.key, spec, keep, decision, at);
-                if decision.granted > 0 {
-                    self.credited_elsewhere(demand.key.high, at);
-                }
+                self.review_given(demand.key, decision, at);
             } else if !matches!(operation, Operation::TransferOut(_)) {
                 let same = acquire.demands.iter().filter(|other| other.key == demand.key);
                 let need = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min.max(1)));
@@ -86,6 +81,18 @@ impl Transfers {
                     Some(RetryAfter::Never) | None => decision.next_unit_after,
                 };
             }
+        }
+    }
+
+    /// After another region's transfer to this share.
+    fn review_given(&mut self, key: Key, decision: &mut Decision, at: Stamp) {
+        if decision.granted > 0 {
+            self.credited_elsewhere(key.high, at);
+        }
+        let expects_tokens = self.lowering.contains(&key)
+            || self.keys.get(&key).is_some_and(|tracked| tracked.expects_tokens(at));
+        if expects_tokens && decision.next_unit_after > LONG_WAIT {
+            decision.next_unit_after = SOON;
         }
     }
 
@@ -114,7 +121,9 @@ impl Transfers {
         local: Local,
     ) -> (u64, Option<RetryAfter>) {
         let Local { level: level @ Level { left, need, at }, granted, retry_after } = local;
-        let Some(share) = spec.limit.region_share() else { return (left, retry_after) };
+        let Some(share) = spec.limit.region_share().filter(|share| share.regions() > 1) else {
+            return (left, retry_after);
+        };
         let (cap, whole) = (spec.limit.cap(), spec.limit.whole_cap());
         self.prune(at);
         if self.keys.get(&key).is_some_and(|tracked| {
@@ -178,7 +187,7 @@ impl Shard {
         if decision.remaining > 0 || self.ledger.out(key, at).units() == 0 {
             return;
         }
-        decision.next_unit_after = decision.next_unit_after.min(RETRY_LEASED);
+        decision.next_unit_after = decision.next_unit_after.min(SOON);
         if keep == 0
             && let Some((counter, mut peek)) = self.counter_at(key, spec, at)
         {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_lease::recall::PROVISIONAL;
-use leasehold_limit::{Algorithm, Ask, Limit, RegionShare, Window};
+use leasehold_limit::{Algorithm, Ask, Limit, RegionShare, RetryAfter, Window};
 use leasehold_model::{Key, Nanos};
 use leasehold_router::Next;
 use leasehold_shard::{Reply, Transfer};
@@ -53,6 +53,8 @@ pub struct Measured {
     pub overshoot: u64,
     /// Requests that were refused while tokens were on their way.
     pub provisional: u64,
+    /// Requests that were told not to come back for a minute or more.
+    pub long_denials: u64,
     /// Requests between regions.
     pub transfers: u64,
 }
@@ -245,6 +247,8 @@ impl<'a> World<'a> {
     fn note(&mut self, region: usize, arrival: usize, reply: &Reply) {
         let Reply::Acquired(acquired) = reply else { return };
         self.measured.provisional += u64::from(acquired.decisions[0].retry_after == Some(PROVISIONAL));
+        let long = Some(RetryAfter::In(Nanos::from_secs(60)));
+        self.measured.long_denials += u64::from(acquired.decisions[0].retry_after >= long);
         if acquired.admitted {
             self.measured.admitted += 1;
             let admitted = Admitted {

@@ -28,6 +28,9 @@ pub(crate) fn to_proto(command: &Command) -> storage::ControlCommand {
         Command::Forget { node, by } => {
             Proto::Forget(storage::ForgetNode { node: node.0, by: by.to_string() })
         }
+        Command::Retire { region, by } => {
+            Proto::Retire(storage::RetireRegion { region: region.to_string(), by: by.to_string() })
+        }
         Command::Rules(change) => Proto::Rules(storage::ChangeRules {
             domain: change.domain.to_string(),
             text: change.text.as_deref().map(str::to_owned),
@@ -59,6 +62,7 @@ pub(crate) fn from_proto(proto: storage::ControlCommand) -> Result<Command, Part
             by: set.by.into(),
         },
         Proto::Forget(forget) => Command::Forget { node: NodeId(forget.node), by: forget.by.into() },
+        Proto::Retire(retire) => Command::Retire { region: retire.region.into(), by: retire.by.into() },
         Proto::Rules(change) => Command::Rules(RulesChange {
             domain: change.domain.into(),
             text: change.text.map(Into::into),

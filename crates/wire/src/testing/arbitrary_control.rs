@@ -79,6 +79,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         }),
         record().prop_map(Command::Register),
         record().prop_map(Command::Reinstate),
+        record().prop_map(|record| Command::Retire { region: record.region, by: record.name }),
         (node(), standing(), text()).prop_map(|(node, standing, by)| Command::SetStanding {
             node,
             standing,

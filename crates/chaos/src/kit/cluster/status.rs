@@ -62,6 +62,8 @@ pub struct Member {
 pub struct ShardStatus {
     /// Which.
     pub shard: u32,
+    /// Its home region.
+    pub home: Option<String>,
     /// Its group.
     #[serde(flatten)]
     pub group: GroupStatus,

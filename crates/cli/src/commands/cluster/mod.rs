@@ -3,6 +3,7 @@
 pub(super) mod health;
 mod life;
 pub(super) mod names;
+mod retire;
 pub(super) mod show;
 mod watch;
 
@@ -51,6 +52,8 @@ pub(crate) enum MembersChange {
     Dead(DeadArgs),
     /// Remove a node without replicas from the member list.
     Forget(MemberArgs),
+    /// Give up a region that will not return. Says what is lost, and changes nothing without --yes.
+    RetireRegion(retire::RetireArgs),
 }
 
 /// One node.
@@ -137,6 +140,7 @@ pub(super) fn members(args: &MembersArgs, format: Format) -> Result<Outcome, Fai
             Ok(done(format, &member.node, "may hold replicas and lead them"))
         }
         Some(MembersChange::Dead(args)) => declare_dead(args, format),
+        Some(MembersChange::RetireRegion(args)) => retire::retire(args, format),
         Some(MembersChange::Forget(member)) => {
             let request = pb::ForgetRequest { member: member.node.clone() };
             member.server.ask(request, async |client, request| client.forget(request).await)?;

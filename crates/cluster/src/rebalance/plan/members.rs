@@ -5,7 +5,6 @@
 //! they have.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, NodeRecord};
@@ -74,7 +73,7 @@ fn wanted_voters(view: &View<'_>, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<
     let regions: BTreeSet<_> =
         members.iter().filter(|member| member.eligible()).map(|member| &member.region).collect();
     if regions.len() > 1 {
-        members.iter_mut().for_each(|member| member.zone = Arc::clone(&member.region));
+        members.iter_mut().for_each(|member| member.zone = std::mem::take(&mut member.region));
     }
     let map = assign(&layout, &members, &before).ok()?;
     map.shards.first().map(|placement| placement.replicas.iter().copied().collect())

@@ -120,6 +120,10 @@ impl View<'_> {
         if next.contains(&group.leader) {
             return Some(Change::Voters(next));
         }
+        // A lone voter has nobody to hand over to until the newcomer votes beside it.
+        if next.is_disjoint(voters) {
+            return Some(Change::Voters(&next | voters));
+        }
         let staying = next.iter().copied().filter(|node| voters.contains(node));
         let ready = staying.filter(|node| self.connected(*node) && group.has_all(*node));
         ready

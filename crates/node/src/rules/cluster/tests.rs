@@ -1,7 +1,7 @@
 //! Rules that the control group changes while they are in force.
 
 use leasehold_control::{Cluster, ClusterId, Command, Refusal, Reply, RulesChange};
-use leasehold_model::Stamp;
+use leasehold_model::{ShardId, Stamp};
 use leasehold_placement::{Placement, ShardMap};
 
 use super::*;

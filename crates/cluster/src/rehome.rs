@@ -1,0 +1,169 @@
+//! Changes where counters are: when a cluster begins to divide its global limits, and when a region comes or goes.
+//!
+//! Both give shares and regional counters new keys. Usage is copied to those before the control group switches, and what
+//! the old counters gained meanwhile is added afterwards. Invariant: nothing here lowers a counter, so any step may fail
+//! or be repeated. If the node stops between the switch and the second copy, usage during the first is forgotten.
+
+mod copy;
+mod retire;
+mod targets;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_consensus::types::GroupId;
+use leasehold_control::{Command, Control, FeatureLevels, Refusal, Reply};
+use leasehold_model::{Epoch, ShardId};
+use leasehold_placement::{ShardMap, Standing, rehome};
+use leasehold_router::Unanswered;
+use tokio::time::{Instant, sleep};
+
+pub use self::retire::{RetireError, Retirement};
+use self::targets::Change;
+use crate::archive::export::Backups;
+use crate::context::Context;
+use crate::router::Router;
+
+/// How often the control group's leader looks for regions that have come or gone.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The pause after a failed change, which has read every shard.
+const RETRY_AFTER: Duration = Duration::from_secs(15);
+const COMMAND_WITHIN: Duration = Duration::from_secs(5);
+/// After the switch, every node has stopped charging the old counters by then.
+const SWITCH_TIME: Duration = Duration::from_secs(2);
+/// How often new homes are proposed while replica moves keep changing the map, and the pause in between.
+const SWITCH_ATTEMPTS: usize = 50;
+const SWITCH_PAUSE: Duration = Duration::from_millis(100);
+
+/// Why counters were not moved. Try again when every region is up.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RehomeError {
+    /// A shard's counters could not be read.
+    #[error("the counters of shard {0} could not be read")]
+    Read(ShardId),
+    /// A shard did not take the copies.
+    #[error("shard {0} did not accept the copied counters")]
+    Write(ShardId),
+    /// The control group did not answer.
+    #[error("{0}")]
+    Unanswered(#[from] Unanswered),
+}
+
+/// See the module. Clones are handles to the same one.
+#[derive(Clone, Debug)]
+pub(crate) struct Rehomer {
+    pub(crate) context: Arc<Context>,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) router: Router,
+}
+
+impl Rehomer {
+    /// Raises the feature level. If that divides global limits among regions, their used quota is carried over.
+    pub(crate) async fn raise_level(&self, level: u32, by: Arc<str>) -> Result<Reply, RehomeError> {
+        let control = self.context.control();
+        let raise = |level| self.command(Command::RaiseLevel { level, by: Arc::clone(&by) });
+        let divides = (control.feature_level() + 1..=level).contains(&FeatureLevels::REGION_SHARES);
+        if !divides || control.map().shards.iter().any(|shard| shard.home.is_none()) {
+            return Ok(raise(level).await?);
+        }
+        // The control group would refuse too, but only after the copy.
+        if let Some(node) = control.node_without(level) {
+            return Ok(Reply::Refused(Refusal::MemberBehind(node)));
+        }
+        match raise(FeatureLevels::SHARE_FORMATS).await? {
+            Reply::Done => {}
+            refused => return Ok(refused),
+        }
+        // Until this node has applied that, it would refuse to send the copies.
+        let mut applied = self.context.control.clone();
+        let _ = tokio::time::timeout(
+            COMMAND_WITHIN,
+            applied.wait_for(|now| now.feature_level() >= FeatureLevels::SHARE_FORMATS),
+        )
+        .await;
+        self.carry_over(&control, control.map(), raise(level)).await
+    }
+
+    /// While this node leads the control group, gives shards to regions that have come and takes them from those that have
+    /// gone. Runs for ever.
+    pub(crate) async fn run(self) {
+        loop {
+            sleep(LOOK_EVERY).await;
+            let control = self.context.control();
+            let Some(next) = self.next_homes(&control) else { continue };
+            match self.carry_over(&control, &next, self.set_homes(control.map(), &next)).await {
+                Ok(Reply::Map(_)) => continue,
+                Ok(reply) => tracing::warn!(?reply, "the shards' home regions were not changed"),
+                Err(error) => tracing::warn!(%error, "the shards' home regions were not changed"),
+            }
+            sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// `None` unless homes should change, and every shard can be expected to answer.
+    fn next_homes(&self, control: &Control) -> Option<ShardMap> {
+        if !self.context.runner.is_leader(GroupId::CONTROL)
+            || control.feature_level() < FeatureLevels::REGION_SHARES
+        {
+            return None;
+        }
+        let next = rehome(control.map(), &control.members(), control.layout()?.replicas)?;
+        let living =
+            || control.nodes().values().filter(|node| node.standing != Standing::Dead).map(|node| node.id);
+        let is_held =
+            control.map().shards.iter().all(|shard| living().any(|node| shard.replicas.contains(&node)));
+        (is_held && living().all(|node| self.context.connected(node))).then_some(next)
+    }
+
+    /// Proposes the homes of `next` on the newest map, as long as that has the homes of `old`.
+    async fn set_homes(&self, old: &ShardMap, next: &ShardMap) -> Result<Reply, Unanswered> {
+        for _ in 0..SWITCH_ATTEMPTS {
+            let mut map = self.context.control().map().clone();
+            if map.has_homes_of(next) {
+                return Ok(Reply::Map(map.epoch));
+            } else if !map.has_homes_of(old) {
+                break;
+            }
+            map.epoch = Epoch(map.epoch.0 + 1);
+            map.shards
+                .iter_mut()
+                .zip(&next.shards)
+                .for_each(|(shard, next)| shard.home.clone_from(&next.home));
+            if let Ok(reply @ Reply::Map(_)) = self.command(Command::SetMap { map }).await {
+                return Ok(reply);
+            }
+            sleep(SWITCH_PAUSE).await;
+        }
+        Ok(Reply::Refused(Refusal::MapConflict(self.context.control().epoch())))
+    }
+
+    /// Copies usage to where it is under the homes of `next`, and has `switch` put those in force.
+    async fn carry_over(
+        &self,
+        control: &Control,
+        next: &ShardMap,
+        switch: impl Future<Output = Result<Reply, Unanswered>>,
+    ) -> Result<Reply, RehomeError> {
+        let change = Arc::new(Change::new(control, next).ok_or(Unanswered::Forming)?);
+        tracing::info!(regions = change.regions(), "copying used quota to the regions' new counters");
+        let copied = Arc::new(self.read(&change, None).await?);
+        self.write(&change, &copied, None).await?;
+        let reply = switch.await;
+        // Without a reply the switch may have happened. If not, the second copy is harmless.
+        if matches!(reply, Ok(Reply::Refused(_))) {
+            return Ok(reply?);
+        }
+        sleep(SWITCH_TIME).await;
+        match async { self.write(&change, &self.read(&change, Some(&copied)).await?, Some(&copied)).await }
+            .await
+        {
+            Ok(()) => tracing::info!(regions = change.regions(), "used quota is carried over"),
+            Err(error) => tracing::warn!(%error, "usage during the last few seconds was not carried over"),
+        }
+        Ok(reply?)
+    }
+
+    async fn command(&self, command: Command) -> Result<Reply, Unanswered> {
+        self.router.command(command, Instant::now() + COMMAND_WITHIN).await
+    }
+}

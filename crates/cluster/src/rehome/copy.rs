@@ -1,0 +1,120 @@
+//! Reads every shard's counters, and charges their usage to the new ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use leasehold_consensus::types::GroupId;
+use leasehold_limit::{Ask, Operation};
+use leasehold_model::{Key, Nanos, ShardId};
+use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
+use leasehold_wire::snapshot::decode_snapshot;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use super::targets::{Change, Counter, Target, Targets};
+use super::{RehomeError, Rehomer};
+use crate::archive::gather;
+
+/// Counters in one request, and requests at a time.
+const CHUNK: usize = 128;
+const CONCURRENCY: usize = 64;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl Rehomer {
+    /// Until the switch, leased tokens may come back and are left out. After it they count, and what was `copied` does not.
+    pub(super) async fn read(
+        &self,
+        change: &Arc<Change>,
+        copied: Option<&Arc<Targets>>,
+    ) -> Result<Targets, RehomeError> {
+        let mut targets = Targets::new();
+        for shard in change.shards.iter() {
+            let bytes = gather::state(&self.backups, GroupId::of_shard(shard))
+                .await
+                .or(Err(RehomeError::Read(shard)))?;
+            let (change, copied) = (Arc::clone(change), copied.cloned());
+            let added = spawn_blocking(move || {
+                let snapshot = decode_snapshot(&bytes).ok()?;
+                let mut leased = BTreeMap::<Key, u64>::new();
+                for lease in snapshot.ledger.leases.iter().filter(|_| copied.is_none()) {
+                    *leased.entry(lease.key).or_default() +=
+                        lease.granted.saturating_sub(lease.spent).saturating_sub(lease.returned);
+                }
+                let is_copy = |key: &Key| copied.as_ref().is_some_and(|copied| copied.contains_key(key));
+                for counter in snapshot.counters.into_iter().filter(|counter| !is_copy(&counter.key)) {
+                    let spec = snapshot.limits.get(usize::try_from(counter.limit).ok()?)?.spec.clone();
+                    let leased = leased.get(&counter.key).copied().unwrap_or(0);
+                    change.add(&mut targets, counter.key, Counter { spec, state: counter.state, leased });
+                }
+                Some(targets)
+            });
+            targets = added.await.ok().flatten().ok_or(RehomeError::Read(shard))?;
+        }
+        Ok(targets)
+    }
+
+    /// Raises the targets to what they inherit. Once they are in use, it adds what they inherit beyond what was `copied`.
+    pub(super) async fn write(
+        &self,
+        change: &Change,
+        targets: &Targets,
+        copied: Option<&Targets>,
+    ) -> Result<(), RehomeError> {
+        let mut by_shard = BTreeMap::<ShardId, Vec<(Key, &Target)>>::new();
+        for (&key, target) in targets {
+            if copied.and_then(|copied| copied.get(&key)) != Some(target) {
+                by_shard.entry(change.shards.of(key)).or_default().push((key, target));
+            }
+        }
+        let mut writes = Vec::new();
+        for (&shard, targets) in &by_shard {
+            for chunk in targets.chunks(CHUNK) {
+                writes.push(
+                    async move { self.write_chunk(chunk, copied).await.ok_or(RehomeError::Write(shard)) },
+                );
+            }
+        }
+        stream::iter(writes).buffer_unordered(CONCURRENCY).try_collect().await
+    }
+
+    async fn write_chunk(&self, targets: &[(Key, &Target)], copied: Option<&Targets>) -> Option<()> {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        // A credit of nothing is a peek that tells what the share itself has left, not the whole limit.
+        let limits = |operation| -> Vec<_> {
+            let spec =
+                |spec: &LimitSpec| LimitSpec { limit: spec.limit.clone().with_operation(operation), ..*spec };
+            targets.iter().map(|(_, target)| spec(&target.spec)).collect()
+        };
+        let peeks =
+            (0..).zip(targets).map(|(limit, &(key, _))| Demand { key, limit, ask: Ask::PEEK, shadow: true });
+        let mut acquire = Acquire { demands: peeks.collect(), ..Acquire::default() };
+        let peeking = limits(Operation::TransferOut(Nanos::ZERO));
+        let Ok(Reply::Acquired(seen)) = self.router.preview(&peeking, &acquire, deadline).await else {
+            return None;
+        };
+        for ((demand, (key, target)), decision) in
+            acquire.demands.iter_mut().zip(targets).zip(&seen.decisions)
+        {
+            let has = match copied {
+                Some(copied) => copied.get(key).map_or(0, |copied| copied.usage(seen.at)),
+                None => target.spec.limit.cap().saturating_sub(decision.remaining),
+            };
+            demand.ask = Ask::exactly(target.usage(seen.at).saturating_sub(has));
+        }
+        acquire.demands.retain(|demand| !demand.ask.is_peek());
+        if acquire.demands.is_empty() {
+            return Some(());
+        }
+        // A report can go into debt, but also starts transfers, which need the new map.
+        let operation = if copied.is_some() { Operation::Report } else { Operation::TransferIn { keep: 0 } };
+        let batch = Batch {
+            limits: limits(operation),
+            commands: vec![Command::Acquire(acquire)],
+            ..Batch::default()
+        };
+        matches!(self.router.propose(batch, deadline).await.as_deref(), Ok([Reply::Acquired(_)]))
+            .then_some(())
+    }
+}

@@ -1,0 +1,139 @@
+//! Gives up a region that will not return: its nodes are barred, and its shards begin again empty on this node.
+//!
+//! The planner finds the new groups, puts them into the map and adds replicas. Invariant: a shard is founded again only
+//! after all its nodes are barred for good, and only if no other node has a replica of it. Two groups with one id would
+//! otherwise meet.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use leasehold_consensus::types::GroupId;
+use leasehold_control::{Command, FeatureLevels, Refusal, Reply};
+use leasehold_model::{Epoch, ShardId};
+use leasehold_placement::{ShardMap, Standing};
+use leasehold_router::Unanswered;
+
+use super::Rehomer;
+use crate::inspect::report::{self, GroupReport, Report};
+
+/// What retiring a region gives up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Retirement {
+    /// The names of its nodes.
+    pub nodes: Vec<Arc<str>>,
+    /// The shards whose counters are lost.
+    pub shards: Vec<ShardId>,
+    /// How many shards the cluster has.
+    pub shards_total: usize,
+}
+
+/// Why a region was not retired. Repeat the command after the fix that the message names.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RetireError {
+    /// No node is in it.
+    #[error("there is no region {0:?}; `leasehold members` lists each node's region")]
+    NoSuchRegion(String),
+    /// It is not gone.
+    #[error(
+        "{0} is in that region and is running. To remove a running region without loss, run `leasehold decommission` on each of its nodes"
+    )]
+    Running(Arc<str>),
+    /// A node of another region may hold what is about to be given up.
+    #[error("{0} is unreachable and not in that region; start it, or declare it dead")]
+    Unreachable(Arc<str>),
+    /// The control group went with the region.
+    #[error("the control group has no quorum; restore a snapshot with `leasehold snapshot restore`")]
+    NoControlQuorum,
+    /// A shard lost its quorum, but not all its replicas.
+    #[error(
+        "shard {0} has no leader, but has replicas outside that region; restore a snapshot with `leasehold snapshot restore`"
+    )]
+    PartlyLost(ShardId),
+    /// Another node has begun to found the shards.
+    #[error("{0} has begun to retire that region; repeat the command there")]
+    Claimed(Arc<str>),
+    /// The control group refused.
+    #[error("{0}")]
+    Refused(Refusal),
+    /// The control group did not answer.
+    #[error("{0}")]
+    Unanswered(#[from] Unanswered),
+    /// A new replica could not be created.
+    #[error("shard {0} could not be created on this node: {1}")]
+    Create(ShardId, String),
+}
+
+impl Rehomer {
+    /// What retiring `region` gives up. With `by`, who asks, it is carried out.
+    pub(crate) async fn retire(&self, region: &str, by: Option<Arc<str>>) -> Result<Retirement, RetireError> {
+        let retirement = plan(&report::gather(&self.context, false).await, region)?;
+        let Some(by) = by else { return Ok(retirement) };
+        let claim = self.claim(&retirement.shards)?;
+        for command in claim.into_iter().chain([Command::Retire { region: region.into(), by }]) {
+            if let Reply::Refused(refusal) = self.command(command).await? {
+                return Err(RetireError::Refused(refusal));
+            }
+        }
+        for &shard in &retirement.shards {
+            let created = self
+                .context
+                .runner
+                .create_group(GroupId::of_shard(shard), &BTreeSet::from([self.context.node]))
+                .await;
+            created.map_err(|error| RetireError::Create(shard, error.to_string()))?;
+        }
+        Ok(retirement)
+    }
+
+    /// Names this node as the preferred leader of the lost shards. Of two nodes that do so at once, the map takes one.
+    fn claim(&self, shards: &[ShardId]) -> Result<Option<Command>, RetireError> {
+        let (control, me) = (self.context.control(), self.context.node);
+        let mut map = control.map().clone();
+        for (_, placement) in
+            (0..).map(ShardId).zip(&mut map.shards).filter(|(shard, _)| shards.contains(shard))
+        {
+            let other =
+                placement.leader.replace(me).filter(|&node| node != me && self.context.connected(node));
+            if let Some(other) = other.and_then(|node| control.nodes().get(&node)) {
+                return Err(RetireError::Claimed(Arc::clone(&other.name)));
+            }
+        }
+        Ok((map != *control.map())
+            .then(|| Command::SetMap { map: ShardMap { epoch: Epoch(map.epoch.0 + 1), ..map } }))
+    }
+}
+
+fn plan(report: &Report, region: &str) -> Result<Retirement, RetireError> {
+    let (inside, outside): (Vec<_>, Vec<_>) =
+        report.members.iter().partition(|member| *member.record.region == *region);
+    if inside.is_empty() || region.is_empty() {
+        return Err(RetireError::NoSuchRegion(region.to_owned()));
+    }
+    if let Some(member) = inside.iter().find(|member| member.answered) {
+        return Err(RetireError::Running(Arc::clone(&member.record.name)));
+    }
+    if let Some(member) =
+        outside.iter().find(|member| !member.answered && member.record.standing != Standing::Dead)
+    {
+        return Err(RetireError::Unreachable(Arc::clone(&member.record.name)));
+    }
+    if report.control.leader.is_none() {
+        return Err(RetireError::NoControlQuorum);
+    }
+    if report.feature_level < FeatureLevels::REGION_SHARES {
+        return Err(RetireError::Refused(Refusal::NeedsLevel(FeatureLevels::REGION_SHARES)));
+    }
+    let lost = |group: &GroupReport| {
+        let shard = group.shard.filter(|_| group.leader.is_none())?;
+        let is_inside =
+            group.replicas.iter().all(|replica| inside.iter().any(|member| member.record.id == replica.node));
+        Some(if is_inside { Ok(shard) } else { Err(RetireError::PartlyLost(shard)) })
+    };
+    Ok(Retirement {
+        shards: report.shards.iter().filter_map(lost).collect::<Result<_, _>>()?,
+        nodes: inside.iter().map(|member| Arc::clone(&member.record.name)).collect(),
+        shards_total: report.shards.len(),
+    })
+}

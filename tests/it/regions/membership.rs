@@ -1,0 +1,126 @@
+//! Regions that come and go while the cluster runs. Nothing here refills while a test runs.
+
+use leasehold_tests::cluster::Status;
+use leasehold_tests::regions::{NAMES, Regions};
+use serde_json::Value;
+
+use super::{DIVIDED, LIMIT, RULES, WITHIN, request, settled, spend, spend_until};
+
+fn operate(regions: &Regions, node: usize, arguments: &[&str]) -> (bool, String) {
+    let output = tokio::task::block_in_place(|| regions.cluster.operate(node, arguments));
+    let text =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+    (output.status.success(), text.split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+/// Waits until exactly these regions hold shards, each shard is whole and in its home, and used quota is carried over.
+async fn wait_until_homes_are(regions: &Regions, homes: &[usize], changes: usize) {
+    let node = regions.nodes(homes[0]).start;
+    let is_settled = |status: &Status| {
+        let region_of = |node: usize| (0..NAMES.len()).find(|&region| regions.nodes(region).contains(&node));
+        let mut used = Vec::new();
+        for shard in &status.shards {
+            let replicas = status.replicas_of(shard.shard);
+            let home = NAMES.iter().position(|name| Some(*name) == shard.home.as_deref())?;
+            let is_whole = replicas.len() == regions.nodes(home).len()
+                && replicas.iter().all(|&node| region_of(node) == Some(home));
+            (is_whole && shard.group.leader.is_some() && shard.group.moving.is_none()).then_some(())?;
+            used.push(home);
+        }
+        used.sort_unstable();
+        used.dedup();
+        let printed = regions.cluster.running().into_iter().map(|node| regions.cluster.printed(node));
+        let carried: usize = printed.map(|text| text.matches("used quota is carried over").count()).sum();
+        (used == homes && carried >= changes).then_some(())
+    };
+    regions.cluster.wait_for_by(node, "every shard is in its home region", WITHIN, is_settled).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
+    let mut regions = Regions::prepare(1, 1, Some(4), RULES).await;
+    regions.start().await;
+    let first = regions.sidecars[0].http();
+    let users = || (0..8).map(|user| user.to_string());
+    for (rule, user) in
+        ["bucket", "window", "regional"].into_iter().flat_map(|rule| users().map(move |user| (rule, user)))
+    {
+        assert_eq!(settled(&first, &request(rule, &user, 30)).await.status, 200);
+    }
+
+    regions.add_region().await;
+    wait_until_homes_are(&regions, &[0, 1], 1).await;
+    let (second, far_calls) = (regions.sidecars[1].http(), regions.far_calls().await);
+    for user in users() {
+        assert_eq!(spend(&second, "bucket", &format!("new {user}"), 1).await, 1);
+        assert_eq!(spend(&second, "regional", &format!("new {user}"), 1).await, 1);
+        assert_eq!(spend(&first, "regional", &user, 10).await, 10);
+    }
+    assert_eq!(regions.far_calls().await, far_calls, "both regions decide locally");
+    for rule in DIVIDED {
+        assert_eq!(spend(&second, rule, "0", LIMIT).await, LIMIT - 30, "{rule}");
+        assert_eq!(spend(&second, rule, "1", 20).await, 20, "{rule}");
+    }
+
+    let (done, said) = operate(&regions, 0, &["decommission", "n1"]);
+    assert!(done, "{said}");
+    wait_until_homes_are(&regions, &[0], 2).await;
+    for rule in DIVIDED {
+        assert_eq!(
+            [spend(&first, rule, "0", LIMIT).await, spend(&first, rule, "1", LIMIT).await],
+            [0, LIMIT - 50],
+            "{rule}"
+        );
+    }
+    for user in users() {
+        assert_eq!(spend(&first, "regional", &user, LIMIT).await, LIMIT - 40, "user {user}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
+    let mut regions = Regions::prepare(3, 1, Some(4), RULES).await;
+    regions.start().await;
+    // With one replica the control group has one voter, whose region must survive.
+    let only_voter = |status: &Status| {
+        let voters: Vec<_> = status.members.iter().filter(|member| member.votes).collect();
+        (voters.len() == 1).then(|| status.place(voters[0].id))?
+    };
+    let here = regions.cluster.wait_for("the control group has one voter", WITHIN, only_voter).await;
+    let (lost, sidecar) = ((here + 1) % 3, regions.sidecars[here].http());
+    for rule in ["window", "regional"] {
+        assert_eq!(settled(&sidecar, &request(rule, "a", 10)).await.status, 200);
+    }
+    let retire = ["members", "retire-region", NAMES[lost], "--yes"];
+    let (done, said) = operate(&regions, here, &retire);
+    assert!(!done && said.contains("is running"), "{said}");
+
+    regions.cluster.kill(lost);
+    let (done, said) = operate(&regions, here, &retire[..3]);
+    assert!(
+        done && said.contains("of 4 shards start again empty") && said.contains("Nothing was changed"),
+        "{said}"
+    );
+    let (done, said) = operate(&regions, here, &[&retire[..], &["--output", "json"]].concat());
+    let retired: Value = serde_json::from_str(&said).unwrap_or_else(|_| panic!("{said}"));
+    assert!(done && retired["done"] == true && retired["nodes"][0] == format!("n{lost}"), "{said}");
+
+    wait_until_homes_are(&regions, &(0..3).filter(|&region| region != lost).collect::<Vec<_>>(), 1).await;
+    assert_eq!(spend_until(&sidecar, "window", "a", LIMIT - 10).await, LIMIT - 10);
+    assert_eq!(spend(&sidecar, "regional", "a", LIMIT).await, LIMIT - 10);
+    for user in 0..12 {
+        assert_eq!(
+            settled(&sidecar, &request("exact", &user.to_string(), 1)).await.header("x-leasehold-degraded"),
+            None
+        );
+    }
+    let archive = regions.cluster.folder().join("saved");
+    let (done, said) = operate(&regions, here, &["snapshot", "save", &archive.display().to_string()]);
+    assert!(done, "{said}");
+
+    let (done, said) = operate(&regions, here, &["members", "forget", &format!("n{lost}")]);
+    assert!(!done && said.contains("retired region"), "{said}");
+    regions.cluster.restart(lost);
+    assert!(!regions.cluster.wait_until_ended(lost).await.success());
+    assert!(regions.cluster.printed(lost).contains("was retired"), "{}", regions.cluster.printed(lost));
+}
