@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use leasehold_consensus::transport::Access;
 use leasehold_model::{NodeId, RequestId, ShardId, TenantId, WallTime};
+use leasehold_shard::Bounds;
 use leasehold_wire::peer::StatusRequest;
 use tokio_util::sync::CancellationToken;
 
@@ -98,12 +99,14 @@ impl Coordinator {
         gather::start(&self.backups, wall)
     }
 
-    /// What adds and retires regions.
-    pub(crate) fn rehomer(&self, router: &Router) -> Rehomer {
+    /// What adds and retires regions. There is one for each node.
+    pub(crate) fn rehomer(&self, router: Router, bounds: Bounds) -> Rehomer {
         Rehomer {
             context: Arc::clone(&self.context),
             backups: Arc::clone(&self.backups),
-            router: router.clone(),
+            router,
+            bounds,
+            raising: Arc::default(),
         }
     }
 

@@ -256,8 +256,7 @@ impl Cluster {
     /// # Errors
     /// [`RehomeError`]. What the control group refuses is a reply.
     pub async fn raise_level(&self, level: u32, by: Arc<str>) -> Result<control::Reply, RehomeError> {
-        let part = self.0.part()?;
-        let rehomer = part.coordinator.rehomer(&part.router);
+        let rehomer = self.0.part()?.rehomer.clone();
         self.detach(async move { rehomer.raise_level(level, by).await }).await?
     }
 
@@ -266,8 +265,7 @@ impl Cluster {
     /// # Errors
     /// [`RetireError`].
     pub async fn retire(&self, region: String, by: Option<Arc<str>>) -> Result<Retirement, RetireError> {
-        let part = self.0.part()?;
-        let rehomer = part.coordinator.rehomer(&part.router);
+        let rehomer = self.0.part()?.rehomer.clone();
         self.detach(async move { rehomer.retire(&region, by).await }).await?
     }
 

@@ -16,6 +16,8 @@ use leasehold_control::{Command, Control, FeatureLevels, Refusal, Reply};
 use leasehold_model::{Epoch, ShardId};
 use leasehold_placement::{ShardMap, Standing, rehome};
 use leasehold_router::Unanswered;
+use leasehold_shard::Bounds;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 pub use self::retire::{RetireError, Retirement};
@@ -44,6 +46,11 @@ pub enum RehomeError {
     /// A shard did not take the copies.
     #[error("shard {0} did not accept the copied counters")]
     Write(ShardId),
+    /// The copies would leave a shard no room for new keys.
+    #[error(
+        "shard {0} has no room for the copied counters; raise counters.keys_per_domain_max and counters.keys_max on all nodes"
+    )]
+    NoRoom(ShardId),
     /// The control group did not answer.
     #[error("{0}")]
     Unanswered(#[from] Unanswered),
@@ -55,11 +62,15 @@ pub(crate) struct Rehomer {
     pub(crate) context: Arc<Context>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) router: Router,
+    pub(crate) bounds: Bounds,
+    /// Held while the level is raised. Two second copies would charge the same usage twice.
+    pub(crate) raising: Arc<Mutex<()>>,
 }
 
 impl Rehomer {
     /// Raises the feature level. If that divides global limits among regions, their used quota is carried over.
     pub(crate) async fn raise_level(&self, level: u32, by: Arc<str>) -> Result<Reply, RehomeError> {
+        let _raising = self.raising.lock().await;
         let control = self.context.control();
         let raise = |level| self.command(Command::RaiseLevel { level, by: Arc::clone(&by) });
         let divides = (control.feature_level() + 1..=level).contains(&FeatureLevels::REGION_SHARES);
@@ -70,9 +81,8 @@ impl Rehomer {
         if let Some(node) = control.node_without(level) {
             return Ok(Reply::Refused(Refusal::MemberBehind(node)));
         }
-        match raise(FeatureLevels::SHARE_FORMATS).await? {
-            Reply::Done => {}
-            refused => return Ok(refused),
+        if let refused @ Reply::Refused(_) = raise(FeatureLevels::SHARE_FORMATS).await? {
+            return Ok(refused);
         }
         // Until this node has applied that, it would refuse to send the copies.
         let mut applied = self.context.control.clone();

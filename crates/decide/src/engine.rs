@@ -116,15 +116,22 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
             keys.iter().for_each(|&key| local.counters.forget(key));
         }
         let deadline = Deadline::within(Instant::now(), self.authority.patience());
-        let batch = Batch { commands: vec![Command::Reset(Reset { keys })], ..Batch::default() };
-        let proposal = Proposal { batch, terms: Vec::new() };
-        match self.authority.propose(proposal, deadline.0).await {
-            Ok(Proposed { reply: Reply::Reset(held), .. }) => {
-                Ok(held.min(u32::try_from(counters.len()).unwrap_or(held)))
+        let mut held = 0_u32;
+        // With their shares, the counters can be more than one command may name.
+        for keys in keys.chunks(self.demands_max.max(1)) {
+            let commands = vec![Command::Reset(Reset { keys: keys.to_vec() })];
+            let proposal = Proposal { batch: Batch { commands, ..Batch::default() }, terms: Vec::new() };
+            match self.authority.propose(proposal, deadline.0).await.map_err(overloaded)?.reply {
+                Reply::Reset(part) => held = held.saturating_add(part),
+                Reply::Acquired(_) | Reply::Refunded(_) | Reply::Refused(_) | Reply::Leased(_) => {
+                    return Err(bounds::invalid(
+                        "attributes",
+                        "they match more rules than one reset may name",
+                    ));
+                }
             }
-            Ok(_) => Err(bounds::invalid("attributes", "they match more rules than one reset may name")),
-            Err(error) => Err(overloaded(error)),
         }
+        Ok(held.min(u32::try_from(counters.len()).unwrap_or(held)))
     }
 
     fn request_id(&self, domain: &str, text: &str) -> RequestId {

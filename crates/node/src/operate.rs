@@ -160,7 +160,7 @@ pub(crate) async fn raise_feature_level(
         Ok(reply) => Err(not_done(reply)),
         Err(RehomeError::Unanswered(error)) => Err(unanswered(error)),
         Err(error) => Err(AdminError::Unavailable(format!(
-            "global limits are not divided among regions yet, because {error}; run `leasehold health`, and try again when every region is up"
+            "global limits are not divided among regions yet, because {error}. Try again when that is fixed"
         ))),
     }
 }

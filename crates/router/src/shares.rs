@@ -84,15 +84,16 @@ impl Divided {
     }
 }
 
-/// Whether the request needs more of the demand's counter than its share holds, and no more than the limit does.
+/// Whether the request needs more of the demand's counter than its share holds. A check above the whole limit is
+/// refused by any share.
 fn is_large(limits: &[LimitSpec], acquire: &Acquire, demand: &Demand) -> bool {
     demand.spec(limits).is_some_and(|LimitSpec { limit, .. }| {
         let is_divisible = limit.region_share().is_some()
-            && matches!(limit.operation(), Operation::Check | Operation::Refund);
+            && matches!(limit.operation(), Operation::Check | Operation::Report | Operation::Refund);
         let same = acquire.demands.iter().filter(|other| other.key == demand.key);
         is_divisible && !demand.ask.is_peek() && {
             let cost = same.fold(0_u64, |sum, other| sum.saturating_add(other.ask.min));
-            cost > limit.cap() && (cost <= limit.whole_cap() || limit.operation() == Operation::Refund)
+            cost > limit.cap() && (cost <= limit.whole_cap() || limit.operation() != Operation::Check)
         }
     })
 }

@@ -87,8 +87,10 @@ fn transfers_per_decision_do_not_grow_with_traffic_or_regions() {
     // One user in ten sends 90 % of the limit for ten minutes, and the others a tenth of that.
     let per_thousand = |regions: u8, users: u64| {
         let requests = |user: u64| {
-            let (step_ms, region) =
-                (if user.is_multiple_of(10) { 667 } else { 6_670 }, (user / 10 % u64::from(regions)) as u8);
+            let (step_ms, region) = (
+                if user.is_multiple_of(10) { 667 } else { 6_670 },
+                (user / 10 % u64::from(regions)).try_into().unwrap(),
+            );
             (0..600_000).step_by(step_ms).map(move |at_ms| Arrival { at_ms: at_ms + user, region, user })
         };
         let measured = run(&bucket(100, 60), regions, (0..users).flat_map(requests).collect());
@@ -109,8 +111,10 @@ fn a_quota_is_not_refused_for_the_rest_of_its_window_while_another_region_has_to
     {
         let visits = [0, 1, 2, 3]
             .map(|visit| (number / 3_u64.pow(visit) % 3, 3 + ((number / 81) >> (2 * visit)) % 4 * 3));
-        let regions =
-            visits.into_iter().flat_map(|(region, count)| (0..count).map(move |_| region as u8)).take(30);
+        let regions = visits
+            .into_iter()
+            .flat_map(|(region, count)| (0..count).map(move |_| u8::try_from(region).unwrap()))
+            .take(30);
         let arrivals =
             regions.zip(0..).map(|(region, number)| Arrival { at_ms: number * step_ms, region, user: 0 });
         assert_eq!(run(&limit, 3, arrivals.collect()).long_denials, 0, "{visits:?}, {step_ms} ms apart");

@@ -60,8 +60,7 @@ async fn verify() {
 
 async fn measure(trace: &Trace) {
     let Some(mut deployment) = Deployment::start(3, None, Timeout::EnvoyDefault).await else { return };
-    let every =
-        |step_ms: u64, seconds: u64| (0..seconds * 1_000).step_by(step_ms as usize).collect::<Vec<u64>>();
+    let every = |step_ms: usize, seconds: u64| (0..seconds * 1_000).step_by(step_ms).collect::<Vec<u64>>();
     let users = |count: u64| -> Trace {
         (0..300).map(|user| (0..count).map(|n| user * 7 + n * 2_100).collect()).collect()
     };

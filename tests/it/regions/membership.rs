@@ -1,10 +1,15 @@
 //! Regions that come and go while the cluster runs. Nothing here refills while a test runs.
 
 use leasehold_tests::cluster::Status;
+use leasehold_tests::machine::is_nightly;
 use leasehold_tests::regions::{NAMES, Regions};
 use serde_json::Value;
 
 use super::{DIVIDED, LIMIT, RULES, WITHIN, request, settled, spend, spend_until};
+
+fn nodes_each() -> u32 {
+    if is_nightly() { 3 } else { 1 }
+}
 
 fn operate(regions: &Regions, node: usize, arguments: &[&str]) -> (bool, String) {
     let output = tokio::task::block_in_place(|| regions.cluster.operate(node, arguments));
@@ -38,7 +43,7 @@ async fn wait_until_homes_are(regions: &Regions, homes: &[usize], changes: usize
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
-    let mut regions = Regions::prepare(1, 1, Some(4), RULES).await;
+    let mut regions = Regions::prepare(1, nodes_each(), Some(4), RULES).await;
     regions.start().await;
     let first = regions.sidecars[0].http();
     let users = || (0..8).map(|user| user.to_string());
@@ -62,8 +67,10 @@ async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
         assert_eq!(spend(&second, rule, "1", 20).await, 20, "{rule}");
     }
 
-    let (done, said) = operate(&regions, 0, &["decommission", "n1"]);
-    assert!(done, "{said}");
+    for node in regions.nodes(1) {
+        let (done, said) = operate(&regions, 0, &["decommission", &format!("n{node}")]);
+        assert!(done, "{said}");
+    }
     wait_until_homes_are(&regions, &[0], 2).await;
     for rule in DIVIDED {
         assert_eq!(
@@ -79,15 +86,23 @@ async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
-    let mut regions = Regions::prepare(3, 1, Some(4), RULES).await;
+    let mut regions = Regions::prepare(3, nodes_each(), Some(4), RULES).await;
     regions.start().await;
     // With one replica the control group has one voter, whose region must survive.
-    let only_voter = |status: &Status| {
-        let voters: Vec<_> = status.members.iter().filter(|member| member.votes).collect();
-        (voters.len() == 1).then(|| status.place(voters[0].id))?
+    let a_voter = |status: &Status| {
+        let voters: Vec<_> = status
+            .members
+            .iter()
+            .filter(|member| member.votes)
+            .filter_map(|member| status.place(member.id))
+            .collect();
+        let used = (0..3).filter(|&region| voters.iter().any(|voter| regions.nodes(region).contains(voter)));
+        (voters.len() == regions.nodes(0).len() && used.count() == voters.len()).then(|| voters[0])
     };
-    let here = regions.cluster.wait_for("the control group has one voter", WITHIN, only_voter).await;
-    let (lost, sidecar) = ((here + 1) % 3, regions.sidecars[here].http());
+    let here = regions.cluster.wait_for("the control group's voters are spread", WITHIN, a_voter).await;
+    let own = here / regions.nodes(0).len();
+    let (lost, sidecar) = ((own + 1) % 3, regions.sidecars[own].http());
+    let lost_node = regions.nodes(lost).start;
     for rule in ["window", "regional"] {
         assert_eq!(settled(&sidecar, &request(rule, "a", 10)).await.status, 200);
     }
@@ -95,7 +110,11 @@ async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
     let (done, said) = operate(&regions, here, &retire);
     assert!(!done && said.contains("is running"), "{said}");
 
-    regions.cluster.kill(lost);
+    regions.nodes(lost).for_each(|node| regions.cluster.kill(node));
+    regions
+        .cluster
+        .wait_for_by(here, "the control group has a leader", WITHIN, |status| status.control.leader)
+        .await;
     let (done, said) = operate(&regions, here, &retire[..3]);
     assert!(
         done && said.contains("of 4 shards start again empty") && said.contains("Nothing was changed"),
@@ -103,7 +122,11 @@ async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
     );
     let (done, said) = operate(&regions, here, &[&retire[..], &["--output", "json"]].concat());
     let retired: Value = serde_json::from_str(&said).unwrap_or_else(|_| panic!("{said}"));
-    assert!(done && retired["done"] == true && retired["nodes"][0] == format!("n{lost}"), "{said}");
+    assert!(
+        done && retired["done"] == true
+            && retired["nodes"].as_array().unwrap().len() == regions.nodes(lost).len(),
+        "{said}"
+    );
 
     wait_until_homes_are(&regions, &(0..3).filter(|&region| region != lost).collect::<Vec<_>>(), 1).await;
     assert_eq!(spend_until(&sidecar, "window", "a", LIMIT - 10).await, LIMIT - 10);
@@ -118,9 +141,13 @@ async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
     let (done, said) = operate(&regions, here, &["snapshot", "save", &archive.display().to_string()]);
     assert!(done, "{said}");
 
-    let (done, said) = operate(&regions, here, &["members", "forget", &format!("n{lost}")]);
+    let (done, said) = operate(&regions, here, &["members", "forget", &format!("n{lost_node}")]);
     assert!(!done && said.contains("retired region"), "{said}");
-    regions.cluster.restart(lost);
-    assert!(!regions.cluster.wait_until_ended(lost).await.success());
-    assert!(regions.cluster.printed(lost).contains("was retired"), "{}", regions.cluster.printed(lost));
+    regions.cluster.restart(lost_node);
+    assert!(!regions.cluster.wait_until_ended(lost_node).await.success());
+    assert!(
+        regions.cluster.printed(lost_node).contains("was retired"),
+        "{}",
+        regions.cluster.printed(lost_node)
+    );
 }

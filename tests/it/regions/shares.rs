@@ -63,6 +63,13 @@ async fn regions_decide_locally_and_together_admit_exactly_the_limit() {
         // The parts of the refused cost are rolled back in the background.
         assert_eq!(spend_until(&node, rule, "stays", 20).await, 20, "{rule}");
 
+        let report = sidecars[0].post("/v1/report", &request(rule, "in debt", 10 * LIMIT)).await;
+        assert_eq!(
+            (report.status.as_u16(), spend(&sidecars[1], rule, "in debt", 1).await),
+            (200, 0),
+            "{rule}"
+        );
+
         let mut retried = request(rule, "retries", 10);
         retried["request_id"] = rule.into();
         for sidecar in &sidecars {

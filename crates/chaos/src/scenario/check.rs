@@ -243,11 +243,11 @@ fn check_target(scenario: &Scenario, kind: FaultKind, target: &Target, field: St
         if !topology.regions.contains(region) {
             return mistake(field, format!("there is no region {region:?}"), "name one of topology.regions");
         }
-        if kind != FaultKind::Cut {
+        if !kind.suits_edges() {
             return mistake(
                 field,
                 format!("{} does not apply to a region", kind.name()),
-                "use kind = \"cut\"",
+                "use kill, stop or cut",
             );
         }
     }

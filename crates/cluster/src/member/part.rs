@@ -21,6 +21,7 @@ use crate::error::StartError;
 use crate::machine::machines;
 use crate::membership::follow::{self, Follower};
 use crate::membership::join::{self, JoinHandler};
+use crate::rehome::Rehomer;
 use crate::router::{Router, RouterParts};
 
 /// Founders that vote in the control group at first. More would slow it down; the planner changes who votes later.
@@ -35,6 +36,7 @@ pub(super) struct Part {
     pub(super) runner: Runner,
     pub(super) router: Router,
     pub(super) coordinator: Coordinator,
+    pub(super) rehomer: Rehomer,
     /// Kept: it is answered for as long as it is there.
     pub(super) joins: Arc<JoinHandler>,
 }
@@ -92,8 +94,9 @@ pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Re
         preferred: BTreeMap::new(),
     };
     coordinator.run(&inner.stop);
-    tokio::spawn(inner.stop.clone().run_until_cancelled_owned(coordinator.rehomer(&router).run()));
-    if inner.part.set(Part { runner, router, coordinator, joins }).is_err() {
+    let rehomer = coordinator.rehomer(router.clone(), inner.config.bounds);
+    tokio::spawn(inner.stop.clone().run_until_cancelled_owned(rehomer.clone().run()));
+    if inner.part.set(Part { runner, router, coordinator, rehomer, joins }).is_err() {
         return Ok(());
     }
     run(inner, follower);

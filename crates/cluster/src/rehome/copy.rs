@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use futures_util::stream::{self, StreamExt as _};
 use leasehold_consensus::types::GroupId;
 use leasehold_limit::{Ask, Operation};
-use leasehold_model::{Key, Nanos, ShardId};
+use leasehold_model::{Key, Nanos, ShardId, TenantId};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 use leasehold_wire::snapshot::decode_snapshot;
 use tokio::task::spawn_blocking;
@@ -21,6 +21,11 @@ use crate::archive::gather;
 const CHUNK: usize = 128;
 const CONCURRENCY: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// A read breaks off if the shard changes its leader, as it may when its home has just changed.
+const READ_ATTEMPTS: usize = 3;
+
+/// How many counters each shard has of each domain.
+type Held = BTreeMap<(ShardId, TenantId), u64>;
 
 impl Rehomer {
     /// Until the switch, leased tokens may come back and are left out. After it they count, and what was `copied` does not.
@@ -29,11 +34,9 @@ impl Rehomer {
         change: &Arc<Change>,
         copied: Option<&Arc<Targets>>,
     ) -> Result<Targets, RehomeError> {
-        let mut targets = Targets::new();
+        let (mut targets, mut held) = (Targets::new(), Held::new());
         for shard in change.shards.iter() {
-            let bytes = gather::state(&self.backups, GroupId::of_shard(shard))
-                .await
-                .or(Err(RehomeError::Read(shard)))?;
+            let bytes = self.state(shard).await?;
             let (change, copied) = (Arc::clone(change), copied.cloned());
             let added = spawn_blocking(move || {
                 let snapshot = decode_snapshot(&bytes).ok()?;
@@ -45,14 +48,43 @@ impl Rehomer {
                 let is_copy = |key: &Key| copied.as_ref().is_some_and(|copied| copied.contains_key(key));
                 for counter in snapshot.counters.into_iter().filter(|counter| !is_copy(&counter.key)) {
                     let spec = snapshot.limits.get(usize::try_from(counter.limit).ok()?)?.spec.clone();
+                    *held.entry((shard, spec.tenant)).or_default() += 1;
                     let leased = leased.get(&counter.key).copied().unwrap_or(0);
                     change.add(&mut targets, counter.key, Counter { spec, state: counter.state, leased });
                 }
-                Some(targets)
+                Some((targets, held))
             });
-            targets = added.await.ok().flatten().ok_or(RehomeError::Read(shard))?;
+            (targets, held) = added.await.ok().flatten().ok_or(RehomeError::Read(shard))?;
+        }
+        if copied.is_none() {
+            self.check_room(change, &targets, held)?;
         }
         Ok(targets)
+    }
+
+    async fn state(&self, shard: ShardId) -> Result<Vec<u8>, RehomeError> {
+        for _ in 0..READ_ATTEMPTS {
+            if let Ok(state) = gather::state(&self.backups, GroupId::of_shard(shard)).await {
+                return Ok(state);
+            }
+        }
+        Err(RehomeError::Read(shard))
+    }
+
+    /// A shard drops the copies that it has no room for, and then refuses new keys.
+    fn check_room(&self, change: &Change, targets: &Targets, mut held: Held) -> Result<(), RehomeError> {
+        for (&key, target) in targets {
+            *held.entry((change.shards.of(key), target.spec.tenant)).or_default() += 1;
+        }
+        let mut totals = BTreeMap::<ShardId, u64>::new();
+        for ((shard, _), counters) in held {
+            let total = totals.entry(shard).or_default();
+            *total += counters;
+            if counters > self.bounds.keys_per_tenant_max.into() || *total > self.bounds.keys_max.into() {
+                return Err(RehomeError::NoRoom(shard));
+            }
+        }
+        Ok(())
     }
 
     /// Raises the targets to what they inherit. Once they are in use, it adds what they inherit beyond what was `copied`.
@@ -76,7 +108,8 @@ impl Rehomer {
                 );
             }
         }
-        stream::iter(writes).buffer_unordered(CONCURRENCY).try_collect().await
+        // One shard's failure must not keep the others from their usage.
+        stream::iter(writes).buffer_unordered(CONCURRENCY).collect::<Vec<_>>().await.into_iter().collect()
     }
 
     async fn write_chunk(&self, targets: &[(Key, &Target)], copied: Option<&Targets>) -> Option<()> {

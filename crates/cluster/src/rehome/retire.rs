@@ -14,7 +14,7 @@ use leasehold_placement::{ShardMap, Standing};
 use leasehold_router::Unanswered;
 
 use super::Rehomer;
-use crate::inspect::report::{self, GroupReport, Report};
+use crate::inspect::report::{self, GroupReport, ReplicaReport, Report};
 
 /// What retiring a region gives up.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl Rehomer {
     pub(crate) async fn retire(&self, region: &str, by: Option<Arc<str>>) -> Result<Retirement, RetireError> {
         let retirement = plan(&report::gather(&self.context, false).await, region)?;
         let Some(by) = by else { return Ok(retirement) };
-        let claim = self.claim(&retirement.shards)?;
+        let claim = self.claim(region, &retirement.shards)?;
         for command in claim.into_iter().chain([Command::Retire { region: region.into(), by }]) {
             if let Reply::Refused(refusal) = self.command(command).await? {
                 return Err(RetireError::Refused(refusal));
@@ -87,16 +87,20 @@ impl Rehomer {
         Ok(retirement)
     }
 
-    /// Names this node as the preferred leader of the lost shards. Of two nodes that do so at once, the map takes one.
-    fn claim(&self, shards: &[ShardId]) -> Result<Option<Command>, RetireError> {
+    /// Names this node as the preferred leader of the lost shards. Of two nodes that do so at once, the map takes one. An
+    /// earlier claim stands even if its node is down, because that may have founded the shards.
+    fn claim(&self, region: &str, shards: &[ShardId]) -> Result<Option<Command>, RetireError> {
         let (control, me) = (self.context.control(), self.context.node);
         let mut map = control.map().clone();
         for (_, placement) in
             (0..).map(ShardId).zip(&mut map.shards).filter(|(shard, _)| shards.contains(shard))
         {
-            let other =
-                placement.leader.replace(me).filter(|&node| node != me && self.context.connected(node));
-            if let Some(other) = other.and_then(|node| control.nodes().get(&node)) {
+            let other = placement
+                .leader
+                .replace(me)
+                .filter(|&node| node != me)
+                .and_then(|node| control.nodes().get(&node));
+            if let Some(other) = other.filter(|other| *other.region != *region && !other.is_retired()) {
                 return Err(RetireError::Claimed(Arc::clone(&other.name)));
             }
         }
@@ -128,8 +132,12 @@ fn plan(report: &Report, region: &str) -> Result<Retirement, RetireError> {
     let lost = |group: &GroupReport| {
         let shard = group.shard.filter(|_| group.leader.is_none())?;
         let is_inside =
-            group.replicas.iter().all(|replica| inside.iter().any(|member| member.record.id == replica.node));
-        Some(if is_inside { Ok(shard) } else { Err(RetireError::PartlyLost(shard)) })
+            |replica: &ReplicaReport| inside.iter().any(|member| member.record.id == replica.node);
+        // A shard without a replica there was lost with another region.
+        let is_lost_here = group.replicas.iter().any(is_inside);
+        is_lost_here.then(|| {
+            if group.replicas.iter().all(is_inside) { Ok(shard) } else { Err(RetireError::PartlyLost(shard)) }
+        })
     };
     Ok(Retirement {
         shards: report.shards.iter().filter_map(lost).collect::<Result<_, _>>()?,

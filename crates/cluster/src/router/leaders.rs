@@ -117,10 +117,19 @@ impl Leaders {
             .ok_or(AttemptError::NotLeader)
     }
 
-    /// See [`Leader::transferred`]. A leader that does not serve at this moment wastes the transfer.
-    pub(super) fn transferred(self: &Arc<Self>, shard: ShardId, transfer: &Transfer, reply: Option<&Reply>) {
-        if let Some(led) = self.led(shard) {
-            self.serve(&led, |leader, replica| leader.transferred(replica, transfer, reply));
+    /// See [`Leader::transferred`]. Waits out a lapse of the Raft lease, because the tokens are wasted otherwise.
+    pub(super) async fn transferred(
+        self: &Arc<Self>,
+        shard: ShardId,
+        transfer: &Transfer,
+        reply: Option<&Reply>,
+    ) {
+        let Some(led) = self.led(shard) else { return };
+        while self.serve(&led, |leader, replica| leader.transferred(replica, transfer, reply)).is_none()
+            && self.local.leads(led.group)
+            && !self.stop.is_cancelled()
+        {
+            sleep(SUSPENDED_POLL).await;
         }
     }
 

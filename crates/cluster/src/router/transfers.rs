@@ -33,5 +33,5 @@ pub(super) async fn run(
 
 async fn carry_out(router: Router<NodeHost>, shard: ShardId, transfer: Transfer) {
     let reply = router.transfer(&transfer).await;
-    router.host().leaders.transferred(shard, &transfer, reply.as_ref());
+    router.host().leaders.transferred(shard, &transfer, reply.as_ref()).await;
 }

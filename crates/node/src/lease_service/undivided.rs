@@ -19,8 +19,8 @@ const KNOWN_MAX: usize = 1 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Undivided {
     version: RulesVersion,
-    /// Whether a rule that needs one owner has these numbers.
-    has_one_owner: BTreeMap<(TenantId, Limit), bool>,
+    /// Whether the global rules with these numbers all have shares. `None`: there is no such rule.
+    has_shares: BTreeMap<(TenantId, Limit), Option<bool>>,
 }
 
 impl Undivided {
@@ -75,17 +75,21 @@ impl Undivided {
         {
             return false;
         }
-        if self.version != book.version || self.has_one_owner.len() >= KNOWN_MAX {
-            *self = Self { version: book.version, has_one_owner: BTreeMap::new() };
+        if self.version != book.version || self.has_shares.len() >= KNOWN_MAX {
+            *self = Self { version: book.version, has_shares: BTreeMap::new() };
         }
-        let has_one_owner = || {
+        let has_shares = || {
             let rules = book.domains.values().flat_map(|domain| &domain.rules);
-            let mut rules = rules.filter(|rule| {
-                rule.tenant == *tenant && rule.scope == Scope::Global && !rule.has_region_shares()
+            let rules = rules.filter(|rule| {
+                rule.tenant == *tenant && rule.scope == Scope::Global && has_numbers(rule, limit)
             });
-            rules.any(|rule| rule.ratelimit().is_some() || has_numbers(rule, limit))
+            rules.map(|rule| rule.has_region_shares()).min()
         };
-        !*self.has_one_owner.entry((*tenant, limit.stored())).or_insert_with(has_one_owner)
+        // Other numbers are those of earlier rules, or came with the request, as Envoy's overrides do.
+        self.has_shares
+            .entry((*tenant, limit.stored()))
+            .or_insert_with(has_shares)
+            .unwrap_or(spec.version != book.version)
     }
 }
 

@@ -82,6 +82,10 @@ impl Tracked {
         movable: impl FnOnce() -> Option<Movable>,
     ) {
         self.used_at = level.at;
+        for peer in &mut self.peers {
+            // Its end was never reported.
+            peer.flight.take_if(|flight| level.at.since(flight.sent) > Transfer::TIMEOUT);
+        }
         if level.need.is_none() && level.left > self.spec.limit.cap() / 2 {
             return;
         }

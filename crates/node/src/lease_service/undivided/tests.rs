@@ -1,6 +1,6 @@
 use leasehold_limit::rules::parse;
 use leasehold_limit::{Ask as Units, KeySecret};
-use leasehold_model::{RequestId, Stamp};
+use leasehold_model::{Nanos, RequestId, Stamp};
 use leasehold_shard::Demand;
 use leasehold_wire::lease::Ask;
 
@@ -64,6 +64,24 @@ fn limits_with_one_owner_keep_their_counter() {
     {
         assert_eq!(check(rule, user), (KEY, None), "{rule} of {user}");
     }
+}
+
+#[test]
+fn a_limit_that_came_with_the_request_keeps_its_counter() {
+    let limits = |book: &RuleBook| {
+        let limit =
+            Limit::new(leasehold_limit::Algorithm::TokenBucket { burst: 77 }, 77, Nanos::from_secs(60))
+                .unwrap();
+        let spec = LimitSpec {
+            tenant: book.domains["api"].rules[0].tenant,
+            version: book.version,
+            since: Stamp::ZERO,
+            limit,
+        };
+        vec![AskedLimit { spec, scope: Scope::Global }]
+    };
+    let what = What::Acquire(vec![Demand { key: KEY, limit: 0, ask: Units::exactly(1), shadow: false }]);
+    assert_eq!(redirected(limits, what.clone(), false).asks[0].what, what);
 }
 
 #[test]
