@@ -90,7 +90,11 @@ fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
-        text = format!("{text}: {cause}");
+        // Some errors include their source in their own message.
+        let message = cause.to_string();
+        if !text.contains(&message) {
+            text = format!("{text}: {message}");
+        }
         source = cause.source();
     }
     text
@@ -132,7 +136,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
         }
         let address = &shared.config.addresses[place];
         if shared.standing.is_worth_a_warning() || matches!(ended, Ended::NoOwner) {
-            tracing::warn!(%address, reason = %ended, "no connection to a node; trying on");
+            tracing::warn!(%address, reason = %ended, "no connection to a node; retrying");
         } else {
             tracing::debug!(%address, reason = %ended, "no connection to a node");
         }
