@@ -1,9 +1,9 @@
 # A node of a cluster of three. The file is the same on all three machines; what differs is found out: the name is the
 # host's, the addresses are those that this machine reaches the first seed from.
-# All doors are encrypted, and everybody shows who they are; gossip is sealed.
+# All listeners use TLS and authenticate their callers; gossip is encrypted.
 
 clients: { listen: '0.0.0.0:7600' }
-# Operators and Prometheus show a certificate; on 127.0.0.1:7602 they would have to log in to the machine besides.
+# Operators and Prometheus use mTLS; on 127.0.0.1:7602 they would have to log in to the machine besides.
 admin: { listen: '0.0.0.0:7602' }
 
 # leasehold certs issue node NAME, on each machine its own.
@@ -18,7 +18,7 @@ rules: /etc/leasehold/rules.yaml
 cluster:
   name: production
   data: /var/lib/leasehold
-  # The founders' doors for other nodes. They begin when all three have met; later nodes join through any of them.
+  # The seeds' peer listeners. The cluster bootstraps when all three have met; later nodes join through any of them.
   seeds: ['limits-1.internal:7601', 'limits-2.internal:7601', 'limits-3.internal:7601']
   peers: { listen: '0.0.0.0:7601' }
   # openssl rand -hex 32 > gossip.key, the same on every node.

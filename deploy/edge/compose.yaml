@@ -28,7 +28,7 @@ services:
     # The image's own health check probes a node's admin port.
     healthcheck:
       test: [CMD, leasehold, health, --this-node, --admin, "http://127.0.0.1:7682"]
-    # Longer than drain_seconds: what is held goes back to the nodes first.
+    # Longer than drain_seconds: unused tokens are returned to the nodes first.
     stop_grace_period: 15s
     restart: unless-stopped
 

@@ -1,8 +1,8 @@
 # The sidecar beside the service. Every field: leasehold edge --print-default-config
 #
-# Nodes that show certificates: https:// in place of http://, and
+# For nodes that use TLS: https:// in place of http://, and
 #   tls: { ca: /etc/leasehold/ca.pem, certificate: /etc/leasehold/edge.pem, key: /etc/leasehold/edge.key }
-# Whoever can open the socket may ask, with or without that. Clients on a port of loopback need no certificate with
+# Whoever can open the socket may send requests, with or without that. Clients on a port of loopback need no certificate with
 #   access: { anonymous: true }      # and plaintext: true beside its listen
 upstreams: [http://leasehold-0:7600, http://leasehold-1:7600, http://leasehold-2:7600]
 name: shop
@@ -10,13 +10,13 @@ rules:
   # The last rules from the nodes: a sidecar that restarts during an outage starts from them.
   cache: /var/lib/leasehold/rules.cache
 clients:
-  # Envoy asks over a socket that both containers mount; nothing listens on a port.
+  # Envoy connects over a socket that both containers mount; nothing listens on a port.
   listen: null
   unix: /run/leasehold/edge.sock
   # Envoy's container runs as another user.
   unix_mode: "0666"
 admin:
-  # Probes and scrapers come from outside the container. Nobody can change rules here: an edge has them from the nodes.
+  # Probes and scrapers come from outside the container. Nobody can change rules here: a sidecar gets them from the nodes.
   listen: 0.0.0.0:7682
   plaintext: true
 log: { format: json }

@@ -1,4 +1,4 @@
-# Envoy in front of a service, asking the sidecar beside it about every request, over a socket file.
+# Envoy in front of a service, checking every request with the sidecar beside it, over a socket file.
 #
 #   client -> :10000 (Envoy) -> 127.0.0.1:8080 (your service)
 #                |

@@ -7,7 +7,7 @@ data:
   edge.yaml: |
     # The sidecar beside the service. Every field: leasehold edge --print-default-config
     upstreams: [https://leasehold.leasehold.svc:7600]
-    # leasehold certs issue edge shop --domain envoy: it spends of that domain and no other.
+    # leasehold certs issue edge shop --domain envoy: the certificate is valid for that domain only.
     tls: { ca: /etc/leasehold-keys/ca.pem, certificate: /etc/leasehold-keys/edge.pem, key: /etc/leasehold-keys/edge.key }
     name: shop
     # Until a node answers, a restarted container uses the cache and a new pod uses the files.
@@ -15,13 +15,13 @@ data:
       cache: /var/lib/leasehold/rules.cache
       files: [/etc/leasehold-rules/rules.yaml]
     clients:
-      # Envoy asks over a socket that both containers mount; nothing listens on a port.
+      # Envoy connects over a socket that both containers mount; nothing listens on a port.
       listen: null
       unix: /run/leasehold/edge.sock
       # Envoy's container runs as another user.
       unix_mode: "0666"
     admin:
-      # Probes and scrapers come from outside the container. Nobody can change rules here: an edge has them from the nodes.
+      # Probes and scrapers come from outside the container. Nobody can change rules here: a sidecar gets them from the nodes.
       listen: 0.0.0.0:7682
       plaintext: true
     log: { format: json }
@@ -40,12 +40,12 @@ spec:
     metadata:
       labels: { app: shop }
     spec:
-      # Longer than the edge's drain_seconds and what your service takes.
+      # Longer than the sidecar's drain_seconds and what your service takes.
       terminationGracePeriodSeconds: 30
-      # Secrets are mounted for root and this group, and the edge runs as user 10001.
+      # Secrets are mounted for root and this group, and the sidecar runs as user 10001.
       securityContext: { fsGroup: 10001 }
       initContainers:
-      # Starts before the containers below and ends after them: nobody is left without answers, and what it holds goes back.
+      # Starts before the containers below and ends after them: nobody is left without answers, and unused tokens are returned.
       - name: leasehold-edge
         image: leasehold:latest
         restartPolicy: Always

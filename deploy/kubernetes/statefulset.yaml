@@ -5,7 +5,7 @@ metadata:
 spec:
   serviceName: leasehold-peers
   replicas: 3
-  # Founders begin when all of them have met: none may wait for another to be ready.
+  # The cluster bootstraps when all seeds have met: none may wait for another to be ready.
   podManagementPolicy: Parallel
   # One at a time, each ready before the next.
   updateStrategy: { type: RollingUpdate }
@@ -47,7 +47,7 @@ spec:
         - { name: peers, containerPort: 7601 }
         - { name: admin, containerPort: 7602 }
         - { name: gossip, containerPort: 7603, protocol: UDP }
-        # Alive as soon as its doors are open; ready once the cluster has formed and the rules are known.
+        # Alive as soon as its listeners are open; ready once the cluster has formed and the rules are known.
         startupProbe:
           httpGet: { path: /livez, port: clients, scheme: HTTPS }
           periodSeconds: 1

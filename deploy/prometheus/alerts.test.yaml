@@ -17,7 +17,7 @@ tests:
     - exp_labels: { severity: info, domain: api, rule: login }
       exp_annotations:
         summary: api/login refuses 20%
-        description: Somebody asks for more than the limit, or the limit is too low.
+        description: A client sends more requests than the limit allows, or the limit is too low.
 
 - name: a tenth of the decisions take half a second at one node, and none at another
   interval: 1m
@@ -58,7 +58,7 @@ tests:
   - expr: count(ALERTS{alertname="LeaseholdShardsWithoutLeader"})
     eval_time: 9m
 
-- name: a fallback, an edge that is cut off, units that lapse
+- name: a fallback, a disconnected sidecar, tokens that expire
   interval: 1m
   input_series:
   - { series: 'leasehold_degraded_total{domain="api",rule="login",mode="deny",instance="a"}', values: '0x5 0+60x30' }

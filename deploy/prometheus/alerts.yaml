@@ -1,4 +1,4 @@
-# Alerts for nodes and edges. What to do for each: deploy/README.md, by the alert's name. Every metric: deploy/metrics.md.
+# Alerts for nodes and sidecars. What to do for each: deploy/README.md, by the alert's name. Every metric: deploy/metrics.md.
 groups:
 - name: leasehold-availability
   rules:
@@ -15,7 +15,7 @@ groups:
     labels: { severity: critical }
     annotations:
       summary: "{{ $labels.instance }} knows no leader of {{ $value }} of its shards"
-      description: Counters of these shards can't be asked. An election takes less than a second; this has lasted for thirty.
+      description: Counters of these shards are unavailable. An election takes less than a second; this has lasted for thirty.
   - alert: LeaseholdNotMember
     expr: leasehold_cluster_member == 0
     for: 5m
@@ -36,14 +36,14 @@ groups:
     labels: { severity: warning }
     annotations:
       summary: "{{ $labels.domain }}/{{ $labels.rule }} is decided without its counter ({{ $labels.mode }})"
-      description: Owners could not be asked in time, and what the rule declares for that decides.
+      description: Counter owners are unavailable or too slow, so the rule's on_unavailable decides.
   - alert: LeaseholdEdgeCutOff
     expr: leasehold_upstream_connected == 0
     for: 1m
     labels: { severity: warning }
     annotations:
-      summary: "the edge {{ $labels.instance }} reaches no node"
-      description: What it held is spent after five seconds; then each rule's on_unavailable decides.
+      summary: "the sidecar {{ $labels.instance }} reaches no node"
+      description: Its leases run out after five seconds; then each rule's on_unavailable decides.
 
 - name: leasehold-latency
   rules:
@@ -73,13 +73,13 @@ groups:
     labels: { severity: info }
     annotations:
       summary: "{{ $labels.domain }}/{{ $labels.rule }} refuses {{ $value | humanizePercentage }}"
-      description: Somebody asks for more than the limit, or the limit is too low.
+      description: A client sends more requests than the limit allows, or the limit is too low.
   - alert: LeaseholdUnknownDomain
     expr: sum by (instance) (rate(leasehold_unmatched_requests_total{reason="no_such_domain"}[5m])) > 0
     for: 10m
     labels: { severity: warning }
     annotations:
-      summary: "{{ $labels.instance }} is asked about a domain without rules, and lets all of it pass"
+      summary: "{{ $labels.instance }} receives requests for a domain without rules, and allows them all"
       description: A domain is spelled wrongly by a caller, or its rules were never applied.
   - alert: LeaseholdRulesRefused
     expr: increase(leasehold_rules_reloads_total{result="refused"}[10m]) > 0
@@ -94,13 +94,13 @@ groups:
     for: 15m
     labels: { severity: warning }
     annotations:
-      summary: "{{ $value | humanizePercentage }} of what is lent is never heard of again"
-      description: Edges die without handing back what they hold, or can't reach their nodes. Limits refuse earlier than they must.
+      summary: "{{ $value | humanizePercentage }} of leased tokens expire unreported"
+      description: Sidecars exit without returning their tokens, or can't reach their nodes. Limits deny earlier than necessary.
   - alert: LeaseholdLeaseViolations
     expr: sum(increase(leasehold_lease_violations_total[1h])) > 0
     labels: { severity: critical }
     annotations:
-      summary: units that were lent are not accounted for
+      summary: leased tokens are unaccounted for
       description: A bug. Keep the logs and a debug bundle, and report it.
 
 - name: leasehold-resources
