@@ -37,7 +37,11 @@ impl Collector for EdgeCollector {
                 counts.hops,
             ),
             ("leasehold_wallet_waited_requests", "Requests that waited for an owner", counts.waited),
-            ("leasehold_wallet_undecided", "Demands for which no owner was reachable", counts.undecided),
+            (
+                "leasehold_wallet_undecided",
+                "Counter checks for which no owner was reachable",
+                counts.undecided,
+            ),
             ("leasehold_wallet_leases", "Leases received", wallet.leases),
             ("leasehold_wallet_granted_units", "Tokens leased to this sidecar", wallet.granted),
             ("leasehold_wallet_returned_units", "Unused tokens returned", wallet.returned),

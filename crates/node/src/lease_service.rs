@@ -141,7 +141,7 @@ impl<O: Owners, L: Lender> lease_service_server::LeaseService for LeaseService<O
         request: Request<Streaming<proto::LeaseRequest>>,
     ) -> Result<Response<Self::LeaseStream>, Status> {
         if self.0.draining.is_cancelled() {
-            return Err(Status::unavailable("the node stops; try another one"));
+            return Err(Status::unavailable("the node is shutting down; try another one"));
         }
         let Ok(place) = Arc::clone(&self.0.streams).try_acquire_owned() else {
             self.0.meters.refused.inc();

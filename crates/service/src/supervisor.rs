@@ -84,7 +84,7 @@ impl Supervisor {
 
     fn tell(&self, state: &str) {
         if let Err(error) = self.socket.send_to_addr(state.as_bytes(), &self.addr) {
-            tracing::debug!(%error, "the service manager was not told");
+            tracing::debug!(%error, "cannot notify the service manager");
         }
     }
 }

@@ -27,7 +27,7 @@ pub enum EntryError {
     #[error("not an entry: {0}")]
     Malformed(#[from] DecodeError),
     /// An entry without its leader's stamp.
-    #[error("at: it is absent; an entry carries its leader's stamp")]
+    #[error("at: it is absent; an entry carries its leader's timestamp")]
     NoStamp,
     /// A limit that is none.
     #[error("limits[{index}].limit: {error}")]

@@ -63,7 +63,7 @@ pub enum SnapshotError {
         field: &'static str,
     },
     /// A log whose columns differ in length.
-    #[error("counters[{index}]: the log has {stamps} stamps for {units} units")]
+    #[error("counters[{index}]: the log has {stamps} timestamps for {units} units")]
     LogColumns {
         /// Its position.
         index: usize,

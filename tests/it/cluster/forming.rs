@@ -30,7 +30,7 @@ async fn check_that_none_forms(old: &str, new: &str, complaint: &str) {
     tokio::time::sleep(WOULD_HAVE_FORMED).await;
     for node in 0..3 {
         cluster.wait_until_unready(node, "waiting for seed nodes", Duration::from_secs(2)).await;
-        assert!(!cluster.printed(node).contains("cluster founded"), "{}", cluster.printed(node));
+        assert!(!cluster.printed(node).contains("cluster bootstrapped"), "{}", cluster.printed(node));
     }
 }
 

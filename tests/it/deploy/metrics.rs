@@ -127,7 +127,7 @@ fn list(node: &Page, edge: &Page) -> String {
         let of = match (of_node, of_edge) {
             (Some(_), Some(_)) => "both",
             (Some(_), None) => "node",
-            (None, _) => "edge",
+            (None, _) => "sidecar",
         };
         let ending = match family.kind.as_str() {
             "counter" => "_total",
@@ -143,7 +143,7 @@ fn list(node: &Page, edge: &Page) -> String {
         {
             helps = vec![node.help.trim_end_matches('.'), edge.help.trim_end_matches('.')];
         }
-        let help = helps.join("; at an edge: ");
+        let help = helps.join("; at a sidecar: ");
         writeln!(list, "| `{name}{ending}` | {} | {} | {of} | {help} |", family.kind, labels.join(", "))
             .expect("text takes text");
     }

@@ -80,7 +80,7 @@ fn finding(whose: &str, excess: Excess) -> Finding {
     let length = seconds(to - from);
     Finding::at(
         from,
-        format!("{whose}: {admitted} units admitted within {length}, {beyond} beyond the bound"),
+        format!("{whose}: {admitted} tokens admitted within {length}, {beyond} beyond the bound"),
     )
 }
 
@@ -178,7 +178,7 @@ mod tests {
         expect(&of(exact()), 0, "");
         let mut one_more = exact();
         one_more.push(allowed(19 * SECOND / 10, 1));
-        expect(&of(one_more), 1, "shop/a=x: 30 units admitted within 1.900 s, 1 beyond the bound");
+        expect(&of(one_more), 1, "shop/a=x: 30 tokens admitted within 1.900 s, 1 beyond the bound");
     }
 
     #[test]

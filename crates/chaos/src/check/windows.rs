@@ -19,7 +19,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = Vec::new();
     for (key, operations) in charges(history) {
         for Overfull { at, admitted, most } in overfull(history, key, &operations) {
-            let what = format!("{}: {admitted} units admitted in one window of {most}", history.text(key));
+            let what = format!("{}: {admitted} tokens admitted in one window of {most}", history.text(key));
             found.push(Finding::at(at, what));
         }
     }
@@ -80,7 +80,7 @@ mod tests {
     fn each_window_has_its_limit_and_no_more() {
         expect(&windowed(&[(300 * MS, 10), (800 * MS, 10)]), 0, "");
         let found = windowed(&[(800 * MS, 10), (900 * MS, 1)]);
-        expect(&found, 1, "at 0.600 s: shop/a=x: 11 units admitted in one window of 10");
+        expect(&found, 1, "at 0.600 s: shop/a=x: 11 tokens admitted in one window of 10");
     }
 
     #[test]

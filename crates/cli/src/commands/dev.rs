@@ -99,7 +99,7 @@ fn banner(node: &Node) -> String {
     format!(
         "leasehold {version} is ready\n\n\
          \x20 clients    http://{clients}   HTTP, gRPC, Envoy RLS\n\
-         \x20 operators  http://{admin}   /metrics, /v1/status\n\
+         \x20 admin      http://{admin}   /metrics, /v1/status\n\
          \x20 rules      {source}\n\
          \x20 counters   in memory: a restart resets them\n\n\
          {rules}\n\

@@ -49,12 +49,12 @@ fn as_text(told: &pb::LeasesResponse) -> String {
         text("key"),
         text("domain"),
         number("shard"),
-        text("edge"),
+        text("holder"),
         number("granted"),
         number("spent"),
-        number("back"),
-        number("out"),
-        number("ends in"),
+        number("returned"),
+        number("outstanding"),
+        number("ttl"),
     ];
     let mut shown = String::new();
     if !told.leases.is_empty() {
@@ -88,7 +88,7 @@ fn summary(told: &pb::LeasesResponse) -> Vec<String> {
     let totals = told.totals.unwrap_or_default();
     let leases = usize::try_from(totals.leases).unwrap_or(usize::MAX);
     let mut lines = vec![
-        format!("{} with {} tokens out", plural(leases, "lease"), count(totals.out)),
+        format!("{} with {} outstanding tokens", plural(leases, "lease"), count(totals.out)),
         format!(
             "total: {} granted, {} spent, {} returned, {} expired",
             count(totals.granted),
@@ -105,7 +105,7 @@ fn summary(told: &pb::LeasesResponse) -> Vec<String> {
         lines.push(format!("{shards} without a reachable leader: their leases are missing"));
     }
     if totals.violations > 0 {
-        lines.push(format!("{} UNITS NOT ACCOUNTED FOR, times: please report it", count(totals.violations)));
+        lines.push(format!("{} lease accounting violations: please report this", count(totals.violations)));
     }
     lines
 }
@@ -196,10 +196,10 @@ mod tests {
         assert_eq!(
             as_text(&told()),
             "\
-KEY       DOMAIN    SHARD  EDGE      GRANTED  SPENT  BACK    OUT  ENDS IN
-00112233  checkout     12  ffeeddcc   12,000  7,000   500  4,500     4.2s
-00112233  ?            12  gateway    12,000  7,000   500  4,500     4.2s
-3 leases with 9,100 tokens out
+KEY       DOMAIN    SHARD  HOLDER    GRANTED  SPENT  RETURNED  OUTSTANDING   TTL
+00112233  checkout     12  ffeeddcc   12,000  7,000       500        4,500  4.2s
+00112233  ?            12  gateway    12,000  7,000       500        4,500  4.2s
+3 leases with 9,100 outstanding tokens
 total: 24,000 granted, 0 spent, 0 returned, 0 expired
 there are more than are shown: list more with --limit N
 1 shard without a reachable leader: their leases are missing
@@ -211,7 +211,7 @@ there are more than are shown: list more with --limit N
     #[test]
     fn without_leases_there_is_no_table() {
         let none = pb::LeasesResponse::default();
-        let text = "0 leases with 0 tokens out\ntotal: 0 granted, 0 spent, 0 returned, 0 expired\n";
+        let text = "0 leases with 0 outstanding tokens\ntotal: 0 granted, 0 spent, 0 returned, 0 expired\n";
         assert_eq!(as_text(&none), text);
         assert_eq!(as_json(&told())["leases"][0]["out"], 4_500);
     }

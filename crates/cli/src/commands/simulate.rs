@@ -27,7 +27,8 @@ use crate::simulate::svg;
     after_help = "A policy: {\"algorithm\": \"token_bucket\", \"n\": 5, \"p\": 60000000000}, p in nanoseconds; also burst, queue, \
                   unit and zone.\nAn event: {\"t_ns\": 59000000000, \"cost\": 1} or {\"t_ns\": 60000000000, \"set_policy\": {...}}, \
                   one a line.\n\
-                  A policy is simulated as one exact counter, without leases or a fallback reserve."
+                  A policy is simulated as one exact counter, without leases or a fallback reserve.\n\
+                  Besides table and json, this command accepts --output svg, which draws a chart."
 )]
 pub(crate) struct Args {
     /// The policy, as JSON. With --rules, all files are logs.
@@ -164,7 +165,7 @@ fn totals_table(rate: &Rate, lanes: &[Lane]) -> String {
         text("algorithm"),
         number("allowed"),
         number("denied"),
-        number("units allowed"),
+        number("tokens allowed"),
         number("longest wait"),
     ];
     let rows = lanes.iter().map(|Lane { totals, .. }| {

@@ -20,9 +20,9 @@ use crate::remote::AdminServer;
 /// What can be done with snapshots.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Save a running cluster: rules, members, audit, and every shard as its leader has it.
+    /// Back up rules, members, the audit log and every shard.
     ///
-    /// The file holds the secret that names counters. It is made readable for its owner only; keep it so.
+    /// The file contains the counter-key secret and has mode 0600.
     Save(SaveArgs),
     /// Verify a snapshot's checksums and show its contents. Needs no cluster.
     Status {
@@ -31,7 +31,7 @@ pub(crate) enum Command {
     },
     /// Make the data directory of the first node of a new cluster from a file.
     ///
-    /// The cluster gets a new id, so nodes of the old one never mix with it. Leases that were out count as spent. Start the
+    /// The cluster gets a new id, so nodes of the old one never mix with it. Outstanding leases count as spent. Start the
     /// node, then the others with empty directories: they join it.
     Restore(RestoreArgs),
 }

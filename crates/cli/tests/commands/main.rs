@@ -221,7 +221,7 @@ impl Dev {
             let mut words = line.split_whitespace();
             match words.next() {
                 Some("clients") => clients = words.next().map(str::to_owned),
-                Some("operators") => admin = words.next().map(str::to_owned),
+                Some("admin") => admin = words.next().map(str::to_owned),
                 Some("Ctrl-C") => break,
                 _ => {}
             }
@@ -446,7 +446,7 @@ fn an_operator_sees_what_is_lent_and_which_keys_are_asked_for_most_often() {
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&file(&folder, "rules.yaml", RULES));
     let (code, said) = operate(&dev.admin, &["leases", "ls", "--domain", "api"]);
-    assert!(code == 0 && said.starts_with("0 leases with 0 tokens out\n"), "{said}");
+    assert!(code == 0 && said.starts_with("0 leases with 0 outstanding tokens\n"), "{said}");
     let (_, json) = operate(&dev.admin, &["leases", "ls", "--output", "json"]);
     assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["totals"]["violations"], 0);
     check_fails(&["leases", "ls", "--limit", "0"], 2, "--limit");

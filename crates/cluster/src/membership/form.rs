@@ -228,7 +228,7 @@ async fn ask_all(identity: &Arc<ClusterIdentity>, transport: &Transport) -> BTre
 async fn ask(transport: &Transport, seed: &str, question: Bytes) -> Heard {
     match transport.call_address(seed, FORM, question, ASK_MAX).await {
         Ok((_, answer)) => FormReply::decode(answer)
-            .map_or_else(|_| Heard::Nothing("said nothing that makes sense".to_owned()), Heard::Said),
+            .map_or_else(|_| Heard::Nothing("sent an invalid response".to_owned()), Heard::Said),
         Err(error) => Heard::Nothing(in_words(error).to_owned()),
     }
 }
@@ -264,7 +264,7 @@ async fn found(
         replicas: request.replicas,
     };
     let founding = identity.agree(Founding { cluster, name: request.cluster.clone(), founders }).await?;
-    tracing::info!(cluster = %founding.cluster.id, founders = founding.founders.len(), "cluster founded");
+    tracing::info!(cluster = %founding.cluster.id, founders = founding.founders.len(), "cluster bootstrapped");
     for founder in founding.founders.iter().filter(|founder| founder.id != request.record.id) {
         let (transport, address) = (transport.clone(), Arc::clone(&founder.peer_address));
         let offer = founding.clone().encode();
@@ -286,7 +286,7 @@ async fn join(
     let answer = transport.call_address(seed, JOIN, request.encode(), JOIN_MAX).await;
     let waits = |why: &str| format!("waiting to join through {seed}: {why}");
     let (_, answer) = answer.map_err(|error| waits(in_words(error)))?;
-    match JoinReply::decode(answer).map_err(|_| waits("said nothing that makes sense"))? {
+    match JoinReply::decode(answer).map_err(|_| waits("sent an invalid response"))? {
         JoinReply::Welcome { cluster: welcome, peers } if welcome == cluster => Ok(peers),
         JoinReply::Welcome { .. } => Err(waits("it belongs to another cluster meanwhile")),
         JoinReply::Later(why) => Err(waits(&why)),

@@ -68,7 +68,7 @@ fn a_socket_has_a_path_from_the_root_and_octal_permissions() {
 fn other_machines_need_the_word_plaintext() {
     check(
         "clients: { listen: 0.0.0.0:7680 }\n",
-        ":1:20: clients.listen: 0.0.0.0:7680 is reached by other machines, unencrypted; name certificates in a section tls, listen on loopback (127.0.0.1), or say plaintext: true beside it",
+        ":1:20: clients.listen: 0.0.0.0:7680 is reached by other machines, unencrypted; add a tls: section, listen on loopback, or set plaintext: true",
     );
     check(
         "admin: { listen: 127.0.0.1:7680 }\n",

@@ -235,7 +235,7 @@ impl Supervisor {
                 Change::Died(id) => info!(node = %id, "node unreachable"),
                 Change::Returned(id) => info!(node = %id, "node reachable again"),
                 Change::Gone(id) => info!(node = %id, "node made room for another"),
-                Change::Changed(id) => debug!(node = %id, "node tells something new"),
+                Change::Changed(id) => debug!(node = %id, "node state changed"),
             }
         }
         self.shared.publish(&roster);

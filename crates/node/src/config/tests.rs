@@ -70,11 +70,11 @@ fn an_address_needs_a_port() {
 fn other_machines_need_the_word_plaintext() {
     check(
         "clients:\n  plaintext: false\n  listen: 0.0.0.0:7600\n",
-        ":3:11: clients.listen: 0.0.0.0:7600 is reached by other machines, unencrypted; name certificates in a section tls, listen on loopback (127.0.0.1), or say plaintext: true beside it",
+        ":3:11: clients.listen: 0.0.0.0:7600 is reached by other machines, unencrypted; add a tls: section, listen on loopback, or set plaintext: true",
     );
     check(
         "admin: { listen: '[::]:7602' }\n",
-        ":1:18: admin.listen: [::]:7602 is reached by other machines, unencrypted; name certificates in a section tls, listen on loopback (127.0.0.1), or say plaintext: true beside it",
+        ":1:18: admin.listen: [::]:7602 is reached by other machines, unencrypted; add a tls: section, listen on loopback, or set plaintext: true",
     );
     assert!(Config::from_yaml("node.yaml", "clients: { listen: 0.0.0.0:7600, plaintext: true }").is_ok());
 }

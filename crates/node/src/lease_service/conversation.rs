@@ -88,7 +88,7 @@ impl<O: Owners, L: Lender> Conversation<O, L> {
             if status.code() == tonic::Code::InvalidArgument {
                 meters.malformed.inc();
             }
-            tracing::debug!(code = ?status.code(), reason = status.message(), "a stream with an edge ended");
+            tracing::debug!(code = ?status.code(), reason = status.message(), "sidecar stream ended");
             // The edge may be gone, or not reading.
             let _ = timeout(LAST_WORD_MAX, self.responses.send(Err(status))).await;
         }
@@ -96,14 +96,19 @@ impl<O: Owners, L: Lender> Conversation<O, L> {
 
     async fn talk(&mut self) -> Result<(), Status> {
         let first = timeout(HELLO_MAX, self.requests.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("hello: it did not come in time"))??;
+        let first = first.map_err(|_| Status::deadline_exceeded("hello: not received in time"))??;
         let Some(first) = first else { return Ok(()) };
         let LeaseRequest::Hello(hello) = LeaseRequest::try_from(first).map_err(malformed)? else {
-            return Err(status::invalid("hello", "a stream begins with it; say who you are first"));
+            return Err(status::invalid("hello", "must be the first message of a stream"));
         };
         let welcome = welcome(&self.shared.greeter, &hello);
         let _greeted = self.shared.names.greet(hello.edge, &hello.name);
-        tracing::debug!(name = hello.name, version = hello.version, level = hello.feature_level, "an edge");
+        tracing::debug!(
+            name = hello.name,
+            version = hello.version,
+            level = hello.feature_level,
+            "sidecar connected"
+        );
         if self.responses.send(Ok(LeaseResponse::Welcome(welcome).into())).await.is_err() {
             return Ok(());
         }
@@ -212,7 +217,7 @@ impl<O: Owners, L: Lender> Talk<O, L> {
                     self.go_away = true;
                     self.leaving = Some(Instant::now() + LEAVING_MAX);
                 }
-                () = left => return Err(Status::unavailable("the node stops; try another one")),
+                () = left => return Err(Status::unavailable("the node is shutting down; try another one")),
                 // The edge may go while nothing is to be said.
                 () = responses.closed() => return Ok(()),
             }
@@ -231,7 +236,7 @@ impl<O: Owners, L: Lender> Talk<O, L> {
                 self.asks_end = true;
                 Ok(())
             }
-            LeaseRequest::Hello(_) => Err(status::invalid("hello", "it was said already")),
+            LeaseRequest::Hello(_) => Err(status::invalid("hello", "already received on this stream")),
             LeaseRequest::Asked(keys) => {
                 self.note_asked(keys);
                 Ok(())
@@ -274,7 +279,7 @@ impl<O: Owners, L: Lender> Talk<O, L> {
         }
         let many = asks.asks.len();
         if self.open + many > ASKS_MAX {
-            let text = format!("asks: more than {ASKS_MAX} are unanswered; wait for answers");
+            let text = format!("asks: more than {ASKS_MAX} requests are in flight; wait for responses");
             return Err(Status::resource_exhausted(text));
         }
         self.open += many;

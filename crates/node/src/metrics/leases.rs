@@ -68,7 +68,7 @@ fn counters(counts: Counts) -> [(&'static str, &'static str, u64); 12] {
     [
         ("leasehold_wallet_hops", "Requests from this node to counters' owners, itself included", hops),
         ("leasehold_wallet_waited_requests", "Requests that waited for a counter's owner", waited),
-        ("leasehold_wallet_undecided", "Demands that no owner answered in time", undecided),
+        ("leasehold_wallet_undecided", "Counter checks that no owner answered in time", undecided),
         ("leasehold_wallet_leases", "Leases granted to this node", wallet.leases),
         ("leasehold_wallet_granted_units", "Tokens leased to this node", wallet.granted),
         ("leasehold_wallet_returned_units", "Unused tokens that this node returned", wallet.returned),

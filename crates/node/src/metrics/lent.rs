@@ -61,7 +61,7 @@ const GAUGES: [Row; 4] = [
 const COUNTERS: [Row; 4] = [
     ("leasehold_lease_grants", "Leases granted", |shard| shard.grants),
     ("leasehold_lease_granted_units", "Tokens leased", |shard| shard.granted),
-    ("leasehold_lease_gates", "Times a sidecar was told to deny locally", |shard| shard.gates),
+    ("leasehold_lease_gates", "Instructions to sidecars to deny locally", |shard| shard.gates),
     (
         "leasehold_lease_violations",
         "Times that leased tokens were unaccounted for; anything but 0 is a bug",

@@ -119,8 +119,7 @@ pub fn check_door(
         field,
         place,
         message: format!("{listen} is reached by other machines, unencrypted"),
-        fix: "name certificates in a section tls, listen on loopback (127.0.0.1), or say plaintext: true beside it"
-            .to_owned(),
+        fix: "add a tls: section, listen on loopback, or set plaintext: true".to_owned(),
     })
 }
 

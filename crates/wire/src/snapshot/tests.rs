@@ -244,7 +244,7 @@ fn parts_that_are_absent_or_unknown_are_named() {
         let state = Some(storage::counter::State::Log(storage::Log { at: vec![1, 2], units: vec![1] }));
         body.counters.push(storage::Counter { state, ..storage::Counter::default() });
     };
-    check_refused(&with(log), "counters[0]: the log has 2 stamps for 1 units");
+    check_refused(&with(log), "counters[0]: the log has 2 timestamps for 1 units");
     let refusal = |body: &mut storage::Snapshot| {
         let reply = storage::remembered::Reply::Refused(v1::AskRefused { refusal: 9, tenant: 0 });
         body.replies.push(storage::Remembered { reply: Some(reply), ..storage::Remembered::default() });

@@ -303,7 +303,7 @@ fn banner(running: &Running, seats: &[Seat], regions: Option<&Regions>, data: &D
 }
 
 fn nodes_table(nodes: &[Node], seats: &[Seat]) -> String {
-    let mut columns = vec![text("node"), text("clients"), text("operators")];
+    let mut columns = vec![text("node"), text("clients"), text("admin")];
     let regions = seats.iter().any(|seat| seat.region.is_some());
     if regions {
         columns.insert(0, text("region"));
@@ -325,9 +325,9 @@ fn nodes_table(nodes: &[Node], seats: &[Seat]) -> String {
 /// How far the regions are apart, and what follows for shards.
 fn ways(regions: &Regions, seats: &[Seat]) -> String {
     let homes = if seats.len() / regions.names().len() >= usize::from(NODES_OF_REGION) {
-        "each at home\nin one region"
+        "each with\none home region"
     } else {
-        "spread\nover the regions: give each 3 nodes, and shards are at home in one"
+        "spread\nover the regions: with 3 nodes per region, each shard has a home region"
     };
     format!(
         "\nRound trips: {}.\n{SHARDS_OF_REGIONS} shards (instead of 16, as all nodes share one process), {homes}.\n",

@@ -95,7 +95,7 @@ fn name(region: &str) -> String {
 
 /// Where they serve.
 pub(super) fn listed(edges: &[Beside]) -> String {
-    let columns = [text("region"), text("edge"), text("clients"), text("operators")];
+    let columns = [text("region"), text("sidecar"), text("clients"), text("admin")];
     let rows = edges.iter().map(|Beside { region, edge, clients }| {
         vec![
             region.clone(),

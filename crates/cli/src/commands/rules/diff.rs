@@ -30,7 +30,7 @@ const TROUBLE: u8 = 2;
     after_help = "Exits 0 when nothing differs, 1 when something does, 2 when that could not be found out."
 )]
 pub(crate) struct Args {
-    /// Rule files, or folders of them. A folder stands for all rules: what only the server has is told too.
+    /// Rule files, or folders of them. With a folder, domains that only the server has are listed too.
     #[arg(required = true, value_name = "FILE|DIR")]
     paths: Vec<PathBuf>,
     /// Only rule by rule, without the lines of the files.

@@ -20,7 +20,7 @@ pub(super) use lint::show_mistakes;
 pub(crate) enum Command {
     /// Find every mistake in rule files, offline; exits 1 when there is one.
     Lint(lint::Args),
-    /// Show what the rules make of one request: who is calling, what matches and why, which counters, what they say.
+    /// Explain one request: the client, the matching rules, their counters and decisions.
     Explain(explain::Args),
     /// Show which rules a server has in force and how its last reload went; exits 1 when that was refused.
     Status(remote::StatusArgs),

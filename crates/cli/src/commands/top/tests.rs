@@ -83,7 +83,7 @@ fn a_screen_of_80_by_24_shows_decisions_nodes_keys_and_events() {
         "up 1m 30s",
         "healthy",
         "501/s: 500 allowed, 1 over limit, 0 unavailable",
-        "3 leases with 9,100 tokens out",
+        "3 leases with 9,100 outstanding tokens",
         "2 of 2 shards led, control led by node-2, rules version 4",
         "node-3               active",
         "checkout       per-user           00112233",

@@ -82,7 +82,7 @@ fn title(model: &Model) -> String {
     let Some(look) = &model.last else { return format!("{} ...", model.server) };
     let whose = match &look.told.cluster {
         Some(cluster) => format!("{} as {} sees it", cluster.name, Names::of(cluster).or_dash(cluster.node)),
-        None if look.told.overview.role == "edge" => "an edge".to_owned(),
+        None if look.told.overview.role == "edge" => "a sidecar".to_owned(),
         None => "a standalone node".to_owned(),
     };
     visible(&format!("{whose}, {}, up {}", model.server, look.told.overview.uptime()))
@@ -163,7 +163,7 @@ fn held(look: &Look) -> String {
         || "leases unknown".to_owned(),
         |totals| {
             format!(
-                "{} with {} tokens out, {} expired in all",
+                "{} with {} outstanding tokens, {} expired in all",
                 counted(totals.leases, "lease"),
                 count(totals.out),
                 count(totals.lapsed)

@@ -27,7 +27,7 @@ function row(member, glance, cluster) {
       { text: count(member.keys) },
       { text: count(member.rules_version), kind: behind ? "warn" : "" },
       { text: micros(member.round_trip_us) },
-      { text: here ? "–" : offset(glance?.clock_offset_us), title: glance?.clock_error_us ? `give or take ${micros(glance.clock_error_us)}` : "" },
+      { text: here ? "–" : offset(glance?.clock_offset_us), title: glance?.clock_error_us ? `±${micros(glance.clock_error_us)}` : "" },
     ],
   };
 }
@@ -54,7 +54,7 @@ function showShards({ shards, control, members }) {
 function described(label, group, name) {
   const replicas = group.replicas.map((replica) => `${name(replica.node)} ${replica.role ?? "no answer"}${replica.behind ? ` (${count(replica.behind)} behind)` : ""}`);
   const moving = group.move ? `; a replica is ${group.move.phase}` : "";
-  const home = group.home ? `, at home in ${group.home}` : "";
+  const home = group.home ? `, home region ${group.home}` : "";
   return `${label === "control" ? "control group" : `shard ${label}`}${home}: ${replicas.join(", ")}${moving}`;
 }
 

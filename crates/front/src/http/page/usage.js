@@ -6,7 +6,7 @@ import { count, left, shortKey, span } from "./format.js";
 export function showKeys({ keys }) {
   if (!keys) return;
   const note = document.querySelector("#keys > .note");
-  note.dataset.usual = `of the last ${span(keys.window_ms)}, by hashes; one request of ${keys.sampled_one_in} is looked at`;
+  note.dataset.usual = `of the last ${span(keys.window_ms)}, by hashes; sampled 1 in ${keys.sampled_one_in}`;
   const items = keys.keys.map((key) => ({
     key: `${key.domain}\n${key.rule}\n${key.key}`,
     cells: [
@@ -43,7 +43,7 @@ function showBound({ totals, shards_unanswered }) {
     { term: "Proven", text: "Leases add nothing to a limit: a counter's remaining and outstanding tokens never exceed its capacity. A rule's max_overshoot, 0 unless it says otherwise, is all that may be added." },
     {
       term: "Measured",
-      text: `${count(totals.excess_max)} units: the most that left and out together ever passed a counter's capacity; looked at with each lease since the leaders started`,
+      text: `${count(totals.excess_max)} tokens: the most by which remaining plus outstanding tokens exceeded a counter's capacity; checked on every lease since the leaders started`,
       kind: totals.excess_max === 0 ? "" : "bad",
     },
     {

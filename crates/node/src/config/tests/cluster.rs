@@ -112,7 +112,7 @@ fn numbers_of_a_cluster_keep_their_ranges() {
 fn peers_on_other_machines_need_the_word_plaintext() {
     check(
         &with("peers:\n  listen: 0.0.0.0:7601\ngossip: { key_file: k }"),
-        ":6:13: cluster.peers.listen: 0.0.0.0:7601 is reached by other machines, unencrypted; name certificates in a section tls, listen on loopback (127.0.0.1), or say plaintext: true beside it",
+        ":6:13: cluster.peers.listen: 0.0.0.0:7601 is reached by other machines, unencrypted; add a tls: section, listen on loopback, or set plaintext: true",
     );
     let cluster = read("peers: { listen: 0.0.0.0:7601, plaintext: true }\ngossip: { key_file: k }");
     assert!(!cluster.is_on_one_machine());

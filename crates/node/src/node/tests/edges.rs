@@ -306,11 +306,11 @@ async fn what_no_edge_says_ends_its_own_stream_with_a_reason_and_nothing_else() 
     let bystander = edge_of(&[&node]);
     let counter = counter(&bystander, "bystander").await;
     let bye = || LeaseRequest::Bye.into();
-    check_ends(&node, false, bye(), Code::InvalidArgument, "hello: a stream begins with it").await;
+    check_ends(&node, false, bye(), Code::InvalidArgument, "hello: must be the first message").await;
     let levelless = LeaseRequest::Hello(hello(EdgeId(1), 0)).into();
     check_ends(&node, false, levelless, Code::InvalidArgument, "hello.feature_level: it is 0").await;
     let again = || LeaseRequest::Hello(hello(EdgeId(1), 1)).into();
-    check_ends(&node, true, again(), Code::InvalidArgument, "hello: it was said already").await;
+    check_ends(&node, true, again(), Code::InvalidArgument, "hello: already received").await;
     let mut asks = one_ask(EdgeId(1), &counter, 1);
     asks.limits.clear();
     let nowhere = LeaseRequest::Asks(asks).into();
