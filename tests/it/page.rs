@@ -225,7 +225,7 @@ async fn the_bound_that_is_proven_stands_beside_what_is_measured_while_units_are
     };
     let begins = |term: &str, text: &str| format!("({}).startsWith({text:?})", bound(term));
     browser.wait_for("what is proven", &begins("Proven", "Leases add nothing to a limit"), SOON).await;
-    browser.wait_for("what is measured", &begins("Measured", "0 units"), SOON).await;
+    browser.wait_for("what is measured", &begins("Measured", "0 tokens"), SOON).await;
     browser.wait_for("all is accounted for", &begins("Counted", "0 of "), SOON).await;
     draw(&mut browser, "leases").await;
     assert!(!traffic.is_finished(), "the edge stopped answering");

@@ -1,6 +1,7 @@
 //! Clusters in several regions.
 
 mod dev;
+mod example;
 mod membership;
 mod shares;
 

@@ -269,7 +269,7 @@ mod tests {
         expect(
             &findings(&shared().with_checks([alone(3)])),
             1,
-            "shop/a=x from the fallback reserve of edge-1: 3 units",
+            "shop/a=x from the fallback reserve of edge-1: 3 tokens",
         );
         let renewed = shared().with(fault(3, "kill", "edge-1", FaultPhase::Once));
         expect(&findings(&renewed.with_checks([alone(3)])), 0, "");

@@ -283,7 +283,7 @@ async fn an_edge_says_who_it_is_and_asks_nothing_before_it_is_welcome() {
     wallet.ask([1]);
     let mut talk = within(node.streams.recv()).await.unwrap();
     let LeaseRequest::Hello(hello) = talk.hear().await else { panic!("no greeting") };
-    assert_eq!((hello.edge, hello.feature_level, &*hello.name), (stream.edge(), 1, "edge-1"));
+    assert_eq!((hello.edge, hello.feature_level, &*hello.name), (stream.edge(), 2, "edge-1"));
     assert!(talk.is_quiet().await);
     assert_eq!(stream.peer(), None);
     talk.say(welcome(1, 8)).await;
@@ -401,7 +401,7 @@ async fn a_node_of_a_level_that_was_not_offered_is_left() {
     let stream = stream(&[&newer]);
     let mut talk = within(newer.streams.recv()).await.unwrap();
     talk.hear().await;
-    talk.say(welcome(2, 8)).await;
+    talk.say(welcome(3, 8)).await;
     assert!(within(talk.requests.message()).await.is_ok_and(|heard| heard.is_none()));
     drop(stream);
     let Open { talk, stream, .. } = open(8).await;

@@ -80,7 +80,9 @@ impl Rehomer {
         for ((shard, _), counters) in held {
             let total = totals.entry(shard).or_default();
             *total += counters;
-            if counters > self.bounds.keys_per_tenant_max.into() || *total > self.bounds.keys_max.into() {
+            if counters > u64::from(self.bounds.keys_per_tenant_max)
+                || *total > u64::from(self.bounds.keys_max)
+            {
                 return Err(RehomeError::NoRoom(shard));
             }
         }

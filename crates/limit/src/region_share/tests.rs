@@ -1,3 +1,5 @@
+//! The arithmetic of shares, and of usage that moves between them.
+
 use leasehold_model::Stamp;
 
 use super::*;

@@ -1,3 +1,5 @@
+//! Which requests are redirected to a share.
+
 use leasehold_limit::rules::parse;
 use leasehold_limit::{Ask as Units, KeySecret};
 use leasehold_model::{Nanos, RequestId, Stamp};
@@ -15,7 +17,7 @@ limits:
   - { name: regional, per: [user], limit: 100/min, scope: region }
   - { name: tiny, per: [user], limit: 1/min }
 overrides:
-  - { rule: exact, match: { user: vip }, limit: 70/min }
+  - { limit: exact, values: [vip], set: { limit: 70/min } }
 ";
 const KEY: Key = Key { high: 7, low: 0x0001_0002_0000_0003 };
 
