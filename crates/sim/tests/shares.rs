@@ -105,9 +105,9 @@ fn transfers_per_decision_do_not_grow_with_traffic_or_regions() {
 #[test]
 fn a_quota_is_not_refused_for_the_rest_of_its_window_while_another_region_has_tokens() {
     // Every way to visit regions four times. Tokens move ahead of the user, also while the next visit begins.
-    let limit = window(30, 3_600);
-    for (step_ms, number) in
-        [5, 40, 1_000].into_iter().flat_map(|step_ms| (0..81 * 64).map(move |number: u64| (step_ms, number)))
+    for ((seconds, step_ms), number) in [(4, 40), (3_600, 5), (3_600, 40), (3_600, 1_000)]
+        .into_iter()
+        .flat_map(|case| (0..81 * 64).map(move |number: u64| (case, number)))
     {
         let visits = [0, 1, 2, 3]
             .map(|visit| (number / 3_u64.pow(visit) % 3, 3 + ((number / 81) >> (2 * visit)) % 4 * 3));
@@ -117,6 +117,10 @@ fn a_quota_is_not_refused_for_the_rest_of_its_window_while_another_region_has_to
             .take(30);
         let arrivals =
             regions.zip(0..).map(|(region, number)| Arrival { at_ms: number * step_ms, region, user: 0 });
-        assert_eq!(run(&limit, 3, arrivals.collect()).long_denials, 0, "{visits:?}, {step_ms} ms apart");
+        assert_eq!(
+            run(&window(30, seconds), 3, arrivals.collect()).long_denials,
+            0,
+            "{visits:?}, {step_ms} ms apart"
+        );
     }
 }

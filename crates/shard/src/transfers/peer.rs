@@ -5,9 +5,11 @@ use leasehold_model::{Nanos, Stamp};
 
 /// A transfer without a reply for this long is no longer waited for. It is still credited if the reply comes.
 pub(super) const OVERDUE: Nanos = Nanos::from_secs(1);
-/// A share that is empty for longer than this is not trusted to stay so. Also how long one is left alone that is
-/// unreachable or has no room for a counter.
+/// A denial for longer than this is verified in the background. Also how long a share is left alone that is unreachable or
+/// has no room for a counter.
 pub(super) const LONG_WAIT: Nanos = Nanos::from_secs(5);
+/// Tokens that reach a share which has its own again within this time are not worth another request.
+pub(super) const SHORT_WAIT: Nanos = Nanos::from_millis(500);
 /// When an empty share that expects tokens, from leases or transfers, tells other regions to ask again.
 pub(super) const SOON: Nanos = Nanos::from_millis(100);
 /// Assumed until a transfer was timed.
@@ -98,7 +100,7 @@ impl Peer {
     /// Notes that tokens may have reached the share at `since` or later. That matters only if it was empty for long.
     pub(super) fn doubt(&mut self, since: Stamp, at: Stamp) {
         self.is_doubted |=
-            self.seen.is_some_and(|(_, seen_at)| seen_at <= since) && self.next_unit_after(at) > LONG_WAIT;
+            self.seen.is_some_and(|(_, seen_at)| seen_at <= since) && self.next_unit_after(at) > SHORT_WAIT;
     }
 
     /// When the share has a unit again.

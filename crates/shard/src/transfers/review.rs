@@ -8,7 +8,7 @@ use leasehold_limit::{Decision, Movable, Operation, RetryAfter};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::key::{Level, Tracked};
-use super::peer::{LONG_WAIT, SOON};
+use super::peer::{LONG_WAIT, SHORT_WAIT, SOON};
 use super::{TRACKED_MAX, Transfers};
 use crate::{Acquire, Acquired, Command, LimitSpec, Reply, Shard};
 
@@ -91,7 +91,7 @@ impl Transfers {
         }
         let expects_tokens = self.lowering.contains(&key)
             || self.keys.get(&key).is_some_and(|tracked| tracked.expects_tokens(at));
-        if expects_tokens && decision.next_unit_after > LONG_WAIT {
+        if expects_tokens && decision.next_unit_after > SHORT_WAIT {
             decision.next_unit_after = SOON;
         }
     }

@@ -53,7 +53,7 @@ pub struct Measured {
     pub overshoot: u64,
     /// Requests that were refused while tokens were on their way.
     pub provisional: u64,
-    /// Requests that were told not to come back for a minute or more.
+    /// Requests that were told not to come back for a second or more.
     pub long_denials: u64,
     /// Requests between regions.
     pub transfers: u64,
@@ -247,7 +247,7 @@ impl<'a> World<'a> {
     fn note(&mut self, region: usize, arrival: usize, reply: &Reply) {
         let Reply::Acquired(acquired) = reply else { return };
         self.measured.provisional += u64::from(acquired.decisions[0].retry_after == Some(PROVISIONAL));
-        let long = Some(RetryAfter::In(Nanos::from_secs(60)));
+        let long = Some(RetryAfter::In(Nanos::from_secs(1)));
         self.measured.long_denials += u64::from(acquired.decisions[0].retry_after >= long);
         if acquired.admitted {
             self.measured.admitted += 1;
