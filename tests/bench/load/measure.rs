@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::Options;
 use crate::generator::Generator;
@@ -17,6 +17,7 @@ const WARM_UP: Duration = Duration::from_secs(1);
 /// For followers to apply what their leaders have, and for leases to be returned.
 const SETTLE: Duration = Duration::from_secs(2);
 const FILL_WITHIN: Duration = Duration::from_secs(900);
+const HANDOVERS_WITHIN: Duration = Duration::from_secs(60);
 /// Log entries between snapshots while stalls are looked for. At the default, one would take minutes to come.
 const SNAPSHOT_EVERY: u32 = 300;
 /// Stalls are looked for until this many snapshots were written, but for at most `SNAPSHOTS_WITHIN`.
@@ -98,8 +99,16 @@ async fn fill(load: Load, servers: &Servers) -> Result<f64> {
 /// The latency of the slowest check while nodes write snapshots.
 async fn longest_stall_ms(probe: Load, servers: &Servers) -> Result<f64> {
     let mut generator = Generator::connect(probe, &servers.addresses).await?;
-    // Leaders move for a while after a restart.
-    generator.run(SETTLE).await?;
+    // After a restart, shards are handed back to their preferred leaders. Each handover pauses its shard for a Raft lease.
+    let restarted = Instant::now();
+    loop {
+        generator.run(SETTLE).await?;
+        if servers.has_preferred_leaders().await? {
+            break;
+        }
+        ensure!(restarted.elapsed() < HANDOVERS_WITHIN, "shards are not led by their preferred leaders");
+    }
+    generator.run(WARM_UP).await?;
     let newest = servers.snapshot_times().into_iter().max();
     let mut longest_ms = 0.0_f64;
     for _ in 0..SNAPSHOTS_WITHIN.as_secs() {

@@ -208,9 +208,17 @@ impl Servers {
 
     /// Counters in all shards. Every node has a replica of each.
     pub(crate) async fn keys(&self) -> Result<u64> {
+        self.shards().await?.iter().map(|shard| shard["keys"].as_u64().context("read a shard's keys")).sum()
+    }
+
+    /// Whether no shard is waiting to be handed over.
+    pub(crate) async fn has_preferred_leaders(&self) -> Result<bool> {
+        Ok(self.shards().await?.iter().all(|shard| shard["leader"] == shard["preferred"]))
+    }
+
+    async fn shards(&self) -> Result<Vec<serde_json::Value>> {
         let cluster = Http::new(self.address(0, ADMIN)).get("/v1/cluster").await.json();
-        let shards = cluster["shards"].as_array().context("read the shards")?;
-        shards.iter().map(|shard| shard["keys"].as_u64().context("read a shard's keys")).sum()
+        cluster["shards"].as_array().cloned().context("read the shards")
     }
 
     /// When each snapshot file of the nodes was last written.
