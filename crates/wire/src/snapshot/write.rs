@@ -83,6 +83,8 @@ impl Body<'_> {
             if self.buffer.len() >= BUFFER_BYTES {
                 (self.emit)(&self.buffer)?;
                 self.buffer.clear();
+                // A thread that was woken for a check would otherwise wait for this one's whole time slice.
+                std::thread::yield_now();
             }
         }
         Ok(())
