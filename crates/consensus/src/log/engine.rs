@@ -23,6 +23,9 @@ use crate::disk::Disk;
 
 /// A write is synced when it has grown to this, even if more changes wait: bounds memory and the first one's delay.
 const FLUSH_BYTES: u64 = 4 << 20;
+/// The buffer of a write is used for the next, unless it has grown beyond this. Growing a new one for each write would leave
+/// the allocator with megabytes of free blocks of every size.
+const BUFFER_BYTES_MAX: usize = 256 << 10;
 /// Live entries of old segments are copied in steps of about this, between two writes of others.
 const MOVE_BYTES: u64 = 1 << 20;
 /// A log of fewer segments than this moves nothing: there is little to gain.
@@ -62,6 +65,7 @@ pub struct Engine {
     last_sequence: u64,
     last_end: u64,
     staged: Option<Staged>,
+    buffer: Vec<u8>,
     full: bool,
     /// The same, for others: told when a piece of work is done.
     told_full: watch::Sender<bool>,
@@ -108,6 +112,7 @@ impl Engine {
             last_sequence: recovered.last_sequence,
             last_end: recovered.last_end,
             staged: None,
+            buffer: Vec::new(),
             full: false,
             told_full: watch::Sender::new(false),
             stopped: false,
@@ -333,7 +338,7 @@ impl Engine {
     fn staged(&mut self) -> Result<&mut Staged, WriteError> {
         let active = self.active.as_ref().ok_or(WriteError::Full)?;
         Ok(self.staged.get_or_insert_with(|| {
-            let mut batch = Batch::new(active.sequence, active.end);
+            let mut batch = Batch::in_buffer(std::mem::take(&mut self.buffer), active.sequence, active.end);
             batch.marker();
             Staged { batch, effects: Vec::new(), dones: Vec::new(), lasts: BTreeMap::new() }
         }))
@@ -388,6 +393,9 @@ impl Engine {
         }
         active.end += staged.batch.len();
         self.last_end = active.end;
+        self.buffer = Some(staged.batch.into_buffer())
+            .filter(|buffer| buffer.capacity() <= BUFFER_BYTES_MAX)
+            .unwrap_or_default();
         let mut index = self.index.lock();
         for (group, effect) in staged.effects {
             index.apply(group, effect);

@@ -134,7 +134,17 @@ pub(super) struct Batch {
 
 impl Batch {
     pub(super) fn new(segment: u64, start: u64) -> Self {
-        Self { segment, start, bytes: Vec::new() }
+        Self::in_buffer(Vec::new(), segment, start)
+    }
+
+    /// An empty batch in the memory of an earlier one.
+    pub(super) fn in_buffer(mut bytes: Vec<u8>, segment: u64, start: u64) -> Self {
+        bytes.clear();
+        Self { segment, start, bytes }
+    }
+
+    pub(super) fn into_buffer(self) -> Vec<u8> {
+        self.bytes
     }
 
     pub(super) const fn segment(&self) -> u64 {
