@@ -3,7 +3,9 @@
 //! Invariant: connections, calls under way and bytes that wait are bounded; a call over a bound is refused as busy or waits
 //! unread, it never piles up. Calls of one connection are answered in any order.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use leasehold_limit::slots::{Slot, Slots};
@@ -125,7 +127,7 @@ async fn receive(inner: &Arc<Inner>, from: Option<NodeId>, reader: ReadHalf, que
                 let call = Incoming { from, group, deadline: Instant::now() + within, payload };
                 match Arc::clone(&room).try_acquire_owned() {
                     Ok(permit) => {
-                        tokio::spawn(answer(Arc::clone(inner), id, kind, call, queue.clone(), permit));
+                        start(answer(Arc::clone(inner), id, kind, call, queue.clone(), permit));
                         continue;
                     }
                     Err(_) => Frame::Reply { id, outcome: Err(Refusal::Busy) },
@@ -138,6 +140,17 @@ async fn receive(inner: &Arc<Inner>, from: Option<NodeId>, reader: ReadHalf, que
         if queue.send(answer).await.is_err() {
             return PumpError::Closed;
         }
+    }
+}
+
+/// Runs a call here until it first waits, and only then gives it a task. Most forwarded checks never wait.
+fn start(call: impl Future<Output = ()> + Send + 'static) {
+    let mut call = Box::pin(call);
+    // As in a task of its own, a panic ends only this call.
+    let polled =
+        catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(&mut Context::from_waker(Waker::noop()))));
+    if polled.is_ok_and(|polled| polled.is_pending()) {
+        tokio::spawn(call);
     }
 }
 
