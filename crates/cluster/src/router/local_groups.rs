@@ -46,25 +46,22 @@ impl LocalGroups {
 
     /// Whether this node leads the group, with or without its Raft lease.
     pub(crate) fn leads(&self, group: GroupId) -> bool {
-        self.runner.leadership(group).is_some_and(|leadership| leadership.borrow().serving)
+        self.runner.term_led(group).is_some()
     }
 
     /// The term and the timestamp of what is proposed or read now. None when this node doesn't serve the group, or is still
     /// reading the other replicas' clocks.
     pub(crate) fn serving(&self, group: GroupId) -> Option<(u64, Stamp)> {
-        let leadership = *self.runner.leadership(group)?.borrow();
-        if !leadership.serving {
-            return None;
-        }
-        let stamp = match self.lines.known(group, leadership.term) {
+        let term = self.runner.term_led(group)?;
+        let stamp = match self.lines.known(group, term) {
             Some(stamp) => stamp,
             None => {
                 let ground = self.ground(group)?;
-                self.lines.stamp(group, leadership.term, || ground)
+                self.lines.stamp(group, term, || ground)
             }
         };
         // After the timestamp: the process may have been suspended in between.
-        self.serves(group).then_some((leadership.term, stamp?))
+        self.serves(group).then_some((term, stamp?))
     }
 
     fn ground(&self, group: GroupId) -> Option<Ground> {

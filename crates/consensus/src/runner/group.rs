@@ -123,8 +123,13 @@ impl Group {
 
     /// Whether this replica may answer for the group.
     pub(super) fn serves(&self, now: Stamp) -> bool {
-        let leadership = *self.leadership.borrow();
-        leadership.serving && self.successor().is_none() && self.has_lease(leadership.term, now)
+        self.term_led().is_some_and(|term| self.successor().is_none() && self.has_lease(term, now))
+    }
+
+    /// The term in which it leads and has applied all that was acknowledged.
+    pub(super) fn term_led(&self) -> Option<u64> {
+        let leadership = self.leadership.borrow();
+        leadership.serving.then_some(leadership.term)
     }
 
     /// Whether a majority surely votes for nobody else now.

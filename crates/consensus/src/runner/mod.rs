@@ -280,7 +280,17 @@ impl Runner {
     /// Whether this node serves the group now: it leads, under a lease of a majority, and knows all that was acknowledged.
     #[must_use]
     pub fn is_leader(&self, group: GroupId) -> bool {
-        self.0.groups.read().get(&group).is_some_and(|group| group.serves(clock::now()))
+        self.0
+            .groups
+            .read()
+            .get(&group)
+            .is_some_and(|group| group.term_led().is_some() && group.serves(clock::now()))
+    }
+
+    /// The term in which this node leads the group and knows all that was acknowledged, with or without a lease.
+    #[must_use]
+    pub fn term_led(&self, group: GroupId) -> Option<u64> {
+        self.0.groups.read().get(&group)?.term_led()
     }
 
     /// Who leads a group, as far as this node knows.

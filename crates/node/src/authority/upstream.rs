@@ -120,8 +120,13 @@ impl Upstream for NodeUpstream {
 
     async fn propose(&self, proposal: Proposal, deadline: Instant) -> Result<Reply, ProposeError> {
         if let Some(Command::Acquire(acquire)) = proposal.batch.commands.first() {
-            let shards: BTreeSet<_> = acquire.demands.iter().map(|demand| self.shard(demand.key)).collect();
-            shards.into_iter().for_each(|shard| self.count(shard, 1));
+            if let [demand] = acquire.demands[..] {
+                self.count(self.shard(demand.key), 1);
+            } else {
+                let shards: BTreeSet<_> =
+                    acquire.demands.iter().map(|demand| self.shard(demand.key)).collect();
+                shards.into_iter().for_each(|shard| self.count(shard, 1));
+            }
         }
         let mut replies = self.cluster.propose(proposal.batch, deadline).await.map_err(error)?;
         // A proposal has one command, and so one reply.
