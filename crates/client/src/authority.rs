@@ -3,6 +3,7 @@
 //! Invariant: units leave a wallet for a request that is admitted, or they are put back. What can't be lent (a caller's
 //! own request id, a limit that is never leased, a shaper) is decided by its owner, exactly.
 
+mod cold;
 mod decision;
 mod heat;
 mod local;
@@ -60,6 +61,8 @@ enum Path {
     Exact,
     /// From what is held, and by one request to the owners for the rest.
     Several,
+    /// By its owner, because the key is not hot enough for a lease.
+    Cold { demand: Demand },
     /// From a lease, which is requested if need be.
     Single { demand: Demand, cost: u64 },
 }
@@ -155,7 +158,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &Terms) -> bool {
         terms.lease == Lease::Auto
             && limit.lends()
-            && (!self.upstream().is_here(key) || self.is_leased_only_when_hot(key, limit, terms))
+            && (self.is_leased_only_when_hot(key, limit, terms) || !self.upstream().is_here(key))
     }
 
     /// Whether the owner answers so quickly that a key with few requests is better served without the wallet.
@@ -204,11 +207,15 @@ impl<U: Upstream> LeaseAuthority<U> {
         };
         // A lease request can be met in part, which wastes that part, and it tells when one unit is back, not `cost` of them.
         let is_large = cost > 1 && Pace::of(&spec.limit) == Pace::Slow;
-        let is_cold = || {
-            self.holder.cell(demand.key).is_none()
-                && self.is_leased_only_when_hot(demand.key, &spec.limit, terms)
-        };
-        if is_large || is_cold() { Path::Several } else { Path::Single { demand, cost } }
+        if self.holder.cell(demand.key).is_none()
+            && self.is_leased_only_when_hot(demand.key, &spec.limit, terms)
+        {
+            Path::Cold { demand }
+        } else if is_large {
+            Path::Several
+        } else {
+            Path::Single { demand, cost }
+        }
     }
 
     /// One demand: from the cell, or by waiting for the wallet.
@@ -386,10 +393,11 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
     async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {
         let span = leasehold_observe::child!("wallet", leasehold.source = tracing::field::Empty);
         let deadline = self.until(deadline);
+        // The paths of leased keys are boxed, so that the future of a cold key's request does not carry their size.
         let proposed = match self.path(&proposal) {
             Path::Exact => self.exact(proposal, deadline).instrument(span.clone()).await,
-            Path::Several => self.several(&proposal, deadline).instrument(span.clone()).await,
-            // Boxed, so that the future of a cold key's request does not carry its size.
+            Path::Cold { demand } => self.cold(proposal, demand, deadline).instrument(span.clone()).await,
+            Path::Several => Box::pin(self.several(&proposal, deadline)).instrument(span.clone()).await,
             Path::Single { demand, cost } => {
                 Box::pin(self.single(proposal, demand, cost, deadline)).instrument(span.clone()).await
             }

@@ -99,7 +99,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// Asks again once recalled or requested tokens have arrived. The denial stands if that fails: an error could fail open.
-    async fn retry_denied(
+    pub(super) async fn retry_denied(
         &self,
         proposal: &Proposal,
         (mut proposed, mut refused): (Proposed, Vec<Key>),

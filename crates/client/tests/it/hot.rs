@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use leasehold_limit::check::{Source, Verdict};
+
 use crate::owner::Faults;
-use crate::support::{World, allowed};
+use crate::support::{World, allowed, check, sources};
 
 #[tokio::test(start_paused = true)]
 async fn of_a_hot_key_less_than_one_decision_in_a_hundred_asks_the_owner() {
@@ -35,4 +37,36 @@ async fn a_key_that_is_asked_for_no_more_is_handed_back_and_forgotten() {
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!((client.counts().keys, world.owner.leases()), (0, 0));
     assert_eq!(world.left("some", &[("user", "a")]), 900);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_near_owner_decides_a_key_until_it_is_hot() {
+    let world = World::new(
+        "  - { name: some, per: [user], limit: 1000/s }",
+        Faults { near: true, ..Faults::default() },
+    );
+    let client = world.client(1);
+    for _ in 0..3 {
+        assert_eq!(sources(&check(&client, "a").await), [Source::Owner]);
+    }
+    assert_eq!((client.counts().keys, world.left("some", &[("user", "a")])), (0, 997));
+    for _ in 0..100 {
+        assert!(allowed(&client, "a").await);
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert!(client.counts().by_lease > 0, "{:?}", client.counts());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_near_owners_denial_of_a_quiet_key_is_cached() {
+    let world = World::new(
+        "  - { name: some, per: [user], limit: 100/min }",
+        Faults { near: true, ..Faults::default() },
+    );
+    let (spender, client) = (world.client(1), world.client(2));
+    assert!(spender.check("api", &[("user", "a")], 100).await.expect("an answer").is_allowed());
+    for source in [Source::Owner, Source::DenyCache] {
+        let answer = check(&client, "a").await;
+        assert_eq!((answer.verdict, sources(&answer)), (Verdict::OverLimit, vec![source]));
+    }
 }

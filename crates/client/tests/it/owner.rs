@@ -59,6 +59,8 @@ pub(crate) struct Faults {
     pub(crate) overloaded: bool,
     /// Asks for leases are refused so.
     pub(crate) refuses: Option<Refusal>,
+    /// The owner is in the sidecar's region, so only hot keys are leased.
+    pub(crate) near: bool,
 }
 
 /// Counters, behind a lock.
@@ -197,6 +199,10 @@ impl Edge {
 }
 
 impl Upstream for Edge {
+    fn is_near(&self, _: Key) -> bool {
+        self.owner.faults().near
+    }
+
     fn edge(&self) -> EdgeId {
         self.id
     }
