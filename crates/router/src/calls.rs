@@ -11,7 +11,7 @@ use futures_channel::oneshot;
 use leasehold_control as control;
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{NodeId, TraceContext};
-use leasehold_shard::{Batch, Command, Reply};
+use leasehold_shard::{Acquire, Batch, Command, Reply};
 
 use crate::merge::{COMMANDS_WAITING_MAX, Merger, Size};
 use crate::route::{Asked, Route};
@@ -22,6 +22,9 @@ use crate::{
 
 /// Commands wait at most this long for the message in flight, which may itself wait for a commit or another region.
 const HOLD_MAX: Duration = Duration::from_millis(10);
+/// Behind a message that waits for a commit they wait only this long, or they would miss the entry that it is waiting for.
+/// It doubles with each message in flight, so that a distant leader's round trip does not use up [`IN_FLIGHT_MAX`].
+const HOLD_MIN: Duration = Duration::from_millis(1);
 /// This many commands are worth a message of their own, and do not wait at all.
 const COMMANDS_UNHELD: usize = 256;
 /// Messages of commands in flight per group.
@@ -96,7 +99,8 @@ struct Queue {
     queued: usize,
     sent: usize,
     messages: usize,
-    sent_at: Time,
+    /// Until when a few queued commands wait for the messages in flight.
+    held_until: Time,
 }
 
 #[derive(Debug)]
@@ -139,7 +143,7 @@ impl Queue {
     fn leaves_at(&self) -> Option<Time> {
         match self.messages {
             IN_FLIGHT_MAX.. => None,
-            1.. if self.queued < COMMANDS_UNHELD => Some(self.sent_at + HOLD_MAX),
+            1.. if self.queued < COMMANDS_UNHELD => Some(self.held_until),
             _ => Some(Time(0)),
         }
     }
@@ -374,10 +378,10 @@ impl Calls {
             (deadline, commands) = (deadline.max(call.deadline), commands + call.commands());
         }
         let is_batch = matches!(request, Request::Commands(_));
-        if is_batch {
+        if let Request::Commands(batch) = &request {
             let queue = self.queue(group);
             (queue.queued, queue.sent) = (queue.queued - commands, queue.sent + commands);
-            (queue.messages, queue.sent_at) = (queue.messages + 1, now);
+            (queue.messages, queue.held_until) = (queue.messages + 1, now + hold(batch, queue.messages));
         }
         if is_batch && to != node {
             self.meters.count(Count::Forwards);
@@ -459,9 +463,16 @@ impl Calls {
             queued: 0,
             sent: 0,
             messages: 0,
-            sent_at: Time(0),
+            held_until: Time(0),
         })
     }
+}
+
+/// How long commands wait behind `batch`, which is sent while `earlier` messages are in flight.
+fn hold(batch: &Batch, earlier: usize) -> Duration {
+    // Only a check that may be answered from memory has no id.
+    let is_quick = |command: &Command| matches!(command, Command::Acquire(Acquire { id: None, .. }));
+    if batch.commands.iter().all(is_quick) { HOLD_MAX } else { HOLD_MAX.min(HOLD_MIN * (1 << earlier)) }
 }
 
 /// What a response says about the node that it came from, and why the attempt failed if it did.

@@ -1,7 +1,7 @@
 //! Batching, retries and deadlines, with time as an argument.
 
 use leasehold_model::{Key, ShardId};
-use leasehold_shard::{Acquire, Reset};
+use leasehold_shard::Reset;
 
 use super::*;
 use crate::merge::COMMANDS_MAX;
@@ -93,8 +93,32 @@ fn commands_do_not_wait_for_a_slow_message_if_they_are_many_or_have_waited() {
     let _many = node.start(COMMANDS_UNHELD);
     assert_eq!(sizes(&node.poll()), [COMMANDS_UNHELD]);
     let _one = node.start(1);
+    assert_eq!(node.calls.poll(node.now, |_| Leaders::Here).1, Some(node.now + HOLD_MIN * 2));
+    assert_eq!(sizes(&node.poll_after(HOLD_MIN * 2)), [1]);
+}
+
+#[test]
+fn commands_follow_a_commit_soon_and_later_the_more_messages_are_in_flight() {
+    let mut node = Node::new();
+    let mut pending = vec![node.start(1)];
+    node.poll();
+    for hold_ms in [1, 2, 4, 8, 10, 10] {
+        pending.push(node.start(1));
+        let hold = Duration::from_millis(hold_ms);
+        assert!(node.poll_after(hold / 2).is_empty());
+        assert_eq!(sizes(&node.poll_after(hold / 2)), [1]);
+    }
+}
+
+#[test]
+fn commands_wait_longest_for_checks_that_need_no_commit() {
+    let mut node = Node::new();
+    let check = Command::Acquire(Acquire { id: None, remember_denial: false, demands: Vec::new() });
+    let request = Request::Commands(Arc::new(Batch { commands: vec![check], ..Batch::default() }));
+    let _first = node.calls.start(SHARD, request, node.now + SECOND, None);
+    node.poll();
+    let _second = node.start(1);
     assert_eq!(node.calls.poll(node.now, |_| Leaders::Here).1, Some(node.now + HOLD_MAX));
-    assert_eq!(sizes(&node.poll_after(HOLD_MAX)), [1]);
 }
 
 #[test]
@@ -112,9 +136,9 @@ fn messages_and_queues_are_bounded() {
 #[test]
 fn a_call_ends_at_its_deadline_and_is_unknown_only_if_it_was_sent() {
     let mut node = Node::new();
-    let mut sent = node.start_within(1, HOLD_MAX / 2).0;
+    let mut sent = node.start_within(1, HOLD_MIN / 2).0;
     node.poll();
-    let mut held = node.start_within(1, HOLD_MAX / 2).0;
+    let mut held = node.start_within(1, HOLD_MIN / 2).0;
     assert!(node.poll_after(HOLD_MAX).is_empty());
     assert_eq!(outcome(&mut sent), Some(Err(Unanswered::Deadline)));
     assert_eq!(outcome(&mut held), Some(Err(Unanswered::Unreached)));
@@ -193,7 +217,7 @@ fn the_host_is_woken_only_for_work_that_is_due_before_its_next_poll() {
     assert!(node.start_within(1, SECOND).1);
     node.poll();
     assert!(!node.start_within(1, SECOND).1);
-    assert!(node.start_within(1, HOLD_MAX / 2).1);
+    assert!(node.start_within(1, HOLD_MIN / 2).1);
 }
 
 #[test]
