@@ -140,7 +140,7 @@ impl Link {
         let (queue, frames) = Queue::new(way.clone());
         let session = Arc::new(Session::new(queue));
         let showing = Some(Showing { pings: &session.pings, way });
-        let _guard = SessionGuard { link: self, session: &session };
+        let guard = SessionGuard { link: self, session: &session };
         *self.session.lock() = Some(Arc::clone(&session));
         inner.tell(PeerEvent::Up(node));
         let error = tokio::select! {
@@ -148,6 +148,8 @@ impl Link {
             written = write_frames(frames, writer, showing, &inner.written) => written.err().unwrap_or(PumpError::Closed),
             () = inner.closing(severed) => PumpError::Closed,
         };
+        // First, so that whoever gets the event no longer finds the peer connected.
+        drop(guard);
         inner.tell(PeerEvent::Down(node));
         error
     }
