@@ -82,6 +82,10 @@ sim-model depth="5":
 sim-shares depth="6":
     cargo run --release -p leasehold-sim -- shares --depth {{depth}}
 
+# Messages per decision in simulated clusters of up to 5 regions, 50 nodes and 1,000 sidecars.
+sim-scale:
+    cargo run --release -p leasehold-sim -- scale --seconds 40
+
 # Puts each known bug back: in how many of 200 seeds the simulator catches it.
 sim-planted seeds="200":
     cargo run --profile planted --features planted -p leasehold-sim -- planted --seeds {{seeds}}

@@ -44,6 +44,7 @@ tests:
   - { series: 'leasehold_data_free_bytes{instance="a"}', values: '10x30' }
   - { series: 'leasehold_data_size_bytes{instance="a"}', values: '100x30' }
   - { series: 'leasehold_cluster_log_full{instance="a"}', values: '1x30' }
+  - { series: 'leasehold_cluster_refill_percent{instance="a"}', values: '20x30' }
   - { series: 'leasehold_certificate_expiry_timestamp_seconds{instance="a"}', values: '86400x30' }
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -53,6 +54,7 @@ tests:
     - { labels: '{alertname="LeaseholdShardsWithoutLeader"}', value: 1 }
     - { labels: '{alertname="LeaseholdDiskSpace"}', value: 1 }
     - { labels: '{alertname="LeaseholdDiskFull"}', value: 1 }
+    - { labels: '{alertname="LeaseholdRefillReduced"}', value: 1 }
     - { labels: '{alertname="LeaseholdCertificateExpires"}', value: 1 }
   # An election that is over in a moment is none.
   - expr: count(ALERTS{alertname="LeaseholdShardsWithoutLeader"})

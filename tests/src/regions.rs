@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::cluster::Plan;
-use crate::{Seat, TestCluster, TestEdge};
+use crate::{Deadline, Seat, TestCluster, TestEdge};
 
 /// The regions' names, of which a cluster uses the first few.
 pub const NAMES: [&str; 3] = ["ap", "eu", "us"];
@@ -71,6 +71,23 @@ impl Regions {
                 self.cluster.links().delay(from, to, Duration::from_millis(round_trip_ms / 2));
                 self.cluster.links().delay(to, from, Duration::from_millis(round_trip_ms / 2));
             }
+        }
+    }
+
+    /// Waits until the control group may reassign each region's refill.
+    ///
+    /// # Panics
+    /// If that takes over a minute.
+    pub async fn wait_until_refill_is_leased(&self) {
+        let deadline = Deadline::after(LED_WITHIN);
+        let leases = |name: &&str| format!("refill of region {name} leased");
+        loop {
+            let audit = self.cluster.admin_http(0).get("/v1/audit").await;
+            if NAMES.iter().take(self.regions).all(|name| audit.text().contains(&leases(name))) {
+                return;
+            }
+            assert!(!deadline.passed(), "{}", audit.text());
+            tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
 

@@ -45,6 +45,7 @@ const FILES: &[(&str, &str)] = &[
     ("partitions", include_str!("../scenarios/partitions.toml")),
     ("quiet", include_str!("../scenarios/quiet.toml")),
     ("region-cut", include_str!("../scenarios/region-cut.toml")),
+    ("region-loss", include_str!("../scenarios/region-loss.toml")),
     ("region-shares", include_str!("../scenarios/region-shares.toml")),
     ("replaced-node", include_str!("../scenarios/replaced-node.toml")),
     ("rolling-restart", include_str!("../scenarios/rolling-restart.toml")),

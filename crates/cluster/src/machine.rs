@@ -14,6 +14,7 @@ use leasehold_consensus::types::GroupId;
 use leasehold_control::{Control, FeatureLevels};
 use leasehold_model::{BootTime, Nanos, Stamp};
 use leasehold_shard::{Anchor, Bounds, Ground, Shard, checksum};
+use leasehold_wire::control::LogEntry;
 use leasehold_wire::{control, entry, snapshot};
 use tokio::sync::watch;
 
@@ -159,26 +160,33 @@ impl ControlMachine {
     }
 }
 
-/// Answers with a [`Reply`](leasehold_control::Reply).
+/// Answers a command with a [`Reply`](leasehold_control::Reply), and a change of refills with whether it was current.
 impl Machine for ControlMachine {
     fn apply(&mut self, entry: &[u8], arrival: Arrival) -> Result<Answer, MachineError> {
-        let (at, command) = control::decode_command(entry).map_err(unread)?;
-        if command.level() > self.levels.max {
-            return Err(unread(format_args!("it has feature level {}", command.level())));
+        let (at, entry) = control::decode_log_entry(entry).map_err(unread)?;
+        let level = match &entry {
+            LogEntry::Command(command) => command.level(),
+            LogEntry::Refill(_) => FeatureLevels::REFILL_LEASES,
+        };
+        if level > self.levels.max {
+            return Err(unread(format_args!("it has feature level {level}")));
         }
-        let reply = self.control.apply(command, at);
+        let answer: Answer = match entry {
+            LogEntry::Command(command) => Box::new(self.control.apply(command, at)),
+            LogEntry::Refill(change) => Box::new(self.control.change_refill(change, at)),
+        };
         self.noted.note(self.control.last(), arrival.age);
         self.tell();
-        Ok(Box::new(reply))
+        Ok(answer)
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        control::encode_snapshot(&self.control.snapshot())
+        control::encode_state(&self.control.snapshot(), self.control.refills())
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), MachineError> {
-        let values = control::decode_snapshot(bytes).map_err(unrestored)?;
-        self.control = Control::restore(values).map_err(unrestored)?;
+        let (values, refills) = control::decode_state(bytes).map_err(unrestored)?;
+        self.control = Control::restore(values).map_err(unrestored)?.with_refills(refills);
         self.noted.restore(self.control.last());
         self.tell();
         Ok(())

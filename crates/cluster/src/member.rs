@@ -473,7 +473,7 @@ impl Inner {
                     .to_owned(),
             );
         }
-        self.vitals.check(self.clock.boot())
+        self.vitals.check(self.clock.boot(), || contact::reaches_region(self))
     }
 
     async fn shutdown(&self) {

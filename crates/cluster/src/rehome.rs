@@ -1,8 +1,8 @@
 //! Changes where counters are: when a cluster begins to divide its global limits, and when a region comes or goes.
 //!
 //! Both give shares and regional counters new keys. Usage is copied to those before the control group switches, and what
-//! the old counters gained meanwhile is added afterwards. Invariant: nothing here lowers a counter, so any step may fail
-//! or be repeated. If the node stops between the switch and the second copy, usage during the first is forgotten.
+//! the old counters gained meanwhile is added afterwards. Invariant: nothing here lowers a counter, so a step that fails
+//! or is repeated can only over-count. If the node stops between the switch and the second copy, usage during the first is forgotten.
 
 mod copy;
 mod retire;

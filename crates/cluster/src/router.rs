@@ -10,6 +10,7 @@ mod local_groups;
 mod majority;
 mod notices;
 mod planted;
+mod refill;
 mod serve;
 mod timer;
 mod transfers;
@@ -98,6 +99,8 @@ impl Router {
     /// Answers other nodes as long as the router lives.
     pub fn serve(&self) {
         serve::register(&self.host().transport, self.leaders());
+        let refill = refill::start(&self.host().transport, self.leaders());
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(refill));
     }
 
     /// Applies a batch to the shards of its counters; one reply a command, in order. Commands of several shards are
@@ -150,6 +153,11 @@ impl Router {
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.leaders().meters.read()
+    }
+
+    /// How many checks were sent to leaders in other regions.
+    pub(crate) fn far_checks(&self) -> u64 {
+        self.leaders().meters.far_checks()
     }
 
     /// How long entries of shards led here took from their proposal until they were applied.

@@ -9,6 +9,7 @@ mod command;
 mod levels;
 mod machine;
 mod record;
+pub mod refill;
 mod snapshot;
 
 pub use command::{Command, Refusal, Reply, RulesChange};

@@ -7,6 +7,7 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Epoch, NodeId, RulesVersion, ShardId, Stamp, TimeLine};
 use leasehold_placement::{Layout, Member, Move, ShardMap, Shards, ShareMap, Standing};
 
+use crate::refill::Refills;
 use crate::{
     AuditEntry, Cluster, Command, FeatureLevels, NodeRecord, Refusal, Reply, RulesChange, RulesText,
 };
@@ -25,6 +26,7 @@ pub struct Control {
     /// 0 before the cluster is created.
     pub(crate) level: u32,
     pub(crate) audit: VecDeque<AuditEntry>,
+    pub(crate) refills: Refills,
 }
 
 impl Control {
@@ -240,10 +242,11 @@ impl Control {
         change(self);
         if self.share_map() != shares || (shares.is_some() && !self.map.has_homes_of(&map)) {
             self.rules_version = RulesVersion(self.rules_version.0 + 1);
+            self.reset_refills();
         }
     }
 
-    fn record(&mut self, at: Stamp, by: &str, what: String) {
+    pub(crate) fn record(&mut self, at: Stamp, by: &str, what: String) {
         if self.audit.len() >= Self::AUDIT_MAX {
             self.audit.pop_front();
         }

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use leasehold_model::{Epoch, NodeId, RulesVersion, ShardId, Stamp, TimeLine};
 use leasehold_placement::{Move, ShardMap, Shards};
 
+use crate::refill::Refills;
 use crate::{AuditEntry, Cluster, ClusterId, Control, NodeRecord, RulesText};
 
-/// Everything a [`Control`] holds.
+/// Everything a [`Control`] holds, except for its [refills](Control::refills).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
     /// The latest stamp applied.
@@ -128,6 +129,7 @@ impl Control {
             moves: snapshot.moves.into_iter().collect(),
             level: snapshot.level,
             audit: snapshot.audit.into(),
+            refills: Refills::default(),
         })
     }
 }

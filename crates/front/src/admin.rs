@@ -79,6 +79,11 @@ pub trait Admin: Send + Sync + 'static {
         future::ready(BTreeMap::new())
     }
 
+    /// The checks that each region has sent to other regions, by the region's name. Empty on a sidecar.
+    fn far_checks(&self) -> impl Future<Output = BTreeMap<String, u64>> + Send {
+        future::ready(BTreeMap::new())
+    }
+
     /// What the rules said over the last minutes, the `most` with the most requests of late. `this_node`: of this process
     /// alone.
     fn traffic(&self, most: u32, this_node: bool) -> impl Future<Output = TrafficStatus> + Send;

@@ -1,6 +1,6 @@
 //! The numbers of one limit, checked once: rate, burst and algorithm.
 
-use leasehold_model::Nanos;
+use leasehold_model::{Nanos, RefillRate};
 
 use crate::{CommitMode, Operation, RegionShare};
 
@@ -17,6 +17,8 @@ pub struct Limit {
     operation: Operation,
     commit_mode: CommitMode,
     region_share: Option<RegionShare>,
+    /// Set by the shard that holds the counter. It is in no message and no file.
+    refill_rate: RefillRate,
 }
 
 /// How a limit counts.
@@ -234,6 +236,7 @@ impl Limit {
             operation: Operation::Check,
             commit_mode: CommitMode::Unspecified,
             region_share: None,
+            refill_rate: RefillRate::NORMAL,
         })
     }
 
@@ -262,6 +265,20 @@ impl Limit {
     #[must_use]
     pub fn with_region_share(self, share: RegionShare) -> Option<Self> {
         self.divides_among(share.regions()).then_some(Self { region_share: Some(share), ..self })
+    }
+
+    /// The same share of a bucket, refilling at this rate. Any other limit is returned as it is.
+    ///
+    /// A counter keeps its state under another rate, but must be [carried over](Self::carry_over) when the rate changes.
+    #[must_use]
+    pub fn with_refill_rate(self, refill_rate: RefillRate) -> Self {
+        if self.is_shared_bucket() { Self { refill_rate, ..self } } else { self }
+    }
+
+    /// How fast it refills, compared with what its numbers say.
+    #[must_use]
+    pub const fn refill_rate(&self) -> RefillRate {
+        self.refill_rate
     }
 
     /// The same monthly quota, renewed on `day` of each month, or on the last day of a shorter month.

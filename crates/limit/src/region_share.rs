@@ -70,6 +70,13 @@ impl Limit {
             && self.period().0.checked_mul(u64::from(regions)).is_some()
     }
 
+    /// Whether it is a region's share of a token bucket or leaky bucket, whose refill can be reassigned.
+    #[must_use]
+    pub const fn is_shared_bucket(&self) -> bool {
+        self.region_share().is_some()
+            && matches!(self.algorithm(), Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. })
+    }
+
     /// The capacity of all shares together. Without a share it is [`Self::cap`].
     #[must_use]
     pub fn whole_cap(&self) -> u64 {

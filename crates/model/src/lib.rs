@@ -4,9 +4,11 @@
 
 mod id;
 pub mod planted;
+mod refill;
 mod time;
 mod trace;
 
 pub use id::{Epoch, Key, NodeId, RequestId, RulesVersion, ShardId, TenantId};
+pub use refill::RefillRate;
 pub use time::{BootTime, Nanos, Stamp, TimeLine, WallTime};
 pub use trace::TraceContext;

@@ -5,6 +5,7 @@
 //! Each site says which bug it is; none is more than the line or two that somebody could have written by mistake.
 
 pub mod shares;
+mod switch;
 pub mod write_behind;
 
 use std::fmt;
@@ -113,41 +114,7 @@ impl FromStr for Bug {
     }
 }
 
-#[cfg(feature = "planted")]
-mod site {
-    use std::sync::atomic::{AtomicU8, Ordering};
-
-    use super::Bug;
-
-    /// The one that is in, by number; 0: none.
-    static PLANTED: AtomicU8 = AtomicU8::new(0);
-
-    /// Puts `bug` into this process, in place of the one before; `None` takes it out.
-    pub fn plant(bug: impl Into<Option<Bug>>) {
-        PLANTED.store(bug.into().map_or(0, |bug| bug as u8), Ordering::Relaxed);
-    }
-
-    /// Whether `bug` is in.
-    #[must_use]
-    pub fn is(bug: Bug) -> bool {
-        PLANTED.load(Ordering::Relaxed) == bug as u8
-    }
-}
-
-#[cfg(not(feature = "planted"))]
-mod site {
-    use super::Bug;
-
-    /// Whether `bug` is in: never, in a build that knows no bugs.
-    #[must_use]
-    pub const fn is(_: Bug) -> bool {
-        false
-    }
-}
-
-pub use site::is;
-#[cfg(feature = "planted")]
-pub use site::plant;
+switch::switch!();
 
 /// Puts the bug of this name into this process, in place of any other. It may be one of [`write_behind`].
 ///

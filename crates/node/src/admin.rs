@@ -88,6 +88,10 @@ impl<A: NodeAuthority> Admin for Core<A> {
         self.verdicts_by_node().await
     }
 
+    async fn far_checks(&self) -> BTreeMap<String, u64> {
+        self.far_checks_by_region().await
+    }
+
     async fn traffic(&self, most: u32, this_node: bool) -> TrafficStatus {
         self.rules_over_time(most, this_node).await
     }

@@ -53,7 +53,12 @@ impl<A: NodeAuthority> Core<A> {
     fn own_figures(&self, rules_max: u32) -> FiguresReply {
         let (rules, more_rules) = self.traffic.read(usize::try_from(rules_max).unwrap_or(usize::MAX));
         let verdicts = self.verdicts();
+        let far_checks = match &self.keeper {
+            Keeper::Cluster { cluster, .. } => cluster.far_checks(),
+            Keeper::Files(_) => 0,
+        };
         FiguresReply {
+            far_checks,
             verdicts,
             rules_version: self.rules.version(),
             flow: LeaseFlow { decisions: decisions(verdicts), ..self.authority.flow() },
@@ -71,6 +76,19 @@ impl<A: NodeAuthority> Core<A> {
         let others =
             self.others().await.into_iter().filter_map(|member| Some((member.name, member.said?.verdicts)));
         others.chain([(self.own_name().1, self.verdicts())]).collect()
+    }
+
+    /// The checks that each region's reachable nodes have sent to other regions, by the region's name.
+    pub(crate) async fn far_checks_by_region(&self) -> BTreeMap<String, u64> {
+        let others = self.others().await.into_iter().filter_map(|member| Some((member.node, member.said?)));
+        let (records, mut sums) = (self.records(), BTreeMap::<String, u64>::new());
+        for (node, said) in others.chain(self.own_name().0.map(|me| (me, self.own_figures(0)))) {
+            if let Some(record) = records.get(&node) {
+                let sum = sums.entry(record.region.to_string()).or_default();
+                *sum = sum.saturating_add(said.far_checks);
+            }
+        }
+        sums
     }
 
     /// What the other nodes count.

@@ -2,6 +2,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leasehold_limit::Operation;
+use leasehold_shard::{Batch, Command, Demand};
+
 /// Something that is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Count {
@@ -52,6 +55,7 @@ impl Counts {
 #[derive(Debug, Default)]
 pub struct Meters {
     counts: [AtomicU64; Count::MANY],
+    far_checks: AtomicU64,
 }
 
 impl Meters {
@@ -63,6 +67,26 @@ impl Meters {
     /// So many more.
     pub fn count_all(&self, count: Count, many: usize) {
         self.counts[count as usize].fetch_add(u64::try_from(many).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// Counts the requests in a batch for another region that a caller waits for. Transfers and background leases are not.
+    pub fn count_far_checks(&self, batch: &Batch) {
+        let is_awaited = |command: &&Command| match command {
+            Command::Acquire(acquire) => {
+                let is_transfer =
+                    |demand: &Demand| matches!(demand.operation(&batch.limits), Operation::TransferIn { .. });
+                !acquire.demands.iter().any(is_transfer)
+            }
+            Command::Lease(lease) => lease.ask.need > 0,
+            Command::Refund(_) | Command::Reset(_) => false,
+        };
+        self.far_checks.fetch_add(batch.commands.iter().filter(is_awaited).count() as u64, Ordering::Relaxed);
+    }
+
+    /// The total of [`Self::count_far_checks`].
+    #[must_use]
+    pub fn far_checks(&self) -> u64 {
+        self.far_checks.load(Ordering::Relaxed)
     }
 
     /// The totals so far.

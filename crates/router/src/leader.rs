@@ -13,7 +13,8 @@ use leasehold_control::FeatureLevels;
 use leasehold_lease::recall::{Notice, Recalls};
 use leasehold_model::{Nanos, RequestId, Stamp};
 use leasehold_shard::{
-    Acquire, Batch, Bounds, Charge, Command, Entry, LimitSpec, Reply, Shard, Transfer, Transfers, Uncommitted,
+    Acquire, Batch, Bounds, Charge, Command, Entry, LimitSpec, RefillLease, Reply, Shard, Transfer,
+    Transfers, Uncommitted,
 };
 
 use crate::merge::{COMMANDS_MAX, COMMANDS_WAITING_MAX, Merger, Size};
@@ -83,6 +84,10 @@ pub struct Leader<T> {
     uncommitted: Uncommitted,
     recalls: Recalls,
     transfers: Transfers,
+    /// The refill lease under which `transfers` began.
+    refill: Option<RefillLease>,
+    /// For the next entry.
+    next_refill: Option<RefillLease>,
     waiting: VecDeque<Waiter<T>>,
     commands_waiting: usize,
     wants_tick: bool,
@@ -116,6 +121,8 @@ impl<T> Leader<T> {
             uncommitted: Uncommitted::default(),
             recalls: Recalls::default(),
             transfers: Transfers::default(),
+            refill: None,
+            next_refill: None,
             waiting: VecDeque::new(),
             commands_waiting: 0,
             wants_tick: false,
@@ -130,6 +137,7 @@ impl<T> Leader<T> {
     pub fn answer(&mut self, replica: Replica<'_>, limits: &[LimitSpec], command: &Command) -> Option<Reply> {
         self.enter(replica);
         let Replica { shard, at, .. } = replica;
+        let limits = &*shard.with_refill_rate(limits);
         let queued = self.uncommitted.queued().len();
         let reply = self.uncommitted.answer(shard, self.renewed.then_some(self.holder), limits, command, at);
         if self.uncommitted.queued().len() > queued {
@@ -195,6 +203,7 @@ impl<T> Leader<T> {
     /// What an acquire would be answered now.
     pub fn preview(&mut self, replica: Replica<'_>, limits: &[LimitSpec], acquire: &Acquire) -> Reply {
         self.enter(replica);
+        let limits = &*replica.shard.with_refill_rate(limits);
         let mut reply = self.uncommitted.preview(replica.shard, limits, acquire, replica.at);
         if reviews(replica) {
             self.review_acquire(replica, limits, acquire, &mut reply);
@@ -202,9 +211,14 @@ impl<T> Leader<T> {
         reply
     }
 
-    /// Wants an entry even without commands, so that the shard drops what has become fresh.
+    /// Wants an entry even without commands, so that the shard drops what has become fresh and empty shares are topped up.
     pub const fn tick(&mut self) {
         self.wants_tick = true;
+    }
+
+    /// Sets the refill lease that its next entries carry. Call it before each [`Self::poll`].
+    pub const fn set_refill(&mut self, lease: Option<RefillLease>) {
+        self.next_refill = lease;
     }
 
     /// Stops answering from memory and commits what is left, so that a successor has nothing to charge. Returns whether
@@ -261,21 +275,16 @@ impl<T> Leader<T> {
         let Some((entry, waiters)) = self.in_flight.take() else { return };
         self.uncommitted.applied();
         self.transfers.applied();
+        self.follow_refill(shard);
         if !entry.batch.commands.is_empty() || !entry.usage.charges.is_empty() {
             self.meters.count(Count::Entries);
         }
         self.meters.count_all(Count::Commands, entry.batch.commands.len());
         if level >= FeatureLevels::USAGE_REPORTS {
             shard.review(&mut self.recalls, &entry.batch, &mut replies, entry.at);
+            let limits = shard.with_refill_rate(&entry.batch.limits);
             for (command, reply) in entry.batch.commands.iter().zip(&mut replies) {
-                self.transfers.review(
-                    shard,
-                    &mut self.recalls,
-                    &entry.batch.limits,
-                    command,
-                    reply,
-                    entry.at,
-                );
+                self.transfers.review(shard, &mut self.recalls, &limits, command, reply, entry.at);
             }
         }
         if waiters.len() > 1 && took >= BUSY {
@@ -367,6 +376,15 @@ impl<T> Leader<T> {
             self.transfers.clear();
             self.abandon();
         }
+        self.follow_refill(replica.shard);
+    }
+
+    /// What a transfer may credit depends on the refill rate, so no bucket's outlasts a change of it.
+    fn follow_refill(&mut self, shard: &Shard) {
+        if !RefillLease::is_like(self.refill, shard.standing().refill) {
+            self.refill = shard.standing().refill;
+            self.transfers.forget_buckets();
+        }
     }
 
     fn abandon(&mut self) {
@@ -385,6 +403,9 @@ impl<T> Leader<T> {
     fn build_entry(&mut self, replica: Replica<'_>) -> Next {
         let at = replica.at;
         let waiters = self.gather(at);
+        if self.wants_tick {
+            self.transfers.top_up(replica.shard, at);
+        }
         if !std::mem::take(&mut self.wants_tick)
             && waiters.is_empty()
             && !self.renewed
@@ -398,13 +419,18 @@ impl<T> Leader<T> {
         }
         let mut batch = Batch { bounds: Some(self.bounds), ..merger.finish() };
         self.transfers.start_entry(&mut batch, at);
+        let (refill, current) = (self.next_refill, replica.shard.standing().refill);
+        // Counters in memory would keep the old rate.
+        let keeps_rate = RefillLease::is_like(current, refill.or(current))
+            && !current.into_iter().chain(refill).any(|lease| lease.has_expired(at));
         let renew = replica.level >= FeatureLevels::WRITE_BEHIND
+            && keeps_rate
             && at >= self.closed_until
             && self.demand[0].is_some_and(|demand| at.since(demand) < DEMAND_WINDOW);
         let holder = (renew || self.renewed).then_some(self.holder);
         let usage = if holder.is_some() { self.uncommitted.start_entry(&batch) } else { Default::default() };
         (self.renewed, self.proposed_at) = (renew, at);
-        let entry = Arc::new(Entry { at, batch, usage, holder, renew });
+        let entry = Arc::new(Entry { at, batch, usage, holder, renew, refill });
         self.in_flight = Some((Arc::clone(&entry), waiters));
         Next::Propose(entry)
     }

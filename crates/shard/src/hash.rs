@@ -157,6 +157,11 @@ fn feed_standing(feed: &mut Feed, standing: &Standing) {
         feed.u64(standing.lease.map_or(0, |lease| lease.until.0));
         standing.takeovers.iter().for_each(|takeover| feed.u64(takeover.0));
     }
+    if let Some(refill) = standing.refill {
+        [refill.regions.into(), refill.rate.percent().into(), refill.until.0, standing.refill_raised.0]
+            .into_iter()
+            .for_each(|n| feed.u64(n));
+    }
 }
 
 fn feed_spec(feed: &mut Feed, spec: &LimitSpec) {

@@ -93,6 +93,17 @@ impl Interned {
         }
     }
 
+    /// Replaces every limit and keeps its id. Distinct limits must stay distinct, and keep their tenants.
+    pub(crate) fn change_all(&mut self, change: impl Fn(&LimitSpec) -> LimitSpec) {
+        self.ids.clear();
+        for (id, slot) in (0..).zip(&mut self.slots) {
+            if let Some(slot) = slot {
+                slot.under = Arc::new(Under { spec: change(&slot.under.spec), carried: slot.under.carried });
+                self.ids.insert(Arc::clone(&slot.under), id);
+            }
+        }
+    }
+
     /// Every live limit, ascending.
     pub(crate) fn sorted(&self) -> impl Iterator<Item = &Under> {
         self.ids.keys().map(|under| &**under)

@@ -17,6 +17,7 @@ mod lent;
 mod lockout;
 mod pack;
 mod pages;
+mod refill;
 mod replies;
 mod review;
 mod snapshot;
@@ -35,6 +36,7 @@ pub use ground::{Anchor, Ground};
 pub use hash::{Checksum, checksum};
 pub use intern::Under;
 pub use lent::{LeaseNumbers, LentLease, LentLeases};
+pub use refill::RefillLease;
 pub use replies::Remembered;
 pub use snapshot::{Head, Loader, RestoreError, Snapshot, SnapshotCounter, View};
 pub use standing::{Charge, Entry, STANDING_LEASE, Standing, StandingLease, Usage};
@@ -100,13 +102,14 @@ impl Shard {
         if batch.commands.is_empty() {
             self.tick(at);
         }
-        batch.commands.iter().map(|command| self.command(&batch.limits, command, at)).collect()
+        let limits = self.with_refill_rate(&batch.limits);
+        batch.commands.iter().map(|command| self.command(&limits, command, at)).collect()
     }
 
     /// What `acquire` would be answered at `at`, without taking, recording or moving time.
     #[must_use]
     pub fn preview(&self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Reply {
-        self.consider(limits, acquire, self.time.read(at), None)
+        self.consider(&self.with_refill_rate(limits), acquire, self.time.read(at), None)
             .map_or_else(|reply| reply, apply::Open::into_reply)
     }
 
@@ -116,7 +119,7 @@ impl Shard {
     /// `None` for the refusal of a full tenant: applying that one makes the sweep look for room.
     #[must_use]
     pub fn settled(&self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Option<Reply> {
-        match self.consider(limits, acquire, self.time.read(at), None) {
+        match self.consider(&self.with_refill_rate(limits), acquire, self.time.read(at), None) {
             Err(reply) => apply::unless_full(reply),
             Ok(open) => open.changes_nothing().then(|| open.into_reply()),
         }
@@ -149,7 +152,10 @@ impl Shard {
     /// Whether it holds anything that the passing of time would change.
     #[must_use]
     pub fn holds_anything(&self) -> bool {
-        self.keys() > 0 || self.replies() > 0 || self.standing != Standing::default()
+        self.keys() > 0
+            || self.replies() > 0
+            || self.standing.lease.is_some()
+            || !self.standing.takeovers.is_empty()
     }
 
     /// A counter as it is stored, and the numbers it was last charged under. For operators and tests.

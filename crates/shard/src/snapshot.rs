@@ -29,7 +29,7 @@ pub struct Head {
     pub limits: Vec<Under>,
     /// Outstanding leases, and sidecars' slots.
     pub ledger: LedgerRecord,
-    /// The standing lease and recent takeovers.
+    /// The standing lease, recent takeovers and the refill lease.
     pub standing: Standing,
 }
 
@@ -249,17 +249,18 @@ impl Loader {
         if let Some(index) = record.leases.iter().position(|lease| table.get(lease.key).is_none()) {
             return Err(RestoreError::LeaseCounter { index });
         }
-        Ok(Shard {
+        let shard = Shard {
             bounds,
             time: TimeLine::from(last),
             table,
             limits,
             replies,
             ledger,
-            standing,
+            standing: Standing::default(),
             cursor,
             evicted: 0,
-        })
+        };
+        Ok(shard.with_standing(standing))
     }
 }
 

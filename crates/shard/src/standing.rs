@@ -8,9 +8,9 @@
 
 use leasehold_limit::{Ask, Limit, State, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::planted::write_behind::{self as planted, Bug};
-use leasehold_model::{Key, Nanos, Stamp};
+use leasehold_model::{Key, Nanos, RefillRate, Stamp};
 
-use crate::{Batch, LimitSpec, Reply, Shard};
+use crate::{Batch, LimitSpec, RefillLease, Reply, Shard};
 
 /// How long a standing lease lasts from the entry that renews it. A successor waits for its end, so it is no longer than
 /// an election takes anyway.
@@ -18,13 +18,17 @@ pub const STANDING_LEASE: Nanos = Nanos::from_millis(300);
 /// Recent takeovers that a shard remembers. At the bound it grants no standing lease, and every check commits first.
 const TAKEOVERS_MAX: usize = 8;
 
-/// The replicated state of write-behind.
+/// The replicated state of what leaders are permitted: write-behind, and the refill of regional shares.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
     /// The lease that has not been closed, which may have run out.
     pub lease: Option<StandingLease>,
     /// The timestamps at which recent takeovers charged every counter, ascending.
     pub takeovers: Vec<Stamp>,
+    /// `None`: shares refill at their normal rate.
+    pub refill: Option<RefillLease>,
+    /// When the refill rate last rose.
+    pub refill_raised: Stamp,
 }
 
 /// One leader's permission to answer from memory.
@@ -49,6 +53,8 @@ pub struct Entry {
     pub holder: Option<u64>,
     /// Whether `holder` has a standing lease after this entry.
     pub renew: bool,
+    /// In force from `at`. Absent unless regions lease their refill.
+    pub refill: Option<RefillLease>,
 }
 
 /// Checks that were admitted from memory.
@@ -80,9 +86,15 @@ impl Standing {
         if self.takeovers.is_empty() || planted::is(Bug::AbsentKeysNotCharged) {
             return state;
         }
-        for &takeover in &self.takeovers {
-            charge_lost(limit, &mut state, takeover);
+        // Before its rate last rose, a share may have refilled at the floor.
+        let raised = if limit.is_shared_bucket() { self.refill_raised } else { Stamp::ZERO };
+        let (before, after) = self.takeovers.split_at(self.takeovers.partition_point(|&at| at < raised));
+        if !before.is_empty() {
+            let slow = limit.clone().with_refill_rate(RefillRate::FLOOR);
+            before.iter().for_each(|&takeover| charge_lost(&slow, &mut state, takeover));
+            limit.carry_over(&slow, &mut state, raised);
         }
+        after.iter().for_each(|&takeover| charge_lost(limit, &mut state, takeover));
         if limit.fresh_at(&state) <= at { limit.fresh() } else { state }
     }
 }
@@ -93,20 +105,25 @@ impl Shard {
         if let Some(lease) = self.standing.lease.take().filter(|lease| Some(lease.holder) != entry.holder) {
             self.take_over(lease.until.min(entry.at));
         }
+        let limits = self.with_refill_rate(&entry.usage.limits);
         for charge in &entry.usage.charges {
-            self.replay(&entry.usage.limits, charge);
+            self.replay(&limits, charge);
         }
+        self.renew_refill(entry.refill, entry.at);
         let replies = self.apply(&entry.batch, entry.at);
         let at = self.last();
         self.standing.takeovers.retain(|&takeover| at.since(takeover) <= UNCOMMITTED_LOSS_MAX);
         if entry.renew && self.standing.takeovers.len() < TAKEOVERS_MAX {
             let until = at.after(STANDING_LEASE);
+            // The leader's counters assume one rate.
+            let expiring = self.standing.refill.filter(|refill| refill.has_expired(until));
+            let until = expiring.map_or(until, |refill| refill.until);
             self.standing.lease = entry.holder.map(|holder| StandingLease { holder, until });
         }
         replies
     }
 
-    /// The state of write-behind. A [`View`](crate::View) contains it, and a [`Snapshot`](crate::Snapshot) does not.
+    /// What leaders are permitted. A [`View`](crate::View) contains it, and a [`Snapshot`](crate::Snapshot) does not.
     #[must_use]
     pub const fn standing(&self) -> &Standing {
         &self.standing
@@ -115,7 +132,9 @@ impl Shard {
     /// A [restored](Self::restore) shard with the [`Standing`] that was stored beside its snapshot.
     #[must_use]
     pub fn with_standing(self, standing: Standing) -> Self {
-        Self { standing, ..self }
+        let mut shard = Self { standing, ..self };
+        shard.label_refill_rate();
+        shard
     }
 
     fn take_over(&mut self, at: Stamp) {

@@ -75,6 +75,11 @@ impl Transfers {
             Self { outbox: Outbox { last_id: self.outbox.last_id, ..Outbox::default() }, ..Self::default() };
     }
 
+    /// Forgets the transfers of buckets, whose credits assume one refill rate.
+    pub fn forget_buckets(&mut self) {
+        self.keys.retain(|_, tracked| !tracked.spec.limit.is_shared_bucket());
+    }
+
     /// The transfers that reviews have started since the last call. Report each to [`Self::answered`].
     pub fn take_started(&mut self) -> Vec<Transfer> {
         std::mem::take(&mut self.outbox.transfers)

@@ -19,10 +19,12 @@ pub(crate) fn send(key: usize, ctx: &mut Ctx) {
     let planned = &ctx.plan.keys[key];
     let is_large = ctx.chance.per_mille(150);
     let cost = if is_large { planned.limits[0].cap() - ctx.chance.below(8) } else { ctx.chance.within(1, 3) };
-    let mut costs = vec![(planned.key, cost)];
+    let mut costs = vec![(key, cost)];
     if next != key && ctx.chance.per_mille(200) {
-        costs.push((ctx.plan.keys[next].key, 1));
+        costs.push((next, 1));
     }
     let node = Place::Node(ctx.chance.place(ctx.plan.nodes));
-    ctx.send(Place::Client(0), node, Message::Check { id: None, costs: costs.into() });
+    let region = Some(ctx.net.region(node));
+    let costs = costs.into_iter().map(|(place, cost)| (ctx.plan.counter(place, region), cost)).collect();
+    ctx.send(Place::Client(0), node, Message::Check { id: None, costs });
 }

@@ -59,7 +59,8 @@ impl Client {
         }
         let keys = ctx.plan.legal_place();
         let wanted: BTreeSet<usize> = (0..ctx.chance.within(1, 3)).map(|_| ctx.chance.place(keys)).collect();
-        let costs = wanted.into_iter().map(|key| (ctx.plan.keys[key].key, ctx.chance.within(1, 3))).collect();
+        let costs =
+            wanted.into_iter().map(|key| (ctx.plan.counter(key, None), ctx.chance.within(1, 3))).collect();
         self.ask(costs, false, ctx);
     }
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use leasehold_lease::recall::Notice;
 use leasehold_lease::{LeaseAsk, Leased};
-use leasehold_model::{Key, RequestId, RulesVersion, Stamp};
+use leasehold_model::{BootTime, Key, RequestId, RulesVersion, Stamp};
 use leasehold_router::{MessageId, Request, Response};
-use leasehold_shard::{LimitSpec, Settled};
+use leasehold_shard::{LimitSpec, Settled, Transfer};
 
 use crate::chance::Chance;
 use crate::clocks::Time;
@@ -19,6 +19,7 @@ use crate::invariants::Watch;
 use crate::log::Speech;
 use crate::net::{Net, Place};
 use crate::plan::Plan;
+use crate::traffic::Traffic;
 
 /// What is sent.
 #[derive(Clone, Debug)]
@@ -82,6 +83,20 @@ pub(crate) enum Message {
     },
     /// From a leader to every node, and from a node to a holder.
     Notice(Notice),
+    /// A node asks the control leader to confirm who has each region's refill.
+    Confirm {
+        /// What the node has applied.
+        version: u64,
+        /// Its life and its boot time.
+        sent: (u64, BootTime),
+    },
+    /// The answer.
+    Confirmed {
+        /// What the leader has applied.
+        version: u64,
+        /// As it came.
+        sent: (u64, BootTime),
+    },
     /// An edge wants to know the rules.
     WantRules,
     /// They are these.
@@ -153,6 +168,17 @@ pub(crate) enum Event {
         life: u64,
         /// Which.
         id: MessageId,
+    },
+    /// A leader has started a transfer to another region's share.
+    Transfer {
+        /// Whose.
+        node: usize,
+        /// In which of its lives.
+        life: u64,
+        /// Of which group.
+        group: usize,
+        /// The transfer.
+        transfer: Box<Transfer>,
     },
     /// A wallet wanted to be called.
     Wake {
@@ -271,6 +297,8 @@ pub(crate) struct Ctx {
     pub(crate) net: Net,
     /// Who watches.
     pub(crate) watch: Watch,
+    /// What was sent and decided.
+    pub(crate) traffic: Traffic,
     queue: BinaryHeap<Reverse<Queued>>,
     nth: u64,
     hash: u64,
@@ -286,6 +314,7 @@ impl Ctx {
             chance: Chance::new(plan.seed),
             net: Net::new(plan.regions, plan.far),
             watch: Watch::new(Rc::clone(&plan)),
+            traffic: Traffic::default(),
             plan,
             queue: BinaryHeap::new(),
             nth: 0,
@@ -302,6 +331,7 @@ impl Ctx {
 
     /// Sends something.
     pub(crate) fn send(&mut self, from: Place, to: Place, message: Message) {
+        self.traffic.count(&message, self.net.region(from) != self.net.region(to));
         let arrivals = self.net.arrivals(from, to, self.now, &mut self.chance);
         for at in arrivals.into_iter().flatten() {
             self.at(at, Event::Deliver { from, to, message: message.clone() });

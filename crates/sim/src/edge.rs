@@ -83,7 +83,8 @@ impl Edge {
 
     /// A request comes.
     pub(crate) fn arrive(&mut self, key: usize, cost: u64, ctx: &mut Ctx) {
-        let (key, now) = (ctx.plan.keys[key].key, self.boot(ctx.now));
+        let (key, now) =
+            (ctx.plan.counter(key, Some(ctx.net.region(Place::Edge(self.id)))), self.boot(ctx.now));
         let spec = Rc::new(spec(key, &self.rules, &ctx.plan));
         let fate = self.holder.request(&spec, key, cost, now, ctx);
         note(key, fate, ctx);
@@ -178,6 +179,8 @@ impl Edge {
 
 fn note(key: Key, fate: Fate, ctx: &mut Ctx) {
     ctx.watch.decided(key, fate, ctx.now);
+    ctx.traffic.decisions += u64::from(fate != Fate::Waits);
+    ctx.traffic.refused += u64::from(!matches!(fate, Fate::Waits | Fate::Passed));
     match fate {
         Fate::Passed | Fate::Refused(_) | Fate::Undecided if ctx.is_calm() => {
             ctx.watch.heals.answered(fate != Fate::Undecided);

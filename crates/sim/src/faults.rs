@@ -45,6 +45,12 @@ impl World {
                 self.ctx.net.reordered = self.ctx.chance.within(1, 300) * MILLI;
                 self.ctx.at(until, Event::Mend(Mend::Net));
             }
+            Class::Cuts | Class::Outages
+                if self.ctx.plan.shares.is_some() && self.ctx.chance.per_mille(100) =>
+            {
+                let lasts = (self.ctx.chance.within(10, 60) * SECOND).min(left);
+                self.lose_region(node, class == Class::Outages, self.ctx.now + lasts);
+            }
             Class::Cuts => self.cut(node, edge, until),
             Class::Clogs => {
                 let place =
@@ -98,6 +104,31 @@ impl World {
                 self.change_rules(set);
             }
             Class::Moves => self.move_leader(node),
+        }
+    }
+
+    /// The region of `node` is killed, or cut off with its edges, for long enough to lose its refill.
+    fn lose_region(&mut self, node: usize, is_killed: bool, until: Time) {
+        let region = self.ctx.net.region(Place::Node(node));
+        self.ctx.tell(|| format!("region {region} is lost"));
+        for (group, replicas) in self.groups.iter().enumerate().skip(1) {
+            if replicas.iter().all(|&node| self.ctx.net.region(Place::Node(node)) == region) {
+                self.ctx.watch.lost(group, until);
+            }
+        }
+        let places = (0..self.nodes.len()).map(Place::Node).chain((0..self.edges.len()).map(Place::Edge));
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            places.partition(|&place| self.ctx.net.region(place) == region);
+        for place in inside {
+            match place {
+                Place::Node(node) if is_killed => self.crash(node, until),
+                Place::Node(_) | Place::Edge(_) | Place::Client(_) => {
+                    for &other in outside.iter().filter(|_| !is_killed) {
+                        self.ctx.net.cut(place, other, until);
+                        self.ctx.net.cut(other, place, until);
+                    }
+                }
+            }
         }
     }
 

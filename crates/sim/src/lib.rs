@@ -23,9 +23,11 @@ pub mod reached;
 pub mod shares;
 pub mod standing_model;
 pub mod sweep;
+mod traffic;
 mod world;
 
 pub use invariants::Finding;
+pub use traffic::Traffic;
 pub use world::Outcome;
 
 use plan::Plan;
@@ -34,11 +36,21 @@ use world::World;
 /// Runs the world of a seed for so many simulated seconds. A panic in it is what it found.
 #[must_use]
 pub fn run(seed: u64, seconds: u64) -> Outcome {
-    World::new(Plan::new(seed, seconds), false).run()
+    World::new(Plan::new(seed, seconds), false).run().0
 }
 
 /// The same, and tells what happens.
 #[must_use]
 pub fn replay(seed: u64, seconds: u64) -> Outcome {
-    World::new(Plan::new(seed, seconds), true).run()
+    World::new(Plan::new(seed, seconds), true).run().0
+}
+
+/// Runs a cluster of this size without faults, and counts its messages. The load on each sidecar is the same at any size.
+///
+/// # Panics
+/// With fewer than three nodes in a region.
+#[must_use]
+pub fn run_fleet(regions: u8, nodes: usize, sidecars: usize, seconds: u64) -> (Outcome, Traffic) {
+    assert!(nodes >= 3 * usize::from(regions), "a region holds three replicas");
+    World::new(Plan::fleet(regions, nodes, sidecars, seconds), false).run()
 }

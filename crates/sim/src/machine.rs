@@ -71,7 +71,11 @@ impl Machine {
             (State::Control(control), Body::Control(command)) => {
                 Replies::Control(control.apply(command.clone(), entry.stamp))
             }
-            (State::Shard(_), Body::Begin | Body::Control(_))
+            (State::Control(control), Body::Refill(change)) => {
+                control.change_refill(*change, entry.stamp);
+                Replies::None
+            }
+            (State::Shard(_), Body::Begin | Body::Control(_) | Body::Refill(_))
             | (State::Control(_), Body::Begin | Body::Shard(_)) => Replies::None,
         };
         self.note(receipt.map_or(boot, |(_, boot)| boot));
@@ -115,7 +119,7 @@ impl Machine {
     pub(crate) fn snapshot(&self, index: u64, term: u64) -> Snap {
         let content = match &self.state {
             State::Shard(shard) => Content::Shard(shard.snapshot(), shard.standing().clone()),
-            State::Control(control) => Content::Control(control.snapshot()),
+            State::Control(control) => Content::Control(control.snapshot(), control.refills().clone()),
         };
         Snap { index, term, content }
     }
@@ -132,8 +136,8 @@ impl Machine {
                     shard.expect("a shard starts from what a shard wrote").with_standing(standing),
                 ))
             }
-            Content::Control(values) => {
-                let control = Control::restore(values);
+            Content::Control(values, refills) => {
+                let control = Control::restore(values).map(|control| control.with_refills(refills));
                 State::Control(Box::new(control.expect("the control state starts from what it wrote")))
             }
         };
@@ -168,7 +172,7 @@ impl Machine {
             State::Control(control) => {
                 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
                 let mut hasher = DefaultHasher::new();
-                format!("{:?}", control.snapshot()).hash(&mut hasher);
+                format!("{:?}", (control.snapshot(), control.refills())).hash(&mut hasher);
                 u128::from(hasher.finish())
             }
         }

@@ -15,7 +15,7 @@ use leasehold_sim::reached::State;
 use leasehold_sim::shares::{self, Scenario};
 use leasehold_sim::standing_model::{Explored, explore};
 use leasehold_sim::sweep::{Swept, sweep};
-use leasehold_sim::{Outcome, replay, run};
+use leasehold_sim::{Outcome, replay, run, run_fleet};
 
 /// The system's takes a seventh of a sweep's time.
 #[global_allocator]
@@ -93,6 +93,11 @@ enum What {
         #[arg(long, default_value_t = 2_000)]
         seeds: u64,
     },
+    /// Count the messages per decision in clusters of up to 5 regions, 50 nodes and 1,000 sidecars.
+    Scale {
+        #[command(flatten)]
+        length: Length,
+    },
     /// Put each known bug back, and see in how many seeds it is caught.
     Planted {
         /// Seeds for each bug.
@@ -152,7 +157,7 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         What::Shares { depth, seeds } => {
             let Explored { sequences, counterexample } = shares::explore(depth);
-            let failed = overshooting(0..seeds);
+            let failed: Vec<_> = overshooting(0..seeds).collect();
             println!(
                 "{sequences} sequences of up to {depth} steps: {}",
                 counterexample.as_deref().unwrap_or("overshoot 0")
@@ -160,14 +165,35 @@ fn main() -> anyhow::Result<ExitCode> {
             println!("{seeds} scenarios; seeds that overshoot: {failed:?}");
             Ok(code(counterexample.is_none() && failed.is_empty()))
         }
+        What::Scale { length } => Ok(scale(length.seconds)),
         What::Planted { seeds, from, bug, first, length } => {
             planted(seeds, from, &bug, first, length.seconds)
         }
     }
 }
 
-fn overshooting(seeds: std::ops::Range<u64>) -> Vec<u64> {
-    seeds.filter(|&seed| Scenario::random(seed).run().overshoot > 0).collect()
+fn scale(seconds: u64) -> ExitCode {
+    println!(
+        "| regions | nodes | sidecars | decisions | refused | from sidecars | within regions | between regions |"
+    );
+    println!("|--:|--:|--:|--:|--:|--:|--:|--:|");
+    let mut is_well = true;
+    for (regions, nodes, sidecars) in [(3, 9, 180), (5, 15, 300), (5, 25, 500), (5, 50, 1_000)] {
+        let (Outcome { findings, .. }, traffic) = run_fleet(regions, nodes, sidecars, seconds);
+        let (decisions, refused, [asked, within, between]) =
+            (traffic.decisions, traffic.refused, traffic.per_thousand());
+        println!(
+            "| {regions} | {nodes} | {sidecars} | {decisions} | {refused} | {asked} | {within} | {between} |"
+        );
+        findings.iter().for_each(|finding| println!("{}: {}", finding.invariant, finding.what));
+        is_well &= findings.is_empty();
+    }
+    code(is_well)
+}
+
+fn overshooting(seeds: std::ops::Range<u64>) -> impl Iterator<Item = u64> {
+    let scenarios = |seed| [Scenario::random(seed), Scenario::random_outages(seed)];
+    seeds.filter(move |&seed| scenarios(seed).iter().any(|scenario| !scenario.run().is_safe()))
 }
 
 fn code(well: bool) -> ExitCode {
@@ -267,14 +293,20 @@ fn planted(seeds: u64, from: u64, only: &[String], first: bool, seconds: u64) ->
     for bug in bugs {
         plant_named(bug).context("read --bug")?;
         if ShareBug::ALL.iter().any(|known| known.name() == bug) {
-            let (failed, by_model) =
-                (overshooting(from..from + seeds), shares::explore(MODEL_DEPTH).counterexample.is_some());
-            caught_all &= by_model;
+            let failed: Vec<_> =
+                overshooting(from..from + seeds).take(if first { 1 } else { usize::MAX }).collect();
+            let tried = failed.first().filter(|_| first).map_or(seeds, |seed| seed - from + 1);
+            let by_model = shares::explore(MODEL_DEPTH).counterexample.is_some();
+            // The model has two regions, which lease no refill.
+            let of_refill =
+                [ShareBug::RefillLeaseOverrun, ShareBug::ReassignedEarly, ShareBug::RestoredEarly];
+            caught_all &=
+                if of_refill.map(ShareBug::name).contains(&bug) { !failed.is_empty() } else { by_model };
             let seed = failed.first().map_or("-".to_owned(), u64::to_string);
             println!(
-                "| {bug} | {} of {seeds} | {seed} | {} |",
+                "| {bug} | {} of {tried} | {seed} | {} |",
                 failed.len(),
-                if by_model { "the exhaustive model" } else { "" }
+                if by_model { "the exhaustive model" } else { "regional scenarios" }
             );
             continue;
         }

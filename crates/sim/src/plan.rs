@@ -2,11 +2,13 @@
 //!
 //! Invariant: a world without faults is as likely as one with all of them, so that what goes wrong by itself shows too.
 
-use std::collections::BTreeSet;
+mod regional;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_limit::{Algorithm, Limit, Window};
 use leasehold_model::{Key, Nanos, TenantId};
-use leasehold_placement::Shards;
+use leasehold_placement::{Shards, ShareMap};
 use leasehold_shard::Bounds;
 
 use crate::chance::Chance;
@@ -81,12 +83,21 @@ impl Class {
 pub(crate) struct KeyPlan {
     /// Its name.
     pub(crate) key: Key,
-    /// Whose it is.
-    pub(crate) tenant: TenantId,
     /// Its numbers by rule set.
     pub(crate) limits: Vec<Limit>,
     /// Requests a second for it at each edge, in thousandths.
     pub(crate) milli_rate: u64,
+    /// The only edge that it is requested at, if not all.
+    pub(crate) edge: Option<usize>,
+    /// Whether each region counts a share of it.
+    pub(crate) is_shared: bool,
+}
+
+impl KeyPlan {
+    /// A counter with one owner, which every edge requests.
+    const fn new(key: Key, limits: Vec<Limit>, milli_rate: u64) -> Self {
+        Self { key, limits, milli_rate, edge: None, is_shared: false }
+    }
 }
 
 /// See the module.
@@ -108,6 +119,10 @@ pub(crate) struct Plan {
     pub(crate) clients: usize,
     /// Counters. The last one is asked for by clients only: what it admits shows whether refilling is whole.
     pub(crate) keys: Vec<KeyPlan>,
+    /// Positions in `keys`, by the half of the key that all its shares have in common.
+    places: BTreeMap<u64, usize>,
+    /// Where shares are, if every region holds shards.
+    pub(crate) shares: Option<ShareMap>,
     /// Rule sets there are.
     pub(crate) rule_sets: usize,
     /// Kinds of faults.
@@ -128,6 +143,8 @@ pub(crate) struct Plan {
 
 /// The first counters of a plan are those that checks without an id use.
 pub(crate) const WRITE_BEHIND_KEYS: usize = 16;
+/// One seed in this many is a [regional](Plan::regional) world.
+const REGIONAL_EVERY: u64 = 8;
 /// The tenant of the keys that are asked for.
 pub(crate) const TENANT: TenantId = TenantId(1);
 /// The tenant whose keys a flood makes up.
@@ -137,6 +154,12 @@ impl Plan {
     /// The world of a seed, `seconds` long.
     #[must_use]
     pub(crate) fn new(seed: u64, seconds: u64) -> Self {
+        let plan = Self::small(seed, seconds);
+        if seed % REGIONAL_EVERY == 5 { plan.regional() } else { plan }
+    }
+
+    /// Three or five nodes, and counters with one owner.
+    fn small(seed: u64, seconds: u64) -> Self {
         let mut chance = Chance::new(seed ^ 0x706c_616e);
         let shards =
             Shards::new(*chance.pick(&[1, 2, 2, 4])).unwrap_or_else(|_| unreachable!("powers of two"));
@@ -156,6 +179,8 @@ impl Plan {
             shards,
             edges: chance.place(4) + 2,
             clients: chance.place(3) + 1,
+            places: places(&keys),
+            shares: None,
             keys,
             rule_sets,
             classes: classes(&mut chance),
@@ -193,11 +218,15 @@ impl Plan {
         &self.keys[self.legal_place()]
     }
 
-    /// A key's place in [`Plan::keys`].
+    /// The place in [`Plan::keys`] of a key or one of its shares.
     #[must_use]
     pub(crate) fn place_of(&self, key: Key) -> Option<usize> {
-        self.keys.iter().position(|plan| plan.key == key)
+        self.places.get(&key.high).copied()
     }
+}
+
+fn places(keys: &[KeyPlan]) -> BTreeMap<u64, usize> {
+    keys.iter().map(|planned| planned.key.high).zip(0..).collect()
 }
 
 fn classes(chance: &mut Chance) -> BTreeSet<Class> {
@@ -227,7 +256,7 @@ fn key_plan(place: u64, probe: bool, rule_sets: usize, chance: &mut Chance) -> K
         limits.push(limit.unwrap_or_else(|_| unreachable!("numbers that limits can have")));
     }
     let milli_rate = if probe { 0 } else { chance.within(1_000, 16_000) };
-    KeyPlan { key, tenant: TENANT, limits, milli_rate }
+    KeyPlan::new(key, limits, milli_rate)
 }
 
 /// A limit that no rule set changes, slow enough for lost usage to show after a failover. Edges lease some of them.
@@ -237,7 +266,7 @@ fn write_behind_key_plan(rule_sets: usize, chance: &mut Chance) -> KeyPlan {
         [Algorithm::TokenBucket { burst: 30 }, Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog];
     let limit = Limit::new(chance.pick(&algorithms).clone(), 30, Nanos::from_secs(chance.within(2, 6)));
     let milli_rate = *chance.pick(&[0, 0, 0, 1_000]);
-    KeyPlan { key, tenant: TENANT, limits: vec![limit.expect("a valid limit"); rule_sets], milli_rate }
+    KeyPlan::new(key, vec![limit.expect("a valid limit"); rule_sets], milli_rate)
 }
 
 /// A fast or slow limit that no rule set changes.
@@ -247,5 +276,5 @@ fn legal_key_plan(rule_sets: usize, chance: &mut Chance) -> KeyPlan {
     let algorithms =
         [Algorithm::TokenBucket { burst: n }, Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog];
     let limit = Limit::new(chance.pick(&algorithms).clone(), n, Nanos::from_secs(*chance.pick(&[4, 900])));
-    KeyPlan { key, tenant: TENANT, limits: vec![limit.expect("a valid limit"); rule_sets], milli_rate: 0 }
+    KeyPlan::new(key, vec![limit.expect("a valid limit"); rule_sets], 0)
 }

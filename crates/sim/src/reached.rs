@@ -32,11 +32,15 @@ pub enum State {
     OutlivedBroker,
     /// A leader took over while its predecessor had usage that was never committed.
     UsageLost,
+    /// Usage moved between two regions' shares.
+    UsageMoved,
+    /// A shard refilled at a part of a lost region's rate.
+    RefillReassigned,
 }
 
 impl State {
     /// All of them.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::KilledBeforeReply,
         Self::KilledBeforeReplyThenSnapshot,
         Self::ResumedPastExpiry,
@@ -50,6 +54,8 @@ impl State {
         Self::TenantFull,
         Self::OutlivedBroker,
         Self::UsageLost,
+        Self::UsageMoved,
+        Self::RefillReassigned,
     ];
 
     const fn name(self) -> &'static str {
@@ -69,6 +75,8 @@ impl State {
             Self::TenantFull => "a tenant's bound of counters reached",
             Self::OutlivedBroker => "a sub-lease spent after its broker died",
             Self::UsageLost => "usage that was admitted from memory and never committed",
+            Self::UsageMoved => "usage moved between regional shares",
+            Self::RefillReassigned => "a lost region's refill reassigned",
         }
     }
 }

@@ -3,12 +3,14 @@
 //!
 //! Admissions are judged by the definition of the whole limit, in code that the limiter does not share.
 
+mod control;
 mod model;
 mod region;
 mod scenario;
+mod world;
 
 pub use model::explore;
-pub use scenario::{Arrival, Measured, Scenario};
+pub use scenario::{Arrival, Measured, Outage, Scenario};
 
 use leasehold_limit::{Algorithm, Limit};
 

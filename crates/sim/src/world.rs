@@ -22,9 +22,10 @@ use crate::net::Place;
 use crate::node::{Node, node_id};
 use crate::plan::{Class, Plan};
 use crate::reached::{Reached, State};
+use crate::traffic::Traffic;
 
-/// Ten times as many as there are in a busy world: somebody calls himself again and again.
-const EVENTS_A_SECOND_MAX: u64 = 50_000;
+/// For each node: many times what a busy world has, so something is scheduling itself for ever.
+const EVENTS_A_SECOND_MAX: u64 = 16_000;
 
 /// See the module.
 #[derive(Debug)]
@@ -77,13 +78,13 @@ impl World {
 
     /// Runs it to its end.
     #[must_use]
-    pub(crate) fn run(self) -> Outcome {
-        self.outcome_of(Self::live)
+    pub(crate) fn run(mut self) -> (Outcome, Traffic) {
+        (self.outcome_of(Self::live), self.ctx.traffic)
     }
 
     /// A panic is a finding like any other: it has its time, and the story that led to it.
-    fn outcome_of(mut self, life: impl FnOnce(&mut Self)) -> Outcome {
-        let assertion = catch_unwind(AssertUnwindSafe(|| life(&mut self))).err().map(|panic| {
+    fn outcome_of(&mut self, life: impl FnOnce(&mut Self)) -> Outcome {
+        let assertion = catch_unwind(AssertUnwindSafe(|| life(self))).err().map(|panic| {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
             Finding { invariant: "assertion", at: self.ctx.now, what: text.unwrap_or_default().to_owned() }
@@ -104,7 +105,7 @@ impl World {
     fn live(&mut self) {
         self.begin_all();
         let end = self.ctx.plan.end_at;
-        let events_max = EVENTS_A_SECOND_MAX * end / SECOND;
+        let events_max = EVENTS_A_SECOND_MAX * self.nodes.len() as u64 * end / SECOND;
         while let Some(event) = self.ctx.next(end) {
             self.happen(event);
             if self.ctx.events() > events_max {
@@ -124,18 +125,24 @@ impl World {
         for edge in 0..self.edges.len() {
             self.edges[edge].start(&mut self.ctx);
             self.ctx.at(SECOND + self.ctx.chance.clone().below(SECOND), Event::Poll { edge });
-            for key in 0..self.ctx.plan.keys.len() {
+            let plan = Rc::clone(&self.ctx.plan);
+            for key in (0..plan.keys.len()).filter(|&key| plan.keys[key].edge.is_none_or(|only| only == edge))
+            {
                 let first = SECOND + self.ctx.chance.below(SECOND);
                 self.ctx.at(first, Event::Arrive { edge, key });
             }
         }
-        for client in 0..self.clients.len() {
+        let plan = Rc::clone(&self.ctx.plan);
+        // A fleet measures what its sidecars cause.
+        let has_callers = plan.keys.iter().all(|planned| planned.edge.is_none());
+        for client in (0..self.clients.len()).filter(|_| has_callers) {
             let first = SECOND + self.ctx.chance.below(SECOND);
             self.ctx.at(first, Event::Think { client });
         }
-        let plan = Rc::clone(&self.ctx.plan);
         self.ctx.at(SECOND, Event::Look);
-        self.ctx.at(2 * SECOND, Event::Anonymous { key: 0 });
+        if has_callers {
+            self.ctx.at(2 * SECOND, Event::Anonymous { key: 0 });
+        }
         self.ctx.at(5 * SECOND, Event::Fault);
         self.ctx.at(plan.heal_at, Event::Heal);
         self.ctx.at(plan.calm_at, Event::Probe);
@@ -154,6 +161,9 @@ impl World {
             Event::Router { node, life } => alive(nodes, node, life, |node| node.wake_router(ctx)),
             Event::Timeout { node, life, id } => {
                 alive(nodes, node, life, |node| node.respond(id, Response::TimedOut, ctx));
+            }
+            Event::Transfer { node, life, group, transfer } => {
+                alive(nodes, node, life, |node| node.transfer(group, *transfer, ctx));
             }
             Event::Anonymous { key } => anonymous::send(key, ctx),
             Event::Wake { place: Place::Node(node), life } => {
@@ -209,6 +219,10 @@ impl World {
                         node.asked(edge, id, &ask, &spec, settled, ctx);
                     }
                     (Place::Node(_), Message::Notice(notice)) => node.relay(notice, ctx),
+                    (Place::Node(from), Message::Confirm { version, sent }) => {
+                        node.confirm(from, version, sent, ctx)
+                    }
+                    (Place::Node(_), Message::Confirmed { version, sent }) => node.confirmed(version, sent),
                     (Place::Edge(_), Message::WantRules) => {
                         let message = Message::Rules(node.rules);
                         ctx.send(Place::Node(to), from, message);
@@ -228,6 +242,8 @@ impl World {
                     | Message::Check { .. }
                     | Message::Checked { .. }
                     | Message::Ask { .. }
+                    | Message::Confirm { .. }
+                    | Message::Confirmed { .. }
                     | Message::WantRules => unreachable!("nobody sends that to an edge"),
                 }
             }
@@ -411,6 +427,7 @@ fn whose(event: &Event) -> Option<Place> {
         Event::Tick { node, .. }
         | Event::Synced { node, .. }
         | Event::Router { node, .. }
+        | Event::Transfer { node, .. }
         | Event::Timeout { node, .. } => Some(Place::Node(*node)),
         Event::Wake { place, .. } => Some(*place),
         Event::Arrive { edge, .. } | Event::Poll { edge } => Some(Place::Edge(*edge)),

@@ -2,7 +2,7 @@
 
 use leasehold_limit::{Algorithm, Limit, Window};
 use leasehold_model::Nanos;
-use leasehold_sim::shares::{Arrival, Measured, Scenario, explore};
+use leasehold_sim::shares::{Arrival, Measured, Outage, Scenario, explore};
 
 fn bucket(n: u64, seconds: u64) -> Limit {
     Limit::new(Algorithm::TokenBucket { burst: n }, n, Nanos::from_secs(seconds)).expect("a valid limit")
@@ -24,7 +24,8 @@ fn steady(limit: &Limit, percent: u64, region: impl Fn(u64) -> u64) -> Vec<Arriv
 }
 
 fn run(limit: &Limit, regions: u8, arrivals: Vec<Arrival>) -> Measured {
-    let measured = Scenario { limit: limit.clone(), regions, arrivals, cut_off: None, faults: None }.run();
+    let measured =
+        Scenario { limit: limit.clone(), regions, arrivals, outages: Vec::new(), faults: None }.run();
     assert_eq!(measured.overshoot, 0, "{limit:?}");
     measured
 }
@@ -70,15 +71,41 @@ fn users_below_half_a_share_cause_no_message() {
     assert_eq!((measured.admitted, measured.transfers), (3_000, 0));
 }
 
+/// What one user gets in `region` during a minute from `from_ms`, in percent of the rate. The last region is cut off from
+/// the 60th to the 200th second.
+fn percent_of_rate(regions: u8, region: u8, from_ms: u64) -> u64 {
+    let admitted_until = |end_ms: u64| {
+        let arrivals = (0..end_ms).step_by(100).map(|at_ms| Arrival { at_ms, region, user: 0 }).collect();
+        let outages = vec![Outage { region: regions - 1, during_ms: 60_000..200_000, is_stopped: false }];
+        let measured = Scenario { limit: bucket(100, 60), regions, arrivals, outages, faults: None }.run();
+        assert!(measured.is_safe(), "{measured:?}");
+        measured.admitted
+    };
+    admitted_until(from_ms + 60_000) - admitted_until(from_ms)
+}
+
 #[test]
-fn a_cut_leaves_each_side_its_shares() {
-    let limit = bucket(90, 60);
-    for (region, thirds) in [(0, 2), (2, 1)] {
-        let arrivals = steady(&limit, 200, |_| region);
-        let measured =
-            Scenario { limit: limit.clone(), regions: 3, arrivals, cut_off: Some(2), faults: None }.run();
-        let shares = measured.exact * thirds / 3;
-        assert!(measured.admitted <= shares && measured.admitted * 100 >= shares * 97, "{measured:?}");
+fn the_majority_has_90_percent_of_the_rate_within_30_seconds_of_a_cut() {
+    let (majority, alone) = (percent_of_rate(3, 0, 90_000), percent_of_rate(3, 2, 90_000));
+    assert!((90..=95).contains(&majority) && (6..=7).contains(&alone), "{majority}, {alone}");
+}
+
+#[test]
+fn a_region_that_returns_has_the_whole_rate_again() {
+    let returned = percent_of_rate(3, 2, 240_000);
+    assert!(returned >= 97, "{returned}");
+}
+
+#[test]
+fn a_cut_between_two_regions_leaves_each_its_half() {
+    assert_eq!([percent_of_rate(2, 0, 90_000), percent_of_rate(2, 1, 90_000)], [50, 50]);
+}
+
+#[test]
+fn overlapping_outages_never_refill_more_than_the_limit() {
+    for seed in 0..100 {
+        let measured = Scenario::random_outages(seed).run();
+        assert!(measured.is_safe() && measured.admitted > 500, "seed {seed}: {measured:?}");
     }
 }
 
@@ -123,4 +150,45 @@ fn a_quota_is_not_refused_for_the_rest_of_its_window_while_another_region_has_to
             "{visits:?}, {step_ms} ms apart"
         );
     }
+}
+
+#[test]
+fn a_small_limit_loses_little_unless_the_local_share_is_a_single_token() {
+    // The first regions get the remainder, so the last has the smallest share.
+    for (n, region, least_percent) in [(20, 2, 97), (10, 2, 97), (5, 0, 94), (5, 2, 74), (3, 0, 66)] {
+        let limit = bucket(n, 60);
+        for percent in [90, 130, 500] {
+            let measured = run(&limit, 3, steady(&limit, percent, |_| region));
+            assert!(
+                measured.admitted * 100 >= measured.exact * least_percent,
+                "{n}/min at {percent} %: {measured:?}"
+            );
+        }
+    }
+}
+
+/// The workload of the lease benchmark: 40 keys by Zipf's law, each unevenly spread over three regions, with surges.
+#[test]
+fn hot_keys_that_all_regions_share_need_few_messages_and_lose_little() {
+    let mut arrivals = Vec::new();
+    for user in 0..40_u64 {
+        let (mut due, mut sent) = (0, 0);
+        for at_ms in 0..20_000 {
+            let is_surge = (at_ms + user * 777) % 2_500 < 500;
+            due += if is_surge { 2_700 } else { 1_080 } / (user + 1);
+            while due >= 1_000 {
+                (due, sent) = (due - 1_000, sent + 1);
+                let region = u8::try_from(([0, 1, 0, 0, 2, 0, 1, 0, 0, 1][sent % 10] + user) % 3).unwrap();
+                arrivals.push(Arrival { at_ms, region, user });
+            }
+        }
+    }
+    let requests = arrivals.len() as u64;
+    let measured = run(&bucket(300, 1), 3, arrivals);
+    let (per_thousand, lost) =
+        (measured.transfers * 1_000 / requests, 1_000 - measured.admitted * 1_000 / measured.exact);
+    println!(
+        "{requests} requests: {per_thousand} transfers per 1000, {lost} per mille below an exact limiter"
+    );
+    assert!(per_thousand <= 30 && lost <= 10, "{measured:?}");
 }

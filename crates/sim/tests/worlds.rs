@@ -66,3 +66,14 @@ fn no_order_of_a_few_steps_around_a_standing_lease_overshoots() {
     assert_eq!(explored.counterexample, None);
     assert!(explored.sequences > 40_000, "{explored:?}");
 }
+
+#[test]
+fn messages_per_decision_do_not_grow_with_the_fleet() {
+    let per_thousand = |nodes, sidecars| {
+        let (outcome, traffic) = leasehold_sim::run_fleet(3, nodes, sidecars, SECONDS);
+        assert_eq!(outcome.findings, []);
+        traffic.per_thousand().iter().sum::<u64>()
+    };
+    let (small, large) = (per_thousand(9, 30), per_thousand(24, 120));
+    assert!(small > 0 && large <= small + small / 5, "{small}, {large}");
+}

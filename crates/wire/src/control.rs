@@ -5,10 +5,12 @@
 
 mod command;
 mod record;
+mod refill;
 mod reply;
 mod snapshot;
 
 use bytes::{Buf, Bytes};
+use leasehold_control::refill::Change;
 use leasehold_control::{Command, Reply};
 use leasehold_model::Stamp;
 use prost::{DecodeError, Message as _};
@@ -16,7 +18,7 @@ use prost::{DecodeError, Message as _};
 use crate::part::{PartError, required};
 use crate::proto::leasehold::storage::v1 as storage;
 
-pub use snapshot::{SnapshotError, decode_snapshot, encode_snapshot};
+pub use snapshot::{SnapshotError, decode_snapshot, decode_state, encode_snapshot, encode_state};
 
 pub(crate) use command::{from_proto as command_from_proto, to_proto as command_to_proto};
 pub(crate) use record::{cluster_from_proto, cluster_to_proto, node_from_proto, node_to_proto};
@@ -32,20 +34,54 @@ pub enum ControlError {
     Part(#[from] PartError),
 }
 
+/// What an entry of the control group's log holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LogEntry {
+    /// Any node may request one.
+    Command(Command),
+    /// Only the leader decides on one.
+    Refill(Change),
+}
+
+/// The bytes of an entry with a change of refills.
+#[must_use]
+pub fn encode_refill_change(at: Stamp, change: Change) -> Bytes {
+    let refill = Some(refill::to_proto(change.region, change.phase));
+    let refill_change = Some(storage::RefillChange { version: change.version, refill });
+    storage::ControlEntry { at: Some(at.0), command: None, refill_change }.encode_to_vec().into()
+}
+
+/// The entry that `from` holds, of either kind.
+///
+/// # Errors
+/// [`ControlError`] names what is wrong about it.
+pub fn decode_log_entry(from: impl Buf) -> Result<(Stamp, LogEntry), ControlError> {
+    let proto = storage::ControlEntry::decode(from)?;
+    let at = Stamp(required(proto.at, "at")?);
+    let Some(change) = proto.refill_change else {
+        return Ok((at, LogEntry::Command(command_from_proto(required(proto.command, "command")?)?)));
+    };
+    let (region, phase) = refill::from_proto(required(change.refill, "refill")?)?;
+    Ok((at, LogEntry::Refill(Change { version: change.version, region, phase })))
+}
+
 /// The bytes of an entry: a command under its leader's stamp.
 #[must_use]
 pub fn encode_command(at: Stamp, command: &Command) -> Bytes {
-    storage::ControlEntry { at: Some(at.0), command: Some(command_to_proto(command)) }.encode_to_vec().into()
+    storage::ControlEntry { at: Some(at.0), command: Some(command_to_proto(command)), refill_change: None }
+        .encode_to_vec()
+        .into()
 }
 
-/// The entry that `from` holds.
+/// The entry with a command that `from` holds.
 ///
 /// # Errors
 /// [`ControlError`] names what is wrong about it.
 pub fn decode_command(from: impl Buf) -> Result<(Stamp, Command), ControlError> {
-    let proto = storage::ControlEntry::decode(from)?;
-    let at = required(proto.at, "at")?;
-    Ok((Stamp(at), command_from_proto(required(proto.command, "command")?)?))
+    match decode_log_entry(from)? {
+        (at, LogEntry::Command(command)) => Ok((at, command)),
+        (_, LogEntry::Refill(_)) => Ok(required(None, "command")?),
+    }
 }
 
 /// The bytes of a reply.

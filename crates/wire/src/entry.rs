@@ -96,8 +96,11 @@ pub fn encode_entry(at: Stamp, batch: &Batch) -> Bytes {
 /// The bytes of an entry with its standing lease and usage.
 #[must_use]
 pub fn encode_log_entry(entry: &Entry) -> Bytes {
-    let write_behind = write_behind::to_proto(entry);
-    storage::Batch { write_behind, ..to_proto(Some(entry.at), &entry.batch, &[]) }.encode_to_vec().into()
+    let (write_behind, refill_lease) =
+        (write_behind::to_proto(entry), entry.refill.map(crate::refill::to_proto));
+    storage::Batch { write_behind, refill_lease, ..to_proto(Some(entry.at), &entry.batch, &[]) }
+        .encode_to_vec()
+        .into()
 }
 
 /// The entry that `from` holds, with its standing lease and usage.
@@ -107,8 +110,8 @@ pub fn encode_log_entry(entry: &Entry) -> Bytes {
 pub fn decode_log_entry(from: impl Buf) -> Result<Entry, EntryError> {
     let mut proto = storage::Batch::decode(from)?;
     let at = Stamp(proto.at.ok_or(EntryError::NoStamp)?);
-    let behind = proto.write_behind.take();
-    let entry = Entry { at, batch: batch_from_proto(proto)?, ..Entry::default() };
+    let (behind, refill) = (proto.write_behind.take(), proto.refill_lease.map(crate::refill::from_proto));
+    let entry = Entry { at, refill, batch: batch_from_proto(proto)?, ..Entry::default() };
     let Some(behind) = behind else { return Ok(entry) };
     let usage = write_behind::usage_from_proto(at, &behind)?;
     Ok(Entry { usage, holder: Some(behind.holder), renew: behind.renew, ..entry })
@@ -178,6 +181,7 @@ fn to_proto(at: Option<Stamp>, batch: &Batch, traces: &[TraceContext]) -> storag
         bounds: batch.bounds.as_ref().map(bounds_to_proto),
         traces: traces.iter().take(TRACES_MAX).copied().map(trace::to_proto).collect(),
         write_behind: None,
+        refill_lease: None,
     }
 }
 

@@ -16,6 +16,7 @@ pub mod part;
 pub mod peer;
 pub mod proto;
 pub mod raft;
+mod refill;
 mod reply;
 pub mod rls;
 pub mod rpcs;

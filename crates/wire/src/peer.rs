@@ -12,6 +12,7 @@ mod form;
 mod leases;
 mod names;
 mod recall;
+mod refill;
 mod status;
 
 use leasehold_control::ClusterId;
@@ -34,6 +35,7 @@ pub use form::{
 pub use leases::{LeasesReply, LeasesRequest};
 pub use names::{EdgeNamesReply, EdgeNamesRequest};
 pub use recall::{RecallReply, RecallRequest, RecalledPart};
+pub use refill::RefillVersion;
 pub use status::{ReplicaStatus, Role, StateHash, StatusReply, StatusRequest};
 
 /// A message of a peer that can't be used: it is answered as malformed, nothing else happens.

@@ -13,7 +13,8 @@ mod read;
 mod reply;
 mod write;
 
-use leasehold_shard::{Head, Snapshot};
+use leasehold_model::RefillRate;
+use leasehold_shard::{Bounds, Head, Shard, Snapshot, Standing};
 use prost::{DecodeError, Message as _};
 
 use crate::envelope;
@@ -99,11 +100,22 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
 }
 
 fn decode_body(body: storage::Snapshot) -> Result<Snapshot, SnapshotError> {
-    let Head { last, cursor, limits, ledger, standing: _ } = head::from_proto(&body)?;
+    let Head { last, cursor, limits, ledger, standing } = head::from_proto(&body)?;
     let counters = body.counters.into_iter().enumerate();
     let counters =
         counters.map(|(index, proto)| counter::from_proto(index, proto)).collect::<Result<_, _>>()?;
-    Ok(Snapshot { last, cursor, limits, counters, replies: reply::all_from_proto(body.replies)?, ledger })
+    let snapshot =
+        Snapshot { last, cursor, limits, counters, replies: reply::all_from_proto(body.replies)?, ledger };
+    Ok(at_normal_refill(&snapshot, standing).unwrap_or(snapshot))
+}
+
+/// A [`Snapshot`] has no refill lease, so its shares must read correctly without one. `None`: they do, or the snapshot
+/// contradicts itself, which whoever restores it is told.
+fn at_normal_refill(snapshot: &Snapshot, standing: Standing) -> Option<Snapshot> {
+    standing.refill.filter(|lease| lease.rate != RefillRate::NORMAL)?;
+    let mut shard = Shard::restore(snapshot.clone(), Bounds::default()).ok()?.with_standing(standing);
+    shard.end_refill_lease();
+    Some(shard.snapshot())
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::{env, fs};
 
 use futures_util::future::join_all;
 use leasehold_tests::regions::Regions;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::client::{Client, Outcome};
 use super::oracle::Bucket;
@@ -91,14 +91,20 @@ async fn measure(trace: &Trace) {
         .await;
 
     deployment.regions.cut_off(0);
+    let cut_at = Instant::now();
     deployment.play("a region is cut off: 300 users in all three", MINUTE, &users(10), stays).await;
     deployment.regions.nodes(0).for_each(|node| deployment.regions.cluster.kill(node));
-    sleep(Duration::from_secs(10)).await;
+    sleep_until(cut_at + Duration::from_secs(30)).await;
     deployment
-        .play("a region is dead: 300 users in the other two", MINUTE, &users(10), |client, _| 1 + client % 2)
+        .play(
+            "30 s later it is dead: one user sends 125/s at `100/second`",
+            SECOND,
+            &vec![every(8, 20)],
+            |_, _| 1,
+        )
         .await;
     deployment
-        .play("a region is dead: one user sends 300/min", MINUTE, &vec![every(200, 30)], |_, _| 1)
+        .play("a region is dead: 300 users in the other two", MINUTE, &users(10), |client, _| 1 + client % 2)
         .await;
 }
 

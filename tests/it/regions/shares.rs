@@ -1,12 +1,13 @@
 //! Global limits that regions share, over real processes. Nothing here refills while a test runs.
 
 use std::path::Path;
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_tests::Reply;
 use leasehold_tests::regions::Regions;
 use leasehold_tests::require::older_build;
-use serde_json::json;
+use leasehold_tests::{Deadline, Reply};
+use serde_json::{Value, json};
 
 use super::{DIVIDED, LIMIT, RULES, WITHIN, request, settled, spend, spend_until};
 
@@ -14,6 +15,15 @@ async fn start(regions: usize) -> Regions {
     let mut regions = Regions::prepare(regions, 1, Some(4), RULES).await;
     regions.start().await;
     regions
+}
+
+/// The decisions that the status page shows as not local.
+async fn far_decisions(regions: &Regions) -> u64 {
+    let status = regions.cluster.admin_http(0).get("/v1/regions").await.json();
+    let far = |region: &Value| {
+        region["decisions"].as_u64().expect("a count") - region["local_decisions"].as_u64().expect("a count")
+    };
+    status["regions"].as_array().expect("a list").iter().map(far).sum()
 }
 
 fn remaining(reply: &Reply) -> u64 {
@@ -34,6 +44,7 @@ async fn regions_decide_locally_and_together_admit_exactly_the_limit() {
         }
     }
     assert_eq!(regions.far_calls().await, far_calls, "first requests stay in their region");
+    assert_eq!(far_decisions(&regions).await, 0);
 
     let each_rule = DIVIDED.map(async |rule| {
         assert_eq!(spend(&sidecars[0], rule, "stays", 2 * LIMIT).await, LIMIT, "{rule}");
@@ -78,13 +89,19 @@ async fn regions_decide_locally_and_together_admit_exactly_the_limit() {
         assert_eq!(spend(&sidecars[2], rule, "retries", LIMIT).await, LIMIT - 10, "{rule}: charged once");
     });
     join_all(each_rule).await;
+    let deadline = Deadline::after(WITHIN);
+    while far_decisions(&regions).await == 0 {
+        assert!(!deadline.passed(), "retries and large costs go to other regions");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
     regions.cluster.wait_until_equal(WITHIN).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_side_of_a_cut_decides_every_key_from_its_shares() {
+async fn each_side_of_a_cut_decides_every_key_and_the_majority_takes_over_the_refill() {
     let regions = start(3).await;
     let (majority, alone) = (regions.sidecars[1].http(), regions.sidecars[0].http());
+    regions.wait_until_refill_is_leased().await;
     regions.cut_off(0);
     for user in 0..20 {
         for side in [&majority, &alone] {
@@ -97,10 +114,31 @@ async fn each_side_of_a_cut_decides_every_key_from_its_shares() {
     assert_eq!(join_all(both).await, [(60, 30); 2]);
     assert_eq!(spend(&alone, "window", "b", LIMIT).await, 30);
 
+    wait_for_refill(&regions, [20, 140, 140]).await;
+    assert_eq!(regions.cluster.admin_http(0).get("/readyz").await.status, 200, "it serves its region");
+
     regions.cluster.links().drop_cut();
     regions.cluster.links().heal();
     // A transfer that was in progress during the cut may be lost, with at most one share.
     assert!(spend_until(&alone, "window", "b", 30).await <= LIMIT - 30);
+    wait_for_refill(&regions, [100; 3]).await;
+    regions.cluster.wait_until_equal(WITHIN).await;
+}
+
+/// Waits until each region's node refills at this percentage of its share.
+async fn wait_for_refill(regions: &Regions, expected: [u64; 3]) {
+    let deadline = Deadline::after(WITHIN);
+    loop {
+        let percent = async |node| {
+            regions.cluster.admin_http(node).get("/metrics").await.metric("leasehold_cluster_refill_percent")
+        };
+        let percents = join_all([0, 1, 2].map(percent)).await;
+        if percents == expected {
+            return;
+        }
+        assert!(!deadline.passed(), "{percents:?}, not {expected:?}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
 }
 
 /// Spends under `older` nodes, upgrades them, raises the feature level, and spends the rest in the other region.

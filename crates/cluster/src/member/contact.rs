@@ -227,3 +227,15 @@ fn tell_missing(inner: &Inner, strangers: &[String]) {
         tracing::info!("{text}");
     }
 }
+
+/// Whether limits are divided among regions, and this node is connected to a quorum of every shard of its own.
+pub(super) fn reaches_region(inner: &Inner) -> bool {
+    let (me, control, peers) =
+        (inner.data.node(), Arc::clone(&inner.control.borrow()), inner.transport.peers());
+    let region = control.nodes().get(&me).map(|node| &node.region);
+    let mut own = control.map().shards.iter().filter(|shard| shard.home.as_ref() == region).peekable();
+    let is_reached = |node: &&NodeId| **node == me || peers.contains(&(**node, true));
+    control.share_map().is_some_and(|map| map.regions() > 1)
+        && own.peek().is_some()
+        && own.all(|shard| 2 * shard.replicas.iter().filter(is_reached).count() > shard.replicas.len())
+}

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use leasehold_consensus::types::GroupId;
+use leasehold_model::RefillRate;
 
 use super::{Cluster, Phase};
 
@@ -30,6 +31,18 @@ pub struct Gauges {
 }
 
 impl Cluster {
+    /// How many checks this node has sent to leaders in other regions, for itself and its sidecars.
+    #[must_use]
+    pub fn far_checks(&self) -> u64 {
+        self.0.part.get().map_or(0, |part| part.router.far_checks())
+    }
+
+    /// How fast the shares of this node's region refill where it leads.
+    #[must_use]
+    pub fn refill_rate(&self) -> RefillRate {
+        self.0.part.get().map_or(RefillRate::NORMAL, |part| part.router.leaders().refill_rate())
+    }
+
     /// How this node stands now.
     #[must_use]
     pub fn gauges(&self) -> Gauges {

@@ -47,9 +47,11 @@ pub(super) enum Word {
 }
 
 impl Vitals {
+    /// `region_serves`: whether the node's region decides from its shares without the others.
+    ///
     /// # Errors
     /// Why this node isn't ready, in words.
-    pub(super) fn check(&self, now: BootTime) -> Result<(), String> {
+    pub(super) fn check(&self, now: BootTime, region_serves: impl FnOnce() -> bool) -> Result<(), String> {
         let heard = self.0.lock().clone();
         if let Some(why) = heard.misplaced.or(heard.dead) {
             return Err(why);
@@ -59,7 +61,7 @@ impl Vitals {
         if silent > SILENT_MAX && heard.outside {
             return Err("the control group's leader says that this node has no part in the group".to_owned());
         }
-        if silent > SILENT_MAX {
+        if silent > SILENT_MAX && !(heard.caught_up == Some(Ok(())) && region_serves()) {
             return Err(
                 "no leader of the control group is reachable: this node is cut off from most others, \
                         or most of them are down"
@@ -162,11 +164,21 @@ mod tests {
     fn a_moment_outside_the_control_group_does_not_affect_readiness() {
         let vitals = Vitals::default();
         vitals.take(Word::Inside, second(1));
-        assert!(vitals.check(second(1)).unwrap_err().contains("catching up"));
+        assert!(vitals.check(second(1), || false).unwrap_err().contains("catching up"));
         vitals.set_caught_up(Ok(()));
         vitals.take(Word::Outside, second(2));
-        assert_eq!(vitals.check(second(2)), Ok(()));
-        assert!(vitals.check(second(6)).unwrap_err().contains("no part in the group"));
+        assert_eq!(vitals.check(second(2), || false), Ok(()));
+        assert!(vitals.check(second(6), || false).unwrap_err().contains("no part in the group"));
+    }
+
+    #[test]
+    fn without_a_control_leader_a_node_stays_ready_only_if_its_region_serves() {
+        let vitals = Vitals::default();
+        vitals.take(Word::Inside, second(1));
+        assert!(vitals.check(second(9), || true).unwrap_err().contains("no leader"));
+        vitals.set_caught_up(Ok(()));
+        assert_eq!(vitals.check(second(9), || true), Ok(()));
+        assert!(vitals.check(second(9), || false).unwrap_err().contains("no leader"));
     }
 
     #[test]

@@ -23,6 +23,8 @@ pub(crate) const STATUS: Kind = Kind::app(7);
 pub(crate) const CHANGE: Kind = Kind::app(8);
 /// Notices for the lease holders at the receiver.
 pub(crate) const NOTICES: Kind = Kind::app(24);
+/// The control leader confirms who has each region's refill.
+pub(crate) const REFILL: Kind = Kind::app(25);
 /// What is out on leases of the shards that the receiver leads.
 pub(crate) const LEASES: Kind = Kind::app(9);
 /// Who edges are that are connected to the receiver.

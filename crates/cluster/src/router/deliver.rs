@@ -83,6 +83,9 @@ async fn deliver_here(host: &NodeHost, Message { group, request, timeout, traces
 async fn send(host: &NodeHost, Message { to, group, request, timeout, traces, .. }: Message) -> Response {
     let (kind, payload, read): (_, _, fn(Bytes) -> Response) = match request {
         Request::Commands(batch) => {
+            if is_far(host, to) {
+                host.leaders.meters.count_far_checks(&batch);
+            }
             (calls::ASK, encode_traced(&batch, &traces), |bytes| read(bytes, Response::Replies))
         }
         Request::Preview(preview) => {

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::notices::Notifier;
+use super::refill::Refill;
 use super::transfers::Started;
 use crate::machine::ShardMachine;
 use crate::router::local_groups::{APPLIED_MAX, LocalGroups};
@@ -38,6 +39,7 @@ pub(crate) struct Leaders {
     pub(super) local: LocalGroups,
     pub(super) control: watch::Receiver<Arc<Control>>,
     pub(super) notifier: Notifier,
+    pub(super) refill: Refill,
     transfers: mpsc::UnboundedSender<Started>,
     pub(super) meters: Arc<Meters>,
     /// From an entry's proposal until it was applied.
@@ -67,6 +69,7 @@ impl Leaders {
             local,
             control,
             notifier,
+            refill: Refill::default(),
             transfers,
             meters,
             commits: Durations::default(),
@@ -254,7 +257,12 @@ impl Leaders {
 
     async fn commit_all(&self, led: &Led) {
         loop {
-            let pause = match self.serve(led, |leader, replica| (leader.poll(replica), replica.at)) {
+            let confirmed = self.confirmed();
+            let poll = move |leader: &mut Leader<Ticket>, replica: Replica<'_>| {
+                leader.set_refill(led.group.shard().and_then(|shard| confirmed.lease(shard, replica.at)));
+                (leader.poll(replica), replica.at)
+            };
+            let pause = match self.serve(led, poll) {
                 Some((Next::Propose(entry), _)) => {
                     self.commit(led, &entry).await;
                     continue;

@@ -118,10 +118,11 @@ impl Counting for Bucket {
 
     /// Credits what hasn't been refilled since the charge. Without the charge at least that much more would be there
     /// now: the difference it made can shrink by refilling only, and refilling takes n parts a nanosecond at most.
+    /// For a share, the caller has converted the time to the normal rate.
     fn refund(&self, state: &mut BucketState, at: Stamp, cost: u64, charged_at: Stamp, out: u64) -> u64 {
         let (used, at) = self.used(state, at, out);
         let most = used - self.rate.parts(out);
-        let credit = self.rate.drained(self.rate.parts(cost), at.since(charged_at)).min(most);
+        let credit = self.rate.normal().drained(self.rate.parts(cost), at.since(charged_at)).min(most);
         *state = BucketState { used: used - credit, at };
         self.rate.units_floor(credit)
     }

@@ -148,7 +148,7 @@ use with;
 impl Limit {
     fn kind(&self) -> Kind<'_> {
         let (n, period) = (self.n(), self.period().0);
-        let rate = Rate { n, period: self.rate_period() };
+        let rate = Rate { n, period: self.rate_period(), refill: self.refill_rate() };
         match self.algorithm() {
             Algorithm::TokenBucket { burst } | Algorithm::LeakyBucket { burst } => {
                 Kind::Bucket(Bucket { rate, burst: self.own_part(*burst) })

@@ -1,10 +1,10 @@
 //! Units in exact fractions: a unit is `period` parts, and one nanosecond drains `n` of them.
 //!
 //! Invariant: nothing is ever rounded but by the two divisions that leave this file, each in the direction its name
-//! says. Buckets and shapers share it; whatever counts whole units in windows has no use for it.
+//! says, and by a [`RefillRate`], downwards. Buckets and shapers share it; whatever counts whole units in windows has no use for it.
 
 use leasehold_model::planted::{self, Bug};
-use leasehold_model::{Nanos, Stamp};
+use leasehold_model::{Nanos, RefillRate, Stamp};
 
 use crate::Out;
 
@@ -13,9 +13,16 @@ use crate::Out;
 pub(super) struct Rate {
     pub(super) n: u64,
     pub(super) period: u64,
+    /// Scales the speed, and not the size of a part.
+    pub(super) refill: RefillRate,
 }
 
 impl Rate {
+    /// The speed that the numbers say.
+    pub(super) const fn normal(self) -> Self {
+        Self { refill: RefillRate::NORMAL, ..self }
+    }
+
     /// Whole units in parts.
     pub(super) fn parts(self, units: u64) -> u128 {
         u128::from(units) * u128::from(self.period)
@@ -28,12 +35,18 @@ impl Rate {
 
     /// How many parts drain in this time.
     pub(super) fn drain(self, over: Nanos) -> u128 {
-        let whole = u128::from(over.0) * u128::from(self.n);
+        let mut whole = u128::from(over.0) * u128::from(self.n);
+        if self.refill != RefillRate::NORMAL {
+            let percent = u128::from(self.refill.percent());
+            whole = (whole / 100).saturating_mul(percent).saturating_add(whole % 100 * percent / 100);
+        }
         if planted::is(Bug::RefillDropped) { whole - whole / 8 } else { whole }
     }
 
     /// The first whole nanosecond by which `parts` have drained.
     pub(super) fn time_to_drain(self, parts: u128) -> Nanos {
+        let is_normal = self.refill == RefillRate::NORMAL;
+        let parts = if is_normal { parts } else { rescale_ceil(parts, self.refill.percent().into(), 100) };
         Nanos(div_ceil(parts, self.n))
     }
 

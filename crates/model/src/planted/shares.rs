@@ -1,4 +1,4 @@
-//! Known wrong versions of moving usage between regional shares, planted in the same way as the other [bugs](super::Bug).
+//! Known wrong versions of moving usage and refill between regional shares, planted in the same way as the other [bugs](super::Bug).
 
 /// A wrong version that can be put back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -13,12 +13,25 @@ pub enum Bug {
     CreditAcrossWindows,
     /// A transfer without a reply is credited.
     CreditUnanswered,
+    /// A shard keeps its refill rate after the lease for it has expired.
+    RefillLeaseOverrun,
+    /// A lost region's refill is reassigned before its lease has expired.
+    ReassignedEarly,
+    /// A region that returns gets its refill back while the others may still use it.
+    RestoredEarly,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: &[Self] =
-        &[Self::CreditInFull, Self::CreditRequested, Self::CreditAcrossWindows, Self::CreditUnanswered];
+    pub const ALL: &[Self] = &[
+        Self::CreditInFull,
+        Self::CreditRequested,
+        Self::CreditAcrossWindows,
+        Self::CreditUnanswered,
+        Self::RefillLeaseOverrun,
+        Self::ReassignedEarly,
+        Self::RestoredEarly,
+    ];
 
     /// Its name on command lines and in reports.
     #[must_use]
@@ -28,29 +41,11 @@ impl Bug {
             Self::CreditRequested => "credit-requested",
             Self::CreditAcrossWindows => "credit-across-windows",
             Self::CreditUnanswered => "credit-unanswered",
+            Self::RefillLeaseOverrun => "refill-lease-overrun",
+            Self::ReassignedEarly => "reassigned-early",
+            Self::RestoredEarly => "restored-early",
         }
     }
 }
 
-#[cfg(feature = "planted")]
-static PLANTED: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
-
-/// Puts `bug` into this process, in place of the one before; `None` takes it out.
-#[cfg(feature = "planted")]
-pub fn plant(bug: Option<Bug>) {
-    PLANTED.store(bug.map_or(0, |bug| bug as u8), std::sync::atomic::Ordering::Relaxed);
-}
-
-/// Whether `bug` is in.
-#[cfg(feature = "planted")]
-#[must_use]
-pub fn is(bug: Bug) -> bool {
-    PLANTED.load(std::sync::atomic::Ordering::Relaxed) == bug as u8
-}
-
-/// Whether `bug` is in: never, in a build that knows no bugs.
-#[cfg(not(feature = "planted"))]
-#[must_use]
-pub const fn is(_: Bug) -> bool {
-    false
-}
+super::switch::switch!();

@@ -40,25 +40,4 @@ impl Bug {
     }
 }
 
-#[cfg(feature = "planted")]
-static PLANTED: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
-
-/// Puts `bug` into this process, in place of the one before; `None` takes it out.
-#[cfg(feature = "planted")]
-pub fn plant(bug: Option<Bug>) {
-    PLANTED.store(bug.map_or(0, |bug| bug as u8), std::sync::atomic::Ordering::Relaxed);
-}
-
-/// Whether `bug` is in.
-#[cfg(feature = "planted")]
-#[must_use]
-pub fn is(bug: Bug) -> bool {
-    PLANTED.load(std::sync::atomic::Ordering::Relaxed) == bug as u8
-}
-
-/// Whether `bug` is in: never, in a build that knows no bugs.
-#[cfg(not(feature = "planted"))]
-#[must_use]
-pub const fn is(_: Bug) -> bool {
-    false
-}
+super::switch::switch!();

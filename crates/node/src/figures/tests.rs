@@ -26,6 +26,7 @@ fn said(rules: Vec<RuleTraffic>) -> FiguresReply {
         rules,
         more_rules: false,
         verdicts: Verdicts::default(),
+        far_checks: 0,
     }
 }
 

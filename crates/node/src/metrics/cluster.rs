@@ -18,7 +18,12 @@ pub(super) struct ClusterCollector(pub(super) Cluster);
 impl Collector for ClusterCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let now = self.0.gauges();
-        for (name, help, value) in gauges(now) {
+        let refill = (
+            "leasehold_cluster_refill_percent",
+            "How fast this region's shares of global buckets refill, in percent of normal",
+            self.0.refill_rate().percent().into(),
+        );
+        for (name, help, value) in gauges(now).into_iter().chain([refill]) {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }

@@ -17,6 +17,8 @@ use crate::{LimitSpec, Reply};
 /// Until a request is denied, a transfer moves at least one part in this many of the share. A share that is low because of
 /// its leases would otherwise send one for every report.
 const TRANSFER_MIN_DIVISOR: u64 = 8;
+/// A share that refills quickly is not asked for less than it earns in this time.
+const GATHER_FOR: Nanos = Nanos::from_millis(150);
 /// A share is low with at most one part in this many left.
 const LOW_DIVISOR: u64 = 4;
 /// A denial for longer than [`LONG_WAIT`] is verified in the background if it rests on a reply older than this.
@@ -35,6 +37,8 @@ pub(super) struct Tracked {
     charged: u64,
     credits: u64,
     used_at: Stamp,
+    /// When a request last needed more than the share had.
+    short_at: Option<Stamp>,
     /// Until when holders may have cached a denial.
     denied_until: Stamp,
 }
@@ -69,8 +73,15 @@ impl Tracked {
             charged: 0,
             credits: 0,
             used_at: Stamp::ZERO,
+            short_at: None,
             denied_until: Stamp::ZERO,
         }
+    }
+
+    /// Notes a request.
+    pub(super) fn used(&mut self, level: Level) {
+        self.used_at = level.at;
+        self.short_at = level.need.map(|_| level.at).or(self.short_at);
     }
 
     /// Starts the transfers that the counter needs. `movable` is its usage now, if that is known.
@@ -81,7 +92,6 @@ impl Tracked {
         outbox: &mut Outbox,
         movable: impl FnOnce() -> Option<Movable>,
     ) {
-        self.used_at = level.at;
         for peer in &mut self.peers {
             // Its end was never reported.
             peer.flight.take_if(|flight| level.at.since(flight.sent) > Transfer::TIMEOUT);
@@ -98,6 +108,15 @@ impl Tracked {
         self.probe(key, level, outbox);
     }
 
+    /// Whether another region has earned a token that this one was recently short of. A small share is full soon after, and
+    /// would waste its refill until the next request.
+    pub(super) fn wants_top_up(&self, at: Stamp) -> bool {
+        let limit = &self.spec.limit;
+        limit.is_shared_bucket()
+            && self.short_at.is_some_and(|short_at| limit.earned_in(at.since(short_at)) == 0)
+            && self.peers.iter().any(|peer| peer.flight.is_none() && peer.left(at) > Some(0))
+    }
+
     /// The shares that seem to have enough to spare, as index and units, the best first.
     fn givers(&self, Level { left, need, at }: Level, outbox: &Outbox) -> Vec<(usize, u64)> {
         let keep = if need.is_some() { 0 } else { left };
@@ -107,7 +126,9 @@ impl Tracked {
             .enumerate()
             .filter(|(_, peer)| peer.flight.is_none() && outbox.link(peer).is_up(at));
         let spare = ready.map(|(index, peer)| (index, peer.most(at).saturating_sub(keep)));
-        let mut givers: Vec<_> = spare.filter(|&(_, spare)| spare >= keep.max(1)).collect();
+        let limit = &self.spec.limit;
+        let least = keep.max(1).max(limit.earned_in(GATHER_FOR).min(limit.cap() / TRANSFER_MIN_DIVISOR));
+        let mut givers: Vec<_> = spare.filter(|&(_, spare)| spare >= least).collect();
         givers
             .sort_by_key(|&(index, spare)| (Reverse(spare), outbox.link(&self.peers[index]).transfer_time()));
         givers

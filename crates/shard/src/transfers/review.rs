@@ -84,6 +84,21 @@ impl Transfers {
         }
     }
 
+    /// Starts transfers for counters that are still empty, without waiting for their next request. Call it about once a second.
+    pub fn top_up(&mut self, shard: &Shard, at: Stamp) {
+        let due = self
+            .keys
+            .iter_mut()
+            .filter(|(key, tracked)| tracked.wants_top_up(at) && !self.lowering.contains(key));
+        for (&key, tracked) in due {
+            let spec = tracked.spec.clone();
+            if let Some((counter, _)) = shard.counter_at(key, &spec, at) {
+                let level = Level { left: counter.left, need: None, at };
+                tracked.rebalance(key, level, &mut self.outbox, || shard.movable(key, &spec, at));
+            }
+        }
+    }
+
     /// After another region's transfer to this share.
     fn review_given(&mut self, key: Key, decision: &mut Decision, at: Stamp) {
         if decision.granted > 0 {
@@ -145,6 +160,7 @@ impl Transfers {
         };
         let (is_lowering, current) = (self.lowering.contains(&key), tracked.spec.clone());
         let movable = || if is_lowering { None } else { shard.movable(key, &current, at) };
+        tracked.used(level);
         tracked.rebalance(key, level, &mut self.outbox, movable);
         let remaining = left.saturating_add(tracked.elsewhere(&self.outbox, at)).min(whole);
         let (Some(need), Some(RetryAfter::In(wait))) = (need, retry_after) else {

@@ -7,6 +7,7 @@ mod lease;
 mod lent;
 mod lockout;
 mod model;
+mod refill;
 mod refund;
 mod replicas;
 mod retries;

@@ -1,5 +1,6 @@
 //! P7, all or none: a request under several limits that was admitted is charged to all of them and nothing came back; one that
-//! was refused is charged to none in the end, unless the node that was to return what it took died over it.
+//! was refused is charged to none in the end, unless the node that was to return what it took died over it, or the
+//! shard was lost with its region for longer than it remembers the charge.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,14 +18,32 @@ pub(crate) struct AllOrNone {
     told: BTreeMap<RequestId, (Verdict, BTreeSet<usize>)>,
     /// Requests whose returns may have got lost with a node.
     excused: BTreeSet<RequestId>,
+    /// Until when a group is lost with its region.
+    lost_until: BTreeMap<usize, Time>,
 }
 
 impl AllOrNone {
     /// A client was told, of a request over these groups.
-    pub(crate) fn told(&mut self, id: RequestId, verdict: Verdict, groups: BTreeSet<usize>) {
+    pub(crate) fn told(
+        &mut self,
+        id: RequestId,
+        verdict: Verdict,
+        groups: BTreeSet<usize>,
+        (now, window): (Time, Time),
+    ) {
+        // An earlier attempt can be most of a retry window old.
+        let is_lost = |group| self.lost_until.get(group).is_some_and(|&until| until > now + window / 4);
+        if groups.iter().any(is_lost) {
+            self.excused.insert(id);
+        }
         if !matches!(verdict, Verdict::Unknown | Verdict::Full) {
             self.told.insert(id, (verdict, groups));
         }
+    }
+
+    /// A group is lost with its region.
+    pub(crate) fn lost(&mut self, group: usize, until: Time) {
+        self.lost_until.entry(group).and_modify(|known| *known = until.max(*known)).or_insert(until);
     }
 
     /// Whoever was to return what a request took no longer does.

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use leasehold_limit::Decision;
 use leasehold_model::{Nanos, RequestId, Stamp};
 use leasehold_shard::{Refund, Reply, Settled};
 
@@ -101,12 +102,17 @@ impl LeaseOnce {
     }
 }
 
-/// A leader may change the retry times of a reply, but not what it grants.
+/// A leader may change the retry times of a reply and the `remaining` of a share, but not what it grants.
 fn grants_alike(logged: &Reply, told: &Reply) -> bool {
     match (logged, told) {
         (Reply::Leased(logged), Reply::Leased(told)) => {
             (logged.at, logged.lease, logged.granted, logged.sync)
                 == (told.at, told.lease, told.granted, told.sync)
+        }
+        (Reply::Acquired(logged), Reply::Acquired(told)) => {
+            let grant = |decision: &Decision| (decision.allowed, decision.granted);
+            (logged.at, logged.admitted) == (told.at, told.admitted)
+                && logged.decisions.iter().map(grant).eq(told.decisions.iter().map(grant))
         }
         _ => logged == told,
     }

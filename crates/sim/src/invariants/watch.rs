@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use leasehold_lease::{LeaseId, owner_lifetime};
 use leasehold_limit::{Limit, Operation, State as Counter};
-use leasehold_model::{Key, RequestId, Stamp};
+use leasehold_model::{Key, RefillRate, RequestId, Stamp};
 use leasehold_shard::{Batch, Charge, Command, Refund, Reply, Shard};
 
 use super::acked_survives::AckedSurvives;
@@ -169,8 +169,10 @@ impl Watch {
     ) {
         let record = self.once.record(group, id);
         let grants = match reply {
-            // A claim of an id grants nothing.
-            Reply::Acquired(acquired) => acquired.admitted && !acquired.decisions.is_empty(),
+            // A claim of an id grants nothing, and neither does a peek at another region's share.
+            Reply::Acquired(acquired) => {
+                acquired.admitted && acquired.decisions.iter().any(|decision| decision.granted > 0)
+            }
             Reply::Leased(leased) => leased.granted > 0 || leased.sync > 0,
             Reply::Refunded(_) | Reply::Reset(_) | Reply::Refused(_) => false,
         };
@@ -237,6 +239,11 @@ impl Watch {
         for (command, reply) in batch.commands.iter().zip(replies) {
             self.carried_out(group, entry, command, reply, shard, now, &mut touched);
         }
+        if shard.standing().refill.is_some_and(|lease| lease.rate > RefillRate::NORMAL) {
+            self.reached.note(State::RefillReassigned);
+        }
+        // No rule set changes a shared counter, and all its shares are metered as one.
+        touched.retain(|&key| !self.plan.keys[key].is_shared);
         for key in touched {
             self.touched(key, entry, shard, now);
         }
@@ -273,7 +280,13 @@ impl Watch {
                 let of = acquire.id.filter(|_| acquire.remember_denial).map(|id| (group, id));
                 for (demand, decision) in acquire.demands.iter().zip(&acquired.decisions) {
                     let Some(key) = self.plan.place_of(demand.key) else { continue };
-                    let units = if acquired.admitted { decision.granted } else { 0 };
+                    let operation = limit_of(entry, demand.limit).map(Limit::operation);
+                    let moves =
+                        matches!(operation, Some(Operation::TransferIn { .. } | Operation::TransferOut(_)));
+                    if moves {
+                        self.reached.note(State::UsageMoved);
+                    }
+                    let units = if acquired.admitted && !moves { decision.granted } else { 0 };
                     if units > 0 {
                         self.consume(key, (units, demand.limit), entry, of);
                     }
@@ -437,7 +450,12 @@ impl Watch {
     /// A client has its answer.
     pub(crate) fn answered(&mut self, id: RequestId, verdict: Verdict, groups: BTreeSet<usize>, now: Time) {
         self.once.told(id, verdict, now, &mut self.findings);
-        self.all.told(id, verdict, groups);
+        self.all.told(id, verdict, groups, (now, self.plan.bounds.retry_window.0));
+    }
+
+    /// A group is lost with its region.
+    pub(crate) fn lost(&mut self, group: usize, until: Time) {
+        self.all.lost(group, until);
     }
 
     /// What became of a request at an edge.

@@ -47,6 +47,8 @@ pub(crate) enum Body {
     Shard(std::sync::Arc<leasehold_shard::Entry>),
     /// For the control group.
     Control(leasehold_control::Command),
+    /// For the control group, from its leader.
+    Refill(leasehold_control::refill::Change),
 }
 
 /// A machine's state after an entry.
@@ -66,7 +68,7 @@ pub(crate) enum Content {
     /// Of a shard.
     Shard(leasehold_shard::Snapshot, leasehold_shard::Standing),
     /// Of the control group.
-    Control(leasehold_control::Snapshot),
+    Control(leasehold_control::Snapshot, leasehold_control::refill::Refills),
 }
 
 /// What replicas of a group say to each other.

@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_control::Control;
 use leasehold_model::{Nanos, NodeId, RequestId, ShardId};
 use leasehold_router::{Count, Group, Host, Leaders, Meters, Router, Task, Time, Timer, Unanswered};
-use leasehold_shard::{Command, LimitSpec, Reply};
+use leasehold_shard::{Command, LimitSpec, Reply, Transfer};
 
 use super::route::{Purpose, group_index};
 
@@ -28,6 +28,8 @@ pub(super) struct Shared {
     /// By group.
     pub(super) leaders: Vec<Leaders>,
     pub(super) finished: Vec<Finished>,
+    /// Transfers that have ended, each with its group and the reply.
+    pub(super) transferred: Vec<(usize, Transfer, Option<Reply>)>,
     /// Requests of which a rollback was given up.
     pub(super) stranded: Vec<RequestId>,
     random: u128,

@@ -10,7 +10,7 @@ use leasehold_shard::{Batch, Command, Reply};
 
 use super::{Node, node_id};
 use crate::clocks::SECOND;
-use crate::ctx::{Ctx, Message};
+use crate::ctx::{Ctx, Event, Message};
 use crate::log::{Body, Entry, Out, Replica};
 use crate::machine::{Machine, Replies};
 use crate::net::Place;
@@ -102,7 +102,7 @@ impl Node {
     }
 
     /// Runs `work` on a shard's leader, if this node serves the shard.
-    fn lead<R>(
+    pub(super) fn lead<R>(
         &mut self,
         group: usize,
         ctx: &Ctx,
@@ -134,12 +134,26 @@ impl Node {
             if let Some((caller, command)) = seat.commands.pop_front() {
                 return self.propose(group, Body::Control((*command).clone()), Some(caller), ctx);
             }
-            if let Some(Next::Propose(entry)) = self.lead(group, ctx, Leader::poll) {
+            if let Some(change) = self.refill.due.take_if(|_| group == 0) {
+                return self.propose(group, Body::Refill(change), None, ctx);
+            }
+            let refill = self.refill_lease(group, ctx);
+            let poll = |leader: &mut Leader<_>, replica: router::Replica<'_>| {
+                leader.set_refill(refill(replica.at));
+                leader.poll(replica)
+            };
+            if let Some(Next::Propose(entry)) = self.lead(group, ctx, poll) {
                 return self.propose(group, Body::Shard(entry), None, ctx);
             }
         }
         let Some(seat) = self.seats.get_mut(&group) else { return };
         let (finished, notices) = (seat.leader.take_finished(), seat.leader.take_notices());
+        for transfer in seat.leader.take_transfers() {
+            ctx.at(
+                ctx.now,
+                Event::Transfer { node: self.id, life: self.life, group, transfer: Box::new(transfer) },
+            );
+        }
         for notice in notices {
             (0..ctx.plan.nodes)
                 .for_each(|node| ctx.send(Place::Node(self.id), Place::Node(node), Message::Notice(notice)));

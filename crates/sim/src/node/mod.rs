@@ -7,6 +7,7 @@ mod check;
 mod host;
 mod lead;
 mod notice;
+mod refill;
 mod route;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use leasehold_shard::LimitSpec;
 
 use host::Runtime;
 pub(crate) use lead::Seat;
+use refill::Refill;
 use route::Purpose;
 pub(crate) use route::node_id;
 
@@ -31,7 +33,7 @@ use crate::invariants::Applied;
 use crate::log::{BEAT, Content, Out, Replica};
 use crate::machine::Machine;
 use crate::net::Place;
-use crate::plan::{FLOODED, Plan};
+use crate::plan::{FLOODED, Plan, TENANT};
 use crate::reached::State;
 
 /// A node's replicas look at their clocks so often.
@@ -72,6 +74,7 @@ pub(crate) struct Node {
     pub(crate) rules: Rules,
     /// Whom it heard to lead each group: hints.
     hints: BTreeMap<usize, usize>,
+    refill: Refill,
     ticks: u64,
 }
 
@@ -95,6 +98,7 @@ impl Node {
             rules: Rules::default(),
             edges: BTreeMap::new(),
             hints: BTreeMap::new(),
+            refill: Refill::default(),
             ticks: 0,
         }
     }
@@ -138,6 +142,7 @@ impl Node {
         self.awaited.clear();
         self.leasing.clear();
         self.hints.clear();
+        self.refill = Refill::default();
         self.edges.clear();
         if self.disk.crash(torn, &mut ctx.chance) {
             ctx.watch.reached.note(State::TornTail);
@@ -171,6 +176,9 @@ impl Node {
             if self.ticks.is_multiple_of(40) {
                 self.tick_shard(group, ctx);
             }
+        }
+        if self.ticks.is_multiple_of(40) {
+            self.renew_refill(ctx);
         }
     }
 
@@ -228,7 +236,7 @@ impl Node {
             ctx.tell(|| {
                 format!("node {} starts group {group} from a snapshot at entry {}", self.id, snap.index)
             });
-            if let Content::Control(_) = snap.content {
+            if let Content::Control(..) = snap.content {
                 self.adopt(ctx);
             }
         }
@@ -322,9 +330,8 @@ impl Node {
 /// The numbers of a key by some rules. Keys that nobody planned are a flood's.
 #[must_use]
 pub(crate) fn spec(key: Key, rules: &Rules, plan: &Plan) -> LimitSpec {
-    let known = plan.keys.iter().find(|known| known.key == key);
-    let (tenant, limit) = match known {
-        Some(known) => (known.tenant, known.limits[rules.set].clone()),
+    let (tenant, limit) = match plan.limit(key, rules.set) {
+        Some(limit) => (TENANT, limit),
         None => (FLOODED, plan.keys[0].limits[0].clone()),
     };
     LimitSpec { tenant, version: rules.version, since: rules.since, limit }

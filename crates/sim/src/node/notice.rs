@@ -10,6 +10,13 @@ use crate::net::Place;
 impl Node {
     /// A notice arrives from a leader.
     pub(crate) fn relay(&mut self, notice: Notice, ctx: &mut Ctx) {
+        if let Notice::Credit { key_high } = notice
+            && ctx.plan.shares.is_some()
+        {
+            for group in self.seats.keys().copied().collect::<Vec<_>>() {
+                self.lead(group, ctx, |leader, replica| leader.credited(replica, key_high));
+            }
+        }
         for notice in self.broker.notify(notice, self.boot(ctx)).into_iter().chain([notice]) {
             if let Notice::Recall { holder, .. } = notice
                 && let Some(&edge) = self.edges.get(&holder)

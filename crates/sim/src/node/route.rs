@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_router::{self as router, Group, Leaders, MessageId, Response};
-use leasehold_shard::{Batch, Command};
+use leasehold_shard::{Batch, Command, Transfer};
 
 use super::Node;
 use crate::clocks::{SECOND, Time};
@@ -53,6 +53,17 @@ impl Node {
             router.host().shared().finished.push((purpose, replies));
         };
         self.runtime.spawn(request, Box::pin(task));
+        self.drive(ctx);
+    }
+
+    /// Carries out a transfer that the leader of `group` has started.
+    pub(crate) fn transfer(&mut self, group: usize, transfer: Transfer, ctx: &mut Ctx) {
+        let router = self.runtime.router.clone();
+        let task = async move {
+            let reply = router.transfer(&transfer).await;
+            router.host().shared().transferred.push((group, transfer, reply));
+        };
+        self.runtime.spawn(None, Box::pin(task));
         self.drive(ctx);
     }
 
@@ -109,6 +120,11 @@ impl Node {
             (std::mem::take(&mut shared.finished), std::mem::take(&mut shared.stranded))
         };
         stranded.into_iter().for_each(|id| ctx.watch.lost_return(id));
+        let transferred = std::mem::take(&mut self.runtime.shared().transferred);
+        for (group, transfer, reply) in transferred {
+            self.lead(group, ctx, |leader, replica| leader.transferred(replica, &transfer, reply.as_ref()));
+            self.pump(group, ctx);
+        }
         for (purpose, replies) in finished {
             self.leasing.remove(&purpose);
             let reply = replies.ok().and_then(|mut replies| replies.pop());

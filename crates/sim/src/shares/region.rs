@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
 use leasehold_limit::{Ask, CommitMode, Limit, RegionShare};
-use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
+use leasehold_model::{Key, Nanos, RefillRate, RulesVersion, Stamp, TenantId};
 use leasehold_router::{Leader, Next, Replica, Submitted};
-use leasehold_shard::{Acquire, Batch, Bounds, Command, Demand, Entry, LimitSpec, Reply, Shard, Transfer};
+use leasehold_shard::{
+    Acquire, Batch, Bounds, Command, Demand, Entry, LimitSpec, RefillLease, Reply, Shard, Transfer,
+};
 
 /// Who waits for a reply.
 #[derive(Clone, Debug)]
@@ -50,6 +52,27 @@ impl Region {
     /// The world's time of one of its timestamps.
     pub(super) const fn world_ns(&self, at: Stamp) -> u64 {
         at.0 + self.lag_ns
+    }
+
+    /// Its timestamp at the world's time.
+    pub(super) const fn stamp(&self, now_ns: u64) -> Stamp {
+        Stamp(now_ns - self.lag_ns)
+    }
+
+    /// How fast its shares refill, in percent.
+    pub(super) fn refill_percent(&self, now_ns: u64) -> u64 {
+        let rate = |lease: RefillLease| {
+            if lease.has_expired(self.stamp(now_ns)) { RefillRate::FLOOR } else { lease.rate }
+        };
+        self.shard.standing().refill.map_or(RefillRate::FLOOR, rate).percent().into()
+    }
+
+    pub(super) const fn set_refill(&mut self, lease: Option<RefillLease>) {
+        self.leader.set_refill(lease);
+    }
+
+    pub(super) const fn tick(&mut self) {
+        self.leader.tick();
     }
 
     pub(super) fn submit(&mut self, now_ns: u64, spec: LimitSpec, command: Command, ticket: &Ticket) {
@@ -109,7 +132,7 @@ impl Region {
     }
 
     fn lead<R>(&mut self, now_ns: u64, work: impl FnOnce(&mut Leader<Ticket>, Replica<'_>) -> R) -> R {
-        let (at, level) = (Stamp(now_ns - self.lag_ns), FeatureLevels::THIS.max);
+        let (at, level) = (self.stamp(now_ns), FeatureLevels::THIS.max);
         work(
             &mut self.leader,
             Replica { shard: &self.shard, term: self.term, at, level, spans_regions: true },

@@ -1,20 +1,14 @@
 //! Regions 60 to 150 ms apart in virtual time, with callers that cannot wait for another region.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use leasehold_lease::recall::PROVISIONAL;
-use leasehold_limit::{Algorithm, Ask, Limit, RegionShare, RetryAfter, Window};
-use leasehold_model::{Key, Nanos};
-use leasehold_router::Next;
-use leasehold_shard::{Reply, Transfer};
+use leasehold_limit::{Algorithm, Limit, Window};
+use leasehold_model::Nanos;
 
-use super::region::{Region, Ticket, acquire};
-use super::{Admitted, Exact, overshoot};
+use super::world::{MILLI, START_NS, World};
+use super::{Admitted, Exact};
 use crate::chance::Chance;
-
-const MILLI: u64 = 1_000_000;
-const START_NS: u64 = 3_600_000 * MILLI;
-const COMMIT_NS: u64 = 2 * MILLI;
 
 /// One request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +21,17 @@ pub struct Arrival {
     pub user: u64,
 }
 
+/// A time in which a region exchanges no message with the others or the control group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outage {
+    /// Which.
+    pub region: u8,
+    /// Since the start.
+    pub during_ms: Range<u64>,
+    /// Whether it is stopped, and not only cut off.
+    pub is_stopped: bool,
+}
+
 /// Traffic under one limit.
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -36,8 +41,8 @@ pub struct Scenario {
     pub regions: u8,
     /// In any order.
     pub arrivals: Vec<Arrival>,
-    /// A region that exchanges no message with the others.
-    pub cut_off: Option<u8>,
+    /// They may overlap.
+    pub outages: Vec<Outage>,
     /// The seed of lost and late messages, elections and clock offsets. `None`: there are none.
     pub faults: Option<u64>,
 }
@@ -57,28 +62,16 @@ pub struct Measured {
     pub long_denials: u64,
     /// Requests between regions.
     pub transfers: u64,
+    /// The most by which the regions' refill rates together exceeded the limit's, in percent of one share's.
+    pub excess_refill: u64,
 }
 
-enum Event {
-    Arrive(usize),
-    Poll(usize),
-    Commit(usize),
-    Charge(usize, Box<Transfer>),
-    Answer(usize, Box<Transfer>, Option<Reply>),
-    Election(usize),
-}
-
-struct World<'a> {
-    scenario: &'a Scenario,
-    chance: Option<Chance>,
-    regions: Vec<Region>,
-    /// When each region is polled next.
-    polls: Vec<Option<u64>>,
-    events: BTreeMap<(u64, u64), Event>,
-    scheduled: u64,
-    now_ns: u64,
-    admitted: BTreeMap<u64, Vec<Admitted>>,
-    measured: Measured,
+impl Measured {
+    /// Whether the limit held, and would have under any traffic.
+    #[must_use]
+    pub const fn is_safe(&self) -> bool {
+        self.overshoot == 0 && self.excess_refill == 0
+    }
 }
 
 impl Scenario {
@@ -106,9 +99,28 @@ impl Scenario {
             limit,
             regions: u8::try_from(regions).unwrap_or(2),
             arrivals,
-            cut_off: None,
+            outages: Vec::new(),
             faults: Some(seed),
         }
+    }
+
+    /// One user who is over the limit in every region for four minutes, while regions are cut off, stop and return.
+    #[must_use]
+    pub fn random_outages(seed: u64) -> Self {
+        let mut chance = Chance::new(seed);
+        let (regions, burst) = (*chance.pick(&[3_u8, 4]), *chance.pick(&[30, 200, 1_000]));
+        let limit =
+            Limit::new(Algorithm::TokenBucket { burst }, 10, Nanos::from_secs(1)).expect("a valid limit");
+        let outage = |_| {
+            let start_ms = chance.within(5_000, 150_000);
+            let during_ms = start_ms..start_ms + chance.within(1_000, 80_000);
+            let region = u8::try_from(chance.below(regions.into())).unwrap_or_default();
+            Outage { region, during_ms, is_stopped: chance.per_mille(500) }
+        };
+        let outages = (0..4).map(outage).collect();
+        let arrivals = (0..240_000).step_by(50).zip((0..regions).cycle());
+        let arrivals = arrivals.map(|(at_ms, region)| Arrival { at_ms, region, user: 0 }).collect();
+        Self { limit, regions, arrivals, outages, faults: Some(seed) }
     }
 
     /// Plays it to the end.
@@ -117,14 +129,7 @@ impl Scenario {
     /// If the limit does not divide among the regions.
     #[must_use]
     pub fn run(&self) -> Measured {
-        let mut world = World::new(self);
-        while let Some(((at_ns, _), event)) = world.events.pop_first() {
-            world.now_ns = at_ns;
-            let region = world.handle(event);
-            world.settle(region);
-        }
-        let overshoot = world.admitted.values_mut().map(|admitted| overshoot(&self.limit, admitted)).sum();
-        Measured { overshoot, exact: self.exact(), ..world.measured }
+        Measured { exact: self.exact(), ..World::new(self).run() }
     }
 
     fn exact(&self) -> u64 {
@@ -141,139 +146,5 @@ impl Scenario {
             )
         };
         arrivals.iter().map(admits).sum()
-    }
-}
-
-impl<'a> World<'a> {
-    fn new(scenario: &'a Scenario) -> Self {
-        let mut chance = scenario.faults.map(Chance::new);
-        let shares = RegionShare::new(0, scenario.regions).expect("two regions or more").all();
-        let region = |share| {
-            Region::new(&scenario.limit, share, chance.as_mut().map_or(0, |chance| chance.below(300 * MILLI)))
-        };
-        let regions: Vec<_> = shares.map(region).collect();
-        let (polls, events, admitted) = (vec![None; regions.len()], BTreeMap::new(), BTreeMap::new());
-        let mut world = Self {
-            scenario,
-            chance,
-            regions,
-            polls,
-            events,
-            scheduled: 0,
-            now_ns: START_NS,
-            admitted,
-            measured: Measured::default(),
-        };
-        for (index, arrival) in scenario.arrivals.iter().enumerate() {
-            world.schedule(arrival.at_ms * MILLI, Event::Arrive(index));
-            if world.happens(3) {
-                world.schedule((arrival.at_ms + 50) * MILLI, Event::Election(arrival.region.into()));
-            }
-        }
-        world
-    }
-
-    /// Returns the region that it happened in.
-    fn handle(&mut self, event: Event) -> usize {
-        match event {
-            Event::Arrive(index) => {
-                let Arrival { region, user, .. } = self.scenario.arrivals[index];
-                let (spec, check) = (
-                    self.regions[usize::from(region)].spec.clone(),
-                    acquire(Key { high: user, low: 0 }, Ask::exactly(1)),
-                );
-                self.regions[usize::from(region)].submit(self.now_ns, spec, check, &Ticket::Caller(index));
-                region.into()
-            }
-            Event::Poll(region) => {
-                self.polls[region] = None;
-                region
-            }
-            Event::Commit(region) => {
-                self.regions[region].commit();
-                region
-            }
-            Event::Charge(from, transfer) => {
-                let to = usize::from(transfer.region);
-                self.regions[to].charge(self.now_ns, from, *transfer);
-                to
-            }
-            Event::Answer(region, transfer, reply) => {
-                self.regions[region].transferred(self.now_ns, &transfer, reply.as_ref());
-                region
-            }
-            Event::Election(region) => {
-                let committed = self.happens(500);
-                self.regions[region].new_term(committed);
-                region
-            }
-        }
-    }
-
-    /// Schedules what a region has to do next, and what it sends.
-    fn settle(&mut self, index: usize) {
-        match self.regions[index].poll(self.now_ns) {
-            Next::Propose(_) => {
-                let slow = if self.happens(20) { 200 * MILLI } else { 0 };
-                self.schedule(COMMIT_NS + slow, Event::Commit(index));
-            }
-            Next::At(due) => {
-                let due_ns = self.regions[index].world_ns(due);
-                if self.polls[index].is_none_or(|poll_ns| due_ns < poll_ns) {
-                    self.polls[index] = Some(due_ns);
-                    self.schedule(due_ns - self.now_ns, Event::Poll(index));
-                }
-            }
-            Next::Idle => {}
-        }
-        for transfer in self.regions[index].take_transfers() {
-            self.measured.transfers += 1;
-            match self.delay(index, transfer.region.into()) {
-                Some(delay_ns) => self.schedule(delay_ns, Event::Charge(index, Box::new(transfer))),
-                None => self.schedule(Transfer::TIMEOUT.0, Event::Answer(index, Box::new(transfer), None)),
-            }
-        }
-        for (ticket, reply) in self.regions[index].take_replies() {
-            match ticket {
-                Ticket::Caller(arrival) => self.note(index, arrival, &reply),
-                Ticket::Region(from, transfer) => match self.delay(index, from) {
-                    Some(delay_ns) => self.schedule(delay_ns, Event::Answer(from, transfer, Some(reply))),
-                    None => self.schedule(Transfer::TIMEOUT.0, Event::Answer(from, transfer, None)),
-                },
-            }
-        }
-    }
-
-    fn note(&mut self, region: usize, arrival: usize, reply: &Reply) {
-        let Reply::Acquired(acquired) = reply else { return };
-        self.measured.provisional += u64::from(acquired.decisions[0].retry_after == Some(PROVISIONAL));
-        let long = Some(RetryAfter::In(Nanos::from_secs(1)));
-        self.measured.long_denials += u64::from(acquired.decisions[0].retry_after >= long);
-        if acquired.admitted {
-            self.measured.admitted += 1;
-            let admitted = Admitted {
-                at_ns: self.regions[region].world_ns(acquired.at),
-                local_ns: acquired.at.0,
-                units: 1,
-            };
-            self.admitted.entry(self.scenario.arrivals[arrival].user).or_default().push(admitted);
-        }
-    }
-
-    /// How long a message takes. `None`: it is lost.
-    fn delay(&mut self, from: usize, to: usize) -> Option<u64> {
-        let is_cut = self.scenario.cut_off.is_some_and(|cut| [from, to].contains(&cut.into()));
-        let round_trip_ms = [100, 60, 150][(from + to) % 3];
-        let late_ms = if self.happens(100) { self.chance.as_mut()?.below(3_000) } else { 0 };
-        (!is_cut && !self.happens(10)).then_some((round_trip_ms / 2 + late_ms) * MILLI)
-    }
-
-    fn happens(&mut self, per_mille: u64) -> bool {
-        self.chance.as_mut().is_some_and(|chance| chance.per_mille(per_mille))
-    }
-
-    fn schedule(&mut self, after_ns: u64, event: Event) {
-        self.scheduled += 1;
-        self.events.insert((self.now_ns + after_ns, self.scheduled), event);
     }
 }

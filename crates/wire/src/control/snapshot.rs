@@ -1,5 +1,6 @@
 //! The control group's state as bytes, in the envelope that shards' snapshots have too.
 
+use leasehold_control::refill::Refills;
 use leasehold_control::{AuditEntry, RulesText, Snapshot};
 use leasehold_model::{RulesVersion, Stamp};
 use prost::{DecodeError, Message as _};
@@ -8,6 +9,7 @@ use super::record::{
     cluster_from_proto, cluster_to_proto, map_from_proto, map_to_proto, move_from_proto, move_to_proto,
     node_from_proto, node_to_proto,
 };
+use super::refill;
 use crate::envelope::{self, EnvelopeError};
 use crate::part::{PartError, each, required};
 use crate::proto::leasehold::storage::v1 as storage;
@@ -27,9 +29,15 @@ pub enum SnapshotError {
     Part(#[from] PartError),
 }
 
-/// The bytes of a snapshot.
+/// The bytes of a snapshot in which every region has its refill.
 #[must_use]
 pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
+    encode_state(snapshot, &Refills::default())
+}
+
+/// The bytes of a snapshot and its refills.
+#[must_use]
+pub fn encode_state(snapshot: &Snapshot, refills: &Refills) -> Vec<u8> {
     let rules = snapshot.rules.iter().map(|(domain, rules)| storage::DomainRules {
         domain: domain.to_string(),
         text: rules.text.to_string(),
@@ -51,6 +59,8 @@ pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
         moves: snapshot.moves.iter().map(|(shard, moving)| move_to_proto(*shard, moving)).collect(),
         audit: audit.collect(),
         feature_level: snapshot.level,
+        refill_version: refills.version,
+        refills: refills.phases.iter().map(|(&region, &phase)| refill::to_proto(region, phase)).collect(),
     };
     envelope::seal(body.encode_to_vec())
 }
@@ -60,7 +70,17 @@ pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
 /// # Errors
 /// [`SnapshotError`] says what about them is wrong.
 pub fn decode_snapshot(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
+    decode_state(bytes).map(|(snapshot, _)| snapshot)
+}
+
+/// The same, with its refills.
+///
+/// # Errors
+/// [`SnapshotError`] names what is wrong about it.
+pub fn decode_state(bytes: &[u8]) -> Result<(Snapshot, Refills), SnapshotError> {
     let body = storage::ControlSnapshot::decode(envelope::open(bytes)?)?;
+    let phases = each(body.refills, "refills", refill::from_proto)?;
+    let refills = Refills { version: body.refill_version, phases: phases.into_iter().collect() };
     let cluster = body.cluster.as_ref().map(cluster_from_proto).transpose();
     let rules = body.rules.into_iter().map(|rules| {
         let version = RulesVersion(rules.version);
@@ -71,7 +91,7 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
         by: entry.by.into(),
         what: entry.what.into(),
     });
-    Ok(Snapshot {
+    let snapshot = Snapshot {
         last: Stamp(body.last),
         cluster: cluster.map_err(|error| error.within("cluster"))?,
         nodes: each(body.nodes, "nodes", node_from_proto)?,
@@ -82,5 +102,6 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
         moves: each(&body.moves, "moves", move_from_proto)?,
         audit: audit.collect(),
         level: body.feature_level,
-    })
+    };
+    Ok((snapshot, refills))
 }

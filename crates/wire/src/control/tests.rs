@@ -46,7 +46,7 @@ fn snapshot() -> impl Strategy<Value = Snapshot> {
 #[track_caller]
 fn check_refused(command: storage::control_command::Command, expected: &str) {
     let command = Some(storage::ControlCommand { command: Some(command) });
-    let bytes = storage::ControlEntry { at: Some(1), command }.encode_to_vec();
+    let bytes = storage::ControlEntry { refill_change: None, at: Some(1), command }.encode_to_vec();
     let error = decode_command(&*bytes).expect_err("it should be refused").to_string();
     assert!(error.contains(expected), "{error:?} lacks {expected:?}");
 }
@@ -81,7 +81,7 @@ fn an_entry_needs_a_stamp_and_a_command() {
     let error =
         |entry: storage::ControlEntry| decode_command(&*entry.encode_to_vec()).unwrap_err().to_string();
     assert!(error(storage::ControlEntry::default()).starts_with("at: it is absent"));
-    let stamped = storage::ControlEntry { at: Some(1), command: None };
+    let stamped = storage::ControlEntry { refill_change: None, at: Some(1), command: None };
     assert!(error(stamped).starts_with("command: it is absent"));
 }
 
@@ -157,5 +157,21 @@ proptest! {
         if let Ok(snapshot) = decode_snapshot(&envelope::seal(body)) {
             let _ = Control::restore(snapshot);
         }
+    }
+}
+
+#[test]
+fn refills_and_their_changes_survive_the_way_through_bytes() {
+    use leasehold_control::refill::{Phase, Refills};
+
+    let phases = (0..).zip([Phase::Held, Phase::Expiring, Phase::Reassigned, Phase::Returning]);
+    let (snapshot, refills) =
+        (leasehold_control::Snapshot::default(), Refills { version: 9, phases: phases.collect() });
+    assert_eq!(decode_state(&encode_state(&snapshot, &refills)), Ok((snapshot, refills.clone())));
+    for (region, phase) in refills.phases {
+        let change = Change { version: 3, region, phase };
+        let bytes = encode_refill_change(Stamp(5), change);
+        assert_eq!(decode_log_entry(bytes.clone()), Ok((Stamp(5), LogEntry::Refill(change))));
+        assert!(decode_command(bytes).is_err());
     }
 }

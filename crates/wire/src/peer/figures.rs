@@ -28,6 +28,8 @@ pub struct FiguresReply {
     pub more_rules: bool,
     /// Requests decided by the node and by the sidecars connected to it, since it started.
     pub verdicts: Verdicts,
+    /// Checks that it sent to leaders in other regions.
+    pub far_checks: u64,
 }
 
 /// What a node, or several together, hold of counters that others lead, and what they lend of it: counts since they started.
@@ -133,6 +135,7 @@ impl FiguresReply {
             allowed: self.verdicts.allowed,
             over_limit: self.verdicts.over_limit,
             unavailable: self.verdicts.unavailable,
+            far_checks: self.far_checks,
         };
         reply.encode_to_vec().into()
     }
@@ -148,6 +151,7 @@ impl FiguresReply {
             flow: proto.flow.map(flow_from_proto).unwrap_or_default(),
             rules: proto.rules.into_iter().map(rule_from_proto).collect(),
             more_rules: proto.more_rules,
+            far_checks: proto.far_checks,
             verdicts: Verdicts {
                 allowed: proto.allowed,
                 over_limit: proto.over_limit,

@@ -212,7 +212,14 @@ fn figures() -> impl Strategy<Value = FiguresReply> {
     (any::<(u64, bool)>(), flow, vec(rule, 0..4)).prop_map(|((version, more_rules), flow, rules)| {
         let verdicts =
             crate::lease::Verdicts { allowed: version, over_limit: version / 2, unavailable: version / 3 };
-        FiguresReply { rules_version: RulesVersion(version), flow, rules, more_rules, verdicts }
+        FiguresReply {
+            rules_version: RulesVersion(version),
+            flow,
+            rules,
+            more_rules,
+            verdicts,
+            far_checks: version,
+        }
     })
 }
 

@@ -9,6 +9,7 @@ use super::{SnapshotError, ledger};
 use crate::limit::options;
 use crate::proto::leasehold::storage::v1 as storage;
 use crate::proto::leasehold::v1;
+use crate::refill;
 
 /// The message that opens the body. Leases and their holders are left out: they are written last, one at a time.
 pub(super) fn to_proto(head: &Head) -> storage::Snapshot {
@@ -25,6 +26,8 @@ pub(super) fn to_proto(head: &Head) -> storage::Snapshot {
             .lease
             .map(|lease| storage::StandingLease { holder: lease.holder, until: lease.until.0 }),
         takeovers: head.standing.takeovers.iter().map(|at| at.0).collect(),
+        refill_lease: head.standing.refill.map(refill::to_proto),
+        refill_raised: head.standing.refill_raised.0,
         ..storage::Snapshot::default()
     }
 }
@@ -49,6 +52,8 @@ pub(super) fn from_proto(body: &storage::Snapshot) -> Result<Head, SnapshotError
                 .standing_lease
                 .map(|lease| StandingLease { holder: lease.holder, until: Stamp(lease.until) }),
             takeovers: body.takeovers.iter().copied().map(Stamp).collect(),
+            refill: body.refill_lease.map(refill::from_proto),
+            refill_raised: Stamp(body.refill_raised),
         },
     })
 }

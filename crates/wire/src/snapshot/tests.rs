@@ -156,6 +156,37 @@ fn what_a_shard_rarely_holds_survives_too() {
 }
 
 #[test]
+fn a_refill_lease_survives_streaming_and_is_settled_in_plain_values() {
+    use leasehold_shard::{Entry, RefillLease};
+
+    let whole = spec(Algorithm::TokenBucket { burst: 30 });
+    let share = leasehold_limit::RegionShare::new(0, 3).unwrap();
+    let limits = vec![LimitSpec { limit: whole.limit.clone().with_region_share(share).unwrap(), ..whole }];
+    let refill = Some(RefillLease { regions: 3, rate: RefillRate::FLOOR, until: START });
+    let batch = Batch { limits: limits.clone(), commands: vec![command(1, 0, 10)], ..Batch::default() };
+    let (mut shard, later) = (Shard::new(Bounds::default()), START.after(Nanos::from_secs(180)));
+    for entry in [
+        Entry { at: START, batch, refill, ..Entry::default() },
+        Entry { at: later, refill, ..Entry::default() },
+    ] {
+        shard.apply_entry(&crate::entry::decode_log_entry(crate::entry::encode_log_entry(&entry)).unwrap());
+    }
+    let mut bytes = Vec::new();
+    write_shard(&shard.view(), &mut bytes).unwrap();
+    assert_eq!(streamed(&bytes).unwrap().state_hash(), shard.state_hash());
+
+    let copy = Shard::restore(decode_snapshot(&bytes).unwrap(), Bounds::default()).unwrap();
+    let Command::Acquire(peek) = command(1, 0, 0) else { unreachable!() };
+    for shard in [shard, copy, streamed(&bytes).unwrap()] {
+        let Reply::Acquired(left) = shard.preview(&limits, &Acquire { id: None, ..peek.clone() }, later)
+        else {
+            panic!()
+        };
+        assert_eq!(left.decisions[0].remaining, 2, "a fifth of the ten that it would have earned");
+    }
+}
+
+#[test]
 fn more_than_one_chunk_stays_in_order() {
     let mut shard = Shard::new(Bounds::default());
     let limits = vec![spec(Algorithm::SlidingCounter)];

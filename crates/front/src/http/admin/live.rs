@@ -160,7 +160,7 @@ impl Panel {
             Self::Overview => Ok(panels::overview_of(admin).await),
             Self::Cluster => admin.cluster(false).await.map(|status| cluster::status_json(&status)),
             Self::Traffic => Ok(panels::traffic_json(&admin.traffic(TRAFFIC_DEFAULT, false).await)),
-            Self::Regions => admin.regions().await.map(|status| panels::regions_json(&status)),
+            Self::Regions => panels::regions_of(admin).await,
             Self::Leases => {
                 admin.leases(None, LEASES_DEFAULT).await.map(|status| usage::leases_json(&status))
             }

@@ -44,7 +44,8 @@
 //! {
 //!   "here": "eu",
 //!   "regions": [{
-//!     "region": "us", "nodes": 3, "answered": 3, "round_trip_us": 81000, "decisions": 120000, "held_keys": 40,
+//!     "region": "us", "nodes": 3, "answered": 3, "round_trip_us": 81000, "decisions": 120000,
+//!     "local_decisions": 119950, "held_keys": 40,
 //!     "granted": 9000, "returned": 200, "lent": 7000, "stranded": 0, "asks": 300, "far_messages": 90
 //!   }],
 //!   "nodes_unanswered": []
@@ -55,6 +56,7 @@
 //! with asks that they sent to leaders in other regions. `round_trip_us` is that to the nearest node. What is not known is
 //! `null`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
@@ -69,6 +71,7 @@ use super::super::problem::Problem;
 use super::super::routes::{get_only, json};
 use super::events::event_json;
 use super::usage::within;
+use crate::AdminError;
 use crate::overview::{NodeGlance, Overview, RegionStatus, RegionsStatus};
 use crate::traffic::{RuleTraffic, TRAFFIC_DEFAULT, TRAFFIC_MAX, TRAFFIC_STEP, TRAFFIC_STEPS, TrafficStatus};
 use crate::{Admin, Decider, Readiness, Status};
@@ -112,7 +115,7 @@ async fn traffic<D: Admin>(
 }
 
 async fn regions<D: Admin>(State(admin): State<Arc<D>>) -> Result<Response, Problem> {
-    Ok(json(&regions_json(&admin.regions().await?)))
+    Ok(json(&regions_of(&*admin).await?))
 }
 
 fn overview_json(overview: &Overview) -> Value {
@@ -176,7 +179,13 @@ fn rule_json(rule: &RuleTraffic) -> Value {
     })
 }
 
-pub(super) fn regions_json(regions: &RegionsStatus) -> Value {
+pub(super) async fn regions_of<D: Admin>(admin: &D) -> Result<Value, AdminError> {
+    Ok(regions_json(&admin.regions().await?, &admin.far_checks().await))
+}
+
+fn regions_json(regions: &RegionsStatus, far_checks: &BTreeMap<String, u64>) -> Value {
+    let region_json =
+        |region: &RegionStatus| region_json(region, far_checks.get(&region.name).copied().unwrap_or(0));
     json!({
         "here": regions.here,
         "regions": regions.regions.iter().map(region_json).collect::<Vec<_>>(),
@@ -184,7 +193,7 @@ pub(super) fn regions_json(regions: &RegionsStatus) -> Value {
     })
 }
 
-fn region_json(region: &RegionStatus) -> Value {
+fn region_json(region: &RegionStatus, far_checks: u64) -> Value {
     let flow = &region.flow;
     json!({
         "region": region.name,
@@ -192,6 +201,7 @@ fn region_json(region: &RegionStatus) -> Value {
         "answered": region.answered,
         "round_trip_us": region.round_trip.map(|took| u64::try_from(took.as_micros()).unwrap_or(u64::MAX)),
         "decisions": flow.decisions,
+        "local_decisions": flow.decisions.saturating_sub(far_checks),
         "held_keys": flow.held_keys,
         "granted": flow.granted,
         "returned": flow.returned,

@@ -1,7 +1,7 @@
 // Nodes, shards and their leaders, regions.
 
 import { byId, element, keyed, rows, setText } from "./dom.js";
-import { count, micros, offset } from "./format.js";
+import { count, micros, offset, percent } from "./format.js";
 
 export function showNodes({ cluster, overview }) {
   if (!overview) return;
@@ -66,6 +66,7 @@ export function showRegions({ regions }) {
       { text: region.region === regions.here ? `${region.region || "unnamed"} (here)` : region.region || "unnamed", kind: "name" },
       { text: region.answered === region.nodes ? count(region.nodes) : `${region.answered} of ${region.nodes}`, kind: region.answered === region.nodes ? "" : "bad" },
       { text: micros(region.round_trip_us) },
+      { text: percent(region.local_decisions, region.decisions) },
       { text: count(region.granted) },
       { text: count(region.returned) },
       { text: count(region.lent) },

@@ -121,7 +121,8 @@ async fn regions_are_told_in_the_shape_that_is_documented() {
         json!({
             "here": "eu",
             "regions": [{
-                "region": "us", "nodes": 3, "answered": 2, "round_trip_us": 81_000, "decisions": 1, "held_keys": 2,
+                "region": "us", "nodes": 3, "answered": 2, "round_trip_us": 81_000, "decisions": 1,
+                "local_decisions": 1, "held_keys": 2,
                 "granted": 3, "returned": 4, "lent": 5, "stranded": 6, "asks": 7, "far_messages": 8,
             }],
             "nodes_unanswered": ["c"],

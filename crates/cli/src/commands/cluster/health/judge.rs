@@ -1,5 +1,7 @@
 //! From what a server said to the reasons why all is not well.
 
+use std::cmp::Ordering;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_wire::proto::leasehold::v1 as pb;
@@ -49,6 +51,7 @@ pub(in crate::commands) fn judge(told: &Told) -> Vec<Reason> {
     reasons.extend(counters(told, Level::Ill));
     reasons.extend(disk(told));
     reasons.extend(clocks(told));
+    reasons.extend(refill(told));
     if let Some(cluster) = &told.cluster {
         let names = Names::of(cluster);
         reasons.extend(nodes(cluster, &names));
@@ -238,6 +241,22 @@ fn disk(told: &Told) -> Option<Reason> {
     }
     let says = "less is free for this node's data than is configured";
     is("leasehold_disk_low").then(|| Reason::new(Level::Warning, "disk", says, next))
+}
+
+/// The region of the node that was asked refills its shares at another rate than usual.
+fn refill(told: &Told) -> Option<Reason> {
+    let percent = told.metrics.value("leasehold_cluster_refill_percent")?;
+    let (why, next) = match percent.total_cmp(&100.0) {
+        Ordering::Equal => return None,
+        Ordering::Less => {
+            ("it is cut off, or has just returned", "restore the connection to the control group's leader")
+        }
+        Ordering::Greater => {
+            ("another region is lost", "bring that region back, or run `leasehold members retire-region`")
+        }
+    };
+    let says = format!("this region refills global buckets at {percent} % of its share: {why}");
+    Some(Reason::new(Level::Warning, "refill", says, next))
 }
 
 /// Nodes whose wall clocks are not that of the node that was asked.

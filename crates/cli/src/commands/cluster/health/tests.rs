@@ -119,6 +119,20 @@ fn what_nodes_warn_of_is_told_by_their_names() {
 }
 
 #[test]
+fn a_refill_rate_other_than_the_usual_one_is_a_warning() {
+    for (percent, why) in [(20, Some("cut off")), (100, None), (140, Some("another region is lost"))] {
+        let told =
+            told(|told| told.metrics = Page::read(&format!("leasehold_cluster_refill_percent {percent}\n")));
+        let text = to_text(&told, &judge(&told));
+        assert_eq!(text.contains("refill"), why.is_some(), "{text}");
+        assert!(
+            why.is_none_or(|why| text.contains(why) && text.contains(&format!("at {percent} %"))),
+            "{text}"
+        );
+    }
+}
+
+#[test]
 fn a_node_that_is_not_ready_or_whose_disk_is_full_is_ill() {
     let ill = told(|told| {
         told.overview.ready = false;

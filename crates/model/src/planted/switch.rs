@@ -1,0 +1,31 @@
+//! Which bug of one family is planted. Without the feature `planted` none is, and the compiler removes every test for one.
+
+/// Declares `plant` and `is` for the `Bug` in scope, a `#[repr(u8)]` enum that starts at 1.
+macro_rules! switch {
+    () => {
+        #[cfg(feature = "planted")]
+        static PLANTED: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
+
+        /// Puts `bug` into this process, in place of the one before; `None` takes it out.
+        #[cfg(feature = "planted")]
+        pub fn plant(bug: impl Into<Option<Bug>>) {
+            PLANTED.store(bug.into().map_or(0, |bug| bug as u8), std::sync::atomic::Ordering::Relaxed);
+        }
+
+        /// Whether `bug` is in.
+        #[cfg(feature = "planted")]
+        #[must_use]
+        pub fn is(bug: Bug) -> bool {
+            PLANTED.load(std::sync::atomic::Ordering::Relaxed) == bug as u8
+        }
+
+        /// Whether `bug` is in: never, in a build that knows no bugs.
+        #[cfg(not(feature = "planted"))]
+        #[must_use]
+        pub const fn is(_: Bug) -> bool {
+            false
+        }
+    };
+}
+
+pub(super) use switch;

@@ -1,0 +1,25 @@
+//! How fast a region's share of a global bucket refills.
+
+/// A percentage of the share's usual rate. The percentages of all regions add up to at most 100 each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct RefillRate(u16);
+
+impl RefillRate {
+    /// While all regions are up.
+    pub const NORMAL: Self = Self(100);
+    /// The part that is never reassigned, so that a region may use it without anybody's permission. With one of three
+    /// regions lost, the others have 93 % of the limit.
+    pub const FLOOR: Self = Self(20);
+
+    /// At least [`Self::FLOOR`].
+    #[must_use]
+    pub fn from_percent(percent: u32) -> Self {
+        Self(u16::try_from(percent).unwrap_or(u16::MAX)).max(Self::FLOOR)
+    }
+
+    /// 100 is [`Self::NORMAL`].
+    #[must_use]
+    pub const fn percent(self) -> u16 {
+        self.0
+    }
+}

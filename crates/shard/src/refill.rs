@@ -1,0 +1,128 @@
+//! The refill lease: the control group's permission for a shard's regional shares to refill faster than the floor.
+//!
+//! Invariant: every stored share of a bucket has the rate of the current lease, and was brought up to the time at which that
+//! rate began. The rate drops to the floor at the lease's expiry, however much later the next entry is applied.
+
+use std::borrow::Cow;
+
+use leasehold_limit::Limit;
+use leasehold_model::planted::shares::{self as planted, Bug};
+use leasehold_model::{Key, RefillRate, Stamp};
+
+use crate::{LimitSpec, Shard};
+
+/// How fast the shares on one shard refill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RefillLease {
+    /// It applies to limits that are divided among this many regions.
+    pub regions: u8,
+    /// Until `until`.
+    pub rate: RefillRate,
+    /// From then on the rate is [`RefillRate::FLOOR`].
+    pub until: Stamp,
+}
+
+impl RefillLease {
+    const fn floor(regions: u8) -> Self {
+        Self { regions, rate: RefillRate::FLOOR, until: Stamp::ZERO }
+    }
+
+    /// Whether the rate is other than it says at `at`.
+    #[must_use]
+    pub fn has_expired(self, at: Stamp) -> bool {
+        self.rate > RefillRate::FLOOR && at > self.until && !planted::is(Bug::RefillLeaseOverrun)
+    }
+
+    /// Whether counters refill under both alike, as long as they last.
+    #[must_use]
+    pub fn is_like(one: Option<Self>, other: Option<Self>) -> bool {
+        one.map(|lease| (lease.regions, lease.rate)) == other.map(|lease| (lease.regions, lease.rate))
+    }
+}
+
+/// The rate of a limit on a shard with this lease.
+fn rate_of(limit: &Limit, lease: Option<RefillLease>) -> RefillRate {
+    let applies = |lease: &RefillLease| {
+        limit.is_shared_bucket() && limit.region_share().is_some_and(|share| share.regions() == lease.regions)
+    };
+    lease.filter(applies).map_or(RefillRate::NORMAL, |lease| lease.rate)
+}
+
+fn under(spec: &LimitSpec, lease: Option<RefillLease>) -> LimitSpec {
+    LimitSpec { limit: spec.limit.clone().with_refill_rate(rate_of(&spec.limit, lease)), ..*spec }
+}
+
+impl Shard {
+    /// The limits with this shard's refill rate. [`Self::apply`] and [`Self::preview`] do this themselves; a leader does
+    /// it before it answers or reviews.
+    #[must_use]
+    pub fn with_refill_rate<'a>(&self, limits: &'a [LimitSpec]) -> Cow<'a, [LimitSpec]> {
+        let lease = self.standing.refill;
+        if limits.iter().all(|spec| spec.limit.refill_rate() == rate_of(&spec.limit, lease)) {
+            Cow::Borrowed(limits)
+        } else {
+            limits.iter().map(|spec| under(spec, lease)).collect()
+        }
+    }
+
+    /// Puts the lease of an entry with timestamp `at` in force. Without one, the current lease runs out.
+    pub(crate) fn renew_refill(&mut self, lease: Option<RefillLease>, at: Stamp) {
+        match (self.standing.refill, lease) {
+            // Nothing says what these shares were allowed since the last entry.
+            (old, Some(new)) if old.is_none_or(|old| old.regions != new.regions) => {
+                self.change_refill(RefillLease::floor(new.regions), self.last());
+            }
+            (Some(old), _) if old.has_expired(at) => {
+                self.change_refill(RefillLease::floor(old.regions), old.until)
+            }
+            _ => {}
+        }
+        if let Some(new) = lease {
+            self.change_refill(if new.has_expired(at) { RefillLease::floor(new.regions) } else { new }, at);
+        }
+    }
+
+    /// Brings every share up to the last timestamp and gives it the normal rate, so that its counter can be read without
+    /// the lease. For copies of a shard; a replica must not do this.
+    pub fn end_refill_lease(&mut self) {
+        if let Some(lease) = self.standing.refill {
+            self.change_refill(RefillLease { rate: RefillRate::NORMAL, ..lease }, self.last());
+        }
+    }
+
+    /// Gives the limits of stored counters the rate of the current lease, without changing a counter.
+    pub(crate) fn label_refill_rate(&mut self) {
+        let lease = self.standing.refill;
+        self.limits.change_all(|spec| under(spec, lease));
+    }
+
+    fn change_refill(&mut self, new: RefillLease, at: Stamp) {
+        let old = self.standing.refill.replace(new);
+        if RefillLease::is_like(old, Some(new)) {
+            return;
+        }
+        let at = self.time.advance(at);
+        if self.limits.sorted().any(|under| under.spec.limit.is_shared_bucket()) {
+            self.settle_shares(at);
+            self.label_refill_rate();
+        }
+        if old.is_some_and(|old| new.rate > old.rate) {
+            self.standing.refill_raised = at;
+        }
+    }
+
+    /// Refills every share of a bucket up to `at`.
+    fn settle_shares(&mut self, at: Stamp) {
+        let mut next = Some(Key::MIN);
+        while let Some(counter) = next.and_then(|from| self.table.first_from(from)) {
+            let (key, id) = (counter.key, counter.limit);
+            next = key.to_u128().checked_add(1).map(Key::from_u128);
+            let limit = &self.limits.get(id).spec.limit;
+            if limit.is_shared_bucket() {
+                let mut state = self.beside(key, limit, counter.state, at).into_owned();
+                limit.carry_over_beside(limit, &mut state, at, self.ledger.out(key, at));
+                self.keep(key, id, state, at);
+            }
+        }
+    }
+}

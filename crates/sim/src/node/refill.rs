@@ -1,0 +1,85 @@
+//! Refill leases: every node has the control leader confirm its state, and the leader reassigns a lost region's refill.
+
+use leasehold_control::Control;
+use leasehold_control::refill::{Change, Planner};
+use leasehold_model::{BootTime, Nanos, ShardId, Stamp};
+use leasehold_shard::RefillLease;
+
+use super::{Node, node_id};
+use crate::ctx::{Ctx, Message};
+
+/// What a node keeps in memory.
+#[derive(Debug, Default)]
+pub(super) struct Refill {
+    /// When the newest request was sent that the control leader has confirmed.
+    confirmed: Option<BootTime>,
+    /// With the term that it serves.
+    planner: Option<(u64, Planner)>,
+    /// For the control group's next entry.
+    pub(super) due: Option<Change>,
+}
+
+impl Node {
+    /// Asks for a confirmation and, on the control leader, plans.
+    pub(super) fn renew_refill(&mut self, ctx: &mut Ctx) {
+        let control = self.runtime.shared().control.clone();
+        if control.leased_shares().is_none() {
+            return;
+        }
+        let (version, sent) = (control.refills().version, (self.life, self.boot(ctx)));
+        if let Some(leader) = self.leader(0) {
+            self.post(leader, Message::Confirm { version, sent }, ctx);
+        }
+        self.refill.due = self.with_planner(ctx, Planner::next).flatten();
+        self.pump(0, ctx);
+    }
+
+    /// Another node's request arrives.
+    pub(crate) fn confirm(&mut self, from: usize, version: u64, sent: (u64, BootTime), ctx: &mut Ctx) {
+        let current = self.with_planner(ctx, |planner, control, now| {
+            planner.requested(node_id(from), version, now);
+            control.refills().version
+        });
+        if let Some(version) = current {
+            self.post(from, Message::Confirmed { version, sent }, ctx);
+        }
+    }
+
+    /// The control leader's reply arrives.
+    pub(crate) fn confirmed(&mut self, version: u64, (life, requested): (u64, BootTime)) {
+        if life == self.life && self.runtime.shared().control.refills().version >= version {
+            self.refill.confirmed = self.refill.confirmed.max(Some(requested));
+        }
+    }
+
+    /// The lease for an entry of a shard's group, given its timestamp.
+    pub(super) fn refill_lease(
+        &self,
+        group: usize,
+        ctx: &Ctx,
+    ) -> impl FnOnce(Stamp) -> Option<RefillLease> + use<> {
+        let age = self.refill.confirmed.map_or(Nanos::MAX, |requested| self.boot(ctx).since(requested));
+        let shard = group.checked_sub(1).and_then(|shard| u32::try_from(shard).ok()).map(ShardId);
+        let grant = shard.and_then(|shard| self.runtime.shared().control.refill_grant(shard, age));
+        move |at| {
+            grant.map(|grant| RefillLease {
+                regions: grant.regions,
+                rate: grant.rate,
+                until: at.after(grant.lasts),
+            })
+        }
+    }
+
+    fn with_planner<R>(
+        &mut self,
+        ctx: &Ctx,
+        work: impl FnOnce(&mut Planner, &Control, BootTime) -> R,
+    ) -> Option<R> {
+        let now = self.boot(ctx);
+        let seat = self.seats.get(&0).filter(|seat| seat.replica.holds_lease(now))?;
+        let term = seat.replica.term();
+        self.refill.planner.take_if(|(served, _)| *served != term);
+        let (_, planner) = self.refill.planner.get_or_insert_with(|| (term, Planner::new(now)));
+        Some(work(planner, seat.machine.control()?, now))
+    }
+}

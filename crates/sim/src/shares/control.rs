@@ -1,0 +1,78 @@
+//! The control group of a scenario: the product's state and planner, and what each region's node has of them.
+
+use leasehold_control::refill::Planner;
+use leasehold_control::{Cluster, ClusterId, Command, Control, FeatureLevels, NodeRecord};
+use leasehold_model::{BootTime, Nanos, NodeId, ShardId, Stamp};
+use leasehold_placement::{Placement, ShardMap, Standing};
+use leasehold_shard::RefillLease;
+
+/// Region `n` has node `n` and shard `n`.
+pub(super) struct ControlGroup {
+    leader: Control,
+    planner: Planner,
+    /// Each node's applied state, and when it sent its last request that was confirmed.
+    nodes: Vec<(Control, u64)>,
+}
+
+impl ControlGroup {
+    pub(super) fn new(regions: u8, now_ns: u64) -> Self {
+        let name = |region: u32| format!("{region:03}");
+        let node = |region: u32| NodeRecord {
+            id: NodeId(region.into()),
+            name: name(region).into(),
+            peer_address: "".into(),
+            gossip_address: "".into(),
+            client_address: "".into(),
+            zone: "".into(),
+            region: name(region).into(),
+            weight: 100,
+            standing: Standing::Active,
+            levels: FeatureLevels::THIS,
+        };
+        let (regions, shards) = (u32::from(regions), u32::from(regions).next_power_of_two());
+        let placement = |shard: u32| Placement {
+            home: Some(name(shard % regions).into()),
+            replicas: vec![NodeId((shard % regions).into())],
+            leader: None,
+        };
+        let mut leader = Control::new();
+        let create = Command::Create {
+            cluster: Cluster { id: ClusterId(1), secret: [0; 16], shards, replicas: 1 },
+            nodes: (0..regions).map(node).collect(),
+            map: ShardMap { shards: (0..shards).map(placement).collect(), ..ShardMap::default() },
+        };
+        leader.apply(create, Stamp(now_ns));
+        let nodes = (0..regions).map(|_| (leader.clone(), now_ns)).collect();
+        Self { leader, planner: Planner::new(BootTime(now_ns)), nodes }
+    }
+
+    /// A region's request reaches the leader. The reply and the log may be lost.
+    pub(super) fn request(&mut self, region: usize, now_ns: u64, is_answered: bool) {
+        let (applied, requested_ns) = &mut self.nodes[region];
+        self.planner.requested(NodeId(region as u64), applied.refills().version, BootTime(now_ns));
+        if is_answered {
+            *requested_ns = now_ns;
+            if applied.refills() != self.leader.refills() {
+                applied.clone_from(&self.leader);
+            }
+        }
+    }
+
+    pub(super) fn plan(&mut self, now_ns: u64) {
+        if let Some(change) = self.planner.next(&self.leader, BootTime(now_ns)) {
+            self.leader.change_refill(change, Stamp(now_ns));
+        }
+    }
+
+    pub(super) fn elect(&mut self, now_ns: u64) {
+        self.planner = Planner::new(BootTime(now_ns));
+    }
+
+    /// The lease for a region's entry with timestamp `at`.
+    pub(super) fn lease(&self, region: usize, now_ns: u64, at: Stamp) -> Option<RefillLease> {
+        let (applied, requested_ns) = &self.nodes[region];
+        let grant =
+            applied.refill_grant(ShardId(u32::try_from(region).ok()?), Nanos(now_ns - requested_ns))?;
+        Some(RefillLease { regions: grant.regions, rate: grant.rate, until: at.after(grant.lasts) })
+    }
+}

@@ -1,0 +1,27 @@
+//! A node asks the control leader to confirm who has each region's refill.
+
+use bytes::{Buf, Bytes};
+use prost::Message as _;
+
+use super::PeerError;
+use crate::proto::leasehold::peer::v1 as proto;
+
+/// Request and reply: the [version](leasehold_control::refill::Refills::version) that the sender has applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RefillVersion(pub u64);
+
+impl RefillVersion {
+    /// Its bytes.
+    #[must_use]
+    pub fn encode(self) -> Bytes {
+        proto::RefillVersion { version: self.0 }.encode_to_vec().into()
+    }
+
+    /// The message that `from` holds.
+    ///
+    /// # Errors
+    /// [`PeerError`] names what is wrong about it.
+    pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
+        Ok(Self(proto::RefillVersion::decode(from)?.version))
+    }
+}

@@ -1,0 +1,23 @@
+//! Refill leases, in a shard's log and snapshot.
+
+use leasehold_model::{RefillRate, Stamp};
+use leasehold_shard::RefillLease;
+
+use crate::proto::leasehold::storage::v1 as storage;
+
+pub(crate) fn to_proto(lease: RefillLease) -> storage::RefillLease {
+    storage::RefillLease {
+        regions: lease.regions.into(),
+        percent: lease.rate.percent().into(),
+        until: lease.until.0,
+    }
+}
+
+/// Numbers that no leader writes give a lease for no limit, or for the floor.
+pub(crate) fn from_proto(proto: storage::RefillLease) -> RefillLease {
+    RefillLease {
+        regions: u8::try_from(proto.regions).unwrap_or(0),
+        rate: RefillRate::from_percent(proto.percent),
+        until: Stamp(proto.until),
+    }
+}
