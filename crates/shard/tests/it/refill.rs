@@ -8,8 +8,8 @@ use super::*;
 
 /// A third of 3,000 tokens that refill at 30 a second.
 fn share() -> Bench {
-    let limit = Limit::new(Algorithm::TokenBucket { burst: 3_000 }, 30, secs(1)).unwrap();
-    let limit = limit.with_region_share(RegionShare::new(0, 3).unwrap()).unwrap();
+    let limit = Limit::new(Algorithm::TokenBucket { burst: 3_000 }, 30, secs(1)).expect("valid");
+    let limit = limit.with_region_share(RegionShare::new(0, 3).expect("valid")).expect("valid");
     let mut bench = Bench::new([LimitSpec { limit, ..bucket(1) }]);
     renew(&mut bench, 0, 100, 10);
     assert!(bench.acquire(secs(0), [take(1, 1_000)]).admitted);

@@ -192,7 +192,7 @@ pub(in crate::commands) fn shards_text(cluster: &pb::ClusterResponse, hashes: bo
     }
     columns.extend([
         text("leader"),
-        text("wanted"),
+        text("preferred"),
         number("keys"),
         text("replicas"),
         number("behind"),
