@@ -11,7 +11,7 @@ use leasehold_service::{descriptors, logging};
 use tokio::task::JoinSet;
 
 use crate::commands::rules::show_mistakes;
-use crate::commands::serving::{Workers, bind_step, until_stopped_or};
+use crate::commands::serving::{bind_step, until_stopped_or};
 use crate::failure::{Failure, Outcome};
 use crate::output;
 
@@ -90,7 +90,6 @@ impl From<Config> for Planned {
 
 /// Starts a node, says so, and serves until SIGTERM or Ctrl-C; then lets what is in flight finish.
 pub(super) fn serve(config: Config, started: impl FnMut(&Node)) -> Result<Outcome, Failure> {
-    let workers = Workers::of_node(&config);
     let start = async {
         let nodes = start(vec![config.into()]).await?;
         nodes.iter().for_each(started);
@@ -100,7 +99,7 @@ pub(super) fn serve(config: Config, started: impl FnMut(&Node)) -> Result<Outcom
         [node] => node.left().await,
         _ => std::future::pending().await,
     };
-    until_stopped_or(workers, start, left, drain)
+    until_stopped_or(start, left, drain)
 }
 
 /// Starts nodes.

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use self::environment::Settings;
 use super::node;
-use super::serving::{Workers, until_stopped_or};
+use super::serving::until_stopped_or;
 use crate::failure::{Failure, Outcome};
 
 /// Arguments of `leasehold ratelimit`.
@@ -48,12 +48,7 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
             let closed = closing.join_all().await.iter().all(|cut_off| *cut_off == Ok(0));
             node::drain(nodes).await && closed
         };
-        until_stopped_or(
-            Workers::of_node(&config),
-            Box::pin(start(config, settings)),
-            async |(nodes, _)| nodes[0].left().await,
-            drain,
-        )
+        until_stopped_or(Box::pin(start(config, settings)), async |(nodes, _)| nodes[0].left().await, drain)
     })
 }
 

@@ -1,49 +1,13 @@
 //! What commands that serve have in common: they run until they are told to stop, and then finish what they began.
 
-use std::num::NonZero;
 use std::sync::Arc;
-use std::thread::available_parallelism;
 
 use anyhow::{Context, anyhow};
-use leasehold_node::Config;
 use leasehold_service::Supervisor;
-use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::{Failure, Outcome};
 use crate::output;
-
-/// How many threads serve requests, unless `TOKIO_WORKER_THREADS` says so.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Workers {
-    AllCores,
-    /// Leaves a core to the threads that write the log and snapshots. On two cores, a second worker costs more in
-    /// wake-ups than it adds.
-    AllCoresButOne,
-}
-
-impl Workers {
-    pub(super) const fn of_node(config: &Config) -> Self {
-        if config.cluster.is_some() { Self::AllCoresButOne } else { Self::AllCores }
-    }
-
-    fn runtime(self) -> std::io::Result<Runtime> {
-        let cores = available_parallelism().map_or(1, NonZero::get);
-        let threads = match (std::env::var("TOKIO_WORKER_THREADS"), self) {
-            (Ok(threads), _) => threads.parse().map(NonZero::get).map_err(|_| {
-                std::io::Error::other(format!("TOKIO_WORKER_THREADS is {threads:?}; use a number from 1"))
-            })?,
-            (Err(_), Self::AllCores) => cores,
-            (Err(_), Self::AllCoresButOne) => cores - 1,
-        };
-        if threads > 1 {
-            Builder::new_multi_thread().worker_threads(threads).enable_all().build()
-        } else {
-            // This scheduler does less on each wake-up.
-            Builder::new_current_thread().enable_all().build()
-        }
-    }
-}
 
 /// Starts, serves until SIGTERM or Ctrl-C, and lets `drain` finish what is in flight; it says whether all of it did.
 pub(super) fn until_stopped<T>(
@@ -63,17 +27,19 @@ pub(super) fn doing_until_stopped<T>(
         meanwhile(started).await;
         std::future::pending().await
     };
-    until_stopped_or(Workers::AllCores, start, forever, drain)
+    until_stopped_or(start, forever, drain)
 }
 
 /// The same, until it is told to stop or `over` ends.
 pub(super) fn until_stopped_or<T>(
-    workers: Workers,
     start: impl Future<Output = Result<T, Failure>>,
     over: impl AsyncFnOnce(&T),
     drain: impl AsyncFnOnce(T) -> bool,
 ) -> Result<Outcome, Failure> {
-    let runtime = workers.runtime().context("cannot start the network runtime")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the network runtime")?;
     let outcome = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for Ctrl-C")?;
