@@ -168,7 +168,7 @@ impl Proxy {
     /// Ends with either end of the connection.
     async fn connect(self, caller: TcpStream, address: SocketAddr) {
         let Ok(here) = caller.local_addr() else { return };
-        // Finding the caller reads the whole socket table, which is too slow for every retry at a dead node.
+        // First, so that no caller is looked for at a dead node.
         let Ok(door) = TcpStream::connect(self.door).await else { return };
         let from = self.caller(address, here).await;
         // Small frames of a proxy must not wait for each other.

@@ -3,11 +3,52 @@
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
-/// The place of the process that has the TCP connection from `local` to `remote`. Blocks: after other tests the table has
-/// tens of thousands of closed connections.
+use rustix::net::{
+    AddressFamily, Protocol, RawProtocol, RecvFlags, SendFlags, SocketType, recv, send, socket,
+};
+
+/// The numbers and layout of `sock_diag(7)`.
+const AF_NETLINK: AddressFamily = AddressFamily::from_raw(16);
+const NETLINK_SOCK_DIAG: Protocol = Protocol::from_raw(RawProtocol::new(4).expect("not zero"));
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const REQUEST_BYTES: u32 = 72;
+const INODE_OFFSET: usize = 84;
+
+/// The place of the process that has the TCP connection from `local` to `remote`. May block.
 pub(super) fn owner(processes: &[Option<u32>], local: SocketAddr, remote: SocketAddr) -> Option<usize> {
-    let inode = inode_of(&fs::read_to_string("/proc/net/tcp").ok()?, local, remote)?;
+    let in_table = || inode_of(&fs::read_to_string("/proc/net/tcp").ok()?, local, remote);
+    let inode = look_up(local, remote).or_else(in_table)?;
     processes.iter().position(|process| process.is_some_and(|process| holds(process, inode)))
+}
+
+/// The inode of the connection's socket, from the kernel's index. Under load the whole table has tens of thousands of closed
+/// connections, and reading it for each reconnect during a cut would starve the nodes.
+fn look_up(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
+    let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else { return None };
+    let request = [
+        // The header: length, type, NLM_F_REQUEST, sequence number and port.
+        &REQUEST_BYTES.to_ne_bytes()[..],
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
+        &1_u16.to_ne_bytes(),
+        &[0; 8],
+        // IPv4, TCP, no extensions, any state.
+        &[2, 6, 0, 0, 0xff, 0xff, 0xff, 0xff],
+        &local.port().to_be_bytes(),
+        &remote.port().to_be_bytes(),
+        &local.ip().octets(),
+        &[0; 12],
+        &remote.ip().octets(),
+        &[0; 12],
+        // Any interface, no cookie.
+        &[0; 4],
+        &[0xff; 8],
+    ];
+    let diag = socket(AF_NETLINK, SocketType::DGRAM, Some(NETLINK_SOCK_DIAG)).ok()?;
+    send(&diag, &request.concat(), SendFlags::empty()).ok()?;
+    let mut reply = [0; 512];
+    recv(&diag, &mut reply, RecvFlags::DONTWAIT).ok()?;
+    let inode = u32::from_ne_bytes(*reply[INODE_OFFSET..].first_chunk()?);
+    (reply[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes() && inode != 0).then_some(inode.into())
 }
 
 /// The inode of the connection's socket, in the text of `/proc/net/tcp`. Connections to different ends share a local port, and
@@ -36,6 +77,15 @@ fn holds(process: u32, inode: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_owner_of_a_real_connection_is_found() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (local, remote) = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
+        assert_eq!(owner(&[None, Some(std::process::id())], local, remote), Some(1));
+    }
 
     #[test]
     fn a_connection_is_found_by_both_its_ends() {
