@@ -123,7 +123,7 @@ fn a_refill_rate_other_than_the_usual_one_is_a_warning() {
     for (percent, why) in [(20, Some("cut off")), (100, None), (140, Some("another region is lost"))] {
         let told =
             told(|told| told.metrics = Page::read(&format!("leasehold_cluster_refill_percent {percent}\n")));
-        let text = to_text(&told, &judge(&told));
+        let text: String = judge(&told).into_iter().map(|reason| reason.says).collect();
         assert_eq!(text.contains("refill"), why.is_some(), "{text}");
         assert!(
             why.is_none_or(|why| text.contains(why) && text.contains(&format!("at {percent} %"))),
