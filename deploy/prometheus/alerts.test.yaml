@@ -44,7 +44,7 @@ tests:
   - { series: 'leasehold_data_free_bytes{instance="a"}', values: '10x30' }
   - { series: 'leasehold_data_size_bytes{instance="a"}', values: '100x30' }
   - { series: 'leasehold_cluster_log_full{instance="a"}', values: '1x30' }
-  - { series: 'leasehold_cluster_refill_percent{instance="a"}', values: '20x30' }
+  - { series: 'leasehold_cluster_refill_ratio{instance="a"}', values: '0.2x30' }
   - { series: 'leasehold_certificate_expiry_timestamp_seconds{instance="a"}', values: '86400x30' }
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})

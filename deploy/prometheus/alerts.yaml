@@ -119,11 +119,11 @@ groups:
       summary: "{{ $labels.instance }} has no room for its log and is out of service"
       description: It hands over what it leads and goes on by itself once there is room.
   - alert: LeaseholdRefillReduced
-    expr: leasehold_cluster_refill_percent < 100
+    expr: leasehold_cluster_refill_ratio < 1
     for: 1m
     labels: { severity: critical }
     annotations:
-      summary: "{{ $labels.instance }} refills global buckets at {{ $value }} % of its region's share"
+      summary: "{{ $labels.instance }} refills global buckets at {{ $value | humanizePercentage }} of its region's share"
       description: It reaches no leader of the control group. Callers near their limit are refused.
   - alert: LeaseholdCertificateExpires
     expr: leasehold_certificate_expiry_timestamp_seconds - time() < 7 * 86400

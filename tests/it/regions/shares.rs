@@ -130,10 +130,12 @@ async fn wait_for_refill(regions: &Regions, expected: [u64; 3]) {
     let deadline = Deadline::after(WITHIN);
     loop {
         let percent = async |node| {
-            regions.cluster.admin_http(node).get("/metrics").await.metric("leasehold_cluster_refill_percent")
+            let page = regions.cluster.admin_http(node).get("/metrics").await.text();
+            let ratio = page.lines().find_map(|line| line.strip_prefix("leasehold_cluster_refill_ratio "));
+            format!("{:.0}", ratio.and_then(|ratio| ratio.parse::<f64>().ok()).expect("the gauge") * 100.0)
         };
         let percents = join_all([0, 1, 2].map(percent)).await;
-        if percents == expected {
+        if percents == expected.map(|percent| percent.to_string()) {
             return;
         }
         assert!(!deadline.passed(), "{percents:?}, not {expected:?}");

@@ -18,12 +18,15 @@ pub(super) struct ClusterCollector(pub(super) Cluster);
 impl Collector for ClusterCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let now = self.0.gauges();
-        let refill = (
-            "leasehold_cluster_refill_percent",
-            "How fast this region's shares of global buckets refill, in percent of normal",
-            self.0.refill_rate().percent().into(),
-        );
-        for (name, help, value) in gauges(now).into_iter().chain([refill]) {
+        let help = "How fast this region's shares of global buckets refill; 1 is normal";
+        let refill = ConstGauge::new(f64::from(self.0.refill_rate().percent()) / 100.0);
+        refill.encode(encoder.encode_descriptor(
+            "leasehold_cluster_refill_ratio",
+            help,
+            None,
+            MetricType::Gauge,
+        )?)?;
+        for (name, help, value) in gauges(now) {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }

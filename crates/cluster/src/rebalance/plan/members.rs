@@ -54,7 +54,7 @@ fn voters(view: &View<'_>, group: &GroupView) -> Option<Change> {
     // The planner itself leaves last: each handover is a pause.
     let leaving = voters.iter().copied().filter(|node| !wanted.contains(node));
     let from = leaving.min_by_key(|node| (view.lives(*node), view.connected(*node), *node == view.me));
-    let replicas = view.replicas();
+    let replicas = voter_count(view);
     match to {
         Some(_) if voters.len() < replicas => view.swap(group, to, None),
         Some(_) if from.is_some() => view.swap(group, to, from),
@@ -63,10 +63,15 @@ fn voters(view: &View<'_>, group: &GroupView) -> Option<Change> {
     }
 }
 
+/// Where regions lease their refill, the control group must outlive any one of them, even if shards have a single replica.
+fn voter_count(view: &View<'_>) -> usize {
+    view.replicas().max(if view.control.leased_shares().is_some() { 3 } else { 1 })
+}
+
 /// Those that should vote: as if the control group were one shard that is at home nowhere, spread over regions where there
 /// are several: no region's loss takes it from the others.
 fn wanted_voters(view: &View<'_>, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-    let layout = Layout { shards: Shards::new(1).ok()?, replicas: view.replicas() };
+    let layout = Layout { shards: Shards::new(1).ok()?, replicas: voter_count(view) };
     let now = Placement { home: None, replicas: voters.iter().copied().collect(), leader: None };
     let before = ShardMap { shards: vec![now], ..ShardMap::default() };
     let mut members = view.control.members();

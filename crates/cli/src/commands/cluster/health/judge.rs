@@ -245,7 +245,7 @@ fn disk(told: &Told) -> Option<Reason> {
 
 /// The region of the node that was asked refills its shares at another rate than usual.
 fn refill(told: &Told) -> Option<Reason> {
-    let percent = told.metrics.value("leasehold_cluster_refill_percent")?;
+    let percent = (told.metrics.value("leasehold_cluster_refill_ratio")? * 100.0).round();
     let (why, next) = match percent.total_cmp(&100.0) {
         Ordering::Equal => return None,
         Ordering::Less => {

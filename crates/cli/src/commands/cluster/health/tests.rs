@@ -121,8 +121,10 @@ fn what_nodes_warn_of_is_told_by_their_names() {
 #[test]
 fn a_refill_rate_other_than_the_usual_one_is_a_warning() {
     for (percent, why) in [(20, Some("cut off")), (100, None), (140, Some("another region is lost"))] {
-        let told =
-            told(|told| told.metrics = Page::read(&format!("leasehold_cluster_refill_percent {percent}\n")));
+        let told = told(|told| {
+            told.metrics =
+                Page::read(&format!("leasehold_cluster_refill_ratio {}\n", f64::from(percent) / 100.0))
+        });
         let text: String = judge(&told).into_iter().map(|reason| reason.says).collect();
         assert_eq!(text.contains("refill"), why.is_some(), "{text}");
         assert!(
