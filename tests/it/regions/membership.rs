@@ -88,7 +88,6 @@ async fn a_region_is_added_and_removed_and_used_quota_stays_used() {
 async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
     let mut regions = Regions::prepare(3, nodes_each(), Some(4), RULES).await;
     regions.start().await;
-    // With one replica the control group has one voter, whose region must survive.
     let a_voter = |status: &Status| {
         let voters: Vec<_> = status
             .members
@@ -97,7 +96,7 @@ async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
             .filter_map(|member| status.place(member.id))
             .collect();
         let used = (0..3).filter(|&region| voters.iter().any(|voter| regions.nodes(region).contains(voter)));
-        (voters.len() == regions.nodes(0).len() && used.count() == voters.len()).then(|| voters[0])
+        (voters.len() == 3 && used.count() == voters.len()).then(|| voters[0])
     };
     let here = regions.cluster.wait_for("the control group's voters are spread", WITHIN, a_voter).await;
     let own = here / regions.nodes(0).len();
@@ -113,7 +112,9 @@ async fn a_lost_region_is_retired_with_one_command_and_cannot_return() {
     regions.nodes(lost).for_each(|node| regions.cluster.kill(node));
     regions
         .cluster
-        .wait_for_by(here, "the control group has a leader", WITHIN, |status| status.control.leader)
+        .wait_for_by(here, "the control group has a leader elsewhere", WITHIN, |status| {
+            status.place(status.control.leader?).filter(|node| !regions.nodes(lost).contains(node))
+        })
         .await;
     let (done, said) = operate(&regions, here, &retire[..3]);
     assert!(
