@@ -72,8 +72,7 @@ impl Context {
         to: NodeId,
         within: Duration,
     ) -> Result<(), TransferError> {
-        self.leaders.close(group).await;
-        self.runner.transfer(group, to, within).await
+        self.leaders.transfer(group, to, within).await
     }
 
     /// A node's standing, as far as this node knows.

@@ -18,7 +18,7 @@ impl FeatureLevels {
     /// Those of a node that says nothing of them.
     pub const FIRST: Self = Self { min: 1, max: 1 };
     /// Those of this program.
-    pub const THIS: Self = Self { min: 1, max: 8 };
+    pub const THIS: Self = Self { min: 1, max: 9 };
     /// The first level at which nodes can be decommissioned.
     pub const DECOMMISSION: u32 = 2;
     /// The first level at which edges say which numbers for shares they have use for, and hand them back.
@@ -36,6 +36,8 @@ impl FeatureLevels {
     pub const REGION_SHARES: u32 = 7;
     /// The first level at which a lost region's refill is reassigned to the others.
     pub const REFILL_LEASES: u32 = 8;
+    /// The first level at which a leader resigns, so that its successor need not wait for its lease to expire.
+    pub const RESIGNATION: u32 = 9;
 
     /// Whether a cluster at `level` can have a node with such a program.
     #[must_use]

@@ -36,6 +36,8 @@ pub const ALL_GROUPS: [GroupId; 3] = [GROUPS[0], GROUPS[1], write_behind::GROUP]
 /// How long a node tries to have an entry committed.
 pub const WITHIN: Duration = Duration::from_secs(2);
 
+/// Steps between handovers.
+const HANDOVER_EVERY: u64 = 300;
 const PORT: u16 = 7601;
 /// Small, so that a run meets rolled segments, purges and installed snapshots.
 const LOG: LogConfig =
@@ -114,6 +116,8 @@ pub struct Shared {
     pub tick: u64,
     /// The checks without ids.
     pub write_behind: Traffic,
+    /// Whether leaders resign now and then.
+    pub hands_over: bool,
     starts: u64,
 }
 
@@ -221,8 +225,24 @@ async fn serve(
             });
         }
         look(me, &runner, &log, &world);
+        hand_over(me, &runner, &world);
         sleep(Duration::from_millis(1)).await;
     }
+}
+
+/// Resigns from the group whose turn it is, whatever faults are going on.
+fn hand_over(me: u64, runner: &Runner, world: &World) {
+    let shared = open(world);
+    if !shared.hands_over || !shared.tick.is_multiple_of(HANDOVER_EVERY) {
+        return;
+    }
+    let turn = shared.tick / HANDOVER_EVERY;
+    let (group, to) = (ALL_GROUPS[(turn % 3) as usize], NodeId((me + turn % 2) % 3 + 1));
+    let (runner, world) = (runner.clone(), Arc::clone(world));
+    tokio::spawn(async move {
+        let resigned = runner.resign(group, to, WITHIN).await.is_ok();
+        open(&world).observed.reached.resignations += u64::from(resigned);
+    });
 }
 
 /// The clock of each group that a node leads, with its term.

@@ -43,6 +43,8 @@ pub struct Reached {
     pub granted_again: u64,
     /// A leader answered a check before committing it.
     pub answered_from_memory: u64,
+    /// A leader resigned, and its successor took over.
+    pub resignations: u64,
 }
 
 impl Reached {
@@ -58,10 +60,11 @@ impl Reached {
         self.spent_without_leader += other.spent_without_leader;
         self.granted_again += other.granted_again;
         self.answered_from_memory += other.answered_from_memory;
+        self.resignations += other.resignations;
     }
 
     /// Name and count of each.
-    pub fn rows(&self) -> [(&'static str, u64); 10] {
+    pub fn rows(&self) -> [(&'static str, u64); 11] {
         [
             ("a leader killed while it was asked", self.killed_while_asked),
             ("a lost answer, later found committed", self.unknown_committed),
@@ -73,6 +76,7 @@ impl Reached {
             ("a lease spent while its owner was dead", self.spent_without_leader),
             ("a grant repeated under its id", self.granted_again),
             ("a check answered from memory", self.answered_from_memory),
+            ("a handover by resignation", self.resignations),
         ]
     }
 }

@@ -110,6 +110,7 @@ pub fn run(seed: u64) -> Outcome {
         .rng_seed(chance.random());
     let mut sim = builder.build();
     let world = World::default();
+    open(&world).hands_over = seed % 2 == 1;
     let mut disks = Vec::new();
     for me in NODES {
         let (disk, dir, shared) = (SimDisk::new(), folder.path().join(name(me)), Arc::clone(&world));
@@ -342,6 +343,7 @@ impl Run<'_> {
     /// All faults end. Disks that were told to fail and didn't yet get the chance to are changed by a last kill.
     fn heal(&mut self) {
         self.tell("heal".to_owned());
+        open(&self.world).hands_over = false;
         for node in self.excused.clone() {
             self.kill(node, 50);
         }

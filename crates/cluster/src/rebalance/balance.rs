@@ -30,7 +30,7 @@ const LED_MIN: Duration = Duration::from_secs(8);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// How long one handover may take.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
-/// Handovers at once before a stop: each waits for a lease to end, and all of them share the stop's time.
+/// Handovers at once before a stop: they share disk syncs, and the stop's time.
 const HAND_OVERS_MAX: usize = 16;
 /// The control group answers a wish within this.
 const COMMAND_WITHIN: Duration = Duration::from_secs(5);

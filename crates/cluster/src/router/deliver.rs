@@ -69,9 +69,10 @@ async fn deliver_here(host: &NodeHost, Message { group, request, timeout, traces
             let _spans: Vec<_> = traces.into_iter().map(span).collect();
             leaders.submit(shard, batch, timeout).await.map(Response::Replies)
         }
-        (Group::Shard(shard), Request::Preview(preview)) => {
-            leaders.preview(shard, &preview.0, &preview.1).map(|reply| Response::Replies(vec![reply]))
-        }
+        (Group::Shard(shard), Request::Preview(preview)) => leaders
+            .preview(shard, &preview.0, &preview.1, timeout)
+            .await
+            .map(|reply| Response::Replies(vec![reply])),
         (Group::Control, Request::Control(command)) => {
             Box::pin(leaders.command(&command, deadline)).await.map(Response::Control)
         }
@@ -81,9 +82,10 @@ async fn deliver_here(host: &NodeHost, Message { group, request, timeout, traces
 }
 
 async fn send(host: &NodeHost, Message { to, group, request, timeout, traces, .. }: Message) -> Response {
+    let is_far = group != Group::Control && is_far(host, to);
     let (kind, payload, read): (_, _, fn(Bytes) -> Response) = match request {
         Request::Commands(batch) => {
-            if is_far(host, to) {
+            if is_far {
                 host.leaders.meters.count_far_checks(&batch);
             }
             (calls::ASK, encode_traced(&batch, &traces), |bytes| read(bytes, Response::Replies))
@@ -98,7 +100,7 @@ async fn send(host: &NodeHost, Message { to, group, request, timeout, traces, ..
         }),
     };
     let response = host.transport.call(to, kind, group_id(group), payload, timeout).await;
-    if group != Group::Control && is_far(host, to) && !response.as_ref().is_err_and(|error| error.unsent()) {
+    if is_far && !response.as_ref().is_err_and(|error| error.unsent()) {
         host.leaders.meters.count(Count::Far);
     }
     response.map_or_else(failed, read)

@@ -73,7 +73,7 @@ impl Host for NodeHost {
     /// still knows its connections.
     fn leaders(&self, group: Group) -> Candidates {
         let (local, id) = (&self.leaders.local, group_id(group));
-        if local.serves(id) {
+        if local.serves(id) || (group != Group::Control && local.runner.is_changing_leader(id)) {
             return Candidates::Here;
         }
         let control = self.control();

@@ -3,13 +3,15 @@
 //! Invariant: a leader's timestamp is taken under its lock, and before the Raft lease is checked.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leasehold_consensus::runner::TransferError;
 use leasehold_consensus::types::GroupId;
-use leasehold_control::{self as control, Control};
-use leasehold_model::{Nanos, ShardId};
+use leasehold_control::{self as control, Control, FeatureLevels};
+use leasehold_model::{Nanos, NodeId, ShardId};
 use leasehold_observe::Durations;
 use leasehold_router::{AttemptError, Leader, Meters, Next, Replica, Submitted};
 use leasehold_shard::{Acquire, Batch, Command, Entry, LimitSpec, Reply, Transfer};
@@ -30,6 +32,8 @@ const SUSPENDED_POLL: Duration = Duration::from_millis(20);
 /// A handover waits this long for the last usage to commit. Then the successor treats it as a crash.
 const CLOSE_MAX: Duration = Duration::from_millis(500);
 const CLOSE_POLL: Duration = Duration::from_millis(2);
+/// A request is held this long for a change of leader, which takes a few disk syncs. Then its caller tries other nodes.
+const LEADER_CHANGE_MAX: Duration = Duration::from_millis(100);
 
 type Ticket = oneshot::Sender<Result<Vec<Reply>, AttemptError>>;
 
@@ -95,6 +99,50 @@ impl Leaders {
         batch: Arc<Batch>,
         timeout: Duration,
     ) -> Result<Vec<Reply>, AttemptError> {
+        self.across_leader_change(shard, timeout, |left| self.submit_once(shard, Arc::clone(&batch), left))
+            .await
+    }
+
+    pub(super) async fn preview(
+        self: &Arc<Self>,
+        shard: ShardId,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        timeout: Duration,
+    ) -> Result<Reply, AttemptError> {
+        let preview =
+            || self.serve(&*self.led(shard)?, |leader, replica| leader.preview(replica, limits, acquire));
+        self.across_leader_change(shard, timeout, |_| ready(preview().ok_or(AttemptError::NotLeader))).await
+    }
+
+    /// Holds a request while this node hands the shard over or takes it over. A refusal at that moment could name no node that
+    /// serves, and the caller would back off for longer than the change takes.
+    async fn across_leader_change<T, F: Future<Output = Result<T, AttemptError>>>(
+        &self,
+        shard: ShardId,
+        timeout: Duration,
+        attempt: impl Fn(Duration) -> F,
+    ) -> Result<T, AttemptError> {
+        let (group, started) = (GroupId::of_shard(shard), Instant::now());
+        let left = || timeout.saturating_sub(started.elapsed());
+        let mut may_wait = true;
+        loop {
+            let outcome = attempt(left()).await;
+            let retries = matches!(outcome, Err(AttemptError::NotLeader))
+                && std::mem::take(&mut may_wait)
+                && self.local.runner.await_leader_change(group, left().min(LEADER_CHANGE_MAX)).await;
+            if !retries {
+                return outcome;
+            }
+        }
+    }
+
+    async fn submit_once(
+        self: &Arc<Self>,
+        shard: ShardId,
+        batch: Arc<Batch>,
+        timeout: Duration,
+    ) -> Result<Vec<Reply>, AttemptError> {
         let led = self.led(shard).ok_or(AttemptError::NotLeader)?;
         let mut replies = None;
         let ticket = || {
@@ -107,17 +155,6 @@ impl Leaders {
             (Some(Submitted::Waiting), Some(replies)) => replies.await.unwrap_or(Err(AttemptError::Unknown)),
             _ => Err(AttemptError::NotLeader),
         }
-    }
-
-    pub(super) fn preview(
-        self: &Arc<Self>,
-        shard: ShardId,
-        limits: &[LimitSpec],
-        acquire: &Acquire,
-    ) -> Result<Reply, AttemptError> {
-        let led = self.led(shard).ok_or(AttemptError::NotLeader)?;
-        self.serve(&led, |leader, replica| leader.preview(replica, limits, acquire))
-            .ok_or(AttemptError::NotLeader)
     }
 
     /// See [`Leader::transferred`]. Waits out a lapse of the Raft lease, because the tokens are wasted otherwise.
@@ -170,10 +207,26 @@ impl Leaders {
         }
     }
 
-    /// Commits a shard's usage and closes its standing lease, so that handing it over costs its counters nothing.
-    pub(crate) async fn close(&self, group: GroupId) {
+    /// Has another voter lead a group, after committing what this node has answered from memory.
+    pub(crate) async fn transfer(
+        &self,
+        group: GroupId,
+        to: NodeId,
+        within: Duration,
+    ) -> Result<(), TransferError> {
+        let closed = self.close(group).await;
+        // The charge for a standing lease that is still open assumes that the successor waited for the Raft lease.
+        if closed && self.control.borrow().feature_level() >= FeatureLevels::RESIGNATION {
+            self.local.runner.resign(group, to, within).await
+        } else {
+            self.local.runner.transfer(group, to, within).await
+        }
+    }
+
+    /// Commits a shard's usage and closes its standing lease, so that handing it over costs its counters nothing. False on timeout.
+    pub(crate) async fn close(&self, group: GroupId) -> bool {
         let Some(led) = group.shard().and_then(|shard| self.shards.read().get(&shard).cloned()) else {
-            return;
+            return true;
         };
         let closing = async {
             while self.serve(&led, Leader::close) == Some(false) {
@@ -181,9 +234,11 @@ impl Leaders {
                 sleep(CLOSE_POLL).await;
             }
         };
-        if timeout(CLOSE_MAX, closing).await.is_err() {
+        let closed = timeout(CLOSE_MAX, closing).await.is_ok();
+        if !closed {
             tracing::info!(group = group.0, "the standing lease was not closed in time");
         }
+        closed
     }
 
     /// [`Self::close`] for every shard, before the node stops.

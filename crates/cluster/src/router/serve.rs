@@ -18,7 +18,7 @@ type Served = Result<Bytes, Refusal>;
 
 pub(super) fn register(transport: &Transport, leaders: &Arc<Leaders>) {
     on(transport, leaders, calls::ASK, commands);
-    on(transport, leaders, calls::PREVIEW, |leaders, call| ready(preview(&leaders, call)));
+    on(transport, leaders, calls::PREVIEW, preview);
     on(transport, leaders, calls::COMMAND, control);
     on(transport, leaders, calls::NOTICES, |leaders, call| ready(notices(&leaders, call)));
 }
@@ -51,10 +51,15 @@ async fn commands(leaders: Arc<Leaders>, call: Incoming) -> Served {
     Ok(respond(&leaders, call.group, leaders.submit(shard, Arc::new(batch), timeout).await))
 }
 
-fn preview(leaders: &Arc<Leaders>, call: Incoming) -> Served {
+async fn preview(leaders: Arc<Leaders>, call: Incoming) -> Served {
     let request = PreviewRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
     let shard = call.group.shard().ok_or(Refusal::Malformed)?;
-    Ok(respond(leaders, call.group, leaders.preview(shard, &request.limits, &request.acquire)))
+    let timeout = call.deadline.saturating_duration_since(Instant::now());
+    Ok(respond(
+        &leaders,
+        call.group,
+        leaders.preview(shard, &request.limits, &request.acquire, timeout).await,
+    ))
 }
 
 async fn control(leaders: Arc<Leaders>, call: Incoming) -> Served {

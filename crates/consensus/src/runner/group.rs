@@ -34,13 +34,13 @@ use crate::types::{GroupId, RaftTypes};
 
 /// Proposals of a group that wait for their answers; at the bound further ones are refused as overloaded. A group commits some
 /// thousands a second, so this is about 100 ms of work: who waits longer has no use for the answer.
-const PROPOSALS_MAX: usize = 512;
+pub(super) const PROPOSALS_MAX: u32 = 512;
 /// An append that wasn't answered is sent again after this.
 const APPEND_MAX_MS: u64 = 500;
 /// Entries in one append at most; the log bounds their bytes.
 const ENTRIES_MAX: u64 = 512;
 /// No node has this id: stands for "nobody" where a group hands over.
-const NOBODY: u64 = 0;
+pub(super) const NOBODY: u64 = 0;
 
 /// See the module.
 pub(super) struct Group {
@@ -109,7 +109,7 @@ impl Group {
             machine,
             contact,
             election: Mutex::new(Election::new(timing, seed, false, now)),
-            proposals: Semaphore::new(PROPOSALS_MAX),
+            proposals: Semaphore::new(PROPOSALS_MAX as usize),
             receiving: tokio::sync::Mutex::default(),
             leadership: watch::Sender::default(),
             successor: AtomicU64::new(NOBODY),

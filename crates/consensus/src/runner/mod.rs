@@ -13,6 +13,7 @@ mod driver;
 mod error;
 mod founded;
 mod group;
+mod handover;
 mod members;
 mod messages;
 mod network;
@@ -253,11 +254,12 @@ impl Runner {
         if entry.len() > PROPOSAL_BYTES_MAX {
             return Err(ProposeError::TooLarge);
         }
+        // Taken first: a handover stops serving, then waits for all permits.
+        let permit = group.proposals.try_acquire();
         if !group.serves(clock::now()) {
             return Err(ProposeError::NotLeader { hint: group.hint() });
         }
-        let _waits = group.proposals.try_acquire().map_err(|_| ProposeError::Overloaded)?;
-        if group.unapplied() >= UNAPPLIED_MAX {
+        if permit.is_err() || group.unapplied() >= UNAPPLIED_MAX {
             return Err(ProposeError::Overloaded);
         }
         match timeout_at(deadline, group.raft.client_write(Proposal(entry))).await {
@@ -325,7 +327,7 @@ impl Runner {
         self.0.groups.read().keys().copied().collect()
     }
 
-    /// Stops all replicas. Others elect among themselves; to have them do so without a pause, [transfer](Self::transfer) first.
+    /// Stops all replicas. Others elect among themselves; to have them do so without a pause, [resign](Self::resign) first.
     pub async fn shutdown(&self) {
         let _changing = self.0.changing.lock().await;
         self.0.stop.cancel();

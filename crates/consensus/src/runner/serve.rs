@@ -13,6 +13,7 @@ use openraft::raft::{AppendEntriesResponse, VoteResponse};
 
 use super::campaign::campaign;
 use super::group::Group;
+use super::handover::on_resignation;
 use super::receive::{ReceiveError, Receiving};
 use super::snapshots::{referenced, remove};
 use super::{Inner, messages};
@@ -49,6 +50,7 @@ pub(super) fn register(transport: &Transport, runner: &Arc<Inner>) {
     on(transport, runner, Kind::SNAPSHOT, snapshot);
     on(transport, runner, Kind::PRE_VOTE, async |group, from, payload| pre_vote(&group, from, payload));
     on(transport, runner, Kind::ELECT, async |group, _, _| Ok(elect(group)));
+    on(transport, runner, Kind::RESIGN, resign);
 }
 
 fn on<F, A>(transport: &Transport, runner: &Arc<Inner>, kind: Kind, serve: F)
@@ -129,6 +131,12 @@ fn pre_vote(group: &Group, from: NodeId, payload: Bytes) -> Served {
 fn elect(group: Arc<Group>) -> Bytes {
     tokio::spawn(async move { campaign(&group).await });
     Bytes::new()
+}
+
+/// The payload is a vote with the term that the caller has left, and its successor.
+async fn resign(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
+    let raft::Vote { term, node, .. } = raft::decode(payload)?;
+    on_resignation(&group, from, term, NodeId(node)).await.then(Bytes::new).ok_or(Refusal::Failed)
 }
 
 async fn snapshot(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {

@@ -3,6 +3,7 @@
 mod basics;
 mod cluster;
 mod failover;
+mod handover;
 mod members;
 mod snapshot;
 

@@ -83,6 +83,8 @@ impl Kind {
     pub const PRE_VOTE: Self = Self(4);
     /// Raft: the leader asks the receiver to take over.
     pub const ELECT: Self = Self(5);
+    /// Raft: the leader has left its term, and names its successor.
+    pub const RESIGN: Self = Self(6);
 
     /// The node's own calls: above all of the runner's.
     #[must_use]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use leasehold_limit::{Algorithm, CommitMode};
 use leasehold_model::Nanos;
 use leasehold_shard::Bounds;
@@ -70,11 +71,28 @@ async fn a_handover_costs_nothing() {
     let nodes = Nodes::of_three(1).await;
     let leader = nodes.leader(0).await;
     let admitted = check_until_answered_from_memory(&nodes, leader, leader).await;
-    nodes.router(leader).leaders().close(GROUP).await;
-    nodes.nodes[&leader].runner.transfer(GROUP, NodeId(leader % 3 + 1), SOON).await.unwrap();
+    nodes.router(leader).leaders().transfer(GROUP, NodeId(leader % 3 + 1), SOON).await.unwrap();
     commit(&nodes.router(leader)).await;
     assert_eq!(remaining(&nodes.router(leader), &limit(), key(0, 1)).await, 1_000 - admitted);
     assert_eq!(remaining(&nodes.router(leader), &limit(), key(0, 2)).await, 1_000);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_waits_for_a_handover_instead_of_being_refused_at_once() {
+    let mut nodes = Nodes::of_three(1).await;
+    let leader = nodes.leader(0).await;
+    let (router, gone) = (nodes.router(leader), leader % 3 + 1);
+    nodes.kill(gone).await;
+    commit(&router).await;
+    // The successor lacks an entry, so the handover lasts until it is dropped.
+    let runner = nodes.nodes[&leader].runner.clone();
+    let mut handover = Box::pin(runner.resign(GROUP, NodeId(gone), SOON));
+    assert!((&mut handover).now_or_never().is_none());
+    let batch = Arc::new(one_of_each(None, &limit(), &[key(0, 1)]));
+    let mut request = Box::pin(router.leaders().submit(ShardId(0), batch, SOON));
+    assert!((&mut request).now_or_never().is_none());
+    drop(handover);
+    assert_eq!(request.await.unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,0 +1,183 @@
+//! Planned changes of leader.
+//!
+//! Invariant: the old leader stops serving before another can be elected. Voters either wait out its lease, or are released
+//! from it by a resignation, which the old leader sends only after it has durably left its term.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use leasehold_model::NodeId;
+use leasehold_wire::raft;
+use openraft::metrics::RaftDataMetrics;
+use openraft::raft::AppendEntriesRequest;
+use openraft::{CommittedLeaderId, LogId, Vote};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::group::{Group, NOBODY, PROPOSALS_MAX};
+use super::{Leadership, Runner, TransferError, messages};
+use crate::clock;
+use crate::transport::Kind;
+use crate::types::GroupId;
+
+/// How voters become free to elect the successor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Release {
+    LeaseExpiry,
+    Resignation,
+}
+
+impl Runner {
+    /// Has another voter lead once this node's lease has expired. Nobody serves the group in the meantime.
+    ///
+    /// # Errors
+    /// See [`TransferError`]: where another than `to` has come to lead meanwhile, it says who.
+    pub async fn transfer(&self, group: GroupId, to: NodeId, within: Duration) -> Result<(), TransferError> {
+        self.hand_over(group, to, within, Release::LeaseExpiry).await
+    }
+
+    /// Like [`Self::transfer`], but gives up the lease, so the pause is a few disk syncs and round trips. If the resignation
+    /// is lost, the voters wait for the lease to expire.
+    ///
+    /// # Errors
+    /// As for [`Self::transfer`].
+    pub async fn resign(&self, group: GroupId, to: NodeId, within: Duration) -> Result<(), TransferError> {
+        self.hand_over(group, to, within, Release::Resignation).await
+    }
+
+    /// Whether this node is handing the group over, or was just elected and does not serve yet.
+    #[must_use]
+    pub fn is_changing_leader(&self, group: GroupId) -> bool {
+        self.0.group(group).is_some_and(|group| is_changing_leader(&group, &group.leadership.borrow()))
+    }
+
+    /// Waits until [`Self::is_changing_leader`] ends, at most for `within`. Returns whether it ended.
+    pub async fn await_leader_change(&self, group: GroupId, within: Duration) -> bool {
+        let Some(group) = self.0.group(group) else { return false };
+        let mut leadership = group.leadership.subscribe();
+        timeout(within, leadership.wait_for(|known| !is_changing_leader(&group, known))).await.is_ok()
+    }
+
+    async fn hand_over(
+        &self,
+        group: GroupId,
+        to: NodeId,
+        within: Duration,
+        release: Release,
+    ) -> Result<(), TransferError> {
+        let group = self.0.group(group).ok_or(TransferError::NoGroup)?;
+        let Some(term) = group.term_led().filter(|_| group.serves(clock::now())) else {
+            return Err(TransferError::NotLeader { hint: group.hint() });
+        };
+        if to.0 == group.me || !group.voter_sets().iter().all(|voters| voters.contains(&to.0)) {
+            return Err(TransferError::NotVoter);
+        }
+        if !group.hand_over(Some(to)) {
+            return Err(TransferError::Busy);
+        }
+        let _resume = Resume(Arc::clone(&group));
+        match timeout(within, pass_on(&group, term, to, release)).await {
+            Ok(Some(leader)) if leader != to => Err(TransferError::NotLeader { hint: Some(leader) }),
+            Ok(_) => Ok(()),
+            Err(_) => Err(TransferError::Deadline),
+        }
+    }
+}
+
+/// Ends a handover however it ended.
+struct Resume(Arc<Group>);
+
+impl Drop for Resume {
+    fn drop(&mut self) {
+        self.0.hand_over(None);
+        // Wakes those in `await_leader_change`.
+        self.0.leadership.send_modify(|_| {});
+    }
+}
+
+fn is_changing_leader(group: &Group, known: &Leadership) -> bool {
+    match known.leader {
+        Some(leader) if leader.0 != group.me => false,
+        Some(_) => group.successor().is_some() || !known.serving,
+        None => group.successor().is_some(),
+    }
+}
+
+/// The group has stopped serving and sending heartbeats. Returns who leads next: another voter may have asked first.
+async fn pass_on(group: &Group, term: u64, to: NodeId, release: Release) -> Option<NodeId> {
+    // Proposals in flight get their answers first, so that no caller is left with an unknown outcome.
+    let _drained = group.proposals.acquire_many(PROPOSALS_MAX).await;
+    let has_all = |metrics: &RaftDataMetrics<u64>| {
+        let matched = metrics.replication.as_ref().and_then(|replication| *replication.get(&to.0)?);
+        matched >= metrics.last_log
+    };
+    group.progress.clone().wait_for(has_all).await.ok()?;
+    let lease = Duration::from_nanos(group.contact.lease().0);
+    if release == Release::Resignation && leave_term(group, term).await {
+        announce(group, term, to, lease).await;
+    }
+    let mut leadership = group.leadership.subscribe();
+    let passed = |known: &Leadership| known.leader.is_some_and(|leader| leader.0 != group.me);
+    loop {
+        if let Ok(known) = timeout(lease, leadership.wait_for(passed)).await {
+            return known.ok()?.leader;
+        }
+        // A successor that doesn't hear this is asked again.
+        let _ = group.transport.call(to, Kind::ELECT, group.id, Bytes::new(), lease).await;
+    }
+}
+
+/// Releases as many voters as the successor needs besides itself and this node, then the successor.
+async fn announce(group: &Group, term: u64, to: NodeId, within: Duration) {
+    let resignation = raft::encode(&messages::vote(&Vote::new(term, to.0)));
+    let voter_sets = group.voter_sets();
+    let is_quorum = |released: &BTreeSet<u64>| {
+        voter_sets.iter().all(|voters| voters.intersection(released).count() > voters.len() / 2)
+    };
+    let mut released = BTreeSet::from([group.me, to.0]);
+    let mut calls = JoinSet::new();
+    if !is_quorum(&released) {
+        let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
+        for &voter in voters.difference(&released) {
+            let (transport, id, resignation) = (group.transport.clone(), group.id, resignation.clone());
+            calls.spawn(async move {
+                transport.call(NodeId(voter), Kind::RESIGN, id, resignation, within).await.map(|_| voter)
+            });
+        }
+    }
+    while !is_quorum(&released) {
+        let Some(called) = calls.join_next().await else { return };
+        released.extend(called.ok().and_then(Result::ok));
+    }
+    let _ = group.transport.call(to, Kind::RESIGN, group.id, resignation, within).await;
+}
+
+/// `from` has left `term`, in which it led, and names its successor. False if this replica follows another leader.
+pub(super) async fn on_resignation(group: &Group, from: NodeId, term: u64, successor: NodeId) -> bool {
+    if group.vote() != Vote::new_committed(term, from.0) {
+        return false;
+    }
+    if successor.0 != group.me {
+        return leave_term(group, term).await;
+    }
+    // No pre-vote: the others would answer that they have just heard a leader.
+    let now = clock::now();
+    group.contact.vote(now);
+    group.election.lock().voted(now);
+    group.raft.trigger().elect().await.is_ok()
+}
+
+/// Durably ends this replica's part in `term`, whether it led or followed, and with it openraft's lease.
+///
+/// openraft 0.9 has no call for this, but it adopts any higher vote that comes with an append, and an uncommitted vote has no
+/// lease. The leader of `term` committed an entry, so every later leader has a higher term, and this vote is below all of
+/// theirs: it cannot end a promise to one of them.
+async fn leave_term(group: &Group, term: u64) -> bool {
+    let vote = Vote::new(term.saturating_add(1), NOBODY);
+    // An index beyond any log stops the append with a conflict, after the vote is stored and before the log is touched.
+    let prev_log_id = Some(LogId::new(CommittedLeaderId::new(term, NOBODY), u64::MAX / 2));
+    let empty = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+    group.raft.append_entries(empty).await.is_ok_and(|response| response.is_conflict())
+}

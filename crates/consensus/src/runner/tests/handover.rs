@@ -1,0 +1,101 @@
+//! Leaders that resign. The lease outlasts each test, so a successor that waited for it would never serve.
+
+use std::time::Duration;
+
+use leasehold_model::Nanos;
+
+use super::super::*;
+use super::cluster::*;
+
+const GROUP: GroupId = GroupId(0);
+
+/// Node 1 leads.
+async fn with_long_lease(voters: u64) -> Cluster {
+    let mut cluster = Cluster::empty(|config| {
+        let lease = Nanos::from_secs(600);
+        config.timing =
+            Timing { lease, election_min: lease, election_max: Nanos(2 * lease.0), ..config.timing };
+        config.control_timing = config.timing;
+    });
+    for node in 1..=voters {
+        cluster.start(node).await;
+    }
+    let all_up = |node: &Node| node.transport.peers().iter().all(|(_, up)| *up);
+    until("all are connected", || cluster.nodes.values().all(all_up)).await;
+    for node in cluster.nodes.values() {
+        node.runner.create_group(GROUP, &(1..=voters).map(NodeId).collect()).await.unwrap();
+    }
+    let group = cluster.runner(1).0.group(GROUP).unwrap();
+    group.raft.trigger().elect().await.unwrap();
+    assert_eq!(cluster.leader(GROUP).await, 1);
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_successor_serves_without_waiting_for_the_lease() {
+    for voters in [2, 3, 5] {
+        let cluster = with_long_lease(voters).await;
+        let ids: Vec<u64> = (1..=voters).collect();
+        for old in 1..=voters {
+            let new = old % voters + 1;
+            cluster.propose(GROUP, "entry").await;
+            cluster.agree(GROUP, &ids).await;
+            cluster.runner(old).resign(GROUP, NodeId(new), SOON).await.unwrap();
+            assert!(!cluster.runner(old).is_leader(GROUP));
+            assert_eq!(cluster.leader(GROUP).await, new);
+        }
+        assert_eq!(cluster.tape(1, GROUP).len(), ids.len());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proposals_around_a_resignation_are_answered_or_refused_but_never_unknown() {
+    let cluster = with_long_lease(3).await;
+    let proposers: Vec<_> = (0..8)
+        .map(|_| {
+            let runner = cluster.runner(1).clone();
+            tokio::spawn(async move {
+                let mut committed = 0;
+                loop {
+                    match runner.propose(GROUP, Bytes::from_static(b"entry"), Instant::now() + SOON).await {
+                        Ok(_) => committed += 1,
+                        Err(ProposeError::NotLeader { .. }) => return committed,
+                        Err(error) => panic!("{error}"),
+                    }
+                }
+            })
+        })
+        .collect();
+    until("entries flow", || cluster.tape(1, GROUP).len() > 20).await;
+    cluster.runner(1).resign(GROUP, NodeId(2), SOON).await.unwrap();
+    let mut committed = 0;
+    for proposer in proposers {
+        committed += proposer.await.unwrap();
+    }
+    assert_eq!(cluster.leader(GROUP).await, 2);
+    assert_eq!(cluster.tape(2, GROUP).len(), committed);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_resignation_does_not_end_the_lease_of_a_later_leader() {
+    let cluster = with_long_lease(3).await;
+    let term = cluster.runner(1).term_led(GROUP).unwrap();
+    cluster.runner(1).resign(GROUP, NodeId(2), SOON).await.unwrap();
+    cluster.propose(GROUP, "entry").await;
+    cluster.agree(GROUP, &[1, 2, 3]).await;
+    let third = cluster.runner(3).0.group(GROUP).unwrap();
+    for successor in [2, 3] {
+        assert!(!handover::on_resignation(&third, NodeId(1), term, NodeId(successor)).await);
+    }
+    assert_eq!(third.vote(), openraft::Vote::new_committed(term + 1, 2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_successor_lacks_entries_keeps_its_term() {
+    let mut cluster = with_long_lease(3).await;
+    cluster.kill(2).await;
+    cluster.propose(GROUP, "entry").await;
+    let refused = cluster.runner(1).resign(GROUP, NodeId(2), Duration::from_millis(100)).await;
+    assert!(matches!(refused, Err(TransferError::Deadline)), "{refused:?}");
+    assert!(cluster.runner(1).is_leader(GROUP) && !cluster.runner(1).is_changing_leader(GROUP));
+}
