@@ -217,7 +217,7 @@ impl Edge {
         self.follow.abort();
         self.observing.abort();
         if !returned {
-            tracing::warn!("not everything was handed back: the rest ends with its leases, unspent");
+            tracing::warn!("not all leased tokens were returned: the rest count as spent");
         }
         let finished = clients && socket;
         if !finished {

@@ -97,7 +97,7 @@ pub enum LimitError {
     ZeroQueue,
     /// Refilling from empty would take longer than the time line is long.
     #[error(
-        "refilling {capacity} units at {n} per {period} takes longer than 290 years; lower the burst or raise the rate"
+        "refilling {capacity} tokens at {n} per {period} takes longer than 290 years; lower the burst or raise the rate"
     )]
     TooSlow {
         /// Burst or queue.

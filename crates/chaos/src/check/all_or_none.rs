@@ -13,7 +13,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     found.extend(together.clone().filter(|quota| quota.used > quota.charged_max).map(|quota| {
         let (key, used, most) = (history.text(quota.key), quota.used, quota.charged_max);
         let what =
-            format!("{key}: {used} units are used, though {most} at most were requested and not refused");
+            format!("{key}: {used} tokens are used, though {most} at most were requested and not refused");
         Finding::at(quota.at, what)
     }));
     found.extend(unequal(history, &together.copied().collect::<Vec<_>>()));
@@ -60,7 +60,7 @@ fn unequal(history: &History, quotas: &[Quota]) -> Vec<Finding> {
         .map(|(one, other)| {
             let (a, b) = (history.text(one.key), history.text(other.key));
             let what =
-                format!("{} units are used of {a} and {} of {b}, charged together", one.used, other.used);
+                format!("{} tokens are used of {a} and {} of {b}, charged together", one.used, other.used);
             Finding::at(one.at.max(other.at), what)
         })
         .collect()
@@ -94,7 +94,7 @@ mod tests {
             two_quotas().with_checks(checks).with_checks(peeks(a, b))
         };
         expect(&findings(&asked(95, 95)), 0, "");
-        expect(&findings(&asked(90, 90)), 2, "10 units are used, though 5 at most");
+        expect(&findings(&asked(90, 90)), 2, "10 tokens are used, though 5 at most");
     }
 
     #[test]
@@ -105,7 +105,7 @@ mod tests {
         };
         expect(&findings(&asked(95, 95)), 0, "");
         expect(&findings(&asked(88, 88)), 0, "");
-        expect(&findings(&asked(95, 88)), 1, "5 units are used of shop/a and 12 of shop/b");
+        expect(&findings(&asked(95, 88)), 1, "5 tokens are used of shop/a and 12 of shop/b");
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     let minted =
         quotas(history).into_iter().filter(|quota| quota.used < quota.admitted_before).map(|quota| {
             let (key, used, admitted) = (history.text(quota.key), quota.used, quota.admitted_before);
-            Finding::at(quota.at, format!("{key}: {admitted} units were admitted, {used} are used"))
+            Finding::at(quota.at, format!("{key}: {admitted} tokens were admitted, {used} are used"))
         });
     unequal.chain(told).chain(minted).collect()
 }
@@ -57,7 +57,7 @@ mod tests {
         expect(
             &findings(&admitted().with_checks([peek(SECOND, 59)])),
             1,
-            "42 units were admitted, 41 are used",
+            "42 tokens were admitted, 41 are used",
         );
     }
 }

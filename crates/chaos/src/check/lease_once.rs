@@ -14,7 +14,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
         let (key, used, most) = (history.text(quota.key), quota.used, quota.charged_max);
         Finding::at(
             quota.at,
-            format!("{key}: {used} units are used, {most} at most were requested and not refused"),
+            format!("{key}: {used} tokens are used, {most} at most were requested and not refused"),
         )
     }));
     found
@@ -76,7 +76,7 @@ mod tests {
             quota_history().with_checks([retried, under("r", allowed(9, 10)), peek(SECOND, left)])
         };
         expect(&findings(&asked(90)), 0, "");
-        expect(&findings(&asked(80)), 1, "20 units are used, 10 at most");
+        expect(&findings(&asked(80)), 1, "20 tokens are used, 10 at most");
     }
 
     #[test]
@@ -84,6 +84,6 @@ mod tests {
         let asked = |left| quota_history().with_checks([unknown(5, 10, "r"), peek(SECOND, left)]);
         expect(&findings(&asked(100)), 0, "");
         expect(&findings(&asked(90)), 0, "");
-        expect(&findings(&asked(89)), 1, "11 units are used");
+        expect(&findings(&asked(89)), 1, "11 tokens are used");
     }
 }

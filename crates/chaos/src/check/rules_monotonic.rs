@@ -63,7 +63,7 @@ impl<'a> Lowered<'a> {
             };
             let (_, call, left) = of_key().find(late)?;
             let what = format!(
-                "{}: {left} units left of {} by {}, after rules {} had been applied",
+                "{}: {left} tokens left of {} by {}, after rules {} had been applied",
                 history.text(key),
                 self.limit.burst,
                 history.text(call.door),
@@ -124,7 +124,7 @@ mod tests {
     fn a_counter_keeps_the_newer_numbers_whoever_asks_by_older_ones() {
         expect(&left(&[(5, 999, "a"), (55, 998, "b"), (60, 497, "c"), (70, 496, "d")]), 0, "");
         let undone = left(&[(5, 999, "a"), (60, 498, "b"), (70, 997, "c"), (80, 496, "d")]);
-        expect(&undone, 1, "shop/a=x: 997 units left of 500 by node-1, after rules 2 had been applied");
+        expect(&undone, 1, "shop/a=x: 997 tokens left of 500 by node-1, after rules 2 had been applied");
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
             let answers = [answer(5, 999), late, answer(60, 498), answer(70, 497)];
             findings(&with_limits(vec![limit("a", 1_000)]).with(Event::Rules(rules)).with_checks(answers))
         };
-        expect(&waited(996), 1, "996 units left of 500");
+        expect(&waited(996), 1, "996 tokens left of 500");
         // It may have been decided at once, and its answer late.
         expect(&waited(998), 0, "");
     }

@@ -75,12 +75,12 @@ fn as_text(told: &pb::TopKeysResponse, show_values: bool) -> String {
     };
     if told.keys.is_empty() && window.0 < SECOND {
         return format!(
-            "no key was seen yet at {place}, of one request in {} that is looked at\n{missing}",
+            "no key has been sampled yet at {place}, from one request in {}\n{missing}",
             told.sampled_one_in
         );
     }
     if told.keys.is_empty() {
-        return format!("no key was seen {looked_at}\n{missing}");
+        return format!("no key was sampled {looked_at}\n{missing}");
     }
     let columns = [
         text("domain"),
@@ -203,13 +203,13 @@ missing, as they did not answer: us-2
         let none = pb::TopKeysResponse { sampled_one_in: 64, ..Default::default() };
         assert_eq!(
             as_text(&none, false),
-            "no key was seen yet at this node, of one request in 64 that is looked at\n"
+            "no key has been sampled yet at this node, from one request in 64\n"
         );
         let window = Some(duration::to_proto(leasehold_model::Nanos::from_millis(61_500)));
         let later = pb::TopKeysResponse { window, ..none };
         assert_eq!(
             as_text(&later, false),
-            "no key was seen in the last 1m 1s, at this node, from one request in 64\n"
+            "no key was sampled in the last 1m 1s, at this node, from one request in 64\n"
         );
     }
 }

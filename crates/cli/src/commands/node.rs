@@ -126,7 +126,7 @@ fn not_started(error: StartError) -> Failure {
         StartError::Rules(mistakes) => {
             show_mistakes(&mistakes);
             Failure::usage(anyhow!("{} in the rules", output::plural(mistakes.len(), "mistake")))
-                .next("mend them and try again; `leasehold rules lint` finds them without starting a node")
+                .next("fix them and try again; `leasehold rules lint` finds them without starting a node")
         }
         StartError::Bind { field, addr, ref source } => {
             let next = bind_step(field, &[("clients.listen", "--http"), ("admin.listen", "--admin")], source);

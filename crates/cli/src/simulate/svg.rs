@@ -77,7 +77,7 @@ pub(crate) fn draw(title: &str, lanes: &[Lane], period_nanos: Option<u64>) -> St
 
 fn legend(svg: &mut String, windows: bool, units_max: u64) {
     let (y, text_y) = (50.0, 60.0);
-    let tallest = format!("the tallest bar is {} units", output::count(units_max));
+    let tallest = format!("the tallest bar is {} tokens", output::count(units_max));
     put(
         svg,
         format_args!(

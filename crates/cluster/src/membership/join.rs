@@ -82,7 +82,7 @@ pub(crate) fn consider(own: &str, control: &Control, name: &str, record: &NodeRe
     }
     if control.nodes().get(&record.id).is_some_and(NodeRecord::is_retired) {
         return Admission::Refuse(format!(
-            "the region of this node (id {}) was retired, and its shards were founded again. To add this machine again, \
+            "the region of this node (id {}) was retired, and its shards were recreated. To add this machine again, \
              start it with a new data directory",
             record.id
         ));

@@ -102,7 +102,7 @@ async fn serve(inner: Arc<Inner>, stream: TcpStream, nameless: Slot, strangers: 
         Some(_) => None,
         None => match strangers.try_acquire() {
             Ok(permit) => Some(permit),
-            Err(_) => return tracing::warn!("too many strangers are connected"),
+            Err(_) => return tracing::warn!("too many peer connections are from non-members"),
         },
     };
     let (queue, frames) = Queue::new(inner.way(from));

@@ -116,7 +116,7 @@ impl<'f> Report<'f> {
             self.errors.push(RuleError {
                 field: String::new(),
                 message,
-                fix: "mend these first".into(),
+                fix: "fix these first".into(),
                 ..last
             });
         }

@@ -100,7 +100,7 @@ pub(super) struct Spec {
 impl Spec {
     /// Reads the algorithm and the numbers of a rule.
     pub(super) fn read(rule: &Fields<'_>, report: &mut Report<'_>) -> Option<Self> {
-        let rate = rule.require("limit", "write limit: units per time, such as limit: 5/min", report);
+        let rate = rule.require("limit", "write limit: tokens per period, such as limit: 5/min", report);
         let rate = rate.map(|_| read_rate(rule, report));
         let kind = match rule.get("algorithm") {
             Some(node) => read_kind(node, &rule.path("algorithm"), report),
@@ -236,7 +236,7 @@ impl Spec {
         }
         if self.kind == Kind::SlidingLog && rate.n > SLIDING_LOG_MAX {
             let message =
-                format!("sliding_log remembers every unit: {} is more than {SLIDING_LOG_MAX}", rate.n);
+                format!("sliding_log remembers every token: {} is more than {SLIDING_LOG_MAX}", rate.n);
             let fix =
                 "use algorithm: sliding_counter or token_bucket, whose counters don't grow with the limit";
             report.add(at, &path, message, fix);
@@ -251,7 +251,7 @@ impl Spec {
             Some(_) if !self.kind.has_burst() => {
                 let message = format!("{} has no burst", self.kind.name());
                 let fix = if self.kind == Kind::Shaper {
-                    "use queue for the units that may wait"
+                    "use queue for the tokens that may wait"
                 } else {
                     "leave it out, or use algorithm: token_bucket"
                 };
@@ -271,7 +271,7 @@ impl Spec {
         let (at, path) = (from.place("queue"), from.path("queue"));
         match (self.kind, self.queue) {
             (Kind::Shaper, None) => {
-                let fix = "write queue: the units that may wait their turn, such as queue: 20";
+                let fix = "write queue: the tokens that may wait their turn, such as queue: 20";
                 report.add(from.at, &path, "a shaper needs a queue", fix);
                 false
             }
@@ -349,7 +349,7 @@ fn read_rate(from: &Fields<'_>, report: &mut Report<'_>) -> Option<Amount> {
     if let Some(limit) = read_keyword(node, &path, report) {
         return Some(Amount::Keyword(limit));
     }
-    let given = text(node, &path, "units per time, such as 5/min", report)?;
+    let given = text(node, &path, "tokens per period, such as 5/min", report)?;
     let rate = rate::parse_plain(given).or_else(|_| {
         report.needs_level_4(node.at, &path, "this spelling of a rate");
         rate::parse(given)

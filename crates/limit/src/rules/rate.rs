@@ -84,7 +84,7 @@ impl RateError {
     #[must_use]
     pub fn fix(&self) -> String {
         match self {
-            Self::NoSlash(_) => "write units per time, such as 5/min or 100/90s".into(),
+            Self::NoSlash(_) => "write tokens per period, such as 5/min or 100/90s".into(),
             Self::NotWhole(_) => {
                 "write a whole number without sign, point or separators, such as 1000".into()
             }

@@ -165,7 +165,7 @@ fn syntax_fix(info: &str, nearby: &str) -> &'static str {
     } else if nearby.contains("/{") {
         "within { } or [ ], a route needs quotes, such as '/users/{id}'"
     } else {
-        "rules are YAML: mend the syntax at this place or just before it"
+        "rules are YAML: fix the syntax at this place or just before it"
     }
 }
 

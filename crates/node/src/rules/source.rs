@@ -196,7 +196,7 @@ fn new_file(folder: &Path, domain: &str) -> Result<PathBuf, AdminError> {
     let path = folder.join(format!("{domain}.yaml"));
     if path.exists() {
         return Err(AdminError::Failed(format!(
-            "{} exists and does not hold the domain {domain:?}: mend or move it first",
+            "{} exists and does not hold the domain {domain:?}: fix or move it first",
             path.display()
         )));
     }

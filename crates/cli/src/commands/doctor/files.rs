@@ -30,7 +30,7 @@ pub(super) fn rules(config: &Config, findings: &mut Findings) {
     let read = files.and_then(|files| Ok((files.len(), lint::read(&files)?)));
     let next = format!("leasehold rules lint {name}");
     match read {
-        Err(error) => findings.fail("rules", format!("{name}: {error:#}"), "mend rules in the configuration"),
+        Err(error) => findings.fail("rules", format!("{name}: {error:#}"), "fix rules in the configuration"),
         Ok((0, _)) => findings.fail("rules", format!("{name}: there is no *.yaml file in it"), "add one"),
         Ok((_, (domains, mistakes))) if mistakes.is_empty() => {
             let rules = domains.iter().map(|(_, domain)| domain.rules.len()).sum();

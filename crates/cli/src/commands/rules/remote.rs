@@ -89,7 +89,7 @@ fn status_text(status: &pb::RulesStatusResponse, mistakes: &[RuleError]) -> Stri
     text.push_str(&output::table(&[word("domain"), number("rules"), number("overrides")], rows));
     if !mistakes.is_empty() {
         text.push_str(
-            "\nThe last reload was refused; the rules above stay in force until this is mended:\n\n",
+            "\nThe last reload was refused; the rules above stay in force until this is fixed:\n\n",
         );
         text.push_str(&describe(mistakes, |_| String::new()));
     }

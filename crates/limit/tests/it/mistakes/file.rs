@@ -69,7 +69,7 @@ fn a_word_of_other_limiters_points_to_ours() {
 fn syntax_errors_have_a_place() {
     file(
         "domain: api\nlimits:\n  - name: a\n     limit: 1/s\n",
-        "4:11: mapping values are not allowed in this context; rules are YAML: mend the syntax at this place or just before it",
+        "4:11: mapping values are not allowed in this context; rules are YAML: fix the syntax at this place or just before it",
     );
 }
 
@@ -141,7 +141,7 @@ fn a_rule_needs_a_name() {
 fn a_rule_needs_a_limit() {
     file(
         "domain: api\nlimits:\n  - { name: a }\n",
-        "3:5: limits[0].limit: it is missing; write limit: units per time, such as limit: 5/min",
+        "3:5: limits[0].limit: it is missing; write limit: tokens per period, such as limit: 5/min",
     );
 }
 

@@ -6,7 +6,7 @@ use crate::mistakes::{rule, rule_with};
 fn a_rate_needs_a_time() {
     rule(
         "limit: 5",
-        "3:23: limits[0].limit: \"5\" is not a rate: it has no unit of time; write units per time, such as 5/min or 100/90s",
+        "3:23: limits[0].limit: \"5\" is not a rate: it has no unit of time; write tokens per period, such as 5/min or 100/90s",
     );
 }
 
@@ -115,7 +115,7 @@ fn a_burst_is_a_number() {
 fn a_burst_that_takes_centuries_to_refill_is_refused() {
     rule(
         "limit: 1/year, burst: 1000",
-        "3:38: limits[0].burst: refilling 1000 units at 1 per 365d takes longer than 290 years; lower the burst or raise the rate",
+        "3:38: limits[0].burst: refilling 1000 tokens at 1 per 365d takes longer than 290 years; lower the burst or raise the rate",
     );
 }
 
@@ -131,7 +131,7 @@ fn a_window_has_no_burst() {
 fn a_shaper_has_a_queue_and_no_burst() {
     rule_with(
         "algorithm: shaper, queue: 5, burst: 5",
-        "3:64: limits[0].burst: shaper has no burst; use queue for the units that may wait",
+        "3:64: limits[0].burst: shaper has no burst; use queue for the tokens that may wait",
     );
 }
 
@@ -139,7 +139,7 @@ fn a_shaper_has_a_queue_and_no_burst() {
 fn a_shaper_needs_a_queue() {
     rule_with(
         "algorithm: shaper",
-        "3:5: limits[0].queue: a shaper needs a queue; write queue: the units that may wait their turn, such as queue: 20",
+        "3:5: limits[0].queue: a shaper needs a queue; write queue: the tokens that may wait their turn, such as queue: 20",
     );
 }
 
@@ -163,7 +163,7 @@ fn a_bucket_has_no_queue() {
 fn a_sliding_log_is_bounded() {
     rule(
         "limit: 10001/s, algorithm: sliding_log",
-        "3:23: limits[0].limit: sliding_log remembers every unit: 10001 is more than 10000; use algorithm: sliding_counter or token_bucket, whose counters don't grow with the limit",
+        "3:23: limits[0].limit: sliding_log remembers every token: 10001 is more than 10000; use algorithm: sliding_counter or token_bucket, whose counters don't grow with the limit",
     );
 }
 
