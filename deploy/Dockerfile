@@ -23,7 +23,7 @@ VOLUME ["/var/lib/leasehold"]
 # Clients, nodes, operators, gossip; clients and operators of a sidecar.
 EXPOSE 7600/tcp 7601/tcp 7602/tcp 7603/udp 7680/tcp 7682/tcp
 STOPSIGNAL SIGTERM
-# Of a node, by itself: a restart wouldn't bring back others that are away. A sidecar's manifest has its own. Where operators show
-# certificates: LEASEHOLD_CA, LEASEHOLD_CERT and LEASEHOLD_KEY name an observer's.
+# Checks only this node, because a restart cannot bring back others. A sidecar's manifest has its own check. With mTLS,
+# set LEASEHOLD_CA, LEASEHOLD_CERT and LEASEHOLD_KEY to an observer's files.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=3 CMD ["leasehold", "health", "--this-node"]
 CMD ["leasehold", "node", "--config", "/etc/leasehold/node.yaml"]

@@ -154,7 +154,7 @@ tls() { echo "tls: { ca: '$folder/certs/ca.pem', certificate: '$folder/certs/$1.
 # Strangers and observers change nothing.
 keeps_out() {
   if curl -fsS --cacert "$folder/certs/ca.pem" -o /dev/null "$(at "$(admin 1)")/v1/status" 2>/dev/null; then
-    echo "a stranger was let in" >&2
+    echo "an unauthenticated caller was accepted" >&2
     return 1
   fi
   show olga
@@ -388,7 +388,7 @@ edge_returns() {
   kill "${process[edge]}"
   wait "${process[edge]}" || return 1
   unset "process[edge]"
-  echo "the sidecar handed back what it held, and ended"
+  echo "the sidecar returned its leased tokens and exited"
 }
 
 # All in one file; then a new cluster from it, in which what was used is still used.
@@ -412,9 +412,9 @@ step "configurations are good" write_configs
 step "three nodes form a cluster" form
 step "rules are applied on one node and in force on all" apply_rules
 must=no
-step "strangers are kept out, and an observer changes nothing" keeps_out
+step "unauthenticated callers are rejected, and an observer changes nothing" keeps_out
 step "a limit of five holds over three nodes" limit_holds
-step "a sidecar decides from what it holds" edge_decides
+step "a sidecar decides from leased tokens" edge_decides
 step "nodes are restarted one by one under traffic" rolling_restart
 step "a node is drained under traffic, and leads again" drain_one
 step "a node is killed under traffic" kill_one

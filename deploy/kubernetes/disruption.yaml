@@ -1,4 +1,4 @@
-# Of three nodes one may be away.
+# At most one of the three nodes may be down.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,6 +1,6 @@
 # A node in a pod. It is called as its pod is, and its addresses are the pod's.
 clients: { listen: '0.0.0.0:7600' }
-# Prometheus and operators show a certificate.
+# Prometheus and operators use mTLS.
 admin: { listen: '0.0.0.0:7602' }
 # One for all three: what counts is that it is a node's. Replaced files are in use without a restart.
 tls: { ca: /etc/leasehold-keys/ca.pem, certificate: /etc/leasehold-keys/node.pem, key: /etc/leasehold-keys/node.key }

@@ -8,7 +8,7 @@ groups:
     labels: { severity: critical }
     annotations:
       summary: "{{ $labels.instance }} can't be scraped"
-      description: It has not answered its metrics page for a minute. One node of three may be away; a second one may not.
+      description: Its metrics endpoint has not answered for a minute. A cluster of three tolerates one node down, but not two.
   - alert: LeaseholdShardsWithoutLeader
     expr: max by (instance) (leasehold_cluster_shards_leaderless) > 0
     for: 30s
@@ -22,7 +22,7 @@ groups:
     labels: { severity: warning }
     annotations:
       summary: "{{ $labels.instance }} has not joined its cluster"
-      description: Its log and /readyz say for whom it waits.
+      description: Its log and /readyz name the peers that it waits for.
   - alert: LeaseholdLeadersMove
     expr: sum by (instance) (increase(leasehold_cluster_leader_changes_total[15m])) > 60
     for: 5m
@@ -52,14 +52,14 @@ groups:
     for: 10m
     labels: { severity: warning }
     annotations:
-      summary: "one decision in a hundred at {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
+      summary: "p99 decision latency at {{ $labels.instance }} is {{ $value | humanizeDuration }}"
       description: From a checked request to its answer. Envoy waits for 20 ms by its default, and for 100 ms in the examples.
   - alert: LeaseholdSlowCommits
     expr: histogram_quantile(0.99, sum by (instance, le) (rate(leasehold_commit_duration_seconds_bucket[5m]))) > 0.25
     for: 10m
     labels: { severity: warning }
     annotations:
-      summary: "one commit in a hundred at {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
+      summary: "p99 commit latency at {{ $labels.instance }} is {{ $value | humanizeDuration }}"
       description: From an entry's proposal until a majority has it on disk. It is the disk or the network between nodes.
 
 - name: leasehold-limits
@@ -117,7 +117,7 @@ groups:
     labels: { severity: critical }
     annotations:
       summary: "{{ $labels.instance }} has no room for its log and is out of service"
-      description: It hands over what it leads and goes on by itself once there is room.
+      description: It transfers leadership, and recovers by itself once there is room.
   - alert: LeaseholdRefillReduced
     expr: leasehold_cluster_refill_ratio < 1
     for: 1m
@@ -129,8 +129,8 @@ groups:
     expr: leasehold_certificate_expiry_timestamp_seconds - time() < 7 * 86400
     labels: { severity: warning }
     annotations:
-      summary: "a certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-      description: After that nobody accepts it any more. A new one is taken up without a restart.
+      summary: "a certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+      description: Peers and clients reject an expired certificate. A renewed one is reloaded without a restart.
   - alert: LeaseholdDescriptors
     expr: process_open_fds{job=~"leasehold.*"} / process_max_fds{job=~"leasehold.*"} > 0.8
     for: 5m
