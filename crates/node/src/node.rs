@@ -358,9 +358,7 @@ impl Node {
         if let Some(leases) = &self.leases
             && !leases.return_all(tokio::time::Instant::now() + RETURN_WITHIN.min(self.drain)).await
         {
-            tracing::info!(
-                "not all that was held of other nodes' counters went back; the rest ends with its leases"
-            );
+            tracing::info!("not all tokens leased from other nodes were returned: the rest count as spent");
         }
         if let Some(cluster) = cluster {
             cluster.hand_over(HAND_OVER_WITHIN.min(self.drain)).await;
