@@ -32,8 +32,6 @@ const SUSPENDED_POLL: Duration = Duration::from_millis(20);
 /// A handover waits this long for the last usage to commit. Then the successor treats it as a crash.
 const CLOSE_MAX: Duration = Duration::from_millis(500);
 const CLOSE_POLL: Duration = Duration::from_millis(2);
-/// A request is held this long for a change of leader, which takes a few disk syncs. Then its caller tries other nodes.
-const LEADER_CHANGE_MAX: Duration = Duration::from_millis(100);
 
 type Ticket = oneshot::Sender<Result<Vec<Reply>, AttemptError>>;
 
@@ -130,7 +128,7 @@ impl Leaders {
             let outcome = attempt(left()).await;
             let retries = matches!(outcome, Err(AttemptError::NotLeader))
                 && std::mem::take(&mut may_wait)
-                && self.local.runner.await_leader_change(group, left().min(LEADER_CHANGE_MAX)).await;
+                && self.local.runner.await_leader_change(group, left()).await;
             if !retries {
                 return outcome;
             }
@@ -214,19 +212,18 @@ impl Leaders {
         to: NodeId,
         within: Duration,
     ) -> Result<(), TransferError> {
-        let closed = self.close(group).await;
-        // The charge for a standing lease that is still open assumes that the successor waited for the Raft lease.
-        if closed && self.control.borrow().feature_level() >= FeatureLevels::RESIGNATION {
+        self.close(group).await;
+        if self.control.borrow().feature_level() >= FeatureLevels::RESIGNATION {
             self.local.runner.resign(group, to, within).await
         } else {
             self.local.runner.transfer(group, to, within).await
         }
     }
 
-    /// Commits a shard's usage and closes its standing lease, so that handing it over costs its counters nothing. False on timeout.
-    pub(crate) async fn close(&self, group: GroupId) -> bool {
+    /// Commits a shard's usage and closes its standing lease, so that handing it over costs its counters nothing.
+    pub(crate) async fn close(&self, group: GroupId) {
         let Some(led) = group.shard().and_then(|shard| self.shards.read().get(&shard).cloned()) else {
-            return true;
+            return;
         };
         let closing = async {
             while self.serve(&led, Leader::close) == Some(false) {
@@ -234,11 +231,9 @@ impl Leaders {
                 sleep(CLOSE_POLL).await;
             }
         };
-        let closed = timeout(CLOSE_MAX, closing).await.is_ok();
-        if !closed {
+        if timeout(CLOSE_MAX, closing).await.is_err() {
             tracing::info!(group = group.0, "the standing lease was not closed in time");
         }
-        closed
     }
 
     /// [`Self::close`] for every shard, before the node stops.

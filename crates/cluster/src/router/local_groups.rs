@@ -94,7 +94,7 @@ impl LocalGroups {
                     return Ok(*answer.expect("the group's machine answers so"));
                 }
                 () = sleep(SERVES_EVERY) => {
-                    if !self.serves(group) {
+                    if !self.serves(group) && !self.runner.is_changing_leader(group) {
                         return Err(AttemptError::Unknown);
                     }
                 }

@@ -31,6 +31,8 @@ pub(super) struct Contact {
     voted: AtomicU64,
     /// How often it agreed that a replica with a higher id be elected.
     yielded: AtomicU64,
+    /// Terms below this have no lease any more, whatever followers accept.
+    lease_term_min: AtomicU64,
     /// By follower: in which term it last accepted something, and when that was sent.
     accepted: Mutex<BTreeMap<u64, (u64, Stamp)>>,
 }
@@ -44,6 +46,7 @@ impl Contact {
             heard: AtomicU64::new(0),
             voted: AtomicU64::new(0),
             yielded: AtomicU64::new(0),
+            lease_term_min: AtomicU64::new(0),
             accepted: Mutex::default(),
         }
     }
@@ -98,6 +101,11 @@ impl Contact {
         *known = (*known).max((term, sent));
     }
 
+    /// Gives up the lease of `term` for good.
+    pub(super) fn resign(&self, term: u64) {
+        self.lease_term_min.fetch_max(term.saturating_add(1), Ordering::SeqCst);
+    }
+
     /// Whether `me`, who leads in `term`, surely leads still: a majority of each voter set has promised so.
     pub(super) fn has_lease(&self, me: u64, term: u64, voter_sets: &[BTreeSet<u64>], now: Stamp) -> bool {
         let lease = Nanos(self.lease.0 - self.lease.0 / MARGIN_PARTS);
@@ -109,6 +117,7 @@ impl Contact {
                     .is_some_and(|(in_term, sent)| *in_term == term && now < sent.after(lease))
         };
         !voter_sets.is_empty()
+            && term >= self.lease_term_min.load(Ordering::SeqCst)
             && voter_sets.iter().all(|voters| voters.iter().filter(promises).count() > voters.len() / 2)
     }
 }

@@ -58,6 +58,10 @@ pub(super) struct Group {
     pub(super) leadership: watch::Sender<Leadership>,
     /// The node that takes over, as long as this one hands over to it.
     successor: AtomicU64,
+    /// When this replica last began a handover or was elected.
+    change_began: AtomicU64,
+    /// The highest term of any append that was passed to openraft.
+    pub(super) heard_term: tokio::sync::Mutex<u64>,
 }
 
 impl Group {
@@ -113,6 +117,8 @@ impl Group {
             receiving: tokio::sync::Mutex::default(),
             leadership: watch::Sender::default(),
             successor: AtomicU64::new(NOBODY),
+            change_began: AtomicU64::new(0),
+            heard_term: tokio::sync::Mutex::default(),
         }))
     }
 
@@ -190,10 +196,15 @@ impl Group {
         (node != NOBODY).then_some(NodeId(node))
     }
 
+    pub(super) fn change_began(&self) -> Stamp {
+        Stamp(self.change_began.load(Ordering::Acquire))
+    }
+
     /// Stops serving in favour of `node`, or ends that. False when another handover is on.
     pub(super) fn hand_over(&self, node: Option<NodeId>) -> bool {
         match node {
             Some(node) => {
+                self.change_began.store(clock::now().0, Ordering::Release);
                 self.successor.compare_exchange(NOBODY, node.0, Ordering::AcqRel, Ordering::Acquire).is_ok()
             }
             None => {
@@ -214,9 +225,13 @@ impl Group {
                 let server = server.borrow_and_update();
                 let term = server.vote.leader_id.term;
                 let leads = server.state == ServerState::Leader && server.current_leader == Some(self.me);
-                if std::mem::replace(&mut vote, server.vote) != server.vote && vote.committed && !leads {
-                    // A leader can be learnt of without hearing it, from a refusal. openraft keeps its promise then too.
-                    self.contact.hear(clock::now());
+                if std::mem::replace(&mut vote, server.vote) != server.vote && vote.committed {
+                    if leads {
+                        self.change_began.store(clock::now().0, Ordering::Release);
+                    } else {
+                        // A leader can be learnt of without hearing it, from a refusal. openraft keeps its promise then too.
+                        self.contact.hear(clock::now());
+                    }
                 }
                 Leadership {
                     term,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_model::NodeId;
+use leasehold_model::{Nanos, NodeId};
 use leasehold_wire::raft;
 use openraft::metrics::RaftDataMetrics;
 use openraft::raft::AppendEntriesRequest;
@@ -21,6 +21,9 @@ use super::{Leadership, Runner, TransferError, messages};
 use crate::clock;
 use crate::transport::Kind;
 use crate::types::GroupId;
+
+/// A change of leader takes a few disk syncs. Nobody waits longer than this for one: it may be stuck on a full disk.
+const LEADER_CHANGE_MAX: Nanos = Nanos::from_millis(100);
 
 /// How voters become free to elect the successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,17 +50,21 @@ impl Runner {
         self.hand_over(group, to, within, Release::Resignation).await
     }
 
-    /// Whether this node is handing the group over, or was just elected and does not serve yet.
+    /// Whether this node has just begun to hand the group over, or was just elected and does not serve yet.
     #[must_use]
     pub fn is_changing_leader(&self, group: GroupId) -> bool {
-        self.0.group(group).is_some_and(|group| is_changing_leader(&group, &group.leadership.borrow()))
+        self.0.group(group).is_some_and(|group| {
+            is_changing_leader(&group, &group.leadership.borrow())
+                && change_time_left(&group) > Duration::ZERO
+        })
     }
 
-    /// Waits until [`Self::is_changing_leader`] ends, at most for `within`. Returns whether it ended.
+    /// Waits for the change of leader that this node takes part in, at most for `within`. Returns whether none is left.
     pub async fn await_leader_change(&self, group: GroupId, within: Duration) -> bool {
         let Some(group) = self.0.group(group) else { return false };
         let mut leadership = group.leadership.subscribe();
-        timeout(within, leadership.wait_for(|known| !is_changing_leader(&group, known))).await.is_ok()
+        let changed = leadership.wait_for(|known| !is_changing_leader(&group, known));
+        timeout(within.min(change_time_left(&group)), changed).await.is_ok()
     }
 
     async fn hand_over(
@@ -105,6 +112,10 @@ fn is_changing_leader(group: &Group, known: &Leadership) -> bool {
     }
 }
 
+fn change_time_left(group: &Group) -> Duration {
+    Duration::from_nanos(group.change_began().after(LEADER_CHANGE_MAX).since(clock::now()).0)
+}
+
 /// The group has stopped serving and sending heartbeats. Returns who leads next: another voter may have asked first.
 async fn pass_on(group: &Group, term: u64, to: NodeId, release: Release) -> Option<NodeId> {
     // Proposals in flight get their answers first, so that no caller is left with an unknown outcome.
@@ -115,8 +126,12 @@ async fn pass_on(group: &Group, term: u64, to: NodeId, release: Release) -> Opti
     };
     group.progress.clone().wait_for(has_all).await.ok()?;
     let lease = Duration::from_nanos(group.contact.lease().0);
-    if release == Release::Resignation && leave_term(group, term).await {
-        announce(group, term, to, lease).await;
+    if release == Release::Resignation {
+        // openraft reports the end of the term late. Until then, a cancelled handover must not resume serving.
+        group.contact.resign(term);
+        if leave_term(group, term).await {
+            announce(group, term, to, lease).await;
+        }
     }
     let mut leadership = group.leadership.subscribe();
     let passed = |known: &Leadership| known.leader.is_some_and(|leader| leader.0 != group.me);
@@ -161,6 +176,12 @@ pub(super) async fn on_resignation(group: &Group, from: NodeId, term: u64, succe
     }
     if successor.0 != group.me {
         return leave_term(group, term).await;
+    }
+    // openraft reports a vote only after syncing it, so a later leader may already count on this replica. The lock keeps its
+    // appends from overtaking the election.
+    let heard_term = group.heard_term.lock().await;
+    if *heard_term > term {
+        return false;
     }
     // No pre-vote: the others would answer that they have just heard a leader.
     let now = clock::now();

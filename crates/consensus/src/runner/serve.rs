@@ -78,6 +78,10 @@ async fn append(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
         // The leader lives, however long the disk here takes.
         group.contact.hear(clock::now());
     }
+    {
+        let mut heard_term = group.heard_term.lock().await;
+        *heard_term = request.vote.leader_id.term.max(*heard_term);
+    }
     let reply = group.raft.append_entries(request).await.map_err(|_| Refusal::Failed)?;
     if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
         group.contact.hear(clock::now());

@@ -92,6 +92,7 @@ async fn a_request_waits_for_a_handover_instead_of_being_refused_at_once() {
     let mut request = Box::pin(router.leaders().submit(ShardId(0), batch, SOON));
     assert!((&mut request).now_or_never().is_none());
     drop(handover);
+    until("it serves again", || runner.is_leader(GROUP)).await;
     assert_eq!(request.await.unwrap().len(), 1);
 }
 

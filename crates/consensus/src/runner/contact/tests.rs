@@ -64,3 +64,13 @@ fn a_candidate_that_has_a_vote_gets_the_time_to_win() {
     assert_eq!(contact.promised_for(ms(50), CANDIDATE), Nanos(CANDIDATE.0 - Nanos::from_millis(50).0));
     assert_eq!(contact.promised_for(START.after(CANDIDATE), CANDIDATE), Nanos::ZERO);
 }
+
+#[test]
+fn a_lease_that_was_given_up_is_not_renewed_by_late_replies() {
+    let (contact, voters) = (Contact::new(Nanos(100), Stamp::ZERO), [BTreeSet::from([1, 2, 3])]);
+    contact.resign(4);
+    contact.accept(2, 4, Stamp(10));
+    assert!(!contact.has_lease(1, 4, &voters, Stamp(11)));
+    contact.accept(2, 6, Stamp(10));
+    assert!(contact.has_lease(1, 6, &voters, Stamp(11)));
+}

@@ -99,3 +99,22 @@ async fn a_leader_whose_successor_lacks_entries_keeps_its_term() {
     assert!(matches!(refused, Err(TransferError::Deadline)), "{refused:?}");
     assert!(cluster.runner(1).is_leader(GROUP) && !cluster.runner(1).is_changing_leader(GROUP));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_successor_that_is_still_syncing_a_later_leaders_append_does_not_stand() {
+    let cluster = with_long_lease(3).await;
+    cluster.agree(GROUP, &[1, 2, 3]).await;
+    let term = cluster.runner(1).term_led(GROUP).unwrap();
+    let successor = cluster.runner(2).0.group(GROUP).unwrap();
+    assert_eq!(std::mem::replace(&mut *successor.heard_term.lock().await, term + 1), term);
+    assert!(!handover::on_resignation(&successor, NodeId(1), term, NodeId(2)).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nobody_waits_long_for_a_handover_that_is_stuck() {
+    let cluster = with_long_lease(3).await;
+    let runner = cluster.runner(1);
+    assert!(runner.0.group(GROUP).unwrap().hand_over(Some(NodeId(2))));
+    assert!(!runner.await_leader_change(GROUP, Duration::MAX).await);
+    assert!(!runner.is_changing_leader(GROUP));
+}
