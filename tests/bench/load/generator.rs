@@ -83,17 +83,24 @@ impl Generator {
         let runs = try_join_all(self.0.iter_mut().map(|connection| connection.run(start, start + time)));
         let runs = tokio::time::timeout(time + DRAIN_MAX, runs).await.context("wait for responses")??;
         let mut all = Run { took: start.elapsed(), ..Run::default() };
-        for run in runs {
-            all.tally.merge(run.tally);
-            all.latencies.extend(run.latencies);
-        }
-        all.latencies.sort_unstable();
+        runs.into_iter().for_each(|run| all.merge(run));
         ensure!(all.tally.decided() > 0, "no check was decided: {:?}", all.tally);
         Ok(all)
     }
 }
 
 impl Run {
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.tally.merge(other.tally);
+        self.took += other.took;
+        self.latencies.extend(other.latencies);
+        self.latencies.sort();
+    }
+
+    pub(crate) fn share_slower_than(&self, bound: Duration) -> f64 {
+        self.latencies.iter().filter(|&&latency| latency > bound).count() as f64 / self.latencies.len() as f64
+    }
+
     pub(crate) fn latency_ms(&self, percentile: usize) -> f64 {
         self.latencies[(self.latencies.len() - 1) * percentile / 100].as_secs_f64() * 1e3
     }

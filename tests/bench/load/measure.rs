@@ -4,10 +4,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::Options;
-use crate::generator::Generator;
+use crate::generator::{Generator, Run};
 use crate::protocol::Protocol;
 use crate::report::{Figure, Sample};
 use crate::rows::{Load, Pace, Row, Scenario};
@@ -18,6 +18,8 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const SETTLE: Duration = Duration::from_secs(2);
 const FILL_WITHIN: Duration = Duration::from_secs(900);
 const HANDOVERS_WITHIN: Duration = Duration::from_secs(60);
+/// Envoy's default.
+const PROXY_TIMEOUT: Duration = Duration::from_millis(20);
 /// Log entries between snapshots while stalls are looked for. At the default, one would take minutes to come.
 const SNAPSHOT_EVERY: u32 = 300;
 /// Stalls are looked for until this many snapshots were written, but for at most `SNAPSHOTS_WITHIN`.
@@ -29,6 +31,7 @@ pub(crate) async fn run(row: &Row, options: &Options) -> Result<Sample> {
     match row.scenario {
         Scenario::Plain => plain(row, &servers, options).await,
         Scenario::Flood(flood) => flooded(row, flood, &servers, options).await,
+        Scenario::RollingRestart => restarted(row.load, servers).await,
         Scenario::Resident(probe) => {
             let bytes_per_key = fill(row.load, &servers).await?;
             let mut sample = plain(row, &servers, options).await?;
@@ -83,6 +86,39 @@ async fn flooded(row: &Row, flood: Load, servers: &Servers, options: &Options) -
     Ok(sample)
 }
 
+/// Measures from the first node's stop until every shard is back with its preferred leader.
+async fn restarted(load: Load, mut servers: Servers) -> Result<Sample> {
+    let mut generator = Generator::connect(load, &servers.addresses).await?;
+    generator.run(WARM_UP).await?;
+    let restart = tokio::task::spawn_blocking(move || servers.restart_in_turn().map(|()| servers));
+    let mut run = Run::default();
+    while !restart.is_finished() {
+        run.merge(generator.run(SETTLE).await?);
+    }
+    let servers = restart.await??;
+    run.merge(until_preferred_leaders(&mut generator, &servers).await?);
+    Ok(Sample::from([
+        (Figure::Rate, run.decisions_per_s()),
+        (Figure::P50Ms, run.latency_ms(50)),
+        (Figure::P99Ms, run.latency_ms(99)),
+        (Figure::Failed, run.tally.failed as f64),
+        (Figure::LatePerMillion, run.share_slower_than(PROXY_TIMEOUT) * 1e6),
+        (Figure::StallMs, run.latency_ms(100)),
+    ]))
+}
+
+/// After a restart, shards are handed back to their preferred leaders one at a time.
+async fn until_preferred_leaders(generator: &mut Generator, servers: &Servers) -> Result<Run> {
+    let mut run = Run::default();
+    loop {
+        run.merge(generator.run(SETTLE).await?);
+        if servers.has_preferred_leaders().await? {
+            return Ok(run);
+        }
+        ensure!(run.took < HANDOVERS_WITHIN, "shards are not led by their preferred leaders");
+    }
+}
+
 /// Charges every key once. Returns what a node's resident memory grew by, per key.
 async fn fill(load: Load, servers: &Servers) -> Result<f64> {
     let load = Load { protocol: Protocol::Batch, batch: 256, window: 2, pace: Pace::Fill, ..load };
@@ -99,15 +135,7 @@ async fn fill(load: Load, servers: &Servers) -> Result<f64> {
 /// The latency of the slowest check while nodes write snapshots.
 async fn longest_stall_ms(probe: Load, servers: &Servers) -> Result<f64> {
     let mut generator = Generator::connect(probe, &servers.addresses).await?;
-    // After a restart, shards are handed back to their preferred leaders. Each handover pauses its shard for a Raft lease.
-    let restarted = Instant::now();
-    loop {
-        generator.run(SETTLE).await?;
-        if servers.has_preferred_leaders().await? {
-            break;
-        }
-        ensure!(restarted.elapsed() < HANDOVERS_WITHIN, "shards are not led by their preferred leaders");
-    }
+    until_preferred_leaders(&mut generator, servers).await?;
     generator.run(WARM_UP).await?;
     let newest = servers.snapshot_times().into_iter().max();
     let mut longest_ms = 0.0_f64;

@@ -17,11 +17,19 @@ pub(crate) enum Figure {
     LogEntries,
     BytesPerKey,
     StallMs,
+    /// Checks that took longer than a proxy waits.
+    LatePerMillion,
 }
 
 const COLUMNS: [Figure; 5] = [Figure::Rate, Figure::CpuUs, Figure::Cores, Figure::P50Ms, Figure::P99Ms];
-const NOTES: [Figure; 5] =
-    [Figure::Failed, Figure::FloodRate, Figure::LogEntries, Figure::BytesPerKey, Figure::StallMs];
+const NOTES: [Figure; 6] = [
+    Figure::Failed,
+    Figure::LatePerMillion,
+    Figure::FloodRate,
+    Figure::LogEntries,
+    Figure::BytesPerKey,
+    Figure::StallMs,
+];
 
 /// The figures of one round.
 pub(crate) type Sample = BTreeMap<Figure, f64>;
@@ -51,6 +59,7 @@ impl Figure {
             Self::LogEntries => "log entries of denials",
             Self::BytesPerKey => "bytes per key",
             Self::StallMs => "longest stall ms",
+            Self::LatePerMillion => "over 20 ms per million",
         }
     }
 
@@ -58,7 +67,9 @@ impl Figure {
         match self {
             Self::Rate | Self::FloodRate => format!("{:.1} k", value / 1e3),
             Self::CpuUs | Self::Cores | Self::P50Ms | Self::P99Ms | Self::StallMs => format!("{value:.2}"),
-            Self::Failed | Self::LogEntries | Self::BytesPerKey => format!("{value:.0}"),
+            Self::Failed | Self::LogEntries | Self::BytesPerKey | Self::LatePerMillion => {
+                format!("{value:.0}")
+            }
         }
     }
 }

@@ -74,6 +74,8 @@ pub(crate) enum Scenario {
     Flood(Load),
     /// Every key is made resident first. Afterwards this load looks for stalls during snapshots.
     Resident(Load),
+    /// The nodes are restarted one after another.
+    RollingRestart,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -142,6 +144,7 @@ pub(crate) fn all() -> Vec<Row> {
         flood("flood/nodes", Nodes, FLOOD),
         flood("flood/exact-sidecar", Sidecar, FLOOD_EXACT),
         flood("flood/exact-nodes", Nodes, FLOOD_EXACT),
+        Row { scenario: Scenario::RollingRestart, ..row("restart/sidecar", Sidecar, open) },
         resident("keys/100k", 100_000),
         resident("keys/1m", 1_000_000),
         resident("keys/10m", 10_000_000),

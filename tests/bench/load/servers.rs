@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use leasehold_tests::{Http, Process};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::Options;
 use crate::protocol::{Protocol, TOKEN_BUCKET};
-use crate::rows::{RULES, Row, Rule, Server};
+use crate::rows::{RULES, Row, Rule, Scenario, Server};
 
 /// Long enough to load the snapshots of ten million keys.
 const READY_WITHIN: Duration = Duration::from_secs(120);
@@ -67,7 +68,10 @@ impl Servers {
         let installed = |program| peer(program, options).with_context(|| format!("find {program}"));
         match row.server {
             Server::Nodes | Server::OldNodes => servers.start_nodes(None)?,
-            Server::Sidecar => servers.start_sidecar()?,
+            Server::Sidecar if matches!(row.scenario, Scenario::RollingRestart) => {
+                servers.start_sidecar(NODES)?
+            }
+            Server::Sidecar => servers.start_sidecar(1)?,
             Server::Redis => servers.start_redis(&installed("redis-server")?)?,
             Server::Throttlecrab => {
                 servers.start_throttlecrab(&installed("throttlecrab-server")?, row.load.protocol);
@@ -110,10 +114,8 @@ impl Servers {
             if let Some(entries) = snapshot_every {
                 config["cluster"]["snapshot_every"] = entries.into();
             }
-            let path = work.join(format!("node{node}.yaml"));
-            fs::write(&path, format!("{config:#}"))?;
-            let mut command = Command::new(&self.leasehold);
-            self.processes.push(Process::spawn("a node", command.args(["node", "--config"]).arg(path)));
+            fs::write(self.config(node), format!("{config:#}"))?;
+            self.processes.push(self.spawn_node(node));
         }
         self.addresses = (0..NODES).map(|node| self.address(node, 0)).collect();
         for (node, address) in self.processes.iter_mut().zip(&self.addresses) {
@@ -122,11 +124,37 @@ impl Servers {
         Ok(())
     }
 
-    fn start_sidecar(&mut self) -> Result<()> {
+    /// Stops each node gracefully, and goes on to the next once it is ready again.
+    pub(crate) fn restart_in_turn(&mut self) -> Result<()> {
+        for node in 0..NODES {
+            let stopping = &mut self.processes[usize::from(node)];
+            stopping.signal(Signal::TERM);
+            ensure!(stopping.wait(READY_WITHIN).success(), "a node failed to stop: {}", stopping.printed());
+            let mut started = self.spawn_node(node);
+            started.wait_until_ready(self.address(node, 0), READY_WITHIN);
+            self.processes[usize::from(node)] = started;
+        }
+        Ok(())
+    }
+
+    fn config(&self, node: u16) -> PathBuf {
+        self.work.path().join(format!("node{node}.yaml"))
+    }
+
+    fn spawn_node(&self, node: u16) -> Process {
+        let mut command = Command::new(&self.leasehold);
+        Process::spawn("a node", command.args(["node", "--config"]).arg(self.config(node)))
+    }
+
+    /// The sidecar is told of the first `upstreams` nodes.
+    fn start_sidecar(&mut self, upstreams: u16) -> Result<()> {
         self.start_nodes(None)?;
         let (address, admin) = (self.address(NODES, 0), self.address(NODES, ADMIN));
         let mut command = Command::new(&self.leasehold);
-        command.args(["edge", "--upstream", &format!("http://{}", self.address(0, 0))]);
+        command.arg("edge");
+        for node in 0..upstreams {
+            command.args(["--upstream", &format!("http://{}", self.address(node, 0))]);
+        }
         command.args(["--http", &address.to_string(), "--admin", &admin.to_string()]);
         let mut sidecar = Process::spawn("the sidecar", &mut command);
         sidecar.wait_until_ready(admin, READY_WITHIN);
