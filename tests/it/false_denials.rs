@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leasehold_tests::cluster::Plan;
 use leasehold_tests::load::Fate;
-use leasehold_tests::machine::speed_goal;
+use leasehold_tests::machine::{Permit, speed_goal};
 use leasehold_tests::{Deadline, Http, Load, Reply, TestCluster, TestEdge, Timeline};
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_response::Code;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_client::RateLimitServiceClient;
@@ -102,6 +102,7 @@ async fn envoys_descriptors_count_as_meant(server: SocketAddr) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_with_ids_beyond_their_own_limit_cost_the_others_at_most_one_percent_of_a_shared_bucket() {
+    let _permit = Permit::busy();
     let cluster = start().await;
     let (nodes, clock) = (cluster.all_clients(), Timeline::start());
     let users = |kind: &str, count| (0..count).map(|n| format!("{kind}-{n}")).collect::<Vec<_>>();

@@ -180,7 +180,7 @@ async fn beside(server: SocketAddr, checks: u64, keys: u64) -> [Duration; 3] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_keys_in_one_domain_costs_the_others_nothing() {
-    let _permit = Permit::acquire();
+    let _permit = Permit::busy();
     let other = RULES.replace("domain: api", "domain: calm");
     // So slow that none of its counters is full again, and gone, before the end.
     let flooded = RULES.replace("domain: api", "domain: flooded").replace("100000/hour", "10/hour");

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
+use leasehold_tests::machine::Permit;
 use leasehold_tests::{Deadline, Http, TestNode};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -276,6 +277,7 @@ fn from_env(name: &str, default: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_requests_get_only_statuses_that_explain_themselves_and_no_limit_is_exceeded() {
+    let _permit = Permit::busy();
     let (requests, seed) = (from_env("LEASEHOLD_REQUESTS", REQUESTS), from_env("LEASEHOLD_SEED", 1));
     let mut node = TestNode::start(RULES);
     let (asked, began) = (Arc::new(AtomicU64::new(0)), Deadline::after(Duration::MAX));

@@ -6,10 +6,11 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Condvar, Mutex};
 
-/// Three unoptimised nodes under load keep two cores busy. With less, leaders miss their heartbeats.
-const CORES_PER_CLUSTER: usize = 2;
+/// A cluster that mostly waits for elections and timers uses about half a core. One under constant load uses more than one.
+const SLOTS_PER_TWO_CORES: usize = 3;
+const BUSY_SLOTS: usize = 2;
 
-static PERMITS_TAKEN: Mutex<usize> = Mutex::new(0);
+static SLOTS_TAKEN: Mutex<usize> = Mutex::new(0);
 static PERMIT_RELEASED: Condvar = Condvar::new();
 
 thread_local! {
@@ -18,20 +19,30 @@ thread_local! {
 
 /// The right to run a cluster or a flood. Released when dropped.
 #[derive(Debug)]
-pub struct Permit(());
+pub struct Permit {
+    slots: usize,
+}
 
 impl Permit {
-    /// Blocks until enough cores are free. A test that already holds a permit gets the same one again.
+    /// Blocks until there is CPU for a cluster that mostly waits. A test that already holds a permit gets the same one again.
     #[must_use]
     pub fn acquire() -> Arc<Self> {
-        if let Some(held) = HELD.with_borrow(Weak::upgrade) {
-            return held;
-        }
+        HELD.with_borrow(Weak::upgrade).unwrap_or_else(|| Self::take(1))
+    }
+
+    /// For a test that keeps a core busy; take it before starting a cluster. On two cores these run one at a time.
+    #[must_use]
+    pub fn busy() -> Arc<Self> {
+        Self::take(BUSY_SLOTS)
+    }
+
+    fn take(slots: usize) -> Arc<Self> {
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-        let mut taken = PERMITS_TAKEN.lock();
-        PERMIT_RELEASED.wait_while(&mut taken, |taken| *taken >= (cores / CORES_PER_CLUSTER).max(1));
-        *taken += 1;
-        let permit = Arc::new(Self(()));
+        let slots_max = (cores * SLOTS_PER_TWO_CORES / 2).max(slots);
+        let mut taken = SLOTS_TAKEN.lock();
+        PERMIT_RELEASED.wait_while(&mut taken, |taken| *taken + slots > slots_max);
+        *taken += slots;
+        let permit = Arc::new(Self { slots });
         HELD.set(Arc::downgrade(&permit));
         permit
     }
@@ -39,8 +50,8 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        *PERMITS_TAKEN.lock() -= 1;
-        PERMIT_RELEASED.notify_one();
+        *SLOTS_TAKEN.lock() -= self.slots;
+        PERMIT_RELEASED.notify_all();
     }
 }
 

@@ -9,6 +9,7 @@ use leasehold_tests::bound::Bound;
 use leasehold_tests::clock::{Deadline, Timeline, unix_ms};
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::faketime::Clocks;
+use leasehold_tests::machine::Permit;
 use leasehold_tests::require;
 
 use serde_json::json;
@@ -120,6 +121,7 @@ async fn the_library_moves_a_nodes_calendar_and_the_rate_of_its_time() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wall_clocks_that_step_by_an_hour_and_differ_by_30_seconds_mint_nothing_and_lock_nobody_out() {
+    let _permit = Permit::busy();
     let Some(library) = require("libfaketime") else { return };
     let clocks = Clocks::new(false).expect("a temporary folder can be made");
     let mut cluster = start(&library, &clocks, ["+30", "+0", "-30"]).await;
@@ -143,6 +145,7 @@ async fn wall_clocks_that_step_by_an_hour_and_differ_by_30_seconds_mint_nothing_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clocks_that_run_two_percent_fast_or_slow_mint_no_more_than_that() {
+    let _permit = Permit::busy();
     let Some(library) = require("libfaketime") else { return };
     let clocks = Clocks::new(true).expect("a temporary folder can be made");
     let mut cluster = start(&library, &clocks, ["+600 x1.02", "+600 x0.98", "+600 x1.02"]).await;

@@ -10,6 +10,7 @@ use leasehold_tests::clock::{Deadline, Timeline};
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::disk::{damage, newest_segment};
 use leasehold_tests::load::{Fate, Load, Recording};
+use leasehold_tests::machine::Permit;
 use leasehold_tests::{Process, SmallDisk, require};
 
 use super::{
@@ -89,6 +90,7 @@ async fn says_full(cluster: &TestCluster, node: usize) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_disk_is_full_leaves_service_loses_nothing_and_comes_back_by_itself() {
+    let _permit = Permit::busy();
     // It wants to write snapshots too, and keeps little log behind them.
     let plan = Plan { cluster_config: "  snapshot_every: 100".to_owned(), ..Plan::of_three(RULES) };
     let mut cluster = TestCluster::prepare(plan).await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use leasehold_tests::clock::Timeline;
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::load::{Fate, Load};
+use leasehold_tests::machine::Permit;
 
 use super::{QUOTA, RULES, SETTLES_WITHIN, assert_replicas_become_equal, remaining};
 
@@ -77,6 +78,7 @@ fn flood(to: SocketAddr) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_garbage_on_its_gossip_port_changes_no_grant_of_a_node() {
+    let _permit = Permit::busy();
     let cluster = TestCluster::start(Plan::of_three(RULES)).await;
     let flooded = cluster.gossip(1);
     let flooding = tokio::task::spawn_blocking(move || flood(flooded));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use leasehold_tests::clock::Timeline;
 use leasehold_tests::cluster::{Plan, Status, TestCluster};
 use leasehold_tests::load::{Fate, Load};
+use leasehold_tests::machine::Permit;
 
 use http::Method;
 
@@ -28,6 +29,7 @@ async fn wait_until_spread(cluster: &TestCluster, nodes: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_become_five_and_three_again_under_load_without_a_failed_check_or_overshoot() {
+    let _permit = Permit::busy();
     let plan = Plan { shards: None, ..Plan::of_three(RULES) };
     let mut cluster = TestCluster::start(plan).await;
     let clock = Timeline::start();

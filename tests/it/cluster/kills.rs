@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold_tests::clock::Timeline;
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::load::Fate;
-use leasehold_tests::machine::{is_nightly, speed_goal};
+use leasehold_tests::machine::{Permit, is_nightly, speed_goal};
 
 use super::{
     HOT, QUOTA, REPLACED_WITHIN, RULES, SETTLES_WITHIN, assert_replicas_become_equal, busy_shard, hot_load,
@@ -20,6 +20,7 @@ const AFTER_A_KILL: Duration = Duration::from_millis(2_500);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_killed_repeatedly_under_load_overshoots_nothing_loses_nothing_and_is_replaced() {
+    let _permit = Permit::busy();
     // At default settings.
     let mut cluster = TestCluster::start(Plan { shards: None, ..Plan::of_three(RULES) }).await;
     let clock = Timeline::start();

@@ -4,26 +4,29 @@ use std::fs;
 use std::time::Duration;
 
 use leasehold_tests::clock::Timeline;
-use leasehold_tests::cluster::{Plan, TestCluster};
+use leasehold_tests::cluster::{Plan, Status, TestCluster};
 use leasehold_tests::load::Load;
+use leasehold_tests::machine::Permit;
 
 use super::{QUOTA, RULES, assert_replicas_become_equal, assert_replicas_exist, quota_load, remaining};
 
 /// As in the plan; their groups are numbered from 1.
 const SHARDS: u32 = 8;
+const PURGED_WITHIN: Duration = Duration::from_secs(180);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fresh_replica_catches_up_from_a_snapshot_when_the_log_is_purged_on_busy_and_idle_shards() {
+    let _permit = Permit::busy();
     let plan = Plan { cluster_config: "  snapshot_every: 100".to_owned(), ..Plan::of_three(RULES) };
     let mut cluster = TestCluster::start(plan).await;
     // Every shard gets some counters and more entries than are kept; then all but one are idle.
     let values = (0..64).map(|value| format!("v{value}")).collect();
-    let spread = Load { values, pause: Duration::ZERO, checks_max: 6_000, ..quota_load("") };
-    let spread = spread.start(cluster.all_clients(), Timeline::start()).finish().await;
-    println!("{spread}");
-    for group in 1..=SHARDS {
-        assert!(newest_snapshot(&cluster, 0, group) >= Some(100), "the log of group {group} still holds all");
-    }
+    let spread = Load { values, pause: Duration::ZERO, ..quota_load("") };
+    let spread = spread.start(cluster.all_clients(), Timeline::start());
+    let has_snapshots = |node| (1..=SHARDS).all(|group| newest_snapshot(&cluster, node, group) >= Some(100));
+    let purged = |_: &Status| (0..2).all(has_snapshots).then_some(());
+    cluster.wait_for("every log has been purged", PURGED_WITHIN, purged).await;
+    println!("{}", spread.stop().await);
     let busy = quota_load("busy").start(cluster.all_clients(), Timeline::start());
     cluster.kill(2);
     cluster.wipe(2);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use leasehold_tests::bound::{Bound, charged_within};
 use leasehold_tests::cluster::{Plan, TestCluster};
 use leasehold_tests::load::{Running, Source};
-use leasehold_tests::machine::speed_goal;
+use leasehold_tests::machine::{Permit, speed_goal};
 use leasehold_tests::{Deadline, Timeline};
 use tokio::task::JoinSet;
 
@@ -164,6 +164,7 @@ const fn refilled(from: u64, to: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn limits_hold_while_owners_and_sidecars_die_stop_and_are_cut_off_and_are_reached_when_it_is_calm() {
+    let _permit = Permit::busy();
     let mut cluster = TestCluster::start(Plan::of_three(RULES)).await;
     let mut fleet = Fleet::start(&cluster.all_clients(), SIDECARS).await;
     let clock = Timeline::start();

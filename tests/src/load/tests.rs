@@ -84,7 +84,7 @@ fn denials_end_a_silence_and_no_time_without_a_grant() {
 }
 
 #[test]
-#[should_panic(expected = "counter 1: 30 units admitted within 1.9s (0..1900000000 ns), 1 beyond the bound")]
+#[should_panic(expected = "counter 1: 30 tokens admitted within 1.9s (0..1900000000 ns), 1 beyond the bound")]
 fn one_token_too_many_on_any_counter_is_found() {
     let bound = Bound::bucket(10, Duration::from_secs(1));
     let at =

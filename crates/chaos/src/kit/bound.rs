@@ -111,7 +111,7 @@ impl fmt::Display for Excess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let length = Duration::from_nanos(self.to - self.from);
         let Self { admitted, beyond, from, to } = self;
-        write!(f, "{admitted} units admitted within {length:?} ({from}..{to} ns), {beyond} beyond the bound")
+        write!(f, "{admitted} tokens admitted within {length:?} ({from}..{to} ns), {beyond} beyond the bound")
     }
 }
 

@@ -19,7 +19,7 @@ use crate::{Cluster, ClusterConfig, Fatal, GossipKey, Phase, StartError, SystemC
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
 /// Clusters at a time: more would starve each other.
-static TURNS: Semaphore = Semaphore::const_new(2);
+static TURNS: Semaphore = Semaphore::const_new(3);
 
 pub(crate) async fn turn() -> SemaphorePermit<'static> {
     TURNS.acquire().await.expect("never closed")
