@@ -143,7 +143,8 @@ pub(super) async fn run(shared: &Arc<Shared>) {
         if shared.closing.is_cancelled() && shared.desk.lock().open() == 0 {
             return;
         }
-        if nearer.is_none() {
+        // A planned stop must not cost checks their deadline. The node that stops refuses a second connection, so this cannot spin.
+        if nearer.is_none() && !matches!(ended, Ended::GoAway) {
             sleep(pauses.next(rand::random())).await;
         }
     }

@@ -77,7 +77,7 @@ fn the_worst_interval_is_named() {
     let excess = worst_excess(&operations, bound).expect("5 units in 9 ns");
     assert_eq!((excess.from, excess.to, excess.admitted), (10 * SECOND, 10 * SECOND + 9, 5));
     assert_eq!(excess.beyond, 3);
-    assert!(excess.to_string().starts_with("5 units admitted within 9ns"), "{excess}");
+    assert!(excess.to_string().starts_with("5 tokens admitted within 9ns"), "{excess}");
 }
 
 #[test]
