@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -56,6 +57,8 @@ struct Led {
     group: GroupId,
     leader: Mutex<Leader<Ticket>>,
     work: Notify,
+    /// The task found that this node does not serve, and may have left work undone. Changed under the lock of `leader`.
+    is_suspended: AtomicBool,
 }
 
 impl Leaders {
@@ -241,6 +244,11 @@ impl Leaders {
         join_all(self.local.runner.groups().into_iter().map(|group| self.close(group))).await;
     }
 
+    #[cfg(test)]
+    pub(super) fn has_work(&self, shard: ShardId) -> bool {
+        self.shards.read().get(&shard).is_some_and(|led| led.leader.lock().has_work())
+    }
+
     /// `None` if this node has never served the shard.
     fn led(self: &Arc<Self>, shard: ShardId) -> Option<Arc<Led>> {
         if let Some(led) = self.shards.read().get(&shard) {
@@ -251,7 +259,8 @@ impl Leaders {
         let mut shards = self.shards.write();
         let led = shards.entry(shard).or_insert_with(|| {
             let leader = Mutex::new(Leader::new(bounds, rand::random(), Arc::clone(&self.meters)));
-            let led = Arc::new(Led { group, leader, work: Notify::new() });
+            let led =
+                Arc::new(Led { group, leader, work: Notify::new(), is_suspended: AtomicBool::new(false) });
             tokio::spawn(Arc::clone(self).commit_until_stopped(Arc::clone(&led)));
             led
         });
@@ -274,7 +283,7 @@ impl Leaders {
         let result = self.local.runner.with_machine(led.group, |machine: &ShardMachine| {
             work(&mut leader, Replica { shard: &machine.shard, term, at, level, spans_regions })
         });
-        if !had_work && leader.has_work() {
+        if led.is_suspended.swap(false, Relaxed) || (!had_work && leader.has_work()) {
             led.work.notify_one();
         }
         self.release(led, leader);
@@ -322,6 +331,7 @@ impl Leaders {
                 None => {
                     let mut leader = led.leader.lock();
                     leader.step_down();
+                    led.is_suspended.store(true, Relaxed);
                     let may_resume = leader.is_writing_behind() && self.local.leads(led.group);
                     self.release(led, leader);
                     may_resume.then_some(SUSPENDED_POLL)

@@ -96,6 +96,27 @@ async fn a_request_waits_for_a_handover_instead_of_being_refused_at_once() {
     assert_eq!(request.await.unwrap().len(), 1);
 }
 
+/// On one thread, so that the leader's task cannot commit the usage before the shard is handed over.
+#[tokio::test]
+async fn a_leader_that_lost_its_shard_with_work_pending_commits_when_it_leads_again() {
+    let nodes = Nodes::of_three(1).await;
+    let leader = nodes.leader(0).await;
+    let (router, other) = (nodes.router(leader), leader % 3 + 1);
+    let mut keys = 2..;
+    while !router.leaders().has_work(ShardId(0)) {
+        let batch = one_of_each(None, &limit(), &[key(0, keys.next().unwrap())]);
+        if router.leaders().answer(ShardId(0), &batch.limits, &batch.commands[0]).is_none() {
+            check_until_answered_from_memory(&nodes, leader, leader).await;
+        }
+    }
+    nodes.nodes[&leader].runner.resign(GROUP, NodeId(other), SOON).await.unwrap();
+    commit(&nodes.router(other)).await;
+    nodes.agree(0).await;
+    nodes.nodes[&other].runner.resign(GROUP, NodeId(leader), SOON).await.unwrap();
+    assert_eq!(nodes.leader(0).await, leader);
+    commit(&nodes.router(other)).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn below_its_feature_level_every_check_commits_first() {
     let nodes = Nodes::at_first_level(1, Bounds::default(), |_, _| {}).await;
@@ -104,5 +125,8 @@ async fn below_its_feature_level_every_check_commits_first() {
         let batch = one_of_each(None, &limit(), &[key(0, 1)]);
         assert!(acquire_within(&router, batch, Duration::from_secs(20)).await.unwrap().admitted);
     }
-    assert_eq!(nodes.logged().1, 30);
+    // An entry whose leader lost its lease meanwhile is not counted, although it may have been committed.
+    let unknown: u64 = nodes.routers().iter().map(|router| router.counts().of(Count::Unknown)).sum();
+    let logged = nodes.logged().1;
+    assert!(logged.abs_diff(30) <= unknown, "{logged} logged, {unknown} unknown");
 }
