@@ -11,8 +11,8 @@ use crate::config::{ClusterConfig, Config};
 /// Whatever has not come by then never comes.
 const SOON: Duration = Duration::from_secs(30);
 
-/// Clusters at a time: more would starve each other on a small machine.
-static TURN: Semaphore = Semaphore::const_new(3);
+/// One cluster at a time: more would starve each other on a small machine.
+static TURN: Semaphore = Semaphore::const_new(1);
 
 /// An address that stays free while its server is down: on an address of the loopback that is this process's alone, below
 /// the ports that the system hands out.
