@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leasehold_consensus::runner::{Runner, TransferError};
+use leasehold_consensus::runner::Runner;
 use leasehold_consensus::transport::Transport;
-use leasehold_consensus::types::GroupId;
 use leasehold_control::{Command, Control, Reply};
 use leasehold_gossip::Members;
 use leasehold_model::NodeId;
@@ -63,16 +62,6 @@ impl Context {
     /// The control group's state, as far as this node has it.
     pub(crate) fn control(&self) -> Arc<Control> {
         Arc::clone(&self.control.borrow())
-    }
-
-    /// Has another voter lead a group, after committing what this node has answered from memory.
-    pub(crate) async fn transfer(
-        &self,
-        group: GroupId,
-        to: NodeId,
-        within: Duration,
-    ) -> Result<(), TransferError> {
-        self.leaders.transfer(group, to, within).await
     }
 
     /// A node's standing, as far as this node knows.

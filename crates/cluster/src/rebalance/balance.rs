@@ -99,7 +99,7 @@ async fn give_back(context: &Context, group: GroupId, to: NodeId) {
     if !ready(context, &status).contains(&to) || change::would_lead(context, group, to).await.is_err() {
         return;
     }
-    match context.transfer(group, to, HAND_OVER_WITHIN).await {
+    match context.leaders.transfer(group, to, HAND_OVER_WITHIN).await {
         Ok(()) => tracing::debug!(group = group.0, %to, "gave a group to its preferred leader"),
         Err(error) => tracing::debug!(group = group.0, %to, %error, "a group stays"),
     }
@@ -154,7 +154,7 @@ async fn hand_over_one(context: &Context, group: GroupId) {
         if change::would_lead(context, group, to).await.is_err() {
             continue;
         }
-        match context.transfer(group, to, HAND_OVER_WITHIN).await {
+        match context.leaders.transfer(group, to, HAND_OVER_WITHIN).await {
             Ok(()) => return,
             Err(error) => tracing::debug!(group = group.0, %to, %error, "a group wasn't handed over"),
         }

@@ -96,7 +96,7 @@ fn take_over(context: &Context, group: GroupId) -> ChangeReply {
 }
 
 async fn transfer(context: &Context, group: GroupId, to: NodeId, within: Duration) -> ChangeReply {
-    match context.transfer(group, to, within).await {
+    match context.leaders.transfer(group, to, within).await {
         Ok(()) => ChangeReply::Done,
         Err(TransferError::NotLeader { hint }) => ChangeReply::NotLeader { hint },
         Err(TransferError::NoGroup) => ChangeReply::NotLeader { hint: None },

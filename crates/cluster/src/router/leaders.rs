@@ -124,18 +124,15 @@ impl Leaders {
         timeout: Duration,
         attempt: impl Fn(Duration) -> F,
     ) -> Result<T, AttemptError> {
-        let (group, started) = (GroupId::of_shard(shard), Instant::now());
+        let started = Instant::now();
+        let outcome = attempt(timeout).await;
         let left = || timeout.saturating_sub(started.elapsed());
-        let mut may_wait = true;
-        loop {
-            let outcome = attempt(left()).await;
-            let retries = matches!(outcome, Err(AttemptError::NotLeader))
-                && std::mem::take(&mut may_wait)
-                && self.local.runner.await_leader_change(group, left()).await;
-            if !retries {
-                return outcome;
-            }
+        if matches!(outcome, Err(AttemptError::NotLeader))
+            && self.local.runner.await_leader_change(GroupId::of_shard(shard), left()).await
+        {
+            return attempt(left()).await;
         }
+        outcome
     }
 
     async fn submit_once(

@@ -29,11 +29,13 @@ pub(super) async fn campaign(group: &Arc<Group>) {
     let before = known();
     let verdict = ask(group).await;
     tracing::debug!(group = group.id.0, ?verdict, "asked to lead");
+    let appends = group.heard_term.lock().await;
     if verdict == Verdict::Elect && !group.leads() && known() == before {
         group.contact.vote(clock::now());
         // A replica that has failed is told of where it failed.
         let _ = group.raft.trigger().elect().await;
     }
+    drop(appends);
     group.election.lock().answered(clock::now(), verdict);
 }
 

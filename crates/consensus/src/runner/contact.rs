@@ -110,16 +110,22 @@ impl Contact {
     pub(super) fn has_lease(&self, me: u64, term: u64, voter_sets: &[BTreeSet<u64>], now: Stamp) -> bool {
         let lease = Nanos(self.lease.0 - self.lease.0 / MARGIN_PARTS);
         let accepted = self.accepted.lock();
-        let promises = |voter: &&u64| {
-            **voter == me
+        let promises = |voter| {
+            voter == me
                 || accepted
-                    .get(*voter)
+                    .get(&voter)
                     .is_some_and(|(in_term, sent)| *in_term == term && now < sent.after(lease))
         };
-        !voter_sets.is_empty()
-            && term >= self.lease_term_min.load(Ordering::SeqCst)
-            && voter_sets.iter().all(|voters| voters.iter().filter(promises).count() > voters.len() / 2)
+        term >= self.lease_term_min.load(Ordering::SeqCst) && has_majority(voter_sets, promises)
     }
+}
+
+/// Whether there are voters, and a majority of each set agrees.
+pub(super) fn has_majority(voter_sets: &[BTreeSet<u64>], agrees: impl Fn(u64) -> bool) -> bool {
+    !voter_sets.is_empty()
+        && voter_sets
+            .iter()
+            .all(|voters| voters.iter().filter(|voter| agrees(**voter)).count() > voters.len() / 2)
 }
 
 #[cfg(test)]

@@ -60,7 +60,8 @@ pub(super) struct Group {
     successor: AtomicU64,
     /// When this replica last began a handover or was elected.
     change_began: AtomicU64,
-    /// The highest term of any append that was passed to openraft.
+    /// The highest term of any append that was passed to openraft. An election holds the lock from its last check until it is
+    /// triggered, so that no append renews a leader's lease in between.
     pub(super) heard_term: tokio::sync::Mutex<u64>,
 }
 
@@ -200,18 +201,18 @@ impl Group {
         Stamp(self.change_began.load(Ordering::Acquire))
     }
 
-    /// Stops serving in favour of `node`, or ends that. False when another handover is on.
-    pub(super) fn hand_over(&self, node: Option<NodeId>) -> bool {
-        match node {
-            Some(node) => {
-                self.change_began.store(clock::now().0, Ordering::Release);
-                self.successor.compare_exchange(NOBODY, node.0, Ordering::AcqRel, Ordering::Acquire).is_ok()
-            }
-            None => {
-                self.successor.store(NOBODY, Ordering::Release);
-                true
-            }
+    /// Stops serving in favour of `node`. False when another handover is in progress.
+    pub(super) fn begin_handover(&self, node: NodeId) -> bool {
+        if self.successor().is_some() {
+            return false;
         }
+        // First, so that whoever sees the successor also sees when the change began.
+        self.change_began.store(clock::now().0, Ordering::Release);
+        self.successor.compare_exchange(NOBODY, node.0, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    }
+
+    pub(super) fn end_handover(&self) {
+        self.successor.store(NOBODY, Ordering::Release);
     }
 
     /// Keeps [`Self::leadership`] true until openraft ends; returns why it did, if that is an error.

@@ -16,6 +16,7 @@ use openraft::{CommittedLeaderId, LogId, Vote};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::contact::has_majority;
 use super::group::{Group, NOBODY, PROPOSALS_MAX};
 use super::{Leadership, Runner, TransferError, messages};
 use crate::clock;
@@ -81,7 +82,7 @@ impl Runner {
         if to.0 == group.me || !group.voter_sets().iter().all(|voters| voters.contains(&to.0)) {
             return Err(TransferError::NotVoter);
         }
-        if !group.hand_over(Some(to)) {
+        if !group.begin_handover(to) {
             return Err(TransferError::Busy);
         }
         let _resume = Resume(Arc::clone(&group));
@@ -98,7 +99,7 @@ struct Resume(Arc<Group>);
 
 impl Drop for Resume {
     fn drop(&mut self) {
-        self.0.hand_over(None);
+        self.0.end_handover();
         // Wakes those in `await_leader_change`.
         self.0.leadership.send_modify(|_| {});
     }
@@ -148,9 +149,7 @@ async fn pass_on(group: &Group, term: u64, to: NodeId, release: Release) -> Opti
 async fn announce(group: &Group, term: u64, to: NodeId, within: Duration) {
     let resignation = raft::encode(&messages::vote(&Vote::new(term, to.0)));
     let voter_sets = group.voter_sets();
-    let is_quorum = |released: &BTreeSet<u64>| {
-        voter_sets.iter().all(|voters| voters.intersection(released).count() > voters.len() / 2)
-    };
+    let is_quorum = |released: &BTreeSet<u64>| has_majority(&voter_sets, |voter| released.contains(&voter));
     let mut released = BTreeSet::from([group.me, to.0]);
     let mut calls = JoinSet::new();
     if !is_quorum(&released) {
@@ -177,8 +176,7 @@ pub(super) async fn on_resignation(group: &Group, from: NodeId, term: u64, succe
     if successor.0 != group.me {
         return leave_term(group, term).await;
     }
-    // openraft reports a vote only after syncing it, so a later leader may already count on this replica. The lock keeps its
-    // appends from overtaking the election.
+    // openraft reports a vote only after syncing it, so a later leader may already count on this replica.
     let heard_term = group.heard_term.lock().await;
     if *heard_term > term {
         return false;

@@ -144,7 +144,7 @@ async fn a_leader_that_falls_silent_on_a_standing_connection_is_replaced() {
     let old = cluster.leader(group).await;
     let silent = Instant::now();
     // As if it were stopped: no heartbeats, no service, connections stand.
-    assert!(cluster.runner(old).0.group(group).unwrap().hand_over(Some(NodeId(99))));
+    assert!(cluster.runner(old).0.group(group).unwrap().begin_handover(NodeId(99)));
     until("another serves", || {
         cluster.nodes.iter().any(|(id, node)| *id != old && node.runner.is_leader(group))
     })

@@ -114,7 +114,7 @@ async fn a_successor_that_is_still_syncing_a_later_leaders_append_does_not_stand
 async fn nobody_waits_long_for_a_handover_that_is_stuck() {
     let cluster = with_long_lease(3).await;
     let runner = cluster.runner(1);
-    assert!(runner.0.group(GROUP).unwrap().hand_over(Some(NodeId(2))));
+    assert!(runner.0.group(GROUP).unwrap().begin_handover(NodeId(2)));
     assert!(!runner.await_leader_change(GROUP, Duration::MAX).await);
     assert!(!runner.is_changing_leader(GROUP));
 }
