@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::charges::{charges, is_charged};
 use super::isolation::isolations;
-use crate::history::{Call, Fault, FaultPhase, History, Mode, Name, Outcome, PhaseName};
+use crate::history::{Call, Fault, FaultPhase, History, Mode, Name, Outcome, PhaseName, Source};
 
 /// A request got no answer, and the log later had it.
 pub(crate) const UNKNOWN_FOUND_COMMITTED: &str = "unknown_found_committed";
@@ -25,9 +25,11 @@ pub(crate) const EDGE_RESUMED_PAST_EXPIRY: &str = "edge_resumed_past_expiry";
 pub(crate) const DISK_SAID_TO_BE_FULL: &str = "disk_said_to_be_full";
 /// The domain that is flooded has rules: its keys are counted.
 pub(crate) const FLOOD_HAS_RULES: &str = "flood_has_rules";
+/// A request was admitted from leased tokens. Keys with little traffic get no lease.
+const LEASE_SPENT: &str = "lease_spent";
 
 /// The states that a scenario can require.
-pub(crate) const STATES: [&str; 8] = [
+pub(crate) const STATES: [&str; 9] = [
     UNKNOWN_FOUND_COMMITTED,
     UNKNOWN_FOUND_ABSENT,
     RETRY_ANSWERED_FROM_CACHE,
@@ -36,6 +38,7 @@ pub(crate) const STATES: [&str; 8] = [
     EDGE_RESUMED_PAST_EXPIRY,
     DISK_SAID_TO_BE_FULL,
     FLOOD_HAS_RULES,
+    LEASE_SPENT,
 ];
 
 /// All states that a run was in.
@@ -50,6 +53,10 @@ pub(crate) fn reached(history: &History) -> BTreeSet<String> {
         (RULE_LOWERED_WITH_USAGE, has_lowered_rule(history)),
         (DEPOSED_LEADER_ASKED, has_asked_who_is_alone(history)),
         (EDGE_RESUMED_PAST_EXPIRY, has_resumed_late(history)),
+        (
+            LEASE_SPENT,
+            history.calls.iter().any(|call| is_charged(call) && call.source == Some(Source::Lease)),
+        ),
     ];
     let seen = seen.into_iter().filter(|(_, seen)| *seen).map(|(name, _)| name.to_owned());
     seen.chain(history.reached.iter().map(|reached| reached.name.clone())).collect()
@@ -146,6 +153,14 @@ mod tests {
     #[test]
     fn an_uneventful_run_reached_nothing() {
         check(&history().with_checks([under("r", allowed(5, 1)), under("s", allowed(6, 1))]), &[]);
+    }
+
+    #[test]
+    fn a_request_is_admitted_from_a_lease() {
+        check(
+            &history().with_checks([Check { source: Some(Source::Lease), ..allowed(5, 1) }]),
+            &[LEASE_SPENT],
+        );
     }
 
     #[test]
