@@ -106,10 +106,6 @@ impl Report {
             (false, _) => Verdict::Failed,
         };
         reasons.extend(checked.missed.iter().map(|missed| format!("never happened: {missed}")));
-        let idle: Vec<_> = rules.iter().filter(|rule| rule.denied == 0).map(|rule| &*rule.rule).collect();
-        let idle = (!idle.is_empty() && history.run.mode != Mode::Scenario).then(|| {
-            format!("never reached their limit, so their overshoot proves little: {}", idle.join(", "))
-        });
         let first =
             checked.findings.iter().flat_map(|(_, findings)| findings).filter_map(|finding| finding.at).min();
         let began = history.began(PhaseName::Trouble).unwrap_or(0);
@@ -118,7 +114,7 @@ impl Report {
             seed: history.run.seed,
             verdict,
             reasons,
-            warnings: history.run.warnings.iter().cloned().chain(idle).collect(),
+            warnings: warnings(history, &rules),
             failed_after: Duration::from_nanos(first.unwrap_or_else(|| history.end()).saturating_sub(began)),
             details: page::details(history, &rules, &checked),
             rules,
@@ -137,4 +133,18 @@ impl Report {
             details: String::new(),
         }
     }
+}
+
+/// What the run did not test.
+fn warnings(history: &History, rules: &[RuleFigures]) -> Vec<String> {
+    let about = |why: &str, applies: fn(&RuleFigures) -> bool| {
+        let names: Vec<_> = rules.iter().filter(|rule| applies(rule)).map(|rule| &*rule.rule).collect();
+        (!names.is_empty() && history.run.mode != Mode::Scenario)
+            .then(|| format!("{why}, so their overshoot proves little: {}", names.join(", ")))
+    };
+    let idle = about("never reached their limit", |rule| rule.denied == 0);
+    let undecided = about("were mostly decided by their failure mode, or not answered", |rule| {
+        rule.fail_open + rule.fail_closed + rule.unanswered > rule.requests / 2
+    });
+    history.run.warnings.iter().cloned().chain(idle).chain(undecided).collect()
 }

@@ -98,6 +98,22 @@ fn a_run_in_which_no_owner_decided_is_inconclusive() {
 }
 
 #[test]
+fn a_rule_that_owners_rarely_decided_gets_a_warning() {
+    let warnings = |unanswered| {
+        let mut events = run("measure", 1);
+        events[0] = Event::Run(Run { mode: Mode::MeasureOnly, ..Run::default() });
+        events.extend([allowed(0, 1), over_limit(1, 11)].map(Event::Check));
+        events.extend((0..unanswered).map(|n| Event::Check(unknown(2 + n, 1, &n.to_string()))));
+        report(events).warnings
+    };
+    assert_eq!(warnings(2), [""; 0]);
+    assert_eq!(
+        warnings(3),
+        ["were mostly decided by their failure mode, or not answered, so their overshoot proves little: a"]
+    );
+}
+
+#[test]
 fn a_broken_history_is_an_error() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, "{\"event\":\"run\"}\n").expect("there is room");
