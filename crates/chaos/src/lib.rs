@@ -24,6 +24,7 @@ mod world;
 
 pub use isolate::{enter, interruptible};
 pub use meter::RuleFigures;
+pub use planted::Trial;
 pub use record::Progress;
 pub use report::{Report, Verdict, html};
 pub use run::Runner;

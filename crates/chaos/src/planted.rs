@@ -39,21 +39,32 @@ fn chosen(names: &[String]) -> anyhow::Result<Vec<(Bug, &'static str)>> {
     names.iter().map(scenario).collect()
 }
 
+/// A scenario's result with one bug planted.
+#[derive(Clone, Debug)]
+pub struct Trial {
+    /// The planted bug.
+    pub bug: Bug,
+    /// The scenario that is made for it.
+    pub scenario: &'static str,
+    /// How long into the faults the run failed, and its first reason. `None` if the bug was not caught.
+    pub caught: Option<(Duration, String)>,
+}
+
 impl Runner {
-    /// Runs the scenario of each named bug, or of all. Returns each bug, its scenario, and how long into the faults it was
-    /// caught; `None` if it was not.
+    /// Runs the scenario of each named bug, or of all.
     ///
     /// # Errors
     /// When a bug has no scenario, or that cannot be run.
-    pub async fn catch(&self, bugs: &[String]) -> anyhow::Result<Vec<(Bug, &'static str, Option<Duration>)>> {
-        let mut results = Vec::new();
-        for (bug, name) in chosen(bugs)? {
+    pub async fn catch(&self, bugs: &[String]) -> anyhow::Result<Vec<Trial>> {
+        let mut trials = Vec::new();
+        for (bug, scenario) in chosen(bugs)? {
             let mut runner = self.clone();
             (runner.planted, runner.out) = (Some(bug), self.out.as_ref().map(|out| out.join(bug.name())));
-            let report = runner.run(&Scenario::named(name)?, None).await?;
-            results.push((bug, name, (report.verdict == Verdict::Failed).then_some(report.failed_after)));
+            let report = runner.run(&Scenario::named(scenario)?, None).await?;
+            let reason = report.reasons.into_iter().next().filter(|_| report.verdict == Verdict::Failed);
+            trials.push(Trial { bug, scenario, caught: reason.map(|reason| (report.failed_after, reason)) });
         }
-        Ok(results)
+        Ok(trials)
     }
 }
 

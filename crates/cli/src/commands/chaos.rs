@@ -238,15 +238,20 @@ async fn planted(runner: &Runner, bugs: &[String]) -> Result<Outcome, Failure> {
     if cfg!(not(feature = "planted")) {
         return Err(Failure::usage(anyhow!("--planted needs a build with `--features planted`")));
     }
-    let results = runner.catch(bugs).await?;
-    let rows = results.iter().map(|(bug, scenario, after)| {
-        let after =
-            after.map_or_else(|| "NOT CAUGHT".to_owned(), |after| format!("{:.1} s", after.as_secs_f64()));
-        vec![bug.to_string(), (*scenario).to_owned(), after]
+    let trials = runner.catch(bugs).await?;
+    let rows = trials.iter().map(|trial| {
+        let (after, reason) = match &trial.caught {
+            Some((after, reason)) => (format!("{:.1} s", after.as_secs_f64()), reason.clone()),
+            None => ("NOT CAUGHT".to_owned(), String::new()),
+        };
+        vec![trial.bug.to_string(), trial.scenario.to_owned(), after, reason]
     });
-    output::raw(&output::table(
-        &[output::text("bug"), output::text("scenario"), output::number("caught after")],
-        rows,
-    ));
-    Ok(if results.iter().all(|(.., after)| after.is_some()) { Outcome::Done } else { Outcome::MistakesFound })
+    let columns = [
+        output::text("bug"),
+        output::text("scenario"),
+        output::number("caught after"),
+        output::text("reason"),
+    ];
+    output::raw(&output::table(&columns, rows));
+    Ok(if trials.iter().all(|trial| trial.caught.is_some()) { Outcome::Done } else { Outcome::MistakesFound })
 }
