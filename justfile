@@ -19,6 +19,10 @@ nightly *seed:
 dist:
     deploy/dist.sh
 
+# Compiles proto/ to crates/wire/generated. A test fails while they differ.
+proto:
+    LEASEHOLD_GENERATE=1 cargo test -p leasehold-wire --test generated
+
 # Format and lints.
 lint:
     .ci/lint

@@ -28,11 +28,12 @@ enum Layer {
     Test,
 }
 
-const PURE: &[&str] = &["model", "limit", "placement", "control", "lease", "shard", "router"];
+const PURE: &[&str] = &["model", "connections", "limit", "placement", "control", "lease", "shard", "router"];
 const BELOW_CONSENSUS: &[&str] = &with::<{ PURE.len() + 2 }>(PURE, &["platform", "wire"]);
 const BELOW_PROCESSES: &[&str] = &[
     "platform",
     "model",
+    "connections",
     "observe",
     "limit",
     "placement",
@@ -50,8 +51,10 @@ const BELOW_PROCESSES: &[&str] = &[
     "front",
     "service",
 ];
-const BELOW_CLI: &[&str] =
-    &with::<{ BELOW_PROCESSES.len() + 4 }>(BELOW_PROCESSES, &["node", "edge", "plot", "chaos"]);
+const BELOW_CLI: &[&str] = &with::<{ BELOW_PROCESSES.len() + 8 }>(
+    BELOW_PROCESSES,
+    &["node", "edge", "plot", "chaos", "allocator", "terminal", "replay", "loadgen"],
+);
 
 /// `below`, and `more`: `N` together.
 const fn with<const N: usize>(below: &[&'static str], more: &[&'static str]) -> [&'static str; N] {
@@ -68,7 +71,8 @@ const ARROWS: &[Row] = &[
     Row { name: "model", layer: Layer::Pure, may_use: &[] },
     Row { name: "platform", layer: Layer::Adapter, may_use: &["model"] },
     Row { name: "observe", layer: Layer::Library, may_use: &["model"] },
-    Row { name: "limit", layer: Layer::Pure, may_use: &["model"] },
+    Row { name: "connections", layer: Layer::Pure, may_use: &[] },
+    Row { name: "limit", layer: Layer::Pure, may_use: &["model", "connections"] },
     Row { name: "placement", layer: Layer::Pure, may_use: &["model"] },
     Row { name: "control", layer: Layer::Pure, may_use: &["model", "placement"] },
     Row { name: "lease", layer: Layer::Pure, may_use: &["model", "limit"] },
@@ -126,7 +130,7 @@ const ARROWS: &[Row] = &[
     Row {
         name: "front",
         layer: Layer::Library,
-        may_use: &["model", "observe", "limit", "shard", "decide", "wire", "identity"],
+        may_use: &["model", "connections", "observe", "limit", "shard", "decide", "wire", "identity"],
     },
     Row {
         name: "service",
@@ -154,6 +158,14 @@ const ARROWS: &[Row] = &[
     },
     Row { name: "plot", layer: Layer::Library, may_use: &[] },
     Row { name: "chaos", layer: Layer::Library, may_use: &["model", "limit", "plot"] },
+    Row { name: "allocator", layer: Layer::Adapter, may_use: &[] },
+    Row { name: "terminal", layer: Layer::Library, may_use: &[] },
+    Row {
+        name: "replay",
+        layer: Layer::Library,
+        may_use: &["model", "limit", "shard", "decide", "service", "plot", "terminal"],
+    },
+    Row { name: "loadgen", layer: Layer::Library, may_use: &["platform", "wire", "terminal"] },
     Row { name: "cli", layer: Layer::Process, may_use: BELOW_CLI },
     Row { name: "sim", layer: Layer::Test, may_use: PURE },
     Row {
@@ -180,7 +192,7 @@ struct Technology {
 const TECHNOLOGIES: &[Technology] = &[
     Technology {
         crates: &["jiff"],
-        known_by: &["limit", "cli"],
+        known_by: &["limit", "replay", "cli"],
         why: "calendar windows are part of the rules; dates of events",
     },
     Technology { crates: &["saphyr-parser"], known_by: &["limit"], why: "rule errors need line and column" },
@@ -261,7 +273,7 @@ const TECHNOLOGIES: &[Technology] = &[
         why: "the collector that tests receive spans with",
     },
     Technology { crates: &["getrandom"], known_by: &["node", "cluster"], why: "secrets and session ids" },
-    Technology { crates: &["clap"], known_by: &["cli", "sim", "tests"], why: "a command line" },
+    Technology { crates: &["clap"], known_by: &["cli", "loadgen", "sim", "tests"], why: "a command line" },
     Technology {
         crates: &["oorandom"],
         known_by: &["sim"],
@@ -269,7 +281,7 @@ const TECHNOLOGIES: &[Technology] = &[
     },
     Technology {
         crates: &["clap_complete", "comfy-table", "indicatif", "hdrhistogram"],
-        known_by: &["cli"],
+        known_by: &["cli", "terminal", "replay", "loadgen"],
         why: "a command line and its tables",
     },
     Technology {

@@ -32,11 +32,12 @@ pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("the workspace's folder is there")
 }
 
-/// All `.rs` files below a folder; nothing when there is no such folder.
+/// All `.rs` files below a folder, except generated ones; nothing when there is no such folder.
 pub(crate) fn sources(folder: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
     let mut found: Vec<PathBuf> = entries
         .map(|entry| entry.expect("a folder of the workspace can be read").path())
+        .filter(|path| !path.ends_with("wire/generated"))
         .flat_map(|path| match path.is_dir() {
             true => sources(&path),
             false => vec![path],

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +49,9 @@ const ROUND_TRIPS_MAX: u64 = 4;
 const MEMORY_MAX_MIB: u64 = 512;
 const DESCRIPTORS_MAX: u64 = 300;
 
+/// Boxed, so that the harness is compiled here once. An `async fn` is compiled again in every crate that awaits it.
+type Running<'a> = Pin<Box<dyn Future<Output = anyhow::Result<Report>> + 'a>>;
+
 /// How scenarios are run.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -85,7 +89,31 @@ impl Runner {
     ///
     /// # Errors
     /// When the cluster does not start, or the harness cannot do its work.
-    pub async fn run(&self, scenario: &Scenario, workload: Option<Arc<Workload>>) -> anyhow::Result<Report> {
+    #[inline(never)]
+    pub fn run<'a>(&'a self, scenario: &'a Scenario, workload: Option<Arc<Workload>>) -> Running<'a> {
+        Box::pin(self.run_scenario(scenario, workload))
+    }
+
+    /// Sends `workload` to endpoints for `length`, and starts and breaks nothing.
+    ///
+    /// # Errors
+    /// When an endpoint rejects the requests or has other rules.
+    #[inline(never)]
+    pub fn measure<'a>(
+        &'a self,
+        endpoints: Vec<Endpoint>,
+        workload: Arc<Workload>,
+        length: Duration,
+        settings: &'a Settings,
+    ) -> Running<'a> {
+        Box::pin(self.measure_endpoints(endpoints, workload, length, settings))
+    }
+
+    async fn run_scenario(
+        &self,
+        scenario: &Scenario,
+        workload: Option<Arc<Workload>>,
+    ) -> anyhow::Result<Report> {
         let name = &scenario.name;
         ensure!(scenario.loads.is_empty() == workload.is_some(), "{name} needs either loads or a workload");
         self.progress.say(&format!("{name}, seed {}: {}", self.seed, scenario.about));
@@ -117,11 +145,7 @@ impl Runner {
         Report::read(&folder.join(HISTORY))
     }
 
-    /// Sends `workload` to endpoints for `length`, and starts and breaks nothing.
-    ///
-    /// # Errors
-    /// When an endpoint rejects the requests or has other rules.
-    pub async fn measure(
+    async fn measure_endpoints(
         &self,
         endpoints: Vec<Endpoint>,
         workload: Arc<Workload>,

@@ -1,15 +1,15 @@
 //! The one binary: `leasehold`. Parses the command line, runs one command, turns its outcome into an exit code.
 //!
 //! Exit codes: 0 ok, 1 error, 2 usage or bad configuration, 3 denied, 10 unhealthy. Answers go to stdout, everything else to stderr.
+//!
+//! `--release` does not optimise this crate. Code that runs for each request or log line belongs in another.
 
-mod bench;
 mod certificates;
 mod commands;
 mod failure;
 mod metrics;
 mod output;
 mod remote;
-mod replay;
 mod simulate;
 
 use std::ffi::OsString;
@@ -17,10 +17,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser;
-
-/// A check is many small allocations, made on one thread and freed on another.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use leasehold_allocator as _;
 
 fn main() -> ExitCode {
     #[cfg(feature = "planted")]

@@ -13,6 +13,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::certificates::{ApiKey, Certificates, Secret};
 use crate::failure::Failure;
+use leasehold_loadgen::plan::http_url;
 
 /// Where a server is and how long to wait for it.
 #[derive(Clone, Debug, clap::Args)]
@@ -227,20 +228,6 @@ pub(crate) fn server_url(url: &str, flag: &str, has_certificates: bool) -> anyho
         return Ok(format!("https://{rest}"));
     }
     http_url(url, flag)
-}
-
-/// The URL of a server that `flag` named, with its scheme, in plaintext.
-///
-/// # Errors
-/// It asks for what is not done: encryption, or telling who is calling. Credentials are not repeated.
-pub(crate) fn http_url(url: &str, flag: &str) -> anyhow::Result<String> {
-    ensure!(!url.contains('@'), "{flag}: a server takes no user or password; write http://HOST:PORT");
-    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-    ensure!(
-        scheme.eq_ignore_ascii_case("http"),
-        "{flag}: {scheme:?} is not supported here; write http://HOST:PORT"
-    );
-    Ok(format!("http://{rest}"))
 }
 
 /// Runs a conversation with a server on this thread.

@@ -8,6 +8,7 @@ mod contact;
 mod gauges;
 mod happenings;
 mod load;
+mod operations;
 mod part;
 mod place;
 mod standing;
@@ -23,17 +24,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use leasehold_consensus::log::Log;
 use leasehold_consensus::transport::{Traffic, Transport};
-use leasehold_control as control;
 use leasehold_control::Control;
-use leasehold_model::{Key, NodeId, RequestId, RulesVersion, ShardId, TenantId};
+use leasehold_model::{Key, NodeId, RulesVersion, ShardId};
 use leasehold_observe::TimesTaken;
 use leasehold_placement::Shards;
 use leasehold_router::{Counts, Unanswered};
-use leasehold_shard::{Acquire, Batch, LeaseNumbers, LimitSpec, Reply};
+use leasehold_shard::LeaseNumbers;
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
+use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -42,14 +42,10 @@ use crate::clock::Clock;
 use crate::config::{ClusterConfig, Fatal};
 use crate::data::DataDir;
 use crate::error::StartError;
-use crate::inspect::lent::Lent;
-use crate::inspect::questions::{self, Question, Told};
-use crate::inspect::recall::Recalled;
-use crate::inspect::report::Report;
+use crate::inspect::questions::{self, Question};
 use crate::machine::ShardMachine;
 use crate::membership::form::ClusterIdentity;
 use crate::peers::whereabouts::Whereabouts;
-use crate::rehome::{RehomeError, RetireError, Retirement};
 use crate::warnings::{Warning, Warnings};
 pub use gauges::Gauges;
 use happenings::Happenings;
@@ -187,27 +183,6 @@ impl Cluster {
         self.0.addresses.clone()
     }
 
-    /// Has commands applied by the leaders of their counters' shards; one reply each, in order.
-    ///
-    /// # Errors
-    /// [`Unanswered`].
-    pub async fn propose(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, Unanswered> {
-        self.0.part()?.router.propose(batch, deadline).await
-    }
-
-    /// What an acquire would be answered. Takes and records nothing.
-    ///
-    /// # Errors
-    /// [`Unanswered`].
-    pub async fn preview(
-        &self,
-        limits: &[LimitSpec],
-        acquire: &Acquire,
-        deadline: Instant,
-    ) -> Result<Reply, Unanswered> {
-        self.0.part()?.router.preview(limits, acquire, deadline).await
-    }
-
     /// Subscribes to the notices of all owners to lease holders; `None` until this node is a member.
     #[must_use]
     pub fn notices(&self) -> Option<tokio::sync::broadcast::Receiver<leasehold_lease::recall::Notice>> {
@@ -236,46 +211,6 @@ impl Cluster {
     #[must_use]
     pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
         self.0.part.get()?.router.leader(shard)
-    }
-
-    /// Has the control group carry out a command.
-    ///
-    /// # Errors
-    /// [`Unanswered`]. What the group refuses is a reply.
-    pub async fn command(
-        &self,
-        command: control::Command,
-        deadline: Instant,
-    ) -> Result<control::Reply, Unanswered> {
-        self.0.part()?.router.command(command, deadline).await
-    }
-
-    /// Raises the feature level. If that divides global limits among regions, their used quota is carried over first,
-    /// which goes on when the caller stops waiting.
-    ///
-    /// # Errors
-    /// [`RehomeError`]. What the control group refuses is a reply.
-    pub async fn raise_level(&self, level: u32, by: Arc<str>) -> Result<control::Reply, RehomeError> {
-        let rehomer = self.0.part()?.rehomer.clone();
-        self.detach(async move { rehomer.raise_level(level, by).await }).await?
-    }
-
-    /// What retiring a region that will not return gives up. With `by`, who asks, it is carried out.
-    ///
-    /// # Errors
-    /// [`RetireError`].
-    pub async fn retire(&self, region: String, by: Option<Arc<str>>) -> Result<Retirement, RetireError> {
-        let rehomer = self.0.part()?.rehomer.clone();
-        self.detach(async move { rehomer.retire(&region, by).await }).await?
-    }
-
-    /// Runs `work` until it ends or the node stops, whether or not the caller still waits.
-    async fn detach<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> Result<T, Unanswered> {
-        let done = tokio::spawn(self.0.stop.clone().run_until_cancelled_owned(work)).await;
-        done.ok().flatten().ok_or(Unanswered::Stopping)
     }
 
     /// What the replicas here hold.
@@ -345,38 +280,6 @@ impl Cluster {
         self.0.whereabouts.set_rules(version);
     }
 
-    /// How the cluster stands, as all nodes that can be reached say; with the hashes of all states if they are wanted.
-    ///
-    /// # Errors
-    /// [`Unanswered`] while the node belongs to none.
-    pub async fn report(&self, hashes: bool) -> Result<Report, Unanswered> {
-        let mut report = self.0.part()?.coordinator.report(hashes).await;
-        if !self.0.vitals.rules_settled(report.rules, self.0.clock.boot()) {
-            // Gossip lags behind a change, so another version says nothing about the node yet.
-            for member in &mut report.members {
-                member.rules = member.rules.filter(|version| *version == report.rules);
-            }
-        }
-        Ok(report)
-    }
-
-    /// The `most` leases with the most units out, and all leases in numbers, as the leaders that can be reached say; the
-    /// leases of one tenant's counters only, if one is named. More than 1,000 are not told.
-    ///
-    /// # Errors
-    /// [`Unanswered`] while the node belongs to no cluster.
-    pub async fn lent(&self, tenant: Option<TenantId>, most: u32) -> Result<Lent, Unanswered> {
-        Ok(self.0.part()?.coordinator.lent(tenant, most).await)
-    }
-
-    /// What became of a request that was asked under an id, as the leaders that can be reached remember. Charges nothing.
-    ///
-    /// # Errors
-    /// [`Unanswered`] while the node belongs to no cluster.
-    pub async fn recall(&self, id: RequestId) -> Result<Recalled, Unanswered> {
-        Ok(self.0.part()?.coordinator.recall(id).await)
-    }
-
     /// Puts an archive of the whole cluster together, as fast as it is read.
     ///
     /// # Errors
@@ -395,38 +298,10 @@ impl Cluster {
         questions::answer(&self.0.transport, question, answer);
     }
 
-    /// What all other members say to a question, by their names; those that don't answer in time are told as silent.
-    ///
-    /// # Errors
-    /// [`Unanswered`] while the node belongs to no cluster.
-    pub async fn ask_members(&self, question: Question, payload: Bytes) -> Result<Vec<Told>, Unanswered> {
-        Ok(self.0.part()?.coordinator.ask_members(question, payload).await)
-    }
-
     /// The leases of the shards that this node leads in numbers, a shard each.
     #[must_use]
     pub fn lease_numbers(&self) -> Vec<(ShardId, LeaseNumbers)> {
         self.0.part.get().map(Part::lease_numbers).unwrap_or_default()
-    }
-
-    /// Has a shard led by this replica of it.
-    ///
-    /// # Errors
-    /// Why it isn't, in words.
-    pub async fn move_leader(&self, shard: ShardId, to: NodeId) -> Result<(), String> {
-        self.0.part().map_err(|error| error.to_string())?.coordinator.move_leader(shard, to).await
-    }
-
-    /// Hands all shards that this node leads to others, before a stop.
-    pub async fn hand_over(&self, within: Duration) {
-        if let Ok(part) = self.0.part() {
-            part.coordinator.hand_over(within).await;
-        }
-    }
-
-    /// Leaves the network and closes the log. The node comes back as itself when it is started with the same directory.
-    pub async fn shutdown(&self) {
-        self.0.shutdown().await;
     }
 }
 

@@ -147,6 +147,7 @@ impl Config {
     ///
     /// # Errors
     /// The first mistake found.
+    #[inline]
     pub fn from_yaml(file_name: &str, text: &str) -> Result<Self, ConfigError> {
         read::config(file_name, text)
     }

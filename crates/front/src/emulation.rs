@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::response::IntoResponse;
+use futures_util::FutureExt as _;
 use http::header::CONTENT_TYPE;
 use http::{Extensions, Response, StatusCode, Uri};
 use http_body_util::Either;
@@ -82,7 +83,15 @@ impl Emulation {
 }
 
 impl Door for Emulation {
-    async fn answer(&self, mut request: http::Request<RequestBody>) -> Response<DoorBody> {
+    /// Boxed, so that it is compiled here, optimised, and not in the binary's crate.
+    #[inline(never)]
+    fn answer(&self, request: http::Request<RequestBody>) -> impl Future<Output = Response<DoorBody>> + Send {
+        self.route(request).boxed()
+    }
+}
+
+impl Emulation {
+    async fn route(&self, mut request: http::Request<RequestBody>) -> Response<DoorBody> {
         let (is_rls, started) = (request.uri().path() == RLS_PATH, Instant::now());
         if !is_rls && !OTHER_PATHS.contains(&request.uri().path()) {
             return StatusCode::NOT_FOUND.into_response().map(Either::Right);

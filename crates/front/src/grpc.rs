@@ -45,10 +45,10 @@ use crate::rls::RlsService;
 use crate::{Admin, CheckError, Decider};
 
 /// Services that a client may ask about.
-const CLIENT_SERVICES: [&str; 2] =
+pub(crate) const CLIENT_SERVICES: [&str; 2] =
     [v1::limiter_server::SERVICE_NAME, rate_limit_service_server::SERVICE_NAME];
 /// The same where tokens are lent.
-const LENDING_SERVICES: [&str; 3] =
+pub(crate) const LENDING_SERVICES: [&str; 3] =
     [v1::limiter_server::SERVICE_NAME, rate_limit_service_server::SERVICE_NAME, LEASE_SERVICE];
 /// The service that lends tokens. Its streams last as long as an edge, and have bounds of their own.
 pub(crate) const LEASE_SERVICE: &str = v1::lease_service_server::SERVICE_NAME;
@@ -62,11 +62,15 @@ pub fn client_routes<D: Decider>(decider: &Arc<D>, reset: bool) -> Router {
 
 /// The same, with a service that lends tokens.
 pub fn lending_routes<D: Decider, L: LeaseService>(decider: &Arc<D>, reset: bool, leases: L) -> Router {
-    let leases = LeaseServiceServer::new(leases).max_decoding_message_size(REQUEST_BYTES_MAX);
-    add(routes(decider, reset, &LENDING_SERVICES), leases)
+    add_leases(routes(decider, reset, &LENDING_SERVICES), leases)
 }
 
-fn routes<D: Decider>(decider: &Arc<D>, reset: bool, services: &'static [&'static str]) -> Router {
+pub(crate) fn add_leases(router: Router, leases: impl LeaseService) -> Router {
+    add(router, LeaseServiceServer::new(leases).max_decoding_message_size(REQUEST_BYTES_MAX))
+}
+
+/// `services` are the ones that health and reflection name.
+pub(crate) fn routes<D: Decider>(decider: &Arc<D>, reset: bool, services: &'static [&'static str]) -> Router {
     let router = add(Router::new(), limiter_server(Arc::clone(decider), reset));
     let router = router.merge(RlsService::new(Arc::clone(decider), reset).into_routes());
     let router = add(router, health_server(Arc::clone(decider), services));

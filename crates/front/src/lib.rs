@@ -11,6 +11,7 @@ mod caller;
 mod chunks;
 pub mod cluster;
 pub mod emulation;
+mod erased;
 pub mod events;
 pub mod grpc;
 pub mod http;

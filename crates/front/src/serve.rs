@@ -21,7 +21,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use leasehold_limit::slots::{Full, Slots};
+use futures_util::future::BoxFuture;
+use leasehold_connections::{Full, Slots};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -33,7 +34,9 @@ pub use listener::{Connection, Listener};
 pub use place::{BodyError, RequestBody};
 pub use socket::{SocketError, SocketListener};
 
+use door::DynDoor;
 use guard::Guard;
+use listener::DynListener;
 
 /// How long accepting pauses when the process or the machine is out of descriptors or buffers: the connection that could
 /// not be accepted stays in the queue, so trying again at once would spin.
@@ -56,9 +59,29 @@ pub async fn serve<D: Door>(
     limits: ServerLimits,
     shutdown: CancellationToken,
 ) -> usize {
+    serve_boxed(Box::new(listener), Box::new(door), entrance, limits, shutdown).await
+}
+
+/// Boxed, so that the server is compiled here once. An `async fn` is compiled again in every crate that awaits it.
+#[inline(never)]
+fn serve_boxed(
+    listener: Box<dyn DynListener>,
+    door: Box<dyn DynDoor>,
+    entrance: Entrance,
+    limits: ServerLimits,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, usize> {
+    Box::pin(accept(listener, Guard::new(door, entrance, &limits), limits, shutdown))
+}
+
+async fn accept(
+    listener: Box<dyn DynListener>,
+    guard: Guard,
+    limits: ServerLimits,
+    shutdown: CancellationToken,
+) -> usize {
     let slots = Slots::new(limits.connections_max, limits.connections_per_source_max);
-    let guard = Arc::new(Guard::new(door, entrance, &limits));
-    let limits = Arc::new(limits);
+    let (guard, limits) = (Arc::new(guard), Arc::new(limits));
     let tracker = TaskTracker::new();
     let cut_off = Arc::new(AtomicUsize::new(0));
     let mut refusals = Refusals::of(&limits);
@@ -70,7 +93,7 @@ pub async fn serve<D: Door>(
                 refusals.say();
                 continue;
             }
-            accepted = listener.accept() => accepted,
+            accepted = listener.accept_boxed() => accepted,
         };
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,

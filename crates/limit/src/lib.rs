@@ -15,13 +15,15 @@ mod policy;
 mod region_share;
 pub mod rules;
 mod share;
-pub mod slots;
 mod state;
 
 pub use algorithm::Movable;
 pub use commit::{CommitMode, UNCOMMITTED_LOSS_MAX};
 pub use decision::{Ask, Decision, RetryAfter};
 pub use key::{DomainSecret, KeyBuilder, KeySecret, RuleKeys, region_bits, rule_key};
+/// Moved to a crate of its own.
+#[doc(hidden)]
+pub use leasehold_connections as slots;
 pub use operation::Operation;
 pub use out::{Due, Out};
 pub use policy::{Algorithm, CalendarUnit, Limit, LimitError, Window, Zone};

@@ -11,7 +11,7 @@
 )]
 
 mod generated {
-    include!(concat!(env!("OUT_DIR"), "/proto.rs"));
+    include!("../generated/proto.rs");
 }
 
 pub use generated::{envoy, google};
@@ -26,4 +26,4 @@ pub mod leasehold {
 }
 
 /// The descriptors of every `.proto` of this crate and of what they import, encoded: what gRPC reflection serves.
-pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub const DESCRIPTORS: &[u8] = include_bytes!("../generated/descriptors.bin");

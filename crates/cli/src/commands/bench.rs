@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::anyhow;
 
 use super::check::parse_attribute;
-use crate::bench::keys::Distribution;
-use crate::bench::plan::{self, End, Plan, Protocol};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
 use crate::remote::parse_duration;
+use leasehold_loadgen::keys::Distribution;
+use leasehold_loadgen::plan::{self, End, Plan, Protocol};
 
 /// Arguments of `leasehold bench`.
 #[derive(Debug, clap::Args)]
@@ -82,7 +82,7 @@ pub(crate) struct Args {
 pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     let plan = plan(args).map_err(Failure::usage)?;
     plan.check(args.allow_remote).map_err(Failure::usage)?;
-    let report = crate::bench::run(plan, format == Format::Table).map_err(|error| {
+    let report = leasehold_loadgen::run(plan, format == Format::Table).map_err(|error| {
         Failure::error(error).next("start a server with `leasehold dev`, or name another TARGET")
     })?;
     match format {

@@ -126,9 +126,9 @@ fn gather(args: &BundleArgs) -> (Bundle, Vec<(String, String)>) {
     let servers = std::iter::once(args.server.clone()).chain(args.also.iter().map(|url| args.server.at(url)));
     let asked = collect::Asked { rules_as_written: args.rules_as_written };
     let mut unanswered = Vec::new();
-    let deadline = crate::bench::clock::now() + args.within;
+    let deadline = leasehold_loadgen::clock::now() + args.within;
     for server in servers {
-        let left = deadline.saturating_duration_since(crate::bench::clock::now());
+        let left = deadline.saturating_duration_since(leasehold_loadgen::clock::now());
         let told = block_on(async {
             let told = tokio::time::timeout(left, collect::server(&server, asked, &mut bundle)).await;
             told.unwrap_or_else(|_| Err(Failure::error(anyhow!("no answer within {:?} in all", args.within))))

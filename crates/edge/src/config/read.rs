@@ -8,6 +8,8 @@ use serde::Deserialize;
 
 use super::{Config, parse_upstream};
 
+/// Inline, so that the deserializers are compiled in the calling crate, which is not optimised. They are a megabyte of code.
+#[inline]
 pub(super) fn config(file: &str, text: &str) -> Result<Config, ConfigError> {
     let text = &expand(file, text)?;
     let mut config: Config = parse(file, text, "upstreams: [http://127.0.0.1:7600]")?;

@@ -12,10 +12,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
 use super::activity::{Activity, Answering, Watched};
-use super::door::Door;
 use super::guard::Guard;
 use super::limits::ServerLimits;
-use super::listener::Connection;
+use super::listener::DynConnection;
 use super::task::Streams;
 use super::timer::ReusedTimer;
 
@@ -42,39 +41,44 @@ const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// ended its headers, is closed.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
+/// A connection with or without TLS.
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
 enum Protocol {
     Http1,
     Http2,
 }
 
 /// Serves one connection to its end, or until `draining` and what was in flight is done. `false`: that had to be cut off.
-pub(super) async fn run<D: Door, S: Connection>(
-    stream: S,
+pub(super) async fn run(
+    stream: Box<dyn DynConnection>,
     peer: SocketAddr,
-    guard: Arc<Guard<D>>,
+    guard: Arc<Guard>,
     limits: &ServerLimits,
     draining: CancellationToken,
 ) -> bool {
-    if let Err(error) = stream.set_options() {
+    if let Err(error) = stream.configure() {
         tracing::debug!(%error, %peer, "socket options");
     }
     let activity = Arc::new(Activity::default());
     let watched = |stream| Watched::new(stream, limits.write_timeout, Arc::clone(&activity));
     let ended = match guard.entrance().tls.clone() {
         None => {
-            let Some(protocol) = in_time(protocol(&stream), limits, &draining).await else {
+            let Some(protocol) = in_time(protocol(&*stream), limits, &draining).await else {
                 tracing::debug!(%peer, "connection closed before it showed its protocol");
                 return true;
             };
             let visitor = Visitor { peer, shown: None, protocol, valid_for: None };
-            converse(watched(stream), visitor, guard, &activity, limits, &draining).await
+            converse(Box::new(watched(stream)), visitor, guard, &activity, limits, &draining).await
         }
         Some((credentials, door)) => {
             // The credentials report failures and timeouts to their observer.
             let accepting = async { credentials.accept_from(door, Some(peer), watched(stream)).await.ok() };
             let Some(accepted) = in_time(accepting, limits, &draining).await else { return true };
             let (stream, visitor) = Visitor::accepted(accepted, peer);
-            Box::pin(converse(stream, visitor, guard, &activity, limits, &draining)).await
+            converse(Box::new(stream), visitor, guard, &activity, limits, &draining).await
         }
     };
     match ended {
@@ -122,10 +126,10 @@ async fn in_time<T>(
     }
 }
 
-async fn converse<D: Door>(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+async fn converse(
+    stream: Box<dyn Stream>,
     visitor: Visitor,
-    guard: Arc<Guard<D>>,
+    guard: Arc<Guard>,
     activity: &Arc<Activity>,
     limits: &ServerLimits,
     draining: &CancellationToken,
@@ -163,11 +167,11 @@ async fn converse<D: Door>(
 }
 
 /// Looks at the first bytes without taking them. `None`: the peer hung up.
-async fn protocol(stream: &impl Connection) -> Option<Protocol> {
+async fn protocol(stream: &dyn DynConnection) -> Option<Protocol> {
     let mut first = [0; PREFACE.len()];
     let mut pause = PREFACE_PAUSE;
     loop {
-        let read = stream.peek(&mut first).await.ok()?;
+        let read = stream.peek_boxed(&mut first).await.ok()?;
         if read == 0 {
             return None;
         }

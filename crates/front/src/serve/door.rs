@@ -4,12 +4,15 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use http::{Method, Request, Response};
 use http_body_util::Either;
 use leasehold_wire::proto::leasehold::v1::lease_service_server::LeaseService;
 use tower::ServiceExt;
 
 use super::place::RequestBody;
+use crate::erased::{AnyAdmin, AnyDecider};
 use crate::grpc::LimiterService;
 use crate::http::{HttpConfig, JsonApi};
 use crate::rls::RlsService;
@@ -24,9 +27,23 @@ pub trait Door: Send + Sync + 'static {
     fn answer(&self, request: Request<RequestBody>) -> impl Future<Output = Response<DoorBody>> + Send;
 }
 
+/// A [`Door`] as a trait object, so that the HTTP server is compiled once for all of them.
+pub(super) trait DynDoor: Send + Sync {
+    fn answer_boxed(&self, request: Request<RequestBody>) -> BoxFuture<'_, Response<DoorBody>>;
+}
+
+impl<D: Door> DynDoor for D {
+    fn answer_boxed(&self, request: Request<RequestBody>) -> BoxFuture<'_, Response<DoorBody>> {
+        Box::pin(self.answer(request))
+    }
+}
+
 impl Door for Router {
-    async fn answer(&self, request: Request<RequestBody>) -> Response<DoorBody> {
-        always(self.clone().oneshot(request).await).map(Either::Right)
+    /// Boxed, so that the future of a check does not carry its size.
+    #[inline(never)]
+    fn answer(&self, request: Request<RequestBody>) -> impl Future<Output = Response<DoorBody>> + Send {
+        let routed = async { always(self.clone().oneshot(request).await).map(Either::Right) };
+        routed.boxed()
     }
 }
 
@@ -47,8 +64,9 @@ impl<D: Decider> ClientDoor<D> {
 
     /// Over this decider, with a service that lends tokens to edges.
     pub fn lending<L: LeaseService>(decider: Arc<D>, http: HttpConfig, leases: L) -> Self {
-        let grpc = grpc::lending_routes(&decider, http.reset, leases);
-        let router = grpc.merge(json::client_routes(Arc::clone(&decider), http.clone()));
+        let routes =
+            client_routes(AnyDecider::new(Arc::clone(&decider)), http.clone(), &grpc::LENDING_SERVICES);
+        let router = grpc::add_leases(routes, leases);
         Self::over(decider, http, router)
     }
 
@@ -73,20 +91,27 @@ impl<D: Decider> Door for ClientDoor<D> {
         } else if path == JsonApi::<D>::CHECK_PATH && parts.method == Method::POST {
             self.json.check(&parts, body).await.map(Either::Right)
         } else {
-            // Boxed, so that the future of a check does not carry its size.
-            Box::pin(self.router.answer(Request::from_parts(parts, body))).await
+            self.router.answer(Request::from_parts(parts, body)).await
         }
     }
 }
 
 /// Every route of the clients' port: HTTP and JSON, `leasehold.v1.Limiter`, Envoy's rate limit service, health, reflection.
 pub fn client_router<D: Decider>(decider: Arc<D>, http: HttpConfig) -> Router {
-    grpc::client_routes(&decider, http.reset).merge(json::client_routes(decider, http))
+    client_routes(AnyDecider::new(decider), http, &grpc::CLIENT_SERVICES)
+}
+
+fn client_routes(decider: Arc<AnyDecider>, http: HttpConfig, services: &'static [&'static str]) -> Router {
+    grpc::routes(&decider, http.reset, services).merge(json::client_routes(decider, http))
 }
 
 /// Every route of the operators' port: HTTP and JSON, metrics, `leasehold.v1.Admin`, health, reflection. What a browser
 /// sends for another site's page is refused.
 pub fn admin_router<A: Decider + Admin>(admin: Arc<A>) -> Router {
+    admin_routes(AnyAdmin::new(admin))
+}
+
+fn admin_routes(admin: Arc<AnyAdmin>) -> Router {
     let routes = grpc::admin_routes(&admin).merge(json::admin_routes(admin));
     routes.layer(axum::middleware::from_fn(json::refuse_other_sites))
 }

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use tonic::Code;
 use tracing::Instrument as _;
 
-use super::door::{Door, DoorBody};
+use super::door::{DoorBody, DynDoor};
 use super::entrance::{Entrance, Turned};
 use super::limits::ServerLimits;
 use super::place::{Place, RequestBody};
@@ -36,15 +36,15 @@ const LATE: &str = "the request was not answered in time; retry later";
 type Admitted = (Request<RequestBody>, Option<Arc<Place>>);
 
 /// A door behind its guard.
-pub(super) struct Guard<D> {
-    door: D,
+pub(super) struct Guard {
+    door: Box<dyn DynDoor>,
     entrance: Entrance,
     in_flight: Arc<Semaphore>,
     listener: Listener,
 }
 
-impl<D: Door> Guard<D> {
-    pub(super) fn new(door: D, entrance: Entrance, limits: &ServerLimits) -> Self {
+impl Guard {
+    pub(super) fn new(door: Box<dyn DynDoor>, entrance: Entrance, limits: &ServerLimits) -> Self {
         // The semaphore's own bound is far beyond any number of requests.
         let in_flight = Arc::new(Semaphore::new(limits.in_flight_max.min(Semaphore::MAX_PERMITS)));
         let listener =
@@ -70,7 +70,7 @@ impl<D: Door> Guard<D> {
         let response = match self.admit(request, is_grpc, peer, shown) {
             ControlFlow::Break(refusal) => refusal,
             ControlFlow::Continue((request, place)) => {
-                let answer = pin!(self.door.answer(request));
+                let answer = self.door.answer_boxed(request);
                 let answer = pin!(LISTENER.scope(self.listener, answer).instrument(span.clone()));
                 match within(answer, self.listener.request_timeout).await {
                     _ if place.is_some_and(|place| place.is_shed()) => {

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -29,6 +30,34 @@ pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static {
 
     /// Waits for bytes and looks at the first without taking them; how many there are. 0: the peer hung up.
     fn peek(&self, first: &mut [u8]) -> impl Future<Output = io::Result<usize>> + Send;
+}
+
+/// A [`Listener`] as a trait object, so that the HTTP server is compiled once for all of them.
+pub(super) trait DynListener: Send + Sync {
+    fn accept_boxed(&self) -> BoxFuture<'_, io::Result<(Box<dyn DynConnection>, SocketAddr)>>;
+}
+
+/// A [`Connection`] as a trait object.
+pub(super) trait DynConnection: AsyncRead + AsyncWrite + Unpin + Send + Sync {
+    fn configure(&self) -> io::Result<()>;
+
+    fn peek_boxed<'a>(&'a self, first: &'a mut [u8]) -> BoxFuture<'a, io::Result<usize>>;
+}
+
+impl<L: Listener> DynListener for L {
+    fn accept_boxed(&self) -> BoxFuture<'_, io::Result<(Box<dyn DynConnection>, SocketAddr)>> {
+        Box::pin(async { self.accept().await.map(|(stream, peer)| (Box::new(stream) as _, peer)) })
+    }
+}
+
+impl<C: Connection> DynConnection for C {
+    fn configure(&self) -> io::Result<()> {
+        self.set_options()
+    }
+
+    fn peek_boxed<'a>(&'a self, first: &'a mut [u8]) -> BoxFuture<'a, io::Result<usize>> {
+        Box::pin(self.peek(first))
+    }
 }
 
 impl Listener for TcpListener {

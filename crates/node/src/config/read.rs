@@ -7,6 +7,8 @@ use serde::Deserialize;
 
 use super::{ClusterConfig, Config, ConfigError};
 
+/// Inline, so that the deserializers are compiled in the calling crate, which is not optimised. They are a megabyte of code.
+#[inline]
 pub(super) fn config(file: &str, text: &str) -> Result<Config, ConfigError> {
     let text = &expand(file, text)?;
     let config = parse(file, text, "rules: rules.yaml")?;
@@ -87,6 +89,7 @@ struct ClusterPlaces {
 }
 
 impl Places {
+    #[inline]
     fn find(text: &str) -> Self {
         #[derive(Default, Deserialize)]
         #[serde(default)]

@@ -87,7 +87,7 @@ impl Args {
         let limiter = limiter(rules, self.log.domain.as_deref())?;
         let mut logs = self.log.open(&self.traffic, std::slice::from_ref(&limiter))?;
         let (mut workload, mut first) = (Workload::new(vec![limiter.domain.clone()], timeout), None);
-        while let Some(entry) = logs.next()? {
+        while let Some(entry) = logs.next_entry()? {
             let since_first = Duration::from_nanos(entry.record.at.0 - first.unwrap_or(entry.record.at.0));
             let in_turn = self.pace() * u32::try_from(workload.count()).unwrap_or(u32::MAX);
             let at = self.speed.map_or(in_turn, |speed| since_first / speed);

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 
-use crate::bench::clock::now;
 use crate::failure::{Failure, Outcome};
 use crate::output;
 use crate::remote::parse_duration;
+use leasehold_loadgen::clock::now;
 
 const EVERY: Duration = Duration::from_secs(1);
 

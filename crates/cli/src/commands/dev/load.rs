@@ -14,7 +14,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tonic::transport::{Channel, Endpoint};
 
 use super::sample;
-use crate::bench::clock::now;
+use leasehold_loadgen::clock::now;
 
 /// A rule with room for any load, for when no rules were named: what is asked is decided, not refused.
 pub(super) const RULES_YAML: &str = "\

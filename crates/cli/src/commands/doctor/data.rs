@@ -10,8 +10,8 @@ use rustix::fs::statfs;
 use rustix::process::geteuid;
 
 use super::Findings;
-use crate::bench::clock::now;
 use crate::output;
+use leasehold_loadgen::clock::now;
 
 /// Writes whose time is taken: some, so that one slow one shows as the worst and not as the usual.
 const WRITES: usize = 40;

@@ -14,13 +14,13 @@ use tokio::time::timeout;
 
 use super::Findings;
 use super::ports::Ours;
-use crate::bench::clock::now;
 use crate::certificates::Certificates;
 use crate::commands::cluster::health::{self, is_healthy, judge};
 use crate::commands::config::Read;
 use crate::failure::Failure;
 use crate::output;
 use crate::remote::{Remote, Way};
+use leasehold_loadgen::clock::now;
 
 /// Looks at whom the process needs.
 pub(super) async fn examine(

@@ -1,5 +1,6 @@
 //! `leasehold simulate --rules`: replays access logs against one or two rule sets.
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
@@ -9,12 +10,11 @@ use leasehold_limit::rules::Domain;
 use crate::commands::rules::lint;
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
-use crate::remote::block_on;
-use crate::replay::fields::Fields;
-use crate::replay::input::Logs;
-use crate::replay::limiter::Limiter;
-use crate::replay::time::TimeFormat;
-use crate::replay::{self, Detail};
+use leasehold_replay::Detail;
+use leasehold_replay::fields::Fields;
+use leasehold_replay::input::Logs;
+use leasehold_replay::limiter::Limiter;
+use leasehold_replay::time::TimeFormat;
 
 /// The arguments for replaying logs.
 #[derive(Debug, clap::Args)]
@@ -88,8 +88,12 @@ pub(super) fn run(args: &LogArgs, paths: &[PathBuf], format: Format) -> Result<O
         args.rules.iter().chain(&args.against).map(|path| limiter(path, args.format.domain.as_deref()));
     let limiters = limiters.collect::<Result<Vec<_>, _>>()?;
     let logs = args.format.open(paths, &limiters)?;
-    let detail = Detail { top: args.top, each: args.each };
-    let report = block_on(async { Ok(replay::run(logs, &limiters, detail).await?) })?;
+    let print = |line: &str| {
+        output::line(line);
+        if output::is_broken() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    let detail = Detail { top: args.top, each: args.each.then_some(&print) };
+    let report = leasehold_replay::run(logs, &limiters, &detail)?;
     if !args.each {
         output::raw(&output::visible(&match format {
             Format::Json => output::json_text(&report),

@@ -11,12 +11,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::model::{Look, Update};
-use crate::bench::clock::now;
 use crate::commands::cluster::health::{self, Overview};
 use crate::commands::events;
 use crate::failure::Failure;
 use crate::output;
 use crate::remote::{AdminServer, block_on};
+use leasehold_loadgen::clock::now;
 
 /// Keys, leases and events of one look: as many as a screen may have room for.
 const KEYS: u32 = 20;

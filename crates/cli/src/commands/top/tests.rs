@@ -9,11 +9,11 @@ use ratatui::style::Color;
 
 use super::model::{Look, Rates};
 use super::*;
-use crate::bench::clock::now;
 use crate::commands::cluster::health::{Overview, Told};
 use crate::commands::cluster::tests::three_nodes;
 use crate::commands::events::tests::event;
 use crate::metrics::Page;
+use leasehold_loadgen::clock::now;
 
 fn status(allowed: u64, over_limit: u64) -> Overview {
     Overview { ready: true, allowed, over_limit, uptime_ms: 90_700, keys: 1_234, ..Default::default() }

@@ -1,0 +1,255 @@
+//! Maps the fields of a log line to a request: its time, its cost and the attributes that the rules use.
+//!
+//! A field supplies an attribute if `--map` says so, if it has the attribute's name, or if it has a common synonym.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use leasehold_limit::address::{network_of, network_text};
+use leasehold_limit::check::Attribute;
+use leasehold_model::Stamp;
+use leasehold_service::config::AddressConfig;
+
+use super::time::TimeFormat;
+
+/// Field names whose meaning is cached. Further ones are looked up on every line.
+const NAMES_MAX: usize = 1_000;
+
+/// Names that mean the same, as [`fold`] spells them, the preferred one first.
+const SYNONYMS: [&[&str]; 9] = [
+    &[
+        "time",
+        "timestamp",
+        "t",
+        "ts",
+        "starttime",
+        "startutc",
+        "datetime",
+        "timeiso8601",
+        "timelocal",
+        "msec",
+        "createdat",
+        "eventtime",
+        "epoch",
+        "date",
+    ],
+    &["cost", "hits", "hitsaddend"],
+    &[
+        "ip",
+        "clientip",
+        "remoteaddr",
+        "remoteaddress",
+        "remoteip",
+        "ipaddress",
+        "sourceip",
+        "clienthost",
+        "downstreamremoteaddress",
+    ],
+    &["path", "uri", "requesturi", "requestpath", "url"],
+    &["method", "requestmethod", "httpmethod"],
+    &["host", "authority", "httphost", "requesthost"],
+    &["user", "remoteuser"],
+    &["useragent", "httpuseragent"],
+    &["apikey", "xapikey", "httpxapikey"],
+];
+
+/// Endings of a time field's name, and their units as powers of ten nanoseconds.
+const UNITS: [(&str, u32); 6] = [("ns", 0), ("us", 3), ("ms", 6), ("s", 9), ("sec", 9), ("seconds", 9)];
+
+/// The slots before those of the attributes. `date` completes a `time` that is only a time of day.
+const FIXED: [&str; 3] = ["time", "cost", "date"];
+const TIME: usize = 0;
+const COST: usize = 1;
+const DATE: usize = 2;
+
+/// One request of a log.
+#[derive(Debug)]
+pub struct Record {
+    /// When it was logged.
+    pub at: Stamp,
+    /// The tokens that it needs.
+    pub cost: u64,
+    /// By attribute.
+    values: Vec<Option<String>>,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Fields {
+    slots: Vec<Slot>,
+    time: TimeFormat,
+    v6_prefix: u8,
+    /// By field name: what it supplies.
+    uses: BTreeMap<String, Vec<Use>>,
+}
+
+#[derive(Debug)]
+struct Slot {
+    name: String,
+    /// From `--map`.
+    field: Option<String>,
+    /// From `--set`.
+    default: Option<String>,
+    /// Whether any request had a value.
+    seen: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Use {
+    slot: usize,
+    /// Of several fields for a slot, the lowest rank wins.
+    rank: usize,
+    unit: Option<u32>,
+}
+
+impl Fields {
+    /// # Errors
+    /// `map` or `set` names something that is not used.
+    pub fn new(
+        attributes: &BTreeSet<&str>,
+        map: &[(String, String)],
+        set: &[(String, String)],
+        time: TimeFormat,
+    ) -> Result<Self, String> {
+        let names: Vec<&str> = FIXED.iter().chain(attributes).copied().collect();
+        if let Some((name, _)) = map.iter().chain(set).find(|(name, _)| !names.contains(&&**name)) {
+            return Err(format!(
+                "--map, --set: the rules do not use {name:?}; name one of {}",
+                names.join(", ")
+            ));
+        }
+        let slot = |name: &str| {
+            let given = |pairs: &[(String, String)]| {
+                pairs.iter().rfind(|pair| pair.0 == name).map(|pair| pair.1.clone())
+            };
+            Slot { name: name.to_owned(), field: given(map), default: given(set), seen: false }
+        };
+        let slots = names.into_iter().map(slot).collect();
+        Ok(Self { slots, time, v6_prefix: AddressConfig::default().v6_prefix, uses: BTreeMap::new() })
+    }
+
+    /// Whether a column of this name holds the time.
+    pub(super) fn is_time(&self, field: &str) -> bool {
+        self.uses_of(field).iter().any(|found| found.slot == TIME)
+    }
+
+    /// Builds a request from names and values. An empty value and `-` are absent.
+    pub(super) fn record<'a>(
+        &mut self,
+        fields: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Record, String> {
+        let mut best: Vec<Option<(Use, &str)>> = vec![None; self.slots.len()];
+        for (name, value) in fields {
+            let value = value.trim();
+            let mut offer = |uses: &[Use]| {
+                for found in uses.iter().filter(|_| !matches!(value, "" | "-")) {
+                    if best[found.slot].is_none_or(|(known, _)| found.rank < known.rank) {
+                        best[found.slot] = Some((*found, value));
+                    }
+                }
+            };
+            if let Some(uses) = self.uses.get(name) {
+                offer(uses);
+                continue;
+            }
+            let uses = self.uses_of(name);
+            offer(&uses);
+            if self.uses.len() < NAMES_MAX {
+                self.uses.insert(name.to_owned(), uses);
+            }
+        }
+        for (slot, found) in self.slots.iter_mut().zip(&best) {
+            slot.seen |= found.is_some() || slot.default.is_some();
+        }
+        let value = |slot: usize| best[slot].map(|(_, value)| value).or(self.slots[slot].default.as_deref());
+        let (Use { unit, .. }, time) =
+            best[TIME].ok_or("it has no time; name the field with --map time=FIELD")?;
+        let at =
+            self.time.parse(time, unit).or_else(|error| match value(DATE).filter(|date| *date != time) {
+                Some(date) => self.time.parse(&format!("{date} {time}"), None),
+                None => Err(error),
+            })?;
+        let values = (FIXED.len()..self.slots.len())
+            .map(|slot| value(slot).map(|text| self.canonical(&self.slots[slot].name, text)));
+        Ok(Record { at, cost: value(COST).map_or(Ok(1), cost)?, values: values.collect() })
+    }
+
+    /// The attributes of a request.
+    pub fn attributes<'a>(&'a self, record: &'a Record) -> Vec<Attribute<'a>> {
+        let values = self.slots[FIXED.len()..].iter().zip(&record.values);
+        values
+            .filter_map(|(slot, value)| {
+                Some(Attribute { name: &slot.name, value: value.as_ref()?.as_bytes() })
+            })
+            .collect()
+    }
+
+    /// Whether any request had this attribute.
+    pub(super) fn has_seen(&self, attribute: &str) -> bool {
+        self.slots[FIXED.len()..].iter().any(|slot| slot.name == attribute && slot.seen)
+    }
+
+    /// A field that `--map` names and no line has.
+    pub(super) fn unknown_mapping(&self) -> Option<&str> {
+        self.slots.iter().filter(|slot| !slot.seen).find_map(|slot| slot.field.as_deref())
+    }
+
+    /// The field names that the logs have.
+    pub(super) fn names(&self) -> Vec<String> {
+        self.uses.keys().filter(|name| !name.is_empty()).cloned().collect()
+    }
+
+    fn uses_of(&self, field: &str) -> Vec<Use> {
+        let (whole, leaf) = (fold(field), fold(field.rsplit('.').next().unwrap_or(field)));
+        let with_unit = UNITS.iter().find_map(|(ending, unit)| {
+            let stem = whole.strip_suffix(ending)?;
+            let is_unit = (SYNONYMS[TIME].contains(&stem) && !field.eq_ignore_ascii_case("ts"))
+                || field.ends_with(&format!("_{ending}"));
+            is_unit.then_some((stem, *unit))
+        });
+        let rank = |index: usize, slot: &Slot| {
+            let wanted = slot.field.as_ref().unwrap_or(&slot.name);
+            let folded = fold(wanted);
+            let takes_synonyms = slot.field.is_none() && index != DATE;
+            let group = SYNONYMS.iter().find(|group| takes_synonyms && group.contains(&&*folded));
+            let names =
+                || [&*folded].into_iter().chain(group.into_iter().flat_map(|group| group.iter().copied()));
+            let stem = with_unit.filter(|_| index == TIME).map(|(stem, _)| stem);
+            // A nested `cost` is more likely a price in the payload.
+            let leaf = Some(&*leaf).filter(|_| index != COST);
+            let spellings = [Some(&*whole), stem, leaf].into_iter();
+            let mut matches = spellings.flat_map(|spelling| names().map(move |name| Some(name) == spelling));
+            if field == wanted { Some(0) } else { matches.position(|found| found).map(|rank| rank + 1) }
+        };
+        let unit = with_unit.map(|(_, unit)| unit);
+        let slots = self.slots.iter().enumerate();
+        slots.filter_map(|(index, slot)| Some(Use { slot: index, rank: rank(index, slot)?, unit })).collect()
+    }
+
+    /// The value that `/v1/authorize` would pass to the rules.
+    fn canonical(&self, attribute: &str, text: &str) -> String {
+        let address = || text.parse::<IpAddr>().ok().or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip()));
+        let changed = match attribute {
+            "ip" => address().map(|ip| network_text(network_of(ip, self.v6_prefix))),
+            "remote_address" => address().map(|ip| ip.to_string()),
+            "path" if text.starts_with('/') => text.split(['?', '#']).next().map(str::to_owned),
+            "path" if text.contains("://") => text.parse::<http::Uri>().ok().map(|uri| uri.path().to_owned()),
+            "host" => text.parse::<http::uri::Authority>().ok().map(|host| host.host().to_ascii_lowercase()),
+            _ => None,
+        };
+        changed.unwrap_or_else(|| text.to_owned())
+    }
+}
+
+/// A name without case and punctuation.
+fn fold(name: &str) -> String {
+    name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+fn cost(text: &str) -> Result<u64, String> {
+    // `1.000` could be a thousand.
+    let whole = [".0", ".00", ",0", ",00"].iter().find_map(|zeros| text.strip_suffix(zeros)).unwrap_or(text);
+    whole
+        .parse()
+        .map_err(|_| format!("cannot read the cost \"{text:.60}\"; write a whole number without separators"))
+}

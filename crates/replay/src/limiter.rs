@@ -1,0 +1,120 @@
+//! A standalone node's engine and shard, with the log's time in place of the clock.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_decide::{
+    Active, Authority, CheckError, Decider, Engine, Host, Proposal, ProposeError, Proposed, Readiness, Terms,
+};
+use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
+use leasehold_limit::rules::{Domain, Rule, RuleBook};
+use leasehold_model::{Nanos, Stamp};
+use leasehold_shard::{Acquire, Bounds, LimitSpec, Shard};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// One domain's rules and their counters.
+pub struct Limiter {
+    /// Where the rules came from.
+    pub(super) file: String,
+    /// The rules.
+    pub domain: Domain,
+    /// For an envoyproxy/ratelimit file: the key sequences that it has limits for. Each becomes a descriptor.
+    shapes: Option<BTreeSet<Vec<Box<str>>>>,
+    engine: Engine<Counters, Rules>,
+}
+
+struct Counters(Mutex<(Shard, Stamp)>);
+
+struct Rules(Arc<Active<()>>);
+
+impl Limiter {
+    /// With fresh counters. `file` names the rules in reports.
+    pub fn new(file: String, domain: Domain) -> Self {
+        let shape = |rule: &Arc<Rule>| rule.per.iter().map(|dimension| dimension.attribute.clone()).collect();
+        let shapes = domain.is_ratelimit().then(|| domain.rules.iter().map(shape).collect());
+        let book =
+            RuleBook { domains: [(Arc::clone(&domain.name), domain.clone())].into(), ..RuleBook::default() };
+        let rules = Rules(Arc::new(Active { book: Arc::new(book), meters: (), region: None }));
+        let bounds = Bounds { keys_max: u32::MAX, keys_per_tenant_max: u32::MAX, ..Bounds::default() };
+        let counters = Arc::new(Counters(Mutex::new((Shard::new(bounds), Stamp::ZERO))));
+        let engine = Engine::new(rules, counters, usize::try_from(bounds.items_max).unwrap_or(usize::MAX));
+        Self { file, domain, shapes, engine }
+    }
+
+    /// Every attribute that the rules look at.
+    pub fn attributes(&self) -> impl Iterator<Item = &str> {
+        self.domain.rules.iter().flat_map(|rule| attributes_of(rule))
+    }
+
+    /// The request that a proxy would send for these attributes.
+    pub fn request<'a>(&'a self, attributes: &[Attribute<'a>], cost: u64) -> Request<'a> {
+        let descriptor = |attributes| Descriptor { attributes, cost, limit_override: None };
+        let find = |name: &str| attributes.iter().find(|attribute| attribute.name == name).copied();
+        let descriptors = match &self.shapes {
+            None => vec![descriptor(attributes.to_vec())],
+            Some(shapes) => {
+                let complete = shapes.iter().filter_map(|keys| keys.iter().map(|key| find(key)).collect());
+                complete.map(descriptor).collect()
+            }
+        };
+        Request { domain: &self.domain.name, descriptors, request_id: None }
+    }
+
+    pub(super) async fn check(&self, request: &Request<'_>, at: Stamp) -> Result<Answer, CheckError> {
+        self.engine.authority().0.lock().1 = at;
+        self.engine.check(request, None).await
+    }
+}
+
+pub(super) fn attributes_of(rule: &Rule) -> impl Iterator<Item = &str> {
+    let predicates = rule.predicates().iter().chain(rule.exemptions().flatten());
+    let conditions = rule.when.iter().map(|condition| &*condition.attribute);
+    let dimensions = rule.per.iter().map(|dimension| &*dimension.attribute);
+    conditions.chain(dimensions).chain(predicates.map(|predicate| predicate.attribute()))
+}
+
+impl Authority for Counters {
+    fn patience(&self) -> Option<Duration> {
+        None
+    }
+
+    async fn propose(&self, proposal: Proposal, _: Option<Instant>) -> Result<Proposed, ProposeError> {
+        let (shard, now) = &mut *self.0.lock();
+        shard.apply(&proposal.batch, *now).pop().map(Proposed::by_owner).ok_or(ProposeError::Unreachable)
+    }
+
+    async fn preview(
+        &self,
+        limits: &[LimitSpec],
+        _: &[Terms],
+        acquire: &Acquire,
+        _: Option<Instant>,
+    ) -> Result<Proposed, ProposeError> {
+        let (shard, now) = &*self.0.lock();
+        Ok(Proposed::by_owner(shard.preview(limits, acquire, *now)))
+    }
+
+    fn health(&self) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+impl Host for Rules {
+    type Meters = ();
+
+    fn active(&self) -> Option<Arc<Active<()>>> {
+        Some(Arc::clone(&self.0))
+    }
+
+    fn readiness(&self) -> Readiness {
+        Readiness::Ready
+    }
+
+    fn decided(&self, (): &(), _: &Answer, _: Nanos) {}
+
+    fn unmatched(&self, _: bool) {}
+
+    fn full(&self, _: &str) {}
+}

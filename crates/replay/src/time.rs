@@ -1,0 +1,79 @@
+//! Timestamps as logs write them. A date whose day and month could be swapped needs `--time-format`.
+
+use jiff::fmt::{rfc2822, strtime};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, civil};
+use leasehold_model::Stamp;
+
+/// Unambiguous layouts besides ISO 8601 and RFC 2822. The first is nginx's and Apache's.
+const LAYOUTS: [&str; 7] = [
+    "%d/%b/%Y:%H:%M:%S%.f %z",
+    "%d/%b/%Y:%H:%M:%S%.f",
+    "%Y-%m-%d %H:%M:%S%.f %z",
+    "%Y-%m-%d %H:%M:%S%.f %:z",
+    "%Y/%m/%d %H:%M:%S%.f",
+    "%d.%m.%Y %H:%M:%S%.f",
+    "%b %d, %Y @ %H:%M:%S%.f",
+];
+
+/// How timestamps are read.
+#[derive(Clone, Debug)]
+pub struct TimeFormat {
+    /// A `strptime` layout that replaces detection.
+    pub layout: Option<String>,
+    /// The zone of times without an offset.
+    pub zone: TimeZone,
+}
+
+impl TimeFormat {
+    /// Reads a timestamp. A number counts units of 10^`unit` ns; without a unit, its size tells which.
+    pub(super) fn parse(&self, text: &str, unit: Option<u32>) -> Result<Stamp, String> {
+        let nanos = |time: Timestamp| u64::try_from(time.as_nanosecond()).ok();
+        let parsed = match &self.layout {
+            Some(layout) => by_layout(layout, text, &self.zone).and_then(nanos),
+            None => number(text, unit).or_else(|| self.detect(text).and_then(nanos)),
+        };
+        parsed.map(Stamp).ok_or_else(|| {
+            format!("cannot read the time \"{text:.60}\"; give its layout, such as --time-format '%d/%m/%Y %H:%M:%S'")
+        })
+    }
+
+    fn detect(&self, text: &str) -> Option<Timestamp> {
+        let utc = TimeZone::UTC;
+        let (text, zone) = text.strip_suffix(" UTC").map_or((text, &self.zone), |text| (text, &utc));
+        let iso =
+            || text.parse().ok().or_else(|| zone.to_timestamp(text.parse::<civil::DateTime>().ok()?).ok());
+        (text.as_bytes().get(4) == Some(&b'-'))
+            .then(iso)
+            .flatten()
+            .or_else(|| LAYOUTS.iter().find_map(|layout| by_layout(layout, text, zone)))
+            .or_else(|| rfc2822::parse(text).ok().map(|time| time.timestamp()))
+    }
+}
+
+fn by_layout(layout: &str, text: &str, zone: &TimeZone) -> Option<Timestamp> {
+    let time = strtime::parse(layout, text).ok()?;
+    time.to_timestamp().ok().or_else(|| zone.to_timestamp(time.to_datetime().ok()?).ok())
+}
+
+fn number(text: &str, unit: Option<u32>) -> Option<u64> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let whole: u64 = whole.parse().ok()?;
+    // 10^11 seconds is beyond the year 5000, and 10^11 milliseconds is in 1973.
+    let unit = unit.unwrap_or(match whole.checked_ilog10() {
+        None | Some(..=10) => 9,
+        Some(11..=13) => 6,
+        Some(14..=16) => 3,
+        Some(_) => 0,
+    });
+    let mut scale = 10_u64.pow(unit);
+    fraction.chars().try_fold(whole.checked_mul(scale)?, |nanos, digit| {
+        scale /= 10;
+        nanos.checked_add(u64::from(digit.to_digit(10)?) * scale)
+    })
+}
+
+/// RFC 3339, in UTC.
+pub(super) fn show(at: Stamp) -> String {
+    Timestamp::from_nanosecond(at.0.into()).expect("u64 nanoseconds end in the year 2554").to_string()
+}
