@@ -32,7 +32,7 @@ async fn a_hundred_concurrent_checks_on_a_limit_of_ten_admit_exactly_ten() {
     assert_eq!(engine.host().totals(), [10, 90, 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_retried_id_is_charged_once_and_answered_the_same() {
     let engine = engine(TEN_BY_USER);
     let id = engine.request_id("d", "order 17");
@@ -45,7 +45,7 @@ async fn a_retried_id_is_charged_once_and_answered_the_same() {
     assert_eq!(remaining(&peek(&engine, &[("user", "u")]).await), [Some(6)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_id_stands_for_one_request_only() {
     let engine = engine(TEN_BY_USER);
     let id = Some(RequestId { session: 1, seq: 1 });
@@ -54,7 +54,7 @@ async fn an_id_stands_for_one_request_only() {
     assert_eq!(engine.check(&other, None).await.expect_err("reused"), CheckError::RequestIdReused);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn regions_count_apart_what_is_scoped_to_them_and_together_what_is_not() {
     const RULES: &str = "domain: d\nlimits:\n  - { name: near, per: [user], limit: 10/min, scope: region }\n  - { name: all, \
                          per: [user], limit: 100/min }\n";
@@ -88,7 +88,7 @@ fn ids_of_two_domains_are_two_ids() {
     assert_eq!(engine.request_id("a", "1"), engine.request_id("a", "1"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ids_that_cant_be_remembered_are_refused_and_switch_no_limit_off() {
     let engine = tight_engine(10, 1, TEN_BY_USER);
     for seq in 1..5 {
@@ -113,7 +113,7 @@ async fn retried(rules: [&str; 2]) -> [(Verdict, Vec<bool>, bool); 2] {
     })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_retry_is_answered_as_it_was_charged_whatever_has_become_of_shadow() {
     let rules = |shadow| {
         format!(
@@ -127,7 +127,7 @@ async fn a_retry_is_answered_as_it_was_charged_whatever_has_become_of_shadow() {
     assert_eq!((&first, &again), (&(Verdict::OverLimit, vec![true, false], false), &first));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_cant_be_told_apart_is_refused_and_nothing_is_charged() {
     let engine = engine(
         "
@@ -144,7 +144,7 @@ limits:
     assert_eq!(remaining(&peek(&engine, &[("user", "u")]).await), [Some(10), Some(10)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shadow_limit_refuses_nothing() {
     let engine = engine(
         "
@@ -161,7 +161,7 @@ limits:
     assert!(answer.descriptors[0].matched[0].refused() && !answer.descriptors[0].matched[0].violated());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn numbers_in_the_request_replace_the_rules_and_count_apart() {
     let engine = engine(TEN_BY_USER);
     let limit =
@@ -178,7 +178,7 @@ async fn numbers_in_the_request_replace_the_rules_and_count_apart() {
     assert_eq!(engine.check(&elsewhere, None).await.expect("decided").matched().count(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn numbers_in_the_request_count_apart_by_their_period_and_not_by_their_size() {
     let engine = engine(TEN_BY_USER);
     let mut left = Vec::new();
@@ -192,7 +192,7 @@ async fn numbers_in_the_request_count_apart_by_their_period_and_not_by_their_siz
     assert_eq!(left, [Some(9), Some(999), Some(18)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peek_takes_nothing_and_is_no_decision() {
     let engine = engine(TEN_BY_USER);
     for _ in 0..20 {
@@ -202,14 +202,14 @@ async fn a_peek_takes_nothing_and_is_no_decision() {
     assert_eq!(engine.authority().keys(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_domain_without_rules_lets_everything_pass() {
     let engine = engine(TEN_BY_USER);
     let answer = engine.check(&Request { domain: "other", ..request(&[], 1) }, None).await.expect("decided");
     assert_eq!((answer.verdict, answer.matched().count()), (Verdict::Allowed, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_for_too_many_counters_is_invalid() {
     let engine = engine(TEN_BY_USER);
     let one = request(&[("user", "u")], 1);
@@ -218,7 +218,7 @@ async fn a_request_for_too_many_counters_is_invalid() {
     assert_eq!(error, "descriptors: at most 256 counters are taken, 257 were sent");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_reset_makes_the_named_counters_fresh() {
     let engine = engine(&everybody_and_users("allow"));
     check(&engine, &[("user", "u")]).await;

@@ -41,7 +41,7 @@ impl Authority for Failing {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deadline_ends_in_the_declared_failure_and_not_in_a_queue() {
     for budget in [Some(Duration::ZERO), Some(Duration::from_millis(2)), None] {
         for (on_unavailable, verdict) in [("allow", Verdict::Allowed), ("deny", Verdict::Unavailable)] {
@@ -52,7 +52,7 @@ async fn a_deadline_ends_in_the_declared_failure_and_not_in_a_queue() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn overload_is_told_and_lets_nobody_pass() {
     let engine = engine_on(Failing(ProposeError::Overloaded("too many")), &everybody_and_users("allow"));
     for cost in [0, 1] {
@@ -62,7 +62,7 @@ async fn overload_is_told_and_lets_nobody_pass() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_rules_nothing_is_decided() {
     let engine = Engine::new(TestHost::unknown(), Arc::new(Counters::new(Bounds::default())), 256);
     let answered = engine.check(&request(&[("user", "u")], 1), None).await;
@@ -70,7 +70,7 @@ async fn without_rules_nothing_is_decided() {
     assert_eq!(reason, "waiting for b");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nothing_is_charged_for_a_caller_whose_deadline_has_passed() {
     let engine = engine(TEN_BY_USER);
     let late = engine.check(&request(&[("user", "u")], 1), Some(Duration::ZERO)).await.expect("an answer");

@@ -37,7 +37,7 @@ async fn a_shaper_holds_answers_and_refuses_uncharged_what_cannot_wait() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_requests_own_hit_counts_once_and_explicit_costs_add() {
     let engine =
         engine("domain: d\nlimits: [{ name: a, per: [user], limit: 10/hour, on_unavailable: deny }]");
@@ -47,7 +47,7 @@ async fn a_requests_own_hit_counts_once_and_explicit_costs_add() {
     assert_eq!(remaining(&peek(&engine, USER).await), [Some(4)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn usage_that_envoy_reports_is_recorded_as_debt() {
     let engine = engine(TOKENS);
     let mut served = 0;
@@ -61,7 +61,7 @@ async fn usage_that_envoy_reports_is_recorded_as_debt() {
     assert_eq!(remaining(&envoy(&engine, &[("user", 250, Hits::Negative)]).await), [Some(50)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_id_serves_a_check_a_report_and_a_refund_once_each() {
     let engine = engine(TOKENS);
     let plain = CheckOptions::default();
@@ -74,7 +74,7 @@ async fn one_id_serves_a_check_a_report_and_a_refund_once_each() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refunding_a_prepaid_rule_requires_the_right_to_reset() {
     let (engine, both) = (engine(TOKENS), request(&[("user", "u"), ("ip", "i")], 1));
     let refund = |rule| CheckOptions::default().recording(Usage::Refund, rule);
@@ -84,7 +84,7 @@ async fn refunding_a_prepaid_rule_requires_the_right_to_reset() {
     assert!(engine.check_with(&both, refund(None).may_reset(true)).await.is_ok());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn usage_is_recorded_although_another_rule_refuses_beforehand() {
     let engine = engine(&format!(
         "{TOKENS}  - {{ name: keyed, when: {{ ip: u }}, per: [{{ attribute: key, absent: deny }}], limit: 1/day }}"
@@ -93,7 +93,7 @@ async fn usage_is_recorded_although_another_rule_refuses_beforehand() {
     assert_eq!((answer.verdict, remaining(&answer)), (Verdict::OverLimit, vec![Some(700), Some(10), None]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_ratelimit_file_counts_every_descriptor_and_refuses_when_all_quotas_do() {
     let engine = engine(
         "domain: d\ndescriptors:

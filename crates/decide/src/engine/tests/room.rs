@@ -125,7 +125,7 @@ proptest! {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_free_place_and_two_new_counters_dont_switch_off_the_one_that_is_there() {
     let rules = "
 domain: d
@@ -160,7 +160,7 @@ async fn a_concurrent_flood_of_new_counters_gets_no_more_past_the_limit_that_is_
     assert_eq!((admitted, engine.authority().keys()), (10, 3));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peek_at_a_counter_that_has_no_room_is_answered_as_its_rule_declares() {
     for (on_unavailable, verdict) in [("allow", Verdict::Allowed), ("deny", Verdict::Unavailable)] {
         let engine = tight_engine(2, 1, &everybody_and_users(on_unavailable));
@@ -184,14 +184,14 @@ async fn declared(on_unavailable: &str) -> (Verdict, bool) {
     (answer.verdict, answer.degraded)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn at_the_bound_of_counters_each_limit_does_what_it_declares() {
     assert_eq!(declared("allow").await, (Verdict::Allowed, true));
     assert_eq!(declared("deny").await, (Verdict::Unavailable, true));
     assert_eq!(declared("local").await, (Verdict::Unavailable, true));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_new_counters_doesnt_switch_off_those_that_are_there() {
     let engine = tight_engine(2, 1, &everybody_and_users("allow"));
     check(&engine, &[("user", "first")]).await;
@@ -204,7 +204,7 @@ async fn a_flood_of_new_counters_doesnt_switch_off_those_that_are_there() {
     assert_eq!(check(&engine, &[("user", "new")]).await.verdict, Verdict::OverLimit);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_retry_of_what_was_charged_in_part_for_want_of_room_is_charged_once() {
     let engine = tight_engine(2, 10, &everybody_and_users("allow"));
     check(&engine, &[("user", "first")]).await;
@@ -216,7 +216,7 @@ async fn a_retry_of_what_was_charged_in_part_for_want_of_room_is_charged_once() 
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_limit_that_declares_deny_keeps_the_others_from_being_charged() {
     let engine = tight_engine(2, 1, &everybody_and_users("deny"));
     check(&engine, &[("user", "first")]).await;
@@ -227,7 +227,7 @@ async fn a_limit_that_declares_deny_keeps_the_others_from_being_charged() {
     assert_eq!(remaining(&check(&engine, &[("user", "first")]).await), [Some(8), Some(8)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_retry_of_what_was_charged_in_part_is_answered_the_same_once_there_is_room() {
     let engine = tight_engine(2, 10, &everybody_and_users("allow"));
     check(&engine, &[("user", "first")]).await;

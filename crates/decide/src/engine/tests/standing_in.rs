@@ -96,31 +96,31 @@ const ALLOW: &str = "on_unavailable: allow";
 const DENY: &str = "on_unavailable: deny";
 const ASIDE: Option<Source> = Some(Source::Fallback);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_set_aside_decides_while_the_owner_is_away_and_is_marked_degraded() {
     cut_off(&[LOCAL], 2, Verdict::Allowed, &[ASIDE], 2).await;
     cut_off(&[LOCAL], 3, Verdict::OverLimit, &[ASIDE], 0).await;
     cut_off(&["max_overshoot: 0.05"], 1, Verdict::Allowed, &[ASIDE], 1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peek_is_answered_by_what_is_set_aside_and_takes_none_of_it() {
     cut_off(&[LOCAL], 0, Verdict::Allowed, &[ASIDE], 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_limit_that_only_allows_hinders_nothing_and_one_that_denies_keeps_all_from_being_taken() {
     cut_off(&[LOCAL, ALLOW], 1, Verdict::Allowed, &[ASIDE, None], 1).await;
     cut_off(&[LOCAL, DENY], 1, Verdict::Unavailable, &[ASIDE, None], 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn where_no_rule_sets_anything_aside_nobody_is_asked_for_it() {
     cut_off(&[ALLOW], 1, Verdict::Allowed, &[None], 0).await;
     cut_off(&[DENY], 1, Verdict::Unavailable, &[None], 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nothing_set_aside_is_spent_on_a_caller_who_is_gone() {
     let engine = engine_on(CutOff::with(2), &rules(&[LOCAL]));
     let answer = engine.check(&request(&[], 1), Some(Duration::ZERO)).await.expect("an answer");
@@ -171,7 +171,7 @@ impl Authority for Elsewhere {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn whoever_decided_is_named_and_only_a_fallback_is_degraded() {
     for source in [Source::Owner, Source::Lease, Source::DenyCache, Source::Fallback] {
         let engine = engine_on(Elsewhere::by(source), TEN_BY_USER);
@@ -182,7 +182,7 @@ async fn whoever_decided_is_named_and_only_a_fallback_is_degraded() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_is_refused_anyway_names_who_was_looked_at() {
     let rules = "
 domain: d
@@ -197,7 +197,7 @@ limits:
     assert_eq!(told, [(false, Source::Lease), (true, Source::Owner)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rules_of_equal_numbers_share_a_limit_only_if_their_terms_are_equal_too() {
     let engine = engine_on(
         Elsewhere::by(Source::Owner),
@@ -216,7 +216,7 @@ async fn rules_of_equal_numbers_share_a_limit_only_if_their_terms_are_equal_too(
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_owner_decides_by_what_is_not_set_aside_and_the_answer_shows_the_declared_limit() {
     let engine = engine_on(Elsewhere::by(Source::Owner), &rules(&[LOCAL]));
     let answer = check(&engine, &[]).await;
@@ -225,7 +225,7 @@ async fn an_owner_decides_by_what_is_not_set_aside_and_the_answer_shows_the_decl
     assert_eq!((terms.local, terms.overshoot, terms.edges), (Some(Share::WHOLE), None, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_reset_needs_no_terms() {
     let engine = engine_on(Elsewhere::by(Source::Owner), TEN_BY_USER);
     check(&engine, &[("user", "u")]).await;
