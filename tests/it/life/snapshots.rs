@@ -86,21 +86,23 @@ async fn what_was_admitted_or_lent_before_the_save_stays_counted_also_under_load
     let old = three().await;
     // A counter whose units nodes hold on leases, and one that is charged check by check.
     let quota = quota_load("b").start(old.all_clients(), Timeline::start());
-    let mut admitted = 0;
-    for turn in 0..BUSY {
-        admitted += u64::from(take(&old, turn % 3, "held", "a").await);
-    }
-    let charged_before = 10_000 - remaining(&old, 0, "quota", "b").await;
-    let file = save(&old, "archive");
+    let (mut admitted, mut saves) = (0, 0);
+    // Idle leases are returned, which on a busy machine can happen before the save.
+    let (file, charged_before) = loop {
+        for turn in 0..BUSY {
+            admitted += u64::from(take(&old, turn % 3, "held", "a").await);
+        }
+        let charged_before = 10_000 - remaining(&old, 0, "quota", "b").await;
+        saves += 1;
+        let file = save(&old, &format!("archive-{saves}"));
+        let saved = status(&file);
+        if saved["parts"].as_array().expect("parts").iter().any(|part| part["leases"].as_u64() > Some(0)) {
+            break (file, charged_before);
+        }
+        assert!(saves < 10, "no archive has a lease: {saved}");
+    };
     let quota = quota.stop().await;
     println!("{quota}");
-    let leases: u64 = status(&file)["parts"]
-        .as_array()
-        .expect("parts")
-        .iter()
-        .filter_map(|part| part["leases"].as_u64())
-        .sum();
-    assert!(leases > 0, "something was out: {}", status(&file));
     assert_eq!(quota.count(Fate::Unknown), 0);
     let mut new = unmade(1).await;
     done(&restore(&new, 0, &file));
