@@ -156,14 +156,14 @@ impl<U: Upstream> LeaseAuthority<U> {
 
     /// Whether units of the counter may be held here.
     pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &Terms) -> bool {
-        terms.lease == Lease::Auto
-            && limit.lends()
-            && (self.is_leased_only_when_hot(key, limit, terms) || !self.upstream().is_here(key))
+        // A leader's lease from itself would waste tokens in a crash, which a limit that commits first is spared.
+        let may_lease_own = || limit.writes_behind(1) && self.is_leased_only_when_hot(key, terms);
+        terms.lease == Lease::Auto && limit.lends() && (may_lease_own() || !self.upstream().is_here(key))
     }
 
-    /// Whether the owner answers so quickly that a key with few requests is better served without the wallet.
-    fn is_leased_only_when_hot(&self, key: Key, limit: &Limit, terms: &Terms) -> bool {
-        limit.writes_behind(1) && !terms.sets_aside() && self.upstream().is_near(key)
+    /// Whether the owner is so near that a key with few requests is better served without the wallet.
+    fn is_leased_only_when_hot(&self, key: Key, terms: &Terms) -> bool {
+        !terms.sets_aside() && self.upstream().is_near(key)
     }
 
     /// The units that a demand asks of a counter that may be held here.
@@ -207,9 +207,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         };
         // A lease request can be met in part, which wastes that part, and it tells when one unit is back, not `cost` of them.
         let is_large = cost > 1 && Pace::of(&spec.limit) == Pace::Slow;
-        if self.holder.cell(demand.key).is_none()
-            && self.is_leased_only_when_hot(demand.key, &spec.limit, terms)
-        {
+        if self.holder.cell(demand.key).is_none() && self.is_leased_only_when_hot(demand.key, terms) {
             Path::Cold { demand }
         } else if is_large {
             Path::Several

@@ -16,7 +16,7 @@ use crate::servers::Servers;
 const WARM_UP: Duration = Duration::from_secs(1);
 /// For followers to apply what their leaders have, and for leases to be returned.
 const SETTLE: Duration = Duration::from_secs(2);
-const FILL_WITHIN: Duration = Duration::from_secs(900);
+const FILL_WITHIN: Duration = Duration::from_secs(1800);
 const HANDOVERS_WITHIN: Duration = Duration::from_secs(60);
 /// Envoy's default.
 const PROXY_TIMEOUT: Duration = Duration::from_millis(20);
@@ -119,9 +119,9 @@ async fn until_preferred_leaders(generator: &mut Generator, servers: &Servers) -
     }
 }
 
-/// Charges every key once. Returns what a node's resident memory grew by, per key.
+/// Charges every key once, with as many checks in flight as the row's load has. Returns what a node's resident memory grew by, per key.
 async fn fill(load: Load, servers: &Servers) -> Result<f64> {
-    let load = Load { protocol: Protocol::Batch, batch: 256, window: 2, pace: Pace::Fill, ..load };
+    let load = Load { protocol: Protocol::Batch, batch: load.window, window: 1, pace: Pace::Fill, ..load };
     sleep(SETTLE).await;
     let empty = servers.resident_bytes()?;
     Generator::connect(load, &servers.addresses).await?.run(FILL_WITHIN).await?;

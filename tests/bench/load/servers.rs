@@ -54,7 +54,7 @@ impl Servers {
         let own = std::env::current_exe()?;
         let examples = own.parent().context("find this program's folder")?;
         let leasehold = match (row.server, &options.old) {
-            (Server::OldNodes, Some(old)) => old.clone(),
+            (Server::OldNodes, Some(old)) => fs::canonicalize(old).context("find the program of --old")?,
             _ => options.programs.clone().unwrap_or_else(|| examples.join("..")).join("leasehold"),
         };
         let work = TempDir::with_prefix_in("bench.", options.dir.as_deref().unwrap_or(examples))?;

@@ -4,16 +4,32 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
+use leasehold_limit::Limit;
 use leasehold_model::{BootTime, Key};
 
 /// Keys that share a slot displace each other. They are keyed hashes, so nobody can aim at one.
 const SLOTS: usize = 1 << 14;
-/// A window is 2^28 ns, about a quarter of a second.
-const WINDOW_BITS: u32 = 28;
-/// A key is hot from this many requests in one window on. Below, a lease would go back before it served two.
-const HOT_REQUESTS: u32 = 4;
 /// The low bits of a slot count requests. The others identify the key and the window.
 const COUNT_MASK: u32 = 0b111;
+
+/// A key is hot from this many requests in one window on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Threshold {
+    requests: u32,
+    /// A window is 2 to this power nanoseconds.
+    window_bits: u32,
+}
+
+impl Threshold {
+    /// Four in a quarter of a second. Below, a lease would go back before it served two.
+    const WRITE_BEHIND: Self = Self { requests: 4, window_bits: 28 };
+    /// Two in half a second. Each request without a lease costs a commit, so even a short lease saves work.
+    const WRITE_THROUGH: Self = Self { requests: 2, window_bits: 29 };
+
+    pub(super) fn of(limit: &Limit) -> Self {
+        if limit.writes_behind(1) { Self::WRITE_BEHIND } else { Self::WRITE_THROUGH }
+    }
+}
 
 /// See the module.
 #[derive(Debug)]
@@ -28,13 +44,14 @@ impl Default for Heat {
 impl Heat {
     /// Counts a request, and returns whether its key is hot. Of two concurrent requests one may be missed.
     #[expect(clippy::cast_possible_truncation, reason = "takes some bits of a hash")]
-    pub(super) fn note(&self, key: Key, now: BootTime) -> bool {
+    pub(super) fn note(&self, key: Key, threshold: Threshold, now: BootTime) -> bool {
+        let Threshold { requests, window_bits } = threshold;
         let slot = &self.0[key.high as usize % SLOTS];
-        let tag = ((key.high >> 32) as u32 ^ (((now.0 >> WINDOW_BITS) as u32) << 3)) & !COUNT_MASK;
+        let tag = ((key.high >> 32) as u32 ^ (((now.0 >> window_bits) as u32) << 3)) & !COUNT_MASK;
         let before = Some(slot.load(Relaxed)).filter(|held| held & !COUNT_MASK == tag);
-        let count = (before.map_or(0, |held| held & COUNT_MASK) + 1).min(HOT_REQUESTS);
+        let count = (before.map_or(0, |held| held & COUNT_MASK) + 1).min(requests);
         slot.store(tag | count, Relaxed);
-        count == HOT_REQUESTS
+        count == requests
     }
 }
 
@@ -49,8 +66,16 @@ mod tests {
     #[test]
     fn a_key_is_hot_from_its_fourth_request_in_a_window_until_the_window_ends() {
         let heat = Heat::default();
-        let verdicts = [0, 0, 0, 0, 0, 1].map(|window| heat.note(key(1), BootTime(window << WINDOW_BITS)));
+        let verdicts = [0, 0, 0, 0, 0, 1]
+            .map(|window| heat.note(key(1), Threshold::WRITE_BEHIND, BootTime(window << 28)));
         assert_eq!(verdicts, [false, false, false, true, true, false]);
+    }
+
+    #[test]
+    fn a_key_that_commits_each_request_is_hot_from_its_second_in_half_a_second() {
+        let heat = Heat::default();
+        let note = |ms: u64| heat.note(key(1), Threshold::WRITE_THROUGH, BootTime(ms * 1_000_000));
+        assert_eq!([0, 500, 1_500, 2_500].map(note), [false, true, false, false]);
     }
 
     #[test]
@@ -58,8 +83,8 @@ mod tests {
         let (heat, now) = (Heat::default(), BootTime(0));
         let mut hot = 0;
         for n in 0..100_000 {
-            assert!(!heat.note(key(2 + n), now));
-            hot += u32::from(n % 100 == 0 && heat.note(key(1), now));
+            assert!(!heat.note(key(2 + n), Threshold::WRITE_BEHIND, now));
+            hot += u32::from(n % 100 == 0 && heat.note(key(1), Threshold::WRITE_BEHIND, now));
         }
         assert!(hot > 950, "{hot} of 1000");
     }

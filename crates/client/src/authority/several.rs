@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::decision::{denied, further_wait, taken, untaken};
+use super::heat::Threshold;
 use super::{LeaseAuthority, UNKNOWN, at};
 use crate::Upstream;
 use crate::holder::{Begun, Heard, Spent, Way};
@@ -237,8 +238,8 @@ impl<U: Upstream> LeaseAuthority<U> {
         self.leased_cost(demand, limits, terms).filter(|&cost| cost > 0)?;
         let (spec, terms) = at(demand, limits, terms)?;
         let is_cold = decision.allowed
-            && self.is_leased_only_when_hot(demand.key, &spec.limit, terms)
-            && !self.heat.note(demand.key, self.holder.now());
+            && self.is_leased_only_when_hot(demand.key, terms)
+            && !self.heat.note(demand.key, Threshold::of(&spec.limit), self.holder.now());
         (!is_cold).then(|| Way { spec: Arc::new(spec.clone()), terms: *terms })
     }
 

@@ -58,6 +58,24 @@ async fn a_near_owner_decides_a_key_until_it_is_hot() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_long_tail_of_a_quota_takes_no_leases() {
+    let world = World::new(
+        "  - { name: some, per: [user], limit: 1000/8760h }",
+        Faults { near: true, ..Faults::default() },
+    );
+    let client = world.client(1);
+    for user in 0..100 {
+        assert_eq!(sources(&check(&client, &user.to_string()).await), [Source::Owner]);
+    }
+    assert_eq!((client.counts().keys, world.owner.leases()), (0, 0));
+    for _ in 0..20 {
+        assert!(allowed(&client, "a").await);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert!(client.counts().by_lease > 0, "{:?}", client.counts());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_near_owners_denial_of_a_quiet_key_is_cached() {
     let world = World::new(
         "  - { name: some, per: [user], limit: 100/min }",
