@@ -29,9 +29,10 @@ enum Layer {
 }
 
 const PURE: &[&str] = &["model", "connections", "limit", "placement", "control", "lease", "shard", "router"];
-const BELOW_CONSENSUS: &[&str] = &with::<{ PURE.len() + 2 }>(PURE, &["platform", "wire"]);
+const BELOW_CONSENSUS: &[&str] = &with::<{ PURE.len() + 3 }>(PURE, &["platform", "task", "wire"]);
 const BELOW_PROCESSES: &[&str] = &[
     "platform",
+    "task",
     "model",
     "connections",
     "observe",
@@ -70,6 +71,7 @@ const fn with<const N: usize>(below: &[&'static str], more: &[&'static str]) -> 
 const ARROWS: &[Row] = &[
     Row { name: "model", layer: Layer::Pure, may_use: &[] },
     Row { name: "platform", layer: Layer::Adapter, may_use: &["model"] },
+    Row { name: "task", layer: Layer::Library, may_use: &[] },
     Row { name: "observe", layer: Layer::Library, may_use: &["model"] },
     Row { name: "connections", layer: Layer::Pure, may_use: &[] },
     Row { name: "limit", layer: Layer::Pure, may_use: &["model", "connections"] },
@@ -104,6 +106,7 @@ const ARROWS: &[Row] = &[
             "control",
             "shard",
             "router",
+            "task",
             "wire",
             "consensus",
             "gossip",

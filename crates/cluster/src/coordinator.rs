@@ -65,9 +65,9 @@ impl Coordinator {
     /// Starts the planner, which acts while this node leads the control group, and the balance of leaders.
     pub(crate) fn run(&self, stop: &CancellationToken) {
         let (context, ended) = (Arc::clone(&self.context), stop.clone());
-        tokio::spawn(async move { ended.run_until_cancelled(plan::run(context)).await });
+        leasehold_task::spawn(async move { ended.run_until_cancelled(plan::run(context)).await });
         let (context, ended) = (Arc::clone(&self.context), stop.clone());
-        tokio::spawn(async move { ended.run_until_cancelled(balance::run(context)).await });
+        leasehold_task::spawn(async move { ended.run_until_cancelled(balance::run(context)).await });
     }
 
     /// How the cluster stands, as all nodes that can be reached say; with the hashes of all states if they are wanted.

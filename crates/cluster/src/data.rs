@@ -246,7 +246,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce(&DataDir) -> Result<T, MetaError> + Send + 'static,
 ) -> Result<T, MetaError> {
     let data = Arc::clone(data);
-    let done = tokio::task::spawn_blocking(move || work(&data)).await;
+    let done = leasehold_task::spawn_blocking(move || work(&data)).await;
     done.unwrap_or_else(|error| Err(MetaError::Io(io::Error::other(error))))
 }
 

@@ -316,7 +316,7 @@ impl Inner {
     /// Has work done beside serving until the node stops, which waits for its end.
     fn spawn_until_stopped(&self, work: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
-        self.tasks.spawn(async move {
+        leasehold_task::spawn_tracked(&self.tasks, async move {
             stop.run_until_cancelled(work).await;
         });
     }
@@ -398,7 +398,7 @@ impl Inner {
     async fn close_log(&self) {
         let log = self.log.clone();
         // It fails only when the runtime ends, and the log with it.
-        let _ = tokio::task::spawn_blocking(move || log.close()).await;
+        let _ = leasehold_task::spawn_blocking(move || log.close()).await;
     }
 }
 

@@ -91,8 +91,8 @@ impl Router {
         let leaders = Leaders::new(local, control, notifier, to_transfer, Arc::clone(&meters), stop.clone());
         let host = NodeHost { leaders, transport, hint, timer: TokioTimer::new(), wake: Notify::new() };
         let core = leasehold_router::Router::new(host, meters);
-        tokio::spawn(deliver::run(core.clone(), stop.clone()));
-        tokio::spawn(transfers::run(core.clone(), started, stop.clone()));
+        leasehold_task::spawn(deliver::run(core.clone(), stop.clone()));
+        leasehold_task::spawn(transfers::run(core.clone(), started, stop.clone()));
         Self { core, _stop_on_drop: Arc::new(stop.clone().drop_guard()), stop }
     }
 
@@ -100,7 +100,7 @@ impl Router {
     pub fn serve(&self) {
         serve::register(&self.host().transport, self.leaders());
         let refill = refill::start(&self.host().transport, self.leaders());
-        tokio::spawn(self.stop.clone().run_until_cancelled_owned(refill));
+        leasehold_task::spawn(self.stop.clone().run_until_cancelled_owned(refill));
     }
 
     /// Applies a batch to the shards of its counters; one reply a command, in order. Commands of several shards are

@@ -12,7 +12,7 @@ use tokio::task::JoinError;
 pub(crate) async fn blocking<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    tokio::task::spawn_blocking(call).await
+    leasehold_task::spawn_blocking(call).await
 }
 
 #[cfg(feature = "simulated")]

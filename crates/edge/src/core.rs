@@ -144,7 +144,7 @@ impl Core {
                 self.put_in_force(&known.book, known.region.clone());
                 if let Some(path) = cache.clone()
                     && let Ok(Err(error)) =
-                        tokio::task::spawn_blocking(move || write_cache(&path, &known)).await
+                        leasehold_task::spawn_blocking(move || write_cache(&path, &known)).await
                 {
                     tracing::warn!(%error, "cannot write rules.cache");
                 }

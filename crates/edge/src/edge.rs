@@ -102,10 +102,11 @@ impl Edge {
 
     async fn boot(config: Config) -> Result<Self, StartError> {
         let (tls, access) = (config.tls.clone(), config.access.clone());
-        let security = tokio::task::spawn_blocking(move || Security::load(tls.as_ref(), &access)).await??;
+        let security =
+            leasehold_task::spawn_blocking(move || Security::load(tls.as_ref(), &access)).await??;
         check_certificate(&security)?;
         let rules = config.rules.clone();
-        let startup = tokio::task::spawn_blocking(move || StartupRules::load(&rules)).await??;
+        let startup = leasehold_task::spawn_blocking(move || StartupRules::load(&rules)).await??;
         let ports = Ports::bind(&config).await?;
         let credentials = security.credentials.clone();
         let (addresses, region, name) =
@@ -122,9 +123,10 @@ impl Edge {
         let core = Arc::new(core);
         core.gate.set(Readiness::Ready);
         let stop = CancellationToken::new();
-        let observing = tokio::spawn(observe(Arc::clone(&core), stop.clone()));
-        let follow = tokio::spawn(Arc::clone(&core).follow(config.rules.cache.clone(), stop.clone()));
-        tokio::spawn(watch.run(stop.clone()));
+        let observing = leasehold_task::spawn(observe(Arc::clone(&core), stop.clone()));
+        let follow =
+            leasehold_task::spawn(Arc::clone(&core).follow(config.rules.cache.clone(), stop.clone()));
+        leasehold_task::spawn(watch.run(stop.clone()));
         let http = || {
             let epoch = Arc::new(clock::epoch_seconds);
             doors::http_door(&config.http, &config.authorize, &config.addresses, epoch)

@@ -1,6 +1,6 @@
 //! A [`Decider`] and an [`Admin`] behind trait objects.
 //!
-//! Routes are generic, so each type of process would compile them again: three copies, and a quarter of the whole build.
+//! Routes are generic, so each type of process would compile them again: three copies, and a tenth of the whole build.
 //! Over these types they are compiled once, at the cost of one allocation per call.
 
 #![warn(

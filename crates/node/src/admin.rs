@@ -66,7 +66,7 @@ impl<A: NodeAuthority> Admin for Core<A> {
 
     async fn status(&self) -> Status {
         let authority = Arc::clone(&self.authority);
-        let walk = tokio::task::spawn_blocking(move || (authority.holdings(), authority.state_hash()));
+        let walk = leasehold_task::spawn_blocking(move || (authority.holdings(), authority.state_hash()));
         // It panicked, which left a line, or the runtime is going down.
         let (holdings, state_hash) = walk.await.unwrap_or_default();
         Status { keys: holdings.keys, state_hash, ..self.own_status() }

@@ -219,7 +219,7 @@ impl NodeAuthority for LocalAuthority {
     async fn lent(&self, tenant: Option<TenantId>, most: u32) -> Result<Lent, AdminError> {
         let owner = Arc::clone(&self.owner);
         let most = usize::try_from(most).unwrap_or(usize::MAX);
-        let look = tokio::task::spawn_blocking(move || {
+        let look = leasehold_task::spawn_blocking(move || {
             let mut owner = owner.lock();
             let now = clock::stamp(&mut owner.line);
             (owner.shard.lent(tenant, now, most), owner.shard.lease_numbers())

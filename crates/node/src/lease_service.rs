@@ -151,7 +151,7 @@ impl<O: Owners, L: Lender> lease_service_server::LeaseService for LeaseService<O
         let (_, extensions, requests) = request.into_parts();
         let bound = Bound::of(extensions.get());
         let conversation = Conversation::new(Arc::clone(&self.0), bound, requests, responses);
-        tokio::spawn(async move {
+        leasehold_task::spawn(async move {
             conversation.run().await;
             drop(place);
         });

@@ -111,7 +111,7 @@ impl Membership {
             return;
         }
         // It takes as long as reading all rules. A panic in it left a line.
-        drop(tokio::task::spawn_blocking(move || rules.follow(&control)).await);
+        drop(leasehold_task::spawn_blocking(move || rules.follow(&control)).await);
         self.cluster.set_rules(self.rules.in_force().version());
     }
 

@@ -13,6 +13,7 @@ use leasehold_limit::rules::RuleBook;
 use leasehold_model::RulesVersion;
 use leasehold_service::doors::{self, ADMIN_DRAIN, CUT_OFF_WITHIN, Served, Stuck};
 use leasehold_service::{EventLog, Gate, Happened, Security};
+use leasehold_task::spawn_tracked;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
@@ -120,7 +121,7 @@ impl Node {
                 "counters are in memory only, so a restart resets every quota; set `data: DIR` to keep them"
             );
             let node = Self::serve_alone(config, security, Arc::clone(&core), rules).await?;
-            node.background.spawn(sweep(core, node.stop.clone()));
+            spawn_tracked(&node.background, sweep(core, node.stop.clone()));
             return Ok(node);
         };
         let (store, secret) =
@@ -151,8 +152,8 @@ impl Node {
         // Connections that wait in the ports' queues already are answered by a node that says it is ready.
         core.gate.set(Readiness::Ready);
         let node = Self::serve(&config, ports, &core, &security, (boot::greeter(&config), NoLender));
-        node.background.spawn(watch.run(node.stop.clone()));
-        node.background.spawn(Observer::new(&core).run(node.stop.clone()));
+        spawn_tracked(&node.background, watch.run(node.stop.clone()));
+        spawn_tracked(&node.background, Observer::new(&core).run(node.stop.clone()));
         let version = rules.in_force().version();
         let (clients, admin) = (node.clients.addr, node.admin.addr);
         tracing::info!(%clients, %admin, rules = %rules.source(), %version, "serving");
@@ -189,15 +190,14 @@ impl Node {
         let follow = Membership::new(cluster.clone(), rules, Arc::clone(&core.gate), prepared.first);
         let broker = Broker::new(&core.authority, named.region.clone());
         let mut node = Self::serve(&config, ports, &core, &security, (greeter, broker));
-        node.background.spawn(follow.follow(node.stop.clone()));
-        node.background.spawn(Observer::new(&core).run(node.stop.clone()));
+        spawn_tracked(&node.background, follow.follow(node.stop.clone()));
+        spawn_tracked(&node.background, Observer::new(&core).run(node.stop.clone()));
         if let Some(leases) = core.authority.leases() {
             node.leases = Some(Arc::clone(leases));
-            node.background.spawn(forget_refusals(
-                core.rules.changes(),
-                Arc::clone(leases),
-                node.stop.clone(),
-            ));
+            spawn_tracked(
+                &node.background,
+                forget_refusals(core.rules.changes(), Arc::clone(leases), node.stop.clone()),
+            );
         }
         let (clients, admin, addresses) = (node.clients.addr, node.admin.addr, cluster.addresses());
         tracing::info!(
@@ -237,10 +237,10 @@ impl Node {
         let admin = admin_router(Arc::clone(core));
         let admin = Served::open(ports.admin, admin, entrance, doors::admin_limits(), &stop);
         let background = TaskTracker::new();
-        background.spawn(relay);
+        spawn_tracked(&background, relay);
         let meters = core.metrics.certificates();
         let watch = leasehold_service::security::Watch::new(security.clone(), meters, boot::epoch());
-        background.spawn(watch.run(stop.clone()));
+        spawn_tracked(&background, watch.run(stop.clone()));
         let rules = Arc::clone(&core.rules);
         Self {
             backend: Backend::new(Arc::clone(core), move || rules.status()),
@@ -398,7 +398,7 @@ async fn read<T: Send + 'static>(
     config: Config,
     files: impl FnOnce(&Config) -> Result<T, StartError> + Send + 'static,
 ) -> Result<(Config, T), StartError> {
-    let reading = tokio::task::spawn_blocking(move || files(&config).map(|read| (config, read)));
+    let reading = leasehold_task::spawn_blocking(move || files(&config).map(|read| (config, read)));
     reading.await.unwrap_or_else(|error| {
         Err(StartError::System { what: "reading rules and secret", source: std::io::Error::other(error) })
     })

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use leasehold_consensus::transport::{Incoming, Refusal};
 use leasehold_consensus::types::GroupId;
 use leasehold_router::AttemptError;
+use leasehold_task::spawn_blocking;
 use leasehold_wire::peer::{ExportPiece, ExportRequest};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::file::PIECE_BYTES_MAX;

@@ -57,7 +57,7 @@ pub(crate) fn start(backups: &Arc<Backups>, wall: WallTime) -> Result<ArchiveStr
     let place = Arc::clone(&backups.saving).try_acquire_owned().map_err(|_| SaveError::Busy)?;
     let (to, stream) = mpsc::channel(WAITING_MAX);
     let backups = Arc::clone(backups);
-    tokio::spawn(async move {
+    leasehold_task::spawn(async move {
         let _place = place;
         if let Err(error) = gather(&backups, &head, &to).await {
             tracing::warn!(%error, "a snapshot of the cluster was not saved");

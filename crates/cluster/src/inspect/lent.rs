@@ -13,8 +13,8 @@ use leasehold_consensus::runner::Runner;
 use leasehold_consensus::transport::{Incoming, Refusal};
 use leasehold_model::{NodeId, ShardId, TenantId};
 use leasehold_shard::{LeaseNumbers, LentLease, LentLeases};
+use leasehold_task::spawn_blocking;
 use leasehold_wire::peer::{LeasesReply, LeasesRequest};
-use tokio::task::spawn_blocking;
 
 use crate::context::Context;
 use crate::machine::ShardMachine;

@@ -9,8 +9,8 @@ use leasehold_consensus::runner::Runner;
 use leasehold_consensus::transport::{Incoming, Refusal};
 use leasehold_consensus::types::GroupId;
 use leasehold_model::NodeId;
+use leasehold_task::spawn_blocking;
 use leasehold_wire::peer::{ReplicaStatus, Role, StateHash, StatusReply, StatusRequest};
-use tokio::task::spawn_blocking;
 
 use crate::context::Context;
 use crate::inspect::group_view::GroupView;

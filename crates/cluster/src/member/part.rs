@@ -95,7 +95,7 @@ pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Re
     };
     coordinator.run(&inner.stop);
     let rehomer = coordinator.rehomer(router.clone(), inner.config.bounds);
-    tokio::spawn(inner.stop.clone().run_until_cancelled_owned(rehomer.clone().run()));
+    leasehold_task::spawn(inner.stop.clone().run_until_cancelled_owned(rehomer.clone().run()));
     if inner.part.set(Part { runner, router, coordinator, rehomer, joins }).is_err() {
         return Ok(());
     }

@@ -170,7 +170,7 @@ async fn open(
 ) -> Result<(Arc<DataDir>, Log), StartError> {
     let (path, name, levels) = (config.data.clone(), config.name.clone(), config.levels);
     let wall = clock.wall();
-    let opened = tokio::task::spawn_blocking(move || {
+    let opened = leasehold_task::spawn_blocking(move || {
         let data = DataDir::open(&path, &name, levels, wall)?;
         let log = data.open_log(Arc::new(move |error: &io::Error| {
             ending.tell(&format!("the log failed: {error}"));
@@ -236,6 +236,6 @@ fn request(config: &ClusterConfig, record: NodeRecord) -> Result<(FormRequest, u
 
 async fn close(data: &DataDir, log: Log) {
     // It fails only when the runtime ends, and the log with it.
-    let _ = tokio::task::spawn_blocking(move || log.close()).await;
+    let _ = leasehold_task::spawn_blocking(move || log.close()).await;
     data.close();
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_model::WallTime;
+use leasehold_task::spawn_blocking;
 use leasehold_wire::peer::ClockReply;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{Cluster, Inner};

@@ -269,7 +269,7 @@ async fn found(
         let (transport, address) = (transport.clone(), Arc::clone(&founder.peer_address));
         let offer = founding.clone().encode();
         // Who misses it asks.
-        tokio::spawn(async move { transport.call_address(&address, FOUND, offer, ASK_MAX).await });
+        leasehold_task::spawn(async move { transport.call_address(&address, FOUND, offer, ASK_MAX).await });
     }
     Ok(founding)
 }

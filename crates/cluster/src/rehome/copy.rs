@@ -9,8 +9,8 @@ use leasehold_consensus::types::GroupId;
 use leasehold_limit::{Ask, Operation};
 use leasehold_model::{Key, Nanos, ShardId, TenantId};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
+use leasehold_task::spawn_blocking;
 use leasehold_wire::snapshot::decode_snapshot;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::targets::{Change, Counter, Target, Targets};

@@ -85,7 +85,7 @@ impl CatchUp {
             }
             polled_at.insert(peer, now);
             let (transport, clock) = (self.transport.clone(), Arc::clone(&self.clock));
-            tokio::spawn(async move {
+            leasehold_task::spawn(async move {
                 let reply = transport.call(peer, CLOCK, GroupId::CONTROL, Bytes::new(), READING_MAX).await;
                 if let Ok(Ok(ClockReply { wall })) = reply.map(ClockReply::decode) {
                     clock.note(peer, wall);

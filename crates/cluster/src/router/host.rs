@@ -105,7 +105,7 @@ impl Host for NodeHost {
     }
 
     fn spawn(&self, task: Task) {
-        tokio::spawn(task.instrument(leasehold_observe::trace::here()));
+        leasehold_task::spawn(task.instrument(leasehold_observe::trace::here()));
     }
 
     fn wake(&self) {

@@ -258,7 +258,7 @@ impl Leaders {
             let leader = Mutex::new(Leader::new(bounds, rand::random(), Arc::clone(&self.meters)));
             let led =
                 Arc::new(Led { group, leader, work: Notify::new(), is_suspended: AtomicBool::new(false) });
-            tokio::spawn(Arc::clone(self).commit_until_stopped(Arc::clone(&led)));
+            leasehold_task::spawn(Arc::clone(self).commit_until_stopped(Arc::clone(&led)));
             led
         });
         Some(Arc::clone(led))

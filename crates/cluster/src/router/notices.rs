@@ -66,7 +66,7 @@ impl Notifier {
         let survey = Survey { kind: calls::NOTICES, payload: encode_notices(notices), within: ATTEMPT };
         let mut nodes: Vec<_> = others(&self.control.borrow(), self.node).into_keys().collect();
         let transport = self.transport.clone();
-        tokio::spawn(async move {
+        leasehold_task::spawn(async move {
             for _ in 0..ATTEMPTS_MAX {
                 let next = Instant::now() + ATTEMPT;
                 let responses = survey.ask(&transport, nodes).await;

@@ -20,7 +20,7 @@ pub(super) async fn run(
     let mut notices = router.host().leaders.notifier.subscribe();
     loop {
         tokio::select! {
-            Some((shard, transfer)) = started.recv() => drop(tokio::spawn(carry_out(router.clone(), shard, transfer))),
+            Some((shard, transfer)) = started.recv() => drop(leasehold_task::spawn(carry_out(router.clone(), shard, transfer))),
             notice = notices.recv() => {
                 if let Ok(Notice::Credit { key_high }) = notice {
                     router.host().leaders.credited(key_high);

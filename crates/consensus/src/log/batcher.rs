@@ -70,7 +70,7 @@ impl Batcher {
         let had_task = std::mem::replace(&mut state.has_task, true);
         drop(state);
         if !had_task {
-            tokio::spawn(Task { batcher: self.clone(), finished: false }.run());
+            leasehold_task::spawn(Task { batcher: self.clone(), finished: false }.run());
         }
         Ok(released)
     }

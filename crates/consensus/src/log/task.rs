@@ -23,7 +23,7 @@ pub(super) struct Running(UnboundedSender<Vec<Request>>);
 #[expect(clippy::unnecessary_wraps, reason = "a thread may not start, and this stands in for one")]
 pub(super) fn start(engine: Engine, _on_fatal: OnFatal) -> io::Result<Running> {
     let (requests, receiver) = unbounded_channel();
-    tokio::spawn(run(engine, receiver));
+    leasehold_task::spawn(run(engine, receiver));
     Ok(Running(requests))
 }
 

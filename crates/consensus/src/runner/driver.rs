@@ -70,7 +70,7 @@ fn look_after(group: &Arc<Group>, now: Stamp) -> Option<Stamp> {
     election.heard(group.contact.heard());
     if election.ask(now) {
         let group = Arc::clone(group);
-        tokio::spawn(async move { campaign(&group).await });
+        leasehold_task::spawn(async move { campaign(&group).await });
     }
     election.due()
 }

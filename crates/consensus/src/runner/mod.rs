@@ -200,7 +200,7 @@ impl Runner {
         }
         serve::register(&transport, &inner);
         let (driven, stop) = (Arc::clone(&inner), inner.stop.clone());
-        tokio::spawn(async move { stop.run_until_cancelled(driver::drive(driven)).await });
+        leasehold_task::spawn(async move { stop.run_until_cancelled(driver::drive(driven)).await });
         Ok(Self(inner))
     }
 
@@ -369,7 +369,7 @@ impl Inner {
         let group = Group::start(id, founders, self).await?;
         self.groups.write().insert(id, Arc::clone(&group));
         let inner = Arc::clone(self);
-        tokio::spawn(async move {
+        leasehold_task::spawn(async move {
             let told = |now| {
                 tracing::debug!(group = id.0, ?now, "leadership");
                 // Nobody has to listen.

@@ -133,7 +133,7 @@ fn pre_vote(group: &Group, from: NodeId, payload: Bytes) -> Served {
 
 /// The leader hands over to this replica.
 fn elect(group: Arc<Group>) -> Bytes {
-    tokio::spawn(async move { campaign(&group).await });
+    leasehold_task::spawn(async move { campaign(&group).await });
     Bytes::new()
 }
 

@@ -60,7 +60,7 @@ impl Link {
         let address = watch::Sender::new(address.to_owned());
         let link = Arc::new(Self { address, session: Mutex::default(), stop: stop.clone() });
         let running = Arc::clone(&link);
-        tokio::spawn(async move { stop.run_until_cancelled(running.run(&inner, node)).await });
+        leasehold_task::spawn(async move { stop.run_until_cancelled(running.run(&inner, node)).await });
         link
     }
 

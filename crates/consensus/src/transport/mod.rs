@@ -306,7 +306,7 @@ impl Transport {
             #[cfg(test)]
             isolated: false.into(),
         });
-        tokio::spawn(server::accept(Arc::clone(&inner), listener, room));
+        leasehold_task::spawn(server::accept(Arc::clone(&inner), listener, room));
         Ok(Self(inner))
     }
 

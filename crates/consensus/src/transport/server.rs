@@ -65,7 +65,7 @@ pub(super) async fn accept(inner: Arc<Inner>, listener: TcpListener, room: Room)
                         continue;
                     };
                     let (inner, strangers) = (Arc::clone(&inner), Arc::clone(&strangers));
-                    tokio::spawn(async move {
+                    leasehold_task::spawn(async move {
                         let _permit = permit;
                         serve(inner, stream, slot, strangers).await;
                     });
@@ -150,7 +150,7 @@ fn start(call: impl Future<Output = ()> + Send + 'static) {
     let polled =
         catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(&mut Context::from_waker(Waker::noop()))));
     if polled.is_ok_and(|polled| polled.is_pending()) {
-        tokio::spawn(call);
+        leasehold_task::spawn(call);
     }
 }
 

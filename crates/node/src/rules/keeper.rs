@@ -100,7 +100,7 @@ async fn change_files(
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, AdminError> + Send + 'static,
 ) -> Result<T, AdminError> {
-    let changed = tokio::task::spawn_blocking(work).await;
+    let changed = leasehold_task::spawn_blocking(work).await;
     let interrupted = |_| Err(AdminError::Failed("the write was interrupted; read the rules".to_owned()));
     changed.unwrap_or_else(interrupted)
 }

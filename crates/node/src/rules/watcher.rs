@@ -63,7 +63,7 @@ impl Watch {
 /// Reads the rules off the async threads.
 pub(crate) async fn reload(rules: &Arc<FileRules>) -> Reload {
     let rules = Arc::clone(rules);
-    match tokio::task::spawn_blocking(move || rules.reload()).await {
+    match leasehold_task::spawn_blocking(move || rules.reload()).await {
         Ok(outcome) => outcome,
         // It panicked, which left a line, or the runtime is going down.
         Err(_) => Reload::Unchanged,

@@ -1,0 +1,67 @@
+//! Tokio's spawn functions, compiled once.
+//!
+//! Tokio generates about 8 kB of code for each type of task. These box the task first, at the cost of one allocation.
+
+use std::any::Any;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::task::{JoinError, JoinHandle};
+use tokio_util::task::TaskTracker;
+
+type AnyOutput = Box<dyn Any + Send>;
+
+/// As [`tokio::spawn`], but drops the task's output.
+///
+/// # Panics
+/// Outside a tokio runtime.
+pub fn spawn(task: impl Future + Send + 'static) -> JoinHandle<()> {
+    spawn_boxed(Box::pin(task.map(drop)))
+}
+
+/// As [`TaskTracker::spawn`].
+///
+/// # Panics
+/// Outside a tokio runtime.
+pub fn spawn_tracked(tracker: &TaskTracker, task: impl Future<Output = ()> + Send + 'static) {
+    spawn(tracker.track_future(task));
+}
+
+/// As [`tokio::task::spawn_blocking`]: the work starts at once, and runs to its end even if the result is dropped.
+///
+/// # Panics
+/// Outside a tokio runtime.
+pub fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, JoinError>> + Send {
+    let task = spawn_blocking_boxed(Box::new(|| Box::new(work())));
+    async { Ok(*task.await?.downcast().expect("the task returns what `work` does")) }
+}
+
+#[inline(never)]
+fn spawn_boxed(task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+    tokio::spawn(task)
+}
+
+#[inline(never)]
+fn spawn_blocking_boxed(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> JoinHandle<AnyOutput> {
+    tokio::task::spawn_blocking(work)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn blocking_work_returns_its_result_or_its_panic() {
+        assert_eq!(spawn_blocking(|| Box::new(7)).await.unwrap(), Box::new(7));
+        assert!(spawn_blocking::<()>(|| panic!("on purpose")).await.unwrap_err().is_panic());
+    }
+
+    #[tokio::test]
+    async fn blocking_work_runs_although_nobody_awaits_it() {
+        let (done, result) = tokio::sync::oneshot::channel();
+        drop(spawn_blocking(|| done.send(7)));
+        assert_eq!(result.await, Ok(7));
+    }
+}
