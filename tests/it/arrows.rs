@@ -152,6 +152,7 @@ const ARROWS: &[Row] = &[
             "lease",
             "shard",
             "decide",
+            "task",
             "wire",
             "identity",
             "client",

@@ -6,9 +6,9 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Condvar, Mutex};
 
-/// A cluster that mostly waits for elections and timers uses about half a core. One under constant load uses more than one.
-const SLOTS_PER_TWO_CORES: usize = 3;
-const BUSY_SLOTS: usize = 2;
+/// A cluster that mostly waits for elections and timers uses about a third of a core. One under constant load uses more than one.
+const SLOTS_PER_TWO_CORES: usize = 4;
+const BUSY_SLOTS: usize = 3;
 
 static SLOTS_TAKEN: Mutex<usize> = Mutex::new(0);
 static PERMIT_RELEASED: Condvar = Condvar::new();

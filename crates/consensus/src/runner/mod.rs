@@ -29,6 +29,7 @@ use std::fmt;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -361,7 +362,17 @@ impl Inner {
         self.start(group, founders).await
     }
 
-    async fn start(
+    /// Boxed, so that openraft is compiled in this crate. An `async fn` is compiled again in every crate that awaits it.
+    #[inline(never)]
+    fn start<'a>(
+        self: &'a Arc<Self>,
+        id: GroupId,
+        founders: Option<&'a BTreeSet<u64>>,
+    ) -> Pin<Box<dyn Future<Output = Result<(), CreateError>> + Send + 'a>> {
+        Box::pin(self.start_and_watch(id, founders))
+    }
+
+    async fn start_and_watch(
         self: &Arc<Self>,
         id: GroupId,
         founders: Option<&BTreeSet<u64>>,
