@@ -172,7 +172,7 @@ write_configs() {
   cat > "$folder/rules.yaml" <<YAML
 domain: shop
 limits:
-  - { name: login, when: { path: /login }, per: [user], limit: 5/day, algorithm: fixed_window, lease: never, on_unavailable: deny }
+  - { name: login, when: { path: /login }, per: [user], limit: 5/day, algorithm: sliding_log, lease: never, on_unavailable: deny }
   - { name: fair-use, per: [user], limit: 100000/min, on_unavailable: deny }
 YAML
   local number

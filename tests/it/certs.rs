@@ -24,7 +24,7 @@ use v1::limiter_client::LimiterClient;
 const RULES: &str = "
 domain: shop
 limits:
-  - { name: per-user, per: [user], limit: 1000/24h, algorithm: fixed_window, on_unavailable: deny }
+  - { name: per-user, per: [user], limit: 1000/year, algorithm: fixed_window, on_unavailable: deny }
 ";
 
 const NODE: &str = "leasehold://test/node/n";

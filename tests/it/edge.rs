@@ -22,7 +22,7 @@ const STOPPED_WITHIN: Duration = Duration::from_secs(20);
 const THREE: &str = "
 domain: api
 limits:
-  - { name: three, per: [user], limit: 3/day, algorithm: fixed_window }
+  - { name: three, per: [user], limit: 3/year, algorithm: fixed_window }
 ";
 
 async fn asked(http: &Http, domain: &str, user: &str) -> Reply {
@@ -61,7 +61,7 @@ async fn an_edge_answers_as_its_node_does_over_every_door() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_is_answered_by_an_edge_as_by_its_node() {
     let node = TestNode::start(
-        "domain: web\nlimits:\n  - { name: one, per: [api_key], limit: 1/day, algorithm: fixed_window }\n",
+        "domain: web\nlimits:\n  - { name: one, per: [api_key], limit: 1/year, algorithm: fixed_window }\n",
     );
     let edge = TestEdge::start(node.clients);
     let ask = async |http: &Http, key: &str| {
@@ -168,7 +168,7 @@ async fn an_edge_is_not_ready_before_a_node_has_handed_out_its_rules_and_says_so
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_edge_that_is_told_to_stop_hands_back_all_that_it_holds() {
     let node = TestNode::start(
-        "domain: api\nlimits:\n  - { name: quota, per: [user], limit: 1000/day, algorithm: fixed_window }\n",
+        "domain: api\nlimits:\n  - { name: quota, per: [user], limit: 1000/year, algorithm: fixed_window }\n",
     );
     let mut edge = TestEdge::start(node.clients);
     let mut leased = 0;

@@ -20,7 +20,7 @@ on_unavailable: deny
 limits:
   - { name: login, per: [login], limit: 5/15min, algorithm: sliding_log }
   - { name: burst, per: [burst], limit: 100/hour }
-  - { name: month, per: [month], limit: 100/month, algorithm: fixed_window }
+  - { name: year, per: [year], limit: 100/year, algorithm: fixed_window }
   - { name: client, per: [client], limit: 10/hour }
   - { name: write, when: { header_match: write }, limit: blocked }
   - { name: shared, when: { user: '*' }, limit: 100/second, burst: 2 }
@@ -55,7 +55,7 @@ async fn a_caller_gets_its_whole_limit_over_any_nodes_and_sidecars() {
         assert!(refused <= 1, "{refused} of 100 were refused over {count} sidecars");
     }
     for n in 0..=100 {
-        assert_eq!(post(nodes[n % 3], "month", "a").await.status, if n < 100 { 200 } else { 429 }, "{n}");
+        assert_eq!(post(nodes[n % 3], "year", "a").await.status, if n < 100 { 200 } else { 429 }, "{n}");
         tokio::time::sleep(Duration::from_millis(3)).await;
     }
     for server in [nodes[0], sidecars[0]] {

@@ -123,3 +123,16 @@ fn pure_crates_read_no_clock_and_touch_no_system() {
         .collect();
     check(&files, |text| lines_with(text, NOT_IN_PURE));
 }
+
+/// A fixed window ends by the wall clock, and a test that runs across that moment sees its counters reset.
+#[test]
+fn tests_on_the_real_clock_use_no_fixed_window_shorter_than_a_year() {
+    let folders = ["tests/it", "tests/src", "crates/cli/tests", "crates/node/src", "crates/edge/src"];
+    let mut files: Vec<PathBuf> = folders.iter().flat_map(|folder| sources(&root().join(folder))).collect();
+    files.push(root().join("deploy/try.sh"));
+    check(&files, |text| {
+        let mut rules = lines_with(text, &[concat!(", algorithm: ", "fixed_window")]);
+        rules.retain(|rule| !rule.contains("/year") && !rule.contains("/8760h"));
+        rules
+    });
+}

@@ -11,7 +11,7 @@ const RULES: &str = "
 domain: api
 limits:
   - { name: bucket, per: [ip], limit: 2/day, post_paid: true }
-  - { name: calendar, per: [ip], limit: 1/day, algorithm: fixed_window, shadow: true }
+  - { name: calendar, per: [ip], limit: 1/year, algorithm: fixed_window, shadow: true }
   - { name: paced, per: [job], limit: 1/hour, algorithm: shaper, queue: 5 }
 ";
 

@@ -61,7 +61,7 @@ fn file(folder: &tempfile::TempDir, name: &str, text: &str) -> String {
 }
 
 const RULES: &str =
-    "domain: api\nlimits:\n  - { name: two, per: [user], limit: 2/hour, algorithm: fixed_window }\n";
+    "domain: api\nlimits:\n  - { name: two, per: [user], limit: 2/hour, algorithm: sliding_log }\n";
 
 #[test]
 fn help_and_version_go_to_stdout_and_are_no_error() {
