@@ -178,6 +178,8 @@ async fn an_edge_that_is_told_to_stop_hands_back_all_that_it_holds() {
         leased += u32::from(*first(&reply.json(), "source") == "lease");
     }
     assert!(leased > 0, "nothing was lent, so nothing can come back");
+    // A closed terminal or a log rotation must not end it early.
+    edge.process.signal(Signal::HUP);
     edge.process.signal(Signal::TERM);
     let ended = edge.process.wait(STOPPED_WITHIN);
     assert!(ended.success(), "{}", edge.process.printed());

@@ -43,6 +43,8 @@ pub(super) fn until_stopped_or<T>(
     let outcome = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for Ctrl-C")?;
+        // By default SIGHUP would end a sidecar before it returns its leases.
+        let _hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
         let started = tokio::select! {
             started = start => started?,
             // Reading the rules can take as long as a disk that doesn't answer, and a cluster as long as another node.
