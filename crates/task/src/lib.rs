@@ -38,8 +38,12 @@ pub fn spawn_blocking<T: Send + 'static>(
     async { Ok(*task.await?.downcast().expect("the task returns what `work` does")) }
 }
 
+/// As [`spawn`], for a task that is boxed already.
+///
+/// # Panics
+/// Outside a tokio runtime.
 #[inline(never)]
-fn spawn_boxed(task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+pub fn spawn_boxed(task: BoxFuture<'static, ()>) -> JoinHandle<()> {
     tokio::spawn(task)
 }
 

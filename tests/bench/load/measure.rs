@@ -16,7 +16,7 @@ use crate::servers::Servers;
 const WARM_UP: Duration = Duration::from_secs(1);
 /// For followers to apply what their leaders have, and for leases to be returned.
 const SETTLE: Duration = Duration::from_secs(2);
-const FILL_WITHIN: Duration = Duration::from_secs(1800);
+const FILL_WITHIN: Duration = Duration::from_secs(900);
 const HANDOVERS_WITHIN: Duration = Duration::from_secs(60);
 /// Envoy's default.
 const PROXY_TIMEOUT: Duration = Duration::from_millis(20);

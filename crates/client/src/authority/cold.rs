@@ -8,7 +8,6 @@ use leasehold_decide::{Proposal, ProposeError, Proposed};
 use leasehold_shard::{Acquire, Batch, Command, Demand, Reply};
 use tokio::time::Instant;
 
-use super::heat::Threshold;
 use super::{LeaseAuthority, UNKNOWN, at};
 use crate::Upstream;
 use crate::holder::Way;
@@ -29,7 +28,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         let Reply::Acquired(acquired) = &mut proposed.reply else { return Ok(proposed) };
         let [decision] = acquired.decisions[..] else { return Ok(proposed) };
         acquired.at = UNKNOWN;
-        if decision.allowed && !self.heat.note(demand.key, Threshold::of(&spec.limit), self.holder.now()) {
+        if decision.allowed && !self.heat.note(demand.key, &spec.limit, self.holder.now()) {
             return Ok(proposed);
         }
         let way = Way { spec: Arc::new(spec.clone()), terms };

@@ -14,7 +14,7 @@ const COUNT_MASK: u32 = 0b111;
 
 /// A key is hot from this many requests in one window on.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Threshold {
+struct Threshold {
     requests: u32,
     /// A window is 2 to this power nanoseconds.
     window_bits: u32,
@@ -26,7 +26,7 @@ impl Threshold {
     /// Two in half a second. Each request without a lease costs a commit, so even a short lease saves work.
     const WRITE_THROUGH: Self = Self { requests: 2, window_bits: 29 };
 
-    pub(super) fn of(limit: &Limit) -> Self {
+    fn of(limit: &Limit) -> Self {
         if limit.writes_behind(1) { Self::WRITE_BEHIND } else { Self::WRITE_THROUGH }
     }
 }
@@ -43,8 +43,12 @@ impl Default for Heat {
 
 impl Heat {
     /// Counts a request, and returns whether its key is hot. Of two concurrent requests one may be missed.
+    pub(super) fn note(&self, key: Key, limit: &Limit, now: BootTime) -> bool {
+        self.count(key, Threshold::of(limit), now)
+    }
+
     #[expect(clippy::cast_possible_truncation, reason = "takes some bits of a hash")]
-    pub(super) fn note(&self, key: Key, threshold: Threshold, now: BootTime) -> bool {
+    fn count(&self, key: Key, threshold: Threshold, now: BootTime) -> bool {
         let Threshold { requests, window_bits } = threshold;
         let slot = &self.0[key.high as usize % SLOTS];
         let tag = ((key.high >> 32) as u32 ^ (((now.0 >> window_bits) as u32) << 3)) & !COUNT_MASK;
@@ -67,14 +71,14 @@ mod tests {
     fn a_key_is_hot_from_its_fourth_request_in_a_window_until_the_window_ends() {
         let heat = Heat::default();
         let verdicts = [0, 0, 0, 0, 0, 1]
-            .map(|window| heat.note(key(1), Threshold::WRITE_BEHIND, BootTime(window << 28)));
+            .map(|window| heat.count(key(1), Threshold::WRITE_BEHIND, BootTime(window << 28)));
         assert_eq!(verdicts, [false, false, false, true, true, false]);
     }
 
     #[test]
     fn a_key_that_commits_each_request_is_hot_from_its_second_in_half_a_second() {
         let heat = Heat::default();
-        let note = |ms: u64| heat.note(key(1), Threshold::WRITE_THROUGH, BootTime(ms * 1_000_000));
+        let note = |ms: u64| heat.count(key(1), Threshold::WRITE_THROUGH, BootTime(ms * 1_000_000));
         assert_eq!([0, 500, 1_500, 2_500].map(note), [false, true, false, false]);
     }
 
@@ -83,8 +87,8 @@ mod tests {
         let (heat, now) = (Heat::default(), BootTime(0));
         let mut hot = 0;
         for n in 0..100_000 {
-            assert!(!heat.note(key(2 + n), Threshold::WRITE_BEHIND, now));
-            hot += u32::from(n % 100 == 0 && heat.note(key(1), Threshold::WRITE_BEHIND, now));
+            assert!(!heat.count(key(2 + n), Threshold::WRITE_BEHIND, now));
+            hot += u32::from(n % 100 == 0 && heat.count(key(1), Threshold::WRITE_BEHIND, now));
         }
         assert!(hot > 950, "{hot} of 1000");
     }

@@ -15,7 +15,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::decision::{denied, further_wait, taken, untaken};
-use super::heat::Threshold;
 use super::{LeaseAuthority, UNKNOWN, at};
 use crate::Upstream;
 use crate::holder::{Begun, Heard, Spent, Way};
@@ -239,7 +238,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         let (spec, terms) = at(demand, limits, terms)?;
         let is_cold = decision.allowed
             && self.is_leased_only_when_hot(demand.key, terms)
-            && !self.heat.note(demand.key, Threshold::of(&spec.limit), self.holder.now());
+            && !self.heat.note(demand.key, &spec.limit, self.holder.now());
         (!is_cold).then(|| Way { spec: Arc::new(spec.clone()), terms: *terms })
     }
 

@@ -150,7 +150,7 @@ fn start(call: impl Future<Output = ()> + Send + 'static) {
     let polled =
         catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(&mut Context::from_waker(Waker::noop()))));
     if polled.is_ok_and(|polled| polled.is_pending()) {
-        leasehold_task::spawn(call);
+        leasehold_task::spawn_boxed(call);
     }
 }
 
