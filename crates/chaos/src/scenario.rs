@@ -47,6 +47,7 @@ const FILES: &[(&str, &str)] = &[
     ("region-cut", include_str!("../scenarios/region-cut.toml")),
     ("region-loss", include_str!("../scenarios/region-loss.toml")),
     ("region-shares", include_str!("../scenarios/region-shares.toml")),
+    ("region-small-limits", include_str!("../scenarios/region-small-limits.toml")),
     ("replaced-node", include_str!("../scenarios/replaced-node.toml")),
     ("rolling-restart", include_str!("../scenarios/rolling-restart.toml")),
     ("rules-midway", include_str!("../scenarios/rules-midway.toml")),

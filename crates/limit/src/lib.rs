@@ -17,7 +17,7 @@ pub mod rules;
 mod share;
 mod state;
 
-pub use algorithm::Movable;
+pub use algorithm::{Movable, Surplus};
 pub use commit::{CommitMode, UNCOMMITTED_LOSS_MAX};
 pub use decision::{Ask, Decision, RetryAfter};
 pub use key::{DomainSecret, KeyBuilder, KeySecret, RuleKeys, region_bits, rule_key};

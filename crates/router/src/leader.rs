@@ -286,6 +286,7 @@ impl<T> Leader<T> {
             for (command, reply) in entry.batch.commands.iter().zip(&mut replies) {
                 self.transfers.review(shard, &mut self.recalls, &limits, command, reply, entry.at);
             }
+            self.transfers.observe(shard, &entry.batch, &replies, entry.at);
         }
         if waiters.len() > 1 && took >= BUSY {
             self.rests_until = entry.at.after(took).after(REST);
@@ -305,6 +306,7 @@ impl<T> Leader<T> {
             self.abandon();
         }
         self.uncommitted.applied();
+        self.transfers.failed(entry.at);
         self.finished.extend(waiters.into_iter().map(|waiter| (waiter.ticket, Err(error))));
     }
 
@@ -418,11 +420,11 @@ impl<T> Leader<T> {
             merger.add(&waiter.batch, |position| waiter.replies[position].is_none());
         }
         let mut batch = Batch { bounds: Some(self.bounds), ..merger.finish() };
-        self.transfers.start_entry(&mut batch, at);
         let (refill, current) = (self.next_refill, replica.shard.standing().refill);
         // Counters in memory would keep the old rate.
         let keeps_rate = RefillLease::is_like(current, refill.or(current))
             && !current.into_iter().chain(refill).any(|lease| lease.has_expired(at));
+        self.transfers.start_entry(&mut batch, at, keeps_rate);
         let renew = replica.level >= FeatureLevels::WRITE_BEHIND
             && keeps_rate
             && at >= self.closed_until

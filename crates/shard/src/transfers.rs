@@ -111,16 +111,18 @@ impl Transfers {
         !self.due.is_empty()
     }
 
-    /// Appends the credits to the batch of an entry with timestamp `at`.
-    pub fn start_entry(&mut self, batch: &mut Batch, at: Stamp) {
+    /// Appends the credits to the batch of an entry with timestamp `at`. `keeps_rate`: shares have refilled at the rate that
+    /// the shard last applied, and go on doing so.
+    pub fn start_entry(&mut self, batch: &mut Batch, at: Stamp, keeps_rate: bool) {
         for command in &batch.commands {
             self.note_refunds(&batch.limits, command, at);
         }
         for key in std::iter::from_fn(|| self.due.pop_first()).take(CREDITS_MAX) {
-            let Some((spec, units)) = self.keys.get_mut(&key).and_then(|tracked| tracked.take_credit(at))
-            else {
-                continue;
-            };
+            let Some(tracked) = self.keys.get_mut(&key) else { continue };
+            if !keeps_rate {
+                tracked.clear_surplus(at);
+            }
+            let Some((spec, units)) = tracked.take_credit(at) else { continue };
             self.lowering.insert(key);
             let index = batch.limits.iter().rposition(|known| *known == spec).unwrap_or_else(|| {
                 batch.limits.push(spec);
@@ -135,6 +137,11 @@ impl Transfers {
     /// An entry was applied, and so were all earlier ones that ever will be.
     pub fn applied(&mut self) {
         self.lowering.clear();
+    }
+
+    /// The entry with timestamp `at` may be applied without being [observed](Self::observe).
+    pub fn failed(&mut self, at: Stamp) {
+        self.keys.values_mut().for_each(|tracked| tracked.clear_surplus(at));
     }
 
     /// How many credits the counters of an acquire have had. A request that waits can expect more while this grows.

@@ -192,7 +192,8 @@ fn scale(seconds: u64) -> ExitCode {
 }
 
 fn overshooting(seeds: std::ops::Range<u64>) -> impl Iterator<Item = u64> {
-    let scenarios = |seed| [Scenario::random(seed), Scenario::random_outages(seed)];
+    let scenarios =
+        |seed| [Scenario::random(seed), Scenario::random_outages(seed), Scenario::random_small(seed)];
     seeds.filter(move |&seed| scenarios(seed).iter().any(|scenario| !scenario.run().is_safe()))
 }
 

@@ -153,17 +153,36 @@ fn a_quota_is_not_refused_for_the_rest_of_its_window_while_another_region_has_to
 }
 
 #[test]
-fn a_small_limit_loses_little_unless_the_local_share_is_a_single_token() {
-    // The first regions get the remainder, so the last has the smallest share.
-    for (n, region, least_percent) in [(20, 2, 97), (10, 2, 97), (5, 0, 94), (5, 2, 74), (3, 0, 66)] {
+fn a_small_limit_loses_little_although_a_share_is_a_single_token() {
+    let mut missed = Vec::new();
+    // The first regions get the remainder, so the last has the smallest share. `None` is another region every minute.
+    for (n, region, least_percent) in [
+        (10, Some(2), 97),
+        (7, Some(2), 97),
+        (5, Some(0), 97),
+        (5, Some(2), 97),
+        (4, Some(2), 96),
+        (3, Some(0), 87),
+        (10, None, 97),
+        (5, None, 86),
+        (3, None, 58),
+    ] {
         let limit = bucket(n, 60);
-        for percent in [90, 130, 500] {
-            let measured = run(&limit, 3, steady(&limit, percent, |_| region));
-            assert!(
-                measured.admitted * 100 >= measured.exact * least_percent,
-                "{n}/min at {percent} %: {measured:?}"
-            );
+        for percent in [50, 70, 90, 100, 130, 200, 500] {
+            let measured = run(&limit, 3, steady(&limit, percent, |sixth| region.unwrap_or(sixth / 6 % 3)));
+            if measured.admitted * 100 < measured.exact * least_percent {
+                missed.push((n, region, percent, measured));
+            }
         }
+    }
+    assert_eq!(missed, []);
+}
+
+#[test]
+fn the_surplus_of_a_small_share_never_overshoots() {
+    for seed in 0..100 {
+        let measured = Scenario::random_small(seed).run();
+        assert!(measured.is_safe() && measured.transfers > 0, "seed {seed}: {measured:?}");
     }
 }
 

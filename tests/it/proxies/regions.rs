@@ -84,6 +84,14 @@ async fn measure(trace: &Trace) {
             stays,
         )
         .await;
+    deployment
+        .play(
+            "`5/min`: 30 users send 4.5 a minute, where the share is one token",
+            SMALL,
+            &(0..30).map(|user| (0..10).map(|n| user * 400 + n * 13_333).collect()).collect(),
+            |_, _| 2,
+        )
+        .await;
     deployment.play("one user sends 300/min in one region", MINUTE, &vec![every(200, 120)], stays).await;
     deployment.play("the same, in another region every 10 s", MINUTE, &vec![every(200, 120)], moves).await;
     deployment

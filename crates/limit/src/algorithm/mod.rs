@@ -12,6 +12,7 @@ mod movable;
 mod parts;
 mod perform;
 mod queue;
+mod surplus;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -24,6 +25,7 @@ use self::log::Log;
 pub use self::movable::Movable;
 use self::parts::Rate;
 use self::queue::Queue;
+pub use self::surplus::Surplus;
 use self::window::Windows;
 use crate::{Algorithm, Ask, Decision, Limit, Out, RetryAfter, State};
 

@@ -7,17 +7,40 @@ use leasehold_model::planted::shares::{self as planted, Bug};
 use leasehold_model::{Nanos, Stamp};
 
 use super::Kind;
+use super::parts::Rate;
 use crate::{Limit, Operation, State};
 
 /// A unit of which at most one part in this many has refilled is still worth a transfer.
 const WASTE_DIVISOR: u128 = 8;
 
 /// The usage that a counter had when a transfer began, without leased tokens, less what has refilled or been credited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Movable {
     /// In a bucket's parts of a unit, or a window's units.
     amount: u128,
     since: Stamp,
+}
+
+impl Movable {
+    /// What is left of a bucket's at `at`.
+    pub(super) fn left(&self, rate: Rate, at: Stamp) -> u128 {
+        rate.drained(self.amount, at.since(self.since))
+    }
+
+    /// Takes up to `parts` out of a bucket's, and returns how many that was.
+    pub(super) fn take(&mut self, rate: Rate, at: Stamp, parts: u128) -> u128 {
+        let left = self.left(rate, at);
+        *self = Self { amount: left.saturating_sub(parts), since: at };
+        left.min(parts)
+    }
+}
+
+/// The operation and the cost that credit `parts` to a counter that refills `n` of them a nanosecond.
+pub(super) fn credit_operation(n: u64, parts_per_unit: u128, parts: u128) -> (Operation, u64) {
+    let cost = parts.div_ceil(parts_per_unit);
+    let refilled = (cost * parts_per_unit - parts).div_ceil(u128::from(n.max(1)));
+    let refilled = Nanos(u64::try_from(refilled).unwrap_or(u64::MAX));
+    (Operation::TransferOut(refilled), u64::try_from(cost).unwrap_or(0))
 }
 
 impl Limit {
@@ -60,10 +83,7 @@ impl Limit {
         let (amount, unit) = self.amount_at(movable, at);
         let credit = amount.min(u128::from(units) * unit);
         *movable = Movable { amount: amount - credit, since: at };
-        let cost = credit.div_ceil(unit);
-        let refilled = (cost * unit - credit).div_ceil(u128::from(self.n().max(1)));
-        let refilled = Nanos(u64::try_from(refilled).unwrap_or(u64::MAX));
-        (Operation::TransferOut(refilled), u64::try_from(cost).unwrap_or(units))
+        credit_operation(self.n(), unit, credit)
     }
 
     /// Whether usage at one timestamp counts against the same window as usage at the other. A bucket has only one.
@@ -85,9 +105,7 @@ impl Limit {
     /// What is left at `at`, and how much of that makes one unit.
     fn amount_at(&self, movable: &Movable, at: Stamp) -> (u128, u128) {
         match self.kind() {
-            Kind::Bucket(bucket) => {
-                (bucket.rate.drained(movable.amount, at.since(movable.since)), bucket.rate.parts(1))
-            }
+            Kind::Bucket(bucket) => (movable.left(bucket.rate, at), bucket.rate.parts(1)),
             Kind::Window(_) if self.is_same_window(movable.since, at) => (movable.amount, 1),
             Kind::Queue(_) | Kind::Window(_) | Kind::Log(_) | Kind::Counter(_) => (0, 1),
         }

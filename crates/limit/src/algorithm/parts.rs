@@ -9,7 +9,7 @@ use leasehold_model::{Nanos, RefillRate, Stamp};
 use crate::Out;
 
 /// `n` units a `period`, as a speed of parts. `n` and `period` are at least 1 (see [`crate::Limit::new`]).
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Rate {
     pub(super) n: u64,
     pub(super) period: u64,

@@ -19,6 +19,8 @@ pub enum Bug {
     ReassignedEarly,
     /// A region that returns gets its refill back while the others may still use it.
     RestoredEarly,
+    /// A small share keeps its surplus while an exact bucket would be full.
+    SurplusKept,
 }
 
 impl Bug {
@@ -31,6 +33,7 @@ impl Bug {
         Self::RefillLeaseOverrun,
         Self::ReassignedEarly,
         Self::RestoredEarly,
+        Self::SurplusKept,
     ];
 
     /// Its name on command lines and in reports.
@@ -44,6 +47,7 @@ impl Bug {
             Self::RefillLeaseOverrun => "refill-lease-overrun",
             Self::ReassignedEarly => "reassigned-early",
             Self::RestoredEarly => "restored-early",
+            Self::SurplusKept => "surplus-kept",
         }
     }
 }

@@ -6,7 +6,9 @@
 use std::cmp::Reverse;
 
 use leasehold_lease::recall::Pace;
-use leasehold_limit::{Algorithm, Ask, CommitMode, Decision, Limit, Movable, Operation, RegionShare};
+use leasehold_limit::{
+    Algorithm, Ask, CommitMode, Decision, Limit, Movable, Operation, RegionShare, Surplus,
+};
 use leasehold_model::planted::shares::{self as planted, Bug};
 use leasehold_model::{Key, Nanos, Stamp};
 
@@ -35,8 +37,14 @@ pub(super) struct Tracked {
     movable: Option<Movable>,
     /// Units that other regions were charged and this one is not credited yet.
     charged: u64,
+    /// When the first of those was requested.
+    charged_since: Option<Stamp>,
+    /// Only a small share has one.
+    pub(super) surplus: Option<Surplus>,
     credits: u64,
     used_at: Stamp,
+    /// Whether the last use of the counter was a request here, and not another region's transfer.
+    is_used_here: bool,
     /// When a request last needed more than the share had.
     short_at: Option<Stamp>,
     /// Until when holders may have cached a denial.
@@ -53,7 +61,7 @@ pub(super) struct Level {
 }
 
 impl Tracked {
-    pub(super) fn new(spec: &LimitSpec, share: RegionShare, assumed_left: u64) -> Self {
+    pub(super) fn new(spec: &LimitSpec, share: RegionShare, assumed_left: u64, at: Stamp) -> Self {
         let limit = spec.limit.stored().with_commit_mode(CommitMode::Unspecified);
         let others = share.all().filter(|other| *other != share);
         let peer = |other: RegionShare| {
@@ -67,12 +75,15 @@ impl Tracked {
         };
         Self {
             peers: others.filter_map(peer).collect(),
+            surplus: limit.surplus(at),
             spec: LimitSpec { limit, ..*spec },
             assumed_left,
             movable: None,
             charged: 0,
+            charged_since: None,
             credits: 0,
             used_at: Stamp::ZERO,
+            is_used_here: false,
             short_at: None,
             denied_until: Stamp::ZERO,
         }
@@ -80,7 +91,7 @@ impl Tracked {
 
     /// Notes a request.
     pub(super) fn used(&mut self, level: Level) {
-        self.used_at = level.at;
+        (self.used_at, self.is_used_here) = (level.at, true);
         self.short_at = level.need.map(|_| level.at).or(self.short_at);
     }
 
@@ -108,13 +119,33 @@ impl Tracked {
         self.probe(key, level, outbox);
     }
 
-    /// Whether another region has earned a token that this one was recently short of. A small share is full soon after, and
+    /// Notes that another region took tokens. A small share leaves the rest to it, or both would pull them back and forth.
+    pub(super) const fn gave(&mut self) {
+        self.is_used_here = false;
+    }
+
+    /// Whether another region has earned a token that this one may soon need. A small share is full soon after, and
     /// would waste its refill until the next request.
     pub(super) fn wants_top_up(&self, at: Stamp) -> bool {
-        let limit = &self.spec.limit;
-        limit.is_shared_bucket()
-            && self.short_at.is_some_and(|short_at| limit.earned_in(at.since(short_at)) == 0)
-            && self.peers.iter().any(|peer| peer.flight.is_none() && peer.left(at) > Some(0))
+        let is_in_demand = match self.surplus {
+            Some(_) => self.is_used_here && self.is_recent(self.used_at, at),
+            None => self.spec.limit.is_shared_bucket() && self.was_short(at),
+        };
+        is_in_demand && self.peers.iter().any(|peer| peer.flight.is_none() && peer.left(at) > Some(0))
+    }
+
+    /// Whether to fetch a unit for the surplus although the share is full.
+    pub(super) fn wants_reserve(&self, at: Stamp) -> bool {
+        self.surplus.is_some() && self.is_used_here && self.was_short(at)
+    }
+
+    fn was_short(&self, at: Stamp) -> bool {
+        self.short_at.is_some_and(|short_at| self.is_recent(short_at, at))
+    }
+
+    /// Whether the share has earned less than a unit since `then`.
+    fn is_recent(&self, then: Stamp, at: Stamp) -> bool {
+        self.spec.limit.earned_in(at.since(then)) == 0
     }
 
     /// The shares that seem to have enough to spare, as index and units, the best first.
@@ -144,7 +175,10 @@ impl Tracked {
     ) {
         let Level { left, need, at } = level;
         let times = givers.iter().map(|&(index, _)| outbox.link(&self.peers[index]).transfer_time());
-        let usage = self.spec.limit.movable_units(&movable, at.after(times.max().unwrap_or_default()));
+        let done_at = at.after(times.max().unwrap_or_default());
+        let reserve = u64::from(self.wants_reserve(at));
+        let shortfall = self.surplus.and_then(|surplus| surplus.shortfall(&movable, reserve, done_at));
+        let usage = shortfall.unwrap_or_else(|| self.spec.limit.movable_units(&movable, done_at));
         if !self.has_room_for_more(usage, at) {
             self.peers.iter_mut().filter(|peer| peer.is_overdue(at)).for_each(|peer| peer.flight = None);
         }
@@ -235,6 +269,8 @@ impl Tracked {
         }
         if self.spec.limit.is_same_window(transfer.sent, charged_at) || planted::is(Bug::CreditAcrossWindows)
         {
+            self.charged_since =
+                Some(self.charged_since.map_or(transfer.sent, |since| since.min(transfer.sent)));
             self.charged +=
                 if planted::is(Bug::CreditRequested) { transfer.ask.max } else { decision.granted };
         }
@@ -251,8 +287,8 @@ impl Tracked {
         self.peers.iter_mut().for_each(|peer| peer.doubt(since, at));
     }
 
-    pub(super) const fn has_credit(&self) -> bool {
-        self.charged > 0
+    pub(super) fn has_credit(&self) -> bool {
+        self.charged > 0 || self.surplus.is_some_and(|surplus| surplus.has_credit())
     }
 
     /// Whether tokens are probably on their way here.
@@ -267,15 +303,27 @@ impl Tracked {
     /// The limit and cost of the demand that credits, at `at`, what other regions were charged.
     pub(super) fn take_credit(&mut self, at: Stamp) -> Option<(LimitSpec, u64)> {
         let charged = std::mem::take(&mut self.charged);
-        let (operation, units) = self.spec.limit.take_movable(self.movable.as_mut()?, at, charged);
+        let since = self.charged_since.take().unwrap_or(at);
+        let movable = self.movable.get_or_insert_default();
+        let (operation, units) = match &mut self.surplus {
+            Some(surplus) => surplus.take(movable, at, charged, since),
+            None => self.spec.limit.take_movable(movable, at, charged),
+        };
         self.credits += 1;
         let limit = self.spec.limit.clone().with_operation(operation);
         (units > 0).then_some((LimitSpec { limit, ..self.spec }, units))
     }
 
     pub(super) fn refunded(&mut self, units: u64, at: Stamp) {
+        self.clear_surplus(at);
         if let Some(movable) = &mut self.movable {
             self.spec.limit.take_movable(movable, at, units);
+        }
+    }
+
+    pub(super) const fn clear_surplus(&mut self, at: Stamp) {
+        if let Some(surplus) = &mut self.surplus {
+            surplus.clear(at);
         }
     }
 
@@ -286,7 +334,10 @@ impl Tracked {
     /// An estimate of the tokens that reachable regions have left, or have sent here.
     pub(super) fn elsewhere(&self, outbox: &Outbox, at: Stamp) -> u64 {
         let left = |peer: &Peer| peer.left(at).unwrap_or(self.assumed_left.min(peer.limit.cap()));
-        self.reachable(outbox, at).map(left).fold(self.charged, u64::saturating_add)
+        self.reachable(outbox, at).map(left).fold(
+            self.charged.saturating_add(self.surplus.map_or(0, |surplus| surplus.units())),
+            u64::saturating_add,
+        )
     }
 
     /// Whether a request that lacks `missing` units should wait for the transfers in progress.

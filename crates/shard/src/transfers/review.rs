@@ -10,7 +10,7 @@ use leasehold_model::{Key, Nanos, Stamp};
 use super::key::{Level, Tracked};
 use super::peer::{LONG_WAIT, SHORT_WAIT, SOON};
 use super::{TRACKED_MAX, Transfers};
-use crate::{Acquire, Acquired, Command, LimitSpec, Reply, Shard};
+use crate::{Acquire, Acquired, Batch, Command, LimitSpec, Reply, Shard};
 
 /// What a share says about itself.
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +84,49 @@ impl Transfers {
         }
     }
 
+    /// Updates the surpluses of the small shares in an entry with timestamp `at`. Call it after reviewing the entry's replies.
+    pub fn observe(&mut self, shard: &Shard, batch: &Batch, replies: &[Reply], at: Stamp) {
+        if self.keys.is_empty() || batch.limits.iter().all(|spec| spec.limit.surplus(at).is_none()) {
+            return;
+        }
+        for (command, reply) in batch.commands.iter().zip(replies) {
+            match (command, reply) {
+                (Command::Acquire(acquire), Reply::Acquired(acquired)) => {
+                    for (demand, decision) in acquire.demands.iter().zip(&acquired.decisions) {
+                        let is_admission = acquired.admitted
+                            && acquired.at == at
+                            && demand.operation(&batch.limits) == Operation::Check;
+                        self.observe_share(
+                            shard,
+                            demand.key,
+                            if is_admission { decision.granted } else { 0 },
+                            at,
+                        );
+                    }
+                }
+                (Command::Lease(lease), Reply::Leased(leased)) => {
+                    self.observe_share(
+                        shard,
+                        lease.ask.key,
+                        if leased.at == at { leased.sync } else { 0 },
+                        at,
+                    );
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn observe_share(&mut self, shard: &Shard, key: Key, admitted: u64, at: Stamp) {
+        let Some(tracked) = self.keys.get_mut(&key) else { return };
+        let Some(surplus) = &mut tracked.surplus else { return };
+        let is_leased = shard.ledger.out(key, at).units() > 0;
+        surplus.observe(at, shard.movable(key, &tracked.spec, at).filter(|_| !is_leased), admitted);
+        if surplus.has_credit() {
+            self.due.insert(key);
+        }
+    }
+
     /// Starts transfers for counters that are still empty, without waiting for their next request. Call it about once a second.
     pub fn top_up(&mut self, shard: &Shard, at: Stamp) {
         let due = self
@@ -93,7 +136,8 @@ impl Transfers {
         for (&key, tracked) in due {
             let spec = tracked.spec.clone();
             if let Some((counter, _)) = shard.counter_at(key, &spec, at) {
-                let level = Level { left: counter.left, need: None, at };
+                let left = if tracked.wants_reserve(at) { 0 } else { counter.left };
+                let level = Level { left, need: None, at };
                 tracked.rebalance(key, level, &mut self.outbox, || shard.movable(key, &spec, at));
             }
         }
@@ -103,6 +147,7 @@ impl Transfers {
     fn review_given(&mut self, key: Key, decision: &mut Decision, at: Stamp) {
         if decision.granted > 0 {
             self.credited_elsewhere(key.high, at);
+            self.keys.entry(key).and_modify(Tracked::gave);
         }
         let expects_tokens = self.lowering.contains(&key)
             || self.keys.get(&key).is_some_and(|tracked| tracked.expects_tokens(at));
@@ -150,7 +195,7 @@ impl Transfers {
         if is_low && self.keys.len() < TRACKED_MAX {
             // A share that was low already has had usage moved to it, or by an earlier leader. The others are like it then.
             let assumed_left = if left.saturating_add(granted) > cap / 2 { whole } else { left };
-            self.keys.entry(key).or_insert_with(|| Tracked::new(spec, share, assumed_left));
+            self.keys.entry(key).or_insert_with(|| Tracked::new(spec, share, assumed_left, at));
         }
         let Some(tracked) = self.keys.get_mut(&key) else {
             return match need {

@@ -123,6 +123,37 @@ impl Scenario {
         Self { limit, regions, arrivals, outages, faults: Some(seed) }
     }
 
+    /// One user of a small limit, who alternates between a steady pace in one region and bursts in all, during outages.
+    #[must_use]
+    pub fn random_small(seed: u64) -> Self {
+        let mut chance = Chance::new(seed);
+        let regions = *chance.pick(&[2_u8, 3, 3, 5]);
+        let (n, seconds) =
+            (chance.within(regions.into(), 3 * u64::from(regions)), *chance.pick(&[2, 10, 30]));
+        let (token_ms, mut at_ms, mut arrivals) = (seconds * 1_000 / n, 0, Vec::new());
+        for _ in 0..20 {
+            let (region, step_ms) = (chance.below(regions.into()), chance.within(token_ms / 2, 2 * token_ms));
+            for _ in 0..chance.within(1, 3 * n) {
+                at_ms += step_ms;
+                arrivals.push(Arrival { at_ms, region: u8::try_from(region).unwrap_or_default(), user: 0 });
+            }
+            at_ms += chance.below(2 * seconds * 1_000);
+            for region in (0..regions).cycle().take(10 * usize::from(regions)) {
+                at_ms += 3;
+                arrivals.push(Arrival { at_ms, region, user: 0 });
+            }
+        }
+        let outage = |_| {
+            let start_ms = chance.below(at_ms);
+            let during_ms = start_ms..start_ms + chance.within(1_000, 80_000);
+            let region = u8::try_from(chance.below(regions.into())).unwrap_or_default();
+            Outage { region, during_ms, is_stopped: chance.per_mille(500) }
+        };
+        let outages = (0..seed % 4).map(outage).collect();
+        let limit = Limit::new(Algorithm::TokenBucket { burst: n }, n, Nanos::from_secs(seconds));
+        Self { limit: limit.expect("a valid limit"), regions, arrivals, outages, faults: Some(seed) }
+    }
+
     /// Plays it to the end.
     ///
     /// # Panics

@@ -1,0 +1,131 @@
+//! Tokens that a small [share](crate::RegionShare) has paid for and has no room to hold.
+//!
+//! A share of one or two tokens is often full. It then wastes its refill, and part of each transfer. Both put the sum of
+//! all shares' usage above that of an exact bucket. That gap cannot shrink while the exact bucket has usage, because it
+//! refills at least as fast as all shares together. The gap can therefore be credited against later usage.
+//!
+//! Invariant: a surplus is at most its share's part of that gap. It drains at the whole limit's rate whenever the exact
+//! bucket may be full.
+
+use leasehold_model::planted::shares::{self as planted, Bug};
+use leasehold_model::{Nanos, Stamp};
+
+use super::movable::credit_operation;
+use super::parts::Rate;
+use super::{Kind, Movable};
+use crate::{Limit, Operation};
+
+/// Larger shares waste less than 3 % without a surplus. These never write behind, so the log shows all their usage.
+const SHARE_MAX: u64 = 3;
+/// The units that a surplus holds. More is wasted.
+const UNITS_MAX: u64 = 3;
+/// Less than one part in this many of a unit is not worth a log entry.
+const CREDIT_MIN_DIVISOR: u128 = 64;
+
+/// See the module. Amounts are in the share's parts of a unit.
+#[derive(Clone, Copy, Debug)]
+pub struct Surplus {
+    rate: Rate,
+    regions: u8,
+    amount: u128,
+    /// The share's usage. `None`: unknown, or tokens are leased.
+    used: Option<u128>,
+    /// The usage of an exact bucket that counts only what this share admitted.
+    exact_used: u128,
+    /// The exact bucket has had usage ever since.
+    busy_since: Stamp,
+    admitted_at: Stamp,
+    at: Stamp,
+}
+
+impl Limit {
+    /// An empty surplus, if this is a small share of a bucket.
+    #[must_use]
+    pub fn surplus(&self, at: Stamp) -> Option<Surplus> {
+        let share = self.region_share().filter(|_| self.cap() <= SHARE_MAX)?;
+        let Kind::Bucket(bucket) = self.kind() else { return None };
+        let (rate, regions) = (bucket.rate, share.regions());
+        Some(Surplus {
+            rate,
+            regions,
+            amount: 0,
+            used: None,
+            exact_used: 0,
+            busy_since: at,
+            admitted_at: Stamp::ZERO,
+            at,
+        })
+    }
+}
+
+impl Surplus {
+    /// Notes the share's usage at `at`, and the units that it admitted then. Call it for every change of that usage, in
+    /// the order of the log. `usage` is `None` while tokens are leased.
+    pub fn observe(&mut self, at: Stamp, usage: Option<Movable>, admitted: u64) {
+        self.advance(at);
+        self.used = usage.map(|usage| usage.left(self.rate, at));
+        // A retry with the same timestamp repeats the grant of its original.
+        if admitted > 0 && at > self.admitted_at {
+            (self.exact_used, self.admitted_at) = (self.exact_used + self.rate.parts(admitted), at);
+        }
+    }
+
+    /// Forgets everything, for when admitted tokens are returned or the refill rate is in doubt.
+    pub const fn clear(&mut self, at: Stamp) {
+        *self = Self { amount: 0, used: None, exact_used: 0, busy_since: at, admitted_at: at, at, ..*self };
+    }
+
+    /// The whole units that it holds.
+    #[must_use]
+    pub fn units(&self) -> u64 {
+        self.rate.units_floor(self.amount)
+    }
+
+    /// Whether the share has usage that it can pay for.
+    #[must_use]
+    pub fn has_credit(&self) -> bool {
+        self.used.is_some_and(|used| used.min(self.amount) > self.rate.parts(1) / CREDIT_MIN_DIVISOR)
+    }
+
+    /// The units that transfers must add so that it pays for `usage` and has `reserve` units left. `None` if it could not
+    /// keep the rest of a transfer.
+    #[must_use]
+    pub fn shortfall(&self, usage: &Movable, reserve: u64, at: Stamp) -> Option<u64> {
+        let wanted = usage.left(self.rate, at) + self.rate.parts(reserve);
+        let is_busy = self.exact_used > self.whole_refill(at.since(self.at));
+        (is_busy && self.used.is_some()).then(|| self.rate.units_ceil(wanted.saturating_sub(self.amount)))
+    }
+
+    /// As [`Limit::take_movable`], for `charged` units that other shares took over at `since` or later. It keeps those
+    /// that `movable` does not cover, and adds what it holds to the credit.
+    pub fn take(&mut self, movable: &mut Movable, at: Stamp, charged: u64, since: Stamp) -> (Operation, u64) {
+        self.advance(at);
+        let direct = movable.take(self.rate, at, self.rate.parts(charged));
+        let lost = self.whole_refill(self.busy_since.since(since));
+        self.amount += (self.rate.parts(charged) - direct).saturating_sub(lost);
+        let extra = self.used.map_or(0, |used| used.saturating_sub(direct).min(self.amount));
+        movable.take(self.rate, at, extra);
+        self.amount -= extra;
+        credit_operation(self.rate.n, self.rate.parts(1), direct + extra)
+    }
+
+    fn advance(&mut self, at: Stamp) {
+        let elapsed = at.since(self.at);
+        let (refill, whole_refill) = (self.rate.drain(elapsed), self.whole_refill(elapsed));
+        let wasted = self.used.map_or(0, |used| refill.saturating_sub(used));
+        let lost =
+            if planted::is(Bug::SurplusKept) { 0 } else { whole_refill.saturating_sub(self.exact_used) };
+        self.amount = self.amount.saturating_add(wasted).saturating_sub(lost).min(self.rate.parts(UNITS_MAX));
+        self.used = self.used.map(|used| used.saturating_sub(refill));
+        self.exact_used = self.exact_used.saturating_sub(whole_refill);
+        self.at = self.at.max(at);
+        if self.exact_used == 0 {
+            self.busy_since = self.at;
+        }
+    }
+
+    /// What an exact bucket refills in this time.
+    fn whole_refill(&self, time: Nanos) -> u128 {
+        self.rate.normal().drain(time).saturating_mul(self.regions.into())
+    }
+}
