@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_limit::{Algorithm, Ask, CalendarUnit, Decision, Limit, Share, State, Window};
+use leasehold_model::planted::shares::{self as planted, Bug};
 use leasehold_model::{BootTime, Key, Nanos, Stamp};
 
 use crate::{SLOT_LIFETIME, edge_lifetime};
@@ -83,6 +84,7 @@ impl Allowances {
     /// An answer to an ask that was sent at `sent` gave this edge a number, or confirmed it. Shares of a new one fill
     /// from `now` on: while the ask was on its way the number may still have been another's.
     pub fn handle_slot(&mut self, number: u16, sent: BootTime, now: BootTime) {
+        let sent = if planted::is(Bug::SlotTtlFromReply) { now } else { sent };
         let until = BootTime(sent.0.saturating_add(edge_lifetime(SLOT_LIFETIME).0));
         match &mut self.slot {
             Some(slot) if slot.number == number && sent <= slot.until => slot.until = slot.until.max(until),
@@ -150,7 +152,9 @@ impl Allowance {
     ) -> Option<Self> {
         let scaled = local(limit, share)?;
         let mut allowance = Self { of: (limit.clone(), share), state: scaled.fresh(), limit: scaled };
-        allowance.state = allowance.empty_at(if before.is_some() { now } else { since });
+        if !planted::is(Bug::FallbackStartsFull) {
+            allowance.state = allowance.empty_at(if before.is_some() { now } else { since });
+        }
         Some(allowance)
     }
 

@@ -11,6 +11,7 @@ mod clocks;
 mod ctx;
 mod disk;
 mod edge;
+pub mod fallback;
 mod faults;
 mod holder;
 pub mod invariants;

@@ -194,7 +194,10 @@ fn scale(seconds: u64) -> ExitCode {
 fn overshooting(seeds: std::ops::Range<u64>) -> impl Iterator<Item = u64> {
     let scenarios =
         |seed| [Scenario::random(seed), Scenario::random_outages(seed), Scenario::random_small(seed)];
-    seeds.filter(move |&seed| scenarios(seed).iter().any(|scenario| !scenario.run().is_safe()))
+    seeds.filter(move |&seed| {
+        leasehold_sim::fallback::run(seed).overshoot > 0
+            || scenarios(seed).iter().any(|scenario| !scenario.run().is_safe())
+    })
 }
 
 fn code(well: bool) -> ExitCode {
@@ -298,16 +301,21 @@ fn planted(seeds: u64, from: u64, only: &[String], first: bool, seconds: u64) ->
                 overshooting(from..from + seeds).take(if first { 1 } else { usize::MAX }).collect();
             let tried = failed.first().filter(|_| first).map_or(seeds, |seed| seed - from + 1);
             let by_model = shares::explore(MODEL_DEPTH).counterexample.is_some();
-            // The model has two regions, which lease no refill.
-            let of_refill =
-                [ShareBug::RefillLeaseOverrun, ShareBug::ReassignedEarly, ShareBug::RestoredEarly];
+            // The model has two regions, which lease no refill, and no sidecars with fallback shares.
+            let beyond_model = [
+                ShareBug::RefillLeaseOverrun,
+                ShareBug::ReassignedEarly,
+                ShareBug::RestoredEarly,
+                ShareBug::FallbackStartsFull,
+                ShareBug::SlotTtlFromReply,
+            ];
             caught_all &=
-                if of_refill.map(ShareBug::name).contains(&bug) { !failed.is_empty() } else { by_model };
+                if beyond_model.map(ShareBug::name).contains(&bug) { !failed.is_empty() } else { by_model };
             let seed = failed.first().map_or("-".to_owned(), u64::to_string);
             println!(
                 "| {bug} | {} of {tried} | {seed} | {} |",
                 failed.len(),
-                if by_model { "the exhaustive model" } else { "regional scenarios" }
+                if by_model { "the exhaustive model" } else { "random scenarios" }
             );
             continue;
         }

@@ -16,11 +16,11 @@ use leasehold_limit::{Algorithm, Limit};
 
 /// Units that were admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Admitted {
-    at_ns: u64,
+pub(crate) struct Admitted {
+    pub(crate) at_ns: u64,
     /// On the clock of the region that admitted them, which says what window they are in.
-    local_ns: u64,
-    units: u64,
+    pub(crate) local_ns: u64,
+    pub(crate) units: u64,
 }
 
 /// An exact limiter for one key.
@@ -52,7 +52,7 @@ impl Exact {
 }
 
 /// The admitted units that an exact limiter would have refused.
-fn overshoot(limit: &Limit, admitted: &mut [Admitted]) -> u64 {
+pub(crate) fn overshoot(limit: &Limit, admitted: &mut [Admitted]) -> u64 {
     admitted.sort_unstable();
     let mut exact = Exact::default();
     admitted.iter().filter(|&&one| !exact.admits(limit, one)).map(|one| one.units).sum()

@@ -1,4 +1,4 @@
-//! Regional shares in virtual time: the limit holds, and callers get what an exact limiter would give them.
+//! Regional shares and fallback shares in virtual time: the limit holds, and callers get what an exact limiter would give them.
 
 use leasehold_limit::{Algorithm, Limit, Window};
 use leasehold_model::Nanos;
@@ -183,6 +183,14 @@ fn the_surplus_of_a_small_share_never_overshoots() {
     for seed in 0..100 {
         let measured = Scenario::random_small(seed).run();
         assert!(measured.is_safe() && measured.transfers > 0, "seed {seed}: {measured:?}");
+    }
+}
+
+#[test]
+fn sidecars_that_follow_each_other_in_a_fallback_slot_spend_one_share() {
+    for seed in 0..50 {
+        let measured = leasehold_sim::fallback::run(seed);
+        assert!(measured.overshoot == 0 && measured.handovers > 5, "seed {seed}: {measured:?}");
     }
 }
 

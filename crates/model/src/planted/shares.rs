@@ -1,4 +1,4 @@
-//! Known wrong versions of moving usage and refill between regional shares, planted in the same way as the other [bugs](super::Bug).
+//! Known wrong versions of regional shares and fallback shares, planted in the same way as the other [bugs](super::Bug).
 
 /// A wrong version that can be put back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,6 +21,10 @@ pub enum Bug {
     RestoredEarly,
     /// A small share keeps its surplus while an exact bucket would be full.
     SurplusKept,
+    /// A fallback share starts full, although the previous holder of its slot may have just spent it.
+    FallbackStartsFull,
+    /// A sidecar counts the lifetime of its fallback slot from the reply, and not from its request.
+    SlotTtlFromReply,
 }
 
 impl Bug {
@@ -34,6 +38,8 @@ impl Bug {
         Self::ReassignedEarly,
         Self::RestoredEarly,
         Self::SurplusKept,
+        Self::FallbackStartsFull,
+        Self::SlotTtlFromReply,
     ];
 
     /// Its name on command lines and in reports.
@@ -48,6 +54,8 @@ impl Bug {
             Self::ReassignedEarly => "reassigned-early",
             Self::RestoredEarly => "restored-early",
             Self::SurplusKept => "surplus-kept",
+            Self::FallbackStartsFull => "fallback-starts-full",
+            Self::SlotTtlFromReply => "slot-ttl-from-reply",
         }
     }
 }

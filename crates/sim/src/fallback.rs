@@ -1,0 +1,170 @@
+//! Fallback shares over a day of virtual time: the product's shard hands out slots to sidecars that are cut off, killed
+//! and restarted, and each spends its share whenever it can.
+//!
+//! Invariant: all that is admitted under one slot fits one share, whoever held the slot. Slots last for hours, so the
+//! other worlds never see one expire.
+
+use std::collections::BTreeMap;
+
+use leasehold_lease::{Allowances, EdgeId, LeaseAsk, MilliRate, SlotAsk};
+use leasehold_limit::{Algorithm, Limit, Share, Window};
+use leasehold_model::{BootTime, Key, Nanos, RulesVersion, Stamp, TenantId};
+use leasehold_shard::{Batch, Bounds, Command, Entry, LeaseCommand, LimitSpec, Reply, Shard};
+
+use crate::chance::Chance;
+use crate::shares::{Admitted, overshoot};
+
+const SECOND_NS: u64 = 1_000_000_000;
+const HOUR_NS: u64 = 3_600 * SECOND_NS;
+const KEY: Key = Key { high: 1, low: 0 };
+/// More sidecars than slots with a share, so that a free slot is taken at once.
+const SIDECARS: usize = 6;
+const EDGES: u16 = 4;
+/// A fifth of a limit of 400 is reserved, which makes shares of 20.
+const LIMIT: u64 = 400;
+const RESERVED_PPM: u32 = 200_000;
+const SHARE: u64 = 20;
+
+/// What came of a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Measured {
+    /// Units that sidecars admitted from their shares.
+    pub admitted: u64,
+    /// Those beyond a share.
+    pub overshoot: u64,
+    /// How often a slot was used by another sidecar than before.
+    pub handovers: u64,
+}
+
+struct Sidecar {
+    id: EdgeId,
+    allowances: Allowances,
+    started_ns: u64,
+    /// How much its clock loses. A slow clock keeps a slot for longer.
+    slow_ppm: u64,
+    cut_off_until_ns: u64,
+    /// Slots on their way here: when each arrives, when it was requested, and its number.
+    replies: Vec<(u64, BootTime, u16)>,
+}
+
+struct World {
+    chance: Chance,
+    now_ns: u64,
+    limit: Limit,
+    shard: Shard,
+    /// By slot: its last user, and all admissions.
+    used: BTreeMap<u16, (EdgeId, Vec<Admitted>)>,
+    measured: Measured,
+}
+
+/// Runs the day of a seed.
+///
+/// # Panics
+/// If the shard refuses a request for a slot.
+#[must_use]
+pub fn run(seed: u64) -> Measured {
+    let mut chance = Chance::new(seed);
+    let (period, is_bucket) = (Nanos::from_secs(*chance.pick(&[60, 600, 3_600])), chance.per_mille(500));
+    let limit_of = |n| {
+        let algorithm = if is_bucket {
+            Algorithm::TokenBucket { burst: n }
+        } else {
+            Algorithm::FixedWindow(Window::Epoch)
+        };
+        Limit::new(algorithm, n, period).expect("a valid limit")
+    };
+    let (shard, used, measured) = (Shard::new(Bounds::default()), BTreeMap::new(), Measured::default());
+    let mut world = World { chance, now_ns: HOUR_NS, limit: limit_of(LIMIT), shard, used, measured };
+    let mut sidecars: Vec<Sidecar> = (0..SIDECARS).map(|_| world.start()).collect();
+    while world.now_ns < 25 * HOUR_NS {
+        world.now_ns += world.chance.within(1, 20 * SECOND_NS);
+        let index = world.chance.place(SIDECARS);
+        world.step(&mut sidecars[index]);
+    }
+    let beyond = |(&slot, (_, admitted)): (&u16, &mut (EdgeId, Vec<Admitted>))| match slot < EDGES {
+        true => overshoot(&limit_of(SHARE), admitted),
+        false => admitted.iter().map(|one| one.units).sum(),
+    };
+    Measured { overshoot: world.used.iter_mut().map(beyond).sum(), ..world.measured }
+}
+
+impl World {
+    fn start(&mut self) -> Sidecar {
+        Sidecar {
+            id: EdgeId(self.chance.session()),
+            allowances: Allowances::new(1),
+            started_ns: self.now_ns,
+            slow_ppm: self.chance.below(1_000),
+            cut_off_until_ns: 0,
+            replies: Vec::new(),
+        }
+    }
+
+    fn step(&mut self, sidecar: &mut Sidecar) {
+        let now = sidecar.clock(self.now_ns);
+        for (_, sent, slot) in sidecar.replies.extract_if(.., |reply| reply.0 <= self.now_ns) {
+            sidecar.allowances.handle_slot(slot, sent, now);
+        }
+        self.spend(sidecar, now);
+        let is_connected = self.now_ns >= sidecar.cut_off_until_ns;
+        match self.chance.below(1_000) {
+            // Killed.
+            0..2 => *sidecar = self.start(),
+            // Stopped gracefully.
+            2..12 if is_connected => {
+                self.request(sidecar.id, SlotAsk::Release);
+                *sidecar = self.start();
+            }
+            12..16 => sidecar.cut_off_until_ns = self.now_ns + self.chance.below(4 * HOUR_NS),
+            16..500 if is_connected => {
+                let slot = self.request(sidecar.id, SlotAsk::Below(EDGES));
+                // Some replies are later than a slot lasts.
+                let late_ns = if self.chance.per_mille(50) { self.chance.below(3 * HOUR_NS) } else { 0 };
+                sidecar.replies.extend(slot.map(|slot| (self.now_ns + late_ns, now, slot)));
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes all that the sidecar's share has.
+    fn spend(&mut self, sidecar: &mut Sidecar, now: BootTime) {
+        let share = Share::each(RESERVED_PPM, EDGES.into());
+        let mut take = || sidecar.allowances.acquire(KEY, &self.limit, share, EDGES.into(), 1, now);
+        let units =
+            (0..LIMIT).take_while(|_| take().is_some_and(|decision| decision.allowed)).map(|_| 1).sum();
+        if units > 0 {
+            let slot = sidecar.allowances.slot(now).unwrap_or(u16::MAX);
+            let (user, admitted) = self.used.entry(slot).or_insert((sidecar.id, Vec::new()));
+            self.measured.handovers += u64::from(std::mem::replace(user, sidecar.id) != sidecar.id);
+            self.measured.admitted += units;
+            admitted.push(Admitted { at_ns: self.now_ns, local_ns: self.now_ns, units });
+        }
+    }
+
+    fn request(&mut self, edge: EdgeId, slot: SlotAsk) -> Option<u16> {
+        let (rate, lifetime, limit) = (MilliRate(0), Nanos::from_secs(1), self.limit.clone());
+        let ask = LeaseAsk { edge, key: KEY, need: 0, want: 0, rate, lifetime, usage: Vec::new(), slot };
+        let batch = Batch {
+            limits: vec![LimitSpec {
+                tenant: TenantId(1),
+                version: RulesVersion(1),
+                since: Stamp::ZERO,
+                limit,
+            }],
+            commands: vec![Command::Lease(LeaseCommand { id: None, limit: 0, ask })],
+            ..Batch::default()
+        };
+        match self.shard.apply_entry(&Entry { at: Stamp(self.now_ns), batch, ..Entry::default() }).as_slice()
+        {
+            [Reply::Leased(leased)] => leased.slot,
+            other => panic!("a request for a slot got {other:?}"),
+        }
+    }
+}
+
+impl Sidecar {
+    const fn clock(&self, now_ns: u64) -> BootTime {
+        let elapsed_ns = now_ns - self.started_ns;
+        BootTime(elapsed_ns - elapsed_ns / 1_000_000 * self.slow_ppm)
+    }
+}
