@@ -34,6 +34,8 @@ pub(crate) struct Edge {
     /// When it last heard of its node, or began to ask it.
     heard: Time,
     asking: bool,
+    /// Whether no node has answered since it last left one.
+    is_searching: bool,
 }
 
 impl Edge {
@@ -42,7 +44,18 @@ impl Edge {
     pub(crate) fn new(id: usize, clocks: Clocks) -> Self {
         let holder = Holder::new(0, Settings::default(), None);
         let rules = Rules::default();
-        Self { id, life: 0, up: false, clocks, holder, rules, node: 0, heard: 0, asking: false }
+        Self {
+            id,
+            life: 0,
+            up: false,
+            clocks,
+            holder,
+            rules,
+            node: 0,
+            heard: 0,
+            asking: false,
+            is_searching: false,
+        }
     }
 
     /// Starts anew, with nothing.
@@ -94,7 +107,7 @@ impl Edge {
     /// An answer comes.
     pub(crate) fn leased(&mut self, from: usize, id: RequestId, leased: Option<&Leased>, ctx: &mut Ctx) {
         if from == self.node {
-            (self.heard, self.asking) = (ctx.now, false);
+            (self.heard, self.asking, self.is_searching) = (ctx.now, false, false);
         }
         let now = self.boot(ctx.now);
         let mut wants = Wants::default();
@@ -124,8 +137,9 @@ impl Edge {
         let (held, most) = self.holder.keys();
         ctx.watch.bounded("keys of a wallet", held, most, ctx.now);
         if self.asking && ctx.now - self.heard >= PATIENCE {
-            self.node = ctx.chance.place(ctx.plan.nodes);
-            (self.heard, self.asking) = (ctx.now, false);
+            // Like the product, it tries its own region first.
+            self.node = if self.is_searching { ctx.chance.place(ctx.plan.nodes) } else { self.nearest(ctx) };
+            (self.heard, self.asking, self.is_searching) = (ctx.now, false, true);
             ctx.tell(|| format!("edge {} turns to node {}", self.id, self.node));
             let now = self.boot(ctx.now);
             self.holder.all_lost(now);
