@@ -135,7 +135,7 @@ impl Shard {
     }
 
     /// A refund's reply is counted to the tenant of the first of its counters that is held. When none is, there is nothing
-    /// to give back, now or on a retry, and nothing is remembered.
+    /// to give back, and nothing is remembered: a retry is then the first to give anything back.
     fn refund(&mut self, refund: &Refund, at: Stamp) -> Reply {
         if self.too_many(refund.items.len()) {
             return Reply::Refused(Refusal::Malformed);

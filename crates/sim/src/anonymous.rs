@@ -18,7 +18,8 @@ pub(crate) fn send(key: usize, ctx: &mut Ctx) {
     ctx.at(ctx.now + pause, Event::Anonymous { key: next });
     let planned = &ctx.plan.keys[key];
     let is_large = ctx.chance.per_mille(150);
-    let cost = if is_large { planned.limits[0].cap() - ctx.chance.below(8) } else { ctx.chance.within(1, 3) };
+    let cap = planned.limits[0].cap();
+    let cost = if is_large { cap - ctx.chance.below(cap.min(8)) } else { ctx.chance.within(1, 3) };
     let mut costs = vec![(key, cost)];
     if next != key && ctx.chance.per_mille(200) {
         costs.push((next, 1));

@@ -144,5 +144,9 @@ impl Client {
 }
 
 fn groups(costs: &[(Key, u64)], ctx: &Ctx) -> BTreeSet<usize> {
-    costs.iter().map(|(key, _)| group_of(*key, &ctx.plan)).collect()
+    costs
+        .iter()
+        .flat_map(|&(key, cost)| ctx.plan.charged(key, cost))
+        .map(|key| group_of(key, &ctx.plan))
+        .collect()
 }

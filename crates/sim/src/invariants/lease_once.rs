@@ -68,7 +68,14 @@ impl LeaseOnce {
             return false;
         }
         let settled = self.settled.get(&(group, id.session)).is_some_and(|below| id.seq < *below);
-        if record.at.since(known.at) < window && !settled && !matches!(record.reply, Reply::Refused(_)) {
+        // A rollback that finds no counter is not remembered. Its retry can find one if the usage was in other shares.
+        let was_void =
+            matches!(&known.reply, Reply::Refunded(units) if units.iter().all(|&units| units == 0));
+        if record.at.since(known.at) < window
+            && !settled
+            && !was_void
+            && !matches!(record.reply, Reply::Refused(_))
+        {
             findings.add("lease_once", now, || {
                 format!(
                     "{id:?} was answered {:?} by entry {} and {:?} by entry {}",

@@ -22,6 +22,12 @@ impl Plan {
     pub(super) fn regional(mut self) -> Self {
         let regions = Chance::new(self.seed).pick(&[2, 3, 3]).to_owned();
         for (place, planned) in self.keys[..WRITE_BEHIND_KEYS].iter_mut().enumerate() {
+            if place % 8 == 1 {
+                // Shares of one or two tokens, which keep a surplus.
+                let limit = Limit::new(Algorithm::TokenBucket { burst: 4 }, 4, Nanos::from_secs(8));
+                planned.limits.fill(limit.expect("a valid limit"));
+                planned.milli_rate = 200;
+            }
             planned.is_shared = planned.limits[0].divides_among(regions);
             if planned.is_shared && place % 4 == 0 {
                 planned.milli_rate = 4_000;
@@ -73,6 +79,19 @@ impl Plan {
         let region = region.and_then(|region| u8::try_from(region).ok());
         let shares = self.shares.as_ref().filter(|_| is_shared);
         shares.map_or(key, |shares| shares.key(key, region.unwrap_or_else(|| shares.home(key))))
+    }
+
+    /// The counters that a request is charged to. A cost above its share is divided among all shares.
+    #[must_use]
+    pub(crate) fn charged(&self, key: Key, cost: u64) -> Vec<Key> {
+        let share =
+            self.limit(key, 0).filter(|limit| cost > limit.cap()).and_then(|limit| limit.region_share());
+        let Some((share, shares)) = share.zip(self.shares.as_ref()) else { return vec![key] };
+        share
+            .all()
+            .filter(|share| share.part_of(cost) > 0)
+            .map(|share| shares.key(key, share.region()))
+            .collect()
     }
 
     /// The limit of a planned counter, or of the share that `key` is.
