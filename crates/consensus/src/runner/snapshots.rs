@@ -5,6 +5,8 @@
 //!
 //! Layout, little-endian: `magic, meta length u32, meta, state length u64, state, CRC32C u32` of all before it.
 
+mod removal;
+
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Cursor, Read, Write};
@@ -96,7 +98,7 @@ impl SnapshotDir {
         fs::rename(finished, self.path(index))?;
         sync_dir(&self.0)?;
         for older in self.indexes()?.into_iter().filter(|found| *found < index) {
-            remove(&self.path(older))?;
+            removal::remove_gradually(&self.path(older))?;
         }
         Ok(self.path(index))
     }
@@ -194,7 +196,7 @@ impl Drop for Draft {
 impl Stored {
     /// Reads all of a file but its state.
     pub(super) fn open(path: PathBuf) -> io::Result<Self> {
-        let mut file = File::open(&path)?;
+        let mut file = removal::open_to_read(&path)?;
         let file_len = file.metadata()?.len();
         let mut head = Vec::new();
         let mut read_head = |len: u64| (&mut file).take(len).read_to_end(&mut head).map(|_| head.clone());
