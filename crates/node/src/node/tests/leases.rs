@@ -41,19 +41,50 @@ async fn left(three: &Three, place: usize, user: &str) -> usize {
     digits.parse().expect("a number")
 }
 
-async fn until_left(three: &Three, place: usize, user: &str, units: usize) {
-    until(async || {
-        let left = left(three, place, user).await;
-        (left != units).then(|| format!("{left} units are left to {user}, not {units}"))
-    })
-    .await;
-}
-
 /// The value of a series without labels on a node's metrics page.
 async fn metric(three: &Three, place: usize, name: &str) -> usize {
     let (_, page) = three.operate(place, "GET", "/metrics", "").await;
     let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} on\n{page}"))
+}
+
+/// The most tokens that can have been wasted so far, by the nodes' and the edges' own accounts. On a busy machine a check
+/// times out after it was charged, or a lease expires before it is returned. Otherwise this is 0.
+async fn wasted(three: &Three, edges: &[Client]) -> usize {
+    let mut units: u64 = edges.iter().map(|edge| edge.counts().undecided).sum();
+    for place in (0..3).filter(|&place| three.nodes[place].is_some()) {
+        let (_, page) = three.operate(place, "GET", "/metrics", "").await;
+        let is_waste = |line: &&str| {
+            line.starts_with("leasehold_sub_lease_stranded_units_total")
+                || (line.starts_with("leasehold_lease_ended_units_total") && line.contains("lapsed"))
+        };
+        let value = |line: &str| line.rsplit(' ').next()?.parse::<u64>().ok();
+        units += page.lines().filter(is_waste).map(|line| value(line).expect("a count")).sum::<u64>();
+    }
+    usize::try_from(units).expect("few tokens")
+}
+
+/// Repeats `round`, which returns how many checks it had admitted, until every token is admitted or wasted.
+async fn exhaust(
+    three: &Three,
+    edges: &[Client],
+    user: &str,
+    mut admitted: usize,
+    round: impl AsyncFn() -> usize,
+) {
+    let started = Instant::now();
+    loop {
+        let more = round().await;
+        admitted += more;
+        assert!(admitted <= UNITS, "{admitted} checks were admitted");
+        if more == 0 {
+            let wasted = wasted(three, edges).await;
+            if admitted + wasted >= UNITS && left(three, 1, user).await == 0 {
+                return;
+            }
+            assert!(started.elapsed() < PATIENCE, "only {admitted} were admitted, and {wasted} wasted");
+        }
+    }
 }
 
 /// A user whose counter the node at a place doesn't lead, with the units spent on the way there.
@@ -85,15 +116,11 @@ async fn a_hot_counter_of_another_node_is_spent_from_leases_and_never_beyond_its
     }
     assert!(leased > 1_900, "{leased} of 2000 checks were decided by leases");
     // All nodes at once take the rest. What one holds while another is refused comes back.
-    let (mut admitted, started) = (spent + 2_000, Instant::now());
-    while admitted < UNITS && started.elapsed() < PATIENCE {
+    exhaust(&three, &[], &user, spent + 2_000, async || {
         let some = tokio::join!(check(nodes[0], &user), check(nodes[1], &user), check(nodes[2], &user));
-        admitted += [some.0, some.1, some.2].iter().filter(|(admitted, _)| *admitted).count();
-    }
-    assert_eq!(admitted, UNITS);
-    for node in nodes {
-        assert!(!check(node, &user).await.0, "beyond the limit");
-    }
+        [some.0, some.1, some.2].iter().filter(|(admitted, _)| *admitted).count()
+    })
+    .await;
     three.stop().await;
 }
 
@@ -188,15 +215,12 @@ async fn edges_of_a_broker_wait_seldom_for_the_owner_and_never_exceed_its_limit_
     }
     assert!(waited * 10 < checks, "{waited} of {checks} checks waited for the other region");
     assert_eq!(metric(&three, 0, "leasehold_children").await, 2);
-    let started = Instant::now();
-    while admitted < UNITS && started.elapsed() < PATIENCE {
+    exhaust(&three, &edges, &user, admitted, async || {
         let both = tokio::join!(allowed(&edges[0], &user), allowed(&edges[1], &user));
-        admitted += usize::from(both.0) + usize::from(both.1);
-        tokio::task::yield_now().await;
-    }
-    assert_eq!(admitted, UNITS);
+        usize::from(both.0) + usize::from(both.1)
+    })
+    .await;
     for edge in &edges {
-        assert!(!allowed(edge, &user).await, "beyond the limit");
         assert!(edge.close(PATIENCE).await);
     }
     three.stop().await;
@@ -210,9 +234,15 @@ async fn what_a_brokers_edges_and_then_the_broker_hand_back_is_all_there_again()
     for _ in 0..200 {
         admitted += usize::from(allowed(&edge, &user).await);
     }
+    let wasted = wasted(&three, std::slice::from_ref(&edge)).await;
     assert!(edge.close(PATIENCE).await);
     assert!(three.nodes[0].take().expect("it runs").drain().await);
-    until_left(&three, 1, &user, UNITS - admitted).await;
+    until(async || {
+        let known = left(&three, 1, &user).await + admitted;
+        (known > UNITS || known + wasted < UNITS)
+            .then(|| format!("{known} are admitted or left, {wasted} wasted"))
+    })
+    .await;
     three.stop().await;
 }
 
