@@ -66,7 +66,9 @@ impl Surplus {
         self.used = usage.map(|usage| usage.left(self.rate, at));
         // A retry with the same timestamp repeats the grant of its original.
         if admitted > 0 && at > self.admitted_at {
-            (self.exact_used, self.admitted_at) = (self.exact_used + self.rate.parts(admitted), at);
+            // The surplus can be younger than the entry.
+            self.exact_used += self.rate.parts(admitted).saturating_sub(self.whole_refill(self.at.since(at)));
+            self.admitted_at = at;
         }
     }
 

@@ -86,7 +86,7 @@ impl Transfers {
 
     /// Updates the surpluses of the small shares in an entry with timestamp `at`. Call it after reviewing the entry's replies.
     pub fn observe(&mut self, shard: &Shard, batch: &Batch, replies: &[Reply], at: Stamp) {
-        if self.keys.is_empty() || batch.limits.iter().all(|spec| spec.limit.surplus(at).is_none()) {
+        if self.keys.is_empty() {
             return;
         }
         for (command, reply) in batch.commands.iter().zip(replies) {
@@ -96,21 +96,13 @@ impl Transfers {
                         let is_admission = acquired.admitted
                             && acquired.at == at
                             && demand.operation(&batch.limits) == Operation::Check;
-                        self.observe_share(
-                            shard,
-                            demand.key,
-                            if is_admission { decision.granted } else { 0 },
-                            at,
-                        );
+                        let admitted = if is_admission { decision.granted } else { 0 };
+                        self.observe_share(shard, demand.key, admitted, at);
                     }
                 }
                 (Command::Lease(lease), Reply::Leased(leased)) => {
-                    self.observe_share(
-                        shard,
-                        lease.ask.key,
-                        if leased.at == at { leased.sync } else { 0 },
-                        at,
-                    );
+                    let admitted = if leased.at == at { leased.sync } else { 0 };
+                    self.observe_share(shard, lease.ask.key, admitted, at);
                 }
                 _ => {}
             }
