@@ -21,6 +21,7 @@ mod no_false_denials;
 mod one_granter;
 mod quota;
 pub(crate) mod reached;
+pub(crate) mod region_changes;
 mod rules_monotonic;
 pub(crate) mod spans;
 mod stops_first;

@@ -9,6 +9,7 @@ mod flood;
 mod gossip;
 mod network;
 mod processes;
+mod regions;
 mod rules;
 
 use std::collections::BTreeSet;
@@ -120,6 +121,8 @@ impl<'a> Driver<'a> {
             FaultKind::Kill | FaultKind::Replace => processes::kill(self.world, targets),
             FaultKind::Stop => processes::stop(self.world, targets),
             FaultKind::RollingRestart => processes::rolling_restart(self.world, &self.record).await,
+            FaultKind::RemoveRegion => regions::remove(self.world, &self.record, targets).await?,
+            FaultKind::RetireRegion => regions::retire(self.world, &self.record, targets).await?,
             FaultKind::Cut => network::cut(self.world, targets, spec.one_way),
             FaultKind::Weather => network::weather(self.world, spec, chance),
             FaultKind::ClockStep => clocks::step(self.world, targets, spec, chance),
@@ -153,6 +156,10 @@ impl<'a> Driver<'a> {
             FaultKind::Kill | FaultKind::PowerLoss => processes::start(self.world, targets),
             FaultKind::Stop => processes::resume(self.world, targets),
             FaultKind::Replace => processes::replace(self.world, targets),
+            FaultKind::RemoveRegion | FaultKind::RetireRegion => {
+                self.write_replaced(spec, targets);
+                regions::add(self.world, &self.record, targets).await?
+            }
             FaultKind::Cut => network::join(self.world),
             FaultKind::Weather => network::clear(self.world),
             FaultKind::ClockStep => clocks::step_back(self.world, targets),
@@ -168,11 +175,15 @@ impl<'a> Driver<'a> {
         };
         self.write(spec, targets, self.record.now_ns(), FaultPhase::End, None, &note);
         if spec.kind == FaultKind::FlipByte {
-            // Whoever joins as a new node has nothing of what it had.
-            let replaced = FaultSpec { kind: FaultKind::Replace, ..spec.clone() };
-            self.write(&replaced, targets, self.record.now_ns(), FaultPhase::Once, None, &note);
+            self.write_replaced(spec, targets);
         }
         Ok(())
+    }
+
+    /// Tells the checks that these nodes have lost their state.
+    fn write_replaced(&self, spec: &FaultSpec, targets: &[Place]) {
+        let replaced = FaultSpec { kind: FaultKind::Replace, ..spec.clone() };
+        self.write(&replaced, targets, self.record.now_ns(), FaultPhase::Once, None, "joins as a new node");
     }
 
     fn write(
@@ -262,7 +273,7 @@ impl<'a> Driver<'a> {
             Target::Edge => as_edges(one(&edges, chance)),
             Target::AllEdges => as_edges(edges),
             Target::Region(region) => {
-                let places = self.world.places();
+                let places = if spec.kind.suits_edges() { self.world.places() } else { as_nodes(nodes) };
                 places.into_iter().filter(|place| self.world.region(*place) == Some(region)).collect()
             }
         }

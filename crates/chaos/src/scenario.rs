@@ -46,6 +46,8 @@ const FILES: &[(&str, &str)] = &[
     ("quiet", include_str!("../scenarios/quiet.toml")),
     ("region-cut", include_str!("../scenarios/region-cut.toml")),
     ("region-loss", include_str!("../scenarios/region-loss.toml")),
+    ("region-removed", include_str!("../scenarios/region-removed.toml")),
+    ("region-retired", include_str!("../scenarios/region-retired.toml")),
     ("region-shares", include_str!("../scenarios/region-shares.toml")),
     ("region-small-limits", include_str!("../scenarios/region-small-limits.toml")),
     ("replaced-node", include_str!("../scenarios/replaced-node.toml")),

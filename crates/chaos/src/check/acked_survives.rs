@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Finding;
+use super::region_changes::generation;
 use crate::history::{History, PhaseName, State};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
@@ -49,7 +50,8 @@ fn lost_entries(history: &History) -> Vec<Finding> {
         }
         applied
     };
-    let ever = highest(&mut history.states.iter());
+    let last = generation(history, u64::MAX);
+    let ever = highest(&mut history.states.iter().filter(|state| generation(history, state.at) == last));
     let at_end = highest(&mut last_states(history).into_iter());
     let lost = at_end.iter().filter_map(|(shard, now)| {
         let before = ever.get(shard)?;

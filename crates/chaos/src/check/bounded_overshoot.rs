@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::kit::bound::{Bound, Excess, Operation, worst_excess, worst_span};
 
 use super::charges::charges;
+use super::region_changes::{Groups, groups};
 use super::spans::{Span, millionths, spans};
 use super::{Finding, seconds};
 use crate::history::{History, Limit, Name, OnUnavailable, Source};
@@ -64,9 +65,14 @@ fn at_once(bound: Bound) -> u64 {
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = Vec::new();
     for (key, operations) in charges(history) {
+        let Groups { exact, changing } = groups(history, &operations);
         for span in spans(history, key) {
-            if let Some(excess) = excess(&within(&operations, &span), &span) {
-                found.push(finding(history.text(key), excess));
+            let bound = Bound { burst: span.bound.burst.saturating_mul(2), ..span.bound };
+            let of_two_counters = Span { bound, short: None, ..span };
+            let exact = exact.iter().map(|group| (group, &span));
+            for (group, span) in exact.chain(changing.iter().map(|group| (group, &of_two_counters))) {
+                let excess = excess(&within(group, span), span);
+                found.extend(excess.map(|excess| finding(history.text(key), excess)));
             }
         }
     }
@@ -227,6 +233,21 @@ mod tests {
         };
         expect(&findings(&lowered(2 * SECOND)), 0, "");
         expect(&findings(&lowered(200)), 1, "3 beyond");
+    }
+
+    #[test]
+    fn usage_from_before_a_region_change_counts_unless_the_region_was_retired() {
+        let changed = |kind: &str, checks: &[(u64, u64)]| {
+            let change = |at, phase| fault(at, "region-change", "region-eu", phase);
+            let history = history().with(fault(100, kind, "node-1", FaultPhase::Begin));
+            let history = history.with(change(100, FaultPhase::Begin)).with(change(200, FaultPhase::End));
+            findings(&history.with_checks(checks.iter().map(|&(at, cost)| allowed(at, cost))))
+        };
+        expect(&changed("remove-region", &[(0, 10), (150, 20)]), 0, "");
+        expect(&changed("remove-region", &[(150, 21)]), 1, "1 beyond");
+        expect(&changed("remove-region", &[(0, 10), (300, 1)]), 1, "1 beyond");
+        expect(&changed("retire-region", &[(0, 10), (300, 10)]), 0, "");
+        expect(&changed("retire-region", &[(0, 10), (300, 11)]), 1, "1 beyond");
     }
 
     #[test]

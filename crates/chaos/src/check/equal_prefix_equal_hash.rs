@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 
 use super::Finding;
+use super::region_changes::generation;
 use crate::history::History;
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
-    let mut first: BTreeMap<(u32, u64), (&str, &str)> = BTreeMap::new();
+    let mut first: BTreeMap<(usize, u32, u64), (&str, &str)> = BTreeMap::new();
     let mut found = Vec::new();
     for state in &history.states {
+        let Some(generation) = generation(history, state.at) else { continue };
         for shard in &state.shards {
             let Some(hash) = shard.hash.as_deref() else { continue };
-            let at = (shard.shard, shard.applied);
+            let at = (generation, shard.shard, shard.applied);
             let (node, before) = *first.entry(at).or_insert((&state.node, hash));
             if before != hash {
                 let what = format!(

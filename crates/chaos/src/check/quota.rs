@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use crate::kit::bound::Operation;
 
 use super::charges::{charges, is_open};
+use super::region_changes::retirements;
 use super::spans::spans;
 use crate::history::{Algorithm, History, Limit, Name, OnUnavailable, Source};
 
@@ -94,7 +95,8 @@ fn unrefilled(history: &History, key: Name) -> Option<(&Limit, u64)> {
         Algorithm::FixedWindow | Algorithm::SlidingCounter | Algorithm::Shaper => return None,
     };
     let still = refill < u128::from(limit.period_ns);
-    (whole && still && spans(history, key).len() == 1).then_some((limit, units))
+    (whole && still && retirements(history, u64::MAX) == 0 && spans(history, key).len() == 1)
+        .then_some((limit, units))
 }
 
 #[cfg(test)]

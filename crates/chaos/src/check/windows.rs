@@ -9,6 +9,7 @@ use crate::kit::bound::Operation;
 
 use super::Finding;
 use super::charges::charges;
+use super::region_changes::groups;
 use super::spans::millionths;
 use crate::history::{Algorithm, History, Name};
 
@@ -18,7 +19,8 @@ pub(crate) const CLOCKS_APART_NS: u64 = 100_000_000;
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = Vec::new();
     for (key, operations) in charges(history) {
-        for Overfull { at, admitted, most } in overfull(history, key, &operations) {
+        let exact = groups(history, &operations).exact;
+        for Overfull { at, admitted, most } in exact.iter().flat_map(|group| overfull(history, key, group)) {
             let what = format!("{}: {admitted} tokens admitted in one window of {most}", history.text(key));
             found.push(Finding::at(at, what));
         }

@@ -4,6 +4,7 @@
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::parse;
 
+use super::settings::NODES_PER_REGION;
 use super::{
     Doors, Drawn, FaultKind, FaultSpec, LimitSpec, LoadSpec, Phases, Scenario, Target, Topology, yaml,
 };
@@ -243,15 +244,43 @@ fn check_target(scenario: &Scenario, kind: FaultKind, target: &Target, field: St
         if !topology.regions.contains(region) {
             return mistake(field, format!("there is no region {region:?}"), "name one of topology.regions");
         }
-        if !kind.suits_edges() {
+        if !kind.suits_edges() && !kind.changes_regions() {
             return mistake(
                 field,
                 format!("{} does not apply to a region", kind.name()),
-                "use kill, stop or cut",
+                "use kill, stop, cut, remove-region or retire-region",
             );
         }
     }
-    Ok(())
+    if kind.changes_regions() { check_region_change(scenario, kind, target, field) } else { Ok(()) }
+}
+
+fn check_region_change(
+    scenario: &Scenario,
+    kind: FaultKind,
+    target: &Target,
+    field: String,
+) -> Result<(), Mistake> {
+    let (topology, name) = (&scenario.topology, kind.name());
+    if !matches!(target, Target::Region(_)) {
+        return mistake(field, format!("{name} applies to a region"), "write region-NAME");
+    }
+    // The control group must keep its quorum.
+    let regions_min = if kind == FaultKind::RetireRegion { 3 } else { 2 };
+    if topology.regions.len() < regions_min {
+        return mistake("topology.regions", format!("{name} needs {regions_min} regions"), "name more");
+    }
+    let nodes_min = NODES_PER_REGION * topology.regions.len();
+    if topology.nodes < nodes_min {
+        let message = format!("{name} needs {NODES_PER_REGION} nodes in each region");
+        return mistake("topology.nodes", message, format!("write {nodes_min}"));
+    }
+    match scenario.loads.iter().position(|load| load.ids) {
+        Some(load) => {
+            mistake(format!("load[{load}].ids"), format!("{name} forgets replies"), "leave ids out")
+        }
+        None => Ok(()),
+    }
 }
 
 fn check_numbers(number: usize, fault: &FaultSpec) -> Result<(), Mistake> {

@@ -74,6 +74,10 @@ pub(crate) enum FaultKind {
     Replace,
     /// Every node stopped in order and started again, one after the other.
     RollingRestart,
+    /// A region's nodes are decommissioned. At the end it is added again with new nodes.
+    RemoveRegion,
+    /// The same, but its nodes are killed and their data is given up.
+    RetireRegion,
     /// Other numbers in the rules; at the end the first ones.
     PushRules,
     /// Requests with ever new keys in a domain of their own.
@@ -99,6 +103,8 @@ impl FaultKind {
             Self::FlipByte => "flip-byte",
             Self::Replace => "replace",
             Self::RollingRestart => "rolling-restart",
+            Self::RemoveRegion => "remove-region",
+            Self::RetireRegion => "retire-region",
             Self::PushRules => "push-rules",
             Self::Flood => "flood",
             Self::GossipAttack => "gossip-attack",
@@ -118,6 +124,8 @@ impl FaultKind {
             | Self::FlipByte
             | Self::Replace
             | Self::RollingRestart
+            | Self::RemoveRegion
+            | Self::RetireRegion
             | Self::PushRules
             | Self::Flood => None,
         }
@@ -139,13 +147,20 @@ impl FaultKind {
             | Self::SlowDisk
             | Self::PowerLoss
             | Self::FlipByte
-            | Self::Replace => true,
+            | Self::Replace
+            | Self::RemoveRegion
+            | Self::RetireRegion => true,
         }
     }
 
     /// Whether it can be done to edges too.
     pub(crate) const fn suits_edges(self) -> bool {
         matches!(self, Self::Kill | Self::Stop | Self::Cut)
+    }
+
+    /// Whether it takes a region out of the cluster.
+    pub(crate) const fn changes_regions(self) -> bool {
+        matches!(self, Self::RemoveRegion | Self::RetireRegion)
     }
 
     /// Whether only its beginning counts: it ends by itself.

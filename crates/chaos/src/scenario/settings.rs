@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{FaultKind, Hold, Scenario, ScenarioError, check};
 
 /// A region needs this many nodes to be the home of a shard.
-const NODES_PER_REGION: usize = 3;
+pub(super) const NODES_PER_REGION: usize = 3;
 
 /// Changes to a scenario. `None` keeps what it says.
 #[derive(Clone, Debug, Default)]

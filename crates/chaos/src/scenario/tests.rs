@@ -84,6 +84,20 @@ fn a_mistake_is_named_with_its_field_and_what_to_write_instead() {
 }
 
 #[test]
+fn a_region_change_that_cannot_work_is_refused() {
+    let text = Scenario::text("region-retired").expect("it is built in");
+    for (old, new, field) in [
+        ("region-ap", "leader", "fault[0].target"),
+        (r#", "us""#, "", "topology.regions"),
+        ("nodes = 9", "nodes = 8", "topology.nodes"),
+        (r#"endpoints = "sidecars""#, "endpoints = \"nodes\"\nids = true", "load[0].ids"),
+    ] {
+        let error = Scenario::read("my.toml", &text.replace(old, new)).expect_err("it has a mistake");
+        assert_eq!(error.field, field, "{error}");
+    }
+}
+
+#[test]
 fn an_unknown_field_and_an_unknown_kind_are_refused_where_they_are() {
     for (old, new, field) in [
         ("rate = 100", "rates = 100", "load[0]"),
