@@ -21,7 +21,7 @@ use self::key::Tracked;
 use self::peer::Link;
 use crate::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 
-/// Counters that one leader tracks, at about 400 bytes each. At the bound another counter has only its own share.
+/// Counters that one leader tracks, at under a kilobyte each with three regions. At the bound another counter has only its own share.
 const TRACKED_MAX: usize = 16 << 10;
 /// How often counters are dropped, and how long one must have been idle for that.
 const PRUNE_INTERVAL: Nanos = Nanos::from_secs(2);

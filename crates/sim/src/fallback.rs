@@ -12,10 +12,10 @@ use leasehold_model::{BootTime, Key, Nanos, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{Batch, Bounds, Command, Entry, LeaseCommand, LimitSpec, Reply, Shard};
 
 use crate::chance::Chance;
+use crate::clocks::SECOND;
 use crate::shares::{Admitted, overshoot};
 
-const SECOND_NS: u64 = 1_000_000_000;
-const HOUR_NS: u64 = 3_600 * SECOND_NS;
+const HOUR_NS: u64 = 3_600 * SECOND;
 const KEY: Key = Key { high: 1, low: 0 };
 /// More sidecars than slots with a share, so that a free slot is taken at once.
 const SIDECARS: usize = 6;
@@ -77,7 +77,7 @@ pub fn run(seed: u64) -> Measured {
     let mut world = World { chance, now_ns: HOUR_NS, limit: limit_of(LIMIT), shard, used, measured };
     let mut sidecars: Vec<Sidecar> = (0..SIDECARS).map(|_| world.start()).collect();
     while world.now_ns < 25 * HOUR_NS {
-        world.now_ns += world.chance.within(1, 20 * SECOND_NS);
+        world.now_ns += world.chance.within(1, 20 * SECOND);
         let index = world.chance.place(SIDECARS);
         world.step(&mut sidecars[index]);
     }

@@ -157,6 +157,7 @@ fn a_small_limit_loses_little_although_a_share_is_a_single_token() {
     let mut missed = Vec::new();
     // The first regions get the remainder, so the last has the smallest share. `None` is another region every minute.
     for (n, region, least_percent) in [
+        (20, Some(2), 97),
         (10, Some(2), 97),
         (7, Some(2), 97),
         (5, Some(0), 97),

@@ -35,10 +35,7 @@ pub(super) struct Tracked {
     /// What a share without a reply yet is taken to have left, for `remaining`.
     assumed_left: u64,
     movable: Option<Movable>,
-    /// Units that other regions were charged and this one is not credited yet.
-    charged: u64,
-    /// When the first of those was requested.
-    charged_since: Option<Stamp>,
+    charged: Option<Charged>,
     /// Only a small share has one.
     pub(super) surplus: Option<Surplus>,
     credits: u64,
@@ -49,6 +46,14 @@ pub(super) struct Tracked {
     short_at: Option<Stamp>,
     /// Until when holders may have cached a denial.
     denied_until: Stamp,
+}
+
+/// Units that other regions were charged and this one is not credited yet.
+#[derive(Clone, Copy, Debug)]
+struct Charged {
+    units: u64,
+    /// When the first of them was requested.
+    since: Stamp,
 }
 
 /// The counter after a reply.
@@ -79,8 +84,7 @@ impl Tracked {
             spec: LimitSpec { limit, ..*spec },
             assumed_left,
             movable: None,
-            charged: 0,
-            charged_since: None,
+            charged: None,
             credits: 0,
             used_at: Stamp::ZERO,
             is_used_here: false,
@@ -258,7 +262,9 @@ impl Tracked {
         let Some((decision, charged_at)) = decided else {
             let empty = Decision { next_unit_after: LONG_WAIT, reset_after: LONG_WAIT, ..Decision::UNSEEN };
             peer.seen = reply.map(|_| (empty, at)).or(peer.seen);
-            self.charged += if planted::is(Bug::CreditUnanswered) { transfer.ask.max } else { 0 };
+            if planted::is(Bug::CreditUnanswered) {
+                self.note_charge(transfer.ask.max, transfer.sent);
+            }
             return false;
         };
         let expected = peer.left(transfer.sent);
@@ -269,10 +275,8 @@ impl Tracked {
         }
         if self.spec.limit.is_same_window(transfer.sent, charged_at) || planted::is(Bug::CreditAcrossWindows)
         {
-            self.charged_since =
-                Some(self.charged_since.map_or(transfer.sent, |since| since.min(transfer.sent)));
-            self.charged +=
-                if planted::is(Bug::CreditRequested) { transfer.ask.max } else { decision.granted };
+            let units = if planted::is(Bug::CreditRequested) { transfer.ask.max } else { decision.granted };
+            self.note_charge(units, transfer.sent);
         }
         let is_early =
             (decision.granted > 0 || decision.remaining > 0) && self.denied_until.since(at) > OVERDUE;
@@ -282,13 +286,22 @@ impl Tracked {
         is_early
     }
 
+    fn note_charge(&mut self, units: u64, sent: Stamp) {
+        let charged = self.charged.get_or_insert(Charged { units: 0, since: sent });
+        *charged = Charged { units: charged.units + units, since: charged.since.min(sent) };
+    }
+
+    fn charged(&self) -> u64 {
+        self.charged.map_or(0, |charged| charged.units)
+    }
+
     /// Notes that tokens may have reached other shares at `since` or later.
     pub(super) fn doubt(&mut self, since: Stamp, at: Stamp) {
         self.peers.iter_mut().for_each(|peer| peer.doubt(since, at));
     }
 
     pub(super) fn has_credit(&self) -> bool {
-        self.charged > 0 || self.surplus.is_some_and(|surplus| surplus.has_credit())
+        self.charged() > 0 || self.surplus.is_some_and(|surplus| surplus.has_credit())
     }
 
     /// Whether tokens are probably on their way here.
@@ -302,8 +315,7 @@ impl Tracked {
 
     /// The limit and cost of the demand that credits, at `at`, what other regions were charged.
     pub(super) fn take_credit(&mut self, at: Stamp) -> Option<(LimitSpec, u64)> {
-        let charged = std::mem::take(&mut self.charged);
-        let since = self.charged_since.take().unwrap_or(at);
+        let (charged, since) = self.charged.take().map_or((0, at), |charged| (charged.units, charged.since));
         let movable = self.movable.get_or_insert_default();
         let (operation, units) = match &mut self.surplus {
             Some(surplus) => surplus.take(movable, at, charged, since),
@@ -335,7 +347,7 @@ impl Tracked {
     pub(super) fn elsewhere(&self, outbox: &Outbox, at: Stamp) -> u64 {
         let left = |peer: &Peer| peer.left(at).unwrap_or(self.assumed_left.min(peer.limit.cap()));
         self.reachable(outbox, at).map(left).fold(
-            self.charged.saturating_add(self.surplus.map_or(0, |surplus| surplus.units())),
+            self.charged().saturating_add(self.surplus.map_or(0, |surplus| surplus.units())),
             u64::saturating_add,
         )
     }
@@ -354,7 +366,7 @@ impl Tracked {
         let is_moving = is_crediting
             || self.has_credit()
             || reachable().any(|peer| peer.flight.is_some_and(|flight| flight.units > 0));
-        let most = reachable().map(|peer| peer.most(at)).fold(self.charged, u64::saturating_add);
+        let most = reachable().map(|peer| peer.most(at)).fold(self.charged(), u64::saturating_add);
         let is_low = |peer: &Peer| {
             peer.recently_left(OVERDUE, at).is_some_and(|left| left <= peer.limit.cap() / LOW_DIVISOR)
         };
@@ -393,7 +405,7 @@ impl Tracked {
             .iter()
             .filter_map(|peer| peer.flight)
             .map(|flight| flight.units)
-            .fold(self.charged, u64::saturating_add)
+            .fold(self.charged(), u64::saturating_add)
     }
 
     fn reachable<'a>(&'a self, outbox: &'a Outbox, at: Stamp) -> impl Iterator<Item = &'a Peer> {

@@ -32,6 +32,15 @@ pub struct Outage {
     pub is_stopped: bool,
 }
 
+impl Outage {
+    fn random(chance: &mut Chance, regions: u8, starts_ms: Range<u64>) -> Self {
+        let start_ms = chance.within(starts_ms.start, starts_ms.end);
+        let during_ms = start_ms..start_ms + chance.within(1_000, 80_000);
+        let region = u8::try_from(chance.below(regions.into())).unwrap_or_default();
+        Self { region, during_ms, is_stopped: chance.per_mille(500) }
+    }
+}
+
 /// Traffic under one limit.
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -111,13 +120,7 @@ impl Scenario {
         let (regions, burst) = (*chance.pick(&[3_u8, 4]), *chance.pick(&[30, 200, 1_000]));
         let limit =
             Limit::new(Algorithm::TokenBucket { burst }, 10, Nanos::from_secs(1)).expect("a valid limit");
-        let outage = |_| {
-            let start_ms = chance.within(5_000, 150_000);
-            let during_ms = start_ms..start_ms + chance.within(1_000, 80_000);
-            let region = u8::try_from(chance.below(regions.into())).unwrap_or_default();
-            Outage { region, during_ms, is_stopped: chance.per_mille(500) }
-        };
-        let outages = (0..4).map(outage).collect();
+        let outages = (0..4).map(|_| Outage::random(&mut chance, regions, 5_000..150_000)).collect();
         let arrivals = (0..240_000).step_by(50).zip((0..regions).cycle());
         let arrivals = arrivals.map(|(at_ms, region)| Arrival { at_ms, region, user: 0 }).collect();
         Self { limit, regions, arrivals, outages, faults: Some(seed) }
@@ -143,13 +146,7 @@ impl Scenario {
                 arrivals.push(Arrival { at_ms, region, user: 0 });
             }
         }
-        let outage = |_| {
-            let start_ms = chance.below(at_ms);
-            let during_ms = start_ms..start_ms + chance.within(1_000, 80_000);
-            let region = u8::try_from(chance.below(regions.into())).unwrap_or_default();
-            Outage { region, during_ms, is_stopped: chance.per_mille(500) }
-        };
-        let outages = (0..seed % 4).map(outage).collect();
+        let outages = (0..seed % 4).map(|_| Outage::random(&mut chance, regions, 0..at_ms)).collect();
         let limit = Limit::new(Algorithm::TokenBucket { burst: n }, n, Nanos::from_secs(seconds));
         Self { limit: limit.expect("a valid limit"), regions, arrivals, outages, faults: Some(seed) }
     }

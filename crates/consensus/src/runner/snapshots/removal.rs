@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Freeing this much delays a sync by less than a millisecond.
+/// Freeing this much delays a sync by a few milliseconds at most.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// Opens a file that stays whole for as long as it is open. One that is being removed is not found.
