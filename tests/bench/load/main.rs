@@ -55,6 +55,9 @@ struct Options {
     /// 'perf record -e cpu-clock -o $ROW.data -p $PIDS sleep 3'.
     #[arg(long, env = "ATTACH")]
     attach: Option<String>,
+    /// End the servers with SIGTERM, so that an instrumented build writes its profile.
+    #[arg(long)]
+    graceful: bool,
 }
 
 fn main() -> Result<()> {

@@ -1,4 +1,4 @@
-//! Starts the servers of one row on loopback, and reads what they use. Dropping them kills them and removes their data.
+//! Starts the servers of one row on loopback, and reads what they use. Dropping them ends them and removes their data.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -30,6 +30,21 @@ pub(crate) struct Servers {
     port: u16,
     leasehold: PathBuf,
     work: TempDir,
+    is_graceful: bool,
+}
+
+impl Drop for Servers {
+    fn drop(&mut self) {
+        while self.is_graceful
+            && !std::thread::panicking()
+            && let Some(mut process) = self.processes.pop()
+        {
+            if process.is_running() {
+                process.signal(Signal::TERM);
+                process.wait(READY_WITHIN);
+            }
+        }
+    }
 }
 
 /// What has to be installed or named before this server can be measured.
@@ -58,8 +73,14 @@ impl Servers {
             _ => options.programs.clone().unwrap_or_else(|| examples.join("..")).join("leasehold"),
         };
         let work = TempDir::with_prefix_in("bench.", options.dir.as_deref().unwrap_or(examples))?;
-        let mut servers =
-            Self { processes: Vec::new(), addresses: Vec::new(), port: options.port, leasehold, work };
+        let mut servers = Self {
+            processes: Vec::new(),
+            addresses: Vec::new(),
+            port: options.port,
+            leasehold,
+            work,
+            is_graceful: options.graceful,
+        };
         // The load must not reach another program.
         for port in options.port..options.port + (NODES + 1) * PORTS_EACH {
             TcpListener::bind((Ipv4Addr::LOCALHOST, port))
