@@ -70,7 +70,7 @@ leases minutes="10":
 bench-leases:
     cargo bench -p leasehold-lease --bench leases
 
-# Runs chaos scenarios and reports to target/chaos.html. All of them take 20 minutes and need root.
+# Runs chaos scenarios and reports to target/chaos.html. All of them take half an hour and need root.
 chaos *scenarios="all":
     cargo run -- chaos {{scenarios}} --out target/chaos --report target/chaos.html
 
