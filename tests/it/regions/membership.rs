@@ -34,8 +34,8 @@ async fn wait_until_homes_are(regions: &Regions, homes: &[usize], changes: usize
         }
         used.sort_unstable();
         used.dedup();
-        let printed = regions.cluster.running().into_iter().map(|node| regions.cluster.printed(node));
-        let carried: usize = printed.map(|text| text.matches("used quota is carried over").count()).sum();
+        let carried: usize =
+            regions.cluster.running().into_iter().map(|node| regions.cluster.carry_overs(node)).sum();
         (used == homes && carried >= changes).then_some(())
     };
     regions.cluster.wait_for_by(node, "every shard is in its home region", WITHIN, is_settled).await;

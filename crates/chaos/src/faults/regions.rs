@@ -16,8 +16,6 @@ use crate::world::World;
 /// How long a command is repeated, and how long the change may take afterwards.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// What the control group's leader logs at the end of a change.
-const CARRIED_OVER: &str = "used quota is carried over";
 
 /// Decommissions the nodes one after the other.
 pub(super) async fn remove(world: &mut World, record: &Record, targets: &[Place]) -> io::Result<String> {
@@ -101,6 +99,5 @@ impl Change {
 }
 
 fn completed(world: &World) -> usize {
-    let logs = (0..world.scenario.topology.nodes).map(|node| world.cluster.printed(node));
-    logs.map(|log| log.matches(CARRIED_OVER).count()).sum()
+    (0..world.scenario.topology.nodes).map(|node| world.cluster.carry_overs(node)).sum()
 }

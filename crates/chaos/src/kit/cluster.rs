@@ -369,6 +369,12 @@ impl Cluster {
         self.nodes[place].printed()
     }
 
+    /// How often a node has logged that it carried used quota over to new counters, which ends a change of regions.
+    #[must_use]
+    pub fn carry_overs(&self, place: usize) -> usize {
+        self.printed(place).matches("used quota is carried over").count()
+    }
+
     /// The connections between peers, to be cut.
     ///
     /// # Panics
