@@ -180,6 +180,18 @@ fn a_small_limit_loses_little_although_a_share_is_a_single_token() {
 }
 
 #[test]
+fn a_caller_that_retries_is_served_from_another_region_whatever_part_of_a_token_is_missing() {
+    // Its first request drains another region's only token, which then takes a minute to refill.
+    for (region, second) in
+        [1, 2].into_iter().flat_map(|region| (5..60).step_by(5).map(move |second| (region, second)))
+    {
+        let tries = (second..second + 3).map(|second| Arrival { at_ms: second * 1_000, region, user: 0 });
+        let arrivals = [Arrival { at_ms: 0, region: 0, user: 0 }].into_iter().chain(tries).collect();
+        assert!(run(&bucket(3, 60), 3, arrivals).admitted >= 2, "region {region} after {second} s");
+    }
+}
+
+#[test]
 fn the_surplus_of_a_small_share_never_overshoots() {
     for seed in 0..100 {
         let measured = Scenario::random_small(seed).run();

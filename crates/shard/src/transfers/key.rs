@@ -26,6 +26,9 @@ const LOW_DIVISOR: u64 = 4;
 /// A denial for longer than [`LONG_WAIT`] is verified in the background if it rests on a reply older than this.
 const VERIFY_AFTER: Nanos = Nanos::from_millis(250);
 
+/// Denials at most this far apart are taken for retries of one request, which `Retry-After: 1` causes.
+const RETRIES_WITHIN: Nanos = Nanos::from_secs(3);
+
 /// A counter that has used half of its share.
 #[derive(Clone, Debug)]
 pub(super) struct Tracked {
@@ -42,10 +45,16 @@ pub(super) struct Tracked {
     used_at: Stamp,
     /// Whether the last use of the counter was a request here, and not another region's transfer.
     is_used_here: bool,
-    /// When a request last needed more than the share had.
-    short_at: Option<Stamp>,
+    shortage: Option<Shortage>,
     /// Until when holders may have cached a denial.
     denied_until: Stamp,
+}
+
+/// The latest run of requests that needed more than the share had.
+#[derive(Clone, Copy, Debug)]
+struct Shortage {
+    first: Stamp,
+    last: Stamp,
 }
 
 /// Units that other regions were charged and this one is not credited yet.
@@ -88,7 +97,7 @@ impl Tracked {
             credits: 0,
             used_at: Stamp::ZERO,
             is_used_here: false,
-            short_at: None,
+            shortage: None,
             denied_until: Stamp::ZERO,
         }
     }
@@ -96,7 +105,10 @@ impl Tracked {
     /// Notes a request.
     pub(super) fn used(&mut self, level: Level) {
         (self.used_at, self.is_used_here) = (level.at, true);
-        self.short_at = level.need.map(|_| level.at).or(self.short_at);
+        if level.need.is_some() {
+            let run = self.shortage.filter(|shortage| level.at.since(shortage.last) <= RETRIES_WITHIN);
+            self.shortage = Some(Shortage { first: run.map_or(level.at, |run| run.first), last: level.at });
+        }
     }
 
     /// Starts the transfers that the counter needs. `movable` is its usage now, if that is known.
@@ -144,7 +156,7 @@ impl Tracked {
     }
 
     fn was_short(&self, at: Stamp) -> bool {
-        self.short_at.is_some_and(|short_at| self.is_recent(short_at, at))
+        self.shortage.is_some_and(|shortage| self.is_recent(shortage.last, at))
     }
 
     /// Whether the share has earned less than a unit since `then`.
@@ -182,7 +194,12 @@ impl Tracked {
         let done_at = at.after(times.max().unwrap_or_default());
         let reserve = u64::from(self.wants_reserve(at));
         let shortfall = self.surplus.and_then(|surplus| surplus.shortfall(&movable, reserve, done_at));
-        let usage = shortfall.unwrap_or_else(|| self.spec.limit.movable_units(&movable, done_at));
+        let usage = shortfall.unwrap_or_else(|| {
+            let limit = &self.spec.limit;
+            // Leased tokens cannot be credited, so more than this would be wasted.
+            let (_, for_retry) = limit.take_movable(&mut { movable }, done_at, self.missing_for_retry(level));
+            limit.movable_units(&movable, done_at).max(for_retry)
+        });
         if !self.has_room_for_more(usage, at) {
             self.peers.iter_mut().filter(|peer| peer.is_overdue(at)).for_each(|peer| peer.flight = None);
         }
@@ -208,6 +225,14 @@ impl Tracked {
             }
             (units, spare_total) = (units - part, spare_total - u128::from(spare));
         }
+    }
+
+    /// The units that a retried request lacks. A small part of a token is not worth a whole one elsewhere, unless the
+    /// caller insists and the share is slow to earn it.
+    fn missing_for_retry(&self, Level { left, need, .. }: Level) -> u64 {
+        let is_retried = self.shortage.is_some_and(|Shortage { first, last }| last.since(first) >= SOON);
+        let is_slow = self.spec.limit.is_shared_bucket() && self.spec.limit.earned_in(RETRIES_WITHIN) == 0;
+        need.filter(|_| is_retried && is_slow).map_or(0, |need| need.saturating_sub(left))
     }
 
     fn has_room_for_more(&self, usage: u64, at: Stamp) -> bool {
