@@ -7,6 +7,7 @@
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_consensus::machine::{Answer, Arrival, Decoded, Decoder, Machine, MachineError, View};
 use leasehold_consensus::runner::Machines;
@@ -19,6 +20,10 @@ use leasehold_wire::{control, entry, snapshot};
 use tokio::sync::watch;
 
 use crate::clock::Clock;
+
+/// Keeps a snapshot to about a quarter of a core. At full speed it would use up a container's CPU quota, and the kernel would
+/// then stop the whole process, checks included, for the rest of its 100 ms period.
+const SNAPSHOT_PAUSE: Duration = Duration::from_micros(500);
 
 /// One shard's replica.
 #[derive(Debug)]
@@ -128,7 +133,12 @@ struct ShardView(leasehold_shard::View);
 
 impl View for ShardView {
     fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        snapshot::write_shard(&self.0, out)
+        // A thread that was woken for a check would otherwise wait for this one's whole time slice.
+        snapshot::write_shard_paced(&self.0, out, std::thread::yield_now)
+    }
+
+    fn write_in_background(&self, out: &mut dyn io::Write) -> io::Result<()> {
+        snapshot::write_shard_paced(&self.0, out, || std::thread::sleep(SNAPSHOT_PAUSE))
     }
 
     fn state_hash(&self) -> u64 {

@@ -31,6 +31,14 @@ pub trait View: Send {
     /// Those of `out`.
     fn write(&self, out: &mut dyn Write) -> io::Result<()>;
 
+    /// The same when nobody waits for the result, so that it may take longer and leave the CPU to requests.
+    ///
+    /// # Errors
+    /// Those of `out`.
+    fn write_in_background(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.write(out)
+    }
+
     /// What [`Machine::state_hash`] would have returned.
     fn state_hash(&self) -> u64;
 }

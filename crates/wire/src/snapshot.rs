@@ -23,7 +23,7 @@ use crate::proto::leasehold::storage::v1 as storage;
 
 pub use crate::envelope::{EnvelopeError, SNAPSHOT_FORMAT};
 pub use read::{ReadError, read_shard};
-pub use write::{encode_snapshot, write_shard};
+pub use write::{encode_snapshot, write_shard, write_shard_paced};
 
 /// The field keys of the body's long lists: the field number, and the wire type of a message.
 const COUNTER_KEY: u8 = 5 << 3 | 2;

@@ -25,7 +25,7 @@ use super::snapshots::{SnapshotDir, Stored, reference, referenced};
 use crate::blocking::blocking;
 use crate::clock;
 use crate::log::{codec, is_full, receipts::Receipts};
-use crate::machine::{Arrival, Machine, MachineError};
+use crate::machine::{Arrival, Machine, MachineError, View};
 use crate::types::{Applied, RaftTypes};
 
 /// Entries applied without giving way to other tasks: a replica that replays much doesn't hold up heartbeats.
@@ -73,10 +73,10 @@ pub(super) struct Resumed {
 pub(super) type Encode = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()>>;
 
 impl State {
-    /// Captures the state, to be written after the lock is released.
-    pub(super) fn capture(&self) -> Encode {
+    /// Captures the state, to be written after the lock is released. A view is written by `write`.
+    pub(super) fn capture(&self, write: fn(&dyn View, &mut dyn Write) -> io::Result<()>) -> Encode {
         if let Some(view) = self.machine.view() {
-            return Box::new(move |out| view.write(out));
+            return Box::new(move |out| write(&*view, out));
         }
         let bytes = self.machine.snapshot();
         Box::new(move |out| out.write_all(&bytes))
@@ -166,7 +166,7 @@ impl StateMachine {
     fn store(&self) -> io::Result<Snapshot<RaftTypes>> {
         let (meta, encode) = self.read(|state| {
             self.sizes.captured();
-            (state.snapshot_meta(), state.capture())
+            (state.snapshot_meta(), state.capture(|view, out| view.write_in_background(out)))
         });
         let (path, len) = self.snapshots.write(&meta, encode)?;
         self.sizes.stored(len);

@@ -65,7 +65,8 @@ impl Runner {
     #[must_use]
     pub fn snapshot(&self, group: GroupId) -> Option<(Option<u64>, Vec<u8>)> {
         let group = self.0.group(group)?;
-        let (applied, encode) = group.machine.read(|state| (state.applied, state.capture()));
+        let (applied, encode) =
+            group.machine.read(|state| (state.applied, state.capture(|view, out| view.write(out))));
         let mut bytes = Vec::new();
         encode(&mut bytes).expect("a vector has room for everything");
         Some((applied.map(|at| at.index), bytes))

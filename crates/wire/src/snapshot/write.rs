@@ -15,14 +15,25 @@ use super::{
 use crate::envelope::{self, SNAPSHOT_FORMAT};
 use crate::proto::leasehold::storage::v1 as storage;
 
+/// Counters or replies between two pauses: about 0.2 ms of work.
+const PAUSE_EVERY: usize = 512;
+
 /// Writes the snapshot of a shard. The envelope has the body's checksum and length in front of it, so the body is encoded
 /// twice instead of being kept.
 ///
 /// # Errors
 /// Those of `out`.
 pub fn write_shard(view: &View, out: &mut dyn Write) -> io::Result<()> {
+    write_shard_paced(view, out, || {})
+}
+
+/// The same, calling `pause` after every few hundred counters.
+///
+/// # Errors
+/// Those of `out`.
+pub fn write_shard_paced(view: &View, out: &mut dyn Write, pause: fn()) -> io::Result<()> {
     let (mut checksum, mut len) = (Checksum::default(), 0);
-    encode_body(view.head(), view.counters(), view.replies(), &mut |piece| {
+    encode_body(view.head(), view.counters(), view.replies(), pause, &mut |piece| {
         checksum.update(piece);
         len += piece.len();
         Ok(())
@@ -36,7 +47,7 @@ pub fn write_shard(view: &View, out: &mut dyn Write) -> io::Result<()> {
     opening.push(BODY_KEY);
     prost::encode_length_delimiter(len, &mut opening)?;
     out.write_all(&opening)?;
-    encode_body(view.head(), view.counters(), view.replies(), &mut |piece| out.write_all(piece))
+    encode_body(view.head(), view.counters(), view.replies(), pause, &mut |piece| out.write_all(piece))
 }
 
 /// The bytes of a snapshot.
@@ -51,7 +62,7 @@ pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
         standing: Default::default(),
     };
     let mut body = Vec::new();
-    encode_body(&head, counters.iter(), replies.iter(), &mut |piece| body.write_all(piece))
+    encode_body(&head, counters.iter(), replies.iter(), || {}, &mut |piece| body.write_all(piece))
         .expect("a vector has room for everything");
     envelope::seal(body)
 }
@@ -60,9 +71,10 @@ fn encode_body<'a>(
     head: &Head,
     counters: impl Iterator<Item = impl Borrow<SnapshotCounter>>,
     replies: impl Iterator<Item = &'a Remembered>,
+    pause: fn(),
     emit: &mut dyn FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut body = Body { buffer: head::to_proto(head).encode_to_vec(), emit };
+    let mut body = Body { buffer: head::to_proto(head).encode_to_vec(), pause, emit };
     body.list(COUNTER_KEY, counters.map(|counter| counter::to_proto(counter.borrow())))?;
     body.list(REPLY_KEY, replies.map(reply::to_proto))?;
     body.list(LEASE_KEY, head.ledger.leases.iter().map(ledger::lease_to_proto))?;
@@ -72,19 +84,21 @@ fn encode_body<'a>(
 
 struct Body<'a> {
     buffer: Vec<u8>,
+    pause: fn(),
     emit: &'a mut dyn FnMut(&[u8]) -> io::Result<()>,
 }
 
 impl Body<'_> {
     fn list(&mut self, key: u8, elements: impl Iterator<Item = impl Message>) -> io::Result<()> {
-        for element in elements {
+        for (index, element) in elements.enumerate() {
             self.buffer.push(key);
             element.encode_length_delimited(&mut self.buffer)?;
             if self.buffer.len() >= BUFFER_BYTES {
                 (self.emit)(&self.buffer)?;
                 self.buffer.clear();
-                // A thread that was woken for a check would otherwise wait for this one's whole time slice.
-                std::thread::yield_now();
+            }
+            if (index + 1).is_multiple_of(PAUSE_EVERY) {
+                (self.pause)();
             }
         }
         Ok(())
