@@ -175,7 +175,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 return Err(overloaded("the domain holds as many counters as it may"));
             }
             *plan = rebuilt()?;
-            self.leave_out_what_has_no_room(plan, deadline).await?;
+            Box::pin(self.leave_out_what_has_no_room(plan, deadline)).await?;
         }
     }
 
@@ -221,7 +221,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return Ok(Settled::Done);
         }
         if plan.only_peeks() || (plan.is_refused() && !plan.keep_unconditional()) {
-            return self.look(plan, deadline).await;
+            // Boxed, as the search for room is, so that the future of a plain check does not carry its size.
+            return Box::pin(self.look(plan, deadline)).await;
         }
         self.take(plan, id, deadline).await
     }

@@ -20,6 +20,13 @@ pub(crate) use build::Planner;
 /// Most requests match one or two rules, and their plans allocate only what the answer keeps.
 type Few<T> = SmallVec<[T; 2]>;
 
+/// Moves all elements into a vector of just their size. `into_vec` would allocate room for four.
+fn take_exact<T>(few: &mut Few<T>) -> Vec<T> {
+    let mut all = Vec::with_capacity(few.len());
+    all.extend(few.drain(..));
+    all
+}
+
 /// One request on its way to an answer.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
@@ -150,13 +157,13 @@ impl Plan {
 
     /// The demands as a proposal, moved out of the plan.
     pub(crate) fn take_proposal(&mut self, id: Option<RequestId>) -> Proposal {
-        let acquire = Acquire { id, demands: mem::take(&mut self.demands).into_vec(), remember_denial: true };
+        let acquire = Acquire { id, demands: take_exact(&mut self.demands), remember_denial: true };
         let batch = Batch {
-            limits: mem::take(&mut self.limits).into_vec(),
+            limits: take_exact(&mut self.limits),
             commands: vec![Command::Acquire(acquire)],
             ..Batch::default()
         };
-        Proposal { batch, terms: mem::take(&mut self.terms).into_vec() }
+        Proposal { batch, terms: take_exact(&mut self.terms) }
     }
 
     /// The demands as an acquire that is only previewed.

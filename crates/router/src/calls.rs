@@ -13,7 +13,7 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{NodeId, TraceContext};
 use leasehold_shard::{Acquire, Batch, Command, Reply};
 
-use crate::merge::{COMMANDS_WAITING_MAX, Merger, Size};
+use crate::merge::{COMMANDS_MAX, COMMANDS_WAITING_MAX, Merger, Size};
 use crate::route::{Asked, Route};
 use crate::sessions::Session;
 use crate::{
@@ -329,7 +329,8 @@ impl Calls {
     /// The oldest queued calls of a group that fit into one message, and their commands.
     fn gather(&mut self, group: Group) -> Option<(Vec<CallId>, Arc<Batch>)> {
         let queue = self.queues.get_mut(&group)?;
-        let (mut ids, mut size, mut merger) = (Vec::new(), Size::default(), Merger::default());
+        let mut ids = Vec::with_capacity(queue.calls.len().min(COMMANDS_MAX));
+        let (mut size, mut merger) = (Size::default(), Merger::with_capacity(queue.queued.min(COMMANDS_MAX)));
         while let Some(&id) = queue.calls.front() {
             if let Some(Call { request: Request::Commands(batch), .. }) = self.calls.get(&id) {
                 if !size.add(batch) {

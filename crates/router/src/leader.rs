@@ -415,7 +415,7 @@ impl<T> Leader<T> {
         {
             return Next::Idle;
         }
-        let mut merger = Merger::default();
+        let mut merger = Merger::with_capacity(waiters.iter().map(|waiter| waiter.replies.len()).sum());
         for waiter in &waiters {
             merger.add(&waiter.batch, |position| waiter.replies[position].is_none());
         }

@@ -60,6 +60,14 @@ pub(crate) struct Merger<'a> {
 }
 
 impl<'a> Merger<'a> {
+    /// With room for that many commands.
+    pub(crate) fn with_capacity(commands: usize) -> Self {
+        Self {
+            batch: Batch { commands: Vec::with_capacity(commands), ..Batch::default() },
+            ..Self::default()
+        }
+    }
+
     /// Appends the commands of `batch` whose position `is_wanted`.
     pub(crate) fn add(&mut self, batch: &'a Batch, is_wanted: impl Fn(usize) -> bool) {
         self.settle(batch.settled.iter().copied());

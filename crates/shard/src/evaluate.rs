@@ -7,18 +7,22 @@
 use leasehold_limit::{Ask, Decision, Limit, Operation, RetryAfter, State};
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Nanos, Stamp, TenantId};
+use smallvec::SmallVec;
 
 use crate::intern::Under;
 use crate::lockout::locked;
 use crate::table::Held;
 use crate::{Acquired, Demand, LimitSpec, Refusal, Shard, Uncommitted};
 
+/// Most acquires name one counter of a shard, and every replica evaluates each.
+type PerCounter<T> = SmallVec<[T; 1]>;
+
 /// An acquire, decided.
 #[derive(Debug)]
 pub(crate) struct Evaluation {
     pub(crate) acquired: Acquired,
     /// What to store, one for each distinct counter. Of a refused request, only what its unconditional demands changed.
-    pub(crate) touched: Vec<Touched>,
+    pub(crate) touched: PerCounter<Touched>,
     /// Counters whose lockout starts now, each with the index of its limit.
     pub(crate) lockouts: Vec<(Key, usize)>,
 }
@@ -67,7 +71,7 @@ struct Evaluator<'a> {
     uncommitted: Option<&'a Uncommitted>,
     limits: &'a [LimitSpec],
     at: Stamp,
-    touched: Vec<Touched>,
+    touched: PerCounter<Touched>,
     lockouts: Vec<(Key, usize)>,
 }
 
@@ -80,7 +84,7 @@ impl Shard {
         at: Stamp,
         uncommitted: Option<&Uncommitted>,
     ) -> Result<Evaluation, Refusal> {
-        let touched = Vec::with_capacity(demands.len());
+        let touched = PerCounter::with_capacity(demands.len());
         let mut evaluator = Evaluator { shard: self, uncommitted, limits, at, touched, lockouts: Vec::new() };
         let (demands, mut admitted) = match demands.split_last() {
             Some((last, rest)) if last.operation(limits) == Operation::Bind => (rest, true),
@@ -273,7 +277,7 @@ impl<'a> Evaluator<'a> {
 
     /// Refuses when a counter that must be stored has no room. A shadow demand without room is let go instead.
     fn fit_bounds(&mut self, demands: &[Demand], decisions: &mut [Decision]) -> Result<(), Refusal> {
-        let mut new: Vec<TenantId> = Vec::new();
+        let mut new = PerCounter::<TenantId>::new();
         for enforced in [true, false] {
             for i in 0..self.touched.len() {
                 let touched = &self.touched[i];

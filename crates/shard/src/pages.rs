@@ -2,7 +2,7 @@
 //!
 //! Invariant: a clone never sees a later change to the original.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Index, IndexMut, Range};
 use std::sync::Arc;
 
@@ -47,7 +47,10 @@ impl<T: Clone + Default> IndexMut<usize> for PagedArray<T> {
 
 /// An ordered map for keys that count up. No page is empty.
 #[derive(Clone, Debug)]
-pub(crate) struct PagedMap<V>(BTreeMap<u64, Arc<BTreeMap<u64, V>>>);
+pub(crate) struct PagedMap<V>(BTreeMap<u64, Arc<Page<V>>>);
+
+/// Sorted by key. Values are mostly removed from the front.
+type Page<V> = VecDeque<(u64, V)>;
 
 impl<V> Default for PagedMap<V> {
     fn default() -> Self {
@@ -57,32 +60,78 @@ impl<V> Default for PagedMap<V> {
 
 impl<V: Clone> PagedMap<V> {
     pub(crate) fn get(&self, key: u64) -> Option<&V> {
-        self.0.get(&page_of(key))?.get(&key)
+        let page = self.0.get(&page_of(key))?;
+        Some(&page[find(page, key)?].1)
     }
 
     pub(crate) fn get_mut(&mut self, key: u64) -> Option<&mut V> {
-        Arc::make_mut(self.0.get_mut(&page_of(key))?).get_mut(&key)
+        let page = Arc::make_mut(self.0.get_mut(&page_of(key))?);
+        let at = find(page, key)?;
+        Some(&mut page[at].1)
     }
 
-    pub(crate) fn insert(&mut self, key: u64, value: V) {
-        Arc::make_mut(self.0.entry(page_of(key)).or_default()).insert(key, value);
+    /// Adds a value under a key above all others.
+    pub(crate) fn push(&mut self, key: u64, value: V) {
+        // The page before will not grow any more.
+        if let Some(mut last) = self.0.last_entry().filter(|last| *last.key() != page_of(key)) {
+            trim(Arc::make_mut(last.get_mut()));
+        }
+        let new = || Arc::new(Page::with_capacity(PAGE_LEN));
+        Arc::make_mut(self.0.entry(page_of(key)).or_insert_with(new)).push_back((key, value));
     }
 
     pub(crate) fn remove(&mut self, key: u64) -> Option<V> {
+        let is_last = self.0.last_key_value().is_some_and(|(&last, _)| last == page_of(key));
         let page = Arc::make_mut(self.0.get_mut(&page_of(key))?);
-        let value = page.remove(&key);
+        let (_, value) = page.remove(find(page, key)?)?;
         if page.is_empty() {
             self.0.remove(&page_of(key));
+        } else if !is_last {
+            trim(page);
         }
-        value
+        Some(value)
     }
 
     /// All values, in key order.
     pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
-        self.0.values().flat_map(|page| page.values())
+        self.0.values().flat_map(|page| page.iter().map(|(_, value)| value))
     }
+}
+
+/// A few long-lived values must not each keep a whole page.
+fn trim<V>(page: &mut Page<V>) {
+    if page.len() <= page.capacity() / 4 {
+        page.shrink_to_fit();
+    }
+}
+
+fn find<V>(page: &Page<V>, key: u64) -> Option<usize> {
+    let is_first = page.front()?.0 == key;
+    if is_first { Some(0) } else { page.binary_search_by_key(&key, |(key, _)| *key).ok() }
 }
 
 const fn page_of(key: u64) -> u64 {
     key / PAGE_LEN as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_that_outlives_its_neighbours_does_not_keep_their_memory() {
+        // Removed at once, and long after their page was filled.
+        for lag in [0, 200] {
+            let mut map = PagedMap::default();
+            for key in 0..1_000 + lag {
+                map.push(key, key);
+                if let Some(old) = key.checked_sub(lag).filter(|old| old % 64 != 5) {
+                    assert_eq!(map.remove(old), Some(old));
+                }
+            }
+            assert!(map.values().take(15).copied().eq((5..960).step_by(64)));
+            assert!(map.0.values().take(15).all(|page| page.capacity() <= 4));
+            assert_eq!((map.get(69), map.get(70)), (Some(&69), None));
+        }
+    }
 }

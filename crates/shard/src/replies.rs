@@ -85,11 +85,12 @@ impl Replies {
 
     /// Remembers a reply, in place of an expired one under the same id.
     pub(crate) fn remember(&mut self, remembered: Remembered) {
-        self.forget(remembered.id);
-        self.places.insert(remembered.id, self.next);
+        if let Some(expired) = self.places.insert(remembered.id, self.next) {
+            self.remove(expired);
+        }
         let held = self.tenants.entry(remembered.tenant).or_default();
         *held = held.saturating_add(remembered.weight());
-        self.oldest_first.insert(self.next, remembered);
+        self.oldest_first.push(self.next, remembered);
         self.next = self.next.wrapping_add(1);
     }
 
@@ -112,16 +113,16 @@ impl Replies {
                 return;
             }
             let id = oldest.id;
-            self.forget(id);
+            let place = self.places.remove(&id).expect("every reply has its place");
+            self.remove(place);
         }
     }
 
     /// Drops the session's replies below a sequence.
     pub(crate) fn settle(&mut self, session: u128, below: u64) {
         let ids = RequestId { session, seq: 0 }..RequestId { session, seq: below };
-        while let Some(id) = self.places.range(ids.clone()).next().map(|(id, _)| *id) {
-            self.forget(id);
-        }
+        let places: Vec<u64> = self.places.extract_if(ids, |_, _| true).map(|(_, place)| place).collect();
+        places.into_iter().for_each(|place| self.remove(place));
     }
 
     /// All replies held, oldest first.
@@ -138,8 +139,8 @@ impl Replies {
         self.oldest_first.get(*self.places.get(&id)?)
     }
 
-    fn forget(&mut self, id: RequestId) {
-        let Some(place) = self.places.remove(&id) else { return };
+    /// Drops a reply that `places` no longer names.
+    fn remove(&mut self, place: u64) {
         let Some(remembered) = self.oldest_first.remove(place) else { return };
         if let Some(held) = self.tenants.get_mut(&remembered.tenant) {
             *held = held.saturating_sub(remembered.weight());

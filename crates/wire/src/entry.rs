@@ -13,6 +13,7 @@ use leasehold_shard::{Batch, Bounds, Entry, LimitSpec, Reply};
 use prost::{DecodeError, Message as _};
 
 use crate::limit::{LimitProtoError, options};
+use crate::part::try_collect;
 use crate::proto::leasehold::storage::v1 as storage;
 use crate::proto::leasehold::v1;
 use crate::reply;
@@ -165,7 +166,7 @@ pub fn encode_replies(replies: &[Reply]) -> Bytes {
 /// [`RepliesError`] names what is wrong about them.
 pub fn decode_replies(from: impl Buf) -> Result<Vec<Reply>, RepliesError> {
     let replies = storage::Replies::decode(from)?.replies.into_iter().enumerate();
-    replies.map(|(index, proto)| reply_from_proto(index, proto)).collect()
+    try_collect(replies.map(|(index, proto)| reply_from_proto(index, proto)))
 }
 
 fn encode(at: Option<Stamp>, batch: &Batch, traces: &[TraceContext]) -> Bytes {
@@ -189,9 +190,7 @@ fn batch_from_proto(proto: storage::Batch) -> Result<Batch, EntryError> {
     let commands = proto.commands.into_iter().enumerate();
     Ok(Batch {
         limits: limits_from_proto(&proto.limits)?,
-        commands: commands
-            .map(|(index, proto)| command::from_proto(index, proto))
-            .collect::<Result<_, _>>()?,
+        commands: try_collect(commands.map(|(index, proto)| command::from_proto(index, proto)))?,
         settled: proto.settled.iter().map(command::settled_from_proto).collect(),
         bounds: proto.bounds.as_ref().map(bounds_from_proto),
     })
@@ -239,7 +238,7 @@ pub(crate) fn limits_from_proto(limits: &[storage::LimitSpec]) -> Result<Vec<Lim
         let (tenant, version) = (TenantId(proto.tenant), RulesVersion(proto.version));
         Ok(LimitSpec { tenant, version, since: Stamp(proto.since), limit })
     };
-    limits.iter().enumerate().map(spec).collect()
+    try_collect(limits.iter().enumerate().map(spec))
 }
 
 fn reply_to_proto(reply: &Reply) -> storage::Reply {

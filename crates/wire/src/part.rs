@@ -103,5 +103,14 @@ pub(crate) fn each<P, T>(
 ) -> Result<Vec<T>, PartError> {
     let convert =
         |(index, part)| convert(part).map_err(|error| error.within(format_args!("{path}[{index}]")));
-    list.into_iter().enumerate().map(convert).collect()
+    try_collect(list.into_iter().enumerate().map(convert))
+}
+
+/// As `collect`, in one allocation. Collecting results ignores the length and grows the vector step by step.
+pub(crate) fn try_collect<T, E>(results: impl Iterator<Item = Result<T, E>>) -> Result<Vec<T>, E> {
+    let mut all = Vec::with_capacity(results.size_hint().0);
+    for result in results {
+        all.push(result?);
+    }
+    Ok(all)
 }

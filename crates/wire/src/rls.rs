@@ -10,6 +10,7 @@ mod unit;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request, Verdict};
 use leasehold_limit::{Algorithm, Limit, LimitError, RetryAfter, Window};
 
+use crate::part::try_collect;
 use crate::proto::envoy::config::core::v3::HeaderValue;
 use crate::proto::envoy::extensions::common::ratelimit::v3::RateLimitDescriptor;
 use crate::proto::envoy::extensions::common::ratelimit::v3::rate_limit_descriptor::RateLimitOverride;
@@ -108,8 +109,7 @@ fn borrow(message: &RateLimitRequest) -> Result<Request<'_>, RlsRequestError> {
     }
     let cost = u64::from(message.hits_addend.max(1));
     let descriptors = message.descriptors.iter().enumerate();
-    let descriptors =
-        descriptors.map(|(index, one)| descriptor(index, one, cost)).collect::<Result<_, _>>()?;
+    let descriptors = try_collect(descriptors.map(|(index, one)| descriptor(index, one, cost)))?;
     Ok(Request { domain: &message.domain, descriptors, request_id: None })
 }
 
