@@ -385,7 +385,10 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
 
     fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
         // A traced request is proposed, which gives it a span.
-        if leasehold_observe::trace::is_traced() { None } else { self.spend_held(demands, limits, terms) }
+        if leasehold_observe::trace::is_traced() {
+            return None;
+        }
+        self.spend_held(demands, limits, terms).or_else(|| self.cold_locally(demands, limits, terms))
     }
 
     async fn propose(&self, proposal: Proposal, deadline: Option<Instant>) -> Result<Proposed, ProposeError> {

@@ -1,13 +1,15 @@
-//! An [`Upstream`] at the other end of a gRPC stream: one node at a time, of several that know the same cluster.
+//! An [`Upstream`] over gRPC streams: a primary one to any node of a cluster, and direct ones to shard leaders while it is busy.
 //!
 //! Invariant: an ask is sent under one id only, however often connections are lost, so that owners carry it out once; it is
 //! answered once, by its deadline. Asks wait here, bounded, while there is no connection or the node has enough.
 
 mod address;
 mod desk;
+mod direct;
 mod link;
 mod pack;
 mod pause;
+mod queues;
 mod reach;
 mod rules;
 mod standing;
@@ -76,8 +78,6 @@ struct Shared {
     config: StreamConfig,
     edge: EdgeId,
     desk: Mutex<Desk>,
-    /// Something was put on the desk.
-    wake: Notify,
     /// A deadline is nearer than those before it.
     nearer: Notify,
     standing: Standing,
@@ -107,7 +107,6 @@ impl NodeStream {
             config,
             edge: EdgeId(rand::random()),
             desk: Mutex::new(Desk::new(rand::random())),
-            wake: Notify::new(),
             nearer: Notify::new(),
             round_trip_ns: AtomicU64::new(0),
             asked: Arc::default(),
@@ -124,6 +123,7 @@ impl NodeStream {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = link::run(&running) => {}
+                () = direct::run(&running) => {}
                 () = running.expire() => {}
             }
             running.end();
@@ -142,7 +142,7 @@ impl NodeStream {
         let is_free = self.shared.decisions.lock().is_none();
         if is_free && let Some(decisions) = report() {
             *self.shared.decisions.lock() = Some(decisions);
-            self.shared.wake.notify_one();
+            self.shared.desk.lock().queues.primary.wake.notify_one();
         }
     }
 
@@ -150,6 +150,12 @@ impl NodeStream {
     #[must_use]
     pub fn peer(&self) -> Option<Arc<Peer>> {
         self.shared.standing.peer()
+    }
+
+    /// How many direct streams to shard leaders are open, besides the one to [`Self::peer`].
+    #[must_use]
+    pub fn direct_streams(&self) -> usize {
+        self.shared.desk.lock().queues.direct_streams()
     }
 
     /// What was counted since it was opened.
@@ -185,8 +191,9 @@ impl NodeStream {
         let Some(question) = question else { return Ok(Reply::Refused(Refusal::Malformed)) };
         let (caller, answer) = oneshot::channel();
         let asked = question.under(leasehold_observe::trace::current());
+        let times = (Instant::now(), deadline);
         self.shared
-            .put(deadline, Asker::Caller(caller), |desk, asker| desk.put_exact(id, asked, deadline, asker));
+            .put(deadline, Asker::Caller(caller), |desk, asker| desk.put_exact(id, asked, times, asker));
         // The desk answers by the deadline, or everything has ended.
         let outcome = answer.await.unwrap_or(Outcome::Unanswered(Unanswered::Unreachable));
         match outcome {
@@ -220,9 +227,8 @@ impl Shared {
             }
             put
         };
-        match refused {
-            Ok(()) => self.wake.notify_one(),
-            Err(asker) => asker.tell(Outcome::Unanswered(Unanswered::Overloaded)),
+        if let Err(asker) = refused {
+            asker.tell(Outcome::Unanswered(Unanswered::Overloaded));
         }
     }
 
@@ -279,7 +285,7 @@ impl Upstream for NodeStream {
 
     fn lease(&self, asks: Vec<UpstreamAsk>, settled: Settled, deadline: Instant, answers: &Answers) {
         self.shared.desk.lock().settle(settled);
-        let trace = leasehold_observe::trace::current();
+        let (trace, times) = (leasehold_observe::trace::current(), (Instant::now(), deadline));
         for UpstreamAsk { id, spec, terms, ask } in asks {
             let Some(question) = Question::lease(spec, terms.scope, ask) else {
                 let outcome = Err(NoGrant::Refused(Refusal::Malformed));
@@ -288,7 +294,7 @@ impl Upstream for NodeStream {
             };
             let asker = Asker::Pool { id, answers: answers.clone() };
             let asked = question.under(trace);
-            self.shared.put(deadline, asker, |desk, asker| desk.put_lease(id, asked, deadline, asker));
+            self.shared.put(deadline, asker, |desk, asker| desk.put_lease(id, asked, times, asker));
         }
     }
 

@@ -7,7 +7,7 @@ use leasehold_decide::{Proposal, ProposeError, Terms};
 use leasehold_lease::recall::Notice;
 use leasehold_lease::{EdgeId, LeaseAsk, Leased};
 use leasehold_model::{Key, Nanos, RequestId, ShardId};
-use leasehold_shard::{Acquire, LimitSpec, Refusal, Reply, Settled};
+use leasehold_shard::{Acquire, Demand, LimitSpec, Refusal, Reply, Settled};
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::Instant;
 
@@ -50,6 +50,12 @@ pub trait Upstream: Send + Sync + 'static {
         acquire: &Acquire,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, ProposeError>> + Send;
+
+    /// The reply to a check of one counter whose owner is this process, if that needs no waiting. `None`: nothing was charged.
+    fn check_locally(&self, spec: &LimitSpec, demand: Demand) -> Option<Reply> {
+        let _ = (spec, demand);
+        None
+    }
 
     /// The shard that the counter is on: what edges are numbered by.
     fn shard(&self, key: Key) -> ShardId {

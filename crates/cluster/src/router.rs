@@ -23,11 +23,11 @@ use leasehold_consensus::transport::Transport;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{self as control, Control};
 use leasehold_lease::recall::Notice;
-use leasehold_model::{Key, NodeId, RulesVersion, ShardId};
+use leasehold_model::{Key, NodeId, RequestId, RulesVersion, ShardId};
 use leasehold_observe::TimesTaken;
 use leasehold_placement::Shards;
 use leasehold_router::{ControlReply, Counts, Group, Meters, Unanswered};
-use leasehold_shard::{Acquire, Batch, LimitSpec, Reply};
+use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -110,6 +110,16 @@ impl Router {
     /// [`Unanswered`] says whether anything may have been done. A retry under the same request ids is safe.
     pub async fn propose(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, Unanswered> {
         self.core.propose(batch, self.host().timer.time(deadline)).await
+    }
+
+    /// See [`leasehold_router::Router::check_locally`].
+    pub(crate) fn check_locally(
+        &self,
+        spec: &LimitSpec,
+        demand: Demand,
+        id: Option<RequestId>,
+    ) -> Option<Reply> {
+        self.core.check_locally(spec, demand, id)
     }
 
     /// What an acquire would be answered now. Takes and records nothing.
@@ -205,8 +215,9 @@ impl Router {
         }
         local
             .hint(group)
-            .or_else(|| self.core.last_leader(Group::Shard(shard)))
+            // Gossip first: the last response can be of any age.
             .or_else(|| (self.host().hint)(group))
+            .or_else(|| self.core.last_leader(Group::Shard(shard)))
     }
 
     pub(crate) fn notices(&self) -> broadcast::Receiver<Notice> {

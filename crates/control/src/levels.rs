@@ -38,6 +38,8 @@ impl FeatureLevels {
     pub const REFILL_LEASES: u32 = 8;
     /// The first level at which a leader resigns, so that its successor need not wait for its lease to expire.
     pub const RESIGNATION: u32 = 9;
+    /// Nodes name shard leaders to sidecars, which then open direct streams to them.
+    pub const DIRECT_STREAMS: u32 = 9;
 
     /// Whether a cluster at `level` can have a node with such a program.
     #[must_use]

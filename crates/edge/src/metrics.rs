@@ -71,6 +71,7 @@ impl Collector for EdgeCollector {
         }
         let connected = u64::from(stream.peer().is_some());
         let waiting = u64::try_from(stream.waiting()).unwrap_or(u64::MAX);
+        let direct = u64::try_from(stream.direct_streams()).unwrap_or(u64::MAX);
         let gauges = [
             (
                 "leasehold_wallet_shards_without_share",
@@ -78,6 +79,7 @@ impl Collector for EdgeCollector {
                 self.authority.shards_without_share(),
             ),
             ("leasehold_upstream_connected", "Whether the sidecar is connected to a node", connected),
+            ("leasehold_upstream_direct_streams", "Additional streams to nodes that lead shards", direct),
             ("leasehold_upstream_waiting_asks", "Requests to the node in flight", waiting),
         ];
         for (name, help, value) in gauges {

@@ -14,6 +14,7 @@ mod names;
 mod owners;
 mod plan;
 mod relay;
+mod talk;
 mod traces;
 mod undivided;
 
@@ -24,7 +25,7 @@ use leasehold_decide::TopKeys;
 use leasehold_model::NodeId;
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::proto::leasehold::v1::lease_service_server;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -41,6 +42,8 @@ use relay::Relay;
 
 /// Streams at once. Beyond, an edge is told to try another node. Each costs some 50 KB while nothing is asked.
 const STREAMS_MAX: usize = 4 << 10;
+/// Direct streams at once, besides those. Beyond, a sidecar's checks are forwarded by the node of its primary stream.
+const DIRECT_STREAMS_MAX: usize = 1 << 10;
 /// Asks of one stream that are unanswered at a time: what the edge is told it may have. An edge that has more is cut.
 const ASKS_MAX: usize = 4 << 10;
 /// Asks of all streams that are unanswered at a time. Beyond, asks are answered as overload at once: some 100 ms of work.
@@ -49,6 +52,9 @@ const ASKS_OF_ALL_MAX: usize = 64 << 10;
 const MESSAGES_WAITING_MAX: usize = 4;
 /// How long asks are worth answering that don't say: longer than another leader takes to be elected.
 const PATIENCE_MAX: Duration = Duration::from_secs(2);
+
+/// How often the shards' leaders are looked up for sidecars. Until a sidecar learns of a change, its checks are forwarded.
+const LEADERS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The node, as it greets edges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -86,11 +92,14 @@ struct Shared<O, L> {
     owners: Arc<O>,
     lender: L,
     relay: Relay,
+    /// The latest of [`Owners::leaders`].
+    leaders: watch::Sender<Vec<Option<NodeId>>>,
     rules: Arc<RulesInForce>,
     meters: Arc<LeaseMeters>,
     names: Arc<EdgeNames>,
     top_keys: Arc<TopKeys>,
     streams: Arc<Semaphore>,
+    direct_streams: Semaphore,
     asks: Arc<Semaphore>,
     /// The node stops: edges are sent away.
     draining: CancellationToken,
@@ -113,11 +122,13 @@ impl<O: Owners, L: Lender> LeaseService<O, L> {
             owners,
             lender,
             relay: Relay::default(),
+            leaders: watch::Sender::default(),
             rules,
             meters,
             names,
             top_keys,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            direct_streams: Semaphore::new(DIRECT_STREAMS_MAX),
             asks: Arc::new(Semaphore::new(ASKS_OF_ALL_MAX)),
             draining,
         }))
@@ -128,6 +139,16 @@ impl<O: Owners, L: Lender> LeaseService<O, L> {
         let Shared { owners, lender, relay, .. } = &*self.0;
         if let Some(Some(notices)) = stop.run_until_cancelled(owners.notices()).await {
             stop.run_until_cancelled(relay.run(notices, lender)).await;
+        }
+    }
+
+    /// Tells sidecars of changes of leader until `stop`.
+    pub(crate) async fn announce_leaders(self, stop: CancellationToken) {
+        while stop.run_until_cancelled(tokio::time::sleep(LEADERS_INTERVAL)).await.is_some() {
+            let leaders = self.0.owners.leaders();
+            if *self.0.leaders.borrow() != leaders {
+                self.0.leaders.send_replace(leaders);
+            }
         }
     }
 }
@@ -151,10 +172,7 @@ impl<O: Owners, L: Lender> lease_service_server::LeaseService for LeaseService<O
         let (_, extensions, requests) = request.into_parts();
         let bound = Bound::of(extensions.get());
         let conversation = Conversation::new(Arc::clone(&self.0), bound, requests, responses);
-        leasehold_task::spawn(async move {
-            conversation.run().await;
-            drop(place);
-        });
+        leasehold_task::spawn(conversation.run(place));
         Ok(Response::new(ReceiverStream::new(received)))
     }
 }

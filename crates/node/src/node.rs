@@ -226,6 +226,7 @@ impl Node {
             draining.clone(),
         );
         let relay = leases.clone().relay_notices(stop.clone());
+        let announce = leases.clone().announce_leaders(stop.clone());
         let door = ClientDoor::lending(Arc::clone(core), boot::http_door(config), leases);
         let limits = doors::client_limits(&config.intake, config.drain_seconds);
         let drain = limits.drain_timeout;
@@ -238,6 +239,7 @@ impl Node {
         let admin = Served::open(ports.admin, admin, entrance, doors::admin_limits(), &stop);
         let background = TaskTracker::new();
         spawn_tracked(&background, relay);
+        spawn_tracked(&background, announce);
         let meters = core.metrics.certificates();
         let watch = leasehold_service::security::Watch::new(security.clone(), meters, boot::epoch());
         spawn_tracked(&background, watch.run(stop.clone()));

@@ -11,6 +11,7 @@ mod counts;
 mod error;
 mod host;
 mod leader;
+mod local;
 mod merge;
 mod message;
 mod permits;

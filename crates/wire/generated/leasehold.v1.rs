@@ -1201,7 +1201,7 @@ pub struct TraceContext {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LeaseRequest {
-    #[prost(oneof = "lease_request::Message", tags = "1, 2, 3, 4, 7")]
+    #[prost(oneof = "lease_request::Message", tags = "1, 2, 3, 4, 7, 8")]
     pub message: ::core::option::Option<lease_request::Message>,
 }
 /// Nested message and enum types in `LeaseRequest`.
@@ -1221,11 +1221,15 @@ pub mod lease_request {
         /// Decision counts for operators, sent in the same way.
         #[prost(message, tag = "7")]
         Decisions(super::Decisions),
+        /// In place of Hello, opens a direct stream: an additional one for the checks of the shards that this node leads. It
+        /// gets Welcome, Answers and GoAway only. Feature level 3.
+        #[prost(message, tag = "8")]
+        DirectHello(super::Hello),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LeaseResponse {
-    #[prost(oneof = "lease_response::Message", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "lease_response::Message", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub message: ::core::option::Option<lease_response::Message>,
 }
 /// Nested message and enum types in `LeaseResponse`.
@@ -1250,7 +1254,16 @@ pub mod lease_response {
         /// the limits, because the node redirects its requests to one share.
         #[prost(message, tag = "6")]
         ShareMap(super::ShareMap),
+        /// Sent whenever it changes. Only a hint, because every node answers every request. Feature level 3.
+        #[prost(message, tag = "7")]
+        ShardLeaders(super::ShardLeaders),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardLeaders {
+    /// For each shard, the other node of this region that leads it. 0: this node, one of another region, or unknown.
+    #[prost(uint64, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShareMap {

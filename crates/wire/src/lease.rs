@@ -13,6 +13,7 @@ mod notice;
 
 use leasehold_lease::recall::Notice;
 use leasehold_limit::Limit;
+use leasehold_model::NodeId;
 use leasehold_placement::ShareMap;
 
 use crate::limit::LimitProtoError;
@@ -27,9 +28,11 @@ pub use greeting::{DomainRules, Hello, RuleSet, Welcome};
 pub use notice::{decode_notices, encode_notices};
 
 /// The highest feature level that this version speaks. Both sides use what the lower one of theirs has.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
 /// The first level of a stream at which a sidecar names regional shares by itself.
 pub const SHARES_LEVEL: u32 = 2;
+/// The first level at which a node names shard leaders and accepts direct streams.
+pub const DIRECT_LEVEL: u32 = 3;
 
 /// Asks in one message, and limits that they refer to. An edge with more to ask sends another message; a node refuses more
 /// as malformed. As many as one entry of a shard's log may carry.
@@ -65,6 +68,8 @@ pub enum LeaseRequest {
     Asked(Vec<AskedKey>),
     /// What a sidecar has decided, for operators.
     Decisions(Decisions),
+    /// Opens an additional stream, for the checks of the shards that this node leads.
+    DirectHello(Hello),
     /// Something that a later version added: to be skipped.
     Later,
 }
@@ -84,6 +89,8 @@ pub enum LeaseResponse {
     Notices(Vec<Notice>),
     /// Where the regional shares are under the rules that follow.
     ShareMap(ShareMap),
+    /// For each shard, the other node of this region that leads it.
+    ShardLeaders(Vec<Option<NodeId>>),
     /// Something that a later version added: to be skipped.
     Later,
 }
@@ -127,6 +134,7 @@ impl From<LeaseRequest> for proto::LeaseRequest {
                 Some(Message::Asked(proto::AskedKeys { keys }))
             }
             LeaseRequest::Decisions(decisions) => Some(Message::Decisions(decisions.into())),
+            LeaseRequest::DirectHello(hello) => Some(Message::DirectHello(hello.into())),
             LeaseRequest::Later => None,
         };
         Self { message }
@@ -140,6 +148,7 @@ impl TryFrom<proto::LeaseRequest> for LeaseRequest {
         use proto::lease_request::Message;
         Ok(match proto.message {
             Some(Message::Hello(hello)) => Self::Hello(hello.try_into()?),
+            Some(Message::DirectHello(hello)) => Self::DirectHello(hello.try_into()?),
             Some(Message::Asks(asks)) => Self::Asks(asks.try_into()?),
             Some(Message::Bye(_)) => Self::Bye,
             Some(Message::Decisions(decisions)) => {
@@ -170,6 +179,10 @@ impl From<LeaseResponse> for proto::LeaseResponse {
             LeaseResponse::ShareMap(map) => {
                 Some(Message::ShareMap(proto::ShareMap { regions: map.by_shard().to_vec().into() }))
             }
+            LeaseResponse::ShardLeaders(leaders) => {
+                let nodes = leaders.iter().map(|leader| leader.map_or(0, |node| node.0)).collect();
+                Some(Message::ShardLeaders(proto::ShardLeaders { nodes }))
+            }
             LeaseResponse::Later => None,
         };
         Self { message }
@@ -192,6 +205,10 @@ impl TryFrom<proto::LeaseResponse> for LeaseResponse {
             Some(Message::ShareMap(map)) => Self::ShareMap(
                 ShareMap::new(&map.regions).ok_or_else(|| PartError::absent("share_map.regions"))?,
             ),
+            Some(Message::ShardLeaders(proto::ShardLeaders { nodes })) => {
+                bounded(&nodes, SHARDS_MAX, "shard_leaders.nodes")?;
+                Self::ShardLeaders(nodes.into_iter().map(|node| (node > 0).then_some(NodeId(node))).collect())
+            }
             None => Self::Later,
         })
     }

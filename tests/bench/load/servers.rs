@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::Options;
 use crate::protocol::{Protocol, TOKEN_BUCKET};
-use crate::rows::{RULES, Row, Rule, Scenario, Server};
+use crate::rows::{RULES, Row, Rule, Server};
 
 /// Long enough to load the snapshots of ten million keys.
 const READY_WITHIN: Duration = Duration::from_secs(120);
@@ -89,10 +89,7 @@ impl Servers {
         let installed = |program| peer(program, options).with_context(|| format!("find {program}"));
         match row.server {
             Server::Nodes | Server::OldNodes => servers.start_nodes(None)?,
-            Server::Sidecar if matches!(row.scenario, Scenario::RollingRestart) => {
-                servers.start_sidecar(NODES)?
-            }
-            Server::Sidecar => servers.start_sidecar(1)?,
+            Server::Sidecar => servers.start_sidecar()?,
             Server::Redis => servers.start_redis(&installed("redis-server")?)?,
             Server::Throttlecrab => {
                 servers.start_throttlecrab(&installed("throttlecrab-server")?, row.load.protocol);
@@ -167,13 +164,12 @@ impl Servers {
         Process::spawn("a node", command.args(["node", "--config"]).arg(self.config(node)))
     }
 
-    /// The sidecar is told of the first `upstreams` nodes.
-    fn start_sidecar(&mut self, upstreams: u16) -> Result<()> {
+    fn start_sidecar(&mut self) -> Result<()> {
         self.start_nodes(None)?;
         let (address, admin) = (self.address(NODES, 0), self.address(NODES, ADMIN));
         let mut command = Command::new(&self.leasehold);
         command.arg("edge");
-        for node in 0..upstreams {
+        for node in 0..NODES {
             command.args(["--upstream", &format!("http://{}", self.address(node, 0))]);
         }
         command.args(["--http", &address.to_string(), "--admin", &admin.to_string()]);

@@ -4,8 +4,10 @@
 
 use std::sync::Arc;
 
-use leasehold_decide::{Proposal, ProposeError, Proposed};
-use leasehold_shard::{Acquire, Batch, Command, Demand, Reply};
+use leasehold_decide::{LocalReply, Proposal, ProposeError, Proposed, Terms};
+use leasehold_limit::Decision;
+use leasehold_limit::check::Source;
+use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 use tokio::time::Instant;
 
 use super::{LeaseAuthority, UNKNOWN, at};
@@ -13,6 +15,38 @@ use crate::Upstream;
 use crate::holder::Way;
 
 impl<U: Upstream> LeaseAuthority<U> {
+    /// Has an owner in this process admit the check from memory. A denial goes through [`Self::cold`], which retries it.
+    pub(super) fn cold_locally(
+        &self,
+        demands: &[Demand],
+        limits: &[LimitSpec],
+        terms: &[Terms],
+    ) -> Option<LocalReply> {
+        let &[demand] = demands else { return None };
+        let (spec, terms) = at(&demand, limits, terms)?;
+        let is_cold = spec.limit.writes_behind(demand.ask.max)
+            && self.upstream().is_here(demand.key)
+            && self.is_leasable(demand.key, &spec.limit, terms)
+            && self.holder.cell(demand.key).is_none();
+        if !is_cold {
+            return None;
+        }
+        let Reply::Acquired(acquired) = self.upstream().check_locally(spec, demand)? else { return None };
+        let decision = acquired.decisions.first().copied().filter(|decision| decision.allowed)?;
+        self.meters.exact();
+        self.meters.decided(Source::Owner);
+        self.note_cold(demand, spec, *terms, &decision);
+        Some(LocalReply::new(true, [(decision, Source::Owner)]))
+    }
+
+    /// Tells the wallet of a key that is denied or has become hot.
+    fn note_cold(&self, demand: Demand, spec: &LimitSpec, terms: Terms, decision: &Decision) {
+        if !decision.allowed || self.heat.note(demand.key, &spec.limit, self.holder.now()) {
+            let way = Way { spec: Arc::new(spec.clone()), terms };
+            self.holder.decided_elsewhere(demand.key, &way, demand.ask.max, decision);
+        }
+    }
+
     /// Passes the proposal on without copying it. Only a denial, which may be retried, needs it again.
     pub(super) async fn cold(
         &self,
@@ -28,11 +62,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         let Reply::Acquired(acquired) = &mut proposed.reply else { return Ok(proposed) };
         let [decision] = acquired.decisions[..] else { return Ok(proposed) };
         acquired.at = UNKNOWN;
-        if decision.allowed && !self.heat.note(demand.key, &spec.limit, self.holder.now()) {
-            return Ok(proposed);
-        }
-        let way = Way { spec: Arc::new(spec.clone()), terms };
-        self.holder.decided_elsewhere(demand.key, &way, demand.ask.max, &decision);
+        self.note_cold(demand, &spec, terms, &decision);
         if decision.allowed || demand.shadow {
             return Ok(proposed);
         }

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::pack::{Asked, Packer, Question};
+use super::queues::{Queues, Via};
 use super::reach::Reach;
 use crate::{Answers, Grant, NoGrant, UpstreamAnswer};
 
@@ -23,6 +24,10 @@ const OPEN_MAX: usize = 64 << 10;
 /// Sessions that there is something to tell of; of further ones nothing is told until the next message, and what is
 /// remembered of them is forgotten later.
 const SESSIONS_UNTOLD_MAX: usize = 512;
+
+/// While the primary node reaches no owner, one check in this many skips the direct streams. That node may otherwise get only
+/// the checks of a failed shard, and be given up for it.
+const PROBE_EVERY: u64 = 16;
 
 /// See the module.
 #[derive(Debug)]
@@ -38,13 +43,9 @@ pub(super) struct Desk {
     /// Open asks that came without an id, by their sequence.
     own: BTreeMap<u64, u64>,
     deadlines: BTreeSet<(Instant, u64)>,
-    unsent: BTreeSet<u64>,
-    /// Sent over the present connection and not answered, open or not, with when.
-    under_way: BTreeMap<u64, Instant>,
+    pub(super) queues: Queues,
     /// What of its session is settled, as far as the node wasn't told.
     untold: BTreeMap<u128, u64>,
-    /// The same of this desk's own session, as it was told last.
-    told: u64,
     reach: Reach,
 }
 
@@ -112,10 +113,8 @@ impl Desk {
             leases: BTreeMap::new(),
             own: BTreeMap::new(),
             deadlines: BTreeSet::new(),
-            unsent: BTreeSet::new(),
-            under_way: BTreeMap::new(),
+            queues: Queues::default(),
             untold: BTreeMap::new(),
-            told: 0,
             reach: Reach::default(),
         }
     }
@@ -126,7 +125,7 @@ impl Desk {
         &mut self,
         id: RequestId,
         asked: impl Into<Asked>,
-        deadline: Instant,
+        (now, deadline): (Instant, Instant),
         asker: Asker,
     ) -> Result<(), Asker> {
         if let Some(&tag) = self.leases.get(&id) {
@@ -136,7 +135,7 @@ impl Desk {
             self.deadlines.insert((open.deadline, tag));
             return Ok(());
         }
-        let tag = self.put(id, asked.into(), deadline, asker)?;
+        let tag = self.put(id, asked.into(), (now, deadline), asker)?;
         self.leases.insert(id, tag);
         Ok(())
     }
@@ -146,28 +145,42 @@ impl Desk {
         &mut self,
         id: Option<RequestId>,
         asked: impl Into<Asked>,
-        deadline: Instant,
+        (now, deadline): (Instant, Instant),
         asker: Asker,
     ) -> Result<(), Asker> {
         if let Some(id) = id {
-            return self.put(id, asked.into(), deadline, asker).map(|_| ());
+            return self.put(id, asked.into(), (now, deadline), asker).map(|_| ());
         }
         let seq = self.next_seq;
-        let tag = self.put(RequestId { session: self.session, seq }, asked.into(), deadline, asker)?;
+        let tag = self.put(RequestId { session: self.session, seq }, asked.into(), (now, deadline), asker)?;
         self.next_seq += 1;
         self.own.insert(seq, tag);
         Ok(())
     }
 
-    fn put(&mut self, id: RequestId, asked: Asked, deadline: Instant, asker: Asker) -> Result<u64, Asker> {
+    fn put(
+        &mut self,
+        id: RequestId,
+        asked: Asked,
+        (now, deadline): (Instant, Instant),
+        asker: Asker,
+    ) -> Result<u64, Asker> {
         if self.open.len() >= OPEN_MAX {
             return Err(asker);
         }
         let tag = self.next_tag;
         self.next_tag += 1;
+        let is_probe = self.reach.is_in_doubt() && tag.is_multiple_of(PROBE_EVERY);
+        let key = asked.question.only_key().filter(|_| !is_probe);
+        let via = key.map_or(Via::Primary, |key| self.queues.route(key, now));
         self.open.insert(tag, Open { id, asked, deadline, asker });
         self.deadlines.insert((deadline, tag));
-        self.unsent.insert(tag);
+        let queue = self.queues.of(via);
+        // Its task sends until none are left.
+        if queue.unsent.is_empty() {
+            queue.wake.notify_one();
+        }
+        queue.unsent.insert(tag);
         Ok(tag)
     }
 
@@ -184,68 +197,66 @@ impl Desk {
     ///
     /// The former node may still be at such an ask, so its session settles nothing more, and another begins. A shard that had
     /// forgotten the ask could refuse that late copy, which would return what another shard charged for the admitted one.
-    pub(super) fn lost(&mut self) {
-        if self.own.values().any(|tag| self.under_way.contains_key(tag)) {
+    pub(super) fn lost(&mut self, via: Via) {
+        let in_flight = &self.queues.of(via).in_flight;
+        if self.own.values().any(|tag| in_flight.contains_key(tag)) {
             self.own.clear();
-            (self.session, self.next_seq, self.told) = (self.session.wrapping_add(1), 1, 0);
+            (self.session, self.next_seq) = (self.session.wrapping_add(1), 1);
+            self.queues.all().for_each(|queue| queue.settled_below = 0);
         }
-        self.reach.lost();
-        self.under_way.clear();
-        self.unsent = self.open.keys().copied().collect();
+        if via == Via::Primary {
+            self.reach.lost();
+        }
+        self.queues.lost(via, |tag| self.open.contains_key(&tag));
     }
 
-    /// Whether there is something to send on a connection that takes `asks_max` unanswered asks.
-    pub(super) fn has_unsent(&self, asks_max: usize) -> bool {
-        !self.unsent.is_empty() && self.under_way.len() < asks_max
-    }
-
-    /// The next message, oldest asks first. `None` when there is nothing to send, or no room for it.
-    pub(super) fn fill(&mut self, asks_max: usize, now: Instant) -> Option<Asks> {
-        let room = asks_max.saturating_sub(self.under_way.len()).min(ASKS_MAX);
-        let mut packer = Packer::default();
-        let mut sent = Vec::new();
-        for &tag in self.unsent.iter().take(room) {
+    /// The next message of a stream, oldest asks first. `None` when there is nothing to send, or no room for it.
+    pub(super) fn fill(&mut self, via: Via, asks_max: usize, now: Instant) -> Option<Asks> {
+        let queue = self.queues.of(via);
+        let room = asks_max.saturating_sub(queue.in_flight.len()).min(ASKS_MAX).min(queue.unsent.len());
+        let mut packer = Packer::with_capacity(room);
+        for _ in 0..room {
+            let tag = *queue.unsent.first()?;
             let Open { id, asked, deadline, .. } = self.open.get(&tag).expect("what is unsent is open");
             if !packer.add(tag, *id, asked, left(*deadline, now)) {
                 break;
             }
-            sent.push(tag);
+            queue.unsent.pop_first();
+            queue.in_flight.insert(tag, now);
+            queue.silent_since.get_or_insert(now);
         }
-        if sent.is_empty() {
-            return None;
-        }
-        let asks = packer.finish();
-        for tag in sent {
-            self.unsent.remove(&tag);
-            self.under_way.insert(tag, now);
-        }
-        Some(Asks { settled: self.news(), ..asks })
+        let asks = Some(packer.finish()).filter(|asks| !asks.asks.is_empty())?;
+        Some(Asks { settled: self.news(via), ..asks })
     }
 
-    /// What the node wasn't told of yet.
-    fn news(&mut self) -> Vec<Settled> {
+    /// What the stream's node wasn't told of yet.
+    fn news(&mut self, via: Via) -> Vec<Settled> {
+        let mut news = if via == Via::Primary { std::mem::take(&mut self.untold) } else { BTreeMap::new() };
         let below = self.own.keys().next().copied().unwrap_or(self.next_seq);
-        if below > self.told.max(1) {
-            self.told = below;
-            self.untold.insert(self.session, below);
+        let queue = self.queues.of(via);
+        // Even before anything is settled: a node takes the ids of a session that it does not know for a caller's own.
+        if below > queue.settled_below && self.next_seq > 1 {
+            queue.settled_below = below;
+            news.insert(self.session, below);
         }
-        let news = std::mem::take(&mut self.untold).into_iter();
-        news.map(|(session, below)| Settled { session, below }).collect()
+        news.into_iter().map(|(session, below)| Settled { session, below }).collect()
     }
 
-    /// Notes what an answer says of its node. Returns whether to leave that, and to ask the next one instead.
+    /// Notes what an answer on the primary stream says of its node. Returns whether to leave that for the next one.
     pub(super) fn gives_node_up(&mut self, answer: &Answer, now: Instant) -> bool {
         let Outcome::Unanswered(why) = &answer.outcome else {
             self.reach.reached(now);
             return false;
         };
-        let sent = self.under_way.get(&answer.tag).filter(|_| *why == Unanswered::Unreachable);
+        let sent = self.queues.primary.in_flight.get(&answer.tag).filter(|_| *why == Unanswered::Unreachable);
         sent.is_some_and(|&sent| self.reach.missed(sent, now))
     }
 
     /// An answer came. Returns who waits for it, and how long it took; `None` when nobody does.
-    pub(super) fn answered(&mut self, answer: Answer, now: Instant) -> Option<(Due, Duration)> {
-        let sent = self.under_way.remove(&answer.tag)?;
+    pub(super) fn answered(&mut self, via: Via, answer: Answer, now: Instant) -> Option<(Due, Duration)> {
+        let queue = self.queues.of(via);
+        let sent = queue.in_flight.remove(&answer.tag)?;
+        queue.silent_since = (!queue.in_flight.is_empty()).then_some(now);
         let open = self.close(answer.tag)?;
         Some((Due { asker: open.asker, outcome: answer.outcome }, now - sent))
     }
@@ -257,6 +268,7 @@ impl Desk {
             if deadline > now {
                 break;
             }
+            self.queues.all().any(|queue| queue.unsent.remove(&tag));
             askers.extend(self.close(tag).map(|open| open.asker));
         }
         askers
@@ -267,25 +279,13 @@ impl Desk {
         self.deadlines.clear();
         self.leases.clear();
         self.own.clear();
-        self.unsent.clear();
-        self.under_way.clear();
+        self.queues.all().for_each(|queue| queue.unsent.clear());
         std::mem::take(&mut self.open).into_values().map(|open| open.asker).collect()
     }
 
     /// When the next deadline passes.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
-    }
-
-    /// Since when the oldest ask of this connection has no answer.
-    pub(super) fn oldest_under_way(&self) -> Option<Instant> {
-        // Asks are sent in the order of their tags.
-        self.under_way.values().next().copied()
-    }
-
-    /// Whether every ask of this connection has its answer.
-    pub(super) fn is_quiet(&self) -> bool {
-        self.under_way.is_empty()
     }
 
     /// Asks without an answer.
@@ -296,7 +296,6 @@ impl Desk {
     fn close(&mut self, tag: u64) -> Option<Open> {
         let open = self.open.remove(&tag)?;
         self.deadlines.remove(&(open.deadline, tag));
-        self.unsent.remove(&tag);
         match open.asked.question {
             Question::Lease { .. } => drop(self.leases.remove(&open.id)),
             Question::Exact { .. } if open.id.session == self.session => drop(self.own.remove(&open.id.seq)),

@@ -4,10 +4,12 @@
 //! about what became of the asks on it.
 
 use std::ops::ControlFlow;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_decide::top_keys;
+use leasehold_model::NodeId;
 use leasehold_placement::ShareMap;
 use leasehold_wire::lease::{
     Answer, AskedKey, FEATURE_LEVEL, Hello, LeaseProtoError, LeaseRequest, LeaseResponse, NAME_BYTES_MAX,
@@ -22,6 +24,7 @@ use tonic::Streaming;
 use super::Shared;
 use super::address::NotConnected;
 use super::pause::{Pauses, spread};
+use super::queues::Via;
 use super::rules::{KnownRules, Parts, PartsError, publish};
 use super::standing::count;
 use super::turns::Turns;
@@ -30,6 +33,10 @@ use super::turns::Turns;
 const GREETING_MAX: Duration = Duration::from_secs(3);
 /// An ask without an answer for so long ends its connection, and is sent again on the next: longer than a node tries.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// A direct stream that owes answers and sends none for this long is ended, and its checks are sent on the primary one.
+const DIRECT_SILENCE_MAX: Duration = Duration::from_millis(200);
+/// A direct stream without a check for this long is closed.
+const DIRECT_IDLE_MAX: Duration = Duration::from_secs(30);
 /// How long answers are waited for when the node stops, or this side does.
 const LEAVING_MAX: Duration = Duration::from_secs(2);
 /// How often a node of the own region is looked for while one of another serves: when it is back, all its edges come within
@@ -44,7 +51,7 @@ const ASKS_MAX: usize = 16 << 10;
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+pub(super) enum Ended {
     #[error("connecting: {}", causes(.0))]
     Connect(#[from] NotConnected),
     #[error("the node took longer than {GREETING_MAX:?} to greet")]
@@ -61,8 +68,10 @@ enum Ended {
     NoWelcome,
     #[error("the node speaks feature level {0}, which was not offered")]
     Level(u32),
-    #[error("the node answered nothing for {ANSWER_MAX:?}")]
-    Silent,
+    #[error("the node answered nothing for {0:?}")]
+    Silent(Duration),
+    #[error("it is no longer needed")]
+    Unneeded,
     #[error("the node reaches no owner")]
     NoOwner,
     #[error("the node stops")]
@@ -110,7 +119,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
             Some(link) => (link.place, Ok(link)),
             None => {
                 let place = turns.next(rand::random());
-                (place, greet(shared, place).await)
+                (place, greet(shared, place, Role::Primary).await)
             }
         };
         let ended;
@@ -129,7 +138,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
                 ended = failed;
             }
         }
-        shared.desk.lock().lost();
+        shared.desk.lock().lost(Via::Primary);
         shared.standing.gone(&ended.to_string());
         if matches!(ended, Ended::Bye) {
             return;
@@ -150,8 +159,22 @@ pub(super) async fn run(shared: &Arc<Shared>) {
     }
 }
 
+/// What a stream is opened for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Role {
+    Primary,
+    Direct,
+}
+
+/// What a stream does next.
+struct Step {
+    has_message: bool,
+    /// When to look again if nothing happens.
+    until: Instant,
+}
+
 /// A connection that was welcomed.
-struct Link<'a> {
+pub(super) struct Link<'a> {
     shared: &'a Arc<Shared>,
     /// Of the node's address among all.
     place: usize,
@@ -161,6 +184,7 @@ struct Link<'a> {
     asks_max: usize,
     /// When the node was last told what was asked for here.
     told: Instant,
+    sent_at: Instant,
     requests: mpsc::Sender<proto::LeaseRequest>,
     responses: Streaming<proto::LeaseResponse>,
     parts: Parts,
@@ -170,18 +194,21 @@ struct Link<'a> {
 }
 
 /// Connects to the node at a place. Nothing is asked of it yet.
-async fn greet(shared: &Arc<Shared>, place: usize) -> Result<Link<'_>, Ended> {
-    timeout(GREETING_MAX, connect(shared, place)).await.unwrap_or(Err(Ended::Greeting))
+pub(super) async fn greet(shared: &Arc<Shared>, place: usize, role: Role) -> Result<Link<'_>, Ended> {
+    timeout(GREETING_MAX, connect(shared, place, role)).await.unwrap_or(Err(Ended::Greeting))
 }
 
-async fn connect(shared: &Arc<Shared>, place: usize) -> Result<Link<'_>, Ended> {
+async fn connect(shared: &Arc<Shared>, place: usize, role: Role) -> Result<Link<'_>, Ended> {
     let begun = Instant::now();
     let address = &shared.config.addresses[place];
     let mut client = address.connect(shared.config.credentials.as_ref()).await?;
     let (requests, sent) = mpsc::channel(MESSAGES_WAITING_MAX);
-    let hello = LeaseRequest::Hello(hello(shared)).into();
+    let hello = match role {
+        Role::Primary => LeaseRequest::Hello(hello(shared)),
+        Role::Direct => LeaseRequest::DirectHello(hello(shared)),
+    };
     // There is room for the first.
-    let _ = requests.try_send(hello);
+    let _ = requests.try_send(hello.into());
     let mut responses = client.lease(ReceiverStream::new(sent)).await?.into_inner();
     let first = responses.message().await?.ok_or(Ended::Stream)?;
     let LeaseResponse::Welcome(welcome) = first.try_into()? else { return Err(Ended::NoWelcome) };
@@ -197,6 +224,7 @@ async fn connect(shared: &Arc<Shared>, place: usize) -> Result<Link<'_>, Ended> 
         took,
         asks_max,
         told: begun,
+        sent_at: begun,
         requests,
         responses,
         share_map: None,
@@ -211,7 +239,7 @@ async fn nearer_node<'a>(shared: &'a Arc<Shared>, turns: &mut Turns) -> Link<'a>
     loop {
         sleep(spread(NEARER_EVERY, rand::random())).await;
         for place in turns.nearer(rand::random()) {
-            match greet(shared, place).await {
+            match greet(shared, place, Role::Primary).await {
                 Ok(link) if turns.is_near(place, &link.welcome.region) => return link,
                 Ok(_) | Err(_) => {}
             }
@@ -233,15 +261,17 @@ impl<'a> Link<'a> {
     async fn stay(mut self, turns: &mut Turns) -> (Ended, Option<Self>) {
         self.say_who_is_there(turns.is_far());
         let shared = self.shared;
+        // Each node has its own view, and an older one sends none.
+        shared.desk.lock().queues.set_leaders(Vec::new());
         let nearer = tokio::select! {
-            served = self.serve() => {
+            served = self.serve(Via::Primary) => {
                 let Err(ended) = served;
                 return (ended, None);
             }
             nearer = nearer_node(shared, turns) => nearer,
         };
         self.leaving.get_or_insert((Instant::now() + LEAVING_MAX, Ended::Nearer));
-        let Err(ended) = self.serve().await;
+        let Err(ended) = self.serve(Via::Primary).await;
         (ended, Some(nearer))
     }
 
@@ -260,33 +290,40 @@ impl<'a> Link<'a> {
 }
 
 impl Link<'_> {
-    async fn serve(&mut self) -> Result<std::convert::Infallible, Ended> {
-        let requests = self.requests.clone();
+    pub(super) const fn node(&self) -> NodeId {
+        self.welcome.node
+    }
+
+    /// Sends the requests of one queue and takes the node's messages, until the stream ends.
+    pub(super) async fn serve(&mut self, via: Via) -> Result<std::convert::Infallible, Ended> {
+        let (shared, requests) = (self.shared, self.requests.clone());
+        let wake = Arc::clone(&shared.desk.lock().queues.of(via).wake);
+        let (mut closing, mut is_closing) = (pin!(shared.closing.cancelled()), false);
+        let mut timer = pin!(sleep_until(Instant::now()));
         loop {
-            if let ControlFlow::Break(ended) = self.look() {
-                return Err(ended);
+            let Step { has_message, until } = match self.step(via, is_closing) {
+                ControlFlow::Continue(step) => step,
+                ControlFlow::Break(ended) => return Err(ended),
+            };
+            // A timer that is too early costs one more step. Moving it for every message would cost more.
+            if timer.is_elapsed() || until < timer.deadline() {
+                timer.as_mut().reset(until);
             }
-            let has_unsent = self.shared.desk.lock().has_unsent(self.asks_max);
-            let sendable = self.leaving.is_none()
-                && (has_unsent || self.tells_asked() || self.shared.decisions.lock().is_some());
-            let closing = self.shared.closing.clone();
-            let closes = closing.is_cancelled();
-            let patience_ends = self.patience_ends();
             tokio::select! {
                 response = self.responses.message() => {
                     let response = response?.ok_or(Ended::Stream)?;
-                    self.take(response.try_into()?)?;
+                    self.take(via, response.try_into()?)?;
                 }
-                permit = requests.reserve(), if sendable => {
+                permit = requests.reserve(), if has_message => {
                     // The other end goes with the stream, which says why.
                     let Ok(permit) = permit else { continue };
-                    if let Some(request) = self.next_message() {
+                    if let Some(request) = self.next_message(via) {
                         permit.send(request);
                     }
                 }
-                () = self.shared.wake.notified() => {}
-                () = closing.cancelled(), if !closes => {}
-                () = sleep_until(patience_ends) => {}
+                () = wake.notified() => {}
+                () = &mut closing, if !is_closing => is_closing = true,
+                () = &mut timer => {}
             }
         }
     }
@@ -295,53 +332,69 @@ impl Link<'_> {
         self.told.elapsed() >= ASKED_EVERY && !self.shared.asked.is_empty()
     }
 
-    fn next_message(&mut self) -> Option<proto::LeaseRequest> {
-        if let Some(decisions) = self.shared.decisions.lock().take() {
-            return Some(LeaseRequest::Decisions(decisions).into());
+    fn next_message(&mut self, via: Via) -> Option<proto::LeaseRequest> {
+        if via == Via::Primary {
+            if let Some(decisions) = self.shared.decisions.lock().take() {
+                return Some(LeaseRequest::Decisions(decisions).into());
+            }
+            if self.tells_asked() {
+                self.told = Instant::now();
+                let asked = self.shared.asked.take().into_iter().map(told);
+                return Some(LeaseRequest::Asked(asked.collect()).into());
+            }
         }
-        if self.tells_asked() {
-            self.told = Instant::now();
-            let asked = self.shared.asked.take().into_iter().map(told);
-            return Some(LeaseRequest::Asked(asked.collect()).into());
-        }
-        self.shared.next_message(self.asks_max)
+        self.sent_at = Instant::now();
+        let asks = self.shared.desk.lock().fill(via, self.asks_max, self.sent_at)?;
+        count(&self.shared.standing.meters.messages, 1);
+        count(&self.shared.standing.meters.asks, asks.asks.len());
+        Some(LeaseRequest::Asks(asks).into())
     }
 
-    /// Whether it is over.
-    fn look(&mut self) -> ControlFlow<Ended> {
-        let now = Instant::now();
-        let (open, quiet, oldest) = {
-            let desk = self.shared.desk.lock();
-            (desk.open(), desk.is_quiet(), desk.oldest_under_way())
-        };
-        if oldest.is_some_and(|oldest| now >= oldest + ANSWER_MAX) {
-            return ControlFlow::Break(Ended::Silent);
-        }
-        if self.leaving.is_none() && self.shared.closing.is_cancelled() && open == 0 {
-            // Whether it is heard makes no difference to what is held.
+    /// Breaks when the stream is over.
+    fn step(&mut self, via: Via, is_closing: bool) -> ControlFlow<Ended, Step> {
+        let (now, is_primary) = (Instant::now(), via == Via::Primary);
+        let mut desk = self.shared.desk.lock();
+        if self.leaving.is_none() && is_primary && is_closing && desk.open() == 0 {
+            // Whether it arrives makes no difference to what is held.
             let _ = self.requests.try_send(LeaseRequest::Bye.into());
             self.leaving = Some((now + LEAVING_MAX, Ended::Bye));
         }
+        if !is_primary && (is_closing || now >= self.sent_at + DIRECT_IDLE_MAX) {
+            self.leaving.get_or_insert((now + LEAVING_MAX, Ended::Unneeded));
+        }
+        if self.leaving.is_some() {
+            desk.queues.close(via);
+        }
+        let queue = desk.queues.of(via);
+        let (waits_since, wait_max) = if is_primary {
+            // Requests are mostly sent in the order of their tags.
+            (queue.in_flight.values().next().copied(), ANSWER_MAX)
+        } else {
+            (queue.silent_since, DIRECT_SILENCE_MAX)
+        };
+        let has_unsent = !queue.unsent.is_empty() && queue.in_flight.len() < self.asks_max;
+        drop(desk);
+        let until = waits_since.map_or(now + ANSWER_MAX, |since| since + wait_max);
+        if now >= until {
+            return ControlFlow::Break(Ended::Silent(wait_max));
+        }
         // After goodbye the node ends the stream, when it has read it.
         let is_over = |(until, ended): &mut (Instant, Ended)| {
-            now >= *until || quiet && matches!(ended, Ended::GoAway | Ended::Nearer)
+            now >= *until || waits_since.is_none() && !matches!(ended, Ended::Bye)
         };
-        match self.leaving.take_if(is_over) {
-            Some((_, ended)) => ControlFlow::Break(ended),
-            None => ControlFlow::Continue(()),
+        if let Some((_, ended)) = self.leaving.take_if(is_over) {
+            return ControlFlow::Break(ended);
         }
+        let has_report = || is_primary && (self.tells_asked() || self.shared.decisions.lock().is_some());
+        ControlFlow::Continue(match self.leaving {
+            Some((leaves_at, _)) => Step { has_message: false, until: until.min(leaves_at) },
+            None => Step { has_message: has_unsent || has_report(), until },
+        })
     }
 
-    /// When to look again although nothing happens.
-    fn patience_ends(&self) -> Instant {
-        let now = Instant::now();
-        let answer = self.shared.desk.lock().oldest_under_way().unwrap_or(now) + ANSWER_MAX;
-        self.leaving.as_ref().map_or(answer, |(until, _)| answer.min(*until))
-    }
-
-    fn take(&mut self, response: LeaseResponse) -> Result<(), Ended> {
+    fn take(&mut self, via: Via, response: LeaseResponse) -> Result<(), Ended> {
         match response {
-            LeaseResponse::Answers(answers) => self.answered(answers)?,
+            LeaseResponse::Answers(answers) => self.answered(via, answers)?,
             LeaseResponse::Rules(part) => {
                 if let Some(set) = self.parts.add(part)? {
                     self.adopt(set);
@@ -354,6 +407,7 @@ impl Link<'_> {
                 }
             }
             LeaseResponse::ShareMap(map) => self.share_map = Some(map),
+            LeaseResponse::ShardLeaders(leaders) => self.shared.desk.lock().queues.set_leaders(leaders),
             LeaseResponse::GoAway => {
                 self.leaving.get_or_insert((Instant::now() + LEAVING_MAX, Ended::GoAway));
             }
@@ -363,17 +417,20 @@ impl Link<'_> {
         Ok(())
     }
 
-    fn answered(&self, answers: Vec<Answer>) -> Result<(), Ended> {
+    fn answered(&self, via: Via, answers: Vec<Answer>) -> Result<(), Ended> {
         let now = Instant::now();
         for answer in answers {
             let mut desk = self.shared.desk.lock();
-            if desk.gives_node_up(&answer, now) {
+            if via == Via::Primary && desk.gives_node_up(&answer, now) {
                 return Err(Ended::NoOwner);
             }
-            let due = desk.answered(answer, now);
+            let due = desk.answered(via, answer, now);
             drop(desk);
             if let Some((due, took)) = due {
-                self.shared.note_round_trip(took);
+                // Leases are sized by it, and they go through the primary stream.
+                if via == Via::Primary {
+                    self.shared.note_round_trip(took);
+                }
                 count(&self.shared.standing.meters.answers, 1);
                 due.asker.tell(due.outcome);
             }
@@ -408,13 +465,4 @@ impl Link<'_> {
 fn told(asked: top_keys::AskedKey) -> AskedKey {
     let top_keys::AskedKey { domain, rule, key, drawn, refused } = asked;
     AskedKey { domain: domain.to_string(), rule: rule.to_string(), key, drawn, refused }
-}
-
-impl Shared {
-    fn next_message(&self, asks_max: usize) -> Option<proto::LeaseRequest> {
-        let asks = self.desk.lock().fill(asks_max, Instant::now())?;
-        count(&self.standing.meters.messages, 1);
-        count(&self.standing.meters.asks, asks.asks.len());
-        Some(LeaseRequest::Asks(asks).into())
-    }
 }

@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use leasehold_lease::LeaseAsk;
 use leasehold_limit::rules::Scope;
-use leasehold_model::{Nanos, RequestId, TraceContext};
+use leasehold_model::{Key, Nanos, RequestId, TraceContext};
 use leasehold_shard::{Command, Demand, LimitSpec};
 use leasehold_wire::lease::{
     ASKS_MAX, Ask, AskedLease, AskedLimit, Asks, ITEMS_MAX, REQUEST_BYTES_MAX, USAGE_MAX, What,
 };
+use smallvec::SmallVec;
 
 /// Bytes at most of a limit, its calendar's zone included.
 const LIMIT_BYTES: usize = 160;
@@ -73,6 +74,12 @@ impl Question {
         Self::checked(limits, What::Preview(demands))
     }
 
+    /// The counter of a check that names only one.
+    pub(super) fn only_key(&self) -> Option<Key> {
+        let Self::Exact { what, .. } = self else { return None };
+        if let [demand] = demands(what) { Some(demand.key) } else { None }
+    }
+
     fn checked(limits: Vec<(LimitSpec, Scope)>, what: What) -> Option<Self> {
         let listed = listed(&what);
         let points = |demand: &Demand| usize::try_from(demand.limit).is_ok_and(|at| at < limits.len());
@@ -118,6 +125,10 @@ pub(super) struct Packer<'a> {
 }
 
 impl<'a> Packer<'a> {
+    pub(super) fn with_capacity(asks: usize) -> Self {
+        Self { asks: Vec::with_capacity(asks), ..Self::default() }
+    }
+
     /// Adds a question. `false`: the message is full, and it goes into the next.
     pub(super) fn add(&mut self, tag: u64, id: RequestId, asked: &'a Asked, budget: Nanos) -> bool {
         let Asked { question, trace } = asked;
@@ -138,7 +149,8 @@ impl<'a> Packer<'a> {
                 What::Lease(AskedLease::new(ask, self.place(spec, *scope)))
             }
             Question::Exact { limits, what } => {
-                let places: Vec<_> = limits.iter().map(|(spec, scope)| self.place(spec, *scope)).collect();
+                let places: SmallVec<[u32; 4]> =
+                    limits.iter().map(|(spec, scope)| self.place(spec, *scope)).collect();
                 moved(what.clone(), &places)
             }
         };

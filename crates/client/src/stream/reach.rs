@@ -35,6 +35,11 @@ impl Reach {
         leaves
     }
 
+    /// Whether its last answer was that it reached no owner.
+    pub(super) const fn is_in_doubt(&self) -> bool {
+        self.in_vain.is_some()
+    }
+
     /// The next node isn't blamed for the last one.
     pub(super) fn lost(&mut self) {
         self.in_vain = None;

@@ -1,5 +1,7 @@
 //! The stream against a node that does as the test says, over real sockets.
 
+mod direct;
+
 use std::io;
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use leasehold_limit::rules::parse;
 use leasehold_model::{Key, NodeId, RulesVersion, ShardId, Stamp, TenantId};
 use leasehold_shard::{Batch, Command, Reset};
 use leasehold_wire::lease::{
-    Answer, Asks, DomainRules, Hello, LeaseRequest, LeaseResponse, RuleSet, Welcome, What,
+    Answer, Asks, DomainRules, FEATURE_LEVEL, Hello, LeaseRequest, LeaseResponse, RuleSet, Welcome, What,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::proto::leasehold::v1::lease_service_server::{LeaseService, LeaseServiceServer};
@@ -283,7 +285,7 @@ async fn an_edge_says_who_it_is_and_asks_nothing_before_it_is_welcome() {
     wallet.ask([1]);
     let mut talk = within(node.streams.recv()).await.unwrap();
     let LeaseRequest::Hello(hello) = talk.hear().await else { panic!("no greeting") };
-    assert_eq!((hello.edge, hello.feature_level, &*hello.name), (stream.edge(), 2, "edge-1"));
+    assert_eq!((hello.edge, hello.feature_level, &*hello.name), (stream.edge(), FEATURE_LEVEL, "edge-1"));
     assert!(talk.is_quiet().await);
     assert_eq!(stream.peer(), None);
     talk.say(welcome(1, 8)).await;
@@ -401,7 +403,7 @@ async fn a_node_of_a_level_that_was_not_offered_is_left() {
     let stream = stream(&[&newer]);
     let mut talk = within(newer.streams.recv()).await.unwrap();
     talk.hear().await;
-    talk.say(welcome(3, 8)).await;
+    talk.say(welcome(FEATURE_LEVEL + 1, 8)).await;
     assert!(within(talk.requests.message()).await.is_ok_and(|heard| heard.is_none()));
     drop(stream);
     let Open { talk, stream, .. } = open(8).await;

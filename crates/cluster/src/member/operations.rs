@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use leasehold_control as control;
 use leasehold_model::{NodeId, RequestId, ShardId, TenantId};
 use leasehold_router::Unanswered;
-use leasehold_shard::{Acquire, Batch, LimitSpec, Reply};
+use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use tokio::time::Instant;
 
 use super::Cluster;
@@ -28,6 +28,13 @@ impl Cluster {
     #[inline(never)]
     pub fn propose(&self, batch: Batch, deadline: Instant) -> BoxFuture<'_, Result<Vec<Reply>, Unanswered>> {
         Box::pin(async move { self.0.part()?.router.propose(batch, deadline).await })
+    }
+
+    /// Decides a check of one counter at once, if this node leads its shard and needs no commit first. `id` is that of a
+    /// sidecar's session. `None`: nothing was charged, and it has to be [proposed](Self::propose).
+    #[must_use]
+    pub fn check_locally(&self, spec: &LimitSpec, demand: Demand, id: Option<RequestId>) -> Option<Reply> {
+        self.0.part().ok()?.router.check_locally(spec, demand, id)
     }
 
     /// What an acquire would be answered. Takes and records nothing.

@@ -1,8 +1,9 @@
 # The configuration of a Leasehold sidecar (leasehold edge), with every field at its default. A file needs only the fields
 # that differ. It is validated before any port opens; a mistake is reported with its line, and the exit code is 2.
 
-# Client addresses of a standalone node, or of nodes of one cluster. The sidecar connects to one at a time, chosen at random
-# so that sidecars spread out. https:// uses the certificates of tls, below.
+# Client addresses of a standalone node, or of nodes of one cluster. The sidecar leases from one at a time, chosen at random
+# so that sidecars spread out. While it is busy, it also connects to those that lead shards. https:// uses the certificates
+# of tls, below.
 upstreams: [http://127.0.0.1:7600]
 
 # This sidecar's region, as in the nodes' cluster.region. It leases from upstreams in this region, and from another region

@@ -12,7 +12,7 @@ use leasehold_cluster::Cluster;
 use leasehold_decide::{Proposal, ProposeError, Terms};
 use leasehold_lease::EdgeId;
 use leasehold_model::{BootTime, Key, Nanos, RequestId, ShardId};
-use leasehold_shard::{Acquire, Batch, Command, LeaseCommand, LimitSpec, Reply, Settled};
+use leasehold_shard::{Acquire, Batch, Command, Demand, LeaseCommand, LimitSpec, Reply, Settled};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -141,6 +141,10 @@ impl Upstream for NodeUpstream {
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
         self.cluster.preview(limits, acquire, deadline).await.map_err(error)
+    }
+
+    fn check_locally(&self, spec: &LimitSpec, demand: Demand) -> Option<Reply> {
+        self.cluster.check_locally(spec, demand, None)
     }
 
     fn shard(&self, key: Key) -> ShardId {

@@ -3,11 +3,12 @@
 use std::future::Future;
 
 use leasehold_cluster::Phase;
+use leasehold_control::FeatureLevels;
 use leasehold_decide::ProposeError;
 use leasehold_lease::recall::Notice;
-use leasehold_model::ShardId;
+use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Batch, LimitSpec, Reply};
+use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
@@ -20,6 +21,16 @@ pub(crate) trait Owners: Send + Sync + 'static {
 
     /// What edges are told of the shards around them.
     fn home(&self) -> Home;
+
+    /// For each shard, the other node of this region that leads it.
+    fn leaders(&self) -> Vec<Option<NodeId>> {
+        Vec::new()
+    }
+
+    /// The reply to a sidecar's check of one counter, if that needs no waiting. `None`: nothing was charged.
+    fn check_locally(&self, _: &LimitSpec, _: Demand, _: RequestId) -> Option<Reply> {
+        None
+    }
 
     /// Subscribes to their notices, as soon as there can be any. `None`: the node stopped first.
     fn notices(&self) -> impl Future<Output = Option<broadcast::Receiver<Notice>>> + Send;
@@ -102,6 +113,22 @@ impl Owners for ClusterAuthority {
             shards: control.layout().map_or(0, |layout| layout.shards.count()),
             here: here.map(|(shard, _)| shard).collect(),
         }
+    }
+
+    fn leaders(&self) -> Vec<Option<NodeId>> {
+        let cluster = self.cluster();
+        let Phase::Member(control) = cluster.phase().borrow().clone() else { return Vec::new() };
+        if control.feature_level() < FeatureLevels::DIRECT_STREAMS {
+            return Vec::new();
+        }
+        let region = |node: NodeId| control.nodes().get(&node).map(|record| &record.region);
+        let is_neighbour = |&node: &NodeId| node != cluster.node() && region(node) == region(cluster.node());
+        let shards = control.layout().map_or(0, |layout| layout.shards.count());
+        (0..shards).map(|shard| cluster.leader(ShardId(shard)).filter(is_neighbour)).collect()
+    }
+
+    fn check_locally(&self, spec: &LimitSpec, demand: Demand, id: RequestId) -> Option<Reply> {
+        self.cluster().check_locally(spec, demand, Some(id))
     }
 
     async fn notices(&self) -> Option<broadcast::Receiver<Notice>> {

@@ -17,8 +17,8 @@ use leasehold_wire::lease::{Answer, Ask, AskedLease, AskedLimit, Asks, Outcome, 
 
 use super::ChildAsk;
 
-/// Sessions of one stream that are kept in mind: an edge has one for each part of its wallet and one more. Of further ones
-/// nothing is told to owners, who then forget later.
+/// Sessions that one stream remembers. A sidecar has one for each part of its wallet, and starts another whenever it loses a
+/// stream. At the bound all are forgotten, and those in use are reported again with their next request.
 const SESSIONS_MAX: usize = 1_024;
 
 /// What is to be done.
@@ -60,15 +60,29 @@ pub(super) struct Sessions(BTreeMap<u128, u64>);
 
 impl Sessions {
     pub(super) fn note(&mut self, settled: Settled) {
-        if self.0.len() < SESSIONS_MAX || self.0.contains_key(&settled.session) {
-            let below = self.0.entry(settled.session).or_default();
-            *below = settled.below.max(*below);
+        if self.0.len() >= SESSIONS_MAX && !self.0.contains_key(&settled.session) {
+            self.0.clear();
         }
+        let below = self.0.entry(settled.session).or_default();
+        *below = settled.below.max(*below);
     }
 
     fn of(&self, session: u128) -> Option<Settled> {
         self.0.get(&session).map(|&below| Settled { session, below })
     }
+}
+
+/// The arguments of [`Owners::check_locally`](super::Owners::check_locally), if that may decide the request.
+pub(super) fn single_check<'a>(
+    ask: &Ask,
+    limits: &'a [AskedLimit],
+    sessions: &Sessions,
+) -> Option<(&'a LimitSpec, Demand)> {
+    let What::Acquire(demands) = &ask.what else { return None };
+    let [demand] = demands[..] else { return None };
+    // A session that never settles is a caller's own request id. A traced request needs its spans.
+    sessions.of(ask.id.session).filter(|_| ask.trace.is_none())?;
+    Some((&at(limits, demand.limit)?.spec, demand))
 }
 
 /// The work for a message, and what is answered without any.

@@ -81,6 +81,7 @@ fn asks() -> impl Strategy<Value = Asks> {
 fn request() -> impl Strategy<Value = LeaseRequest> {
     prop_oneof![
         hello().prop_map(LeaseRequest::Hello),
+        hello().prop_map(LeaseRequest::DirectHello),
         asks().prop_map(LeaseRequest::Asks),
         Just(LeaseRequest::Bye),
         Just(LeaseRequest::Later),
@@ -154,6 +155,7 @@ fn response() -> impl Strategy<Value = LeaseResponse> {
         welcome.prop_map(LeaseResponse::Welcome),
         rules().prop_map(LeaseResponse::Rules),
         vec(answer, 0..6).prop_map(LeaseResponse::Answers),
+        vec(option::of((1..u64::MAX).prop_map(NodeId)), 0..6).prop_map(LeaseResponse::ShardLeaders),
         Just(LeaseResponse::GoAway),
         Just(LeaseResponse::Later),
     ]

@@ -2,9 +2,9 @@
 
 use leasehold_lease::{EdgeId, LeaseAsk, MilliRate, SlotAsk};
 use leasehold_limit::rules::Scope;
-use leasehold_limit::{Algorithm, Limit};
-use leasehold_model::{Key, RulesVersion, Stamp, TenantId};
-use leasehold_shard::{Command, LimitSpec, Reset};
+use leasehold_limit::{Algorithm, Ask as Units, Limit};
+use leasehold_model::{Key, NodeId, RulesVersion, Stamp, TenantId};
+use leasehold_shard::{Command, Demand, LimitSpec, Reset};
 use leasehold_wire::lease::{ITEMS_MAX, LeaseRequest, REQUEST_BYTES_MAX, USAGE_MAX, What};
 use leasehold_wire::{Message as _, proto::leasehold::v1 as proto};
 use std::sync::Arc;
@@ -60,11 +60,12 @@ fn pool(id: RequestId) -> (Asker, mpsc::UnboundedReceiver<UpstreamAnswer>) {
 }
 
 fn put_lease(desk: &mut Desk, seq: u64, deadline: Instant) {
-    desk.put_lease(id(seq), lease(1).unwrap(), deadline, pool(id(seq)).0).unwrap();
+    desk.put_lease(id(seq), lease(1).unwrap(), (Instant::now(), deadline), pool(id(seq)).0).unwrap();
 }
 
 fn put_exact(desk: &mut Desk, deadline: Instant) {
-    desk.put_exact(None, reset(1).unwrap(), deadline, Asker::Caller(oneshot::channel().0)).unwrap();
+    desk.put_exact(None, reset(1).unwrap(), (Instant::now(), deadline), Asker::Caller(oneshot::channel().0))
+        .unwrap();
 }
 
 fn later(from: Instant, seconds: u64) -> Instant {
@@ -85,15 +86,15 @@ fn what_has_no_answer_is_sent_again_under_its_id_and_what_has_one_is_not() {
     for seq in 10..13 {
         put_lease(&mut desk, seq, later(now, 5));
     }
-    let first = desk.fill(8, now).unwrap();
+    let first = desk.fill(Via::Primary, 8, now).unwrap();
     assert_eq!(ids(&first), [10, 11, 12]);
-    assert!(desk.fill(8, now).is_none(), "each is sent once a connection");
-    assert!(desk.answered(answer(first.asks[1].tag), now).is_some());
-    desk.lost();
-    let again = desk.fill(8, later(now, 1)).unwrap();
+    assert!(desk.fill(Via::Primary, 8, now).is_none(), "each is sent once a connection");
+    assert!(desk.answered(Via::Primary, answer(first.asks[1].tag), now).is_some());
+    desk.lost(Via::Primary);
+    let again = desk.fill(Via::Primary, 8, later(now, 1)).unwrap();
     assert_eq!(ids(&again), [10, 12]);
     assert_eq!(again.asks[0].what, first.asks[0].what);
-    assert!(desk.answered(answer(first.asks[1].tag), now).is_none(), "an answer comes once");
+    assert!(desk.answered(Via::Primary, answer(first.asks[1].tag), now).is_none(), "an answer comes once");
 }
 
 #[test]
@@ -102,36 +103,35 @@ fn no_more_is_under_way_than_the_node_takes() {
     for seq in 0..5 {
         put_lease(&mut desk, seq, later(now, 5));
     }
-    let first = desk.fill(2, now).unwrap();
+    let first = desk.fill(Via::Primary, 2, now).unwrap();
     assert_eq!(ids(&first), [0, 1]);
-    assert!(!desk.has_unsent(2));
-    assert!(desk.fill(2, now).is_none());
-    desk.answered(answer(first.asks[1].tag), now);
-    assert_eq!(ids(&desk.fill(2, now).unwrap()), [2]);
+    assert!(desk.fill(Via::Primary, 2, now).is_none());
+    desk.answered(Via::Primary, answer(first.asks[1].tag), now);
+    assert_eq!(ids(&desk.fill(Via::Primary, 2, now).unwrap()), [2]);
 }
 
 #[test]
 fn an_ask_whose_deadline_passed_is_never_sent_again_but_keeps_its_place_at_the_node() {
     let (mut desk, now) = desk();
     put_lease(&mut desk, 1, later(now, 1));
-    let sent = desk.fill(1, now).unwrap();
+    let sent = desk.fill(Via::Primary, 1, now).unwrap();
     assert_eq!(desk.next_deadline(), Some(later(now, 1)));
     assert_eq!(desk.expired(later(now, 1)).len(), 1);
     put_lease(&mut desk, 2, later(now, 9));
-    assert!(desk.fill(1, now).is_none(), "the node may still be at it");
-    assert!(desk.answered(answer(sent.asks[0].tag), now).is_none(), "nobody waits for it");
-    assert_eq!(ids(&desk.fill(1, now).unwrap()), [2]);
-    desk.lost();
-    assert_eq!(ids(&desk.fill(1, now).unwrap()), [2]);
+    assert!(desk.fill(Via::Primary, 1, now).is_none(), "the node may still be at it");
+    assert!(desk.answered(Via::Primary, answer(sent.asks[0].tag), now).is_none(), "nobody waits for it");
+    assert_eq!(ids(&desk.fill(Via::Primary, 1, now).unwrap()), [2]);
+    desk.lost(Via::Primary);
+    assert_eq!(ids(&desk.fill(Via::Primary, 1, now).unwrap()), [2]);
 }
 
 #[test]
 fn an_ask_for_tokens_that_is_put_twice_is_sent_once_and_waited_for_longer() {
     let (mut desk, now) = desk();
     put_lease(&mut desk, 1, later(now, 1));
-    assert_eq!(ids(&desk.fill(8, now).unwrap()), [1]);
+    assert_eq!(ids(&desk.fill(Via::Primary, 8, now).unwrap()), [1]);
     put_lease(&mut desk, 1, later(now, 3));
-    assert!(desk.fill(8, now).is_none());
+    assert!(desk.fill(Via::Primary, 8, now).is_none());
     assert!(desk.expired(later(now, 2)).is_empty());
     assert_eq!(desk.open(), 1);
 }
@@ -141,9 +141,9 @@ fn two_requests_under_one_callers_id_are_both_asked() {
     let (mut desk, now) = desk();
     for _ in 0..2 {
         let asker = Asker::Caller(oneshot::channel().0);
-        desk.put_exact(Some(id(7)), reset(1).unwrap(), later(now, 1), asker).unwrap();
+        desk.put_exact(Some(id(7)), reset(1).unwrap(), (Instant::now(), later(now, 1)), asker).unwrap();
     }
-    assert_eq!(ids(&desk.fill(8, now).unwrap()), [7, 7]);
+    assert_eq!(ids(&desk.fill(Via::Primary, 8, now).unwrap()), [7, 7]);
 }
 
 #[test]
@@ -151,28 +151,28 @@ fn nothing_that_may_be_asked_again_is_told_as_settled() {
     let (mut desk, now) = desk();
     put_exact(&mut desk, later(now, 5));
     put_exact(&mut desk, later(now, 5));
-    let first = desk.fill(8, now).unwrap();
-    assert_eq!(first.settled, []);
-    desk.answered(answer(first.asks[1].tag), now);
+    let first = desk.fill(Via::Primary, 8, now).unwrap();
+    assert_eq!(first.settled, [Settled { session: OWN, below: 1 }]);
+    desk.answered(Via::Primary, answer(first.asks[1].tag), now);
     put_exact(&mut desk, later(now, 5));
-    assert_eq!(desk.fill(8, now).unwrap().settled, [], "the first is open");
-    desk.answered(answer(first.asks[0].tag), now);
+    assert_eq!(desk.fill(Via::Primary, 8, now).unwrap().settled, [], "the first is open");
+    desk.answered(Via::Primary, answer(first.asks[0].tag), now);
     put_exact(&mut desk, later(now, 5));
-    assert_eq!(desk.fill(8, now).unwrap().settled, [Settled { session: OWN, below: 3 }]);
+    assert_eq!(desk.fill(Via::Primary, 8, now).unwrap().settled, [Settled { session: OWN, below: 3 }]);
     put_exact(&mut desk, later(now, 5));
-    assert_eq!(desk.fill(8, now).unwrap().settled, [], "told once");
+    assert_eq!(desk.fill(Via::Primary, 8, now).unwrap().settled, [], "told once");
 }
 
 #[test]
 fn an_ask_that_two_nodes_were_sent_is_never_told_as_settled_and_later_ones_are() {
     let (mut desk, now) = desk();
     put_exact(&mut desk, later(now, 5));
-    let twice = desk.fill(8, now).unwrap().asks[0].id;
-    desk.lost();
+    let twice = desk.fill(Via::Primary, 8, now).unwrap().asks[0].id;
+    desk.lost(Via::Primary);
     let (mut asked, mut settled) = (Vec::new(), Vec::new());
     for _ in 0..3 {
-        let sent = desk.fill(8, now).unwrap();
-        assert!(desk.answered(answer(sent.asks[0].tag), now).is_some());
+        let sent = desk.fill(Via::Primary, 8, now).unwrap();
+        assert!(desk.answered(Via::Primary, answer(sent.asks[0].tag), now).is_some());
         asked.push(sent.asks[0].id);
         settled.extend(sent.settled);
         put_exact(&mut desk, later(now, 5));
@@ -190,7 +190,7 @@ fn what_wallets_have_settled_goes_with_the_next_asks() {
     desk.settle(Settled { session: WALLET, below: 3 });
     desk.settle(Settled { session: 8, below: 0 });
     put_lease(&mut desk, 5, later(now, 5));
-    assert_eq!(desk.fill(8, now).unwrap().settled, [Settled { session: WALLET, below: 4 }]);
+    assert_eq!(desk.fill(Via::Primary, 8, now).unwrap().settled, [Settled { session: WALLET, below: 4 }]);
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn at_its_bound_the_desk_takes_nothing_more() {
         put_lease(&mut desk, u64::try_from(seq).unwrap(), later(now, 5));
     }
     let asker = Asker::Caller(oneshot::channel().0);
-    assert!(desk.put_exact(None, reset(1).unwrap(), later(now, 5), asker).is_err());
+    assert!(desk.put_exact(None, reset(1).unwrap(), (Instant::now(), later(now, 5)), asker).is_err());
     assert_eq!(desk.clear().len(), OPEN_MAX);
 }
 
@@ -209,10 +209,10 @@ fn a_message_keeps_within_what_a_node_reads() {
     let (mut desk, now) = desk();
     for seq in 0..2_000 {
         let asker = pool(id(seq)).0;
-        desk.put_lease(id(seq), lease(USAGE_MAX).unwrap(), later(now, 5), asker).unwrap();
+        desk.put_lease(id(seq), lease(USAGE_MAX).unwrap(), (Instant::now(), later(now, 5)), asker).unwrap();
     }
     let mut sent = 0;
-    while let Some(asks) = desk.fill(usize::MAX, now) {
+    while let Some(asks) = desk.fill(Via::Primary, usize::MAX, now) {
         sent += asks.asks.len();
         let bytes = proto::LeaseRequest::from(LeaseRequest::Asks(asks)).encoded_len();
         assert!(bytes < REQUEST_BYTES_MAX, "{bytes}");
@@ -249,9 +249,9 @@ fn each_limit_is_sent_once_a_message() {
         }];
         let asker = Asker::Caller(oneshot::channel().0);
         let question = Question::preview(limits, demands).unwrap();
-        desk.put_exact(None, question, later(now, 5), asker).unwrap();
+        desk.put_exact(None, question, (Instant::now(), later(now, 5)), asker).unwrap();
     }
-    let asks = desk.fill(8, now).unwrap();
+    let asks = desk.fill(Via::Primary, 8, now).unwrap();
     assert_eq!(asks.limits.len(), 3);
     for (ask, burst) in asks.asks.iter().zip([5, 6, 5]) {
         let What::Preview(demands) = &ask.what else { panic!("{ask:?}") };
@@ -266,4 +266,27 @@ fn an_answer_to_another_question_is_no_grant() {
     asker.tell(Outcome::Reset(1));
     let told = received.try_recv().unwrap();
     assert_eq!(told, UpstreamAnswer { id: id(3), outcome: Err(NoGrant::Unreachable) });
+}
+
+#[test]
+fn a_primary_node_that_reaches_no_owner_gets_some_checks_of_healthy_shards() {
+    let (mut desk, now) = desk();
+    desk.queues.set_leaders(vec![Some(NodeId(7))]);
+    desk.queues.open(NodeId(7)).unwrap();
+    let checks_on_primary = |desk: &mut Desk| {
+        let demands = vec![Demand { key: Key::MIN, limit: 0, ask: Units::exactly(1), shadow: false }];
+        let check = Question::preview(vec![(spec(5), Scope::Global)], demands).unwrap();
+        for _ in 0..32 {
+            desk.put_exact(None, check.clone(), (now, later(now, 5)), Asker::Caller(oneshot::channel().0))
+                .unwrap();
+        }
+        desk.fill(Via::Primary, 64, now).map_or(0, |sent| sent.asks.len())
+    };
+    put_exact(&mut desk, later(now, 5));
+    let tag = desk.fill(Via::Primary, 8, now).unwrap().asks[0].tag;
+    assert_eq!(checks_on_primary(&mut desk), 0);
+    desk.gives_node_up(&Answer { tag, outcome: Outcome::Unanswered(Unanswered::Unreachable) }, now);
+    assert_eq!(checks_on_primary(&mut desk), 2);
+    desk.gives_node_up(&answer(tag), now);
+    assert_eq!(checks_on_primary(&mut desk), 0);
 }

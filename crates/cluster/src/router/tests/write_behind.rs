@@ -54,6 +54,31 @@ async fn usage_from_memory_is_seen_at_once_and_reaches_every_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_leader_checks_locally_and_only_what_needs_no_commit() {
+    let nodes = Nodes::of_three(1).await;
+    let leader = nodes.leader(0).await;
+    let (router, one) = (nodes.router(leader), demand(key(0, 1), 0, 1));
+    let admits = |reply: Reply| matches!(reply, Reply::Acquired(acquired) if acquired.admitted);
+    let mut admitted = 0;
+    loop {
+        admitted += check_until_answered_from_memory(&nodes, leader, leader).await;
+        assert_eq!(nodes.router(leader % 3 + 1).check_locally(&limit(), one, None), None);
+        assert_eq!(router.check_locally(&limit(), demand(key(0, 1), 0, 51), None), None);
+        // The standing lease may just have ended.
+        if router.check_locally(&limit(), one, None).is_some_and(admits) {
+            break;
+        }
+    }
+    assert_eq!(remaining(&router, &limit(), key(0, 1)).await, 1_000 - admitted - 1);
+
+    let (last, id) = (demand(key(0, 2), 0, 1), |seq| Some(RequestId { session: 1, seq }));
+    assert_eq!(router.check_locally(&quota(1), last, id(1)), None);
+    assert!(acquire(&router, one_of_each(id(1), &quota(1), &[last.key])).await.admitted);
+    let retry_and_next = [1, 2].map(|seq| router.check_locally(&quota(1), last, id(seq)).map(admits));
+    assert_eq!(retry_and_next, [Some(true), Some(false)]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_costs_a_counter_at_most_its_allowance_and_gives_it_nothing() {
     let mut nodes = Nodes::of_three(1).await;
     let leader = nodes.leader(0).await;

@@ -159,3 +159,13 @@ fn a_node_alone_has_one_shard() {
     let (work, _) = plan(asks, &Sessions::default(), &Terms { shards: None, ..terms(&no) });
     assert_eq!(work.len(), 1);
 }
+
+#[test]
+fn the_newest_session_is_known_however_many_came_before() {
+    let mut sessions = Sessions::default();
+    (1..5_000).rev().for_each(|session| sessions.note(Settled { session, below: 1 }));
+    assert!(sessions.0.len() <= SESSIONS_MAX);
+    let check = ask(1, What::Acquire(vec![demand(0, 1)]));
+    assert_eq!(single_check(&check, &limits(), &sessions), Some((&limits()[1].spec, demand(0, 1))));
+    assert_eq!(single_check(&check, &limits(), &Sessions::default()), None, "a caller's own id");
+}

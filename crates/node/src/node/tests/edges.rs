@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use leasehold_client::stream::{Address, NodeStream, StreamConfig};
 use leasehold_client::{Client, Config as ClientConfig, Grant, NoGrant, Upstream, UpstreamAsk};
 use leasehold_decide::{Proposal, Terms};
@@ -283,7 +284,7 @@ async fn an_edge_of_a_later_level_is_met_at_the_nodes_own() {
     let mut raw = Raw::open(&node).await;
     raw.say(LeaseRequest::Hello(hello(EdgeId(1), 7))).await;
     let LeaseResponse::Welcome(welcome) = raw.hear().await.expect("a welcome") else { panic!("none") };
-    assert_eq!(welcome.feature_level, 2);
+    assert_eq!(welcome.feature_level, 3);
     assert!(welcome.asks_max > 0);
     // Something that this node doesn't know is passed over.
     raw.say(LeaseRequest::Later).await;
@@ -399,6 +400,38 @@ async fn in_a_cluster_owners_decide_whichever_node_an_edge_asks() {
         assert!(stream.close(PATIENCE).await);
     }
     drop(nodes);
+    three.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_sidecar_checks_at_the_leaders_and_is_charged_once_when_one_is_lost() {
+    let mut three = Three::start(RULES).await;
+    let stream = edge_of(&three.nodes.iter().flatten().collect::<Vec<_>>());
+    let mut counters = Vec::new();
+    for user in 0..100 {
+        counters.push(counter(&stream, &user.to_string()).await);
+    }
+    let peek_all = || join_all(counters.iter().map(|counter| left(&stream, counter)));
+    until(async || {
+        peek_all().await;
+        (stream.direct_streams() < 2).then(|| "direct streams to both other nodes".to_owned())
+    })
+    .await;
+    let address = stream.peer().expect("connected").address.to_string();
+    let is_primary = |node: &Node| address.ends_with(&node.client_addr().to_string());
+    let other = three.nodes.iter().flatten().position(|node| !is_primary(node)).expect("there are three");
+    let (_, page) = three.operate(other, "GET", "/metrics", "").await;
+    assert!(page.lines().any(|line| line == "leasehold_edge_streams 0"), "{page}");
+
+    let charge_all = join_all(counters.iter().map(async |counter| {
+        for _ in 0..5 {
+            assert!(admitted(&stream, &[counter], 10).await);
+        }
+    }));
+    // Dropped, it ends without a word, while the first checks are in flight.
+    tokio::join!(charge_all, async { drop(three.nodes[other].take()) });
+    assert_eq!(peek_all().await, [150; 100]);
+    assert_eq!(stream.counts().connections, 1);
     three.stop().await;
 }
 

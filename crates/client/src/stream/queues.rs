@@ -1,0 +1,188 @@
+//! Which stream carries a request: the primary one, or a direct one to the node that leads its shard.
+//!
+//! Invariant: the choice only saves a hop. Every node answers every request, and what a direct stream leaves unanswered moves to
+//! the primary one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_model::{Key, NodeId};
+use leasehold_placement::Shards;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// A direct stream that owes an answer and has sent none for this long gets no new requests. It is about what a check may
+/// take behind a proxy.
+const BYPASS_AFTER: Duration = Duration::from_millis(10);
+/// Direct streams are worth their connections once this many checks in [`DETOURS_WITHIN`] would have used one.
+const DETOURS_MIN: u32 = 64;
+const DETOURS_WITHIN: Duration = Duration::from_secs(1);
+
+/// One of a sidecar's streams.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Via {
+    Primary,
+    Direct(NodeId),
+}
+
+/// The requests of one stream, by tag.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    pub(super) unsent: BTreeSet<u64>,
+    /// Sent on the present connection and not answered, expired ones too, with when.
+    pub(super) in_flight: BTreeMap<u64, Instant>,
+    /// Below which sequence number its node knows the sidecar's own session to be settled.
+    pub(super) settled_below: u64,
+    /// Since when its node owes an answer and has sent none.
+    pub(super) silent_since: Option<Instant>,
+    /// Wakes the task of its stream.
+    pub(super) wake: Arc<Notify>,
+    is_closing: bool,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Queues {
+    pub(super) primary: Queue,
+    direct: BTreeMap<NodeId, Queue>,
+    /// By shard, according to the node of the primary stream.
+    leaders: Vec<Option<NodeId>>,
+    /// Checks that lacked a direct stream, and when the first of them came.
+    detours: Option<(u32, Instant)>,
+    /// Notified when those reach [`DETOURS_MIN`].
+    pub(super) wants_direct: Arc<Notify>,
+}
+
+impl Queues {
+    /// The stream for a check of one counter.
+    pub(super) fn route(&mut self, key: Key, now: Instant) -> Via {
+        let Some(leader) = self.leader(key) else { return Via::Primary };
+        let Some(queue) = self.direct.get(&leader) else {
+            self.count_detour(now);
+            return Via::Primary;
+        };
+        let is_silent = queue.silent_since.is_some_and(|since| now >= since + BYPASS_AFTER);
+        if is_silent || queue.is_closing { Via::Primary } else { Via::Direct(leader) }
+    }
+
+    /// The queue of a stream that is open.
+    pub(super) fn of(&mut self, via: Via) -> &mut Queue {
+        match via {
+            Via::Primary => &mut self.primary,
+            Via::Direct(node) => self.direct.get_mut(&node).expect("a direct stream has its queue"),
+        }
+    }
+
+    pub(super) fn all(&mut self) -> impl Iterator<Item = &mut Queue> {
+        std::iter::once(&mut self.primary).chain(self.direct.values_mut())
+    }
+
+    pub(super) fn set_leaders(&mut self, leaders: Vec<Option<NodeId>>) {
+        self.leaders = leaders;
+    }
+
+    /// Routes the node's checks to a new direct stream, if it leads a shard and has none.
+    pub(super) fn open(&mut self, node: NodeId) -> Option<Via> {
+        (self.leaders.contains(&Some(node)) && !self.direct.contains_key(&node)).then(|| {
+            self.direct.insert(node, Queue::default());
+            Via::Direct(node)
+        })
+    }
+
+    /// A direct stream sends nothing more.
+    pub(super) fn close(&mut self, via: Via) {
+        if via != Via::Primary {
+            let queue = self.of(via);
+            queue.is_closing = true;
+            let unsent = std::mem::take(&mut queue.unsent);
+            self.primary.unsent.extend(unsent);
+            self.primary.wake.notify_one();
+        }
+    }
+
+    /// A stream has ended. Its requests that are still `open` are sent again on the primary one.
+    pub(super) fn lost(&mut self, via: Via, open: impl Fn(u64) -> bool) {
+        self.close(via);
+        let queue = self.of(via);
+        let in_flight = std::mem::take(&mut queue.in_flight);
+        (queue.settled_below, queue.silent_since) = (0, None);
+        self.primary.unsent.extend(in_flight.into_keys().filter(|&tag| open(tag)));
+        if let Via::Direct(node) = via {
+            self.direct.remove(&node);
+        }
+    }
+
+    pub(super) fn direct_streams(&self) -> usize {
+        self.direct.len()
+    }
+
+    fn leader(&self, key: Key) -> Option<NodeId> {
+        let shards = Shards::new(u32::try_from(self.leaders.len()).ok()?).ok()?;
+        *self.leaders.get(usize::try_from(shards.of(key).0).ok()?)?
+    }
+
+    fn count_detour(&mut self, now: Instant) {
+        let recent = self.detours.take().filter(|&(_, since)| now < since + DETOURS_WITHIN);
+        let (before, since) = recent.unwrap_or((0, now));
+        if before + 1 < DETOURS_MIN {
+            self.detours = Some((before + 1, since));
+        } else {
+            self.wants_direct.notify_one();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    const LEADER: NodeId = NodeId(7);
+
+    fn with_leader() -> Queues {
+        let mut queues = Queues::default();
+        queues.set_leaders(vec![Some(LEADER)]);
+        queues
+    }
+
+    #[test]
+    fn only_frequent_checks_ask_for_a_direct_stream() {
+        for (per_second, is_wanted) in [(50, false), (100, true)] {
+            let (mut queues, start) = (with_leader(), Instant::now());
+            for check in 0..1_000 {
+                assert_eq!(
+                    queues.route(Key::MIN, start + Duration::from_secs(1) * check / per_second),
+                    Via::Primary
+                );
+            }
+            assert_eq!(queues.wants_direct.notified().now_or_never().is_some(), is_wanted);
+        }
+    }
+
+    #[test]
+    fn a_direct_stream_is_used_while_its_node_leads_and_answers() {
+        let (mut queues, now) = (with_leader(), Instant::now());
+        assert_eq!(queues.open(NodeId(8)), None);
+        let direct = queues.open(LEADER).unwrap();
+        assert_eq!((queues.open(LEADER), queues.route(Key::MIN, now)), (None, direct));
+        queues.of(direct).silent_since = Some(now);
+        assert_eq!(queues.route(Key::MIN, now + BYPASS_AFTER / 2), direct);
+        assert_eq!(queues.route(Key::MIN, now + BYPASS_AFTER), Via::Primary);
+        queues.set_leaders(vec![None]);
+        assert_eq!(queues.route(Key::MIN, now), Via::Primary);
+    }
+
+    #[test]
+    fn what_a_direct_stream_leaves_open_moves_to_the_primary_one() {
+        let (mut queues, now) = (with_leader(), Instant::now());
+        let direct = queues.open(LEADER).unwrap();
+        queues.of(direct).in_flight.extend([(1, now), (2, now)]);
+        queues.of(direct).unsent.insert(3);
+        queues.close(direct);
+        assert_eq!((queues.route(Key::MIN, now), &queues.primary.unsent), (Via::Primary, &[3].into()));
+        queues.lost(direct, |tag| tag != 1);
+        assert_eq!((&queues.primary.unsent, queues.direct_streams()), (&[2, 3].into(), 0));
+    }
+}

@@ -1,0 +1,118 @@
+//! A direct stream beside the primary one, and each way in which it ends.
+
+use leasehold_limit::Ask as Units;
+use leasehold_shard::Demand;
+use leasehold_wire::lease::{Ask, DIRECT_LEVEL};
+use tokio::task::JoinHandle;
+
+use super::*;
+
+const LEADER: NodeId = NodeId(9);
+const REPLY: Reply = Reply::Refused(Refusal::Malformed);
+
+struct Both {
+    stream: NodeStream,
+    primary: Talk,
+    direct: Talk,
+    _nodes: [Node; 2],
+}
+
+/// A sidecar whose primary node names the other one as the leader of the only shard.
+async fn both() -> Both {
+    let (mut first, mut second) = (Node::start().await, Node::start().await);
+    let stream = stream(&[&first, &second]);
+    let (mut primary, other) = tokio::select! {
+        talk = first.streams.recv() => (talk.unwrap(), &mut second),
+        talk = second.streams.recv() => (talk.unwrap(), &mut first),
+    };
+    assert!(matches!(primary.hear().await, LeaseRequest::Hello(_)));
+    primary.say(welcome(DIRECT_LEVEL, 1 << 10)).await;
+    primary.say(LeaseResponse::ShardLeaders(vec![Some(LEADER)])).await;
+    let mut direct = loop {
+        let checks: Vec<_> = (0..100).map(|_| check(&stream)).collect();
+        let mut answered = 0;
+        while answered < checks.len() {
+            for ask in primary.hear_asks().await.asks {
+                answer(&primary, &ask).await;
+                answered += 1;
+            }
+        }
+        if let Ok(talk) = other.streams.try_recv() {
+            break talk;
+        }
+    };
+    assert!(matches!(direct.hear().await, LeaseRequest::DirectHello(hello) if hello.edge == stream.edge()));
+    let LeaseResponse::Welcome(welcome) = welcome(DIRECT_LEVEL, 8) else { unreachable!() };
+    direct.say(LeaseResponse::Welcome(Welcome { node: LEADER, ..welcome })).await;
+    eventually(|| stream.direct_streams() == 1 && stream.waiting() == 0).await;
+    Both { stream, primary, direct, _nodes: [first, second] }
+}
+
+fn check(stream: &NodeStream) -> JoinHandle<Result<Reply, ProposeError>> {
+    let (stream, UpstreamAsk { spec, terms, .. }) = (stream.clone(), ask(stream, 0));
+    let demands = vec![Demand { key: Key::MIN, limit: 0, ask: Units::exactly(1), shadow: false }];
+    let commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];
+    let batch = Batch { limits: vec![(*spec).clone()], commands, ..Batch::default() };
+    tokio::spawn(async move {
+        stream.propose(Proposal { batch, terms: vec![terms] }, Instant::now() + PATIENCE).await
+    })
+}
+
+async fn next_ask(talk: &mut Talk) -> Ask {
+    talk.hear_asks().await.asks.remove(0)
+}
+
+async fn answer(talk: &Talk, ask: &Ask) {
+    talk.answer(ask.tag, Outcome::Refused(Refusal::Malformed)).await;
+}
+
+#[tokio::test]
+async fn checks_go_to_the_leader_and_lease_requests_to_the_primary_node() {
+    let Both { stream, mut primary, mut direct, _nodes } = both().await;
+    let checked = check(&stream);
+    let asks = direct.hear_asks().await;
+    assert_eq!(asks.settled, [Settled { session: asks.asks[0].id.session, below: asks.asks[0].id.seq }]);
+    answer(&direct, &asks.asks[0]).await;
+    assert_eq!(checked.await.unwrap(), Ok(REPLY));
+    Wallet::of(&stream).ask([1]);
+    assert!(matches!(next_ask(&mut primary).await.what, What::Lease(_)));
+}
+
+#[tokio::test]
+async fn a_check_moves_to_the_primary_stream_under_its_id_when_the_leader_is_lost_or_silent() {
+    for is_lost in [true, false] {
+        let Both { stream, mut primary, mut direct, _nodes } = both().await;
+        let checked = check(&stream);
+        let first = next_ask(&mut direct).await;
+        let _silent = (!is_lost).then_some(direct);
+        let again = next_ask(&mut primary).await;
+        assert_eq!((again.id, stream.direct_streams()), (first.id, 0));
+        answer(&primary, &again).await;
+        assert_eq!(checked.await.unwrap(), Ok(REPLY));
+    }
+}
+
+#[tokio::test]
+async fn a_leader_that_stops_is_left_without_a_failed_check() {
+    let Both { stream, mut primary, direct, _nodes } = both().await;
+    direct.say(LeaseResponse::GoAway).await;
+    eventually(|| stream.direct_streams() == 0).await;
+    let checked = check(&stream);
+    let ask = next_ask(&mut primary).await;
+    answer(&primary, &ask).await;
+    assert_eq!((checked.await.unwrap(), stream.counts().connections), (Ok(REPLY), 1));
+}
+
+#[tokio::test]
+async fn closing_waits_for_the_checks_on_a_direct_stream() {
+    let Both { stream, mut primary, mut direct, _nodes } = both().await;
+    let checked = check(&stream);
+    let ask = next_ask(&mut direct).await;
+    let nodes = async {
+        answer(&direct, &ask).await;
+        assert_eq!(primary.hear().await, LeaseRequest::Bye);
+        drop(primary);
+    };
+    assert_eq!(tokio::join!(stream.close(PATIENCE), nodes), (true, ()));
+    assert_eq!(checked.await.unwrap(), Ok(REPLY));
+}

@@ -1,0 +1,34 @@
+//! Checks that this node's own leader answers at once, without a call or a future.
+//!
+//! Invariant: a reply is one that [`Router::propose`] could have given. Without a reply, nothing was charged.
+
+use std::slice;
+
+use leasehold_control::FeatureLevels;
+use leasehold_limit::Operation;
+use leasehold_model::RequestId;
+use leasehold_shard::{Acquire, Command, Demand, LimitSpec, Reply};
+
+use crate::{Host, Router};
+
+impl<H: Host> Router<H> {
+    /// Decides a check of one counter under `spec`, if this node leads its shard and needs no commit first. `id` is that
+    /// of a sidecar's session; a check under a caller's own id has to be proposed.
+    #[must_use]
+    pub fn check_locally(&self, spec: &LimitSpec, demand: Demand, id: Option<RequestId>) -> Option<Reply> {
+        let (shards, level) = self.layout().ok()?;
+        let (limit, cost) = (&spec.limit, demand.ask.max);
+        // The others may have to be rewritten for older nodes, or divided among regions.
+        if level < FeatureLevels::SHARE_FORMATS || limit.operation() != Operation::Check || cost > limit.cap()
+        {
+            return None;
+        }
+        let (id, demands) = (id.filter(|_| !limit.writes_behind(cost)), vec![Demand { limit: 0, ..demand }]);
+        let (limits, command) =
+            (slice::from_ref(spec), Command::Acquire(Acquire { id, remember_denial: false, demands }));
+        let reply = self.host().answer_locally(shards.of(demand.key), limits, &command)?;
+        let must_wait =
+            matches!(&command, Command::Acquire(acquire) if reply.is_provisional(limits, acquire));
+        (!must_wait).then_some(reply)
+    }
+}
