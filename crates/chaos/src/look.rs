@@ -11,6 +11,7 @@ use crate::kit::cluster::Status;
 use bytes::Bytes;
 use http::Method;
 
+use crate::check::reached::DIRECT_STREAM_OPEN;
 use crate::history::{Event, Lent, Shard, State};
 use crate::record::Record;
 
@@ -50,6 +51,9 @@ impl Watched {
         for (name, admin) in &self.edges {
             if let Some(page) = get(*admin, "/metrics").await {
                 record.write(&Event::State(state(record, name, &page)));
+                if figure(&page, "leasehold_upstream_direct_streams", "") > Some(0) {
+                    record.reached(DIRECT_STREAM_OPEN, name.clone());
+                }
             }
         }
     }

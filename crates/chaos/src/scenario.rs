@@ -29,6 +29,7 @@ const FILES: &[(&str, &str)] = &[
     ("clock-drift", include_str!("../scenarios/clock-drift.toml")),
     ("clock-steps", include_str!("../scenarios/clock-steps.toml")),
     ("cut-edges", include_str!("../scenarios/cut-edges.toml")),
+    ("direct-streams", include_str!("../scenarios/direct-streams.toml")),
     ("disk-fails", include_str!("../scenarios/disk-fails.toml")),
     ("disk-full", include_str!("../scenarios/disk-full.toml")),
     ("flipped-byte", include_str!("../scenarios/flipped-byte.toml")),

@@ -25,11 +25,13 @@ pub(crate) const EDGE_RESUMED_PAST_EXPIRY: &str = "edge_resumed_past_expiry";
 pub(crate) const DISK_SAID_TO_BE_FULL: &str = "disk_said_to_be_full";
 /// The domain that is flooded has rules: its keys are counted.
 pub(crate) const FLOOD_HAS_RULES: &str = "flood_has_rules";
+/// A sidecar had a direct stream to a leader. One with little traffic opens none.
+pub(crate) const DIRECT_STREAM_OPEN: &str = "direct_stream_open";
 /// A request was admitted from leased tokens. Keys with little traffic get no lease.
 const LEASE_SPENT: &str = "lease_spent";
 
 /// The states that a scenario can require.
-pub(crate) const STATES: [&str; 9] = [
+pub(crate) const STATES: [&str; 10] = [
     UNKNOWN_FOUND_COMMITTED,
     UNKNOWN_FOUND_ABSENT,
     RETRY_ANSWERED_FROM_CACHE,
@@ -38,6 +40,7 @@ pub(crate) const STATES: [&str; 9] = [
     EDGE_RESUMED_PAST_EXPIRY,
     DISK_SAID_TO_BE_FULL,
     FLOOD_HAS_RULES,
+    DIRECT_STREAM_OPEN,
     LEASE_SPENT,
 ];
 
