@@ -166,6 +166,7 @@ fn a_small_limit_loses_little_although_a_share_is_a_single_token() {
         (3, Some(0), 87),
         (10, None, 97),
         (5, None, 86),
+        (4, None, 66),
         (3, None, 58),
     ] {
         let limit = bucket(n, 60);
