@@ -50,7 +50,8 @@ async fn check_unanswered(stream: &mut TcpStream) {
 async fn answered(stream: &mut TcpStream, within: Duration) -> bool {
     let mut byte = [7];
     stream.write_all(&byte).await.unwrap();
-    tokio::time::timeout(within, stream.read_exact(&mut byte)).await.is_ok()
+    let read = tokio::time::timeout(within, stream.read_exact(&mut byte)).await;
+    read.map(|read| read.expect("the connection stays open")).is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -74,15 +75,16 @@ async fn what_is_cut_waits_until_it_is_healed() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_dropped_while_it_is_cut_is_lost_and_other_connections_are_not() {
+// On one thread, the proxy sees a drop only after the step that follows it.
+#[tokio::test]
+async fn a_drop_ends_the_connections_that_are_cut_at_that_moment() {
     let (links, mut stream) = pair().await;
     check_answered(&mut stream).await;
     links.drop_cut();
-    check_answered(&mut stream).await;
     links.cut(0, 1);
     check_unanswered(&mut stream).await;
     links.drop_cut();
+    links.heal();
     let mut late = Vec::new();
     let read = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut late)).await;
     assert!(read.is_ok() && late.is_empty(), "{read:?}, {late:?}");

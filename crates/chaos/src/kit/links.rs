@@ -37,14 +37,16 @@ const BETWEEN_LOOKS: Duration = Duration::from_millis(5);
 /// From the first node to the second.
 type Direction = (usize, usize);
 
+/// How often each direction was dropped while it was cut.
+type Drops = BTreeMap<Direction, u64>;
+
 type Delays = Arc<RwLock<BTreeMap<Direction, Duration>>>;
 
 /// See the module.
 #[derive(Debug)]
 pub struct Links {
     cut: watch::Sender<BTreeSet<Direction>>,
-    /// How often cut connections were dropped.
-    drops: watch::Sender<u64>,
+    drops: watch::Sender<Drops>,
     delays: Delays,
     processes: Arc<RwLock<Vec<Option<u32>>>>,
     proxies: JoinSet<()>,
@@ -63,7 +65,7 @@ impl Links {
         let (cut, _) = watch::channel(BTreeSet::new());
         Self {
             cut,
-            drops: watch::Sender::new(0),
+            drops: watch::Sender::default(),
             delays: Arc::default(),
             processes: Arc::default(),
             proxies: JoinSet::new(),
@@ -136,7 +138,12 @@ impl Links {
 
     /// Ends every connection of which a direction is cut, with all that waits in it: that is lost. New ones are taken, and wait.
     pub fn drop_cut(&self) {
-        self.drops.send_modify(|drops| *drops += 1);
+        // Recorded here, because the cut may have changed by the time a proxy wakes.
+        self.drops.send_modify(|drops| {
+            for direction in &*self.cut.borrow() {
+                *drops.entry(*direction).or_default() += 1;
+            }
+        });
     }
 
     /// Everybody hears everybody again.
@@ -151,7 +158,7 @@ struct Proxy {
     node: usize,
     door: SocketAddr,
     cut: watch::Receiver<BTreeSet<Direction>>,
-    drops: watch::Receiver<u64>,
+    drops: watch::Receiver<Drops>,
     delays: Delays,
     processes: Arc<RwLock<Vec<Option<u32>>>>,
 }
@@ -168,6 +175,7 @@ impl Proxy {
     /// Ends with either end of the connection.
     async fn connect(self, caller: TcpStream, address: SocketAddr) {
         let Ok(here) = caller.local_addr() else { return };
+        let earlier = self.drops.borrow().clone();
         // First, so that no caller is looked for at a dead node.
         let Ok(door) = TcpStream::connect(self.door).await else { return };
         let from = self.caller(address, here).await;
@@ -182,7 +190,7 @@ impl Proxy {
         tokio::select! {
             () = pump(caller_reads, door_writes, asks, self.cut.clone(), &self.delays) => {}
             () = pump(door_reads, caller_writes, answers, self.cut.clone(), &self.delays) => {}
-            () = dropped(asks, answers, self.drops, self.cut) => {}
+            () = dropped([asks, answers], &earlier, self.drops) => {}
         }
     }
 
@@ -204,21 +212,11 @@ impl Proxy {
     }
 }
 
-/// Waits until this connection is dropped while one of its directions is cut.
-async fn dropped(
-    asks: Option<Direction>,
-    answers: Option<Direction>,
-    mut drops: watch::Receiver<u64>,
-    cut: watch::Receiver<BTreeSet<Direction>>,
-) {
-    // Drops from before this connection are none of its own.
-    drops.mark_unchanged();
-    while drops.changed().await.is_ok() {
-        let cut = cut.borrow();
-        if [asks, answers].into_iter().flatten().any(|direction| cut.contains(&direction)) {
-            return;
-        }
-    }
+/// Waits until one of a connection's directions has been dropped more often than `earlier` says.
+async fn dropped(directions: [Option<Direction>; 2], earlier: &Drops, mut drops: watch::Receiver<Drops>) {
+    let again = |drops: &Drops| directions.iter().flatten().any(|one| drops.get(one) != earlier.get(one));
+    // An error means that the links are gone, which ends the connection too.
+    let _ = drops.wait_for(again).await;
 }
 
 /// Forwards what arrives after its direction's delay, while that is not cut.
