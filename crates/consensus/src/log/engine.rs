@@ -28,6 +28,8 @@ const FLUSH_BYTES: u64 = 4 << 20;
 const BUFFER_BYTES_MAX: usize = 256 << 10;
 /// Live entries of old segments are copied in steps of about this, between two writes of others.
 const MOVE_BYTES: u64 = 1 << 20;
+/// A step has at most this many records, because each costs a read.
+const MOVE_RECORDS_MAX: usize = 256;
 /// A log of fewer segments than this moves nothing: there is little to gain.
 const MOVE_ABOVE_SEGMENTS: u64 = 4;
 /// How often a full disk is asked for room.
@@ -66,6 +68,8 @@ pub struct Engine {
     last_end: u64,
     staged: Option<Staged>,
     buffer: Vec<u8>,
+    /// The segment that is being emptied, and the group and index before which it has no live entries.
+    moved_until: Option<(u64, (GroupId, u64))>,
     full: bool,
     /// The same, for others: told when a piece of work is done.
     told_full: watch::Sender<bool>,
@@ -113,6 +117,7 @@ impl Engine {
             last_end: recovered.last_end,
             staged: None,
             buffer: Vec::new(),
+            moved_until: None,
             full: false,
             told_full: watch::Sender::new(false),
             stopped: false,
@@ -434,7 +439,7 @@ impl Engine {
     }
 
     fn move_oldest(&mut self) -> io::Result<()> {
-        let Some((file, runs)) = self.to_move() else { return Ok(()) };
+        let Some((file, runs)) = self.next_move() else { return Ok(()) };
         for (group, run) in runs {
             let entries = read_run(group, &run, &file).map_err(io::Error::other)?;
             if self.make_room(record::entries_bytes(&entries), true).is_err() {
@@ -450,7 +455,7 @@ impl Engine {
 
     /// A step's worth of what lives in the oldest segment, when more than half of the log is dead. A log is walked
     /// through at most once for every time that it doubles, so moving costs at most one more write for each write.
-    fn to_move(&self) -> Option<(SegmentFile, Vec<(GroupId, Run)>)> {
+    fn next_move(&mut self) -> Option<(SegmentFile, Vec<(GroupId, Run)>)> {
         let index = self.index.lock();
         let spared = self.config.segment_bytes.saturating_mul(MOVE_ABOVE_SEGMENTS);
         let (&oldest, file) = index.files.first_key_value()?;
@@ -459,14 +464,17 @@ impl Engine {
             return None;
         }
         let mut bytes = 0;
-        let all = index.groups.iter().flat_map(|(group, log)| log.runs.iter().map(|run| (*group, *run)));
-        let here = all.filter(|(_, run)| run.place.is_some_and(|place| place.segment == oldest));
-        let step = here.take_while(|(_, run)| {
+        let resumed = self.moved_until.filter(|&(segment, _)| segment == oldest);
+        let here = index.runs_in(oldest, resumed.map_or((GroupId(0), 0), |(_, start)| start));
+        let step = here.take(MOVE_RECORDS_MAX).take_while(|(_, run)| {
             let fits = bytes < MOVE_BYTES;
             bytes += run.place.map_or(0, |place| u64::from(place.len));
             fits
         });
-        Some((file.clone(), step.collect()))
+        let step: Vec<_> = step.collect();
+        // The step's first run, because the step may fail.
+        self.moved_until = step.first().map(|(group, run)| (oldest, (*group, run.low)));
+        Some((file.clone(), step))
     }
 
     fn fail(&mut self, error: &io::Error) {

@@ -55,6 +55,19 @@ impl Index {
         }
     }
 
+    /// The runs that stand in a segment, by group and index, from `start` on.
+    pub(super) fn runs_in(
+        &self,
+        segment: u64,
+        start: (GroupId, u64),
+    ) -> impl Iterator<Item = (GroupId, Run)> {
+        let runs = self.groups.range(start.0..).flat_map(move |(&group, log)| {
+            let low = if group == start.0 { start.1 } else { 0 };
+            log.runs_of(low, u64::MAX).map(move |run| (group, *run))
+        });
+        runs.filter(move |(_, run)| run.place.is_some_and(|place| place.segment == segment))
+    }
+
     pub(super) fn disk_bytes(&self) -> u64 {
         self.files.values().map(|file| file.len).sum()
     }
@@ -220,18 +233,18 @@ impl GroupLog {
         if from >= to {
             return;
         }
-        let old: Vec<Run> = self.runs.drain(from..to).collect();
-        let mut new = Vec::with_capacity(old.len() + 2);
-        for run in &old {
+        let (first, last) = (self.runs[from], self.runs[to - 1]);
+        // In place: a group has tens of thousands of runs, and readers wait for the index.
+        for run in self.runs.range_mut(from..to) {
             live.remove(run);
-            let (low, high) = (run.low.max(moved.low), run.high.min(moved.high));
-            new.extend((run.low < low).then(|| Run { high: low - 1, ..*run }));
-            new.push(Run { low, high, ..moved });
-            new.extend((run.high > high).then(|| Run { low: high + 1, ..*run }));
+            *run = Run { low: run.low.max(moved.low), high: run.high.min(moved.high), ..moved };
+            live.add(run);
         }
-        for (at, run) in new.into_iter().enumerate() {
-            live.add(&run);
-            self.runs.insert(from + at, run);
+        let after = (last.high > moved.high).then(|| (to, Run { low: moved.high + 1, ..last }));
+        let before = (first.low < moved.low).then(|| (from, Run { high: moved.low - 1, ..first }));
+        for (at, rest) in after.into_iter().chain(before) {
+            live.add(&rest);
+            self.runs.insert(at, rest);
         }
     }
 

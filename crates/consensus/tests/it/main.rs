@@ -3,4 +3,5 @@
 mod common;
 mod log_crash;
 mod log_full;
+mod log_moves;
 mod log_sim;
