@@ -10,9 +10,9 @@
 
 use std::time::{Duration, Instant};
 
-use leasehold_limit::{Algorithm, Ask, Limit};
+use leasehold_limit::{Algorithm, Ask, CommitMode, Limit};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp, TenantId};
-use leasehold_shard::{Acquire, Batch, Bounds, Command, Demand, LimitSpec, Reply, Shard};
+use leasehold_shard::{Acquire, Batch, Bounds, Command, Demand, Entry, LimitSpec, Reply, Shard};
 
 const KEYS: u64 = 1_000_000;
 /// Nearly each of these copies a bucket that the view shares.
@@ -64,6 +64,28 @@ fn main() {
     let began = Instant::now();
     let restored = Shard::restore(snapshot, Bounds::default()).expect("its own snapshot");
     println!("restore of 1M keys: {:.1} ms, {} keys", millis(began.elapsed()), restored.keys());
+    for with_allowance in [0, KEYS / 100, KEYS] {
+        println!(
+            "takeover of 1M keys, {with_allowance} with an allowance: {:.1} ms",
+            millis(takeover(with_allowance))
+        );
+    }
+}
+
+/// The time of the entry that follows a leader's crash.
+fn takeover(with_allowance: u64) -> Duration {
+    let mut bench = Bench::new();
+    bench.apply(&bench.batch(0..with_allowance));
+    bench.limits[0].limit = bench.limits[0].limit.clone().with_commit_mode(CommitMode::WriteThrough);
+    bench.apply(&bench.batch(with_allowance..KEYS));
+    let entry = |holder| Entry { at: START, holder: Some(holder), renew: true, ..Entry::default() };
+    bench.shard.apply_entry(&entry(0));
+    let timed = |holder| {
+        let began = Instant::now();
+        bench.shard.apply_entry(&entry(holder));
+        began.elapsed()
+    };
+    (1..=3).map(timed).min().expect("three runs")
 }
 
 struct Bench {

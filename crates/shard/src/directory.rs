@@ -117,6 +117,20 @@ impl Directory {
         self.buckets[leaf].get(i).or_else(later)
     }
 
+    /// Changes the selected entries in place, in no particular order. A bucket without any stays shared with clones.
+    pub(crate) fn update(
+        &mut self,
+        is_selected: impl Fn(&Entry) -> bool,
+        mut change: impl FnMut(&mut Entry),
+    ) {
+        for leaf in self.leaves..2 * self.leaves {
+            if let Some(first) = self.buckets[leaf].iter().position(&is_selected) {
+                let entries = self.buckets[leaf].entries_mut()[first..].iter_mut();
+                entries.filter(|entry| is_selected(entry)).for_each(&mut change);
+            }
+        }
+    }
+
     /// All entries, in key order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Entry> {
         self.buckets_from(self.place(Key::MIN).leaf).flat_map(|bucket| bucket.iter())

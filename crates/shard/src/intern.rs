@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use leasehold_limit::Limit;
 use leasehold_model::{Stamp, TenantId};
 
 use crate::LimitSpec;
@@ -104,6 +105,14 @@ impl Interned {
         }
     }
 
+    /// The live limits for which `is_selected` holds.
+    pub(crate) fn select(&self, is_selected: impl Fn(&Limit) -> bool) -> Selection {
+        self.slots
+            .iter()
+            .map(|slot| slot.as_ref().is_some_and(|slot| is_selected(&slot.under.spec.limit)))
+            .collect()
+    }
+
     /// Every live limit, ascending.
     pub(crate) fn sorted(&self) -> impl Iterator<Item = &Under> {
         self.ids.keys().map(|under| &**under)
@@ -142,6 +151,26 @@ pub(crate) struct Ranks(Vec<u32>);
 impl Ranks {
     pub(crate) fn of(&self, id: u32) -> u32 {
         self.0[at(id)]
+    }
+}
+
+/// A set of limits, by id.
+#[derive(Debug)]
+pub(crate) struct Selection(Vec<bool>);
+
+impl Selection {
+    pub(crate) fn contains(&self, id: u32) -> bool {
+        self.0[at(id)]
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.0.contains(&true)
+    }
+}
+
+impl FromIterator<bool> for Selection {
+    fn from_iter<I: IntoIterator<Item = bool>>(by_id: I) -> Self {
+        Self(by_id.into_iter().collect())
     }
 }
 

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use leasehold_limit::Limit;
 use leasehold_model::planted::shares::{self as planted, Bug};
-use leasehold_model::{Key, RefillRate, Stamp};
+use leasehold_model::{RefillRate, Stamp};
 
 use crate::{LimitSpec, Shard};
 
@@ -102,10 +102,8 @@ impl Shard {
             return;
         }
         let at = self.time.advance(at);
-        if self.limits.sorted().any(|under| under.spec.limit.is_shared_bucket()) {
-            self.settle_shares(at);
-            self.label_refill_rate();
-        }
+        self.settle_shares(at);
+        self.label_refill_rate();
         if old.is_some_and(|old| new.rate > old.rate) {
             self.standing.refill_raised = at;
         }
@@ -113,16 +111,20 @@ impl Shard {
 
     /// Refills every share of a bucket up to `at`.
     fn settle_shares(&mut self, at: Stamp) {
-        let mut next = Some(Key::MIN);
-        while let Some(counter) = next.and_then(|from| self.table.first_from(from)) {
-            let (key, id) = (counter.key, counter.limit);
-            next = key.to_u128().checked_add(1).map(Key::from_u128);
+        let (shares, mut fresh) = (self.limits.select(Limit::is_shared_bucket), Vec::new());
+        self.table.update(&shares, |key, id, state| {
             let limit = &self.limits.get(id).spec.limit;
-            if limit.is_shared_bucket() {
-                let mut state = self.beside(key, limit, counter.state, at).into_owned();
-                limit.carry_over_beside(limit, &mut state, at, self.ledger.out(key, at));
-                self.keep(key, id, state, at);
+            if self.ledger.holds(key) {
+                self.ledger.beside(key, limit, state, at);
             }
+            limit.carry_over_beside(limit, state, at, self.ledger.out(key, at));
+            self.ledger.drop_ended(key, at);
+            if limit.fresh_at(state) <= at && self.ledger.out(key, at).units() == 0 {
+                fresh.push(key);
+            }
+        });
+        for key in fresh {
+            self.drop_counter(key);
         }
     }
 }

@@ -143,21 +143,14 @@ impl Shard {
             return;
         }
         self.standing.takeovers.push(at);
-        let mut next = Some(Key::MIN);
-        while let Some(counter) = next.and_then(|from| self.table.first_from(from)) {
-            let (key, id) = (counter.key, counter.limit);
-            next = key.to_u128().checked_add(1).map(Key::from_u128);
+        let with_allowance = self.limits.select(|limit| limit.uncommitted_max() > 0);
+        self.table.update(&with_allowance, |key, id, state| {
             let limit = &self.limits.get(id).spec.limit;
             // A leased counter is never decided from memory, and a fresh one counts as absent.
-            if limit.uncommitted_max() > 0
-                && !self.ledger.holds(key)
-                && limit.fresh_at(counter.state.get()) > at
-            {
-                let mut state = counter.state.into_owned();
-                charge_lost(limit, &mut state, at);
-                self.table.put(key, id, state);
+            if !self.ledger.holds(key) && limit.fresh_at(state) > at {
+                charge_lost(limit, state, at);
             }
-        }
+        });
     }
 
     /// The leader has checked the limit and the key bounds, so this refuses nothing.

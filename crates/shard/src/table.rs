@@ -9,6 +9,7 @@ use leasehold_limit::State;
 use leasehold_model::Key;
 
 use crate::directory::{Directory, Entry};
+use crate::intern::Selection;
 use crate::pack::{Packed, pack, unpack};
 use crate::pages::PagedArray;
 
@@ -106,24 +107,33 @@ impl Table {
 
     /// Stores a counter and returns the limit that it was stored under before.
     pub(crate) fn put(&mut self, key: Key, limit: u32, state: State) -> Option<u32> {
-        let entry = match pack(&state) {
-            Some(Packed { words, high, shape }) => Entry { key, words, limit, high, shape: Some(shape) },
-            None => Entry { key, words: [self.wide.add(state), 0], limit, high: [0; 3], shape: None },
-        };
-        let before = self.directory.insert(entry)?;
+        let before = self.directory.insert(self.wide.entry(key, limit, state))?;
         self.wide.release(&before);
         Some(before.limit)
     }
 
     /// Changes a wide state where it stands, which may make it narrow.
     pub(crate) fn change_wide(&mut self, key: Key, change: impl FnOnce(&mut State)) {
-        let Some(entry) = self.directory.get_mut(key).filter(|entry| entry.shape.is_none()) else { return };
-        let state = self.wide.get_mut(entry);
-        change(state);
-        if let Some(Packed { words, high, shape }) = pack(state) {
-            self.wide.release(entry);
-            *entry = Entry { words, high, shape: Some(shape), ..*entry };
+        if let Some(entry) = self.directory.get_mut(key).filter(|entry| entry.shape.is_none()) {
+            self.wide.change(entry, change);
         }
+    }
+
+    /// Changes every counter whose limit is selected, in no particular order. Of the others it reads only the limit's id.
+    pub(crate) fn update(&mut self, limits: &Selection, mut change: impl FnMut(Key, u32, &mut State)) {
+        if limits.is_empty() {
+            return;
+        }
+        let change = |entry: &mut Entry| {
+            let Entry { key, limit, words, high, shape } = *entry;
+            let Some(shape) = shape else {
+                return self.wide.change(entry, |state| change(key, limit, state));
+            };
+            let mut state = unpack(Packed { words, high, shape });
+            change(key, limit, &mut state);
+            *entry = self.wide.entry(key, limit, state);
+        };
+        self.directory.update(|entry| limits.contains(entry.limit), change);
     }
 
     /// Drops a counter and returns the limit that it was stored under.
@@ -143,6 +153,24 @@ impl Table {
 }
 
 impl Wide {
+    /// The entry for a state, which is stored here if it does not pack.
+    fn entry(&mut self, key: Key, limit: u32, state: State) -> Entry {
+        match pack(&state) {
+            Some(Packed { words, high, shape }) => Entry { key, words, limit, high, shape: Some(shape) },
+            None => Entry { key, words: [self.add(state), 0], limit, high: [0; 3], shape: None },
+        }
+    }
+
+    /// Changes the state of a wide entry, and packs it if it then fits.
+    fn change(&mut self, entry: &mut Entry, change: impl FnOnce(&mut State)) {
+        let state = self.get_mut(entry);
+        change(state);
+        if let Some(Packed { words, high, shape }) = pack(state) {
+            self.release(entry);
+            *entry = Entry { words, high, shape: Some(shape), ..*entry };
+        }
+    }
+
     /// Stores a state and returns its slot.
     fn add(&mut self, state: State) -> u64 {
         let at = self.free.unwrap_or_else(|| {
@@ -216,6 +244,30 @@ mod tests {
         table.put(key, 3, bucket(1 << 90));
         assert_eq!(table.remove(key), Some(3));
         assert!(table.wide.len == 0 && table.len() == 0 && table.get(key).is_none());
+    }
+
+    #[test]
+    fn an_update_visits_each_selected_counter_once_and_leaves_clones_alone() {
+        let key = |n: u32| Key { high: u64::from(n).wrapping_mul(0x9e37_79b9_7f4a_7c15), low: n.into() };
+        // Each of the four pairs of narrow and wide, before and after.
+        let used = |n: u32, bit: u32| bucket(u128::from(n) + (u128::from((n >> bit) & 1) << 90));
+        let mut table = Table::new();
+        for n in 0..1_000 {
+            table.put(key(n), n % 3, used(n, 0));
+        }
+        let (clone, mut visits) = (table.clone(), 0);
+        table.update(&[false, true, false].into_iter().collect(), |key, limit, state| {
+            let n = u32::try_from(key.low).unwrap();
+            assert_eq!((limit, &*state), (1, &used(n, 0)));
+            *state = used(n, 1);
+            visits += 1;
+        });
+        assert_eq!(visits, 333);
+        for n in 0..1_000 {
+            assert_eq!(table.get(key(n)).unwrap().state.get(), &used(n, u32::from(n % 3 == 1)));
+            assert_eq!(clone.get(key(n)).unwrap().state.get(), &used(n, 0));
+        }
+        assert_eq!(table.wide.len, table.directory.iter().filter(|entry| entry.shape.is_none()).count());
     }
 
     #[test]
