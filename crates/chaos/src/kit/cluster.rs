@@ -219,11 +219,13 @@ impl Cluster {
     /// Stops a node in the middle of whatever it does, until [`Self::resume`].
     pub fn pause(&mut self, place: usize) {
         self.nodes[place].running().signal(Signal::STOP);
+        self.nodes[place].is_paused = true;
     }
 
     /// Lets a paused node go on.
     pub fn resume(&mut self, place: usize) {
         self.nodes[place].running().signal(Signal::CONT);
+        self.nodes[place].is_paused = false;
     }
 
     /// Takes away all that a node that doesn't run had kept.

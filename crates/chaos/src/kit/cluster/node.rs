@@ -21,6 +21,7 @@ pub(super) struct Node {
     /// What it runs, if that isn't `leasehold`.
     pub(super) program: Option<PathBuf>,
     pub(super) process: Option<Process>,
+    pub(super) is_paused: bool,
     /// What it printed in former lives.
     earlier: String,
 }
@@ -35,6 +36,7 @@ impl Node {
             config: folder.join(format!("{name}.yaml")),
             program: None,
             process: None,
+            is_paused: false,
             earlier: String::new(),
             name,
         }
@@ -74,6 +76,7 @@ cluster:
         let mut command = self.seat.command(self.program.as_deref().unwrap_or(leasehold));
         command.args(["node", "--config"]).arg(&self.config);
         self.process = Some(Process::spawn(&self.name, &mut command));
+        self.is_paused = false;
     }
 
     /// # Panics

@@ -156,7 +156,8 @@ impl Cluster {
 
     /// What the first running node that can say says about the cluster.
     pub async fn status(&self) -> Option<Status> {
-        for place in self.running() {
+        // A paused node would hold the caller up until the request times out.
+        for place in self.running().into_iter().filter(|&place| !self.nodes[place].is_paused) {
             if let Some(status) = self.status_by(place).await {
                 return Some(status);
             }
