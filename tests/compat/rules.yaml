@@ -16,5 +16,15 @@ limits:
     limit: 2/720h
     lease: never
   - { name: trial, per: [trial], limit: 1/720h, shadow: true, lease: never }
+  - { name: lockout, per: [lockout], limit: 10/720h, block_for: 720h, on_unavailable: deny }
+  - { name: debt, per: [debt], limit: 10/720h, post_paid: true, on_unavailable: deny }
+  - { name: regional, per: [regional], limit: 10/720h, scope: region, on_unavailable: deny }
+  # Regions share these.
+  - { name: bucket, per: [bucket], limit: 30/year, on_unavailable: deny }
+  - { name: quota, per: [quota], limit: 30/year, algorithm: fixed_window, on_unavailable: deny }
+  - { name: small, per: [small], limit: 5/year, on_unavailable: deny }
+  - { name: large, per: [large], limit: 3000/87600h, algorithm: fixed_window, on_unavailable: deny }
+  # Answered from memory, so a takeover costs every key five tokens for a minute.
+  - { name: memory, per: [memory], limit: 100/min, algorithm: sliding_log, on_unavailable: deny }
 overrides:
   - { limit: token, values: [vip], set: { limit: 50/720h } }

@@ -1,7 +1,8 @@
-//! What release 0.1.0 stored, accepted and answered still holds. `tests/compat/record.py` wrote the fixtures with that
+//! What each release stored, accepted and answered still holds. `tests/compat/record.py` wrote the fixtures with that
 //! release's binary; they are never regenerated with a later one.
 
 mod interface;
+mod quota;
 #[path = "../compat/0.1.0/client.rs"]
 mod released_client;
 mod responses;
@@ -13,16 +14,30 @@ use std::path::{Path, PathBuf};
 use leasehold_tests::TestNode;
 use serde_json::Value;
 
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/0.1.0").join(name)
+/// A release that has fixtures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Release {
+    folder: &'static str,
+    feature_level: u32,
 }
 
-fn text(name: &str) -> String {
-    fs::read_to_string(fixture(name)).expect("the fixture exists")
-}
+const FIRST: Release = Release { folder: "0.1.0", feature_level: 3 };
+/// Named by its commit, because it also calls itself 0.1.0.
+const SECOND: Release = Release { folder: "5b55da0", feature_level: 9 };
+const RELEASES: [Release; 2] = [FIRST, SECOND];
 
-fn recorded() -> Value {
-    serde_json::from_str(&text("recorded.json")).expect("the fixture is JSON")
+impl Release {
+    fn fixture(self, name: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("compat").join(self.folder).join(name)
+    }
+
+    fn text(self, name: &str) -> String {
+        fs::read_to_string(self.fixture(name)).expect("the fixture exists")
+    }
+
+    fn recorded(self) -> Value {
+        serde_json::from_str(&self.text("recorded.json")).expect("the fixture is JSON")
+    }
 }
 
 /// The items of a recorded list. An empty one would make its test pass without checking anything.
@@ -36,6 +51,6 @@ fn strings(list: &Value) -> Vec<String> {
 
 #[tokio::test]
 async fn a_program_written_against_the_released_client_compiles_and_works() {
-    let node = TestNode::start(&text("rules.yaml"));
+    let node = TestNode::start(&FIRST.text("rules.yaml"));
     released_client::run(&format!("http://{}", node.clients)).await.expect("every call succeeds");
 }

@@ -8,41 +8,46 @@ use leasehold_wire::Message;
 use leasehold_wire::proto::DESCRIPTORS;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-use super::{fixture, items, recorded, strings};
+use super::{RELEASES, items, strings};
 use crate::life::done;
 
 #[test]
 fn every_released_command_keeps_its_flags() {
-    for command in items(&recorded()["commands"]) {
-        let words = strings(&command["words"]);
-        let help = done(&Command::new(leasehold()).args(&words).arg("-h").output().unwrap());
-        for flag in strings(&command["flags"]) {
-            assert!(help.split([' ', '\n', '[', '.']).any(|word| word == flag), "{words:?} lost {flag}");
+    for release in RELEASES {
+        for command in items(&release.recorded()["commands"]) {
+            let words = strings(&command["words"]);
+            let help = done(&Command::new(leasehold()).args(&words).arg("-h").output().unwrap());
+            for flag in strings(&command["flags"]) {
+                assert!(help.split([' ', '\n', '[', '.']).any(|word| word == flag), "{words:?} lost {flag}");
+            }
         }
     }
 }
 
 #[test]
 fn released_configurations_are_accepted() {
-    for (command, file) in [
-        ("node", "default-node.yaml"),
-        ("node", "standalone.yaml"),
-        ("node", "n0.yaml"),
-        ("edge", "default-edge.yaml"),
-        ("edge", "edge.yaml"),
-    ] {
-        let arguments = [command, "--check-config", "--config", file];
-        done(&Command::new(leasehold()).args(arguments).current_dir(fixture("")).output().unwrap());
+    for release in RELEASES {
+        let files = std::fs::read_dir(release.fixture("")).unwrap();
+        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+        for file in names.filter(|name| name.ends_with(".yaml") && name != "rules.yaml") {
+            let command = if file.contains("edge") { "edge" } else { "node" };
+            let arguments = [command, "--check-config", "--config", &file];
+            done(
+                &Command::new(leasehold()).args(arguments).current_dir(release.fixture("")).output().unwrap(),
+            );
+        }
     }
 }
 
 #[test]
 fn every_released_protobuf_field_value_and_method_is_unchanged() {
-    let released = definitions(&std::fs::read(fixture("descriptors.bin")).unwrap());
-    assert!(released.iter().any(|line| line.starts_with("leasehold.v1.CheckRequest.cost = 3")));
-    let current = definitions(DESCRIPTORS);
-    let lost: Vec<_> = released.difference(&current).collect();
-    assert!(lost.is_empty(), "changed or removed: {lost:#?}");
+    for release in RELEASES {
+        let released = definitions(&std::fs::read(release.fixture("descriptors.bin")).unwrap());
+        assert!(released.iter().any(|line| line.starts_with("leasehold.v1.CheckRequest.cost = 3")));
+        let current = definitions(DESCRIPTORS);
+        let lost: Vec<_> = released.difference(&current).collect();
+        assert!(lost.is_empty(), "changed or removed: {lost:#?}");
+    }
 }
 
 /// One line for each field, enum value and method, with all that a peer depends on.

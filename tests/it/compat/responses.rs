@@ -9,30 +9,32 @@ use leasehold_wire::proto::envoy::service::ratelimit::v3 as rls;
 use leasehold_wire::proto::leasehold::v1;
 use serde_json::Value;
 
-use super::{items, recorded, strings, text};
+use super::{RELEASES, items, strings};
 use crate::clients::channel;
 
 #[tokio::test]
 async fn http_responses_keep_their_status_headers_and_fields() {
-    let node = TestNode::start(&text("rules.yaml"));
-    for exchange in items(&recorded()["http"]) {
-        let (request, released) = (&exchange["request"], &exchange["response"]);
-        let path = request["path"].as_str().unwrap();
-        let reply = if request["body"].is_null() {
-            let headers: BTreeMap<String, String> =
-                serde_json::from_value(request["headers"].clone()).unwrap();
-            let headers: Vec<_> =
-                headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-            node.http().send(Method::GET, path, &headers, bytes::Bytes::new()).await
-        } else {
-            node.http().post(path, &request["body"]).await
-        };
-        assert_eq!(reply.status.as_u16(), released["status"], "{request}: {}", reply.text());
-        for header in strings(&released["headers"]) {
-            assert!(reply.headers.contains_key(&header), "{request}: no header {header}");
-        }
-        if released["body"].is_object() {
-            assert_contains(&reply.json(), &released["body"], &request.to_string());
+    for release in RELEASES {
+        let node = TestNode::start(&release.text("rules.yaml"));
+        for exchange in items(&release.recorded()["http"]) {
+            let (request, released) = (&exchange["request"], &exchange["response"]);
+            let path = request["path"].as_str().unwrap();
+            let reply = if request["body"].is_null() {
+                let headers: BTreeMap<String, String> =
+                    serde_json::from_value(request["headers"].clone()).unwrap();
+                let headers: Vec<_> =
+                    headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+                node.http().send(Method::GET, path, &headers, bytes::Bytes::new()).await
+            } else {
+                node.http().post(path, &request["body"]).await
+            };
+            assert_eq!(reply.status.as_u16(), released["status"], "{request}: {}", reply.text());
+            for header in strings(&released["headers"]) {
+                assert!(reply.headers.contains_key(&header), "{request}: no header {header}");
+            }
+            if released["body"].is_object() {
+                assert_contains(&reply.json(), &released["body"], &request.to_string());
+            }
         }
     }
 }
@@ -63,37 +65,42 @@ fn decode<M: Message + Default>(bytes: &Value) -> M {
 
 #[tokio::test]
 async fn grpc_responses_keep_their_values() {
-    let node = TestNode::start(&text("rules.yaml"));
-    let mut client = v1::limiter_client::LimiterClient::new(channel(node.clients).await);
-    let values = |response: v1::CheckResponse| {
-        let rule = response.matched[0].clone();
-        (
-            response.verdict,
-            rule.rule,
-            rule.limit,
-            rule.outcome,
-            rule.remaining,
-            rule.source,
-            rule.retry.is_some(),
-        )
-    };
-    for exchange in items(&recorded()["grpc"]) {
-        let response = client.check(decode::<v1::CheckRequest>(&exchange["request"])).await.unwrap();
-        assert_eq!(values(response.into_inner()), values(decode(&exchange["response"])));
+    for release in RELEASES {
+        let node = TestNode::start(&release.text("rules.yaml"));
+        let mut client = v1::limiter_client::LimiterClient::new(channel(node.clients).await);
+        let values = |response: v1::CheckResponse| {
+            let rule = response.matched[0].clone();
+            (
+                response.verdict,
+                rule.rule,
+                rule.limit,
+                rule.outcome,
+                rule.remaining,
+                rule.source,
+                rule.retry.is_some(),
+            )
+        };
+        for exchange in items(&release.recorded()["grpc"]) {
+            let response = client.check(decode::<v1::CheckRequest>(&exchange["request"])).await.unwrap();
+            assert_eq!(values(response.into_inner()), values(decode(&exchange["response"])));
+        }
     }
 }
 
 #[tokio::test]
 async fn rls_responses_keep_their_values() {
-    let node = TestNode::start(&text("rules.yaml"));
-    let mut client = rls::rate_limit_service_client::RateLimitServiceClient::new(channel(node.clients).await);
-    let values = |response: rls::RateLimitResponse| {
-        let status = response.statuses[0].clone();
-        (response.overall_code, status.code, status.current_limit, status.limit_remaining)
-    };
-    for exchange in items(&recorded()["rls"]) {
-        let request: rls::RateLimitRequest = decode(&exchange["request"]);
-        let response = client.should_rate_limit(request).await.unwrap();
-        assert_eq!(values(response.into_inner()), values(decode(&exchange["response"])));
+    for release in RELEASES {
+        let node = TestNode::start(&release.text("rules.yaml"));
+        let mut client =
+            rls::rate_limit_service_client::RateLimitServiceClient::new(channel(node.clients).await);
+        let values = |response: rls::RateLimitResponse| {
+            let status = response.statuses[0].clone();
+            (response.overall_code, status.code, status.current_limit, status.limit_remaining)
+        };
+        for exchange in items(&release.recorded()["rls"]) {
+            let request: rls::RateLimitRequest = decode(&exchange["request"]);
+            let response = client.should_rate_limit(request).await.unwrap();
+            assert_eq!(values(response.into_inner()), values(decode(&exchange["response"])));
+        }
     }
 }

@@ -1,0 +1,49 @@
+clients:
+  listen: 127.0.0.1:7600
+  plaintext: false
+admin:
+  listen: 127.0.0.1:7602
+  plaintext: false
+  show_key_values: false
+tls: null
+access:
+  api_keys: null
+  anonymous: false
+rules: null
+addresses:
+  trusted_proxies: [127.0.0.0/8, "::1"]
+  header: x-forwarded-for
+  v6_prefix: 64
+authorize:
+  domain: null
+  deny_status: null
+  timeout_ms: 100
+  forwarded_by: either
+  headers:
+    x-api-key: api_key
+http:
+  rate_limit: true
+  x_rate_limit: off
+  reset: true
+intake:
+  connections_max: 8192
+  connections_per_source_max: 4096
+  requests_max: 8192
+  streams_per_connection_max: 512
+  header_bytes_max: 65536
+  request_timeout_ms: 10000
+counters:
+  keys_per_domain_max: 1000000
+  keys_max: 10000000
+  request_ids_per_domain_max: 100000
+  retry_window_seconds: 60
+log:
+  format: text
+  level: info
+traces:
+  endpoint: null
+  sample: 0.01
+  queue_max: 4096
+drain_seconds: 10
+key_secret_file: null
+data: null
