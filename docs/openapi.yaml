@@ -248,8 +248,8 @@ components:
 
   schemas:
     Value:
-      description: 7 and "7" name the same counter.
-      anyOf: [{ type: string }, { type: integer }, { type: boolean }]
+      description: 7 and "7" name the same counter. With null, the attribute is absent.
+      anyOf: [{ type: string }, { type: integer }, { type: boolean }, { type: "null" }]
     Attributes:
       description: 1 to 64 names with values. The list form keeps order and can carry raw bytes.
       anyOf:

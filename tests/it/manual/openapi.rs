@@ -53,6 +53,7 @@ impl Spec {
             }
             (Some("integer"), _) => value.is_u64(),
             (Some("boolean"), _) => value.is_boolean(),
+            (Some("null"), _) => value.is_null(),
             _ => false,
         }
     }

@@ -53,6 +53,17 @@ impl<'a> Json<'a> {
         }
     }
 
+    /// Whether it is an object with this field, even a `null` one.
+    pub(super) fn has(&self, field: &str) -> bool {
+        matches!(self, Self::Object(fields) if fields.iter().any(|(name, _)| name == field))
+    }
+
+    /// Whether it is `{}` or `[]`.
+    pub(super) const fn is_empty(&self) -> bool {
+        matches!(self, Self::Object(fields) if fields.is_empty())
+            || matches!(self, Self::List(items) if items.is_empty())
+    }
+
     /// The text it must be.
     pub(super) fn text(self, at: &Path<'_>) -> Result<Cow<'a, str>, CheckError> {
         let kind = self.kind();

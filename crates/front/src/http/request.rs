@@ -8,7 +8,8 @@
 //! bytes as `value_base64`. `descriptors` in its place is a list of `{"attributes", "cost"}` that are charged together or
 //! not at all. `{"checks": [...]}` is a batch of such bodies, each decided on its own, in order.
 //!
-//! A value is a string, an integer or a boolean: `7` and `"7"` name the same counter.
+//! A value is a string, an integer or a boolean: `7` and `"7"` name the same counter. An attribute whose value is
+//! `null` is absent.
 //!
 //! What is wrong is an error that names the field; nothing is guessed, cut or ignored.
 
@@ -34,7 +35,8 @@ struct Part<'a> {
     cost: u64,
 }
 
-type Attributes<'a> = Vec<(Cow<'a, str>, Cow<'a, [u8]>)>;
+type Pair<'a> = (Cow<'a, str>, Cow<'a, [u8]>);
+type Attributes<'a> = Vec<Pair<'a>>;
 
 /// A body of `/v1/check` or `/v1/peek`.
 pub(super) enum Body<'a> {
@@ -65,8 +67,7 @@ pub(super) enum Mode {
 /// [`CheckError::Invalid`] names the field and the fix.
 pub(super) fn parse(body: &[u8], mode: Mode) -> Result<Body<'_>, CheckError> {
     let json = Json::parse(body)?;
-    let is_batch = matches!(&json, Json::Object(fields) if fields.iter().any(|(name, _)| name == "checks"));
-    if !is_batch {
+    if !json.has("checks") {
         return Check::parse(json, mode).map(Body::One);
     }
     let [checks] = json.fields(&Path::Root, ["checks"])?;
@@ -209,6 +210,8 @@ impl<'a> Reset<'a> {
         if reset.rule.as_deref() == Some("") {
             return Err(bounds::invalid("rule", "it is empty; name a rule or leave it out for all of them"));
         }
+        // With only `null` values it would reset the counters that all callers share.
+        bounds::some_attributes("attributes", &reset.attributes())?;
         bounds::attributes("attributes", &reset.attributes())?;
         Ok(reset)
     }
@@ -242,28 +245,34 @@ fn descriptors_of<'a>(json: Json<'a>, at: &Path<'_>, mode: Mode) -> Result<Vec<P
 fn attributes_of<'a>(json: Option<Json<'a>>, at: &Path<'_>) -> Result<Attributes<'a>, CheckError> {
     let json = json.ok_or_else(|| at.missing("an object of names and values"))?;
     let kind = json.kind();
-    let attributes: Attributes<'a> = if let Json::Object(fields) = json {
-        let field = |(name, value): (Cow<'a, str>, Json<'a>)| {
-            let value = value.scalar(&at.field(&name))?;
-            Ok((name, bytes_of(value)))
-        };
-        fields.into_iter().map(field).collect::<Result<_, CheckError>>()?
-    } else if let Json::List(items) = json {
-        let item = |(index, item)| attribute_of(item, &at.index(index));
-        items.into_iter().enumerate().map(item).collect::<Result<_, CheckError>>()?
-    } else {
-        return Err(at.wrong("an object of names and values, or a list of pairs", kind));
-    };
-    if attributes.is_empty() {
+    if json.is_empty() {
         return Err(bounds::invalid(at.to_string(), "it is empty; send at least one name and value"));
     }
-    Ok(attributes)
+    if let Json::Object(fields) = json {
+        let field = |(name, value): (Cow<'a, str>, Json<'a>)| {
+            Ok(value_of(value, &at.field(&name))?.map(|value| (name, value)))
+        };
+        fields.into_iter().map(field).filter_map(Result::transpose).collect()
+    } else if let Json::List(items) = json {
+        let item = |(index, item)| attribute_of(item, &at.index(index));
+        items.into_iter().enumerate().map(item).filter_map(Result::transpose).collect()
+    } else {
+        Err(at.wrong("an object of names and values, or a list of pairs", kind))
+    }
 }
 
-/// One item of an attribute list: a pair, or an object.
-fn attribute_of<'a>(item: Json<'a>, at: &Path<'_>) -> Result<(Cow<'a, str>, Cow<'a, [u8]>), CheckError> {
+fn value_of<'a>(json: Json<'a>, at: &Path<'_>) -> Result<Option<Cow<'a, [u8]>>, CheckError> {
+    if matches!(json, Json::Null) { Ok(None) } else { json.scalar(at).map(bytes_of).map(Some) }
+}
+
+/// One item of an attribute list: a pair, or an object. `None` if its value is `null`.
+fn attribute_of<'a>(item: Json<'a>, at: &Path<'_>) -> Result<Option<Pair<'a>>, CheckError> {
+    let has_value = item.has("value") || item.has("value_base64");
     let item = match item.pair() {
-        Ok([name, value]) => return Ok((name.text(&at.index(0))?, bytes_of(value.scalar(&at.index(1))?))),
+        Ok([name, value]) => {
+            let name = name.text(&at.index(0))?;
+            return Ok(value_of(value, &at.index(1))?.map(|value| (name, value)));
+        }
         Err(item @ Json::List(_)) => return Err(at.wrong("a pair [name, value]", item.kind())),
         Err(item) => item,
     };
@@ -280,9 +289,10 @@ fn attribute_of<'a>(item: Json<'a>, at: &Path<'_>) -> Result<(Cow<'a, str>, Cow<
                 "it cannot be combined with value; send one of them",
             ));
         }
+        (None, None) if has_value => return Ok(None),
         (None, None) => return Err(at.field("value").missing("a string, or raw bytes as value_base64")),
     };
-    Ok((name, value))
+    Ok(Some((name, value)))
 }
 
 fn decode<'a>(encoded: &str, at: &Path<'_>) -> Result<Cow<'a, [u8]>, CheckError> {

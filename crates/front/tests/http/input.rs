@@ -69,6 +69,26 @@ async fn null_is_absent() {
 }
 
 #[tokio::test]
+async fn a_null_attribute_is_absent_in_every_form() {
+    for attributes in [
+        json!({"a": null, "b": "1"}),
+        json!([["a", null], ["b", "1"]]),
+        json!([{"name": "a", "value": null}, ["b", "1"]]),
+        json!([{"name": "a", "value_base64": null}, ["b", "1"]]),
+    ] {
+        let body = json!({"domain": "api", "attributes": attributes}).to_string();
+        assert_eq!(asked(&body).await.descriptors, [(vec![attribute("b", b"1")], 1)], "{body}");
+    }
+}
+
+#[tokio::test]
+async fn only_null_attributes_make_a_check_but_not_a_reset() {
+    let body = r#"{"domain": "api", "attributes": {"a": null}}"#;
+    assert_eq!(asked(body).await.descriptors, [(vec![], 1)]);
+    refuses_at("/v1/reset", body, "attributes").await;
+}
+
+#[tokio::test]
 async fn a_request_id_comes_in_the_body_or_as_idempotency_key() {
     let (double, router) = admitting();
     let expected = double.request_id("api", "7f3a");
@@ -128,7 +148,7 @@ async fn bad_input_is_400_and_names_the_field() {
         (r#"{"domain":"api","attributes":[]}"#, "attributes"),
         (r#"{"domain":"api","attributes":"a=1"}"#, "attributes"),
         (r#"{"domain":"api","attributes":{"a":1.5}}"#, "attributes.a"),
-        (r#"{"domain":"api","attributes":{"a":null}}"#, "attributes.a"),
+        (r#"{"domain":"api","attributes":[[null,null]]}"#, "attributes[0][0]"),
         (r#"{"domain":"api","attributes":{"":"1"}}"#, "attributes[0]"),
         (r#"{"domain":"api","attributes":[["a","1"],["b"]]}"#, "attributes[1]"),
         (r#"{"domain":"api","attributes":[["a",[1]]]}"#, "attributes[0][1]"),
