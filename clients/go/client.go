@@ -1,0 +1,257 @@
+// Package leasehold is a client and net/http middleware for the Leasehold rate limiter.
+package leasehold
+
+import (
+	"cmp"
+	"context"
+	cryptorand "crypto/rand"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	// An address that failed is tried last for this long.
+	avoidFor = 5 * time.Second
+	// Each kind of warning is logged at most once in this time.
+	warningInterval = 10 * time.Second
+	// Spreads the retries of callers that wait for the same token.
+	jitter = 20 * time.Millisecond
+)
+
+// FailureMode decides a check that no address answers.
+type FailureMode string
+
+const (
+	Allow FailureMode = "allow" // fail open
+	Deny  FailureMode = "deny"  // fail closed
+)
+
+// Config configures a Client. The first three fields are required.
+type Config struct {
+	// Addresses are in order of preference.
+	Addresses     []string
+	Domain        string
+	OnUnavailable FailureMode
+	// Timeout is for one call, over all addresses. The default is one second.
+	Timeout time.Duration
+	APIKey  string
+	TLS     *tls.Config
+	// Logger defaults to slog.Default().
+	Logger *slog.Logger
+}
+
+// Client is safe for concurrent use. Share one in a process.
+type Client struct {
+	config    Config
+	endpoints []*endpoint
+	mu        sync.Mutex
+	warnedAt  map[string]time.Time
+}
+
+// New validates the configuration. The client connects on first use.
+func New(config Config) (*Client, error) {
+	config.Timeout = cmp.Or(config.Timeout, time.Second)
+	config.APIKey = strings.TrimSpace(config.APIKey)
+	switch {
+	case len(config.Addresses) == 0:
+		return nil, errors.New("leasehold: Addresses: name at least one, such as http://127.0.0.1:7600")
+	case config.Domain == "":
+		return nil, errors.New("leasehold: Domain: name the domain of your rules")
+	case config.OnUnavailable != Allow && config.OnUnavailable != Deny:
+		return nil, errors.New("leasehold: OnUnavailable: choose Allow (fail open) or Deny (fail closed)")
+	case config.Timeout < time.Millisecond:
+		return nil, errors.New("leasehold: Timeout: use at least time.Millisecond")
+	case strings.ContainsFunc(config.APIKey, func(r rune) bool { return r < ' ' || r > '~' }):
+		return nil, errors.New("leasehold: APIKey: use the one line that `leasehold certs key` prints")
+	}
+	client := &Client{config: config, warnedAt: map[string]time.Time{}}
+	for _, address := range config.Addresses {
+		e, err := newEndpoint(strings.TrimSpace(address), config)
+		if err != nil {
+			return nil, err
+		}
+		client.endpoints = append(client.endpoints, e)
+	}
+	return client, nil
+}
+
+// CallOption changes one call.
+type CallOption func(*call)
+
+// Cost sets the tokens of a check, report or refund. The default is 1.
+func Cost(tokens int) CallOption { return func(c *call) { c.Cost = &tokens } }
+
+// RequestID makes retries of a check, report or refund idempotent.
+func RequestID(id string) CallOption { return func(c *call) { c.RequestID = cmp.Or(id, c.RequestID) } }
+
+// Rule restricts a report, refund or reset to one rule.
+func Rule(name string) CallOption { return func(c *call) { c.Rule = name } }
+
+// MaxWait makes a check retry a denial for up to this long.
+func MaxWait(d time.Duration) CallOption { return func(c *call) { c.maxWait = d } }
+
+func (c call) with(options []CallOption) call {
+	for _, option := range options {
+		option(&c)
+	}
+	return c
+}
+
+// Check charges a request, and always waits for a shaper's turn. A denial or an outage is a Decision.
+// An error is a *RejectedError or the context's.
+func (c *Client) Check(ctx context.Context, attributes Attributes, options ...CallOption) (Decision, error) {
+	request := call{}.with(options)
+	id := request.RequestID
+	waitUntil := time.Now().Add(request.maxWait)
+	if deadline, ok := ctx.Deadline(); ok && deadline.Before(waitUntil) {
+		waitUntil = deadline
+	}
+	for attempt := 1; ; attempt++ {
+		decision, err := c.checkOnce(ctx, attributes, request)
+		remaining := time.Until(waitUntil)
+		if err != nil || decision.RetryAfter == 0 || decision.RetryAfter > remaining {
+			return decision, err
+		}
+		if err := sleep(ctx, min(decision.RetryAfter+rand.N(jitter), remaining)); err != nil {
+			return Decision{}, err
+		}
+		if id != "" {
+			// The server repeats a denial for the same id.
+			request.RequestID = fmt.Sprintf("%s#%d", id, attempt)
+		}
+	}
+}
+
+// Peek tests whether one more request would pass. It charges nothing.
+func (c *Client) Peek(ctx context.Context, attributes Attributes) (Decision, error) {
+	return c.Check(ctx, attributes, Cost(0))
+}
+
+// Report records usage, even beyond the limit.
+func (c *Client) Report(ctx context.Context, attributes Attributes, options ...CallOption) error {
+	return c.record(ctx, "report", attributes, options)
+}
+
+// Refund returns tokens.
+func (c *Client) Refund(ctx context.Context, attributes Attributes, options ...CallOption) error {
+	return c.record(ctx, "refund", attributes, options)
+}
+
+// Reset resets the matching counters.
+func (c *Client) Reset(ctx context.Context, attributes Attributes, options ...CallOption) error {
+	_, err := c.send(ctx, "reset", attributes, call{}.with(options))
+	return err
+}
+
+// Close closes the idle connections.
+func (c *Client) Close() {
+	for _, e := range c.endpoints {
+		e.transport.CloseIdleConnections()
+	}
+}
+
+func (c *Client) checkOnce(ctx context.Context, attributes Attributes, request call) (Decision, error) {
+	r, err := c.send(ctx, "check", attributes, request)
+	if errors.Is(err, ErrUnavailable) {
+		c.warn("unavailable, so checks "+string(c.config.OnUnavailable), err)
+		return fallback(c.config.OnUnavailable), nil
+	}
+	if err == nil && r.Verdict == "allowed" && r.WaitMs > 0 && (request.Cost == nil || *request.Cost > 0) {
+		err = sleep(ctx, r.WaitMs.duration())
+	}
+	if err != nil {
+		return Decision{}, err
+	}
+	return r.decision(), nil
+}
+
+func (c *Client) record(ctx context.Context, operation string, attributes Attributes, options []CallOption) error {
+	// The id keeps a failover from applying it twice.
+	_, err := c.send(ctx, operation, attributes, call{RequestID: cryptorand.Text()}.with(options))
+	return err
+}
+
+// send gives the server Config.Timeout and not the context's deadline. A gRPC caller chooses that, and could force a
+// rule to fail open with a short one.
+func (c *Client) send(ctx context.Context, operation string, attributes Attributes, request call) (*reply, error) {
+	request.Domain = c.config.Domain
+	body, err := request.encode(attributes)
+	if err != nil {
+		return nil, err
+	}
+	deadline := time.Now().Add(c.config.Timeout)
+	var failures []string
+	for index, e := range c.preferred() {
+		timeout := time.Until(deadline)
+		if index < len(c.endpoints)-1 {
+			// An address that hangs must leave time for the next.
+			timeout /= 2
+		}
+		r, err := e.post(ctx, operation, body, timeout)
+		switch {
+		case err == nil:
+			c.avoid(e, 0)
+			if len(failures) > 0 {
+				c.warn("failed over", strings.Join(failures, "; "))
+			}
+			if r.UnknownDomain {
+				c.warn("nothing is limited", fmt.Sprintf("the domain %s has no rules", c.config.Domain))
+			}
+			return r, nil
+		case errors.As(err, new(*RejectedError)):
+			return nil, err
+		case ctx.Err() != nil:
+			// Callers whose deadlines are all shorter than Timeout must still get away from an address that hangs.
+			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+				c.avoid(e, avoidFor)
+			}
+			return nil, ctx.Err()
+		}
+		c.avoid(e, avoidFor)
+		failures = append(failures, fmt.Sprintf("%s: %v", e.address, err))
+	}
+	return nil, fmt.Errorf("%w: %s", ErrUnavailable, strings.Join(failures, "; "))
+}
+
+func (c *Client) preferred() []*endpoint {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := time.Now()
+	return slices.SortedStableFunc(slices.Values(c.endpoints), func(a, b *endpoint) int {
+		return cmp.Compare(max(a.avoidUntil.Sub(now), 0), max(b.avoidUntil.Sub(now), 0))
+	})
+}
+
+func (c *Client) avoid(e *endpoint, d time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e.avoidUntil = time.Now().Add(d)
+}
+
+func (c *Client) warn(kind string, detail any) {
+	c.mu.Lock()
+	due := time.Since(c.warnedAt[kind]) >= warningInterval
+	if due {
+		c.warnedAt[kind] = time.Now()
+	}
+	c.mu.Unlock()
+	if due {
+		cmp.Or(c.config.Logger, slog.Default()).Warn("leasehold: "+kind, "detail", detail)
+	}
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}

@@ -1,0 +1,156 @@
+// What all middleware shares: a request's attributes, and refunds by status.
+
+package leasehold
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strings"
+	"time"
+)
+
+// Options configure middleware. The zero value is valid.
+type Options struct {
+	// Attributes adds to the default attributes, or replaces some.
+	Attributes func(*http.Request) Attributes
+	Cost       func(*http.Request) int
+	// Skip selects requests that pass without a check, even during an outage.
+	Skip func(*http.Request) bool
+	// CountIf has, by rule name or "*" for the other rules, the response statuses that count. The rest are refunded.
+	CountIf map[string]func(status int) bool
+	// MaxWait is how long a denied request is held and retried.
+	MaxWait time.Duration
+	// TrustedProxies are networks, addresses or "unix".
+	TrustedProxies []string
+	// ForwardedHeader defaults to X-Forwarded-For.
+	ForwardedHeader string
+	// IPv6Prefix defaults to 64.
+	IPv6Prefix int
+	// Mux supplies the route when other middleware is between Handler and the ServeMux.
+	Mux *http.ServeMux
+}
+
+// Gate is the part of middleware that does not depend on a framework. Most programs use Client.Handler instead.
+type Gate struct {
+	client    *Client
+	options   Options
+	addresses *addressResolver
+}
+
+// Admission is a Gate's decision. If Leasehold rejected the check, Status is 400 or 500.
+type Admission struct {
+	Decision
+	attributes Attributes
+	cost       int
+	at         time.Time
+}
+
+// Gate panics on invalid options, as ServeMux.Handle does on an invalid pattern.
+func (c *Client) Gate(options Options) *Gate {
+	addresses, err := newAddressResolver(options)
+	if err != nil {
+		panic(err)
+	}
+	return &Gate{c, options, addresses}
+}
+
+// Admit checks a request.
+func (g *Gate) Admit(r *http.Request) *Admission {
+	if g.options.Skip != nil && g.options.Skip(r) {
+		return &Admission{Decision: Decision{Allowed: true, Status: http.StatusOK}}
+	}
+	attributes, cost := g.attributes(r), 1
+	if g.options.Cost != nil {
+		cost = g.options.Cost(r)
+	}
+	decision, err := g.client.Check(r.Context(), attributes, Cost(cost), MaxWait(g.options.MaxWait))
+	var rejected *RejectedError
+	if errors.As(err, &rejected) {
+		g.client.warn("request refused", err)
+		decision.Status = http.StatusInternalServerError
+		if rejected.Status == http.StatusBadRequest || rejected.Status == http.StatusRequestEntityTooLarge {
+			decision.Status = http.StatusBadRequest
+		}
+	} else if err != nil {
+		decision.Status = http.StatusServiceUnavailable
+	}
+	return &Admission{decision, attributes, cost, time.Now()}
+}
+
+// Settle refunds the rules that do not count this status. Only the first call has an effect. A request whose context
+// has ended stays charged, because an end user can cause any handler to fail by disconnecting.
+func (g *Gate) Settle(ctx context.Context, a *Admission, status int) {
+	cost := a.cost
+	a.cost = 0
+	if !a.Allowed || cost == 0 || ctx.Err() != nil {
+		return
+	}
+	for _, m := range a.Matched {
+		counts := g.options.CountIf[m.Rule]
+		if counts == nil {
+			counts = g.options.CountIf["*"]
+		}
+		// A refund for a charge that the owner never saw, or that has expired, would credit another request.
+		if counts == nil || counts(status) || !m.Allowed || m.Source == "fallback" || time.Since(a.at) >= m.ResetAfter {
+			continue
+		}
+		if err := g.client.Refund(context.WithoutCancel(ctx), a.attributes, Cost(cost), Rule(m.Rule)); err != nil {
+			g.client.warn("refund failed", err)
+		}
+	}
+}
+
+var (
+	port      = regexp.MustCompile(`\.?(:\d*)?$`)
+	wildcards = strings.NewReplacer("{$}", "", "...}", "}")
+	// PathEscape escapes these, and the other languages' packages do not.
+	delimiters = strings.NewReplacer("%21", "!", "%27", "'", "%28", "(", "%29", ")", "%2A", "*", "%2C", ",", "%3B", ";")
+)
+
+func (g *Gate) attributes(r *http.Request) Attributes {
+	attributes := Attributes{
+		"method":  r.Method,
+		"path":    canonicalPath(r.URL),
+		"route":   route(g.options.Mux, r),
+		"host":    strings.ToLower(port.ReplaceAllString(r.Host, "")),
+		"ip":      g.addresses.resolve(r),
+		"api_key": r.Header.Get("X-Api-Key"),
+	}
+	// ServeMux answers HEAD with the GET handler.
+	if r.Method == http.MethodHead {
+		attributes["method"] = http.MethodGet
+	}
+	if g.options.Attributes != nil {
+		maps.Copy(attributes, g.options.Attributes(r))
+	}
+	return attributes
+}
+
+// canonicalPath escapes each segment in one way, because ServeMux matches segments after decoding them.
+func canonicalPath(u *url.URL) string {
+	segments := strings.Split(u.EscapedPath(), "/")
+	for index, segment := range segments {
+		if decoded, err := url.PathUnescape(segment); err == nil {
+			segments[index] = delimiters.Replace(url.PathEscape(decoded))
+		}
+	}
+	return strings.Join(segments, "/")
+}
+
+// route is the pattern that will serve the request, without its method and host.
+func route(mux *http.ServeMux, r *http.Request) string {
+	pattern := r.Pattern
+	for mux != nil {
+		var handler http.Handler
+		handler, pattern = mux.Handler(r)
+		mux, _ = handler.(*http.ServeMux)
+	}
+	if start := strings.IndexByte(pattern, '/'); start >= 0 {
+		return wildcards.Replace(pattern[start:])
+	}
+	return ""
+}

@@ -1,0 +1,202 @@
+// Runs the commands of the shared cases. clients/tests/harness.py describes the protocol and the application.
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	leasehold "leasehold.example/leasehold.git/clients/go"
+)
+
+type command struct {
+	Do, Target, Domain, Rule string
+	Addresses                []string
+	Attributes               leasehold.Attributes
+	Cost                     *int
+	Unprotected              bool
+	TLS                      *struct{ CA, Cert, Key string }
+
+	OnUnavailable   leasehold.FailureMode `json:"on_unavailable"`
+	TimeoutMs       time.Duration         `json:"timeout_ms"`
+	APIKey          string                `json:"api_key"`
+	RequestID       string                `json:"request_id"`
+	MaxWaitMs       time.Duration         `json:"max_wait_ms"`
+	CountIf         map[string][]int      `json:"count_if"`
+	TrustedProxies  []string              `json:"trusted_proxies"`
+	ForwardedHeader string                `json:"forwarded_header"`
+	IPv6Prefix      int                   `json:"ipv6_prefix"`
+}
+
+type logBuffer struct {
+	sync.Mutex
+	text string
+}
+
+func (b *logBuffer) Write(line []byte) (int, error) {
+	b.Lock()
+	defer b.Unlock()
+	b.text += string(line)
+	return len(line), nil
+}
+
+var (
+	client   *leasehold.Client
+	warnings *logBuffer
+)
+
+func main() {
+	input := json.NewDecoder(os.Stdin)
+	for input.More() {
+		var c command
+		check(input.Decode(&c))
+		fmt.Printf("%s\n", must(json.Marshal(answer(c))))
+	}
+}
+
+func answer(c command) (reply map[string]any) {
+	defer func() {
+		if err := recover(); err != nil {
+			reply = map[string]any{"error": fmt.Sprint(err)}
+		}
+	}()
+	return map[string]any{"result": run(context.Background(), c)}
+}
+
+func run(ctx context.Context, c command) any {
+	options := []leasehold.CallOption{
+		leasehold.Rule(c.Rule), leasehold.RequestID(c.RequestID), leasehold.MaxWait(c.MaxWaitMs * time.Millisecond),
+	}
+	if c.Cost != nil {
+		options = append(options, leasehold.Cost(*c.Cost))
+	}
+	switch c.Do {
+	case "connect":
+		connect(c)
+	case "warnings":
+		warnings.Lock()
+		defer warnings.Unlock()
+		return warnings.text
+	case "serve":
+		listener := must(net.Listen("tcp", "127.0.0.1:0"))
+		go http.Serve(listener, application(c))
+		return listener.Addr().(*net.TCPAddr).Port
+	case "check":
+		return describe(must(client.Check(ctx, c.Attributes, options...)))
+	case "peek":
+		return describe(must(client.Peek(ctx, c.Attributes)))
+	case "report":
+		check(client.Report(ctx, c.Attributes, options...))
+	case "refund":
+		check(client.Refund(ctx, c.Attributes, options...))
+	case "reset":
+		check(client.Reset(ctx, c.Attributes, options...))
+	}
+	return nil
+}
+
+func connect(c command) {
+	if client != nil {
+		client.Close()
+	}
+	warnings = &logBuffer{}
+	config := leasehold.Config{
+		Addresses:     c.Addresses,
+		Domain:        c.Domain,
+		OnUnavailable: c.OnUnavailable,
+		Timeout:       c.TimeoutMs * time.Millisecond,
+		APIKey:        c.APIKey,
+		Logger:        slog.New(slog.NewTextHandler(warnings, nil)),
+	}
+	if c.TLS != nil {
+		config.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
+		config.TLS.RootCAs.AppendCertsFromPEM(must(os.ReadFile(c.TLS.CA)))
+		if c.TLS.Cert != "" {
+			config.TLS.Certificates = []tls.Certificate{must(tls.LoadX509KeyPair(c.TLS.Cert, c.TLS.Key))}
+		}
+	}
+	client = must(leasehold.New(config))
+}
+
+func describe(d leasehold.Decision) any {
+	remaining := []uint64{}
+	for _, m := range d.Matched {
+		remaining = append(remaining, m.Remaining)
+	}
+	return map[string]any{"status": d.Status, "degraded": d.Degraded, "retry_ms": d.RetryAfter.Milliseconds(), "remaining": remaining}
+}
+
+func middlewareOptions(c command) leasehold.Options {
+	countIf := map[string]func(int) bool{}
+	for rule, statuses := range c.CountIf {
+		countIf[rule] = func(status int) bool { return slices.Contains(statuses, status) }
+	}
+	return leasehold.Options{
+		Attributes: func(r *http.Request) leasehold.Attributes {
+			return leasehold.Attributes{"user": r.Header.Get("x-user")}
+		},
+		Cost:            func(r *http.Request) int { return must(strconv.Atoi(cmp.Or(r.Header.Get("x-cost"), "1"))) },
+		Skip:            func(r *http.Request) bool { return r.Header.Get("x-skip") != "" },
+		CountIf:         countIf,
+		MaxWait:         c.MaxWaitMs * time.Millisecond,
+		TrustedProxies:  c.TrustedProxies,
+		ForwardedHeader: c.ForwardedHeader,
+		IPv6Prefix:      c.IPv6Prefix,
+	}
+}
+
+// work panics if x-status is not a number.
+func work(header func(string) string) int {
+	time.Sleep(must(time.ParseDuration("0" + header("x-sleep-ms") + "ms")))
+	return must(strconv.Atoi(cmp.Or(header("x-status"), "200")))
+}
+
+func application(c command) http.Handler {
+	if c.Target != "net-http" {
+		return grpcGateway(c)
+	}
+	handle := func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(work(r.Header.Get))
+		fmt.Fprint(w, "handled")
+	}
+	mux, api := http.NewServeMux(), http.NewServeMux()
+	api.HandleFunc("POST /api/v1/login", handle)
+	mux.Handle("/api/", api)
+	for _, pattern := range []string{"GET /myOrgs/{org}/apiKeys", "GET /items", "POST /admin/login", "GET /users/{id}"} {
+		mux.HandleFunc(pattern, handle)
+	}
+	if c.Unprotected {
+		return mux
+	}
+	protected := client.Handler(mux, middlewareOptions(c))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer func() {
+			if recover() != nil {
+				w.WriteHeader(http.StatusInternalServerError)
+			}
+		}()
+		protected.ServeHTTP(w, r)
+	})
+}
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}

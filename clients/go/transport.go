@@ -1,0 +1,88 @@
+// Pooled connections to one address.
+
+package leasehold
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+)
+
+const (
+	// Connections beyond this are closed after their call.
+	idleConnectionsMax = 128
+	// Far above any decision. A longer response fails the attempt.
+	responseBytesMax = 1 << 20
+)
+
+type endpoint struct {
+	address, origin, apiKey string
+	transport               *http.Transport
+	avoidUntil              time.Time // guarded by Client.mu
+}
+
+func newEndpoint(address string, config Config) (*endpoint, error) {
+	// A dial outlives the request that started it, so it needs timeouts of its own.
+	dialer := &net.Dialer{Timeout: config.Timeout}
+	e := &endpoint{address: address, apiKey: config.APIKey, transport: &http.Transport{
+		DialContext:         dialer.DialContext,
+		TLSClientConfig:     config.TLS.Clone(),
+		TLSHandshakeTimeout: config.Timeout,
+		MaxIdleConnsPerHost: idleConnectionsMax,
+		DisableCompression:  true,
+	}}
+	u, err := url.Parse(address)
+	switch {
+	case err == nil && u.Scheme == "unix" && u.Host == "" && u.Path != "":
+		e.origin = "http://localhost"
+		e.transport.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return dialer.DialContext(ctx, "unix", u.Path)
+		}
+	case err != nil || !isOrigin(u):
+		return nil, fmt.Errorf("leasehold: Addresses: cannot use %q; write http://HOST:PORT, https://HOST:PORT or unix:/PATH", address)
+	case u.Scheme == "http" && config.TLS != nil:
+		return nil, fmt.Errorf("leasehold: TLS: %s is not encrypted; write https://", address)
+	default:
+		e.origin = u.Scheme + "://" + u.Host
+	}
+	return e, nil
+}
+
+func isOrigin(u *url.URL) bool {
+	_, err := strconv.ParseUint("0"+u.Port(), 10, 16)
+	return err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != "" && u.User == nil && len(u.Path) <= 1
+}
+
+func (e *endpoint) post(ctx context.Context, operation string, body []byte, timeout time.Duration) (*reply, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, e.origin+"/v1/"+operation, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	request.Header = http.Header{
+		"Content-Type":         {"application/json"},
+		"X-Request-Timeout-Ms": {strconv.FormatInt(max(1, timeout.Milliseconds()), 10)},
+		// Not sent. It lets net/http retry when the server has closed an idle connection.
+		"Idempotency-Key": nil,
+	}
+	if e.apiKey != "" {
+		request.Header.Set("X-Leasehold-Key", e.apiKey)
+	}
+	response, err := e.transport.RoundTrip(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	content, err := io.ReadAll(http.MaxBytesReader(nil, response.Body, responseBytesMax))
+	if err != nil {
+		return nil, err
+	}
+	return decode(operation, response.StatusCode, response.Header, content)
+}

@@ -1,0 +1,90 @@
+// Finds the route that Express will choose. Application-level middleware runs before it does, so this asks the
+// router's own layers.
+
+import { unescape as percentDecode } from "node:querystring";
+import type { Request } from "express";
+import { respell, segmentsOf, withBraces } from "./path.js";
+
+interface Match {
+  path: string;
+  params: Record<string, unknown>;
+}
+
+interface Layer extends Match {
+  /** Older routers return a boolean, and store the match in the layer. */
+  match(path: string): boolean | Match;
+  route?: { path: unknown; methods: Record<string, boolean> };
+  handle: { stack?: Layer[] };
+  rawPath?: unknown;
+  regexp?: RegExp;
+}
+
+export function pathAndRoute(request: Request): { path: string[]; route?: string } {
+  const { app } = request;
+  const sent = request.baseUrl + request.path;
+  const mount = segmentsOf(app.path());
+  const withinApp = sent.replace(new RegExp(`^(/+[^/]+){${mount.length}}`), "") || "/";
+  const prefix = mount.map((segment) => `/${segment}`).join("");
+  let declared: string | undefined;
+  for (const candidate of routes((app._router ?? app.router).stack, withinApp, request.method.toLowerCase(), prefix)) {
+    // A wildcard before a more specific route is middleware that passes the request on.
+    if (declared === undefined || !candidate.includes("*")) declared = candidate;
+    if (!candidate.includes("*")) break;
+  }
+  const route = declared && withBraces(declared);
+  const { path, exact } = respell(sent, route);
+  // Handlers that no route describes also ignore case and a trailing slash. Rules match either value and count by the first.
+  const folded = respell(path.toLowerCase().replace(/\/$/, "")).path;
+  return { path: [...new Set(exact && !declared?.includes("*") ? [path, folded] : [folded, path])], route };
+}
+
+function* routes(stack: Layer[], path: string, method: string, prefix: string): Generator<string> {
+  for (const layer of stack) {
+    if (layer.route) {
+      const { methods } = layer.route;
+      if ((methods[method] || methods._all || (method === "head" && methods.get)) && match(layer, path)) {
+        const own = String([layer.route.path].flat()[0]);
+        yield prefix + (prefix && own === "/" ? "" : own);
+      }
+    } else if (layer.handle.stack) {
+      const found = match(layer, path);
+      if (!found) continue;
+      const rest = path.slice(found.path.length).replace(/^\/?/, "/");
+      yield* routes(layer.handle.stack, rest, method, prefix + mountPath(layer, found));
+    }
+  }
+}
+
+function match(layer: Layer, path: string): Match | undefined {
+  const scratch: Layer = Object.create(layer);
+  try {
+    const result = scratch.match(path);
+    return result === true ? scratch : result || undefined;
+  } catch (error) {
+    // Express answers a malformed escape itself.
+    if (error instanceof URIError) return undefined;
+    throw error;
+  }
+}
+
+/** The path that a router is mounted at. Older versions do not keep it, so it is rebuilt from the match. */
+function mountPath(layer: Layer, found: Match): string {
+  if (typeof layer.rawPath === "string") return layer.rawPath.replace(/\/$/, "");
+  const literals = String(layer.rawPath ?? layer.regexp?.source ?? "")
+    .replaceAll("\\", "")
+    .split(/[^\w.~-]/);
+  const segments = segmentsOf(found.path);
+  const parts = segments.map((segment, index) => {
+    // A parameter's value may equal a literal, so see whether the segment can change.
+    const changed = `${segment}0`;
+    const probe = match(layer, `/${segments.with(index, changed).join("/")}`);
+    const isUnique = segments.indexOf(segment) === segments.lastIndexOf(segment);
+    const name = Object.keys(found.params).find(
+      (name) =>
+        probe?.params[name] === percentDecode(changed) || (isUnique && found.params[name] === percentDecode(segment)),
+    );
+    const lower = segment.toLowerCase();
+    return name ? `/:${name}` : `/${literals.find((literal) => literal.toLowerCase() === lower) ?? lower}`;
+  });
+  return parts.join("");
+}

@@ -1,0 +1,39 @@
+// A plugin for Fastify.
+
+import type { FastifyPluginAsync, FastifyRequest, onRequestHookHandler } from "fastify";
+import { Gate, type MiddlewareOptions } from "./middleware.js";
+import { respell, withBraces } from "./path.js";
+
+export interface PluginOptions extends MiddlewareOptions<FastifyRequest> {
+  /** The default is `onRequest`. At `preHandler`, the body is parsed. */
+  hook?: "onRequest" | "preHandler";
+}
+
+/** Checks each request to the instance that registers it. */
+export const rateLimit: FastifyPluginAsync<PluginOptions> = async (app, { hook = "onRequest", ...options }) => {
+  const gate = new Gate(options, pathAndRoute);
+  // With a callback, a refused request cannot reach its handler, even if the end user disconnects meanwhile.
+  const check: onRequestHookHandler = (request, reply, done) => {
+    gate
+      .admit(request, reply.raw)
+      .then(({ headers, refusal }) => {
+        reply.headers(headers);
+        if (refusal) reply.code(refusal.status).send(refusal.body);
+        else done();
+      })
+      .catch(done);
+  };
+  if (hook === "onRequest") app.addHook("onRequest", check);
+  else if (hook === "preHandler") app.addHook("preHandler", check);
+  else throw new TypeError('hook: use "onRequest" or "preHandler"');
+};
+
+// Without this, Fastify would apply the hook only to routes inside the plugin.
+Object.assign(rateLimit, { [Symbol.for("skip-override")]: true });
+
+function pathAndRoute(request: FastifyRequest): { path: string; route?: string } {
+  const declared = request.routeOptions.url;
+  const route = declared && withBraces(declared);
+  const sent = declared && !/[:*]/.test(declared) ? declared : request.url.replace(/^https?:\/\/[^/]*|[?#].*/gi, "");
+  return { path: respell(sent, route).path, route };
+}

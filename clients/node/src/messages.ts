@@ -1,0 +1,152 @@
+// Requests, decisions and errors of the HTTP API.
+
+import type { Response } from "./transport.js";
+
+/** The server's bound. It may close the connection on a larger body, which would look like an outage. */
+const BODY_BYTES_MAX = 64 * 1024;
+const FORWARDED_HEADERS = /^(ratelimit|x-ratelimit-|retry-after|x-leasehold-degraded)/;
+
+/** What rules match and count by. `null` and `undefined` are absent; a list repeats the attribute. */
+export type Attributes = Record<string, string | number | bigint | boolean | null | undefined | readonly string[]>;
+
+/** The answer to a check. */
+export interface Decision {
+  verdict: "allowed" | "over_limit" | "unavailable";
+  allowed: boolean;
+  /** 200, 429 or 503. */
+  status: number;
+  /** A failure mode decided, here or on the server. */
+  degraded: boolean;
+  /** Absent if the request is allowed, or can never be. */
+  retryAfterMs?: number;
+  matched: MatchedRule[];
+  /** Headers for the response to the end user. */
+  headers: Record<string, string>;
+}
+
+/** One rule's part in a decision. Optional fields are absent if no counter decided. */
+export interface MatchedRule {
+  rule: string;
+  allowed: boolean;
+  shadow: boolean;
+  /** The tokens that a fresh counter has. */
+  capacity: number;
+  remaining?: number;
+  /** Until the counter equals a fresh one. */
+  resetAfterMs?: number;
+  source?: string;
+}
+
+/** The call is malformed or not authorised. Retrying does not help, and it never fails open. */
+export class RejectedError extends Error {
+  override name = "RejectedError";
+
+  /** Not named `status`, which frameworks would send to the end user. */
+  constructor(
+    readonly serverStatus: number,
+    detail: string,
+  ) {
+    super(`call rejected (${serverStatus}): ${detail}`);
+  }
+}
+
+/** No address answered. The call may still have been applied. Express and Fastify turn this error into a 503. */
+export class UnavailableError extends Error {
+  override name = "UnavailableError";
+  readonly status = 503;
+  readonly headers = { "retry-after": "1" };
+}
+
+interface Body {
+  verdict: Decision["verdict"];
+  degraded: boolean;
+  matched: {
+    rule: string;
+    allowed: boolean;
+    shadow?: boolean;
+    n: number;
+    burst?: number;
+    queue?: number;
+    remaining?: number;
+    reset_after_ms?: number;
+    source?: string;
+  }[];
+  retry_after_ms?: number;
+  wait_ms?: number;
+  unknown_domain?: boolean;
+  detail?: string;
+}
+
+export type Reply = Response & { body: Body };
+
+export function encode(attributes: Attributes, fields: object): Buffer {
+  const pairs = Object.entries(attributes).flatMap(([name, values]) =>
+    [values].flat().map((value) => [name, text(name, value)]),
+  );
+  // Older servers reject null, so it is sent only if there is nothing else.
+  const present = pairs.filter(([, value]) => value !== null);
+  const body = Buffer.from(JSON.stringify({ attributes: present.length > 0 ? present : pairs, ...fields }));
+  if (body.length > BODY_BYTES_MAX) {
+    throw new RejectedError(413, `attributes: the call has ${body.length} bytes; send at most ${BODY_BYTES_MAX}`);
+  }
+  return body;
+}
+
+function text(name: string, value: unknown): string | null {
+  if (value === null || value === undefined) return null;
+  if (["string", "boolean", "bigint"].includes(typeof value) || Number.isInteger(value))
+    return String(value).toWellFormed();
+  throw new RejectedError(400, `attributes.${name}: send a string, an integer or a boolean`);
+}
+
+/** Throws a plain Error if another address may do better. */
+export function decode(operation: string, response: Response): Reply {
+  const { status } = response;
+  const body = parse(response.text);
+  if (body && (body.verdict || (operation !== "check" && status === 200))) return { ...response, body };
+  const detail = body?.detail ?? "not a Leasehold response; check the address";
+  throw status >= 500 || status === 408 ? new Error(`status ${status}: ${detail}`) : new RejectedError(status, detail);
+}
+
+function parse(json: string): Body | undefined {
+  try {
+    return JSON.parse(json);
+  } catch {
+    return undefined;
+  }
+}
+
+export function decisionOf({ status, headers, body }: Reply): Decision {
+  const forwarded = Object.keys(headers).filter((name) => FORWARDED_HEADERS.test(name));
+  return {
+    verdict: body.verdict,
+    allowed: body.verdict === "allowed",
+    status,
+    degraded: body.degraded,
+    retryAfterMs: body.retry_after_ms,
+    matched: body.matched.map((rule) => ({
+      rule: rule.rule,
+      allowed: rule.allowed,
+      shadow: rule.shadow ?? false,
+      capacity: rule.burst ?? rule.queue ?? rule.n,
+      remaining: rule.remaining,
+      resetAfterMs: rule.reset_after_ms,
+      source: rule.source,
+    })),
+    headers: Object.fromEntries(forwarded.map((name) => [name, String(headers[name])])),
+  };
+}
+
+export function fallback(allowed: boolean): Decision {
+  const common = { allowed, degraded: true, matched: [] };
+  const headers = { "x-leasehold-degraded": "true" };
+  return allowed
+    ? { ...common, verdict: "allowed", status: 200, headers }
+    : {
+        ...common,
+        verdict: "unavailable",
+        status: 503,
+        retryAfterMs: 1000,
+        headers: { ...headers, "retry-after": "1" },
+      };
+}

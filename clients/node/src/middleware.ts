@@ -1,0 +1,131 @@
+// What all middleware shares: a request's attributes, the response to a denial, and refunds by status.
+
+import { type IncomingMessage, type ServerResponse, STATUS_CODES } from "node:http";
+import { AddressResolver } from "./address.js";
+import { Client } from "./client.js";
+import { type Attributes, type Decision, RejectedError } from "./messages.js";
+import { checkOptions, list } from "./options.js";
+
+export interface MiddlewareOptions<Request> {
+  client: Client;
+  /** Adds to the default attributes, or replaces some. */
+  attributes?: (request: Request) => Attributes | Promise<Attributes>;
+  cost?: (request: Request) => number | Promise<number>;
+  /** Requests that pass without a check, even during an outage. */
+  skip?: (request: Request) => boolean | Promise<boolean>;
+  /** By rule name, or "*" for the other rules: the response statuses that count. The rest are refunded. */
+  countIf?: Record<string, (status: number) => boolean>;
+  /** A denied request is held and retried for up to this long. */
+  maxWaitMs?: number;
+  /** Networks, addresses or "unix". Without it, the framework's `request.ip` is the client. */
+  trustedProxies?: string | readonly string[];
+  forwardedHeader?: string;
+  ipv6Prefix?: number;
+}
+
+interface Admission {
+  headers: Record<string, string>;
+  /** The response, if the request must not reach the application. */
+  refusal?: { status: number; body: Buffer };
+}
+
+export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "socket"> & { ip?: string }> {
+  readonly #addresses: AddressResolver;
+  readonly #countIf: Map<string, (status: number) => boolean>;
+
+  constructor(
+    private readonly options: MiddlewareOptions<Request>,
+    private readonly pathAndRoute: (request: Request) => Attributes,
+  ) {
+    if (!(options?.client instanceof Client)) throw new TypeError("client: pass { client: new Client(...) }");
+    checkOptions(options, {
+      client: "object",
+      attributes: "function",
+      cost: "function",
+      skip: "function",
+      countIf: "object",
+      maxWaitMs: "number",
+      trustedProxies: "string or object",
+      forwardedHeader: "string",
+      ipv6Prefix: "number",
+    });
+    this.#countIf = new Map(Object.entries(options.countIf ?? {}));
+    if ([...this.#countIf.values()].some((counts) => typeof counts !== "function")) {
+      throw new TypeError('countIf: map rule names to functions, such as { "*": (status) => status < 500 }');
+    }
+    this.#addresses = new AddressResolver(
+      list(options.trustedProxies),
+      options.forwardedHeader?.toLowerCase(),
+      options.ipv6Prefix,
+    );
+  }
+
+  async admit(request: Request, response: ServerResponse): Promise<Admission> {
+    const { options } = this;
+    const { client, maxWaitMs } = options;
+    if (options.skip && (await options.skip(request))) return { headers: {} };
+    const attributes = { ...this.#attributes(request), ...(await options.attributes?.(request)) };
+    const cost = (await options.cost?.(request)) ?? 1;
+    const signal = maxWaitMs ? abortOnClose(response) : undefined;
+    try {
+      const decision = await client.check(attributes, { cost, maxWaitMs, signal });
+      if (!decision.allowed) return refusal(decision.status, decision.headers);
+      if (cost > 0) this.#refundByStatus(decision, attributes, cost, response);
+      return { headers: decision.headers };
+    } catch (error) {
+      if (signal?.aborted) return refusal(503);
+      if (!(error instanceof RejectedError)) throw error;
+      client.warn("request refused", error);
+      return refusal([400, 413].includes(error.serverStatus) ? 400 : 500);
+    }
+  }
+
+  #attributes(request: Request): Attributes {
+    const { headers, method } = request;
+    const peer = this.options.trustedProxies ? request.socket.remoteAddress : request.ip;
+    return {
+      // Frameworks answer HEAD with the GET handler.
+      method: method === "HEAD" ? "GET" : method,
+      ...this.pathAndRoute(request),
+      host:
+        String(headers[":authority"] ?? headers.host ?? "")
+          .replace(/\.?(:\d*)?$/, "")
+          .toLowerCase() || null,
+      ip: this.#addresses.resolve(peer ?? "", String(headers[this.#addresses.header] ?? "")),
+      api_key: headers["x-api-key"] || null,
+    };
+  }
+
+  #refundByStatus(decision: Decision, attributes: Attributes, cost: number, response: ServerResponse): void {
+    const { client } = this.options;
+    for (const { rule, allowed, source, resetAfterMs = 0 } of decision.matched) {
+      const counts = this.#countIf.get(rule) ?? this.#countIf.get("*");
+      // A refund for a charge that the owner never saw, or that has expired, would credit another request.
+      if (!counts || !allowed || source === "fallback") continue;
+      const until = performance.now() + resetAfterMs;
+      response.once("finish", async () => {
+        try {
+          // HTTP/2 also finishes a stream that the end user reset, with the default status.
+          if (response.headersSent && !counts(response.statusCode) && performance.now() < until) {
+            await client.refund(attributes, { cost, rule });
+          }
+        } catch (error) {
+          client.warn("refund failed", error);
+        }
+      });
+    }
+  }
+}
+
+function abortOnClose(response: ServerResponse): AbortSignal {
+  const controller = new AbortController();
+  response.once("close", () => controller.abort());
+  return controller.signal;
+}
+
+function refusal(status: number, headers: Record<string, string> = {}): Admission {
+  return {
+    headers: { ...headers, "content-type": "application/problem+json", "cache-control": "no-store" },
+    refusal: { status, body: Buffer.from(JSON.stringify({ title: STATUS_CODES[status], status })) },
+  };
+}

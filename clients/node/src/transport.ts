@@ -1,0 +1,85 @@
+// Pooled HTTP/1.1 connections to one address.
+
+import http from "node:http";
+import https from "node:https";
+import { type ConnectionOptions, createSecureContext } from "node:tls";
+import { urlToHttpOptions } from "node:url";
+
+/** Connections beyond this are closed after their call. */
+const IDLE_CONNECTIONS_MAX = 128;
+/** Far above any decision. A longer response fails the attempt. */
+const RESPONSE_LENGTH_MAX = 1024 * 1024;
+
+export interface Response {
+  status: number;
+  headers: http.IncomingHttpHeaders;
+  text: string;
+}
+
+export class Endpoint {
+  avoidUntil = 0;
+  readonly #agent: http.Agent;
+  readonly #target: http.RequestOptions;
+  readonly #headers: http.OutgoingHttpHeaders;
+
+  constructor(
+    readonly address: string,
+    tls?: ConnectionOptions,
+    apiKey?: string,
+  ) {
+    const socketPath = /^unix:(?:\/\/)?(\/[^/].*)$/.exec(address)?.[1];
+    if (!socketPath && !(/^https?:\/\/[^/@]+\/?$/i.test(address) && URL.canParse(address))) {
+      throw new TypeError(
+        `addresses: cannot use "${address}"; write http://HOST:PORT, https://HOST:PORT or unix:/PATH`,
+      );
+    }
+    const { protocol, hostname, port } = urlToHttpOptions(new URL(address));
+    if (tls && protocol === "http:") throw new TypeError(`tls: ${address} is not encrypted; write https://`);
+    if (typeof tls?.ca === "string" && !tls.ca.includes("-----BEGIN")) {
+      throw new TypeError('tls.ca: use the contents of the file, such as readFileSync("ca.pem")');
+    }
+    const pool = { keepAlive: true, maxFreeSockets: IDLE_CONNECTIONS_MAX };
+    this.#agent =
+      protocol === "https:"
+        ? new https.Agent({ secureContext: createSecureContext(tls), ...tls, ...pool })
+        : new http.Agent(pool);
+    this.#target = {
+      ...(socketPath ? { socketPath } : { protocol, hostname, port }),
+      method: "POST",
+      agent: this.#agent,
+    };
+    this.#headers = { "content-type": "application/json", ...(apiKey && { "x-leasehold-key": apiKey }) };
+  }
+
+  /** `deadline` is on the clock of `performance.now()`. */
+  post(path: string, body: Buffer, deadline: number, signal?: AbortSignal): Promise<Response> {
+    return new Promise((resolve, reject) => {
+      const timeoutMs = Math.max(1, Math.floor(deadline - performance.now()));
+      const headers = { ...this.#headers, "content-length": body.length, "x-request-timeout-ms": timeoutMs };
+      const request = http.request({ ...this.#target, path, headers, signal });
+      // After the event loop was blocked, timers run first. Read a response that has arrived before giving up.
+      const timer = setTimeout(() => setImmediate(() => request.destroy(new Error("timed out"))), timeoutMs);
+      request.on("close", () => clearTimeout(timer));
+      request.on("error", (error: NodeJS.ErrnoException) => {
+        if (!request.reusedSocket || !(error.code === "ECONNRESET" || error.code === "EPIPE")) return reject(error);
+        // The server closed this idle connection, and probably the others.
+        this.closeIdle();
+        resolve(this.post(path, body, deadline, signal));
+      });
+      request.on("response", (response) => {
+        let text = "";
+        response.setEncoding("utf8").on("error", reject);
+        response.on("data", (chunk: string) => {
+          text += chunk;
+          if (text.length > RESPONSE_LENGTH_MAX) request.destroy(new Error("the response is too long"));
+        });
+        response.on("end", () => resolve({ status: response.statusCode ?? 0, headers: response.headers, text }));
+      });
+      request.end(body);
+    });
+  }
+
+  closeIdle(): void {
+    for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
+  }
+}

@@ -1,0 +1,145 @@
+// Runs the commands of the shared cases. clients/tests/harness.py describes the protocol and the application.
+
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import type { AddressInfo } from "node:net";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+import express from "express";
+import { rateLimit as expressRateLimit, type Options } from "express-rate-limit";
+import fastify, { type RouteHandlerMethod } from "fastify";
+import { type Attributes, Client, type MiddlewareOptions } from "leasehold";
+import { rateLimit } from "leasehold/express";
+import { LeaseholdStore } from "leasehold/express-rate-limit";
+import { rateLimit as plugin } from "leasehold/fastify";
+
+interface Command {
+  do: "connect" | "serve" | "warnings" | "check" | "peek" | "report" | "refund" | "reset";
+  target: string;
+  addresses: string[];
+  domain: string;
+  on_unavailable: "allow" | "deny";
+  timeout_ms: number;
+  api_key?: string;
+  tls?: Record<string, string>;
+  attributes: Attributes;
+  cost?: number;
+  rule?: string;
+  request_id?: string;
+  max_wait_ms?: number;
+  count_if?: Record<string, number[]>;
+  trusted_proxies?: string[];
+  forwarded_header?: string;
+  ipv6_prefix?: number;
+  store?: Partial<Options>;
+  unprotected?: boolean;
+}
+
+type Request = Pick<express.Request, "headers">;
+
+let client: Client;
+let warnings: string[] = [];
+
+function connect(command: Command): Client {
+  const files = Object.entries(command.tls ?? {}).map(([name, file]) => [name, readFileSync(file)]);
+  return new Client({
+    addresses: command.addresses,
+    domain: command.domain,
+    onUnavailable: command.on_unavailable,
+    timeoutMs: command.timeout_ms,
+    apiKey: command.api_key,
+    tls: command.tls && Object.fromEntries(files),
+    logger: { warn: (message) => warnings.push(message) },
+  });
+}
+
+function options(command: Command): MiddlewareOptions<Request> {
+  const counted = Object.entries(command.count_if ?? {});
+  return {
+    client,
+    attributes: ({ headers }) => ({ user: headers["x-user"] }),
+    cost: ({ headers }) => Number(headers["x-cost"] ?? 1),
+    skip: ({ headers }) => "x-skip" in headers,
+    countIf: Object.fromEntries(counted.map(([rule, statuses]) => [rule, (status) => statuses.includes(status)])),
+    maxWaitMs: command.max_wait_ms,
+    trustedProxies: command.trusted_proxies,
+    forwardedHeader: command.forwarded_header,
+    ipv6Prefix: command.ipv6_prefix,
+  };
+}
+
+async function work({ headers }: Request): Promise<number> {
+  if (headers["x-sleep-ms"]) await sleep(Number(headers["x-sleep-ms"]));
+  if (headers["x-status"] === "crash") throw new Error("crash");
+  return Number(headers["x-status"] ?? 200);
+}
+
+async function serveExpress(command: Command): Promise<number> {
+  const framework: typeof express = command.target === "express4" ? require("express4") : express;
+  const app = framework().set("env", "test");
+  const handler: express.RequestHandler = (request, response, next) => {
+    work(request).then((status) => response.status(status).send("handled"), next);
+  };
+  if (command.store) {
+    const store = new LeaseholdStore({ client, attributes: command.attributes });
+    app.use(expressRateLimit({ ...command.store, store }));
+  } else if (!command.unprotected) {
+    app.use(rateLimit(options(command)));
+  }
+  app.all(command.target === "express4" ? "/api/*" : "/api/*rest", (_request, _response, next) => next());
+  app.use("/api/v1", framework.Router().post("/login", handler));
+  app.use("/myOrgs/:org", framework.Router().get("/apiKeys", handler));
+  app.use("/items", framework.Router().get("/", handler));
+  app.use("/admin", framework().post("/login", handler));
+  app.get("/users/:id", handler);
+  const server = app.listen(0, "127.0.0.1");
+  await once(server, "listening");
+  return (server.address() as AddressInfo).port;
+}
+
+async function serveFastify(command: Command): Promise<number> {
+  const app = fastify({ routerOptions: { caseSensitive: false, ignoreDuplicateSlashes: true } });
+  const handler: RouteHandlerMethod = async (request, reply) => reply.code(await work(request)).send("handled");
+  if (!command.unprotected) app.register(plugin, options(command));
+  app.register(async (group) => group.post("/login", handler), { prefix: "/api/v1" });
+  app.register(async (group) => group.get("/apiKeys", handler), { prefix: "/myOrgs/:org" });
+  app.register(async (group) => group.get("/", handler), { prefix: "/items" });
+  app.post("/admin/login", handler);
+  app.get("/users/:id", handler);
+  await app.listen({ port: 0, host: "127.0.0.1" });
+  return (app.server.address() as AddressInfo).port;
+}
+
+async function run(command: Command): Promise<unknown> {
+  const { attributes, cost, rule, request_id: requestId, max_wait_ms: maxWaitMs } = command;
+  switch (command.do) {
+    case "connect":
+      client?.close();
+      client = connect(command);
+      warnings = [];
+      return null;
+    case "warnings":
+      return warnings.join("\n");
+    case "serve":
+      return command.target === "fastify" ? serveFastify(command) : serveExpress(command);
+    case "check":
+    case "peek": {
+      const decision = await client[command.do](attributes, { cost, requestId, maxWaitMs });
+      const remaining = decision.matched.map((rule) => rule.remaining);
+      return { status: decision.status, degraded: decision.degraded, retry_ms: decision.retryAfterMs ?? 0, remaining };
+    }
+    case "reset":
+      return client.reset(attributes, { rule });
+    default:
+      return client[command.do](attributes, { cost, rule, requestId });
+  }
+}
+
+createInterface(process.stdin)
+  .on("close", () => process.exit())
+  .on("line", (line) =>
+    run(JSON.parse(line)).then(
+      (result) => console.log(JSON.stringify({ result })),
+      (error) => console.log(JSON.stringify({ error: String(error) })),
+    ),
+  );

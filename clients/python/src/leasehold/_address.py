@@ -1,0 +1,66 @@
+"""The end user's address behind trusted proxies, spelled as the server's /v1/authorize spells it."""
+
+import re
+from collections.abc import Iterator, Sequence
+from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address, ip_network
+
+Address = IPv4Address | IPv6Address
+
+
+class AddressResolver:
+    def __init__(self, trusted_proxies: Sequence[str], header: str, ipv6_prefix: int) -> None:
+        if isinstance(trusted_proxies, str):
+            trusted_proxies = trusted_proxies.split(",")
+        entries = [entry.strip() for entry in trusted_proxies]
+        try:
+            self._networks = [ip_network(entry, strict=False) for entry in entries if entry != "unix"]
+        except ValueError as error:
+            raise ValueError(f"trusted_proxies: {error}; write a network such as 10.0.0.0/8, or unix") from None
+        if ipv6_prefix not in range(1, 129):
+            raise ValueError("ipv6_prefix: use 1 to 128")
+        self._trusts_unix = "unix" in entries
+        self._ipv6_prefix = ipv6_prefix
+        self.header = header.lower()
+
+    def resolve(self, peer: str, forwarded: str) -> str:
+        """Walks the header from the right, up to the first entry that is not a trusted proxy."""
+        client = _parse(peer)
+        for entry in _split_from_right(forwarded, ","):
+            if not self._trusts(client):
+                break
+            hop = _parse(_forwarded_for(entry) if self.header == "forwarded" else entry)
+            if hop is None:
+                break
+            client = hop
+        if isinstance(client, IPv6Address) and self._ipv6_prefix < 128:
+            return str(IPv6Network((client, self._ipv6_prefix), strict=False))
+        return str(client or "unknown")
+
+    def _trusts(self, address: Address | None) -> bool:
+        return self._trusts_unix if address is None else any(address in network for network in self._networks)
+
+
+def _parse(text: str) -> Address | None:
+    if with_port := re.fullmatch(r"\[(.+)\](?::\w+)?|([^:]+):\w+", text):
+        text = with_port[1] or with_port[2]
+    try:
+        address = ip_address(text.partition("%")[0])
+    except ValueError:
+        return None
+    return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
+
+
+def _forwarded_for(element: str) -> str:
+    return next((pair[4:].strip('"') for pair in _split_from_right(element, ";") if pair[:4].lower() == "for="), "")
+
+
+def _split_from_right(text: str, separator: str) -> Iterator[str]:
+    """From the right, a quote that the end user left open cannot hide what a proxy appended."""
+    end, quoted = len(text), False
+    for index in reversed(range(len(text))):
+        if text[index] == '"' and not (quoted and text[index - 1 : index] == "\\"):
+            quoted = not quoted
+        elif text[index] == separator and not quoted:
+            yield text[index + 1 : end].strip()
+            end = index
+    yield text[:end].strip()

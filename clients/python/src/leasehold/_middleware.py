@@ -1,0 +1,137 @@
+"""What all middleware shares: a request's attributes, the response to a denial, and refunds by status."""
+
+import json
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from inspect import iscoroutinefunction
+from time import monotonic
+from typing import Generic, NamedTuple, TypedDict, TypeVar
+from urllib.parse import quote
+
+from ._address import AddressResolver
+from ._client import BaseClient, Steps
+from ._messages import Attributes, LeaseholdError, RejectedError
+
+R = TypeVar("R")
+
+
+class Options(TypedDict, Generic[R], total=False):
+    """Middleware options. R is the framework's request."""
+
+    attributes: Callable[[R], Attributes]
+    """Adds to the default attributes, or replaces some."""
+    cost: Callable[[R], int]
+    skip: Callable[[R], bool]
+    """Requests that pass without a check, even during an outage."""
+    count_if: Mapping[str, Callable[[int], bool]]
+    """By rule name, or "*" for the other rules: the response statuses that count. The rest are refunded."""
+    max_wait: float
+    """Seconds for which a denied request is held and retried."""
+    trusted_proxies: Sequence[str]
+    forwarded_header: str
+    ipv6_prefix: int
+
+
+class Incoming(NamedTuple):
+    method: str
+    path: str
+    """Percent-decoded."""
+    route: str | None
+    peer: str
+    header: Callable[[str], str | None]
+
+
+@dataclass
+class Admission:
+    headers: Mapping[str, str] = field(default_factory=dict)
+    status: int = 200
+    refusal: bytes | None = None
+    """The response body, if the request must not reach the application."""
+    attributes: Attributes = field(default_factory=dict)
+    cost: int = 0
+    refundable_until: dict[str, float] = field(default_factory=dict)
+
+
+class Gate(Generic[R]):
+    def __init__(self, client: BaseClient, expected: type[BaseClient], options: Options[R]) -> None:
+        if not isinstance(client, expected):
+            raise TypeError(f"client: this middleware needs a leasehold.{expected.__name__}")
+        for name, value in options.items():
+            if name not in Options.__annotations__:
+                raise TypeError(f"{name}: unknown option; use {', '.join(Options.__annotations__)}")
+            if name in ("attributes", "cost", "skip") and (not callable(value) or iscoroutinefunction(value)):
+                raise TypeError(f"{name}: use a function of the request, without async")
+        self._count_if = options.get("count_if", {})
+        if not isinstance(self._count_if, Mapping) or not all(map(callable, self._count_if.values())):
+            raise TypeError('count_if: map rule names to functions, such as {"*": lambda status: status < 500}')
+        self._client = client
+        self._options = options
+        self._addresses = AddressResolver(
+            options.get("trusted_proxies", ()),
+            options.get("forwarded_header", "x-forwarded-for"),
+            options.get("ipv6_prefix", 64),
+        )
+
+    def admit(self, request: R, incoming: Incoming) -> Steps[Admission]:
+        options = self._options
+        if "skip" in options and options["skip"](request):
+            return Admission()
+        attributes = self._attributes(incoming)
+        if "attributes" in options:
+            attributes = {**attributes, **options["attributes"](request)}
+        cost = options["cost"](request) if "cost" in options else 1
+        try:
+            decision = yield from self._client._check(attributes, cost, None, options.get("max_wait", 0))
+        except RejectedError as error:
+            self._client._warn("request refused", error)
+            return _refusal(400 if error.status in (400, 413) else 500, {})
+        if not decision.allowed:
+            return _refusal(decision.status, decision.headers)
+        # A refund for a charge that the owner never saw, or that has expired, would credit another request.
+        refundable_until = {
+            rule.rule: monotonic() + rule.reset_after
+            for rule in decision.matched
+            if cost and rule.allowed and rule.reset_after and rule.source != "fallback"
+        }
+        return Admission(decision.headers, attributes=attributes, cost=cost, refundable_until=refundable_until)
+
+    def settle(self, admission: Admission, status: int) -> Steps[None]:
+        """Refunds the rules that do not count this status. Only the first call has an effect."""
+        while admission.refundable_until:
+            rule, until = admission.refundable_until.popitem()
+            counts = self._count_if.get(rule) or self._count_if.get("*")
+            if counts and not counts(status) and monotonic() < until:
+                try:
+                    yield from self._client._record("refund", admission.attributes, admission.cost, rule, None)
+                except LeaseholdError as error:
+                    self._client._warn("refund failed", error)
+
+    def _attributes(self, incoming: Incoming) -> Attributes:
+        method, path, route = incoming.method.upper(), incoming.path, incoming.route
+        if route:
+            path = path.rstrip("/") + ("/" if route.endswith("/") else "")
+            if path.lower().rstrip("\n") == route.lower():
+                # Python's `$` also matches before a final newline.
+                path = route
+        return {
+            # Frameworks answer HEAD with the GET handler.
+            "method": "GET" if method == "HEAD" else method,
+            "path": quote(path or "/", safe="/!$&'()*+,;=:@", errors="replace"),
+            "route": route,
+            "host": re.sub(r"\.?(:\d*)?$", "", incoming.header("host") or "").lower() or None,
+            "ip": self._addresses.resolve(incoming.peer, incoming.header(self._addresses.header) or ""),
+            "api_key": incoming.header("x-api-key") or None,
+        }
+
+
+def with_braces(route: str) -> str:
+    """Rewrites Flask's and Django's `<int:id>` as `{id}`."""
+    return re.sub(r"<(?:[^<>]*:)?(\w+)>", r"{\1}", route)
+
+
+def _refusal(status: int, headers: Mapping[str, str]) -> Admission:
+    body = json.dumps({"title": HTTPStatus(status).phrase, "status": status}).encode()
+    own = {"content-type": "application/problem+json", "content-length": str(len(body)), "cache-control": "no-store"}
+    return Admission({**headers, **own}, status, body)

@@ -1,0 +1,199 @@
+"""Pooled HTTP/1.1 connections to one address, blocking and asyncio. Every failure is an OSError."""
+
+import asyncio
+import os
+import socket
+import ssl
+from collections import deque
+from collections.abc import AsyncGenerator
+from contextlib import ExitStack, suppress
+from time import monotonic
+from urllib.parse import urlsplit
+
+import h11
+
+# Connections beyond this are closed after their call.
+IDLE_CONNECTIONS_MAX = 128
+# Far above any decision. A longer response fails the attempt.
+RESPONSE_BYTES_MAX = 1024 * 1024
+READ_BYTES = 16 * 1024
+
+Response = tuple[int, dict[str, str], bytes]
+Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class Endpoint:
+    """An address, and what every request to it carries."""
+
+    def __init__(self, address: str, tls: ssl.SSLContext | None, api_key: str | None) -> None:
+        mistake = f"addresses: cannot use {address!r}; write http://HOST:PORT, https://HOST:PORT or unix:/PATH"
+        try:
+            url = urlsplit(address)
+            self.port = url.port or (443 if url.scheme == "https" else 80)
+        except ValueError:
+            raise ValueError(mistake) from None
+        self.unix = url.path if url.scheme == "unix" and url.path.startswith("/") and not url.netloc else None
+        is_origin = url.scheme in ("http", "https") and url.hostname and url.path in ("", "/") and not url.username
+        if not (self.unix or is_origin):
+            raise ValueError(mistake)
+        if tls and url.scheme == "http":
+            raise ValueError(f"tls: {address} is not encrypted; write https://")
+        self.address = address
+        self.host = url.hostname or "localhost"
+        self.tls = (tls or ssl.create_default_context()) if url.scheme == "https" else None
+        self.headers = [("host", url.netloc or "localhost"), ("content-type", "application/json")]
+        if api_key:
+            self.headers.append(("x-leasehold-key", api_key))
+        self.avoid_until = 0.0
+
+
+class Exchange:
+    """One request and its response, without I/O."""
+
+    def __init__(self, endpoint: Endpoint, path: str, body: bytes, deadline: float) -> None:
+        timeout_ms = max(1, int(_remaining(deadline) * 1000))
+        headers = [*endpoint.headers, ("content-length", str(len(body))), ("x-request-timeout-ms", str(timeout_ms))]
+        self._http = h11.Connection(h11.CLIENT)
+        self.request = self._http.send(h11.Request(method="POST", target=path, headers=headers)) + body
+        self._status = 0
+        self._headers: dict[str, str] = {}
+        self._content = b""
+
+    def receive(self, data: bytes) -> Response | None:
+        """Returns the response once it is complete."""
+        if not data and not self._status:
+            raise ConnectionError("the connection closed without a response")
+        self._http.receive_data(data)
+        try:
+            while (event := self._http.next_event()) is not h11.NEED_DATA:
+                if isinstance(event, h11.Response):
+                    self._status = event.status_code
+                    self._headers = {name.decode(): value.decode("latin-1") for name, value in event.headers}
+                elif isinstance(event, h11.Data):
+                    self._content += event.data
+                elif isinstance(event, h11.EndOfMessage):
+                    return self._status, self._headers, self._content
+        except h11.RemoteProtocolError as error:
+            raise ConnectionError(f"invalid HTTP response: {error}") from error
+        if len(self._content) > RESPONSE_BYTES_MAX:
+            raise ConnectionError("the response is too long")
+        return None
+
+    @property
+    def keep_alive(self) -> bool:
+        return self._http.their_state is h11.DONE
+
+
+class Pool:
+    """Blocking connections. Safe across threads and forks."""
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        self._endpoint = endpoint
+        self._idle: deque[socket.socket] = deque()
+        self._pid = os.getpid()
+
+    def post(self, path: str, body: bytes, deadline: float) -> Response:
+        if self._pid != os.getpid():
+            self.close()
+            self._pid = os.getpid()
+        # There may be no idle connection, or the server may have closed it.
+        with suppress(IndexError, ConnectionError, ssl.SSLError):
+            return self._exchange(self._idle.pop(), path, body, deadline)
+        return self._exchange(self._connect(deadline), path, body, deadline)
+
+    def close(self) -> None:
+        with suppress(IndexError):
+            while True:
+                self._idle.pop().close()
+
+    def _connect(self, deadline: float) -> socket.socket:
+        to = self._endpoint
+        with ExitStack() as cleanup:
+            if to.unix:
+                connection = cleanup.enter_context(socket.socket(socket.AF_UNIX))
+                connection.settimeout(_remaining(deadline))
+                connection.connect(to.unix)
+            else:
+                connection = cleanup.enter_context(socket.create_connection((to.host, to.port), _remaining(deadline)))
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if to.tls:
+                connection.settimeout(_remaining(deadline))
+                connection = to.tls.wrap_socket(connection, server_hostname=to.host)
+            cleanup.pop_all()
+        return connection
+
+    def _exchange(self, connection: socket.socket, path: str, body: bytes, deadline: float) -> Response:
+        with ExitStack() as cleanup:
+            cleanup.callback(connection.close)
+            exchange = Exchange(self._endpoint, path, body, deadline)
+            connection.settimeout(_remaining(deadline))
+            connection.sendall(exchange.request)
+            while not (response := exchange.receive(connection.recv(READ_BYTES))):
+                connection.settimeout(_remaining(deadline))
+            if exchange.keep_alive and len(self._idle) < IDLE_CONNECTIONS_MAX:
+                cleanup.pop_all()
+                self._idle.append(connection)
+        return response
+
+
+class AsyncPool:
+    """asyncio connections. Each belongs to one event loop, and is closed when that shuts down."""
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        self._endpoint = endpoint
+        self._loops: dict[asyncio.AbstractEventLoop, tuple[list[Stream], AsyncGenerator[list[Stream], None]]] = {}
+
+    async def post(self, path: str, body: bytes, deadline: float) -> Response:
+        loop = asyncio.get_running_loop()
+        if loop not in self._loops:
+            lifetime = self._lifetime(loop)
+            self._loops[loop] = await anext(lifetime), lifetime
+        idle, _ = self._loops[loop]
+        async with asyncio.timeout(_remaining(deadline)):
+            if idle:
+                # The server may have closed it.
+                with suppress(ConnectionError, ssl.SSLError):
+                    return await self._exchange(idle.pop(), Exchange(self._endpoint, path, body, deadline), idle)
+            return await self._exchange(await self._connect(), Exchange(self._endpoint, path, body, deadline), idle)
+
+    async def close(self) -> None:
+        if entry := self._loops.get(asyncio.get_running_loop()):
+            await entry[1].aclose()
+
+    async def _lifetime(self, loop: asyncio.AbstractEventLoop) -> AsyncGenerator[list[Stream], None]:
+        """A loop has no shutdown hook, but it closes its suspended generators."""
+        idle: list[Stream] = []
+        try:
+            yield idle
+        finally:
+            self._loops.pop(loop, None)
+            for _, writer in idle:
+                writer.transport.abort()
+
+    async def _connect(self) -> Stream:
+        to = self._endpoint
+        if to.unix:
+            return await asyncio.open_unix_connection(to.unix)
+        return await asyncio.open_connection(to.host, to.port, ssl=to.tls)
+
+    @staticmethod
+    async def _exchange(stream: Stream, exchange: Exchange, idle: list[Stream]) -> Response:
+        reader, writer = stream
+        if writer.is_closing():
+            raise ConnectionError("the connection is closed")
+        with ExitStack() as cleanup:
+            cleanup.callback(writer.transport.abort)
+            writer.write(exchange.request)
+            response = None
+            while not response:
+                response = exchange.receive(await reader.read(READ_BYTES))
+            if exchange.keep_alive and len(idle) < IDLE_CONNECTIONS_MAX:
+                cleanup.pop_all()
+                idle.append(stream)
+        return response
+
+
+def _remaining(deadline: float) -> float:
+    if (seconds := deadline - monotonic()) <= 0:
+        raise TimeoutError("timed out")
+    return seconds

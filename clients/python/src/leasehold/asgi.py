@@ -1,0 +1,113 @@
+"""Middleware for FastAPI, Starlette and other ASGI applications."""
+
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Mapping, MutableMapping
+from dataclasses import dataclass
+from typing import Any, Unpack
+
+from ._client import AsyncClient
+from ._middleware import Gate, Incoming, Options
+
+__all__ = ["RateLimitMiddleware", "Request"]
+
+Scope = MutableMapping[str, Any]
+Message = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
+App = Callable[[Scope, Receive, Send], Awaitable[None]]
+
+
+@dataclass(frozen=True)
+class Request:
+    """What the functions among the options receive."""
+
+    method: str
+    path: str
+    headers: Mapping[str, str]
+    scope: Scope
+
+
+class RateLimitMiddleware:
+    """Checks each HTTP request and WebSocket handshake."""
+
+    def __init__(self, app: App, client: AsyncClient, **options: Unpack[Options[Request]]) -> None:
+        self.app = app
+        self._client = client
+        self._gate = Gate[Request](client, AsyncClient, options)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] not in ("http", "websocket"):
+            await self.app(scope, receive, send)
+            return
+        admission = await self._client._run(self._gate.admit(*self._describe(scope)))
+        headers = [(name.encode(), value.encode("latin-1")) for name, value in admission.headers.items()]
+        if admission.refusal:
+            kind = "http.response" if scope["type"] == "http" else "websocket.http.response"
+            if scope["type"] == "http" or kind in (scope.get("extensions") or {}):
+                await send({"type": f"{kind}.start", "status": admission.status, "headers": headers})
+                await send({"type": f"{kind}.body", "body": admission.refusal})
+            else:
+                await send({"type": "websocket.close"})
+            return
+
+        async def send_with_headers(message: Message) -> None:
+            if message["type"] in ("http.response.start", "websocket.http.response.start", "websocket.accept"):
+                await self._client._run(self._gate.settle(admission, message.get("status", 101)))
+                message = {**message, "headers": [*message.get("headers", ()), *headers]}
+            await send(message)
+
+        try:
+            await self.app(scope, receive, send_with_headers)
+        except Exception:
+            await self._client._run(self._gate.settle(admission, 500))
+            raise
+
+    def _describe(self, scope: Scope) -> tuple[Request, Incoming]:
+        lines = [(name.decode("latin-1").lower(), value.decode("latin-1")) for name, value in scope["headers"]]
+
+        def header(wanted: str) -> str:
+            values = [value for name, value in lines if name == wanted]
+            # The application authenticates the first key, so a second must not start a new counter.
+            return ",".join(values[:1] if wanted == "x-api-key" else values)
+
+        # Rules name paths without the prefix that the application is deployed under, but with that of a mount.
+        root = scope.get("app_root_path", scope.get("root_path", ""))
+        path = scope["path"].removeprefix(root) if scope["path"].startswith(f"{root}/") else scope["path"]
+        router = scope.get("router") or scope.get("app") or self.app
+        route = _route(getattr(router, "routes", ()), {**scope, "root_path": root})
+        request = Request(scope.get("method", "GET"), path, _Headers(lines), scope)
+        return request, Incoming(request.method, path, route, (scope.get("client") or ("",))[0], header)
+
+
+class _Headers(Mapping[str, str]):
+    """The first value of each header, by its name in any case."""
+
+    def __init__(self, lines: list[tuple[str, str]]) -> None:
+        self._first = dict(reversed(lines))
+
+    def __getitem__(self, name: str) -> str:
+        return self._first[name.lower()]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._first)
+
+    def __len__(self) -> int:
+        return len(self._first)
+
+
+def _route(routes: Any, scope: Scope) -> str | None:
+    """The route that Starlette's router will choose. Middleware runs before it does."""
+    # Newer versions of FastAPI keep included routers nested.
+    flatten = getattr(sys.modules.get("fastapi.routing"), "iter_route_contexts", iter)
+    for route in flatten(routes):
+        if not hasattr(route, "matches"):
+            return None
+        match, child = route.matches(scope)
+        if match.name != "FULL":
+            continue
+        template: str = getattr(route, "path_format", None) or ""
+        if mounted := getattr(route, "routes", None):
+            rest = _route(mounted, {**scope, **child})
+            return rest and template.removesuffix("/{path}") + rest
+        return template or None
+    return None

@@ -1,0 +1,65 @@
+"""Middleware for Django, under WSGI or ASGI. The setting LEASEHOLD holds `client` and the options."""
+
+import re
+from collections.abc import Callable
+
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.http import HttpRequest, HttpResponse, HttpResponseBase
+from django.urls import LocalePrefixPattern
+
+from ._client import Client
+from ._middleware import Gate, Incoming, with_braces
+
+__all__ = ["RateLimitMiddleware"]
+
+_ADMISSION = "leasehold.admission"
+
+
+class RateLimitMiddleware:
+    """Checks each request just before its view, when the route and `request.user` are known."""
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
+        if "client" not in getattr(settings, "LEASEHOLD", {}):
+            raise ImproperlyConfigured('LEASEHOLD: set it to {"client": leasehold.Client(...)}')
+        options = settings.LEASEHOLD.copy()
+        self._get_response = get_response
+        self._client: Client = options.pop("client")
+        self._gate = Gate[HttpRequest](self._client, Client, options)
+
+    def __call__(self, request: HttpRequest) -> HttpResponseBase:
+        response = self._get_response(request)
+        if _ADMISSION not in request.META:
+            # A request that reached no view, such as a 404, counts too.
+            response = self.process_view(request) or response
+        admission = request.META.pop(_ADMISSION)
+        if admission and not admission.refusal:
+            self._client._run(self._gate.settle(admission, response.status_code))
+            for name, value in admission.headers.items():
+                response.setdefault(name, value)
+        return response
+
+    def process_view(self, request: HttpRequest, *_: object) -> HttpResponse | None:
+        # If an option's function raises, __call__ must not run it again.
+        request.META[_ADMISSION] = None
+        path, route = _path_and_route(request)
+        incoming = Incoming(request.method or "", path, route, request.META.get("REMOTE_ADDR", ""), request.headers.get)
+        admission = request.META[_ADMISSION] = self._client._run(self._gate.admit(request, incoming))
+        if admission.refusal:
+            return HttpResponse(admission.refusal, status=admission.status, headers=dict(admission.headers))
+        return None
+
+
+def _path_and_route(request: HttpRequest) -> tuple[str, str | None]:
+    path, match = request.path_info, request.resolver_match
+    if not match:
+        return path, None
+    route = match.route
+    # With i18n_patterns, every language leads to the same view.
+    if match.tried and isinstance(pattern := match.tried[-1][0].pattern, LocalePrefixPattern):
+        path = "/" + path[1:].removeprefix(pattern.language_prefix)
+        route = route.removeprefix(pattern.language_prefix)
+    # re_path: named groups become parameters; anchors, an optional final slash and escapes go.
+    route = re.sub(r"\(\?P<(\w+)>(?:[^()]|\([^()]*\))*\)", r"{\1}", route)
+    route = re.sub(r"^\^|(/\?)?(\$|\\Z)?$|\\(?=[.-])", "", route)
+    return path, "/" + with_braces(route)

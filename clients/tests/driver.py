@@ -1,0 +1,184 @@
+"""Runs the commands of the shared cases with the Python package. harness.py describes the protocol."""
+
+import asyncio
+import inspect
+import json
+import logging
+import socket
+import ssl
+import sys
+import time
+from collections.abc import Callable
+from functools import cache
+from logging.handlers import BufferingHandler
+from threading import Thread
+from typing import Any
+
+import fastapi
+import flask
+import uvicorn
+from django.conf import settings
+from django.core.asgi import get_asgi_application
+from django.core.wsgi import get_wsgi_application
+from django.http import HttpRequest, HttpResponse
+from django.urls import include, path, re_path
+from waitress.server import create_server
+
+from leasehold import AsyncClient, Client, LeaseholdError, asgi, wsgi
+from leasehold.flask import rate_limit
+
+Fields = dict[str, Any]
+
+
+def work(header: Callable[[str], str | None]) -> int:
+    if sleep_ms := header("x-sleep-ms"):
+        time.sleep(int(sleep_ms) / 1000)
+    return int(header("x-status") or 200)
+
+
+def fastapi_app(options: Fields) -> Any:
+    def handle(request: fastapi.Request) -> fastapi.Response:
+        return fastapi.Response("handled", work(request.headers.get))
+
+    app, admin, api, orgs = fastapi.FastAPI(), fastapi.FastAPI(), fastapi.APIRouter(), fastapi.APIRouter()
+    api.post("/login")(handle)
+    admin.post("/login")(handle)
+    orgs.get("/apiKeys")(handle)
+    app.include_router(api, prefix="/api/v1")
+    app.include_router(orgs, prefix="/myOrgs/{org}")
+    app.mount("/admin", admin)
+    app.get("/items")(handle)
+    app.get("/users/{id:str}")(handle)
+    if options:
+        app.add_middleware(asgi.RateLimitMiddleware, **options)
+    return app
+
+
+def flask_app(options: Fields) -> Any:
+    def handle(**_: str) -> tuple[str, int]:
+        return "handled", work(flask.request.headers.get)
+
+    app, api = flask.Flask(__name__), flask.Blueprint("api", __name__)
+    app.url_map.strict_slashes = False
+    api.post("/login")(handle)
+    app.register_blueprint(api, url_prefix="/api/v1")
+    app.post("/admin/login")(handle)
+    for rule in ("/items", "/users/<string:id>", "/myOrgs/<org>/apiKeys"):
+        app.get(rule)(handle)
+    if options:
+        rate_limit(app, **options)
+    return app
+
+
+def wsgi_app(options: Fields) -> Any:
+    return wsgi.RateLimitMiddleware(flask_app({}), **options) if options else flask_app({})
+
+
+def view(request: HttpRequest, **_: str) -> HttpResponse:
+    return HttpResponse("handled", status=work(request.headers.get), headers={"content-length": "7"})
+
+
+settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], SECRET_KEY="test", LOGGING_CONFIG=None)
+urlpatterns = [
+    path("api/v1/", include([re_path(r"^login/?$", view)])),
+    re_path(r"^myOrgs/(?P<org>[^/]+)/", include([path("apiKeys", view)])),
+    path("admin/login", view),
+    path("items", view),
+    path("users/<str:id>", view),
+]
+
+
+def django_app(options: Fields, build: Callable[[], Any] = get_wsgi_application) -> Any:
+    settings.MIDDLEWARE = ["leasehold.django.RateLimitMiddleware"] if options else []
+    settings.LEASEHOLD = options
+    return build()
+
+
+BUILDERS: dict[str, Callable[[Fields], Any]] = {
+    "fastapi": fastapi_app,
+    "flask": flask_app,
+    "wsgi": wsgi_app,
+    "django": django_app,
+    "django-asgi": lambda options: django_app(options, get_asgi_application),
+}
+current: Fields = {}
+warnings = BufferingHandler(1000)
+runner = asyncio.Runner()
+
+
+@cache
+def listen(*, is_asgi: bool, slot: str) -> int:
+    """One server for all cases, which runs the latest application."""
+
+    def app(*arguments: object) -> Any:
+        return current[slot](*arguments)
+
+    # asyncio disables Nagle's algorithm only if the protocol is named.
+    listener = socket.socket(proto=socket.IPPROTO_TCP)
+    listener.bind(("127.0.0.1", 0))
+    listener.listen()
+    if is_asgi:
+        config = uvicorn.Config(app, interface="asgi3", lifespan="off", proxy_headers=False, log_config=None)
+        Thread(target=uvicorn.Server(config).run, args=[[listener]], daemon=True).start()
+    else:
+        server = create_server(app, sockets=[listener], clear_untrusted_proxy_headers=False)
+        Thread(target=server.run, daemon=True).start()
+    return int(listener.getsockname()[1])
+
+
+def serve(target: str, *, unprotected: bool = False, **options: Any) -> int:
+    def headers(request: Any) -> Any:
+        return (flask.Request(request) if target == "wsgi" else request).headers
+
+    options |= {
+        "client": current["client"],
+        "attributes": lambda request: {"user": headers(request).get("X-User")},
+        "cost": lambda request: int(headers(request).get("x-cost", 1)),
+        "skip": lambda request: "x-skip" in headers(request),
+        "count_if": {rule: statuses.__contains__ for rule, statuses in options.get("count_if", {}).items()},
+    }
+    slot = "unprotected" if unprotected else "protected"
+    current[slot] = BUILDERS[target]({} if unprotected else options)
+    return listen(is_asgi=target in ("fastapi", "django-asgi"), slot=slot)
+
+
+def connect(target: str, tls: Fields | None = None, **options: Any) -> None:
+    if tls:
+        options["tls"] = ssl.create_default_context(cafile=tls["ca"])
+        if "cert" in tls:
+            options["tls"].load_cert_chain(tls["cert"], tls["key"])
+    current["client"] = (AsyncClient if target in ("fastapi", "python-async") else Client)(**options)
+    warnings.flush()
+
+
+def run(do: str, **fields: Any) -> object:
+    for name in ("timeout", "max_wait"):
+        if f"{name}_ms" in fields:
+            fields[name] = fields.pop(f"{name}_ms") / 1000
+    if do == "connect":
+        connect(**fields)
+        return None
+    if do == "serve":
+        return serve(**fields)
+    if do == "warnings":
+        return "\n".join(record.getMessage() for record in warnings.buffer)
+    result = getattr(current["client"], do)(**fields)
+    decision = runner.run(result) if inspect.iscoroutine(result) else result
+    if decision is None:
+        return None
+    return {
+        "status": decision.status,
+        "degraded": decision.degraded,
+        "retry_ms": (decision.retry_after or 0) * 1000,
+        "remaining": [rule.remaining for rule in decision.matched],
+    }
+
+
+if __name__ == "__main__":
+    logging.getLogger("leasehold").addHandler(warnings)
+    for line in sys.stdin:
+        try:
+            reply = {"result": run(**json.loads(line))}
+        except (LeaseholdError, TypeError, ValueError) as error:
+            reply = {"error": f"{type(error).__name__}: {error}"}
+        print(json.dumps(reply), flush=True)

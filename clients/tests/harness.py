@@ -1,0 +1,200 @@
+"""Servers and drivers for the shared cases.
+
+A driver is a program that uses one package. It reads a JSON command per line, and prints {"result"} or {"error"}:
+
+    connect                               creates the client that later commands use
+    check, peek, report, refund, reset    call it
+    warnings                              returns what it has logged
+    serve                                 starts an application behind the middleware, and returns its port
+
+Every application has the routes POST /api/v1/login, POST /admin/login, GET /items, GET /users/{id} and
+GET /myOrgs/{org}/apiKeys. They sleep for x-sleep-ms, then answer "handled" with x-status, or fail if that is "crash".
+The middleware takes the attribute `user` from x-user and the cost from x-cost, and skips requests with x-skip.
+"""
+
+import json
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPMessage
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import Any, NamedTuple
+
+HERE = Path(__file__).resolve().parent
+RULES = str(HERE / "rules.yaml")
+BINARY = os.environ["LEASEHOLD_BIN"]
+# Generous, because the machine may be busy.
+TIMEOUT_SECONDS = 60
+
+DRIVERS = {
+    "python": [sys.executable, str(HERE / "driver.py")],
+    "node": ["node", str(HERE.parent / "node/build/driver.js")],
+    "go": [str(HERE.parent.parent / "target/clients/go-driver")],
+}
+CLIENTS = {"python-sync": "python", "python-async": "python", "node": "node", "go": "go"}
+FRAMEWORKS = (
+    dict.fromkeys(["fastapi", "flask", "django", "django-asgi", "wsgi"], "python")
+    | dict.fromkeys(["express", "express4", "fastify"], "node")
+    | dict.fromkeys(["net-http", "grpc", "grpc-stream"], "go")
+)
+
+
+class DriverError(Exception):
+    """The package raised or returned an error."""
+
+
+class Driver:
+    def __init__(self, language: str) -> None:
+        self._process = subprocess.Popen(DRIVERS[language], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+    def __call__(self, do: str, **fields: object) -> Any:
+        assert self._process.stdin and self._process.stdout
+        print(json.dumps({"do": do, **fields}), file=self._process.stdin, flush=True)
+        reply = json.loads(self._process.stdout.readline())
+        if "error" in reply:
+            raise DriverError(reply["error"])
+        return reply.get("result")
+
+    def close(self) -> None:
+        self._process.kill()
+        self._process.communicate()
+
+
+class Response(NamedTuple):
+    status: int
+    headers: HTTPMessage
+    body: bytes
+
+
+class Subject:
+    """One client or framework, used by one end user."""
+
+    def __init__(self, driver: Driver, target: str, node: str) -> None:
+        self.driver, self.target, self.node = driver, target, node
+        self.user = os.urandom(8).hex()
+        self.port = 0
+
+    def connect(self, domain: str = "basic", **options: object) -> "Subject":
+        defaults = {"addresses": [self.node], "on_unavailable": "deny", "timeout_ms": TIMEOUT_SECONDS * 1000}
+        self.driver("connect", target=self.target, domain=domain, **(defaults | options))
+        return self
+
+    def call(self, operation: str = "check", **fields: object) -> Any:
+        return self.driver(operation, **{"attributes": {"user": self.user}, **fields})
+
+    def serve(self, **options: object) -> None:
+        self.port = self.driver("serve", target=self.target, **options)
+
+    def request(self, line: str = "GET /items", **headers: str | int | list[str]) -> Response:
+        """A list is one header line per item, and so none if it is empty."""
+        with closing(HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT_SECONDS)) as connection:
+            method, path = line.split()
+            connection.putrequest(method, path, skip_host="host" in headers)
+            for name, values in {"x_user": self.user, **headers}.items():
+                for value in values if isinstance(values, list) else [values]:
+                    connection.putheader(name.replace("_", "-"), str(value))
+            connection.endheaders()
+            response = connection.getresponse()
+            return Response(response.status, response.headers, response.read())
+
+    def expect_remaining(self, remaining: Sequence[int], **attributes: str) -> None:
+        """Node refunds after the response, so this polls."""
+        for _ in polling(f"remaining is {remaining}"):
+            if self.call("peek", attributes={"user": self.user, **attributes})["remaining"] == remaining:
+                return
+
+
+def polling(what: str) -> Iterator[None]:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while time.monotonic() < deadline:
+        yield
+        time.sleep(0.01)
+    raise AssertionError(f"gave up waiting until {what}")
+
+
+@contextmanager
+def reserved_address(*, hanging: bool = False) -> Iterator[str]:
+    """HOST:PORT that refuses connections until a server binds it too, or that accepts them and never answers."""
+    with socket.socket() as holder:
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        if hanging:
+            holder.listen()
+        yield f"127.0.0.1:{holder.getsockname()[1]}"
+
+
+@contextmanager
+def server(role: str = "node", *, unix: str | None = None, **config: object) -> Iterator[str]:
+    """Runs a node or sidecar, and kills it afterwards."""
+    with reserved_address() as clients, reserved_address() as admin, NamedTemporaryFile("w") as file:
+        defaults = {
+            "clients": {"listen": clients} | ({"unix": unix} if unix else {}),
+            "admin": {"listen": admin, "plaintext": True},
+            "log": {"level": "error"},
+        }
+        print(json.dumps(defaults | config), file=file, flush=True)
+        process = subprocess.Popen([BINARY, role, "--config", file.name], stdout=subprocess.DEVNULL)
+        try:
+            for _ in polling("the server is ready"):
+                assert process.poll() is None, "the server exited"
+                with suppress(OSError), closing(HTTPConnection(admin, timeout=TIMEOUT_SECONDS)) as connection:
+                    connection.request("GET", "/readyz")
+                    if connection.getresponse().status == 200:
+                        break
+            yield f"{'https' if 'tls' in config else 'http'}://{clients}"
+        finally:
+            process.kill()
+            process.wait()
+
+
+class Call(NamedTuple):
+    path: str
+    headers: dict[str, str]
+    attributes: dict[str, str]
+    source_port: int
+
+
+class Relay(ThreadingHTTPServer):
+    """Records calls on their way to a real node. `fault` is "close", "lose reply" or "overload"."""
+
+    def __init__(self, node: str) -> None:
+        super().__init__(("127.0.0.1", 0), _RelayHandler)
+        self.node = node.removeprefix("http://")
+        self.address = f"http://127.0.0.1:{self.server_port}"
+        self.calls: list[Call] = []
+        self.fault = ""
+        threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
+
+
+class _RelayHandler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    server: Relay
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["content-length"]))
+        headers = {name.lower(): value for name, value in self.headers.items()}
+        sent = json.loads(body)["attributes"]
+        first_values = dict(reversed(sent)) if isinstance(sent, list) else sent
+        self.server.calls.append(Call(self.path, headers, first_values, self.client_address[1]))
+        if self.server.fault == "overload":
+            self.send_error(503)
+            return
+        with closing(HTTPConnection(self.server.node)) as connection:
+            connection.request("POST", self.path, body, headers)
+            response = connection.getresponse()
+            content = response.read()
+        if self.server.fault != "lose reply":
+            self.send_response_only(response.status)
+            for name, value in response.getheaders():
+                self.send_header(name, value)
+            self.end_headers()
+            self.wfile.write(content)
+        self.close_connection = bool(self.server.fault)

@@ -1,0 +1,37 @@
+# Each case has a user of its own. Nothing is normalized here, so that the packages have to do it.
+domain: basic
+limits:
+  - { name: basic, per: [user], limit: 3/hour, algorithm: sliding_log, on_unavailable: deny }
+---
+domain: routes
+limits:
+  - { name: login, when: { path: /api/v1/login, method: POST }, per: [user], limit: 1/hour }
+  - { name: admin, when: { path: /admin/login }, per: [user], limit: 1/hour }
+  - { name: items, when: { path: /items, method: GET }, per: [user], limit: 1/hour }
+  - { name: profile, when: { path: '/users/{id}' }, per: [user, id], limit: 1/hour }
+  - { name: keys, when: { route: { exact: '/myOrgs/{org}/apiKeys' } }, per: [user], limit: 1/hour }
+---
+domain: addresses
+limits:
+  - { name: address, per: [user, ip], limit: 3/hour }
+---
+domain: statuses
+limits:
+  - { name: failures, per: [user], limit: 3/hour, algorithm: sliding_log, post_paid: true }
+  - { name: all, per: [user], limit: 20/day, post_paid: true }
+---
+domain: fast
+limits:
+  - { name: fast, per: [user], limit: 1/100ms, algorithm: sliding_log }
+---
+domain: shaped
+limits:
+  - { name: shaped, per: [user], limit: 1/100ms, algorithm: shaper, queue: 5 }
+---
+domain: store
+limits:
+  - { name: store, per: [user, key], limit: 3/hour, algorithm: sliding_log }
+---
+domain: bench
+limits:
+  - { name: bench, per: [ip], limit: 1M/s }

@@ -1,0 +1,39 @@
+"""The store for express-rate-limit."""
+
+import pytest
+
+from harness import Subject
+
+pytestmark = pytest.mark.parametrize("app", ["express"], indirect=True)
+
+
+def serve(app: Subject, limit: int = 3, **options: object) -> None:
+    app.serve(store={"limit": limit, **options}, attributes={"user": app.user})
+
+
+def test_instances_share_a_count(app: Subject) -> None:
+    for status, remaining in [(200, "2"), (200, "1"), (200, "0"), (429, "0")]:
+        serve(app.connect("store"))
+        response = app.request()
+        assert (response.status, response.headers["x-ratelimit-remaining"]) == (status, remaining)
+    assert int(response.headers["retry-after"]) > 3000
+
+
+@pytest.mark.parametrize("limit", [2, 100])
+def test_the_lower_limit_applies(app: Subject, limit: int) -> None:
+    serve(app.connect("store"), limit)
+    assert [app.request().status for _ in range(6)].count(200) == min(limit, 3)
+
+
+def test_failed_requests_are_refunded_but_denied_ones_are_not(app: Subject) -> None:
+    serve(app.connect("store"), skipFailedRequests=True)
+    assert app.request(x_status=500).status == 500
+    app.expect_remaining([3], key="127.0.0.1")
+    assert [app.request().status for _ in range(13)] == [200] * 3 + [429] * 10
+
+
+def test_an_outage_gets_the_declared_answer(app: Subject, down: str) -> None:
+    for mode, status, retry_after in [("allow", 200, None), ("deny", 503, "1")]:
+        serve(app.connect("store", addresses=[down], on_unavailable=mode))
+        response = app.request()
+        assert (response.status, response.headers["retry-after"]) == (status, retry_after)
