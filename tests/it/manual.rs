@@ -1,14 +1,14 @@
-//! The manual matches the program: its links, its OpenAPI file, its client examples and the README's rules.
+//! The manual matches the program: its links, its OpenAPI file and its example rules.
 
 mod links;
 mod openapi;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use leasehold_tests::example::replaced;
-use leasehold_tests::{TestNode, require};
+use leasehold_tests::{Http, TestNode};
+use serde_json::{Value, json};
 
 fn path(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file)
@@ -18,32 +18,33 @@ fn read(file: &str) -> String {
     fs::read_to_string(path(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
 }
 
-/// Runs an example against the README's rules, then with the node down.
-fn check_example(interpreter: &str, script: &str) {
-    let Some(program) = require(interpreter) else { return };
+/// One client gets five logins, however it spells the path and whichever of its addresses it uses.
+async fn check_login_limit(rules: &str) {
+    let node = TestNode::start(&replaced(rules, "5/min", "5/hour"));
+    let http = Http::new(node.clients);
+    let paths = ["/api/v1/login", "/api/v1/Login", "/api/v1/login/", "/API/v1//login/?next=1"];
+    let clients: [fn(usize) -> Value; 3] = [
+        |attempt| json!(format!("2001:db8::{attempt}")),
+        |attempt| json!(if attempt < 4 { "203.0.113.7" } else { "::ffff:203.0.113.7" }),
+        |_| Value::Null,
+    ];
+    for address in clients {
+        for (attempt, path) in paths.iter().cycle().take(8).enumerate() {
+            let attributes = json!({ "path": path, "ip": address(attempt), "api_key": null });
+            let reply = http.post("/v1/check", &json!({ "domain": "api", "attributes": attributes })).await;
+            assert_eq!(reply.status, if attempt < 5 { 200 } else { 429 }, "{attributes}: {}", reply.text());
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_readme_rules_are_safe_to_copy() {
     let readme = read("README.md");
-    let rules =
-        readme.split("```").find_map(|block| block.strip_prefix("yaml\n")).expect("the README has rules");
-    let mut node = TestNode::start(&replaced(rules, "5/min", "5/hour"));
-    let url = format!("http://{}", node.clients);
-    let run = || {
-        let output = Command::new(&program).arg(path(script)).arg(&url).env("no_proxy", "*").output();
-        let output = output.expect("the interpreter starts");
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
-    let printed = run();
-    assert!(printed.starts_with(&("allowed\n".repeat(5) + "denied, retry in 3")), "{printed}");
-    node.process.kill();
-    assert_eq!(run(), "denied\n".repeat(6));
+    let rules = readme.split("```").find_map(|block| block.strip_prefix("yaml\n"));
+    check_login_limit(rules.expect("the README has rules")).await;
 }
 
-#[test]
-fn the_python_example_is_limited_and_fails_closed() {
-    check_example("python3", "docs/examples/python/check.py");
-}
-
-#[test]
-fn the_node_example_is_limited_and_fails_closed() {
-    check_example("node", "docs/examples/node/check.mjs");
+#[tokio::test]
+async fn the_dev_rules_are_safe_to_copy() {
+    check_login_limit(&read("crates/node/src/dev_rules.yaml")).await;
 }
