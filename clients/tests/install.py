@@ -25,7 +25,7 @@ PREPARE = {
 }
 FROM_PACKAGE = {
     "Python": "pip wheel --no-deps ../source/clients/python; pip install leasehold-*.whl",
-    "Node": "(cd ../source/clients/node; npm ci; npm pack --pack-destination ../../..); npm install ../leasehold-*.tgz",
+    "Node": "(cd ../source; npm ci; npm pack --pack-destination ..); npm install ../leasehold-*.tgz",
     # A Go package is a zip file on a module proxy.
     "Go": f"""
         versions=$PWD/proxy/{MODULE}/@v; mkdir -p "$versions"
@@ -37,7 +37,7 @@ FROM_PACKAGE = {
 }
 TYPE_CHECK = {
     "Python": f"'{sys.executable}' -m mypy --strict --python-executable venv/bin/python app.py",
-    "Node": f"'{HERE.parent}/node/node_modules/.bin/tsc' --strict --checkJs --noEmit --module node16 app.mjs",
+    "Node": f"'{CHECKOUT}/node_modules/.bin/tsc' --strict --checkJs --noEmit --module node16 app.mjs",
     "Go": "go build",
 }
 FILES = {"Python": "app.py", "Node": "app.mjs", "Go": "app.go"}
