@@ -36,7 +36,7 @@ func newAddressResolver(options Options) (*addressResolver, error) {
 			a.networks = append(a.networks, netip.PrefixFrom(address, address.BitLen()))
 		} else if network, err := netip.ParsePrefix(entry); err == nil {
 			a.networks = append(a.networks, network)
-		} else {
+		} else if entry != "" {
 			return nil, fmt.Errorf("leasehold: TrustedProxies: cannot use %q; write a network such as 10.0.0.0/8, or unix", entry)
 		}
 	}

@@ -186,10 +186,10 @@ func (c *Client) send(ctx context.Context, operation string, attributes Attribut
 	if err != nil {
 		return nil, err
 	}
-	deadline := time.Now().Add(c.config.Timeout)
+	remaining := c.config.Timeout
 	var failures []string
 	for index, e := range c.preferred() {
-		timeout := time.Until(deadline)
+		started, timeout := time.Now(), remaining
 		if index < len(c.endpoints)-1 {
 			// An address that hangs must leave time for the next.
 			timeout /= 2
@@ -215,6 +215,7 @@ func (c *Client) send(ctx context.Context, operation string, attributes Attribut
 			return nil, ctx.Err()
 		}
 		c.avoid(e, avoidFor)
+		remaining -= min(timeout, time.Since(started))
 		failures = append(failures, fmt.Sprintf("%s: %v", e.address, err))
 	}
 	return nil, fmt.Errorf("%w: %s", ErrUnavailable, strings.Join(failures, "; "))

@@ -11,12 +11,14 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"sync/atomic"
 	"time"
 )
 
 const (
-	// Connections beyond this are closed after their call.
-	idleConnectionsMax = 128
+	// Further calls queue for as long as the address keeps answering. Otherwise a burst would exhaust the server's
+	// connections and look like an outage.
+	connectionsMax = 128
 	// Far above any decision. A longer response fails the attempt.
 	responseBytesMax = 1 << 20
 )
@@ -24,6 +26,8 @@ const (
 type endpoint struct {
 	address, origin, apiKey string
 	transport               *http.Transport
+	permits                 chan struct{}
+	answeredAt              atomic.Pointer[time.Time]
 	avoidUntil              time.Time // guarded by Client.mu
 }
 
@@ -34,9 +38,12 @@ func newEndpoint(address string, config Config) (*endpoint, error) {
 		DialContext:         dialer.DialContext,
 		TLSClientConfig:     config.TLS.Clone(),
 		TLSHandshakeTimeout: config.Timeout,
-		MaxIdleConnsPerHost: idleConnectionsMax,
+		MaxIdleConnsPerHost: connectionsMax,
+		MaxConnsPerHost:     connectionsMax,
 		DisableCompression:  true,
 	}}
+	e.permits = make(chan struct{}, connectionsMax)
+	e.answeredAt.Store(&time.Time{})
 	u, err := url.Parse(address)
 	switch {
 	case err == nil && u.Scheme == "unix" && u.Host == "" && u.Path != "":
@@ -60,6 +67,16 @@ func isOrigin(u *url.URL) bool {
 }
 
 func (e *endpoint) post(ctx context.Context, operation string, body []byte, timeout time.Duration) (*reply, error) {
+	queuedAt := time.Now()
+	select {
+	case e.permits <- struct{}{}:
+		defer func() { <-e.permits }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	if min(time.Since(queuedAt), time.Since(*e.answeredAt.Load())) >= timeout {
+		return nil, context.DeadlineExceeded
+	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, e.origin+"/v1/"+operation, bytes.NewReader(body))
@@ -84,5 +101,7 @@ func (e *endpoint) post(ctx context.Context, operation string, body []byte, time
 	if err != nil {
 		return nil, err
 	}
+	now := time.Now()
+	e.answeredAt.Store(&now)
 	return decode(operation, response.StatusCode, response.Header, content)
 }

@@ -151,6 +151,11 @@ def connect(target: str, tls: Fields | None = None, **options: Any) -> None:
     warnings.flush()
 
 
+async def burst(calls: int, attributes: Fields) -> list[int]:
+    decisions = await asyncio.gather(*(current["client"].check(attributes) for _ in range(calls)))
+    return [decision.status for decision in decisions]
+
+
 def run(do: str, **fields: Any) -> object:
     for name in ("timeout", "max_wait"):
         if f"{name}_ms" in fields:
@@ -160,6 +165,8 @@ def run(do: str, **fields: Any) -> object:
         return None
     if do == "serve":
         return serve(**fields)
+    if do == "burst":
+        return runner.run(burst(**fields))
     if do == "warnings":
         return "\n".join(record.getMessage() for record in warnings.buffer)
     result = getattr(current["client"], do)(**fields)

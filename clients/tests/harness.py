@@ -4,6 +4,7 @@ A driver is a program that uses one package. It reads a JSON command per line, a
 
     connect                               creates the client that later commands use
     check, peek, report, refund, reset    call it
+    burst                                 makes `calls` checks at once, and returns their statuses
     warnings                              returns what it has logged
     serve                                 starts an application behind the middleware, and returns its port
 

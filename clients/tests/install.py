@@ -60,10 +60,11 @@ def test_the_manuals_example_limits_logins(language: str, origin: str, tmp_path:
     environment = os.environ | {
         "REPOSITORY": CHECKOUT.as_uri(),
         "GIT_CONFIG_GLOBAL": f"{tmp_path}/gitconfig",
-        "GIT_ALLOW_PROTOCOL": "file",
         "GOMODCACHE": f"{tmp_path}/modules",
         "GOFLAGS": "-modcacherw",
     }
+    # Git must not use the network.
+    (tmp_path / "gitconfig").write_text('[protocol]\nallow = never\n[protocol "file"]\nallow = always\n')
     folder = tmp_path / "application"
     folder.mkdir()
     with server() as node, reserved_address() as address:

@@ -9,7 +9,7 @@ limits:
   - { name: admin, when: { path: /admin/login }, per: [user], limit: 1/hour }
   - { name: items, when: { path: /items, method: GET }, per: [user], limit: 1/hour }
   - { name: profile, when: { path: '/users/{id}' }, per: [user, id], limit: 1/hour }
-  - { name: keys, when: { route: { exact: '/myOrgs/{org}/apiKeys' } }, per: [user], limit: 1/hour }
+  - { name: keys, when: { route: '/myOrgs/{org}/apiKeys' }, per: [user], limit: 1/hour }
 ---
 domain: addresses
 limits:

@@ -49,6 +49,19 @@ def test_a_closed_idle_connection_is_no_outage(client: Subject, relay: Relay) ->
     assert [client.call()["remaining"] for _ in range(3)] == [[2], [1], [0]]
 
 
+@pytest.mark.parametrize("client", ["python-async", "node", "go"], indirect=True)
+def test_a_burst_is_no_outage(client: Subject) -> None:
+    with server(rules=RULES, intake={"connections_per_source_max": 150}) as address:
+        statuses = client.connect(addresses=[address], on_unavailable="allow").call("burst", calls=1000)
+    assert (statuses.count(200), statuses.count(429)) == (3, 997)
+
+
+@pytest.mark.parametrize("client", ["python-async", "node", "go"], indirect=True)
+def test_queued_calls_end_during_an_outage(client: Subject) -> None:
+    with reserved_address(hanging=True) as address:
+        assert client.connect(addresses=[f"http://{address}"], timeout_ms=100).call("burst", calls=500) == [503] * 500
+
+
 def test_it_fails_over_from_a_killed_node(client: Subject, node: str) -> None:
     with server(rules=RULES) as first:
         assert client.connect(addresses=[first, node]).call(cost=3)["remaining"] == [0]

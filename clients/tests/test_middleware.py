@@ -86,6 +86,19 @@ def test_no_spelling_of_a_path_reaches_a_limited_handler(app: Subject) -> None:
     assert [app.request(f"GET /users/{name}").status for name in ("Bo", "bo")] == [200, 200]
 
 
+@pytest.mark.parametrize("app", ["express", "express4"], indirect=True)
+def test_aliases_optional_parts_and_regular_expressions(app: Subject, relay: Relay) -> None:
+    app.connect(addresses=[relay.address]).serve()
+    for sent, path, route in [
+        ("/SIGNIN/", "/signIn", "/signIn"),
+        ("/MYFILES/A", "/myFiles/A", "/myFiles/{name}"),
+        ("/reports/a.JSON", "/reports/a.json", "/reports/{name}.json"),
+        ("/OLD-x", "/old-x", r"/^\/old.*x$/i"),
+    ]:
+        assert app.request(f"GET {sent}", x_cost=0).status == 200
+        assert relay.calls[-1].attributes.items() >= {"path": path, "route": route}.items()
+
+
 def test_an_ipv6_network_has_one_limit(app: Subject) -> None:
     app.connect("addresses").serve(trusted_proxies=["127.0.0.1"])
     assert [app.request(x_forwarded_for=f"2001:db8::{n}").status for n in range(8)] == [200] * 3 + [429] * 5
@@ -95,7 +108,7 @@ def test_an_ipv6_network_has_one_limit(app: Subject) -> None:
 PROXIES = {"trusted_proxies": ["127.0.0.1", "10.0.0.0/9", "fd00::/8"]}
 ADDRESSES: list[tuple[dict[str, Any], dict[str, str]]] = [
     ({}, {"192.0.2.1": "127.0.0.1"}),
-    ({"trusted_proxies": ["10.0.0.0/8", "unix"]}, {"192.0.2.1": "127.0.0.1"}),
+    ({"trusted_proxies": ["10.0.0.0/8", "unix", ""]}, {"192.0.2.1": "127.0.0.1"}),
     (
         PROXIES,
         {

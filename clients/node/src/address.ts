@@ -16,7 +16,7 @@ export class AddressResolver {
   ) {
     if (!Number.isInteger(ipv6Prefix) || ipv6Prefix < 1 || ipv6Prefix > 128)
       throw new TypeError("ipv6Prefix: use 1 to 128");
-    this.#networks = trustedProxies.filter((entry) => entry !== "unix").map(parseNetwork);
+    this.#networks = trustedProxies.filter((entry) => entry && entry !== "unix").map(parseNetwork);
     this.#trustsUnix = trustedProxies.includes("unix");
   }
 

@@ -164,23 +164,23 @@ export class Client {
   async #call(operation: string, attributes: Attributes, fields: object, signal?: AbortSignal): Promise<Reply> {
     const { domain } = this.#options;
     const body = encode(attributes, { domain, ...fields });
-    const started = performance.now();
-    const deadline = started + this.#timeoutMs;
-    const endpoints = this.#endpoints.toSorted(
-      (a, b) => Math.max(a.avoidUntil, started) - Math.max(b.avoidUntil, started),
-    );
+    const now = performance.now();
+    let remainingMs = this.#timeoutMs;
+    const endpoints = this.#endpoints.toSorted((a, b) => Math.max(a.avoidUntil, now) - Math.max(b.avoidUntil, now));
     const failures: string[] = [];
     for (const endpoint of endpoints) {
       // An address that hangs must leave time for the next.
-      const until = endpoint === endpoints.at(-1) ? deadline : (performance.now() + deadline) / 2;
+      const timeoutMs = endpoint === endpoints.at(-1) ? remainingMs : remainingMs / 2;
+      const started = performance.now();
       try {
-        const reply = decode(operation, await endpoint.post(`/v1/${operation}`, body, until, signal));
+        const reply = decode(operation, await endpoint.post(`/v1/${operation}`, body, timeoutMs, signal));
         endpoint.avoidUntil = 0;
         if (failures.length > 0) this.warn("failed over", failures.join("; "));
         if (reply.body.unknown_domain) this.warn("nothing is limited", `the domain "${domain}" has no rules`);
         return reply;
       } catch (error) {
         if (error instanceof RejectedError || signal?.aborted) throw error;
+        remainingMs -= Math.min(timeoutMs, performance.now() - started);
         endpoint.avoidUntil = performance.now() + AVOID_MS;
         failures.push(`${endpoint.address}: ${describe(error)}`);
       }

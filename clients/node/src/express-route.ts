@@ -19,32 +19,40 @@ interface Layer extends Match {
   regexp?: RegExp;
 }
 
+interface Route {
+  template: string;
+  wildcard: boolean;
+}
+
 export function pathAndRoute(request: Request): { path: string[]; route?: string } {
   const { app } = request;
   const sent = request.baseUrl + request.path;
   const mount = segmentsOf(app.path());
   const withinApp = sent.replace(new RegExp(`^(/+[^/]+){${mount.length}}`), "") || "/";
   const prefix = mount.map((segment) => `/${segment}`).join("");
-  let declared: string | undefined;
+  let chosen: Route | undefined;
   for (const candidate of routes((app._router ?? app.router).stack, withinApp, request.method.toLowerCase(), prefix)) {
     // A wildcard before a more specific route is middleware that passes the request on.
-    if (declared === undefined || !candidate.includes("*")) declared = candidate;
-    if (!candidate.includes("*")) break;
+    if (!chosen || !candidate.wildcard) chosen = candidate;
+    if (!candidate.wildcard) break;
   }
-  const route = declared && withBraces(declared);
+  const route = chosen?.template;
   const { path, exact } = respell(sent, route);
   // Handlers that no route describes also ignore case and a trailing slash. Rules match either value and count by the first.
   const folded = respell(path.toLowerCase().replace(/\/$/, "")).path;
-  return { path: [...new Set(exact && !declared?.includes("*") ? [path, folded] : [folded, path])], route };
+  return { path: [...new Set(exact && !chosen?.wildcard ? [path, folded] : [folded, path])], route };
 }
 
-function* routes(stack: Layer[], path: string, method: string, prefix: string): Generator<string> {
+function* routes(stack: Layer[], path: string, method: string, prefix: string): Generator<Route> {
   for (const layer of stack) {
     if (layer.route) {
       const { methods } = layer.route;
       if ((methods[method] || methods._all || (method === "head" && methods.get)) && match(layer, path)) {
-        const own = String([layer.route.path].flat()[0]);
-        yield prefix + (prefix && own === "/" ? "" : own);
+        const aliases = [layer.route.path].flat();
+        const own = aliases.find((alias) => respell(path, withBraces(String(alias))).exact) ?? aliases[0];
+        yield typeof own === "string"
+          ? { template: withBraces(prefix + (prefix && own === "/" ? "" : own)), wildcard: own.includes("*") }
+          : { template: withBraces(prefix) + String(own), wildcard: true };
       }
     } else if (layer.handle.stack) {
       const found = match(layer, path);

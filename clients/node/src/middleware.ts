@@ -38,6 +38,10 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
     private readonly pathAndRoute: (request: Request) => Attributes,
   ) {
     if (!(options?.client instanceof Client)) throw new TypeError("client: pass { client: new Client(...) }");
+    const { countIf = {} } = options;
+    if (typeof countIf !== "object" || Object.values(countIf).some((counts) => typeof counts !== "function")) {
+      throw new TypeError('countIf: map rule names to functions, such as { "*": (status) => status < 500 }');
+    }
     checkOptions(options, {
       client: "object",
       attributes: "function",
@@ -49,10 +53,7 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
       forwardedHeader: "string",
       ipv6Prefix: "number",
     });
-    this.#countIf = new Map(Object.entries(options.countIf ?? {}));
-    if ([...this.#countIf.values()].some((counts) => typeof counts !== "function")) {
-      throw new TypeError('countIf: map rule names to functions, such as { "*": (status) => status < 500 }');
-    }
+    this.#countIf = new Map(Object.entries(countIf));
     this.#addresses = new AddressResolver(
       list(options.trustedProxies),
       options.forwardedHeader?.toLowerCase(),

@@ -2,9 +2,10 @@
 
 import { unescape as percentDecode } from "node:querystring";
 
-/** Rewrites `:id`, `:id(\d+)` and `*rest` as `{id}` and `{rest}`. */
+/** Rewrites `:id`, `:id(\d+)` and `*rest` as `{id}` and `{rest}`. Optional parts are written as if present. */
 export function withBraces(route: string): string {
-  return route.replace(/(?:\\|:):|[:*](\w+)(?:\((?:[^()]|\([^()]*\))*\))?/g, (_, name) => (name ? `{${name}}` : ":"));
+  const parameter = /(?:\\|:):|[:*](\w+)(?:\((?:[^()]|\([^()]*\))*\))?\??/g;
+  return route.replace(/\{\/\}|[{}]/g, "").replace(parameter, (_, name) => (name ? `{${name}}` : ":"));
 }
 
 export function segmentsOf(path: string): string[] {
@@ -19,7 +20,7 @@ export function respell(path: string, route = ""): { path: string; exact: boolea
   const segments = sent.map((segment, index) => {
     const literal = percentDecode(declared[index] ?? "");
     if (literal.toLowerCase() === segment.toLowerCase()) return literal;
-    exact &&= literal.includes("{");
+    exact &&= /^\{\w+\}$/.test(literal);
     return segment;
   });
   const encoded = segments.map(

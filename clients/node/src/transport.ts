@@ -5,8 +5,11 @@ import https from "node:https";
 import { type ConnectionOptions, createSecureContext } from "node:tls";
 import { urlToHttpOptions } from "node:url";
 
-/** Connections beyond this are closed after their call. */
-const IDLE_CONNECTIONS_MAX = 128;
+/**
+ * Further calls queue for as long as the address keeps answering. Otherwise a burst would time out on its own
+ * connections and look like an outage.
+ */
+const CONNECTIONS_MAX = 128;
 /** Far above any decision. A longer response fails the attempt. */
 const RESPONSE_LENGTH_MAX = 1024 * 1024;
 
@@ -18,6 +21,9 @@ export interface Response {
 
 export class Endpoint {
   avoidUntil = 0;
+  #answeredAt = 0;
+  #calls = 0;
+  readonly #queue: (() => void)[] = [];
   readonly #agent: http.Agent;
   readonly #target: http.RequestOptions;
   readonly #headers: http.OutgoingHttpHeaders;
@@ -38,7 +44,7 @@ export class Endpoint {
     if (typeof tls?.ca === "string" && !tls.ca.includes("-----BEGIN")) {
       throw new TypeError('tls.ca: use the contents of the file, such as readFileSync("ca.pem")');
     }
-    const pool = { keepAlive: true, maxFreeSockets: IDLE_CONNECTIONS_MAX };
+    const pool = { keepAlive: true, maxFreeSockets: CONNECTIONS_MAX };
     this.#agent =
       protocol === "https:"
         ? new https.Agent({ secureContext: createSecureContext(tls), ...tls, ...pool })
@@ -51,8 +57,22 @@ export class Endpoint {
     this.#headers = { "content-type": "application/json", ...(apiKey && { "x-leasehold-key": apiKey }) };
   }
 
+  async post(path: string, body: Buffer, timeoutMs: number, signal?: AbortSignal): Promise<Response> {
+    const queuedAt = performance.now();
+    if (++this.#calls > CONNECTIONS_MAX) await new Promise<void>((resume) => this.#queue.push(resume));
+    try {
+      if (performance.now() - Math.max(queuedAt, this.#answeredAt) >= timeoutMs) throw new Error("timed out");
+      const response = await this.#send(path, body, performance.now() + timeoutMs, signal);
+      this.#answeredAt = performance.now();
+      return response;
+    } finally {
+      this.#calls--;
+      this.#queue.shift()?.();
+    }
+  }
+
   /** `deadline` is on the clock of `performance.now()`. */
-  post(path: string, body: Buffer, deadline: number, signal?: AbortSignal): Promise<Response> {
+  #send(path: string, body: Buffer, deadline: number, signal?: AbortSignal): Promise<Response> {
     return new Promise((resolve, reject) => {
       const timeoutMs = Math.max(1, Math.floor(deadline - performance.now()));
       const headers = { ...this.#headers, "content-length": body.length, "x-request-timeout-ms": timeoutMs };
@@ -64,7 +84,7 @@ export class Endpoint {
         if (!request.reusedSocket || !(error.code === "ECONNRESET" || error.code === "EPIPE")) return reject(error);
         // The server closed this idle connection, and probably the others.
         this.closeIdle();
-        resolve(this.post(path, body, deadline, signal));
+        resolve(this.#send(path, body, deadline, signal));
       });
       request.on("response", (response) => {
         let text = "";

@@ -14,7 +14,7 @@ import { LeaseholdStore } from "leasehold/express-rate-limit";
 import { rateLimit as plugin } from "leasehold/fastify";
 
 interface Command {
-  do: "connect" | "serve" | "warnings" | "check" | "peek" | "report" | "refund" | "reset";
+  do: "connect" | "serve" | "warnings" | "burst" | "check" | "peek" | "report" | "refund" | "reset";
   target: string;
   addresses: string[];
   domain: string;
@@ -23,6 +23,7 @@ interface Command {
   api_key?: string;
   tls?: Record<string, string>;
   attributes: Attributes;
+  calls: number;
   cost?: number;
   rule?: string;
   request_id?: string;
@@ -92,6 +93,10 @@ async function serveExpress(command: Command): Promise<number> {
   app.use("/items", framework.Router().get("/", handler));
   app.use("/admin", framework().post("/login", handler));
   app.get("/users/:id", handler);
+  app.get(["/logIn", "/signIn"], handler);
+  app.get(command.target === "express4" ? "/myFiles/:name?" : "/myFiles{/:name}", handler);
+  app.get("/reports/:name.json", handler);
+  app.get(/^\/old.*x$/i, handler);
   const server = app.listen(0, "127.0.0.1");
   await once(server, "listening");
   return (server.address() as AddressInfo).port;
@@ -122,6 +127,8 @@ async function run(command: Command): Promise<unknown> {
       return warnings.join("\n");
     case "serve":
       return command.target === "fastify" ? serveFastify(command) : serveExpress(command);
+    case "burst":
+      return Promise.all(Array.from({ length: command.calls }, async () => (await client.check(attributes)).status));
     case "check":
     case "peek": {
       const decision = await client[command.do](attributes, { cost, requestId, maxWaitMs });

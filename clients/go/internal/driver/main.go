@@ -25,6 +25,7 @@ type command struct {
 	Addresses                []string
 	Attributes               leasehold.Attributes
 	Cost                     *int
+	Calls                    int
 	Unprotected              bool
 	TLS                      *struct{ CA, Cert, Key string }
 
@@ -92,6 +93,18 @@ func run(ctx context.Context, c command) any {
 		listener := must(net.Listen("tcp", "127.0.0.1:0"))
 		go http.Serve(listener, application(c))
 		return listener.Addr().(*net.TCPAddr).Port
+	case "burst":
+		statuses := make([]int, c.Calls)
+		var running sync.WaitGroup
+		running.Add(c.Calls)
+		for index := range statuses {
+			go func() {
+				defer running.Done()
+				statuses[index] = must(client.Check(ctx, c.Attributes)).Status
+			}()
+		}
+		running.Wait()
+		return statuses
 	case "check":
 		return describe(must(client.Check(ctx, c.Attributes, options...)))
 	case "peek":

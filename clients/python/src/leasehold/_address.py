@@ -13,7 +13,7 @@ class AddressResolver:
             trusted_proxies = trusted_proxies.split(",")
         entries = [entry.strip() for entry in trusted_proxies]
         try:
-            self._networks = [ip_network(entry, strict=False) for entry in entries if entry != "unix"]
+            self._networks = [ip_network(entry, strict=False) for entry in entries if entry not in ("", "unix")]
         except ValueError as error:
             raise ValueError(f"trusted_proxies: {error}; write a network such as 10.0.0.0/8, or unix") from None
         if ipv6_prefix not in range(1, 129):

@@ -26,7 +26,7 @@ class Post(NamedTuple):
     endpoint: Endpoint
     path: str
     body: bytes
-    deadline: float
+    timeout: float
 
 
 T = TypeVar("T")
@@ -71,6 +71,8 @@ class BaseClient:
         self._warned_at: dict[str, float] = {}
 
     def _check(self, attributes: Attributes, cost: int, request_id: str | None, max_wait: float) -> Steps[Decision]:
+        if not isinstance(max_wait, int | float) or math.isnan(max_wait):
+            raise TypeError("max_wait: use a number of seconds, or math.inf")
         wait_until = time.monotonic() + max_wait
         attempt = 0
         while True:
@@ -99,17 +101,18 @@ class BaseClient:
 
     def _call(self, operation: str, attributes: Attributes, **fields: object) -> Steps[Reply]:
         body = encode(attributes, domain=self._domain, **fields)
-        started = time.monotonic()
-        deadline = started + self._timeout
-        endpoints = sorted(self._endpoints, key=lambda endpoint: max(endpoint.avoid_until, started))
+        now, remaining = time.monotonic(), self._timeout
+        endpoints = sorted(self._endpoints, key=lambda endpoint: max(endpoint.avoid_until, now))
         failures = []
         for endpoint in endpoints:
             # An address that hangs must leave time for the next.
-            until = deadline if endpoint is endpoints[-1] else (time.monotonic() + deadline) / 2
+            timeout = remaining if endpoint is endpoints[-1] else remaining / 2
+            started = time.monotonic()
             try:
-                status, headers, content = yield Post(endpoint, f"/v1/{operation}", body, until)
+                status, headers, content = yield Post(endpoint, f"/v1/{operation}", body, timeout)
                 reply = decode(operation, status, headers, content)
             except OSError as error:
+                remaining -= min(timeout, time.monotonic() - started)
                 endpoint.avoid_until = time.monotonic() + AVOID_SECONDS
                 failures.append(f"{endpoint.address}: {str(error) or 'timed out'}")
                 continue
@@ -181,7 +184,7 @@ class Client(BaseClient):
                 return cast(T, done.value)
             if isinstance(step, Post):
                 try:
-                    result = self._pools[step.endpoint].post(step.path, step.body, step.deadline)
+                    result = self._pools[step.endpoint].post(step.path, step.body, step.timeout)
                 except OSError as error:
                     result = error
             else:
@@ -242,7 +245,7 @@ class AsyncClient(BaseClient):
                 return cast(T, done.value)
             if isinstance(step, Post):
                 try:
-                    result = await self._pools[step.endpoint].post(step.path, step.body, step.deadline)
+                    result = await self._pools[step.endpoint].post(step.path, step.body, step.timeout)
                 except OSError as error:
                     result = error
             else:

@@ -131,7 +131,7 @@ def _text(value: object) -> str:
         return value.decode(errors="backslashreplace")
     if isinstance(value, UUID):
         return str(value)
-    raise TypeError(f"attributes: cannot send a {type(value).__name__}; use str, int, bool, bytes, UUID or None")
+    raise TypeError(f"attributes: cannot send type {type(value).__name__}; use str, int, bool, bytes, UUID or None")
 
 
 def _seconds(milliseconds: int | None) -> float | None:

@@ -8,12 +8,14 @@ from collections import deque
 from collections.abc import AsyncGenerator
 from contextlib import ExitStack, suppress
 from time import monotonic
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import h11
 
-# Connections beyond this are closed after their call.
-IDLE_CONNECTIONS_MAX = 128
+# Further asyncio calls queue for as long as the address keeps answering. Otherwise a burst would time out on its own
+# connections and look like an outage. Blocking calls are bounded by their threads, and keep this many connections.
+CONNECTIONS_MAX = 128
 # Far above any decision. A longer response fails the attempt.
 RESPONSE_BYTES_MAX = 1024 * 1024
 READ_BYTES = 16 * 1024
@@ -92,7 +94,8 @@ class Pool:
         self._idle: deque[socket.socket] = deque()
         self._pid = os.getpid()
 
-    def post(self, path: str, body: bytes, deadline: float) -> Response:
+    def post(self, path: str, body: bytes, timeout: float) -> Response:
+        deadline = monotonic() + timeout
         if self._pid != os.getpid():
             self.close()
             self._pid = os.getpid()
@@ -130,10 +133,16 @@ class Pool:
             connection.sendall(exchange.request)
             while not (response := exchange.receive(connection.recv(READ_BYTES))):
                 connection.settimeout(_remaining(deadline))
-            if exchange.keep_alive and len(self._idle) < IDLE_CONNECTIONS_MAX:
+            if exchange.keep_alive and len(self._idle) < CONNECTIONS_MAX:
                 cleanup.pop_all()
                 self._idle.append(connection)
         return response
+
+
+class _LoopState(NamedTuple):
+    idle: list[Stream]
+    permits: asyncio.Semaphore
+    lifetime: AsyncGenerator[list[Stream], None]
 
 
 class AsyncPool:
@@ -141,14 +150,23 @@ class AsyncPool:
 
     def __init__(self, endpoint: Endpoint) -> None:
         self._endpoint = endpoint
-        self._loops: dict[asyncio.AbstractEventLoop, tuple[list[Stream], AsyncGenerator[list[Stream], None]]] = {}
+        self._loops: dict[asyncio.AbstractEventLoop, _LoopState] = {}
+        self._answered_at = 0.0
 
-    async def post(self, path: str, body: bytes, deadline: float) -> Response:
+    async def post(self, path: str, body: bytes, timeout: float) -> Response:
         loop = asyncio.get_running_loop()
         if loop not in self._loops:
             lifetime = self._lifetime(loop)
-            self._loops[loop] = await anext(lifetime), lifetime
-        idle, _ = self._loops[loop]
+            self._loops[loop] = _LoopState(await anext(lifetime), asyncio.Semaphore(CONNECTIONS_MAX), lifetime)
+        state, queued_at = self._loops[loop], monotonic()
+        async with state.permits:
+            if monotonic() - max(queued_at, self._answered_at) >= timeout:
+                raise TimeoutError
+            response = await self._send(path, body, monotonic() + timeout, state.idle)
+            self._answered_at = monotonic()
+            return response
+
+    async def _send(self, path: str, body: bytes, deadline: float, idle: list[Stream]) -> Response:
         async with asyncio.timeout(_remaining(deadline)):
             if idle:
                 # The server may have closed it.
@@ -157,8 +175,8 @@ class AsyncPool:
             return await self._exchange(await self._connect(), Exchange(self._endpoint, path, body, deadline), idle)
 
     async def close(self) -> None:
-        if entry := self._loops.get(asyncio.get_running_loop()):
-            await entry[1].aclose()
+        if state := self._loops.get(asyncio.get_running_loop()):
+            await state.lifetime.aclose()
 
     async def _lifetime(self, loop: asyncio.AbstractEventLoop) -> AsyncGenerator[list[Stream], None]:
         """A loop has no shutdown hook, but it closes its suspended generators."""
@@ -187,7 +205,7 @@ class AsyncPool:
             response = None
             while not response:
                 response = exchange.receive(await reader.read(READ_BYTES))
-            if exchange.keep_alive and len(idle) < IDLE_CONNECTIONS_MAX:
+            if exchange.keep_alive:
                 cleanup.pop_all()
                 idle.append(stream)
         return response
