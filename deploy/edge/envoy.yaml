@@ -26,6 +26,7 @@ static_resources:
           normalize_path: true
           merge_slashes: true
           path_with_escaped_slashes_action: UNESCAPE_AND_FORWARD
+          upgrade_configs: [{ upgrade_type: websocket }]
           http_filters:
           - name: envoy.filters.http.ratelimit
             typed_config:
@@ -54,6 +55,7 @@ static_resources:
                   cluster: application
                   rate_limits:
                   - actions:
+                    - request_headers: { header_name: ':method', descriptor_key: method }
                     - generic_key: { descriptor_key: path, descriptor_value: /login }
                     - remote_address: {}
               - match: { prefix: "/" }
@@ -62,9 +64,11 @@ static_resources:
                   rate_limits:
                   # Every client address.
                   - actions:
+                    - request_headers: { header_name: ':method', descriptor_key: method }
                     - remote_address: {}
                   # Every API key. Without the header Envoy sends no such descriptor.
                   - actions:
+                    - request_headers: { header_name: ':method', descriptor_key: method }
                     - request_headers: { header_name: x-api-key, descriptor_key: api_key }
 
   clusters:

@@ -11,6 +11,8 @@ mod hostile;
 mod oracle;
 mod outage;
 mod proxy;
+mod recipes;
 mod regions;
 mod replay;
+mod sites;
 mod tls;

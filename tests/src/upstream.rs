@@ -1,15 +1,16 @@
-//! The application behind a proxy: answers every request with 200, or 403 under `/forbidden`, and its own header.
+//! The application behind a proxy: answers every request with 200, or 403 under `/forbidden`, and its own header. It
+//! reports the size of an upload, and echoes one WebSocket message.
 //!
 //! It is also the meter: a request counts as admitted if it arrives here, whatever the limiter answered.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::{SinkExt as _, StreamExt as _};
 use http::{Request, Response, StatusCode};
-use http_body_util::Full;
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -17,6 +18,9 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
+use tokio_tungstenite::tungstenite::protocol::Role;
 
 use crate::clock::Timeline;
 
@@ -74,27 +78,37 @@ impl Drop for Upstream {
 async fn accept(listener: TcpListener, meter: Arc<Meter>) {
     while let Ok((stream, _)) = listener.accept().await {
         let meter = Arc::clone(&meter);
-        let service = service_fn(move |request| answer(&meter, &request));
+        let service = service_fn(move |request| answer(Arc::clone(&meter), request));
         // More headers than any test sends: the meter must see all that a proxy lets through.
         let connection =
             http1::Builder::new().max_headers(2048).serve_connection(TokioIo::new(stream), service);
         // A proxy that goes away is no concern of the application's.
-        tokio::spawn(async move { drop(connection.await) });
+        tokio::spawn(async move { drop(connection.with_upgrades().await) });
     }
 }
 
-fn answer(
-    meter: &Meter,
-    request: &Request<Incoming>,
-) -> std::future::Ready<Result<Response<Full<Bytes>>, Infallible>> {
+async fn answer(meter: Arc<Meter>, request: Request<Incoming>) -> hyper::Result<Response<Full<Bytes>>> {
     if let Some(number) =
         request.headers().get(REQUEST_NUMBER).and_then(|value| value.to_str().ok()?.parse().ok())
     {
         meter.arrivals_ns.lock().insert(number, meter.clock.now_ns());
     }
+    if let Ok(switching) = create_response_with_body(&request, Full::default) {
+        tokio::spawn(echo(request));
+        return Ok(switching);
+    }
     let forbidden = request.uri().path() == "/forbidden";
     let mut response = Response::new(Full::new(Bytes::from_static(b"hello from the application\n")));
     *response.status_mut() = if forbidden { StatusCode::FORBIDDEN } else { StatusCode::OK };
     response.headers_mut().insert("x-application", http::HeaderValue::from_static("yes"));
-    std::future::ready(Ok(response))
+    let body = request.into_body().collect().await?.to_bytes();
+    response.headers_mut().insert("x-received-bytes", body.len().into());
+    Ok(response)
+}
+
+async fn echo(request: Request<Incoming>) -> Option<()> {
+    let stream = TokioIo::new(hyper::upgrade::on(request).await.ok()?);
+    let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, None).await;
+    let message = socket.next().await?.ok()?;
+    socket.send(message).await.ok()
 }

@@ -60,12 +60,23 @@ impl<'a> Client<'a> {
         Self { half_closes: true, ..self.clone() }
     }
 
+    /// The same client at a given address.
+    pub(super) fn at(&self, source: Ipv4Addr) -> Self {
+        Self { source, ..self.clone() }
+    }
+
     pub(super) async fn get(&self, target: impl AsRef<[u8]>) -> Outcome {
+        self.send("GET", target.as_ref(), b"").await
+    }
+
+    /// The caller adds the header that frames a body.
+    pub(super) async fn send(&self, method: &str, target: &[u8], body: &[u8]) -> Outcome {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let (number, meter) = (NEXT.fetch_add(1, Ordering::Relaxed), &self.proxy.application);
         let head =
             format!(" HTTP/1.1\r\nhost: shop.test\r\nconnection: close\r\n{REQUEST_NUMBER}: {number}\r\n");
-        let request = [b"GET ", target.as_ref(), head.as_bytes(), &self.headers, b"\r\n"].concat();
+        let request =
+            [method.as_bytes(), b" ", target, head.as_bytes(), &self.headers, b"\r\n", body].concat();
         let sent_ns = meter.now_ns();
         let response = tokio::time::timeout(WAIT_MAX, self.exchange(&request)).await;
         let response = response.unwrap_or_else(|_| panic!("{:?} does not respond", self.proxy.kind));
