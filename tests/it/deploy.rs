@@ -9,5 +9,6 @@ mod kubernetes;
 mod metrics;
 mod program;
 mod queries;
+mod roles;
 mod scrape;
 mod systemd;

@@ -12,7 +12,7 @@ use leasehold_service::files::read_text;
 use crate::failure::Failure;
 
 /// Bytes of a PEM file.
-const PEM_BYTES_MAX: usize = 256 << 10;
+pub(crate) const PEM_BYTES_MAX: usize = 256 << 10;
 
 /// Certificates.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -109,7 +109,8 @@ impl Certificates {
             certificate: read("--cert", self.cert.as_deref())?,
             key: read("--key", self.key.as_deref())?,
         };
-        let credentials = Credentials::new(&pem).map_err(|error| {
+        let roles = leasehold_service::security::role_map().map_err(Failure::usage)?;
+        let credentials = Credentials::with_roles(&pem, roles).map_err(|error| {
             let flag = match error.part {
                 Part::Ca => "--ca",
                 Part::Certificate => "--cert",

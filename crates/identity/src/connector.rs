@@ -30,7 +30,8 @@ impl Connector {
     }
 }
 
-type Connecting = Pin<Box<dyn Future<Output = io::Result<TokioIo<ClientStream<TcpStream>>>> + Send>>;
+pub(crate) type Connecting =
+    Pin<Box<dyn Future<Output = io::Result<TokioIo<ClientStream<TcpStream>>>> + Send>>;
 
 impl Service<Uri> for Connector {
     type Response = TokioIo<ClientStream<TcpStream>>;
@@ -43,12 +44,17 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, uri: Uri) -> Connecting {
         let Self { credentials, callee } = self.clone();
-        Box::pin(async move {
-            let host = uri.host().ok_or_else(|| io::Error::other("the address names no host"))?;
-            let host = host.trim_start_matches('[').trim_end_matches(']');
-            let stream = TcpStream::connect((host, uri.port_u16().unwrap_or(PORT))).await?;
-            stream.set_nodelay(true)?;
-            Ok(TokioIo::new(credentials.connect(callee, stream).await?))
-        })
+        Box::pin(async move { Ok(TokioIo::new(credentials.connect(callee, dial(&uri).await?).await?)) })
     }
+}
+
+pub(crate) fn host(uri: &Uri) -> io::Result<&str> {
+    let host = uri.host().ok_or_else(|| io::Error::other("the address names no host"))?;
+    Ok(host.trim_start_matches('[').trim_end_matches(']'))
+}
+
+pub(crate) async fn dial(uri: &Uri) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect((host(uri)?, uri.port_u16().unwrap_or(PORT))).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }

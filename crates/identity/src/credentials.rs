@@ -18,8 +18,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::failure::{HandshakeFailure, Observer};
 use crate::handshake::{Callee, Door};
-use crate::verify::{ByRole, Meant, Told, told};
-use crate::{Name, Role};
+use crate::verify::{ByRole, Meant, Told, told, told_with};
+use crate::{Name, Role, RoleMap};
 
 /// CAs in one file. More are somebody's whole trust store, which would let in whoever bought a certificate.
 const CAS_MAX: usize = 32;
@@ -64,6 +64,7 @@ pub struct PemError {
 pub struct Credentials {
     loaded: Arc<ArcSwap<Loaded>>,
     pub(crate) observer: Arc<OnceLock<Observer>>,
+    pub(crate) roles: Arc<RoleMap>,
 }
 
 /// What is in use.
@@ -101,7 +102,20 @@ impl Credentials {
     /// # Errors
     /// [`PemError`]: the first file that can't be used.
     pub fn new(pem: &Pem) -> Result<Self, PemError> {
-        Ok(Self { loaded: Arc::new(ArcSwap::from_pointee(load(pem)?)), observer: Arc::default() })
+        Self::with_roles(pem, RoleMap::default())
+    }
+
+    /// Like [`Self::new`]. Certificates without a Leasehold URI, this one included, get their role from `roles`.
+    ///
+    /// # Errors
+    /// [`PemError`]: the first file that can't be used.
+    pub fn with_roles(pem: &Pem, roles: RoleMap) -> Result<Self, PemError> {
+        let roles = Arc::new(roles);
+        Ok(Self {
+            loaded: Arc::new(ArcSwap::from_pointee(load(pem, &roles)?)),
+            observer: Arc::default(),
+            roles,
+        })
     }
 
     /// Calls `observer` for every incoming handshake that fails, on all clones. Only the first observer is kept.
@@ -114,7 +128,7 @@ impl Credentials {
     /// # Errors
     /// [`PemError`]; the former stay in use.
     pub fn replace(&self, pem: &Pem, now: u64) -> Result<(), PemError> {
-        let next = load(pem)?;
+        let next = load(pem, &self.roles)?;
         let (old, new) = (self.name(), next.own.as_ref().map(|own| Arc::clone(&own.name)));
         let kept = |name: Option<&Arc<Name>>| name.map(|name| (name.role, name.cluster.clone()));
         if kept(old.as_ref()) != kept(new.as_ref()) {
@@ -179,7 +193,7 @@ impl Loaded {
 
 type Chain = Vec<CertificateDer<'static>>;
 
-fn load(pem: &Pem) -> Result<Loaded, PemError> {
+fn load(pem: &Pem, role_map: &Arc<RoleMap>) -> Result<Loaded, PemError> {
     let provider = Arc::new(ring::default_provider());
     let (roots, ca_not_after) = roots(&pem.ca)?;
     let own = if pem.certificate.is_empty() && pem.key.is_empty() {
@@ -187,7 +201,7 @@ fn load(pem: &Pem) -> Result<Loaded, PemError> {
     } else {
         Some((chain(&pem.certificate)?, key(&pem.key)?))
     };
-    let named = own.as_ref().map(|(chain, _)| named(chain)).transpose()?;
+    let named = own.as_ref().map(|(chain, _)| named(chain, role_map)).transpose()?;
     let acceptors = own.as_ref().map(|(chain, key)| {
         let door = |door| acceptor(door, &roots, &provider, chain, key);
         Ok([door(Door::Peers)?, door(Door::Operators)?, door(Door::Clients)?])
@@ -198,7 +212,12 @@ fn load(pem: &Pem) -> Result<Loaded, PemError> {
         let meant = Meant { roles, words, cluster: cluster.clone() };
         connector(
             callee,
-            ByRole { roots: Arc::clone(&roots), provider: Arc::clone(&provider), meant },
+            ByRole {
+                roots: Arc::clone(&roots),
+                provider: Arc::clone(&provider),
+                meant,
+                roles: Arc::clone(role_map),
+            },
             own.as_ref(),
         )
     };
@@ -265,11 +284,11 @@ fn roots(text: &str) -> Result<(Arc<RootCertStore>, u64), PemError> {
     Ok((Arc::new(roots), first))
 }
 
-fn chain(text: &str) -> Result<Chain, PemError> {
+pub(crate) fn chain(text: &str) -> Result<Chain, PemError> {
     certificates(Part::Certificate, text, CHAIN_MAX)
 }
 
-fn certificates(part: Part, text: &str, most: usize) -> Result<Chain, PemError> {
+pub(crate) fn certificates(part: Part, text: &str, most: usize) -> Result<Chain, PemError> {
     let error = |message: String| PemError { part, message };
     let read: Result<Chain, _> = CertificateDer::pem_slice_iter(text.as_bytes()).take(most + 1).collect();
     let read = read.map_err(|_| {
@@ -284,7 +303,7 @@ fn certificates(part: Part, text: &str, most: usize) -> Result<Chain, PemError> 
     }
 }
 
-fn key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
+pub(crate) fn key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
     let error = |message: &str| PemError { part: Part::Key, message: message.to_owned() };
     if text.contains("ENCRYPTED PRIVATE KEY") {
         return Err(error("it is encrypted; keep it decrypted, readable for this process alone (mode 0600)"));
@@ -294,21 +313,23 @@ fn key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
 }
 
 /// Whose certificate the first of a chain is.
-fn named(chain: &Chain) -> Result<Own, PemError> {
+fn named(chain: &Chain, roles: &RoleMap) -> Result<Own, PemError> {
     let error = |message: String| PemError { part: Part::Certificate, message };
-    let told =
-        chain.first().and_then(told).ok_or_else(|| error("it is not an X.509 certificate".to_owned()))?;
+    let told = chain
+        .first()
+        .and_then(|first| told_with(first, roles))
+        .ok_or_else(|| error("it is not an X.509 certificate".to_owned()))?;
     let Told { name, not_after } = told;
     let name = name.map_err(|no_name| error(no_name.to_string()))?;
     Ok(Own { name: Arc::new(name), not_after, chain: chain.clone() })
 }
 
-fn wrong(part: Part, error: &dyn fmt::Display) -> PemError {
+pub(crate) fn wrong(part: Part, error: &dyn fmt::Display) -> PemError {
     PemError { part, message: error.to_string() }
 }
 
 /// The certificate and the key are not of each other, or either is of a kind that isn't known.
-fn unfitting(error: rustls::Error) -> PemError {
+pub(crate) fn unfitting(error: rustls::Error) -> PemError {
     if error == rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) {
         return PemError { part: Part::Key, message: "it is not the key of the certificate".to_owned() };
     }

@@ -15,7 +15,7 @@ use tokio_rustls::{client, server};
 
 use crate::credentials::{Credentials, NODES, SERVERS};
 use crate::failure::Attempt;
-use crate::verify::{Meant, Told, told};
+use crate::verify::{Meant, Told, told, told_with};
 use crate::{Name, Role};
 
 const PEERS: &[u8] = b"leasehold-peer";
@@ -166,7 +166,10 @@ impl Credentials {
         let (acceptor, own) = self.acceptor(door).ok_or(HandshakeError::NoCertificate)?;
         let stream = acceptor.accept(stream).await?;
         let (_, session) = stream.get_ref();
-        let shown = session.peer_certificates().and_then(<[_]>::first).and_then(told);
+        let shown = session
+            .peer_certificates()
+            .and_then(<[_]>::first)
+            .and_then(|first| told_with(first, &self.roles));
         let is_http2 = session.alpn_protocol() == Some(HTTP2);
         let valid_for = shown.as_ref().map(|told| valid_for(told.not_after));
         let meant = Meant { roles: NODES.0, words: NODES.1, cluster: Some(own.cluster.clone()) };

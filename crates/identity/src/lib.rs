@@ -8,9 +8,11 @@ mod connector;
 mod credentials;
 mod failure;
 mod handshake;
+mod host_tls;
 pub mod issue;
 mod keys;
 mod name;
+mod roles;
 mod verify;
 
 pub use connector::Connector;
@@ -19,8 +21,10 @@ pub use failure::{FailureCause, HandshakeFailure};
 pub use handshake::{
     Accepted, Callee, ClientStream, Door, HandshakeError, ServerStream, Shown, server_valid_for,
 };
+pub use host_tls::{HostAcceptor, HostConnector};
 pub use keys::{ApiKey, ApiKeys, KeyRecord, KeysError, NewKey};
 pub use name::{DOMAINS_MAX, Domains, NAME_BYTES_MAX, Name, NameError, Role, is_name};
+pub use roles::{RoleMap, RoleMapError};
 
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,7 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, RootCer
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::{Name, NameError, Role};
+use crate::{Name, NameError, Role, RoleMap};
 
 const SCHEME: &str = "leasehold:";
 
@@ -30,7 +30,9 @@ pub(crate) struct Told {
 /// A certificate without a holder's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NoName {
-    #[error("it holds no URI leasehold://CLUSTER/ROLE/NAME; issue one with leasehold certs issue")]
+    #[error(
+        "it holds no URI leasehold://CLUSTER/ROLE/NAME; issue one with leasehold certs issue, or map one of its names to a role in LEASEHOLD_ROLES"
+    )]
     None,
     #[error("it holds several leasehold:// URIs, and one is taken")]
     Several,
@@ -40,6 +42,11 @@ pub(crate) enum NoName {
 
 /// Reads a certificate. `None`: it isn't one.
 pub(crate) fn told(certificate: &CertificateDer<'_>) -> Option<Told> {
+    told_with(certificate, &RoleMap::default())
+}
+
+/// Like [`told`]. A certificate without a Leasehold URI is looked up in `roles`.
+pub(crate) fn told_with(certificate: &CertificateDer<'_>, roles: &RoleMap) -> Option<Told> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let not_after = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0);
     let names = parsed.subject_alternative_name().ok().flatten();
@@ -47,7 +54,7 @@ pub(crate) fn told(certificate: &CertificateDer<'_>) -> Option<Told> {
     let uris = uris.filter(|uri| uri.starts_with(SCHEME));
     let uris: Vec<_> = uris.take(2).collect();
     let name = match *uris.as_slice() {
-        [] => Err(NoName::None),
+        [] => names.and_then(|names| roles.find(&names.value.general_names)).ok_or(NoName::None),
         [uri] => uri.parse().map_err(NoName::Wrong),
         _ => Err(NoName::Several),
     };
@@ -105,6 +112,7 @@ pub(crate) struct ByRole {
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) provider: Arc<CryptoProvider>,
     pub(crate) meant: Meant,
+    pub(crate) roles: Arc<RoleMap>,
 }
 
 impl ServerCertVerifier for ByRole {
@@ -119,7 +127,8 @@ impl ServerCertVerifier for ByRole {
         let parsed = ParsedCertificate::try_from(certificate)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
-        let told = told(certificate).ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))?;
+        let told = told_with(certificate, &self.roles)
+            .ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))?;
         let meant = told.name.map_err(NotMeant::NoName).and_then(|name| self.meant.check(&name));
         match meant {
             Ok(()) => Ok(ServerCertVerified::assertion()),

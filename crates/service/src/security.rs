@@ -4,6 +4,7 @@
 //! counter. Nothing secret is logged.
 
 mod handshakes;
+mod roles;
 mod watch;
 
 use std::net::SocketAddr;
@@ -19,6 +20,8 @@ use crate::config::read::parse;
 use crate::config::{AccessConfig, TlsConfig};
 use crate::files::read_text;
 
+pub use handshakes::handshake_logger;
+pub use roles::role_map;
 pub use watch::{RELOADED_WITHIN, Watch};
 
 /// Bytes of a PEM file: some dozens of certificates.
@@ -117,7 +120,7 @@ impl Security {
 
 fn credentials(tls: &TlsConfig) -> Result<(Pem, Credentials), FileError> {
     let pem = read_pem(tls)?;
-    let credentials = Credentials::new(&pem).map_err(|error| {
+    let credentials = Credentials::with_roles(&pem, role_map()?).map_err(|error| {
         let (field, path) = tls.part(error.part);
         FileError { field, path: path.to_owned(), message: error.message }
     })?;

@@ -1,0 +1,172 @@
+//! TLS that verifies host names instead of roles, for the gRPC connections that envoyproxy/ratelimit has.
+//!
+//! Invariant: a peer gets no role from it. Both ends speak only TLS 1.3 and HTTP/2.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::{fmt, io};
+
+use arc_swap::ArcSwap;
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use rustls::client::verify_server_name;
+use rustls::crypto::ring;
+use rustls::pki_types::ServerName;
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::version::TLS13;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tower_service::Service;
+
+use crate::connector::{Connecting, dial, host};
+use crate::credentials::{certificates, chain, key, unfitting, wrong};
+use crate::failure::{Attempt, Observer};
+use crate::{
+    Callee, ClientStream, Door, HandshakeError, HandshakeFailure, Part, Pem, PemError, ServerStream,
+};
+
+/// CAs in one file: enough for a system's trust store. More are refused.
+const CAS_MAX: usize = 1024;
+
+/// The server's end.
+pub struct HostAcceptor {
+    config: ArcSwap<ServerConfig>,
+    client_name: Option<String>,
+    observer: Observer,
+}
+
+/// The client's end, in the form that tonic's channels take.
+#[derive(Clone)]
+pub struct HostConnector {
+    connector: TlsConnector,
+    server_name: Option<String>,
+}
+
+impl HostAcceptor {
+    /// If `pem` has a CA, clients need a certificate from it, valid for `client_name` if there is one. `observer` is called
+    /// for every handshake that fails.
+    ///
+    /// # Errors
+    /// [`PemError`]: the first file that cannot be used.
+    pub fn new(
+        pem: &Pem,
+        client_name: Option<String>,
+        observer: impl Fn(&HandshakeFailure<'_>) + Send + Sync + 'static,
+    ) -> Result<Self, PemError> {
+        Ok(Self { config: ArcSwap::new(server_config(pem)?), client_name, observer: Box::new(observer) })
+    }
+
+    /// Uses other files for new connections.
+    ///
+    /// # Errors
+    /// [`PemError`]; the previous files stay in use.
+    pub fn replace(&self, pem: &Pem) -> Result<(), PemError> {
+        server_config(pem).map(|config| self.config.store(config))
+    }
+
+    /// Accepts a connection. The caller sets the deadline.
+    ///
+    /// # Errors
+    /// [`HandshakeError`]: close the connection.
+    pub async fn accept<S>(&self, peer: SocketAddr, stream: S) -> Result<ServerStream<S>, HandshakeError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let attempt = Attempt { observer: Some(&self.observer), listener: Door::Clients, peer: Some(peer) };
+        let accepted = TlsAcceptor::from(self.config.load_full()).accept(stream).await;
+        let result = accepted.map_err(HandshakeError::Io).and_then(|stream| match &self.client_name {
+            Some(name) if verify_client_name(&stream, name).is_none() => {
+                Err(HandshakeError::NotMeant(format!("its certificate is not valid for {name}")))
+            }
+            Some(_) | None => Ok(stream),
+        });
+        attempt.finish(&result);
+        result
+    }
+}
+
+fn verify_client_name<S>(stream: &ServerStream<S>, name: &str) -> Option<()> {
+    let certificate = ParsedCertificate::try_from(stream.get_ref().1.peer_certificates()?.first()?).ok()?;
+    verify_server_name(&certificate, &ServerName::try_from(name).ok()?).ok()
+}
+
+fn server_config(pem: &Pem) -> Result<Arc<ServerConfig>, PemError> {
+    let provider = Arc::new(ring::default_provider());
+    let verifier = if pem.ca.is_empty() {
+        WebPkiClientVerifier::no_client_auth()
+    } else {
+        let builder = WebPkiClientVerifier::builder_with_provider(roots(&pem.ca)?, Arc::clone(&provider));
+        builder.build().map_err(|error| wrong(Part::Ca, &error))?
+    };
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&TLS13])
+        .map_err(|error| wrong(Part::Certificate, &error))?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(chain(&pem.certificate)?, key(&pem.key)?)
+        .map_err(unfitting)?;
+    config.alpn_protocols = Callee::Server.protocols();
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config))
+}
+
+fn roots(text: &str) -> Result<Arc<RootCertStore>, PemError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(Part::Ca, text, CAS_MAX)? {
+        roots.add(certificate).map_err(|error| wrong(Part::Ca, &error))?;
+    }
+    Ok(Arc::new(roots))
+}
+
+impl HostConnector {
+    /// Verifies servers as `server_name`, or else as the host that is dialled.
+    ///
+    /// # Errors
+    /// [`PemError`]: the first file that cannot be used.
+    pub fn new(pem: &Pem, server_name: Option<String>) -> Result<Self, PemError> {
+        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_protocol_versions(&[&TLS13])
+            .map_err(|error| wrong(Part::Certificate, &error))?
+            .with_root_certificates(roots(&pem.ca)?);
+        let mut config = if pem.certificate.is_empty() && pem.key.is_empty() {
+            builder.with_no_client_auth()
+        } else {
+            builder.with_client_auth_cert(chain(&pem.certificate)?, key(&pem.key)?).map_err(unfitting)?
+        };
+        config.alpn_protocols = Callee::Server.protocols();
+        Ok(Self { connector: Arc::new(config).into(), server_name })
+    }
+}
+
+impl Service<Uri> for HostConnector {
+    type Response = TokioIo<ClientStream<TcpStream>>;
+    type Error = io::Error;
+    type Future = Connecting;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Connecting {
+        let Self { connector, server_name } = self.clone();
+        Box::pin(async move {
+            let name = ServerName::try_from(server_name.unwrap_or(host(&uri)?.to_owned()))
+                .map_err(io::Error::other)?;
+            Ok(TokioIo::new(connector.connect(name, dial(&uri).await?).await?))
+        })
+    }
+}
+
+impl fmt::Debug for HostAcceptor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HostAcceptor").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for HostConnector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HostConnector").finish_non_exhaustive()
+    }
+}
