@@ -9,7 +9,7 @@ use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::config::{LogConfig, LogFormat, TracesConfig};
-use crate::traces::{Origin, Traces, TracesError};
+use crate::traces::{Origin, Traces, TracesError, environment};
 
 /// Replaces `log.level` when set.
 pub const LEVEL_VARIABLE: &str = "LEASEHOLD_LOG";
@@ -17,7 +17,7 @@ pub const LEVEL_VARIABLE: &str = "LEASEHOLD_LOG";
 /// Libraries that log their own workings at the levels of an operator's timeline: openraft has an ERROR for each message
 /// that a node that stops doesn't answer. What counts of it is said by those who use them. Spans are for traces. A level that
 /// names them replaces this.
-const QUIET: &str = "openraft=off,chitchat=error,leasehold_trace=off";
+const QUIET: &str = "openraft=off,chitchat=error,h2=error,tower=error,leasehold_trace=off";
 
 /// The store of a node's metadata logs the bytes that it writes, the cluster's secret among them: no level turns that on.
 const STORE: &str = "sled";
@@ -69,8 +69,11 @@ pub fn init_traced(
     traces: &TracesConfig,
     origin: Origin<'_>,
 ) -> Result<Option<Traces>, LogError> {
+    let (traces, ignored) = &environment::apply(traces, |name| std::env::var(name).ok());
+    let warn = || ignored.iter().for_each(|reason| tracing::warn!("ignored: {reason}"));
     let Some(started) = Traces::start(traces, origin)? else {
         init(config)?;
+        warn();
         return Ok(None);
     };
     let spans = tracing_opentelemetry::layer()
@@ -84,6 +87,7 @@ pub fn init_traced(
     let lines = lines(config).with_filter(level(config)?);
     tracing_subscriber::registry().with(spans).with(lines).try_init().map_err(LogError::Twice)?;
     log_panics();
+    warn();
     Traces::install(traces);
     Ok(Some(started))
 }

@@ -4,6 +4,7 @@
 //! has threads of its own, and each attempt a deadline. What became of spans is counted.
 
 mod bridge;
+pub(crate) mod environment;
 mod exporter;
 
 use std::sync::{Arc, OnceLock};
@@ -14,6 +15,7 @@ use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_otlp::WithExportConfig as _;
 use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::resource::EnvResourceDetector;
 use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider, SpanLimits,
 };
@@ -142,5 +144,10 @@ fn resource(origin: Origin<'_>) -> Resource {
     if !origin.instance.is_empty() {
         attributes.push(KeyValue::new("service.instance.id", origin.instance.to_owned()));
     }
-    Resource::builder_empty().with_attributes(attributes).build()
+    let name = std::env::var("OTEL_SERVICE_NAME").ok().filter(|name| !name.is_empty());
+    Resource::builder_empty()
+        .with_attributes(attributes)
+        .with_detector(Box::new(EnvResourceDetector::new()))
+        .with_attributes(name.map(|name| KeyValue::new("service.name", name)))
+        .build()
 }
