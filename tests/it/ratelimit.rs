@@ -1,5 +1,9 @@
 //! Leasehold in place of envoyproxy/ratelimit: its files, environment, responses and metrics.
 
+mod connections;
+mod replicas;
+mod xds;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
@@ -13,7 +17,7 @@ use leasehold_tests::binary::leasehold;
 use leasehold_tests::cluster::Plan;
 use leasehold_tests::example::with_addresses;
 use leasehold_tests::{
-    Http, Process, Reply, TestCluster, TestEdge, TestNode, Upstream, localhost_port, require,
+    Deadline, Http, Process, Reply, TestCluster, TestEdge, TestNode, Upstream, localhost_port, require,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -86,6 +90,28 @@ async fn codes(server: SocketAddr, hits: u32, entries: &[(&str, &str)]) -> Strin
     };
     let statuses: String = reply.json()["statuses"].as_array().into_iter().flatten().map(status).collect();
     format!("{}{statuses}", reply.status.as_u16())
+}
+
+/// A file that gives each user so many requests.
+fn per_user(requests: u32) -> String {
+    format!(
+        "domain: edge\ndescriptors: [{{ key: user, rate_limit: {{ unit: year, requests_per_unit: {requests} }} }}]\n"
+    )
+}
+
+/// Waits until the server reports this limit for a user.
+async fn wait_for_limit(server: SocketAddr, expected: Option<u64>) {
+    let deadline = Deadline::after(STARTED_WITHIN);
+    loop {
+        let reply = call(server, 1, &[("user", "probe")]).await;
+        if reply.status != 503
+            && reply.json()["statuses"][0]["currentLimit"]["requestsPerUnit"].as_u64() == expected
+        {
+            return;
+        }
+        assert!(!deadline.passed(), "expected {expected:?}: {}", reply.text());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }
 
 /// Two servers that share counters count as envoyproxy/ratelimit does.
@@ -165,13 +191,62 @@ async fn in_quota_mode_a_request_is_refused_only_when_all_its_limits_are() {
     assert_eq!(codes(service.http, 3, &[banned, ann]).await, "200, OVER_LIMIT 0, OK 0");
     assert_eq!(codes(service.http, 1, &[banned, ann]).await, "429, OVER_LIMIT 0, OVER_LIMIT 0");
     assert_eq!(codes(service.http, 1, &[banned]).await, "429, OVER_LIMIT 0");
+    assert_eq!(codes(service.http, 1, &[banned, ("plan", "gold")]).await, "429, OVER_LIMIT 0, OK 4294967295");
+}
+
+#[tokio::test]
+async fn a_refused_request_can_spare_its_other_limits_and_the_debug_log_shows_it() {
+    let mut service = Service::start(
+        &[CONFIG],
+        &[("STOP_CACHE_KEY_INCREMENT_WHEN_OVERLIMIT", "true"), ("LOG_LEVEL", "debug")],
+    );
+    let [ann, bob, cy] = ["ann", "bob", "cy"].map(|name| ("user", name));
+    assert_eq!(codes(service.http, 2, &[ann, bob]).await, "200, OK 1, OK 1");
+    assert_eq!(codes(service.http, 2, &[ann, cy]).await, "429, OVER_LIMIT 0, OK 3");
+    assert_eq!(codes(service.http, 1, &[bob, cy]).await, "200, OK 0, OK 2");
+    service.process.wait_for_text("(user=cy)", STARTED_WITHIN);
+}
+
+#[tokio::test]
+async fn the_folder_may_be_empty_and_have_subfolders() {
+    let service = Service::start(&[], &[]);
+    let team = service.folder.path().join("ratelimit/config/teams/a");
+    write_files(&team, &[CONFIG]);
+    wait_for_limit(service.http, Some(3)).await;
+    fs::rename(team.join("0.yaml"), team.join("0.yaml.bak")).unwrap();
+    wait_for_limit(service.http, None).await;
+    fs::write(team.join("limits"), per_user(7)).unwrap();
+    wait_for_limit(service.http, Some(7)).await;
+}
+
+#[tokio::test]
+async fn long_domain_names_and_many_limits_load_from_feature_level_10() {
+    let limit =
+        |n| format!("- {{ key: user, value: u{n}, rate_limit: {{ unit: year, requests_per_unit: {n} }} }}\n");
+    let many = format!("domain: edge\ndescriptors:\n{}", (1..=10_001).map(limit).collect::<String>());
+    let domain = "namespace/gateway/".repeat(40);
+    let long = per_user(0).replace("edge", &domain);
+    let service = Service::start(&[&many, &long], &[]);
+    assert_eq!(codes(service.http, 1, &[("user", "u10001")]).await, "200, OK 10000");
+    let body = json!({ "domain": domain, "descriptors": [{ "entries": [{ "key": "user", "value": "a" }] }] });
+    assert_eq!(Http::new(service.http).post("/json", &body).await.status, 429);
+    for text in [many, long] {
+        let texts = [("file".into(), text.into())];
+        assert_eq!(
+            [9, 10].map(|level| leasehold_limit::rules::unsupported_at(level, &texts).is_some()),
+            [true, false]
+        );
+    }
 }
 
 #[test]
 fn a_setting_that_cannot_be_honoured_stops_the_start() {
-    for variable in
-        [("CONFIG_TYPE", "GRPC_XDS_SOTW"), ("GRPC_SERVER_USE_TLS", "true"), ("SHADOW_MODE", "maybe")]
-    {
+    for variable in [
+        ("CONFIG_TYPE", "ZOOKEEPER"),
+        ("GRPC_MAX_CONNECTION_AGE", "soon"),
+        ("LEASEHOLD_UPSTREAM", "no port"),
+        ("SHADOW_MODE", "maybe"),
+    ] {
         let mut service = Service::spawn(&[CONFIG], &[variable]);
         assert_eq!(service.process.wait(STARTED_WITHIN).code(), Some(2));
         assert!(service.process.printed().contains(variable.0));

@@ -82,6 +82,12 @@ impl Collector {
         format!("traces: {{ endpoint: 'http://{}', sample: {sample} }}\n", self.addr)
     }
 
+    /// Its URL.
+    #[must_use]
+    pub fn endpoint(&self) -> String {
+        format!("http://{}", self.addr)
+    }
+
     /// What came so far.
     #[must_use]
     pub fn spans(&self) -> Vec<Span> {

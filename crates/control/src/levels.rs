@@ -18,7 +18,7 @@ impl FeatureLevels {
     /// Those of a node that says nothing of them.
     pub const FIRST: Self = Self { min: 1, max: 1 };
     /// Those of this program.
-    pub const THIS: Self = Self { min: 1, max: 9 };
+    pub const THIS: Self = Self { min: 1, max: 10 };
     /// The first level at which nodes can be decommissioned.
     pub const DECOMMISSION: u32 = 2;
     /// The first level at which edges say which numbers for shares they have use for, and hand them back.
@@ -40,6 +40,8 @@ impl FeatureLevels {
     pub const RESIGNATION: u32 = 9;
     /// Nodes name shard leaders to sidecars, which then open direct streams to them.
     pub const DIRECT_STREAMS: u32 = 9;
+    /// Files of envoyproxy/ratelimit may have long domain names, and more than 10,000 limits.
+    pub const LARGE_DOMAINS: u32 = 10;
 
     /// Whether a cluster at `level` can have a node with such a program.
     #[must_use]

@@ -20,8 +20,8 @@ use leasehold_service::{EventLog, Fullness, Gate, TrafficLog};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
 use crate::startup_rules::{StartupRules, write_cache};
+use crate::{OwnRules, clock};
 
 /// Counters that one request may be charged to; more are refused as invalid, as a node would.
 const DEMANDS_MAX: usize = 256;
@@ -60,6 +60,8 @@ struct Base {
     top_keys: Arc<TopKeys>,
     stream: NodeStream,
     startup: Option<StartupRules>,
+    /// The sidecar's own rules from before it reached a node. Their counter keys are not the cluster's.
+    unkeyed: ArcSwapOption<RuleBook>,
     /// The startup rules, for proxies that ask before any rules are in force.
     last_known: Option<Arc<Active>>,
 }
@@ -90,6 +92,7 @@ impl Core {
                 })
             }),
             startup,
+            unkeyed: ArcSwapOption::empty(),
         };
         let engine = Engine::new(base, Arc::clone(&authority), DEMANDS_MAX);
         let (events, traffic) = (Arc::new(EventLog::new(clock::wall())), TrafficLog::default());
@@ -128,10 +131,7 @@ impl Core {
     pub(crate) async fn follow(self: Arc<Self>, cache: Option<PathBuf>, stop: CancellationToken) {
         let mut rules = self.stream.rules();
         if let Some(startup) = &self.engine.host().startup {
-            let deadline = Instant::now() + FIRST_RULES_WITHIN;
-            while rules.borrow().is_none() && self.stream.away().is_none() && Instant::now() < deadline {
-                sleep(STARTUP_POLL).await;
-            }
+            self.await_first_rules().await;
             if rules.borrow().is_none() {
                 let source = if startup.is_offline { "rules.files" } else { "rules.cache" };
                 tracing::warn!(source, "starting without rules from a node");
@@ -157,6 +157,44 @@ impl Core {
                     }
                 }
             }
+        }
+    }
+
+    /// Like [`Self::follow`], with the sidecar's own rules in place of the cluster's.
+    pub(crate) async fn follow_own(self: Arc<Self>, mut own: OwnRules, stop: CancellationToken) {
+        let mut rules = self.stream.rules();
+        self.await_first_rules().await;
+        loop {
+            let (book, known) = (own.books.borrow_and_update().clone(), rules.borrow_and_update().clone());
+            match (book, known) {
+                (None, _) => {}
+                (Some(book), None) => {
+                    tracing::warn!("no node is reachable yet, so nothing is counted");
+                    self.engine.host().unkeyed.store(Some(Arc::clone(&book)));
+                    self.put_in_force(&book, None);
+                }
+                (Some(book), Some(known)) => {
+                    let (own, region) = (own.clone(), known.region.clone());
+                    match leasehold_task::spawn_blocking(move || own.keyed(&book, &known)).await {
+                        Ok(Some(book)) => self.put_in_force(&Arc::new(book), region),
+                        Ok(None) | Err(_) => {
+                            tracing::error!("cannot derive counter keys: please report this")
+                        }
+                    }
+                }
+            }
+            tokio::select! {
+                () = stop.cancelled() => return,
+                Ok(()) = rules.changed() => {}
+                Ok(()) = own.books.changed() => {}
+            }
+        }
+    }
+
+    async fn await_first_rules(&self) {
+        let (rules, deadline) = (self.stream.rules(), Instant::now() + FIRST_RULES_WITHIN);
+        while rules.borrow().is_none() && self.stream.away().is_none() && Instant::now() < deadline {
+            sleep(STARTUP_POLL).await;
         }
     }
 
@@ -215,6 +253,7 @@ impl Host for Base {
 
     fn is_offline(&self, book: &RuleBook) -> bool {
         self.startup.as_ref().is_some_and(|startup| startup.is_offline && std::ptr::eq(&*startup.book, book))
+            || self.unkeyed.load().as_deref().is_some_and(|unkeyed| std::ptr::eq(unkeyed, book))
     }
 
     fn decided(&self, meters: &RuleMeters, answer: &Answer, took: Nanos) {

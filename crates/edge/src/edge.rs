@@ -9,8 +9,11 @@ use std::time::Duration;
 use leasehold_client::stream::{Address, StreamConfig};
 use leasehold_client::{AuthoritySettings, Counts, LeaseAuthority, NodeStream, SystemClock};
 use leasehold_decide::Decider as _;
+use leasehold_front::emulation::Backend;
 use leasehold_front::events::EventKind;
-use leasehold_front::{ClientDoor, Entrance, Readiness, SocketError, SocketListener, admin_router};
+use leasehold_front::{
+    ClientDoor, Entrance, ListenerOptions, Readiness, RulesStatus, SocketError, SocketListener, admin_router,
+};
 use leasehold_identity::{Credentials, Domains, Role};
 use leasehold_service::doors::{self, ADMIN_DRAIN, CUT_OFF_WITHIN, Served, Stuck};
 use leasehold_service::security::{FileError, Watch};
@@ -20,12 +23,12 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::clock;
 use crate::config::Config;
 use crate::core::Core;
 use crate::metrics::metrics;
 use crate::observe::observe;
 use crate::startup_rules::StartupRules;
+use crate::{OwnRules, clock};
 
 /// How long goodbye to the node may take once everything is handed back.
 const GOODBYE_WITHIN: Duration = Duration::from_secs(1);
@@ -62,6 +65,16 @@ pub enum StartError {
     },
 }
 
+/// See [`Edge::start_with`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct StartOptions {
+    /// Rules to enforce in place of the cluster's.
+    pub own_rules: Option<OwnRules>,
+    /// TCP clients are told to reconnect after about this long.
+    pub connection_age_max: Option<Duration>,
+}
+
 /// An edge that serves until it is [drained](Self::drain). Dropped, it stops as well; what it holds then ends with its
 /// leases.
 #[derive(Debug)]
@@ -91,20 +104,31 @@ impl Edge {
     /// # Errors
     /// [`StartError`] names the field to mend.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        Self::boxed_start(config).await
+        Self::start_with(config, StartOptions::default()).await
+    }
+
+    /// Like [`Self::start`], with options.
+    ///
+    /// # Errors
+    /// [`StartError`] names the field to mend.
+    pub async fn start_with(config: Config, options: StartOptions) -> Result<Self, StartError> {
+        Self::boxed_start(config, options).await
     }
 
     /// Boxed, so that the server is compiled here once. An `async fn` is compiled again in every crate that awaits it.
     #[inline(never)]
-    fn boxed_start(config: Config) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
-        Box::pin(Self::boot(config))
+    fn boxed_start(
+        config: Config,
+        options: StartOptions,
+    ) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
+        Box::pin(Self::boot(config, options))
     }
 
-    async fn boot(config: Config) -> Result<Self, StartError> {
+    async fn boot(config: Config, options: StartOptions) -> Result<Self, StartError> {
         let (tls, access) = (config.tls.clone(), config.access.clone());
         let security =
             leasehold_task::spawn_blocking(move || Security::load(tls.as_ref(), &access)).await??;
-        check_certificate(&security)?;
+        check_certificate(&security, options.own_rules.is_some())?;
         let rules = config.rules.clone();
         let startup = leasehold_task::spawn_blocking(move || StartupRules::load(&rules)).await??;
         let ports = Ports::bind(&config).await?;
@@ -124,8 +148,10 @@ impl Edge {
         core.gate.set(Readiness::Ready);
         let stop = CancellationToken::new();
         let observing = leasehold_task::spawn(observe(Arc::clone(&core), stop.clone()));
-        let follow =
-            leasehold_task::spawn(Arc::clone(&core).follow(config.rules.cache.clone(), stop.clone()));
+        let follow = match options.own_rules {
+            Some(own) => leasehold_task::spawn(Arc::clone(&core).follow_own(own, stop.clone())),
+            None => leasehold_task::spawn(Arc::clone(&core).follow(config.rules.cache.clone(), stop.clone())),
+        };
         leasehold_task::spawn(watch.run(stop.clone()));
         let http = || {
             let epoch = Arc::new(clock::epoch_seconds);
@@ -136,7 +162,8 @@ impl Edge {
         let port = |port: (TcpListener, SocketAddr)| {
             let entrance = security.clients(config.clients.plaintext);
             security.warn_of_plaintext("clients.listen", port.1, &entrance);
-            Served::open(port, door(), entrance, limits.clone(), &stop)
+            let listener = ListenerOptions::with_age_max(options.connection_age_max).apply(port.0);
+            Served::open((listener, port.1), door(), entrance, limits.clone(), &stop)
         };
         let operators = security.operators(config.admin.plaintext);
         security.warn_of_plaintext("admin.listen", ports.admin.1, &operators);
@@ -190,6 +217,12 @@ impl Edge {
         }
     }
 
+    /// This sidecar as a backend for the listeners of envoyproxy/ratelimit. `rules` reports how its rules have loaded.
+    #[must_use]
+    pub fn ratelimit_backend(&self, rules: Box<dyn Fn() -> RulesStatus + Send + Sync>) -> Backend {
+        Backend::new(Arc::clone(&self.core), rules)
+    }
+
     /// What it did so far, in numbers.
     #[must_use]
     pub fn counts(&self) -> Counts {
@@ -231,11 +264,17 @@ impl Edge {
 }
 
 /// Whether the certificate, if there is one, is that of an edge that may spend anything.
-fn check_certificate(security: &Security) -> Result<(), StartError> {
+fn check_certificate(security: &Security, has_own_rules: bool) -> Result<(), StartError> {
     let Some(name) = security.credentials.as_ref().and_then(Credentials::name) else { return Ok(()) };
     if name.role != Role::Edge {
         return Err(StartError::Certificate(format!(
             "it is for {}, but a sidecar needs the role edge; make one with leasehold certs issue edge NAME --domain DOMAIN",
+            name.who()
+        )));
+    }
+    if has_own_rules && name.domains != Domains::All {
+        return Err(StartError::Certificate(format!(
+            "{} is bound to domains, but brings its own rules; make one with leasehold certs issue edge NAME --domain '*'",
             name.who()
         )));
     }

@@ -10,7 +10,9 @@ mod edge;
 mod metrics;
 mod observe;
 mod operate;
+mod own_rules;
 mod startup_rules;
 
 pub use config::{Config, DEFAULT_CONFIG_YAML};
-pub use edge::{Edge, StartError};
+pub use edge::{Edge, StartError, StartOptions};
+pub use own_rules::OwnRules;

@@ -19,3 +19,11 @@ pub(crate) const BATCH_FULL: &str = "the answers before this one fill the batch'
 pub const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes of a body or message at the operators' door: a rule file of the largest size, as escaped JSON.
 pub const ADMIN_MESSAGE_BYTES_MAX: usize = 2 * RULES_BYTES_MAX + 64 * 1024;
+
+/// Like [`domain`], where the domain may be that of an envoyproxy/ratelimit file, whose name can be longer.
+pub(crate) fn any_domain(name: &str) -> Result<(), crate::CheckError> {
+    if name.len() <= DOMAIN_BYTES_MAX {
+        return domain(name);
+    }
+    at_most("domain", name.len(), leasehold_limit::rules::RATELIMIT_DOMAIN_BYTES_MAX, "bytes")
+}

@@ -12,7 +12,7 @@ use futures_util::FutureExt as _;
 use http::header::CONTENT_TYPE;
 use http::{Extensions, Response, StatusCode, Uri};
 use http_body_util::Either;
-use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request};
+use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, RuleAnswer};
 use leasehold_wire::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
 use leasehold_wire::rls::ResponseOptions;
 use tokio::time::Instant;
@@ -23,7 +23,7 @@ use crate::{CheckError, Decider, Door, DoorBody, RequestBody, RulesStatus, clien
 
 const RLS_PATH: &str = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
 const OTHER_PATHS: [&str; 4] =
-    ["/json", "/healthcheck", "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
+    ["/json", "/readyz", "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
 
 /// A process as the emulated listeners see it.
 #[derive(Clone)]
@@ -93,6 +93,9 @@ impl Door for Emulation {
 impl Emulation {
     async fn route(&self, mut request: http::Request<RequestBody>) -> Response<DoorBody> {
         let (is_rls, started) = (request.uri().path() == RLS_PATH, Instant::now());
+        if request.uri().path() == "/healthcheck" {
+            return self.healthcheck().into_response().map(Either::Right);
+        }
         if !is_rls && !OTHER_PATHS.contains(&request.uri().path()) {
             return StatusCode::NOT_FOUND.into_response().map(Either::Right);
         }
@@ -103,6 +106,33 @@ impl Emulation {
             self.shared.metrics.record_call(started.elapsed(), error);
         }
         response
+    }
+
+    /// Gateways use it as the liveness probe, so it does not depend on a quorum: a restart would not bring one back.
+    fn healthcheck(&self) -> Result<&'static str, StatusCode> {
+        let Shared { options, backend, .. } = &*self.shared;
+        let lacks_rules = options.healthy_only_with_rules && (backend.rules)().domains.is_empty();
+        if lacks_rules { Err(StatusCode::INTERNAL_SERVER_ERROR) } else { Ok("OK") }
+    }
+}
+
+/// Whether the call's listener has [`ResponseOptions::stop_increment_when_over_limit`].
+pub(crate) fn stops_increment(extensions: &Extensions) -> bool {
+    extensions.get::<Arc<Shared>>().is_some_and(|shared| shared.options.stop_increment_when_over_limit)
+}
+
+fn log_descriptors(message: &RateLimitRequest, answer: &Answer) {
+    for (sent, answered) in message.descriptors.iter().zip(&answer.descriptors) {
+        let entries = sent.entries.iter().map(|entry| format!("({}={})", entry.key, entry.value));
+        let limit = answered.matched.first();
+        tracing::debug!(
+            domain = message.domain,
+            entries = entries.collect::<Vec<_>>().join(","),
+            limit = limit.map_or("none matches", |limit| &limit.rule.name),
+            remaining = limit.map(RuleAnswer::remaining),
+            over_limit = limit.map(RuleAnswer::refused),
+            "got descriptor"
+        );
     }
 }
 
@@ -115,6 +145,7 @@ pub(crate) fn respond(
 ) -> Result<RateLimitResponse, CheckError> {
     let response = match extensions.get::<Arc<Shared>>() {
         Some(shared) => {
+            log_descriptors(message, answer);
             shared.metrics.record_hits(message, request, answer);
             shared.options.response(message, answer)
         }

@@ -30,8 +30,8 @@ pub use admin::{Admin, AdminError, DomainStatus, RulesStatus, SnapshotStream, St
 pub use caller::Caller;
 pub use leasehold_decide::{CheckError, Decider, Readiness, ResetTarget};
 pub use serve::{
-    BodyError, ClientDoor, Connection, Door, DoorBody, Entrance, Listener, RequestBody, ServerLimits,
-    SharedKeys, SocketError, SocketListener, admin_router, client_router, serve,
+    BodyError, ClientDoor, Connection, Door, DoorBody, Entrance, Listener, ListenerOptions, RequestBody,
+    ServerLimits, SharedKeys, SocketError, SocketListener, admin_router, client_router, http2_errors, serve,
 };
 
 /// Whether nothing matched because no rules are loaded for the domain.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_decide::Hits;
-use leasehold_limit::check::Request;
+use leasehold_limit::check::{Request, RuleAnswer};
 use leasehold_wire::proto::envoy::extensions::common::ratelimit::v3::RateLimitDescriptor;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_response::Code;
 use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_server::{
@@ -25,6 +25,7 @@ use leasehold_wire::proto::envoy::service::ratelimit::v3::rate_limit_service_ser
 use leasehold_wire::proto::envoy::service::ratelimit::v3::{RateLimitRequest, RateLimitResponse};
 use leasehold_wire::rls::Call;
 use smallvec::SmallVec;
+use tokio::time::Instant;
 use tonic::{Extensions, Response, Status};
 
 use crate::caller::{may_ask, may_reset};
@@ -72,15 +73,20 @@ impl<D: Decider> RlsService<D> {
         &self,
         call: &Call,
         extensions: &Extensions,
-        budget: Option<Duration>,
+        mut budget: Option<Duration>,
     ) -> Result<RateLimitResponse, CheckError> {
-        let request = checked(call)?;
+        let mut request = checked(call)?;
         may_ask(extensions, request.domain)?;
         let sent = &call.message().descriptors;
         if sent.len() > ITEMS_MAX || sent.iter().any(|descriptor| descriptor.entries.len() > ITEMS_MAX) {
             return Ok(too_large(&format!("more than {ITEMS_MAX} descriptors or entries")));
         }
         let hits: SmallVec<[_; 16]> = sent.iter().map(hits).collect();
+        if sent.len() > 1 && crate::emulation::stops_increment(extensions) {
+            let started = Instant::now();
+            Box::pin(self.spare_other_limits(&mut request, &hits, budget.map(|budget| budget / 2))).await;
+            budget = budget.map(|budget| budget.saturating_sub(started.elapsed()));
+        }
         let options =
             timeout::for_proxy(budget).with_hits(&hits).may_reset(self.reset && may_reset(extensions));
         let answer = match self.decider.check_with(&request, options).await {
@@ -91,11 +97,35 @@ impl<D: Decider> RlsService<D> {
         };
         crate::emulation::respond(call.message(), &request, &answer, extensions)
     }
+
+    /// If some descriptors are about to exceed their limit, sets the cost of the others to zero. As in envoyproxy/ratelimit,
+    /// this read and the later count are not atomic. A failed read changes nothing.
+    async fn spare_other_limits(&self, request: &mut Request<'_>, hits: &[Hits], budget: Option<Duration>) {
+        let mut peek = request.clone();
+        peek.descriptors.iter_mut().for_each(|descriptor| descriptor.cost = 0);
+        let Ok(before) = self.decider.check_with(&peek, timeout::for_proxy(budget)).await else { return };
+        let descriptors = request.descriptors.iter_mut().zip(&before.descriptors).zip(hits);
+        let counted = descriptors.filter(|(_, hits)| **hits != Hits::Negative).map(|(pair, _)| pair);
+        let (over, within): (Vec<_>, Vec<_>) = counted.partition(|(descriptor, before)| {
+            before.matched.first().is_some_and(|limit| would_exceed(limit, descriptor.cost))
+        });
+        if !over.is_empty() {
+            within.into_iter().for_each(|(descriptor, _)| descriptor.cost = 0);
+        }
+    }
+}
+
+/// Whether `cost` does not fit into what a peek found left of an envoyproxy/ratelimit limit.
+fn would_exceed(peeked: &RuleAnswer, cost: u64) -> bool {
+    // A peek at an unused limit of 0 may carry no decision.
+    let (allowed, remaining) =
+        peeked.decision().map_or((true, peeked.limit.n()), |left| (left.allowed, left.remaining));
+    peeked.rule.ratelimit().is_some() && (!allowed || remaining < cost)
 }
 
 /// The request. Only what Envoy's configuration sets can be invalid here, nothing that an end user sends.
 fn checked(call: &Call) -> Result<Request<'_>, CheckError> {
-    bounds::domain(&call.message().domain)?;
+    bounds::any_domain(&call.message().domain)?;
     call.request().map_err(|error| bounds::invalid(error.field(), error.to_string()))
 }
 

@@ -8,6 +8,7 @@ mod connection;
 mod door;
 mod entrance;
 mod guard;
+mod http2;
 mod limits;
 mod listener;
 mod place;
@@ -29,8 +30,9 @@ use tokio_util::task::TaskTracker;
 
 pub use door::{ClientDoor, Door, DoorBody, admin_router, client_router};
 pub use entrance::{Entrance, SharedKeys};
+pub use http2::errors::http2_errors;
 pub use limits::ServerLimits;
-pub use listener::{Connection, Listener};
+pub use listener::{Connection, Listener, ListenerOptions};
 pub use place::{BodyError, RequestBody};
 pub use socket::{SocketError, SocketListener};
 
@@ -111,9 +113,9 @@ async fn accept(
             }
         };
         let (guard, limits, draining) = (Arc::clone(&guard), Arc::clone(&limits), shutdown.child_token());
-        let cut_off = Arc::clone(&cut_off);
+        let (cut_off, options) = (Arc::clone(&cut_off), listener.connection_options());
         tracker.spawn(async move {
-            if !connection::run(stream, peer, guard, &limits, draining).await {
+            if !connection::run(stream, peer, guard, &limits, options, draining).await {
                 cut_off.fetch_add(1, Ordering::Relaxed);
             }
             drop(slot);

@@ -17,13 +17,13 @@ use leasehold_service::{Security, doors};
 use leasehold_shard::Bounds;
 
 use crate::authority::LocalAuthority;
-use crate::clock;
 use crate::config::{Config, CountersConfig};
 use crate::core::Core;
 use crate::files::read_text;
 use crate::lease_service::Greeter;
 use crate::metrics::Metrics;
-use crate::rules::{FileRules, Keeper, LoadError, Source};
+use crate::rules::{FileRules, Keeper, LoadError};
+use crate::{StartOptions, clock};
 
 /// Bytes of a key secret, written as twice as many hexadecimal digits.
 const SECRET_BYTES: usize = 16;
@@ -107,10 +107,13 @@ pub(crate) fn security(config: &Config) -> Result<Security, StartError> {
 }
 
 /// Reads what a node that runs alone needs and puts it together. Blocks on the disk.
-pub(crate) fn core(config: &Config) -> Result<(Core<LocalAuthority>, Arc<FileRules>), StartError> {
+pub(crate) fn core(
+    config: &Config,
+    options: StartOptions,
+) -> Result<(Core<LocalAuthority>, Arc<FileRules>), StartError> {
     let secret = secret(config.key_secret_file.as_deref())?;
     let metrics = Arc::new(Metrics::new());
-    let source = Source::at(config.rules.as_deref());
+    let source = options.source(config);
     let bounds = shard_bounds(&config.counters);
     let authority = LocalAuthority::new(bounds);
     let fallback_domain = config.authorize.domain.clone();

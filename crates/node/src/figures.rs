@@ -47,7 +47,10 @@ impl<A: NodeAuthority> Core<A> {
     /// The answer to another node that asks what is counted here.
     pub(crate) fn tell_figures(&self, request: Bytes) -> Option<Bytes> {
         let FiguresRequest { rules_max } = FiguresRequest::decode(request).ok()?;
-        Some(self.own_figures(rules_max).encode())
+        let reply = self.own_figures(rules_max).encode();
+        let Keeper::Cluster { rules, .. } = &self.keeper else { return Some(reply) };
+        let digest = rules.follower.get().and_then(|follower| follower.digest());
+        Some(digest.map(|digest| digest.append_to(&reply)).unwrap_or(reply))
     }
 
     fn own_figures(&self, rules_max: u32) -> FiguresReply {

@@ -18,6 +18,7 @@ mod metrics;
 mod node;
 mod observe;
 mod operate;
+mod options;
 mod rules;
 pub mod snapshot;
 #[cfg(test)]
@@ -30,4 +31,5 @@ pub use config::{ClusterConfig, Config, ConfigError, DEFAULT_CONFIG_YAML, DevOpt
 pub use leasehold_control::FeatureLevels;
 pub use leasehold_service::{files, logging, security};
 pub use node::Node;
-pub use rules::{EXAMPLE_RULES_YAML, parse_rule_files, rule_files};
+pub use options::{RuleSource, StartOptions};
+pub use rules::{EXAMPLE_RULES_YAML, parse_rule_files, read_rule_tree, rule_files};

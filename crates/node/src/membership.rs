@@ -14,7 +14,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::rules::{ClusterRules, FirstRules};
+use crate::rules::{ClusterRules, FirstRules, Follower};
 
 /// Whoever creates the cluster has this long to give it its first rules.
 const FIRST_RULES_AFTER: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ impl Membership {
                 () = stop.cancelled() => break,
                 changed = phase.changed() => if changed.is_err() { break },
                 () = sleep(FIRST_RULES_AFTER), if self.awaiting == Some(true) => self.propose_first_rules().await,
-                () = next_hangup(&mut self.hangups) => {
+                () = next_hangup(&mut self.hangups), if self.rules.follower.get().is_none() => {
                     tracing::info!("the cluster keeps the rules: change them by `leasehold rules apply`");
                 }
             }
@@ -66,6 +66,9 @@ impl Membership {
 
     /// Gives the cluster its first rules where whoever created it hasn't: another node's configuration may name none.
     async fn propose_first_rules(&self) {
+        if self.rules.follower.get().is_some() {
+            return;
+        }
         let missing = match &*self.cluster.phase().borrow() {
             Phase::Member(control) if self.first.are_awaited(control) => self.first.missing(control),
             Phase::Member(_) | Phase::Waiting(_) => Vec::new(),
@@ -90,7 +93,13 @@ impl Membership {
             Phase::Waiting(why) => return Readiness::NotReady(why),
             Phase::Member(control) => control,
         };
-        if self.awaits_first_rules(&control) {
+        if let Some(follower) = self.rules.follower.get().cloned() {
+            if self.awaits_files(&control, &follower) {
+                let why =
+                    "waiting for a majority of the nodes to have the same valid rule files; see the log";
+                return Readiness::NotReady(why.to_owned());
+            }
+        } else if self.awaits_first_rules(&control) {
             let why = "the cluster has not all of the rules yet that it is to be created with";
             return Readiness::NotReady(
                 self.first.unsupported_by(&control).map_or_else(|| why.to_owned(), |error| error.to_string()),
@@ -115,6 +124,13 @@ impl Membership {
         self.cluster.set_rules(self.rules.in_force().version());
     }
 
+    /// Whether a cluster that follows files has yet to get its first set, or the rest of it.
+    fn awaits_files(&mut self, control: &Control, follower: &Follower) -> bool {
+        let was_empty = self.awaiting.unwrap_or(control.rules().is_empty());
+        let is_incomplete = control.rules().is_empty() || self.first.are_awaited(control);
+        *self.awaiting.insert(was_empty && is_incomplete && !follower.has_synced())
+    }
+
     /// Whether the cluster is new and its first rules are on their way: who decided without them would let all pass.
     fn awaits_first_rules(&mut self, control: &Control) -> bool {
         let awaiting = self.awaiting.unwrap_or_else(|| {
@@ -123,7 +139,7 @@ impl Membership {
                 tracing::warn!(
                     version = %control.rules_version(),
                     "the cluster's rules are not those of the configuration, which count only when a cluster is created: \
-                     change them by `leasehold rules apply`"
+                     change them by `leasehold rules apply`, or start the nodes with --follow-rules"
                 );
             }
             new

@@ -8,7 +8,7 @@ use std::time::Duration;
 use leasehold_cluster::{Cluster, Count, SystemClock};
 use leasehold_front::emulation::Backend;
 use leasehold_front::events::EventKind;
-use leasehold_front::{ClientDoor, Readiness, RulesStatus, admin_router};
+use leasehold_front::{AdminError, ClientDoor, ListenerOptions, Readiness, RulesStatus, admin_router};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::RulesVersion;
 use leasehold_service::doors::{self, ADMIN_DRAIN, CUT_OFF_WITHIN, Served, Stuck};
@@ -28,7 +28,7 @@ use crate::lease_service::{Broker, Greeter, LeaseService, Lender, NoLender, Owne
 use crate::membership::Membership;
 use crate::observe::Observer;
 use crate::rules::{self, FileRules, Keeper, Watch};
-use crate::{clock, usage};
+use crate::{StartOptions, clock, usage};
 
 /// How often time moves on when nothing is asked, so that counters that equal fresh ones are dropped.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
@@ -92,35 +92,48 @@ impl Node {
     /// # Errors
     /// As [`Self::start`].
     pub async fn start_on(config: Config, peers: Option<std::net::TcpListener>) -> Result<Self, StartError> {
-        Self::boxed_start(config, peers).await
+        Self::boxed_start(config, StartOptions::default(), peers).await
+    }
+
+    /// Like [`Self::start`], with options.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_with(config: Config, options: StartOptions) -> Result<Self, StartError> {
+        Self::boxed_start(config, options, None).await
     }
 
     /// Boxed, so that the server is compiled here once. An `async fn` is compiled again in every crate that awaits it.
     #[inline(never)]
     fn boxed_start(
         config: Config,
+        options: StartOptions,
         peers: Option<std::net::TcpListener>,
     ) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
-        Box::pin(Self::boot(config, peers))
+        Box::pin(Self::boot(config, options, peers))
     }
 
-    async fn boot(config: Config, peers: Option<std::net::TcpListener>) -> Result<Self, StartError> {
+    async fn boot(
+        config: Config,
+        options: StartOptions,
+        peers: Option<std::net::TcpListener>,
+    ) -> Result<Self, StartError> {
         match config.cluster.clone() {
-            None => Self::start_alone(config).await,
-            Some(cluster) => Self::start_in_cluster(config, cluster, peers).await,
+            None => Self::start_alone(config, options).await,
+            Some(cluster) => Self::start_in_cluster(config, options, cluster, peers).await,
         }
     }
 
-    async fn start_alone(config: Config) -> Result<Self, StartError> {
+    async fn start_alone(config: Config, options: StartOptions) -> Result<Self, StartError> {
         let (config, security) = read(config, boot::security).await?;
         let Some(data) = config.data.clone() else {
-            let (config, (core, rules)) = read(config, boot::core).await?;
+            let (config, (core, rules)) = read(config, move |config| boot::core(config, options)).await?;
             let core = Arc::new(core);
             tracing::warn!(
                 target: "leasehold_node::durability",
                 "counters are in memory only, so a restart resets every quota; set `data: DIR` to keep them"
             );
-            let node = Self::serve_alone(config, security, Arc::clone(&core), rules).await?;
+            let node = Self::serve_alone(config, options, security, Arc::clone(&core), rules).await?;
             spawn_tracked(&node.background, sweep(core, node.stop.clone()));
             return Ok(node);
         };
@@ -128,9 +141,11 @@ impl Node {
             Box::pin(boot::durable::open(&config, &data, security.credentials.clone())).await?;
         let counters = store.clone();
         let started = async {
-            let assemble = move |config: &Config| boot::durable::core(config, &data, counters, secret);
+            let assemble = move |config: &Config| {
+                boot::durable::core(config, options.source(config), &data, counters, secret)
+            };
             let (config, (core, rules)) = read(config, assemble).await?;
-            Self::serve_alone(config, security, Arc::new(core), rules).await
+            Self::serve_alone(config, options, security, Arc::new(core), rules).await
         };
         match Box::pin(started).await {
             Ok(node) => Ok(Self { store: Some(store), ..node }),
@@ -143,6 +158,7 @@ impl Node {
 
     async fn serve_alone<A: NodeAuthority + Owners>(
         config: Config,
+        options: StartOptions,
         security: Security,
         core: Arc<Core<A>>,
         rules: Arc<FileRules>,
@@ -151,7 +167,7 @@ impl Node {
         let ports = Ports::bind(&config).await?;
         // Connections that wait in the ports' queues already are answered by a node that says it is ready.
         core.gate.set(Readiness::Ready);
-        let node = Self::serve(&config, ports, &core, &security, (boot::greeter(&config), NoLender));
+        let node = Self::serve(&config, options, ports, &core, &security, (boot::greeter(&config), NoLender));
         spawn_tracked(&node.background, watch.run(node.stop.clone()));
         spawn_tracked(&node.background, Observer::new(&core).run(node.stop.clone()));
         let version = rules.in_force().version();
@@ -162,12 +178,13 @@ impl Node {
 
     async fn start_in_cluster(
         config: Config,
+        options: StartOptions,
         named: ClusterConfig,
         peers: Option<std::net::TcpListener>,
     ) -> Result<Self, StartError> {
         let prepared = {
             let named = named.clone();
-            move |config: &Config| boot::cluster::prepare(config, &named)
+            move |config: &Config| boot::cluster::prepare(config, &named, options)
         };
         let (config, security) = read(config, boot::security).await?;
         let (config, prepared) = read(config, prepared).await?;
@@ -189,9 +206,16 @@ impl Node {
         let greeter = boot::cluster::greeter(&config, &named, &prepared, &cluster);
         let follow = Membership::new(cluster.clone(), rules, Arc::clone(&core.gate), prepared.first);
         let broker = Broker::new(&core.authority, named.region.clone());
-        let mut node = Self::serve(&config, ports, &core, &security, (greeter, broker));
+        let mut node = Self::serve(&config, options, ports, &core, &security, (greeter, broker));
         spawn_tracked(&node.background, follow.follow(node.stop.clone()));
         spawn_tracked(&node.background, Observer::new(&core).run(node.stop.clone()));
+        if let Some(follower) = prepared.follower {
+            let (following, stop) =
+                (follower.run(cluster.clone(), Arc::clone(&core.rules)), node.stop.clone());
+            spawn_tracked(&node.background, async move {
+                stop.run_until_cancelled(following).await;
+            });
+        }
         if let Some(leases) = core.authority.leases() {
             node.leases = Some(Arc::clone(leases));
             spawn_tracked(
@@ -210,6 +234,7 @@ impl Node {
     /// Opens both doors.
     fn serve<A: NodeAuthority + Owners>(
         config: &Config,
+        options: StartOptions,
         ports: Ports,
         core: &Arc<Core<A>>,
         security: &Security,
@@ -232,7 +257,8 @@ impl Node {
         let drain = limits.drain_timeout;
         let entrance = security.clients(config.clients.plaintext);
         security.warn_of_plaintext("clients.listen", ports.clients.1, &entrance);
-        let clients = Served::open(ports.clients, door, entrance, limits, &stop);
+        let listener = ListenerOptions::with_age_max(options.connection_age_max).apply(ports.clients.0);
+        let clients = Served::open((listener, ports.clients.1), door, entrance, limits, &stop);
         let entrance = security.operators(config.admin.plaintext);
         security.warn_of_plaintext("admin.listen", ports.admin.1, &entrance);
         let admin = admin_router(Arc::clone(core));
@@ -327,6 +353,15 @@ impl Node {
             rules::reload(files).await;
         }
         self.rules_status()
+    }
+
+    /// Replaces all rules of a standalone node with [`RuleSource::Pushed`](crate::RuleSource::Pushed). Each file is a name
+    /// and a text.
+    ///
+    /// # Errors
+    /// The rules are invalid, or the node has another source. The old rules stay in force.
+    pub async fn replace_rules(&self, files: Vec<(String, String)>) -> Result<(), AdminError> {
+        self.keeper.replace(files).await
     }
 
     /// Ends when this node was decommissioned, holds nothing any more, and has said for some seconds that it isn't ready:

@@ -6,9 +6,11 @@
 mod cache;
 mod cluster;
 mod files;
+mod follower;
 mod keeper;
 mod source;
 mod store;
+mod tree;
 mod watcher;
 
 use std::sync::{Arc, OnceLock};
@@ -26,9 +28,10 @@ use crate::metrics::{Metrics, RuleMeters};
 pub(crate) use cache::RuleCache;
 pub(crate) use cluster::{ClusterRules, FirstRules};
 pub(crate) use files::{FileRules, LoadError};
+pub(crate) use follower::Follower;
 pub(crate) use keeper::Keeper;
 pub(crate) use source::Source;
-pub use source::{EXAMPLE_RULES_YAML, rule_files};
+pub use source::{EXAMPLE_RULES_YAML, read_rule_tree, rule_files};
 pub(crate) use watcher::{Watch, reload};
 
 /// Mistakes of one reload that are logged one by one; all of them are in the status.

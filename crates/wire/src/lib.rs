@@ -26,6 +26,7 @@ pub mod status;
 #[cfg(test)]
 mod testing;
 pub mod trace;
+pub mod xds;
 
 /// Encodes and decodes the messages of [`proto`], for callers that bring their own transport.
 pub use prost::Message;

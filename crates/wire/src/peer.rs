@@ -13,6 +13,7 @@ mod leases;
 mod names;
 mod recall;
 mod refill;
+mod rule_files;
 mod status;
 
 use leasehold_control::ClusterId;
@@ -36,6 +37,7 @@ pub use leases::{LeasesReply, LeasesRequest};
 pub use names::{EdgeNamesReply, EdgeNamesRequest};
 pub use recall::{RecallReply, RecallRequest, RecalledPart};
 pub use refill::RefillVersion;
+pub use rule_files::RuleFilesDigest;
 pub use status::{ReplicaStatus, Role, StateHash, StatusReply, StatusRequest};
 
 /// A message of a peer that can't be used: it is answered as malformed, nothing else happens.

@@ -62,10 +62,10 @@ async fn upgrading_every_node_under_load_fails_no_check_and_the_level_is_raised_
     }
     wait_until_held_by(&cluster, 3, 3).await;
     // A node says what it supports a moment after it has come back.
-    let supported = |status: &Status| (status.feature_level_max == 9).then_some(());
-    cluster.wait_for("every node supports level 9", MOVED_WITHIN, supported).await;
+    let supported = |status: &Status| (status.feature_level_max == 10).then_some(());
+    cluster.wait_for("every node supports level 10", MOVED_WITHIN, supported).await;
     let said = done(&cluster.operate(0, &["feature-level", "raise"]));
-    assert!(said.contains("feature level 9"), "{said}");
+    assert!(said.contains("feature level 10"), "{said}");
     let load = load.stop().await;
     println!("{load}");
     assert_none_failed(&cluster, &load, "a").await;
@@ -80,7 +80,7 @@ async fn check_old_is_refused(cluster: &mut TestCluster) {
     let status = cluster.wait_until_ended(1).await;
     assert!(!status.success());
     let said = cluster.printed(1);
-    assert!(said.contains("runs at feature level 9 and this program supports 1"), "{said}");
+    assert!(said.contains("runs at feature level 10 and this program supports 1"), "{said}");
     cluster.set_program(1, None);
     cluster.restart(1);
     cluster.wait_until_ready(1).await;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use leasehold_edge::config::{Flags, parse_upstream};
-use leasehold_edge::{Config, DEFAULT_CONFIG_YAML, Edge, StartError};
+use leasehold_edge::{Config, DEFAULT_CONFIG_YAML, Edge, StartError, StartOptions};
 use leasehold_service::config::fields::parse_listen;
 use leasehold_service::files::{CONFIG_BYTES_MAX, read_text};
 use leasehold_service::traces::Origin;
@@ -55,6 +55,9 @@ pub(crate) struct Args {
     /// Serve loopback listeners without TLS, even with certificates. Other listeners and upstreams are not affected.
     #[arg(long)]
     plaintext: bool,
+    /// Tell clients to reconnect after about this long, such as 5m, so that proxies spread over new servers.
+    #[arg(long, value_name = "TIME", value_parser = crate::remote::parse_duration)]
+    max_connection_age: Option<std::time::Duration>,
     /// Validate the configuration and exit.
     #[arg(long)]
     check_config: bool,
@@ -102,7 +105,9 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     let origin = Origin { service: "leasehold-edge", instance: &name };
     let traces = logging::init_traced(&config.log, &config.traces, origin).map_err(Failure::usage)?;
     descriptors::raise(descriptors::needed(config.intake.connections_max, false));
-    let start = async { Edge::start(config).await.map_err(not_started) };
+    let mut options = StartOptions::default();
+    options.connection_age_max = args.max_connection_age;
+    let start = async { Edge::start_with(config, options).await.map_err(not_started) };
     let outcome = until_stopped(start, Edge::drain);
     if let Some(traces) = traces {
         traces.finish();

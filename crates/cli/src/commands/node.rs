@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use leasehold_node::files::{CONFIG_BYTES_MAX, read_text};
-use leasehold_node::{Config, DEFAULT_CONFIG_YAML, Node, StartError};
+use leasehold_node::{Config, DEFAULT_CONFIG_YAML, Node, RuleSource, StartError, StartOptions};
 use leasehold_service::traces::Origin;
 use leasehold_service::{descriptors, logging};
 use tokio::task::JoinSet;
@@ -33,6 +33,12 @@ pub(crate) struct Args {
     /// The data directory. Overrides `data` or `cluster.data`.
     #[arg(long, value_name = "DIR", requires = "config")]
     data: Option<PathBuf>,
+    /// Make the files in `rules` the source of truth: a cluster applies what a majority of its nodes have.
+    #[arg(long, env = "LEASEHOLD_FOLLOW_RULES")]
+    follow_rules: bool,
+    /// Tell clients to reconnect after about this long, such as 5m, so that proxies spread over new servers.
+    #[arg(long, value_name = "TIME", value_parser = crate::remote::parse_duration)]
+    max_connection_age: Option<std::time::Duration>,
 }
 
 /// Runs the command.
@@ -48,7 +54,15 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
         output::line(super::CONFIG_IS_RIGHT);
         return Ok(Outcome::Done);
     }
-    observed(config, |config| serve(config, |_| {}))
+    let mut options = StartOptions::default();
+    options.connection_age_max = args.max_connection_age;
+    if args.follow_rules {
+        (options.follow_rules, options.rule_source) = (true, RuleSource::Tree);
+    }
+    observed(config, |config| {
+        let start = async { Node::start_with(config, options).await.map_err(not_started) };
+        until_stopped_or(start, Node::left, Node::drain)
+    })
 }
 
 /// Runs `serve` with the configuration's logs, traces and file limit in place.
@@ -121,7 +135,7 @@ pub(super) async fn drain(nodes: Vec<Node>) -> bool {
     finished
 }
 
-fn not_started(error: StartError) -> Failure {
+pub(super) fn not_started(error: StartError) -> Failure {
     match error {
         StartError::Rules(mistakes) => {
             show_mistakes(&mistakes);

@@ -1,31 +1,62 @@
-//! `leasehold ratelimit`: a node that also listens where envoyproxy/ratelimit does, configured by its environment.
+//! `leasehold ratelimit`: a node or a sidecar that listens where envoyproxy/ratelimit does, configured by its environment.
 
 mod environment;
+mod listeners;
+mod replica;
+mod tls;
+mod xds;
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
-use anyhow::Context;
-use leasehold_node::{Config, Node};
-use leasehold_service::doors::{self, CUT_OFF_WITHIN, Served};
-use tokio::net::TcpListener;
+use anyhow::anyhow;
+use leasehold_front::AdminError;
+use leasehold_node::{Config, Node, RuleSource, StartOptions};
+use leasehold_service::doors;
 use tokio::task::JoinSet;
 
 use self::environment::Settings;
+use self::listeners::Listeners;
+use self::replica::Replica;
 use super::node;
 use super::serving::until_stopped_or;
 use crate::failure::{Failure, Outcome};
 
+/// How often the start checks whether the first rules have arrived.
+const STARTUP_POLL: Duration = Duration::from_millis(20);
+
+/// The name and text of each rule file.
+type Files = Vec<(String, String)>;
+
 /// Arguments of `leasehold ratelimit`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Rules are read from $RUNTIME_ROOT/$RUNTIME_SUBDIRECTORY/config. Envoy connects to GRPC_PORT (8081); \
-                        /json and /healthcheck are on PORT (8080). See docs/migrating-from-ratelimit.md."
+    after_help = "Rules are read from $RUNTIME_ROOT/$RUNTIME_SUBDIRECTORY/config, or over xDS. Envoy connects to GRPC_PORT \
+                  (8081); /json and /healthcheck are on PORT (8080). Replicas share counters through the cluster at \
+                  LEASEHOLD_UPSTREAM. See docs/migrating-from-ratelimit.md."
 )]
 pub(crate) struct Args {
-    /// A node configuration. Replicas share counters only if it has a `cluster:` section.
+    /// A node configuration, to store counters or to be a node of a cluster.
     #[arg(long, value_name = "FILE", env = "LEASEHOLD_CONFIG")]
     config: Option<PathBuf>,
+    /// As a node of a cluster, apply the rule files that a majority of the nodes have.
+    #[arg(long, env = "LEASEHOLD_FOLLOW_RULES")]
+    follow_rules: bool,
+}
+
+/// What decides the requests.
+enum Server {
+    Node(Box<Node>),
+    Replica(Box<Replica>),
+}
+
+struct Running {
+    server: Arc<Server>,
+    listeners: Listeners,
+    /// They follow the rules and the certificates.
+    tasks: JoinSet<()>,
 }
 
 /// Runs the command.
@@ -35,66 +66,104 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     let settings = Settings::read(variables).map_err(Failure::usage)?;
     node::observed(config(args, &settings)?, |config| {
         settings.warn_of_ignored();
-        config.rules.iter().for_each(|folder| warn_of_skipped_files(folder));
-        if config.cluster.is_none() {
-            tracing::warn!(
-                "this process counts by itself: to run several replicas, name a cluster in LEASEHOLD_CONFIG"
-            );
-        }
-        let within =
-            doors::client_limits(&config.intake, config.drain_seconds).drain_timeout + CUT_OFF_WITHIN;
-        let drain = async |(nodes, listeners): (Vec<Node>, Vec<Served>)| {
-            let closing: JoinSet<_> = listeners.into_iter().map(|listener| listener.close(within)).collect();
-            let closed = closing.join_all().await.iter().all(|cut_off| *cut_off == Ok(0));
-            node::drain(nodes).await && closed
+        let left = async |running: &Running| match &*running.server {
+            Server::Node(node) => node.left().await,
+            Server::Replica(_) => std::future::pending().await,
         };
-        until_stopped_or(Box::pin(start(config, settings)), async |(nodes, _)| nodes[0].left().await, drain)
+        until_stopped_or(Box::pin(start(args, config, &settings)), left, drain)
     })
 }
 
 fn config(args: &Args, settings: &Settings) -> Result<Config, Failure> {
+    if args.config.is_some() && settings.upstream.is_some() {
+        return Err(Failure::usage(anyhow!(
+            "LEASEHOLD_CONFIG is for a node, and LEASEHOLD_UPSTREAM for a client of nodes; unset one"
+        )));
+    }
     let mut config = args.config.as_deref().map(node::read_config).transpose()?.unwrap_or_else(|| {
         let mut config = Config::default();
         config.clients.listen = (Ipv4Addr::LOCALHOST, 0).into();
         config.admin.listen.set_port(settings.debug_port.unwrap_or(config.admin.listen.port()));
         config
     });
+    if config.cluster.is_some() && settings.xds.is_some() {
+        return Err(Failure::usage(anyhow!(
+            "CONFIG_TYPE: a node of a cluster takes no rules over xDS; use LEASEHOLD_UPSTREAM"
+        )));
+    }
     config.rules.get_or_insert_with(|| settings.rules.clone());
     config.log.format = settings.log_format.unwrap_or(config.log.format);
     config.log.level = settings.log_level.map_or(config.log.level, str::to_owned);
     Ok(config)
 }
 
-/// envoyproxy/ratelimit reads files of any name.
-fn warn_of_skipped_files(folder: &Path) {
-    let read = leasehold_node::rule_files(folder).unwrap_or_default();
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-        if !entry.file_name().as_encoded_bytes().starts_with(b".") && !read.contains(&entry.path()) {
-            tracing::warn!(path = %entry.path().display(), "skipped: rule files end in .yaml or .yml");
+async fn start(args: &Args, config: Config, settings: &Settings) -> Result<Running, Failure> {
+    let (limits, mut tasks) = (doors::client_limits(&config.intake, config.drain_seconds), JoinSet::new());
+    let (backend, server) = if let Some(upstream) = &settings.upstream {
+        let replica = Replica::start(upstream, config.admin.listen).await?;
+        if settings.xds.is_none() {
+            tasks.spawn(replica.follow_files(settings.rules.clone())?);
+        }
+        (replica.backend(), Arc::new(Server::Replica(Box::new(replica))))
+    } else {
+        let node = start_node(args, config, settings).await?;
+        (node.ratelimit_backend(), Arc::new(Server::Node(Box::new(node))))
+    };
+    if let Some(xds) = &settings.xds {
+        tasks.spawn(xds.clone().follow(Arc::clone(&server)));
+    }
+    let waits = settings.xds.as_ref().map_or(settings.upstream.is_some(), |xds| !xds.starts_without_rules);
+    while waits && !server.has_rules() {
+        tokio::time::sleep(STARTUP_POLL).await;
+    }
+    let listeners = Listeners::open(backend, settings, limits, &mut tasks).await?;
+    Ok(Running { server, listeners, tasks })
+}
+
+async fn start_node(args: &Args, config: Config, settings: &Settings) -> Result<Node, Failure> {
+    let is_alone = config.cluster.is_none();
+    if is_alone {
+        tracing::warn!(
+            "this process counts by itself: to run several replicas, name a cluster in LEASEHOLD_UPSTREAM"
+        );
+    }
+    let mut options = StartOptions::default();
+    options.follow_rules = args.follow_rules;
+    options.rule_source = if settings.xds.is_some() { RuleSource::Pushed } else { RuleSource::Tree };
+    let node = Node::start_with(config, options).await.map_err(node::not_started)?;
+    if is_alone && settings.xds.is_none() && node.rules().domains.is_empty() {
+        tracing::warn!(folder = node.rules_status().source, "there are no rules: all requests pass");
+    }
+    Ok(node)
+}
+
+async fn drain(Running { server, listeners, mut tasks }: Running) -> bool {
+    let closed = listeners.close().await;
+    tasks.shutdown().await;
+    let drained = match Arc::into_inner(server).expect("the tasks that shared it have ended") {
+        Server::Node(node) => Box::pin(node.drain()).await,
+        Server::Replica(replica) => Box::pin(replica.edge.drain()).await,
+    };
+    drained && closed
+}
+
+impl Server {
+    fn has_rules(&self) -> bool {
+        match self {
+            Self::Node(node) => node.rules().version.0 > 0,
+            Self::Replica(replica) => replica.edge.not_ready().is_none(),
         }
     }
-}
 
-async fn start(config: Config, settings: Settings) -> Result<(Vec<Node>, Vec<Served>), Failure> {
-    let limits = doors::client_limits(&config.intake, config.drain_seconds);
-    let nodes = node::start(vec![config.into()]).await?;
-    let emulation = nodes[0].ratelimit_backend().emulate(settings.responses, settings.near_limit_ratio);
-    let mut listeners = Vec::new();
-    if let Some((address, path)) = settings.prometheus {
-        let port = bind("PROMETHEUS_ADDR", address).await?;
-        listeners.push(Served::plaintext(port, emulation.prometheus(path), doors::admin_limits()));
+    /// The error is the first mistake.
+    async fn replace_rules(&self, files: Files) -> Result<(), String> {
+        let replaced = match self {
+            Self::Node(node) => node.replace_rules(files).await,
+            Self::Replica(replica) => replica.replace_rules(files).map_err(AdminError::Invalid),
+        };
+        replaced.map_err(|error| {
+            let first = if let AdminError::Invalid(mistakes) = &error { mistakes.first() } else { None };
+            first.map_or_else(|| error.to_string(), ToString::to_string)
+        })
     }
-    // The port of /healthcheck opens last.
-    for (variable, address) in [("GRPC_PORT", settings.grpc), ("PORT", settings.http)] {
-        listeners.push(Served::plaintext(bind(variable, address).await?, emulation.clone(), limits.clone()));
-    }
-    Ok((nodes, listeners))
-}
-
-async fn bind(variable: &str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), Failure> {
-    let bound = doors::bind(address).await.with_context(|| format!("cannot listen on {address}"));
-    let bound =
-        bound.map_err(|error| Failure::error(error).next(format!("choose another port with {variable}")))?;
-    tracing::info!(variable, address = %bound.1, "listening without TLS or authentication");
-    Ok(bound)
 }

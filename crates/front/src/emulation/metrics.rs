@@ -60,7 +60,7 @@ impl Metrics {
 
     pub(super) fn record_hits(&self, message: &RateLimitRequest, request: &Request<'_>, answer: &Answer) {
         let descriptors = message.descriptors.iter().zip(&request.descriptors).zip(&answer.descriptors);
-        for ((_, descriptor), answered) in descriptors.filter(|((sent, _), _)| !sent.is_negative_hits) {
+        for ((sent, descriptor), answered) in descriptors.filter(|((sent, _), _)| !sent.is_negative_hits) {
             let Some(limit) = answered.matched.first().filter(|one| !is_unlimited(&one.limit)) else {
                 continue;
             };
@@ -75,7 +75,7 @@ impl Metrics {
             for (count, more) in hits.entry(series).or_default().iter_mut().zip(self.classify(
                 limit,
                 decision,
-                descriptor.cost,
+                sent.hits_addend.unwrap_or(message.hits_addend.max(1).into()),
             )) {
                 *count = count.saturating_add(more);
             }
@@ -119,6 +119,10 @@ impl Metrics {
         let loads = rules.reloads_accepted + u64::from(rules.version.0 > 0);
         family("config_load_success", "counter", &[format!(" {loads}")]);
         family("config_load_error", "counter", &[format!(" {}", rules.reloads_refused)]);
+        page.push_str("# TYPE leasehold_http2_errors_total counter\n");
+        for (reason, count) in crate::http2_errors() {
+            let _ = writeln!(page, "leasehold_http2_errors_total{{reason=\"{reason}\"}} {count}");
+        }
         page
     }
 }

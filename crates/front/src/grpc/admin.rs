@@ -43,7 +43,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         request: tonic::Request<v1::GetRulesRequest>,
     ) -> Result<Response<v1::GetRulesResponse>, Status> {
         let domain = request.into_inner().domain;
-        bounds::domain(&domain).map_err(|error| check_status(&error))?;
+        bounds::any_domain(&domain).map_err(|error| check_status(&error))?;
         let found = self.admin.rules_get(&domain);
         let (text, version) =
             found.ok_or_else(|| Status::not_found("domain: no rules of that name are in force"))?;
@@ -69,7 +69,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
     ) -> Result<Response<v1::RemoveRulesResponse>, Status> {
         let by = by(&request);
         let v1::RemoveRulesRequest { domain, expected_version } = request.into_inner();
-        bounds::domain(&domain).map_err(|error| check_status(&error))?;
+        bounds::any_domain(&domain).map_err(|error| check_status(&error))?;
         let removed = self.admin.rules_remove(&domain, expected_version.map(RulesVersion), &by).await;
         let version = removed.map_err(|error| admin_status(&error))?;
         Ok(Response::new(v1::RemoveRulesResponse { version: version.0 }))

@@ -137,7 +137,7 @@ fn unknown<D: Admin>(admin: &D, domain: &str) -> Problem {
 
 fn domain_of(domain: Result<Path<String>, PathRejection>) -> Result<String, Problem> {
     let Path(domain) = domain.map_err(|_| Problem::field("domain", "it can't be read from the path"))?;
-    bounds::domain(&domain)?;
+    bounds::any_domain(&domain)?;
     Ok(domain)
 }
 

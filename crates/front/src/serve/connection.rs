@@ -5,21 +5,25 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::HeaderValue;
+use http::header::CONNECTION;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use leasehold_identity::{Accepted, ServerStream, Shown};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::activity::{Activity, Answering, Watched};
 use super::guard::Guard;
+use super::http2::Http2Stream;
 use super::limits::ServerLimits;
-use super::listener::DynConnection;
+use super::listener::{DynConnection, ListenerOptions};
 use super::task::Streams;
 use super::timer::ReusedTimer;
 
 /// What every HTTP/2 client sends first.
-const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// How long to wait for the rest of a preface that came in pieces; doubled each time, so that a peer that never sends it
 /// costs a dozen looks, not thousands.
 const PREFACE_PAUSE: Duration = Duration::from_millis(2);
@@ -57,6 +61,7 @@ pub(super) async fn run(
     peer: SocketAddr,
     guard: Arc<Guard>,
     limits: &ServerLimits,
+    options: ListenerOptions,
     draining: CancellationToken,
 ) -> bool {
     if let Err(error) = stream.configure() {
@@ -64,24 +69,29 @@ pub(super) async fn run(
     }
     let activity = Arc::new(Activity::default());
     let watched = |stream| Watched::new(stream, limits.write_timeout, Arc::clone(&activity));
-    let ended = match guard.entrance().tls.clone() {
-        None => {
+    let (stream, visitor): (Box<dyn Stream>, _) = match (guard.entrance().tls.clone(), options.tls) {
+        (None, None) => {
             let Some(protocol) = in_time(protocol(&*stream), limits, &draining).await else {
                 tracing::debug!(%peer, "connection closed before it showed its protocol");
                 return true;
             };
-            let visitor = Visitor { peer, shown: None, protocol, valid_for: None };
-            converse(Box::new(watched(stream)), visitor, guard, &activity, limits, &draining).await
+            (Box::new(watched(stream)), Visitor { peer, shown: None, protocol, valid_for: None })
         }
-        Some((credentials, door)) => {
+        (None, Some(acceptor)) => {
+            let accepting = async { acceptor.accept(peer, watched(stream)).await.ok() };
+            let Some(stream) = in_time(accepting, limits, &draining).await else { return true };
+            (Box::new(stream), Visitor { peer, shown: None, protocol: Protocol::Http2, valid_for: None })
+        }
+        (Some((credentials, door)), _) => {
             // The credentials report failures and timeouts to their observer.
             let accepting = async { credentials.accept_from(door, Some(peer), watched(stream)).await.ok() };
             let Some(accepted) = in_time(accepting, limits, &draining).await else { return true };
             let (stream, visitor) = Visitor::accepted(accepted, peer);
-            converse(Box::new(stream), visitor, guard, &activity, limits, &draining).await
+            (Box::new(stream), visitor)
         }
     };
-    match ended {
+    let expiry = options.connection_age_max.and_then(|age| expiry(age, peer));
+    match converse(stream, visitor, guard, &activity, limits, expiry, &draining).await {
         Ended::Done | Ended::Quiet => true,
         Ended::Broken(error) => {
             tracing::debug!(%peer, %error, "connection ended with an error");
@@ -93,6 +103,11 @@ pub(super) async fn run(
             false
         }
     }
+}
+
+/// When a new connection reaches its maximum age. The peer's port is the jitter, so that clients do not reconnect together.
+fn expiry(age: Duration, peer: SocketAddr) -> Option<Instant> {
+    Instant::now().checked_add((age / 100).checked_mul(90 + u32::from(peer.port() % 21))?)
 }
 
 /// Who is at the other end, and how they talk.
@@ -132,15 +147,20 @@ async fn converse(
     guard: Arc<Guard>,
     activity: &Arc<Activity>,
     limits: &ServerLimits,
+    expiry: Option<Instant>,
     draining: &CancellationToken,
 ) -> Ended {
     let Visitor { peer, shown, protocol, valid_for } = visitor;
-    let io = TokioIo::new(stream);
+    // Closing an idle HTTP/1 connection could lose a request that is on its way, so a response announces the close.
+    let close_after = expiry.filter(|_| matches!(protocol, Protocol::Http1));
     let counted = Arc::clone(activity);
     let service = hyper::service::service_fn(move |request| {
         let (guard, in_flight, shown) = (Arc::clone(&guard), counted.begin(), shown.clone());
         async move {
-            let answer = guard.answer(request, peer, shown.as_deref().unwrap_or(&Shown::Nothing)).await;
+            let mut answer = guard.answer(request, peer, shown.as_deref().unwrap_or(&Shown::Nothing)).await;
+            if close_after.is_some_and(|expiry| expiry <= Instant::now()) {
+                answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
             Ok::<_, std::convert::Infallible>(answer.map(|body| Answering::new(body, in_flight)))
         }
     });
@@ -154,14 +174,15 @@ async fn converse(
     let streams = Streams::default();
     match protocol {
         Protocol::Http1 => {
-            let connection = pin!(http1(limits).serve_connection(io, service));
+            let connection = pin!(http1(limits).serve_connection(TokioIo::new(stream), service));
             let shutdown = http1::Connection::graceful_shutdown;
-            streams.run(pin!(finish(connection, shutdown, activity, ending, limits))).await
+            streams.run(pin!(finish(connection, shutdown, activity, None, ending, limits))).await
         }
         Protocol::Http2 => {
+            let io = TokioIo::new(Http2Stream::new(stream, peer));
             let connection = pin!(http2(limits, streams.clone()).serve_connection(io, service));
             let shutdown = http2::Connection::graceful_shutdown;
-            streams.run(pin!(finish(connection, shutdown, activity, ending, limits))).await
+            streams.run(pin!(finish(connection, shutdown, activity, expiry, ending, limits))).await
         }
     }
 }
@@ -238,16 +259,27 @@ impl From<hyper::Result<()>> for Ended {
 }
 
 /// Drives a connection to its end. When it is `ending` it takes no new requests and has so long to end those it has.
+/// After its `expiry` it takes none either, but those it has, such as a sidecar's stream, may last.
 async fn finish<C: Future<Output = hyper::Result<()>>>(
     mut connection: Pin<&mut C>,
-    graceful_shutdown: impl FnOnce(Pin<&mut C>),
+    graceful_shutdown: impl Fn(Pin<&mut C>),
     activity: &Activity,
+    expiry: Option<Instant>,
     ending: impl Future<Output = ()>,
     limits: &ServerLimits,
 ) -> Ended {
+    let serving = async {
+        if let Some(expiry) = expiry {
+            match timeout_at(expiry, connection.as_mut()).await {
+                Ok(ended) => return ended,
+                Err(_) => graceful_shutdown(connection.as_mut()),
+            }
+        }
+        connection.as_mut().await
+    };
     tokio::select! {
         biased;
-        ended = connection.as_mut() => return ended.into(),
+        ended = serving => return ended.into(),
         () = ending => {}
     }
     graceful_shutdown(connection.as_mut());

@@ -2,9 +2,11 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use leasehold_identity::HostAcceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -18,6 +20,48 @@ pub trait Listener: Send + Sync + 'static {
 
     /// The next connection, with the address of its peer. Nothing is lost if the future is dropped.
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Connection, SocketAddr)>> + Send;
+
+    /// How its connections are served.
+    fn options(&self) -> ListenerOptions {
+        ListenerOptions::default()
+    }
+}
+
+/// Optional settings of a [`Listener`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ListenerOptions {
+    /// After this long, give or take a tenth, a client is told to reconnect. Its calls in flight are not interrupted.
+    pub connection_age_max: Option<Duration>,
+    /// TLS for a gRPC listener without roles. It speaks HTTP/2 whether or not the client uses ALPN.
+    pub tls: Option<Arc<HostAcceptor>>,
+}
+
+impl ListenerOptions {
+    /// Options with only [`Self::connection_age_max`]. Zero is no maximum.
+    #[must_use]
+    pub fn with_age_max(age: Option<Duration>) -> Self {
+        Self { connection_age_max: age.filter(|age| !age.is_zero()), tls: None }
+    }
+
+    /// The listener with these options.
+    pub fn apply(self, listener: impl Listener) -> impl Listener {
+        WithOptions(listener, self)
+    }
+}
+
+struct WithOptions<L>(L, ListenerOptions);
+
+impl<L: Listener> Listener for WithOptions<L> {
+    type Connection = L::Connection;
+
+    fn accept(&self) -> impl Future<Output = io::Result<(L::Connection, SocketAddr)>> + Send {
+        self.0.accept()
+    }
+
+    fn options(&self) -> ListenerOptions {
+        self.1.clone()
+    }
 }
 
 /// One accepted connection.
@@ -34,6 +78,8 @@ pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static {
 
 /// A [`Listener`] as a trait object, so that the HTTP server is compiled once for all of them.
 pub(super) trait DynListener: Send + Sync {
+    fn connection_options(&self) -> ListenerOptions;
+
     fn accept_boxed(&self) -> BoxFuture<'_, io::Result<(Box<dyn DynConnection>, SocketAddr)>>;
 }
 
@@ -45,6 +91,10 @@ pub(super) trait DynConnection: AsyncRead + AsyncWrite + Unpin + Send + Sync {
 }
 
 impl<L: Listener> DynListener for L {
+    fn connection_options(&self) -> ListenerOptions {
+        self.options()
+    }
+
     fn accept_boxed(&self) -> BoxFuture<'_, io::Result<(Box<dyn DynConnection>, SocketAddr)>> {
         Box::pin(async { self.accept().await.map(|(stream, peer)| (Box::new(stream) as _, peer)) })
     }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::options::SYNTAX_LEVEL;
+use super::ratelimit::LARGE_DOMAINS_LEVEL;
 use super::{Domain, RuleError, parse};
 use crate::KeySecret;
 
@@ -55,8 +55,8 @@ pub fn join_documents<'t>(documents: impl IntoIterator<Item = &'t str>) -> Strin
 #[must_use]
 pub fn unsupported_at(feature_level: u32, texts: &[(Arc<str>, Arc<str>)]) -> Option<RuleError> {
     let secret = KeySecret::new([0; 16]);
-    let mut texts = texts.iter().filter(|_| feature_level < SYNTAX_LEVEL);
-    texts.find_map(|(name, text)| parse(name, text, &secret).ok()?.options.level_4_syntax)
+    let mut texts = texts.iter().filter(|_| feature_level < LARGE_DOMAINS_LEVEL);
+    texts.find_map(|(name, text)| parse(name, text, &secret).ok()?.unsupported_at(feature_level).cloned())
 }
 
 /// Reads and validates every domain of a file.

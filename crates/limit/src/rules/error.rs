@@ -87,10 +87,15 @@ impl<'f> Report<'f> {
     /// Notes syntax that programs below feature level 4 cannot read. Every extension of the language must call this.
     pub(super) fn needs_level_4(&mut self, at: Place, field: &str, what: &str) {
         if self.level_4_syntax.is_none() {
-            let fix = "upgrade all nodes and sidecars, then run `leasehold feature-level raise`; or write the rules without it";
-            let message = format!("{what} needs feature level 4, which this cluster has not reached");
-            self.level_4_syntax = Some(self.entry(at, field, message, fix.to_owned()));
+            self.level_4_syntax = Some(self.level_error(4, at, field, what));
         }
+    }
+
+    /// The error for something that programs below this feature level cannot read.
+    pub(super) fn level_error(&self, level: u32, at: Place, field: &str, what: &str) -> RuleError {
+        let fix = "upgrade all nodes and sidecars, then run `leasehold feature-level raise`; or write the rules without it";
+        let message = format!("{what} needs feature level {level}, which this cluster has not reached");
+        self.entry(at, field, message, fix.to_owned())
     }
 
     fn entry(&self, Place { line, column }: Place, field: &str, message: String, fix: String) -> RuleError {

@@ -45,7 +45,7 @@ pub use self::matching::Mismatch;
 pub use self::numbers::is_unlimited;
 pub use self::options::{DomainOptions, RuleOptions};
 pub use self::pattern::{Pattern, Predicate};
-pub use self::ratelimit::{Metadata, RatelimitRule, drop_replaced};
+pub use self::ratelimit::{Metadata, RATELIMIT_DOMAIN_BYTES_MAX, RatelimitRule, drop_replaced};
 use self::rule::PER_MAX;
 pub use self::yaml::FILE_BYTES_MAX;
 use crate::{DomainSecret, Limit, RuleKeys, Share};

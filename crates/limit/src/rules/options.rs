@@ -121,6 +121,8 @@ impl Domain {
     /// The error that a cluster at this feature level refuses the text with. `None`: all of its programs read it.
     #[must_use]
     pub fn unsupported_at(&self, feature_level: u32) -> Option<&RuleError> {
-        self.options.level_4_syntax.as_ref().filter(|_| feature_level < SYNTAX_LEVEL)
+        let syntax = self.options.level_4_syntax.as_ref().filter(|_| feature_level < SYNTAX_LEVEL);
+        let Lookup::Tree(tree) = &self.options.lookup else { return syntax };
+        syntax.or_else(|| tree.unsupported_at(feature_level))
     }
 }

@@ -10,8 +10,14 @@ use std::sync::Arc;
 
 pub(super) use self::read::{is_ratelimit, read};
 pub(super) use self::tree::Tree;
-use super::{Matched, Rule};
+use super::{Matched, Rule, is_unlimited};
 use crate::check::Attribute;
+
+/// Bytes of the domain name in such a file. Envoy Gateway joins up to five Kubernetes names.
+pub const RATELIMIT_DOMAIN_BYTES_MAX: usize = 1024;
+
+/// The first feature level at which such a file may have a domain name, or a number of limits, that a native file may not.
+pub(super) const LARGE_DOMAINS_LEVEL: u32 = 10;
 
 /// The settings that only limits of an envoyproxy/ratelimit file have.
 #[derive(Debug, Default)]
@@ -91,7 +97,9 @@ pub fn drop_replaced(matched: &mut [Vec<Matched>]) {
     let settings = matched.iter().flatten().filter_map(|one| one.rule.ratelimit());
     let replaced: Vec<_> = settings.flat_map(RatelimitRule::replaces).cloned().collect();
     for descriptor in matched.iter_mut().filter(|_| !replaced.is_empty()) {
-        descriptor
-            .retain(|one| one.rule.ratelimit().is_none_or(|settings| !replaced.contains(&settings.name)));
+        descriptor.retain(|one| {
+            is_unlimited(&one.limit)
+                || one.rule.ratelimit().is_none_or(|settings| !replaced.contains(&settings.name))
+        });
     }
 }

@@ -11,13 +11,14 @@ use leasehold_limit::KeySecret;
 use leasehold_limit::rules::RuleBook;
 
 use super::{StartError, demands_max, from_hex, random, random_secret, shard_bounds};
+use crate::StartOptions;
 use crate::authority::ClusterAuthority;
 use crate::config::{ClusterConfig, Config, GossipConfig, check_node_name};
 use crate::core::Core;
 use crate::files::read_text;
 use crate::lease_service::Greeter;
 use crate::metrics::Metrics;
-use crate::rules::{ClusterRules, FirstRules, Keeper, RuleCache, Source};
+use crate::rules::{ClusterRules, FirstRules, Follower, Keeper, RuleCache};
 
 /// Bytes of a gossip key, written as twice as many hexadecimal digits.
 const KEY_BYTES: usize = 32;
@@ -35,6 +36,7 @@ const KEPT_SHARE: u64 = 4;
 /// What is read before anything is opened.
 pub(crate) struct Prepared {
     pub(crate) first: FirstRules,
+    pub(crate) follower: Option<Arc<Follower>>,
     pub(crate) node: String,
     secret: KeySecret,
     rule_cache: RuleCache,
@@ -46,21 +48,44 @@ pub(crate) struct Prepared {
 }
 
 /// Reads what a node of a cluster needs. Blocks on the disk.
-pub(crate) fn prepare(config: &Config, cluster: &ClusterConfig) -> Result<Prepared, StartError> {
+pub(crate) fn prepare(
+    config: &Config,
+    cluster: &ClusterConfig,
+    options: StartOptions,
+) -> Result<Prepared, StartError> {
     let secret = random_secret()?;
-    let first = match config.rules.as_deref() {
-        None => FirstRules::default(),
-        Some(path) => FirstRules::read(&Source::at(Some(path)), &secret)?,
+    let (source, rule_cache) = (options.source(config), RuleCache::in_directory(&cluster.data));
+    if options.follow_rules && config.rules.is_none() {
+        let message = "--follow-rules needs it; name a rule file or folder".to_owned();
+        return Err(StartError::Setting { field: "rules", message });
+    }
+    let first = match config.rules.as_ref().map(|_| FirstRules::read(&source, &secret)) {
+        Some(Err(error)) if options.follow_rules || rule_cache.exists() => {
+            let error = StartError::from(error);
+            tracing::warn!(%error, "starting with the cluster's rules; run `leasehold rules lint` on the files");
+            FirstRules::default()
+        }
+        read => read.transpose()?.unwrap_or_default(),
     };
+    let follower = options.follow_rules.then(|| Arc::new(Follower::new(source)));
     let node = cluster.node.clone().map_or_else(host_name, Ok)?;
     let (gossip_key, gossip_key_other) = gossip_keys(&cluster.name, &cluster.gossip)?;
     if cluster.gossip.key_file.is_none() {
         tracing::warn!("gossip uses the built-in public key, which is safe on one machine only");
     }
     let edge = EdgeId(u128::from_be_bytes(random("generating a sidecar id")?));
-    let rule_cache = RuleCache::in_directory(&cluster.data);
     let cached_rules = rule_cache.read(&secret).map(Arc::new);
-    Ok(Prepared { first, node, secret, rule_cache, cached_rules, edge, gossip_key, gossip_key_other })
+    Ok(Prepared {
+        first,
+        follower,
+        node,
+        secret,
+        rule_cache,
+        cached_rules,
+        edge,
+        gossip_key,
+        gossip_key_other,
+    })
 }
 
 /// What the cluster is told of this node, whose clients are served at `clients`.
@@ -89,7 +114,7 @@ pub(crate) fn part(
         weight: cluster.weight,
         shards: cluster.shards,
         replicas: cluster.replicas,
-        rules: prepared.first.texts().to_vec(),
+        rules: if prepared.follower.is_some() { Vec::new() } else { prepared.first.texts().to_vec() },
         replace_after: Duration::from_secs(cluster.replace_after_seconds),
         bounds: shard_bounds(&config.counters),
         snapshot_every: cluster.snapshot_every,
@@ -117,6 +142,9 @@ pub(crate) fn core(
     let region = config.cluster.as_ref().map(|cluster| cluster.region.clone()).unwrap_or_default();
     let rules = ClusterRules::new(name, secret, Arc::clone(&metrics), fallback_domain, region);
     let rules = Arc::new(rules.with_cache(prepared.rule_cache.clone(), prepared.cached_rules.clone()));
+    if let Some(follower) = &prepared.follower {
+        rules.follower.get_or_init(|| Arc::clone(follower));
+    }
     let keeper = Keeper::Cluster { rules: Arc::clone(&rules), cluster };
     let demands_max = demands_max(shard_bounds(&config.counters));
     let top_keys = TopKeys::new(config.admin.show_key_values);

@@ -104,13 +104,14 @@ async fn recovered(store: &Cluster) -> Result<KeySecret, String> {
 /// Reads the rules and puts the node together. Blocks on the disk.
 pub(crate) fn core(
     config: &Config,
+    source: Source,
     data: &Path,
     store: Cluster,
     stored_secret: KeySecret,
 ) -> Result<(Core<ClusterAuthority>, Arc<FileRules>), StartError> {
     let secret = config.key_secret_file.as_deref().map_or(Ok(stored_secret), |path| secret(Some(path)))?;
     let metrics = Arc::new(Metrics::of(store.clone(), None));
-    let (source, domain) = (Source::at(config.rules.as_deref()), config.authorize.domain.clone());
+    let domain = config.authorize.domain.clone();
     let rules = Arc::new(FileRules::resume(source, secret, Arc::clone(&metrics), domain, Some(data))?);
     let authority = ClusterAuthority::new(store, Duration::from_millis(config.intake.request_timeout_ms));
     let (keeper, top_keys) = (Keeper::Files(Arc::clone(&rules)), TopKeys::new(config.admin.show_key_values));

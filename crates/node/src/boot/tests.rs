@@ -53,7 +53,7 @@ fn the_default_configuration_takes_in_what_the_doors_do_by_default() {
 #[test]
 fn rules_that_are_not_there_are_named() {
     let config = Config { rules: Some("no/such/rules.yaml".into()), ..Config::default() };
-    let error = core(&config).expect_err("no rules").to_string();
+    let error = core(&config, StartOptions::default()).expect_err("no rules").to_string();
     assert!(error.starts_with("reading rules from no/such/rules.yaml: "), "{error}");
 }
 

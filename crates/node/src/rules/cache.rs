@@ -25,6 +25,11 @@ impl RuleCache {
         Self(data.join("rules.cache"))
     }
 
+    /// Whether the node has had a cluster's rules before. Blocks on the disk.
+    pub(crate) fn exists(&self) -> bool {
+        self.0.exists()
+    }
+
     /// Blocks on the disk.
     pub(crate) fn read(&self, secret: &KeySecret) -> Option<RuleBook> {
         let name = self.0.display().to_string();

@@ -3,7 +3,7 @@
 //! Invariant: what this node can't read leaves the set before it in force, and is an error in the log: the text was
 //! validated by the node that proposed it, so that builds must differ.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use leasehold_control::{Control, RulesChange};
 use leasehold_decide::Region;
@@ -12,8 +12,8 @@ use leasehold_limit::rules::{RuleBook, RuleError, unsupported_at};
 use leasehold_model::RulesVersion;
 use tokio::sync::watch;
 
-use super::source::Source;
-use super::{Active, LoadError, RuleCache, RulesInForce, domains};
+use super::source::{RuleFile, Source};
+use super::{Active, Follower, LoadError, RuleCache, RulesInForce, domains};
 use crate::metrics::Metrics;
 
 /// The rules of a node in a cluster.
@@ -25,6 +25,8 @@ pub(crate) struct ClusterRules {
     /// The last version that was looked at, in force or refused. `None`: the control group's are not known yet.
     followed: watch::Sender<Option<RulesVersion>>,
     cache: Option<RuleCache>,
+    /// Set if the files are the source of truth.
+    pub(crate) follower: OnceLock<Arc<Follower>>,
 }
 
 /// Rules that a cluster is created with, by the leader of its control group: domains and their texts, ascending.
@@ -42,7 +44,13 @@ impl ClusterRules {
     ) -> Self {
         let source = format!("cluster {cluster}");
         let in_force = RulesInForce::unknown(source, secret, metrics, fallback_domain);
-        Self { in_force: Arc::new(in_force), region, followed: watch::Sender::new(None), cache: None }
+        Self {
+            in_force: Arc::new(in_force),
+            region,
+            followed: watch::Sender::new(None),
+            cache: None,
+            follower: OnceLock::new(),
+        }
     }
 
     /// Keeps every rule set in `cache`, which held `cached` at start.
@@ -107,10 +115,13 @@ impl FirstRules {
     /// # Errors
     /// They can't be read or are wrong: a node doesn't start with such.
     pub(crate) fn read(source: &Source, secret: &KeySecret) -> Result<Self, LoadError> {
-        let files = source.read().map_err(LoadError::Read)?;
+        Self::parse(&source.read().map_err(LoadError::Read)?, secret).map_err(LoadError::Mistakes)
+    }
+
+    pub(super) fn parse(files: &[RuleFile], secret: &KeySecret) -> Result<Self, Vec<RuleError>> {
         let texts = files.iter().map(|file| (file.path.display().to_string(), &*file.text));
         let book = domains(texts, secret).and_then(|domains| RuleBook::new(RulesVersion(0), domains));
-        let domains = book.map_err(LoadError::Mistakes)?.domains;
+        let domains = book?.domains;
         Ok(Self(domains.into_values().map(|domain| (domain.name, domain.source)).collect()))
     }
 

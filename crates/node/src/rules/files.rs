@@ -88,7 +88,9 @@ impl FileRules {
         let (mut first, homes) = build(&in_force, &files, versions.first()).map_err(LoadError::Mistakes)?;
         versions.reserve(versions.first()).map_err(LoadError::Mistakes)?;
         Arc::make_mut(&mut first.book).since = versions.now();
-        in_force.begin(first);
+        if source != Source::Pushed {
+            in_force.begin(first);
+        }
         let known = Known { seen: Some(files.clone()), accepted: files, homes };
         Ok(Self { in_force: Arc::new(in_force), source, versions, change: Mutex::new(known) })
     }
@@ -111,6 +113,24 @@ impl FileRules {
     /// Looks at the files and puts what has changed in force. Blocks on the disk.
     pub(crate) fn reload(&self) -> Reload {
         self.catch_up(&mut self.change.lock())
+    }
+
+    /// Puts a pushed set in force: the name and text of each file. An equal set changes nothing.
+    pub(crate) fn replace(&self, files: Vec<(String, String)>) -> Result<(), AdminError> {
+        let files: Vec<_> =
+            files.into_iter().map(|(name, text)| RuleFile { path: name.into(), text }).collect();
+        let (mut known, is_first) = (self.change.lock(), self.in_force.active().is_none());
+        if !is_first && files == known.accepted {
+            self.in_force.history.lock().mistakes.clear();
+            return Ok(());
+        }
+        let (next, homes) = self.build(&files).map_err(|mistakes| {
+            self.refuse(mistakes.clone());
+            AdminError::Invalid(mistakes)
+        })?;
+        (known.accepted, known.homes) = (files, homes);
+        self.accept(next);
+        Ok(())
     }
 
     /// Validates one domain's rules, writes them to their file and puts them in force. Blocks on the disk.
@@ -189,7 +209,7 @@ impl FileRules {
         let path = self.source.path_to_remove(domain, &known.homes)?;
         let seen = self.others(known.seen.as_deref())?;
         let files: Vec<_> = seen.iter().filter(|file| file.path != path).cloned().collect();
-        if files.is_empty() {
+        if files.is_empty() && !matches!(self.source, Source::Tree(_)) {
             return Err(AdminError::ReadOnly(format!(
                 "{} is the last rule file of its folder: an empty one is taken for one that isn't mounted",
                 path.display()
@@ -206,8 +226,8 @@ impl FileRules {
     fn others<'a>(&self, seen: Option<&'a [RuleFile]>) -> Result<&'a [RuleFile], AdminError> {
         match (seen, &self.source) {
             (Some(files), _) => Ok(files),
-            (None, Source::File(_) | Source::BuiltIn) => Ok(&[]),
-            (None, Source::Folder(_)) => {
+            (None, Source::File(_) | Source::BuiltIn | Source::Pushed) => Ok(&[]),
+            (None, Source::Folder(_) | Source::Tree(_)) => {
                 let history = self.in_force.history.lock();
                 let why = history.mistakes.first().map(ToString::to_string).unwrap_or_default();
                 Err(AdminError::Failed(format!("the other rules cannot be read: {why}")))
@@ -216,6 +236,9 @@ impl FileRules {
     }
 
     fn catch_up(&self, known: &mut Known) -> Reload {
+        if self.source == Source::Pushed {
+            return Reload::Unchanged;
+        }
         let files = match self.source.read() {
             Ok(files) => files,
             Err(error) => {
@@ -242,7 +265,7 @@ impl FileRules {
     }
 
     fn build(&self, files: &[RuleFile]) -> Result<Built, Vec<RuleError>> {
-        let version = RulesVersion(self.in_force.version().0.saturating_add(1));
+        let version = RulesVersion(self.in_force.version().0.saturating_add(1)).max(self.versions.first());
         let built = build(&self.in_force, files, version)?;
         self.versions.reserve(version)?;
         Ok(built)

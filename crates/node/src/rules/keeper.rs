@@ -10,11 +10,11 @@ use leasehold_limit::rules::Domain;
 use leasehold_model::RulesVersion;
 use tokio::time::{Instant, timeout};
 
-use super::{ClusterRules, FileRules, RulesInForce};
+use super::{ClusterRules, FileRules, RulesInForce, Source};
 use crate::operate;
 
 /// How long the control group may take to accept rules. Beyond, the operator is told that the outcome isn't known.
-const ACCEPTED_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const ACCEPTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// How long an operator waits for this node to follow rules that were accepted: others need about as long. Beyond, the
 /// answer is given anyway, since the rules are the cluster's.
@@ -69,6 +69,18 @@ impl Keeper {
         }
     }
 
+    /// Replaces all rules of a standalone node whose rules are pushed.
+    pub(crate) async fn replace(&self, texts: Vec<(String, String)>) -> Result<(), AdminError> {
+        match self.clone() {
+            Self::Files(files) if *files.source() == Source::Pushed => {
+                blocking(move || files.replace(texts)).await
+            }
+            Self::Files(_) | Self::Cluster { .. } => Err(AdminError::ReadOnly(
+                "only a standalone node that was started for it takes pushed rules".to_owned(),
+            )),
+        }
+    }
+
     /// Takes one domain's rules out of force. `expected`: only if that version is in force now.
     pub(crate) async fn remove(
         &self,
@@ -118,6 +130,10 @@ async fn change_cluster(
     cluster: &Cluster,
     change: RulesChange,
 ) -> Result<RulesVersion, AdminError> {
+    if rules.follower.get().is_some() {
+        let why = "this node runs with --follow-rules; edit the rule files of a majority of the nodes";
+        return Err(AdminError::ReadOnly(why.to_owned()));
+    }
     let expected = change.expected;
     let accepted = cluster.command(Command::Rules(change), Instant::now() + ACCEPTED_WITHIN).await;
     match accepted.map_err(operate::unanswered)? {

@@ -17,7 +17,7 @@ use crate::files::read_text;
 pub const EXAMPLE_RULES_YAML: &str = include_str!("../dev_rules.yaml");
 
 /// Files of one folder. More are refused as a whole: a set that is read in part would drop limits.
-const FILES_MAX: usize = 4_096;
+pub(super) const FILES_MAX: usize = 4_096;
 
 /// Readings until two agree. At the bound the last one is taken: the next event or poll reads again.
 const READINGS_MAX: usize = 5;
@@ -31,6 +31,10 @@ pub(crate) enum Source {
     File(PathBuf),
     /// Every `*.yaml` and `*.yml` in it that isn't hidden.
     Folder(PathBuf),
+    /// A folder with its subfolders. It may be empty.
+    Tree(PathBuf),
+    /// Whole sets that the program hands in.
+    Pushed,
 }
 
 /// One rule file as it was read.
@@ -76,8 +80,13 @@ impl Source {
                 Ok(vec![RuleFile { path: PathBuf::from("built in"), text: EXAMPLE_RULES_YAML.to_owned() }])
             }
             Self::File(path) => Ok(vec![read_file(path)?]),
-            Self::Folder(folder) => {
-                let listed = rule_files(folder);
+            Self::Pushed => Ok(Vec::new()),
+            Self::Folder(folder) | Self::Tree(folder) => {
+                let listed = if matches!(self, Self::Tree(_)) {
+                    super::tree::list(folder)
+                } else {
+                    rule_files(folder)
+                };
                 let paths = listed.map_err(|source| ReadError { path: folder.clone(), source })?;
                 paths.iter().map(|path| read_file(path)).collect()
             }
@@ -96,14 +105,19 @@ impl Source {
                     "the rules are the built-in examples; start with rules: FILE to change them".to_owned(),
                 ));
             }
-            (Self::File(_) | Self::Folder(_), Some(path)) => path.clone(),
+            (Self::Pushed, _) => {
+                return Err(AdminError::ReadOnly(
+                    "the rules come from a control plane; change them there".to_owned(),
+                ));
+            }
+            (Self::File(_) | Self::Folder(_) | Self::Tree(_), Some(path)) => path.clone(),
             (Self::File(path), None) => {
                 return Err(AdminError::ReadOnly(format!(
                     "{} does not hold the domain {domain:?}; add it there, or start with rules: FOLDER to hold several",
                     path.display()
                 )));
             }
-            (Self::Folder(folder), None) => new_file(folder, domain)?,
+            (Self::Folder(folder) | Self::Tree(folder), None) => new_file(folder, domain)?,
         };
         if path.is_symlink() {
             return Err(AdminError::ReadOnly(format!(
@@ -132,8 +146,8 @@ impl Source {
     /// The folders whose changes may change the rules.
     pub(crate) fn folders(&self) -> Vec<PathBuf> {
         match self {
-            Self::BuiltIn => Vec::new(),
-            Self::Folder(folder) => vec![folder.clone()],
+            Self::BuiltIn | Self::Pushed => Vec::new(),
+            Self::Folder(folder) | Self::Tree(folder) => vec![folder.clone()],
             Self::File(path) => {
                 let target = path.canonicalize().ok();
                 let mut folders: Vec<_> =
@@ -175,6 +189,15 @@ pub fn rule_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     }
     paths.sort();
     Ok(paths)
+}
+
+/// The name and text of each rule file in a folder and its subfolders. Blocks on the disk.
+///
+/// # Errors
+/// The folder or one of the files cannot be read.
+pub fn read_rule_tree(folder: &Path) -> Result<Vec<(String, String)>, RuleError> {
+    let files = Source::Tree(folder.to_owned()).read().map_err(ReadError::into_mistake)?;
+    Ok(files.into_iter().map(|file| (file.path.display().to_string(), file.text)).collect())
 }
 
 fn read_file(path: &Path) -> Result<RuleFile, ReadError> {
@@ -221,7 +244,8 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::BuiltIn => f.write_str("built in"),
-            Self::File(path) | Self::Folder(path) => path.display().fmt(f),
+            Self::Pushed => f.write_str("control plane"),
+            Self::File(path) | Self::Folder(path) | Self::Tree(path) => path.display().fmt(f),
         }
     }
 }

@@ -24,6 +24,10 @@ pub struct ResponseOptions {
     pub dynamic_metadata: bool,
     /// Names of the headers for the limit, what remains, and the seconds to the reset. `None`: no headers.
     pub headers: Option<[String; 3]>,
+    /// A request that exceeds some of its limits is not counted against the others.
+    pub stop_increment_when_over_limit: bool,
+    /// `/healthcheck` fails while no domain is loaded.
+    pub healthy_only_with_rules: bool,
 }
 
 /// A descriptor's limit and status.
@@ -45,11 +49,17 @@ impl ResponseOptions {
     fn compatible(&self, request: &RateLimitRequest, answer: &Answer) -> Option<RateLimitResponse> {
         let limits = answer.descriptors.iter().map(|descriptor| descriptor.matched.first());
         let statuses: Vec<_> = limits.clone().map(status).collect();
-        let limited = limits.zip(&statuses).filter_map(|(limit, status)| Some((limit?, status)));
+        let limited = limits.clone().zip(&statuses).filter_map(|(limit, status)| Some((limit?, status)));
         let is_quota = |limit: &RuleAnswer| self.quota_mode || limit.rule.quota_mode();
         let refusing = limited.clone().rfind(|(limit, _)| limit.violated() && !is_quota(limit));
-        let mut quotas = answer.matched().filter(|limit| is_quota(limit)).peekable();
-        let is_over = refusing.is_some() || quotas.peek().is_some() && quotas.all(RuleAnswer::violated);
+        // An unlimited descriptor is no quota. With `quota_mode` on for all, one without a limit is a quota that passes.
+        let mut quotas = limits
+            .filter(|limit| {
+                limit.map_or(self.quota_mode, |limit| is_quota(limit) && !is_unlimited(&limit.limit))
+            })
+            .peekable();
+        let is_over = refusing.is_some()
+            || quotas.peek().is_some() && quotas.all(|limit| limit.is_some_and(RuleAnswer::violated));
         if !is_over && answer.matched().any(is_undecided) {
             return None;
         }
@@ -114,9 +124,8 @@ fn status(limit: Option<&RuleAnswer>) -> DescriptorStatus {
 
 fn dynamic_metadata(request: &RateLimitRequest, answer: &Answer) -> Struct {
     let mut merged = Struct::default();
-    for settings in
-        answer.matched().filter(|limit| !limit.violated()).filter_map(|limit| limit.rule.ratelimit())
-    {
+    let passed = answer.matched().filter(|limit| !limit.violated() && !is_unlimited(&limit.limit));
+    for settings in passed.filter_map(|limit| limit.rule.ratelimit()) {
         merge(&mut merged, settings.metadata());
     }
     object([

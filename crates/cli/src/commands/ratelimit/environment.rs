@@ -6,17 +6,26 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use leasehold_service::config::LogFormat;
+use anyhow::{Context, Result, anyhow, ensure};
+use leasehold_client::stream::Address;
+use leasehold_edge::config::{Flags, parse_upstream};
+use leasehold_service::config::{LogFormat, TlsConfig};
 use leasehold_wire::rls::ResponseOptions;
+use leasehold_wire::xds::DiscoveryRequest;
+use tonic::metadata::{AsciiMetadataKey, MetadataMap};
+use tonic::transport::Endpoint;
+
+use super::replica::Upstream;
+use super::tls::Tls;
+use super::xds::Xds;
 
 /// Prefixes of the variables that configure a store.
-const STORE: [&str; 6] =
-    ["REDIS_", "MEMCACHE_", "BACKEND_TYPE", "CACHE_KEY_PREFIX", "LOCAL_CACHE_", "EXPIRATION_JITTER_"];
+const STORE: [&str; 5] = ["REDIS_", "MEMCACHE_", "BACKEND_TYPE", "LOCAL_CACHE_", "EXPIRATION_JITTER_"];
 
 /// Prefixes of the variables whose feature does not exist here.
-const UNSUPPORTED: [&str; 10] = [
+const UNSUPPORTED: [&str; 9] = [
     "USE_STATSD",
     "STATSD_",
     "USE_DOG_STATSD",
@@ -24,9 +33,8 @@ const UNSUPPORTED: [&str; 10] = [
     "PROMETHEUS_MAPPER_YAML",
     "TRACING_",
     "DEBUG_HOST",
-    "GRPC_MAX_CONNECTION_AGE",
-    "STOP_CACHE_KEY_INCREMENT_WHEN_OVERLIMIT",
-    "FORCE_START_WITHOUT_INITIAL_CONFIG",
+    "GRPC_MAX_CONNECTION_AGE_GRACE",
+    "XDS_CLIENT_",
 ];
 
 const BOOLEANS: [(&str, bool); 6] =
@@ -42,11 +50,16 @@ const LOG_LEVELS: [(&str, &str); 8] = [
     ("panic", "error"),
 ];
 
-#[derive(Debug)]
 pub(super) struct Settings {
+    pub(super) upstream: Option<Upstream>,
+    pub(super) xds: Option<Xds>,
     pub(super) rules: PathBuf,
     pub(super) http: SocketAddr,
     pub(super) grpc: SocketAddr,
+    /// Replaces the gRPC port.
+    pub(super) grpc_socket: Option<PathBuf>,
+    pub(super) tls: Option<Tls>,
+    pub(super) connection_age_max: Duration,
     pub(super) debug_port: Option<u16>,
     /// Address and path of the metrics page.
     pub(super) prometheus: Option<(SocketAddr, String)>,
@@ -65,12 +78,8 @@ struct Variables(BTreeMap<String, String>);
 impl Settings {
     pub(super) fn read(variables: impl Iterator<Item = (String, String)>) -> Result<Self> {
         let env = Variables(variables.filter(|(_, value)| !value.is_empty()).collect());
-        ensure!(env.text("CONFIG_TYPE", "FILE") == "FILE", "CONFIG_TYPE: xDS is not supported; use FILE");
-        ensure!(env.text("GRPC_UDS", "").is_empty(), "GRPC_UDS is not supported; use GRPC_PORT");
-        ensure!(
-            !env.flag("GRPC_SERVER_USE_TLS")?,
-            "GRPC_SERVER_USE_TLS is not supported; run `leasehold node` with a `tls:` section"
-        );
+        let uses_xds =
+            env.choice("CONFIG_TYPE", &[("FILE", false), ("GRPC_XDS_SOTW", true)])?.unwrap_or(false);
         // Read where rule files are parsed; only validated here.
         env.flag("MERGE_DOMAIN_CONFIG")?;
         let near_limit_ratio = env.parsed("NEAR_LIMIT_RATIO", "a number from 0 to 1")?.unwrap_or(0.8);
@@ -78,11 +87,17 @@ impl Settings {
         let folder = |name, default| env.text(name, default).trim_start_matches('/');
         let root = env.text("RUNTIME_ROOT", "/srv/runtime_data/current");
         Ok(Self {
+            upstream: env.0.get("LEASEHOLD_UPSTREAM").map(|nodes| env.upstream(nodes)).transpose()?,
+            xds: uses_xds.then(|| env.xds()).transpose()?,
             rules: [root, folder("RUNTIME_SUBDIRECTORY", ""), folder("RUNTIME_APPDIRECTORY", "config")]
                 .iter()
                 .collect(),
             http: env.address("HOST", "PORT", 8080)?,
             grpc: env.address("GRPC_HOST", "GRPC_PORT", 8081)?,
+            grpc_socket: env.path("GRPC_UDS"),
+            tls: env.flag("GRPC_SERVER_USE_TLS")?.then(|| env.server_tls()).transpose()?,
+            connection_age_max: go_duration(env.text("GRPC_MAX_CONNECTION_AGE", "24h"))
+                .context("GRPC_MAX_CONNECTION_AGE: use a duration such as 5m or 1h30m")?,
             debug_port: env.parsed("DEBUG_PORT", "a port number")?,
             prometheus: env.flag("USE_PROMETHEUS")?.then(|| env.prometheus()).transpose()?,
             near_limit_ratio,
@@ -133,6 +148,71 @@ impl Variables {
         address.with_context(|| format!("{host}: use an address of this machine, such as 0.0.0.0"))
     }
 
+    fn path(&self, name: &str) -> Option<PathBuf> {
+        self.0.get(name).map(PathBuf::from)
+    }
+
+    fn upstream(&self, nodes: &str) -> Result<Upstream> {
+        let tls = self.path("LEASEHOLD_UPSTREAM_TLS").map(|folder| TlsConfig {
+            ca: folder.join("ca.crt"),
+            certificate: folder.join("tls.crt"),
+            key: folder.join("tls.key"),
+        });
+        let upstreams: Result<Vec<_>, _> =
+            nodes.split(',').map(|node| parse_upstream(node.trim(), tls.is_some())).collect();
+        let upstreams = upstreams.map_err(|why| anyhow!("LEASEHOLD_UPSTREAM: {why}"))?;
+        ensure!(
+            tls.is_some() || !upstreams.iter().any(|node| matches!(node, Address::Tls(_))),
+            "LEASEHOLD_UPSTREAM uses https; set LEASEHOLD_UPSTREAM_TLS to a folder with ca.crt, tls.crt and tls.key"
+        );
+        let flags =
+            Flags { upstreams, tls, region: self.0.get("LEASEHOLD_REGION").cloned(), ..Flags::default() };
+        Ok(Upstream { flags, key_prefix: self.text("CACHE_KEY_PREFIX", "").to_owned() })
+    }
+
+    fn tls(&self, files: [&'static str; 3], peer_name: &str) -> Tls {
+        Tls { files: files.map(|name| (name, self.path(name))), peer_name: self.0.get(peer_name).cloned() }
+    }
+
+    fn server_tls(&self) -> Result<Tls> {
+        let (ca, name) = ("GRPC_CLIENT_TLS_CACERT", "GRPC_CLIENT_TLS_SAN");
+        ensure!(
+            self.0.contains_key(ca) || !self.0.contains_key(name),
+            "{name} cannot be verified without a CA; set {ca}"
+        );
+        Ok(self.tls([ca, "GRPC_SERVER_TLS_CERT", "GRPC_SERVER_TLS_KEY"], name))
+    }
+
+    fn xds(&self) -> Result<Xds> {
+        let files = [
+            "CONFIG_GRPC_XDS_SERVER_TLS_CACERT",
+            "CONFIG_GRPC_XDS_CLIENT_TLS_CERT",
+            "CONFIG_GRPC_XDS_CLIENT_TLS_KEY",
+        ];
+        let tls = self
+            .flag("CONFIG_GRPC_XDS_SERVER_USE_TLS")?
+            .then(|| self.tls(files, "CONFIG_GRPC_XDS_SERVER_TLS_SAN"));
+        tls.as_ref().map(Tls::connector).transpose()?;
+        let server = self.text("CONFIG_GRPC_XDS_SERVER_URL", "localhost:18000").trim_start_matches("dns:///");
+        let endpoint =
+            Endpoint::from_shared(format!("{}://{server}", if tls.is_some() { "https" } else { "http" }));
+        let endpoint = endpoint.ok().filter(|endpoint| endpoint.uri().port().is_some());
+        let metadata =
+            self.text("CONFIG_GRPC_XDS_NODE_METADATA", "").split(',').filter_map(|pair| pair.split_once('='));
+        let metadata: Vec<_> = metadata.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        Ok(Xds {
+            endpoint: endpoint.context("CONFIG_GRPC_XDS_SERVER_URL: use HOST:PORT")?,
+            subscription: DiscoveryRequest::subscription(
+                self.text("CONFIG_GRPC_XDS_NODE_ID", "default"),
+                &metadata,
+            ),
+            headers: secret_headers(self.text("CONFIG_GRPC_XDS_CLIENT_ADDITIONAL_HEADERS", ""))
+                .context("CONFIG_GRPC_XDS_CLIENT_ADDITIONAL_HEADERS: use NAME:VALUE,NAME:VALUE")?,
+            tls,
+            starts_without_rules: self.flag("FORCE_START_WITHOUT_INITIAL_CONFIG")?,
+        })
+    }
+
     fn prometheus(&self) -> Result<(SocketAddr, String)> {
         let parts = self.text("PROMETHEUS_ADDR", ":9090").rsplit_once(':');
         let address = parts.and_then(|(host, port)| resolve(host, port.parse().ok()?));
@@ -151,6 +231,8 @@ impl Variables {
         options.shadow_mode = self.flag("SHADOW_MODE")?;
         options.quota_mode = self.flag("QUOTA_MODE")?;
         options.dynamic_metadata = self.flag("RESPONSE_DYNAMIC_METADATA")?;
+        options.stop_increment_when_over_limit = self.flag("STOP_CACHE_KEY_INCREMENT_WHEN_OVERLIMIT")?;
+        options.healthy_only_with_rules = self.flag("HEALTHY_WITH_AT_LEAST_ONE_CONFIG_LOADED")?;
         options.headers =
             self.flag("LIMIT_RESPONSE_HEADERS_ENABLED")?.then(|| ["Limit", "Remaining", "Reset"].map(header));
         Ok(options)
@@ -164,6 +246,25 @@ impl Variables {
             .map(String::as_str)
             .filter(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
         names.filter(|name| self.flag(name).unwrap_or(true)).collect::<Vec<_>>().join(", ")
+    }
+}
+
+fn secret_headers(pairs: &str) -> Option<MetadataMap> {
+    let mut headers = MetadataMap::new();
+    for pair in pairs.split_terminator(',') {
+        let (name, value) = pair.split_once(':')?;
+        let mut value: tonic::metadata::AsciiMetadataValue = value.trim().parse().ok()?;
+        value.set_sensitive(true);
+        headers.append(name.trim().parse::<AsciiMetadataKey>().ok()?, value);
+    }
+    Some(headers)
+}
+
+fn go_duration(text: &str) -> Option<Duration> {
+    if text == "0" {
+        Some(Duration::ZERO)
+    } else {
+        text.parse::<jiff::SignedDuration>().ok()?.try_into().ok()
     }
 }
 

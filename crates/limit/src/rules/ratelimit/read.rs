@@ -9,10 +9,10 @@ use std::sync::Arc;
 use leasehold_model::Nanos;
 
 use super::tree::{Branch, Children, Tree};
-use super::{Metadata, RatelimitRule};
-use crate::rules::error::{Report, quoted};
-use crate::rules::fields::{BOOL, Fields, choice, count, domain_name, list, text};
-use crate::rules::numbers::{unlimited, window};
+use super::{LARGE_DOMAINS_LEVEL, Metadata, RATELIMIT_DOMAIN_BYTES_MAX, RatelimitRule};
+use crate::rules::error::{Place, Report, quoted};
+use crate::rules::fields::{BOOL, Fields, choice, count, is_domain_name, list, text};
+use crate::rules::numbers::{is_unlimited, unlimited, window};
 use crate::rules::options::Lookup;
 use crate::rules::rule::{FAILURE_MODES, FailureMode};
 use crate::rules::yaml::{Entry, Node, Value};
@@ -54,6 +54,9 @@ const KEYS: &str = "\0ratelimit";
 /// Longest generated rule name. With a suffix that makes it unique, it is no longer than a native one.
 const NAME_LEN_MAX: usize = 58;
 
+/// Limits of one domain. Only YAML aliases reach it within the size of a file. More are refused.
+const LIMITS_MAX: usize = 99_999;
+
 /// A limit whose tree is not complete yet.
 struct Leaf<'n> {
     /// Keys and values from the root down.
@@ -79,18 +82,24 @@ pub(in crate::rules) fn read(
         report.needs_level_4(document.at, "descriptors", "the envoyproxy/ratelimit format");
         let file = fields(document, "", ROOT, report)?;
         let domain = file.require("domain", "name the domain that Envoy's filter sends", report);
-        name = domain.and_then(|node| domain_name(node, "domain", report));
+        name = domain.and_then(|node| domain_name(node, report));
         mode = read_failure_mode(&file, report).or(mode);
         read_children(&file, &[], &mut root.children, &mut leaves, report);
-        if leaves.len() > DOMAIN_RULES_MAX {
-            let message = format!("{} limits, more than {DOMAIN_RULES_MAX}", leaves.len());
+        if leaves.len() > LIMITS_MAX {
+            let message = format!("{} limits, more than {LIMITS_MAX}", leaves.len());
             report.add(file.at, "descriptors", message, "split them over several domains");
             return None;
         }
     }
     let name: Arc<str> = name?.into();
     let secret = secret(&name);
-    let tree = Arc::new(Tree { root, keys: RuleKeys::new(&secret, KEYS) });
+    let is_long = leaves.len().max(root.children.width()) > DOMAIN_RULES_MAX;
+    let level_error =
+        [(!is_domain_name(&name), "domain", "this name"), (is_long, "descriptors", "a list of this length")]
+            .into_iter()
+            .find(|(is_new, ..)| *is_new)
+            .map(|(_, field, what)| report.level_error(LARGE_DOMAINS_LEVEL, Place::START, field, what));
+    let tree = Arc::new(Tree { root, keys: RuleKeys::new(&secret, KEYS), level_error });
     let FailureMode { declared: on_unavailable, best_effort } = mode.unwrap_or_default();
     let sent = RatelimitRule { declares_failure_mode: mode.is_some(), ..RatelimitRule::default() };
     let options = DomainOptions {
@@ -108,6 +117,20 @@ pub(in crate::rules) fn read(
         domain.rules.push(Arc::new(rule(leaf, &name, &domain, mode.unwrap_or_default())));
     }
     Some(domain)
+}
+
+/// Any name that a metric label can hold without escaping.
+fn domain_name<'n>(node: &'n Node, report: &mut Report<'_>) -> Option<&'n str> {
+    let name = text(node, "domain", "a name such as api", report)?;
+    let is_valid = (1..=RATELIMIT_DOMAIN_BYTES_MAX).contains(&name.len())
+        && !name.contains(|c: char| c.is_control() || matches!(c, '"' | '\\'));
+    if !is_valid {
+        let fix = format!(
+            "use 1 to {RATELIMIT_DOMAIN_BYTES_MAX} bytes without quotes, backslashes or control characters"
+        );
+        report.add(node.at, "domain", format!("{} is not a domain name", quoted(name)), fix);
+    }
+    is_valid.then_some(name)
 }
 
 fn fields<'n>(node: &'n Node, path: &str, known: &[&str], report: &mut Report<'_>) -> Option<Fields<'n>> {
@@ -139,7 +162,7 @@ fn flag(fields: &Fields<'_>, name: &str, report: &mut Report<'_>) -> bool {
 /// The maps in a list field.
 fn items<'n>(parent: &Fields<'n>, name: &str, known: &[&str], report: &mut Report<'_>) -> Vec<Fields<'n>> {
     let (path, example) = (parent.path(name), format!("- {}: a", known[0]));
-    let nodes = given(parent, name).and_then(|node| list(node, &path, DOMAIN_RULES_MAX, &example, report));
+    let nodes = given(parent, name).and_then(|node| list(node, &path, LIMITS_MAX, &example, report));
     let nodes = nodes.unwrap_or_default().iter().enumerate();
     nodes.filter_map(|(index, node)| fields(node, &format!("{path}[{index}]"), known, report)).collect()
 }
@@ -212,14 +235,16 @@ fn read_leaf<'n>(
         }
         other.into()
     });
+    let replaces = replaces.collect();
+    let limit = read_limit(&policy, report)?;
     let settings = RatelimitRule {
         name: name.into(),
-        replaces: replaces.collect(),
-        quota_mode,
+        replaces,
+        quota_mode: quota_mode && !is_unlimited(&limit),
         metadata: metadata_map(metadata.unwrap_or_default()),
         ..RatelimitRule::default()
     };
-    Some(Leaf { entries: entries.to_vec(), limit: read_limit(&policy, report)?, shadow, settings })
+    Some(Leaf { entries: entries.to_vec(), limit, shadow, settings })
 }
 
 fn read_limit(policy: &Fields<'_>, report: &mut Report<'_>) -> Option<Limit> {

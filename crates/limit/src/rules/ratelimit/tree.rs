@@ -12,13 +12,15 @@ use siphasher::sip::SipHasher13;
 use crate::RuleKeys;
 use crate::check::Attribute;
 use crate::rules::route::Wildcard;
-use crate::rules::{Matched, Rule};
+use crate::rules::{Matched, Rule, RuleError};
 
 #[derive(Debug)]
 pub(in crate::rules) struct Tree {
     pub(super) root: Branch,
     /// The same for all limits, so that a counter keeps its count when another descriptor begins to match it.
     pub(super) keys: RuleKeys,
+    /// Why programs below [`super::LARGE_DOMAINS_LEVEL`] cannot read the file.
+    pub(super) level_error: Option<RuleError>,
 }
 
 #[derive(Debug, Default)]
@@ -41,6 +43,11 @@ pub(super) struct Children {
 }
 
 impl Children {
+    /// The most siblings at this level or any below.
+    pub(super) fn width(&self) -> usize {
+        self.all.iter().map(|child| child.children.width()).fold(self.all.len(), usize::max)
+    }
+
     /// Adds a child. Returns whether its label is new.
     pub(super) fn insert(&mut self, child: Branch) -> bool {
         let position = self.all.len();
@@ -63,6 +70,10 @@ impl Children {
 }
 
 impl Tree {
+    pub(in crate::rules) fn unsupported_at(&self, feature_level: u32) -> Option<&RuleError> {
+        self.level_error.as_ref().filter(|_| feature_level < super::LARGE_DOMAINS_LEVEL)
+    }
+
     /// The limit and counter of a descriptor. `rule` looks up a rule by its position.
     pub(in crate::rules) fn matched<'r>(
         &self,

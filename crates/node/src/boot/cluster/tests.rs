@@ -50,7 +50,7 @@ fn what_a_node_is_started_with_can_be_logged_without_its_keys() {
         ClusterConfig { node: Some("a".to_owned()), ..ClusterConfig::new("c", "/d", Vec::new()) };
     cluster.gossip.key_file = Some(path);
     let config = Config::default();
-    let prepared = prepare(&config, &cluster).expect("prepared");
+    let prepared = prepare(&config, &cluster, StartOptions::default()).expect("prepared");
     let shown =
         format!("{:?}", part(&config, &cluster, &prepared, ([127, 0, 0, 1], 1).into())).to_lowercase();
     // As hexadecimal or decimal numbers, in a row.
@@ -86,7 +86,9 @@ fn others_are_told_an_address_of_clients_that_they_reach() {
 #[test]
 fn first_rules_that_are_wrong_are_found_before_anything_is_opened() {
     let cluster = ClusterConfig { node: Some("a".to_owned()), ..ClusterConfig::new("c", "/d", Vec::new()) };
-    let with = |rules: Option<PathBuf>| prepare(&Config { rules, ..Config::default() }, &cluster);
+    let with = |rules: Option<PathBuf>| {
+        prepare(&Config { rules, ..Config::default() }, &cluster, StartOptions::default())
+    };
     assert!(with(None).expect("none are fine").first.texts().is_empty());
     assert!(matches!(with(Some("no/such.yaml".into())), Err(StartError::ReadRules { .. })));
     let folder = tempfile::tempdir().expect("a temporary folder");

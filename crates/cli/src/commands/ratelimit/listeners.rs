@@ -1,0 +1,66 @@
+//! The gRPC, HTTP and Prometheus listeners of envoyproxy/ratelimit.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::Context;
+use leasehold_front::emulation::Backend;
+use leasehold_front::{ListenerOptions, ServerLimits, SocketListener};
+use leasehold_service::doors::{self, CUT_OFF_WITHIN, Served};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use super::environment::Settings;
+use crate::failure::Failure;
+
+/// The process's user and group may connect.
+const SOCKET_MODE: u32 = 0o660;
+
+pub(super) struct Listeners {
+    all: Vec<Served<()>>,
+    close_within: Duration,
+}
+
+impl Listeners {
+    pub(super) async fn open(
+        backend: Backend,
+        settings: &Settings,
+        limits: ServerLimits,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<Self, Failure> {
+        let emulation = backend.emulate(settings.responses.clone(), settings.near_limit_ratio);
+        let (mut all, close_within) = (Vec::new(), limits.drain_timeout + CUT_OFF_WITHIN);
+        if let Some((address, path)) = settings.prometheus.clone() {
+            let port = bind("PROMETHEUS_ADDR", address).await?;
+            all.push(Served::plaintext((port, ()), emulation.prometheus(path), doors::admin_limits()));
+        }
+        let mut grpc = ListenerOptions::with_age_max(Some(settings.connection_age_max));
+        grpc.tls = settings.tls.clone().map(|tls| tls.acceptor(tasks)).transpose().map_err(Failure::usage)?;
+        all.push(if let Some(path) = &settings.grpc_socket {
+            let socket = SocketListener::bind(path, SOCKET_MODE).await;
+            let socket = socket.with_context(|| format!("GRPC_UDS: cannot listen on {}", path.display()))?;
+            Served::plaintext((grpc.apply(socket), ()), emulation.clone(), limits.clone())
+        } else {
+            let port = bind("GRPC_PORT", settings.grpc).await?;
+            Served::plaintext((grpc.apply(port), ()), emulation.clone(), limits.clone())
+        });
+        // The port of /healthcheck opens last.
+        all.push(Served::plaintext((bind("PORT", settings.http).await?, ()), emulation, limits));
+        Ok(Self { all, close_within })
+    }
+
+    /// Returns whether every call in flight finished.
+    pub(super) async fn close(self) -> bool {
+        let closing: JoinSet<_> =
+            self.all.into_iter().map(|listener| listener.close(self.close_within)).collect();
+        closing.join_all().await.iter().all(|cut_off| *cut_off == Ok(0))
+    }
+}
+
+async fn bind(variable: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
+    let bound = doors::bind(address).await.with_context(|| format!("cannot listen on {address}"));
+    let (listener, address) =
+        bound.map_err(|error| Failure::error(error).next(format!("choose another port with {variable}")))?;
+    tracing::info!(variable, %address, "listening");
+    Ok(listener)
+}

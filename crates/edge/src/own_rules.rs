@@ -1,0 +1,55 @@
+//! Rules that a sidecar brings itself, using the cluster only for counters, as envoyproxy/ratelimit uses Redis.
+//!
+//! Invariant: sidecars of one cluster with the same key prefix derive the same counter keys. Their rules all carry the
+//! cluster's version, so each request is decided by its own sidecar's limit, and a fixed window keeps its count.
+
+use std::sync::Arc;
+
+use leasehold_client::KnownRules;
+use leasehold_limit::KeySecret;
+use leasehold_limit::rules::{RuleBook, SENT_TEXT, parse};
+use leasehold_wire::Message as _;
+use leasehold_wire::proto::leasehold::v1::RuleSet;
+use tokio::sync::watch;
+
+/// See the module.
+#[derive(Clone)]
+pub struct OwnRules {
+    pub(crate) books: watch::Receiver<Option<Arc<RuleBook>>>,
+    key_prefix: String,
+}
+
+impl OwnRules {
+    /// Follows `books`, which hold envoyproxy/ratelimit domains parsed with any secret. Checks fail until the first arrives.
+    #[must_use]
+    pub const fn new(books: watch::Receiver<Option<Arc<RuleBook>>>, key_prefix: String) -> Self {
+        Self { books, key_prefix }
+    }
+
+    /// `book` with the counter keys of the cluster that sent `known`. Takes as long as parsing it.
+    pub(crate) fn keyed(&self, book: &RuleBook, known: &KnownRules) -> Option<RuleBook> {
+        let secret = KeySecret::new(KeySecret::new(origin(known)?).domain(&self.key_prefix).to_bytes());
+        let domains = book
+            .domains
+            .iter()
+            .map(|(name, domain)| Some((Arc::clone(name), parse(SENT_TEXT, &domain.source, &secret).ok()?)));
+        Some(RuleBook { domains: domains.collect::<Option<_>>()?, ..*known.book })
+    }
+}
+
+/// The value that identifies the cluster's key space, from the stored form of its rules.
+fn origin(known: &KnownRules) -> Option<[u8; 16]> {
+    let bytes = known.to_bytes()?;
+    let (_checksum, mut payload) =
+        bytes.strip_prefix(b"leasehold rule cache 1\n")?.split_first_chunk::<CHECKSUM_BYTES>()?;
+    let _region = String::decode_length_delimited(&mut payload).ok()?;
+    RuleSet::decode(payload).ok()?.origin[..].try_into().ok()
+}
+
+const CHECKSUM_BYTES: usize = 8;
+
+impl std::fmt::Debug for OwnRules {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("OwnRules").finish_non_exhaustive()
+    }
+}

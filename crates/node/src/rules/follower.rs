@@ -1,0 +1,147 @@
+//! Keeps a cluster's rules equal to the files that a majority of its nodes have.
+//!
+//! Invariant: a stale mount never rolls rules back. Mounts only move forward and any two majorities share a node, so once
+//! one has had a set, none has an older one. A change is conditional on the rules' version from before the count.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use leasehold_cluster::{Cluster, Phase, Question};
+use leasehold_control::{Command, Control, Refusal, Reply, RulesChange};
+use leasehold_limit::KeySecret;
+use leasehold_limit::rules::{RuleError, join_documents};
+use leasehold_wire::peer::{FiguresRequest, RuleFilesDigest};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::keeper::ACCEPTED_WITHIN;
+use super::source::RuleFile;
+use super::{FirstRules, RulesInForce, Source};
+
+const POLL_EVERY: Duration = Duration::from_secs(1);
+
+/// Polls between two warnings that the files are not in force. A kubelet takes up to 90 seconds to update a mount.
+const POLLS_PER_WARNING: u32 = 120;
+
+/// Validation and digests need no secrecy.
+const NO_SECRET: KeySecret = KeySecret::new([0; 16]);
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Follower {
+    source: Source,
+    /// `None` while the files are unreadable or invalid.
+    digest: Mutex<Option<RuleFilesDigest>>,
+    has_synced: AtomicBool,
+}
+
+/// The files at the last poll, and what they come to at a feature level.
+struct Reading {
+    files: Result<Vec<RuleFile>, RuleError>,
+    feature_level: u32,
+    rules: Result<FirstRules, Vec<RuleError>>,
+}
+
+impl Follower {
+    pub(crate) fn new(source: Source) -> Self {
+        Self { source, digest: Mutex::default(), has_synced: AtomicBool::new(false) }
+    }
+
+    /// This node's vote.
+    pub(crate) fn digest(&self) -> Option<RuleFilesDigest> {
+        *self.digest.lock()
+    }
+
+    /// Whether the cluster's rules have equalled the files since the start.
+    pub(crate) fn has_synced(&self) -> bool {
+        self.has_synced.load(Ordering::Relaxed)
+    }
+
+    pub(crate) async fn run(self: Arc<Self>, cluster: Cluster, in_force: Arc<RulesInForce>) {
+        let (mut last, mut polls_apart) = (None, 0_u32);
+        loop {
+            sleep(POLL_EVERY).await;
+            let Phase::Member(control) = cluster.phase().borrow().clone() else { continue };
+            let (this, state, status, before) =
+                (Arc::clone(&self), Arc::clone(&control), Arc::clone(&in_force), last.take());
+            last = leasehold_task::spawn_blocking(move || this.read(before, &state, &status)).await.ok();
+            let Some(Reading { rules: Ok(rules), .. }) = &last else { continue };
+            if rules.are_those_of(&control) {
+                self.has_synced.store(true, Ordering::Relaxed);
+                polls_apart = 0;
+            } else if let Err(reason) = self.propose(&cluster, &control, rules).await {
+                polls_apart = polls_apart.wrapping_add(1);
+                if polls_apart.is_multiple_of(POLLS_PER_WARNING) {
+                    tracing::warn!(reason, "this node's rule files are still not in force");
+                } else if polls_apart == 1 {
+                    tracing::info!(reason, "this node's rule files are not in force");
+                }
+            }
+        }
+    }
+
+    /// Parses the files if they have changed, and reports their mistakes. Blocks on the disk.
+    fn read(&self, last: Option<Reading>, control: &Control, in_force: &RulesInForce) -> Reading {
+        let (files, feature_level) =
+            (self.source.read().map_err(|error| error.into_mistake()), control.feature_level());
+        let unchanged = last.filter(|last| last.files == files && last.feature_level == feature_level);
+        let reading = unchanged.unwrap_or_else(|| {
+            let rules = files
+                .as_ref()
+                .map_err(|mistake| vec![mistake.clone()])
+                .and_then(|files| FirstRules::parse(files, &NO_SECRET))
+                .and_then(|rules| {
+                    rules.unsupported_by(control).map_or(Ok(rules), |mistake| Err(vec![mistake]))
+                });
+            *self.digest.lock() = rules.as_ref().ok().map(digest);
+            in_force.history.lock().mistakes.clear();
+            Reading { files, feature_level, rules }
+        });
+        if let Err(mistakes) = &reading.rules {
+            in_force.refuse(mistakes.clone());
+        }
+        reading
+    }
+
+    /// Changes the cluster's rules to `rules`, one domain at a time, if a majority of the nodes has the same files.
+    async fn propose(&self, cluster: &Cluster, control: &Control, rules: &FirstRules) -> Result<(), String> {
+        let others = cluster.ask_members(Question::Figures, FiguresRequest { rules_max: 0 }.encode()).await;
+        let others = others.map_err(|error| error.to_string())?;
+        let digests = others.iter().filter_map(|other| RuleFilesDigest::find_in(other.answer.as_ref()?));
+        let (votes, nodes) =
+            (1 + digests.filter(|other| Some(*other) == self.digest()).count(), 1 + others.len());
+        if votes <= nodes / 2 {
+            return Err(format!("{votes} of {nodes} nodes have them, and a majority is needed"));
+        }
+        let mut expected = control.rules_version();
+        for (domain, text) in changes(control, rules) {
+            let change = RulesChange { domain, text, expected: Some(expected), by: "the rule files".into() };
+            let reply = cluster.command(Command::Rules(change), Instant::now() + ACCEPTED_WITHIN).await;
+            match reply.map_err(|error| error.to_string())? {
+                Reply::Rules(version) => expected = version,
+                // Another node is making the change. The next poll compares again.
+                Reply::Refused(Refusal::RulesConflict(_)) | Reply::Done | Reply::Map(_) => break,
+                Reply::Refused(refusal) => return Err(refusal.to_string()),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn digest(rules: &FirstRules) -> RuleFilesDigest {
+    let text = join_documents(rules.texts().iter().map(|(_, text)| &**text));
+    RuleFilesDigest::new(NO_SECRET.domain(&text).to_bytes())
+}
+
+/// Each domain that differs, with its new text. Removals come first, to make room at the bound on domains.
+fn changes(control: &Control, rules: &FirstRules) -> Vec<(Arc<str>, Option<Arc<str>>)> {
+    let (held, wanted) = (control.rules(), rules.texts());
+    let removed = held.keys().filter(|domain| wanted.iter().all(|(name, _)| name != *domain));
+    let changed = wanted.iter().filter(|(name, text)| held.get(name).is_none_or(|held| held.text != *text));
+    removed
+        .cloned()
+        .map(|name| (name, None))
+        .chain(changed.cloned().map(|(name, text)| (name, Some(text))))
+        .collect()
+}
