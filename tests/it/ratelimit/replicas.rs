@@ -38,6 +38,19 @@ async fn replicas_share_counters_keep_their_own_rules_and_outlive_the_cluster() 
     assert_eq!(codes(late.http, 1, &cy).await, "429, OVER_LIMIT 0");
 }
 
+#[tokio::test]
+async fn a_limit_of_zero_is_never_among_the_spared_limits() {
+    let node = TestNode::start(NATIVE);
+    let variables = [
+        ("LEASEHOLD_UPSTREAM", &*node.clients.to_string()),
+        ("STOP_CACHE_KEY_INCREMENT_WHEN_OVERLIMIT", "1"),
+    ];
+    let (replica, ann) = (Service::start(&[CONFIG], &variables), ("user", "ann"));
+    wait_for_limit(replica.http, Some(3)).await;
+    assert_eq!(codes(replica.http, 4, &[ann]).await, "429, OVER_LIMIT 0");
+    assert_eq!(codes(replica.http, 1, &[ann, ("user", "banned")]).await, "429, OVER_LIMIT 0, OVER_LIMIT 0");
+}
+
 /// Waits until a node has printed `text` more than `before` times.
 async fn wait_for_line(cluster: &TestCluster, node: usize, text: &str, before: usize) {
     let deadline = Deadline::after(STARTED_WITHIN);
