@@ -1,7 +1,12 @@
 # The image: the one binary, run by a user of its own. From the repository's root:
 #
 #   docker build -f deploy/Dockerfile -t leasehold:latest .
-FROM docker.io/library/rust:1.95-slim-trixie AS build
+#
+# To package a binary that you already have, as DIR/out/leasehold, add --build-context build=DIR.
+ARG BUILD_IMAGE=docker.io/library/rust:1.95-slim-trixie
+ARG RUNTIME_IMAGE=docker.io/library/debian:trixie-slim
+
+FROM ${BUILD_IMAGE} AS build
 WORKDIR /src
 COPY . .
 # The registry and what was compiled before stay with the builder, not in the image.
@@ -10,7 +15,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     cargo build --profile dist --locked --bin leasehold \
  && install -D target/dist/leasehold /out/leasehold
 
-FROM docker.io/library/debian:trixie-slim
+FROM ${RUNTIME_IMAGE}
 RUN useradd --system --uid 10001 --user-group --home-dir /var/lib/leasehold --shell /usr/sbin/nologin leasehold \
  && install -d -o leasehold -g leasehold -m 0700 /var/lib/leasehold \
  && install -d -o leasehold -g leasehold -m 0755 /run/leasehold
@@ -26,4 +31,6 @@ STOPSIGNAL SIGTERM
 # Checks only this node, because a restart cannot bring back others. A sidecar's manifest has its own check. With mTLS,
 # set LEASEHOLD_CA, LEASEHOLD_CERT and LEASEHOLD_KEY to an observer's files.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=3 CMD ["leasehold", "health", "--this-node"]
-CMD ["leasehold", "node", "--config", "/etc/leasehold/node.yaml"]
+# A node, unless the container is set up for envoyproxy/ratelimit, whose manifests need no command.
+CMD if [ -n "$RUNTIME_ROOT$CONFIG_TYPE" ] || [ -d /srv/runtime_data ]; then exec leasehold ratelimit; fi; \
+    exec leasehold node --config /etc/leasehold/node.yaml

@@ -34,9 +34,9 @@ fn mounted(compose: &Value, service: &Value, target: &str) -> String {
 
 /// What a container runs.
 fn config_of(service: &Value) -> String {
-    let of_image = || serde_json::from_str(instruction("CMD").last().expect("a command")).expect("a list");
-    let command: Value = service.get("command").cloned().unwrap_or_else(of_image);
-    let words = texts(&command, "");
+    let script = instruction("CMD").remove(0);
+    let of_image = || script.rsplit("exec ").next().expect("a command").split(' ').collect();
+    let words = service.get("command").map_or_else(of_image, |command| texts(command, ""));
     check_command(&words);
     (*words.last().expect("a path")).to_owned()
 }
@@ -127,9 +127,9 @@ fn instruction(name: &str) -> Vec<String> {
 
 #[test]
 fn the_image_is_built_in_two_stages_and_runs_as_nobody_special() {
-    let stages = instruction("FROM");
-    assert_eq!(stages.len(), 2, "{stages:?}");
-    assert!(stages[0].ends_with(" AS build") && stages[1].contains("slim"), "{stages:?}");
+    assert_eq!(instruction("FROM"), ["${BUILD_IMAGE} AS build", "${RUNTIME_IMAGE}"]);
+    let stages = instruction("ARG");
+    assert!(stages[1].contains("slim"), "{stages:?}");
     assert!(instruction("COPY").iter().any(|copy| copy.starts_with("--from=build ")));
     let user = instruction("USER").remove(0);
     let id: u32 = user.split(':').next().and_then(|id| id.parse().ok()).expect("a number");
@@ -146,8 +146,10 @@ fn the_image_is_built_in_two_stages_and_runs_as_nobody_special() {
 
 #[test]
 fn the_image_runs_and_looks_after_what_the_program_has() {
-    let command: Value = serde_json::from_str(&instruction("CMD").remove(0)).expect("a list");
-    check_command(&texts(&command, ""));
+    let script = instruction("CMD").remove(0);
+    let commands: Vec<_> = script.split(';').filter_map(|part| Some(part.split_once("exec ")?.1)).collect();
+    assert_eq!(commands.len(), 2, "{script}");
+    commands.iter().for_each(|command| check_command(&command.split(' ').collect::<Vec<_>>()));
     let health = instruction("HEALTHCHECK").remove(0);
     let (_, health) = health.split_once(" CMD ").expect("a command");
     let health: Value = serde_json::from_str(health).expect("a list");
