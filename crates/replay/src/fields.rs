@@ -3,20 +3,20 @@
 //! A field supplies an attribute if `--map` says so, if it has the attribute's name, or if it has a common synonym.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
 
-use leasehold_limit::address::{network_of, network_text};
+use leasehold_limit::address::{network_of, network_text, parse_network};
 use leasehold_limit::check::Attribute;
 use leasehold_model::Stamp;
 use leasehold_service::config::AddressConfig;
 
-use super::time::TimeFormat;
+use super::forwarded::{Proxies, address};
+use super::time::{TimeFormat, may_be_a_date};
 
 /// Field names whose meaning is cached. Further ones are looked up on every line.
 const NAMES_MAX: usize = 1_000;
 
 /// Names that mean the same, as [`fold`] spells them, the preferred one first.
-const SYNONYMS: [&[&str]; 9] = [
+const SYNONYMS: [&[&str]; 10] = [
     &[
         "time",
         "timestamp",
@@ -31,6 +31,10 @@ const SYNONYMS: [&[&str]; 9] = [
         "createdat",
         "eventtime",
         "epoch",
+        "edgestarttimestamp",
+        "startedat",
+        "reqtimesec",
+        "requesttimeepoch",
         "date",
     ],
     &["cost", "hits", "hitsaddend"],
@@ -44,14 +48,48 @@ const SYNONYMS: [&[&str]; 9] = [
         "sourceip",
         "clienthost",
         "downstreamremoteaddress",
+        "clientaddr",
+        "clientaddress",
+        "cip",
+        "cliip",
     ],
-    &["path", "uri", "requesturi", "requestpath", "url"],
-    &["method", "requestmethod", "httpmethod"],
-    &["host", "authority", "httphost", "requesthost"],
-    &["user", "remoteuser"],
-    &["useragent", "httpuseragent"],
+    &[
+        "path",
+        "uri",
+        "requesturi",
+        "requestpath",
+        "url",
+        "urlpath",
+        "requesturl",
+        "csuristem",
+        "clientrequestpath",
+        "clientrequesturi",
+        "reqpath",
+        "xenvoyoriginpath",
+        "resourcepath",
+    ],
+    &["method", "requestmethod", "httpmethod", "csmethod", "clientrequestmethod", "reqmethod"],
+    &[
+        "host",
+        "authority",
+        "httphost",
+        "requesthost",
+        "xhostheader",
+        "cshost",
+        "clientrequesthost",
+        "reqhost",
+    ],
+    &["user", "remoteuser", "csusername"],
+    &["useragent", "httpuseragent", "csuseragent", "clientrequestuseragent"],
     &["apikey", "xapikey", "httpxapikey"],
+    &["status", "statuscode", "responsecode", "scstatus", "edgeresponsestatus"],
 ];
+
+/// The synonyms of `ip`.
+const ADDRESSES: &[&str] = SYNONYMS[2];
+
+/// Names of `X-Forwarded-For`, which supplies an address if no other field does.
+const FORWARDED: [&str; 5] = ["xforwardedfor", "httpxforwardedfor", "forwardedfor", "xff", "fwd"];
 
 /// Endings of a time field's name, and their units as powers of ten nanoseconds.
 const UNITS: [(&str, u32); 6] = [("ns", 0), ("us", 3), ("ms", 6), ("s", 9), ("sec", 9), ("seconds", 9)];
@@ -79,6 +117,11 @@ pub struct Fields {
     slots: Vec<Slot>,
     time: TimeFormat,
     v6_prefix: u8,
+    proxies: Proxies,
+    /// Whether a time has been read. From then on, a number that could be a date is a count of seconds like the others.
+    has_time: bool,
+    /// Requests whose client was chosen from a list with several public addresses.
+    ambiguous_clients: u64,
     /// By field name: what it supplies.
     uses: BTreeMap<String, Vec<Use>>,
 }
@@ -92,6 +135,14 @@ struct Slot {
     default: Option<String>,
     /// Whether any request had a value.
     seen: bool,
+    /// The requests that had none.
+    missing: u64,
+}
+
+impl Slot {
+    fn is_address(&self) -> bool {
+        ADDRESSES.contains(&&*fold(&self.name))
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -100,7 +151,12 @@ struct Use {
     /// Of several fields for a slot, the lowest rank wins.
     rank: usize,
     unit: Option<u32>,
+    /// Whether the value may be a list of addresses.
+    is_address: bool,
 }
+
+/// A field that supplies a slot, with its name and value.
+type Found<'a> = (Use, &'a str, &'a str);
 
 impl Fields {
     /// # Errors
@@ -122,10 +178,32 @@ impl Fields {
             let given = |pairs: &[(String, String)]| {
                 pairs.iter().rfind(|pair| pair.0 == name).map(|pair| pair.1.clone())
             };
-            Slot { name: name.to_owned(), field: given(map), default: given(set), seen: false }
+            Slot { name: name.to_owned(), field: given(map), default: given(set), seen: false, missing: 0 }
         };
         let slots = names.into_iter().map(slot).collect();
-        Ok(Self { slots, time, v6_prefix: AddressConfig::default().v6_prefix, uses: BTreeMap::new() })
+        Ok(Self {
+            slots,
+            time,
+            v6_prefix: AddressConfig::default().v6_prefix,
+            proxies: Proxies::new(&[]),
+            has_time: false,
+            ambiguous_clients: 0,
+            uses: BTreeMap::new(),
+        })
+    }
+
+    /// Skips these networks at the end of an address list, instead of the private ones.
+    ///
+    /// # Errors
+    /// One of them is not an address or a network.
+    pub fn with_trusted_proxies(self, networks: &[String]) -> Result<Self, String> {
+        let parse = |text: &String| {
+            parse_network(text.trim()).ok_or_else(|| {
+                format!("--trusted-proxies: cannot read {text:?}; write a network such as 10.0.0.0/8")
+            })
+        };
+        let networks = networks.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+        Ok(Self { proxies: Proxies::new(&networks), ..self })
     }
 
     /// Whether a column of this name holds the time.
@@ -138,13 +216,13 @@ impl Fields {
         &mut self,
         fields: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Record, String> {
-        let mut best: Vec<Option<(Use, &str)>> = vec![None; self.slots.len()];
+        let mut best: Vec<Option<Found<'_>>> = vec![None; self.slots.len()];
         for (name, value) in fields {
             let value = value.trim();
             let mut offer = |uses: &[Use]| {
                 for found in uses.iter().filter(|_| !matches!(value, "" | "-")) {
-                    if best[found.slot].is_none_or(|(known, _)| found.rank < known.rank) {
-                        best[found.slot] = Some((*found, value));
+                    if best[found.slot].is_none_or(|(known, ..)| found.rank < known.rank) {
+                        best[found.slot] = Some((*found, name, value));
                     }
                 }
             };
@@ -158,20 +236,45 @@ impl Fields {
                 self.uses.insert(name.to_owned(), uses);
             }
         }
-        for (slot, found) in self.slots.iter_mut().zip(&best) {
-            slot.seen |= found.is_some() || slot.default.is_some();
+        let at = self.time_of(best[TIME], best[DATE])?;
+        self.has_time = true;
+        for (slot, found) in self.slots.iter_mut().zip(&mut best) {
+            let has_value = found.is_some() || slot.default.is_some();
+            slot.seen |= has_value;
+            slot.missing += u64::from(!has_value);
+            if let Some((Use { is_address: true, .. }, _, list)) = found
+                && list.contains(',')
+            {
+                self.ambiguous_clients += u64::from(self.proxies.is_ambiguous(list));
+                *list = self.proxies.client(list);
+            }
         }
-        let value = |slot: usize| best[slot].map(|(_, value)| value).or(self.slots[slot].default.as_deref());
-        let (Use { unit, .. }, time) =
-            best[TIME].ok_or("it has no time; name the field with --map time=FIELD")?;
-        let at =
-            self.time.parse(time, unit).or_else(|error| match value(DATE).filter(|date| *date != time) {
-                Some(date) => self.time.parse(&format!("{date} {time}"), None),
-                None => Err(error),
-            })?;
+        let value = |slot: usize| best[slot].map(|(.., value)| value).or(self.slots[slot].default.as_deref());
         let values = (FIXED.len()..self.slots.len())
             .map(|slot| value(slot).map(|text| self.canonical(&self.slots[slot].name, text)));
         Ok(Record { at, cost: value(COST).map_or(Ok(1), cost)?, values: values.collect() })
+    }
+
+    fn time_of(&self, time: Option<Found<'_>>, date: Option<Found<'_>>) -> Result<Stamp, String> {
+        let (Use { unit, .. }, name, time) =
+            time.ok_or("it has no time; name the field with --map time=FIELD")?;
+        let date =
+            date.map(|(.., date)| date).or(self.slots[DATE].default.as_deref()).filter(|date| *date != time);
+        // A spreadsheet's time of day is a fraction, which would pass for seconds.
+        let day =
+            date.filter(|date| may_be_a_date(date) && matches!(time.split(['.', ',']).next(), Some("0")));
+        let joined = day.map(|day| format!("{day}{}", &time[1..]));
+        let time = joined.as_deref().unwrap_or(time);
+        if !self.has_time && self.time.layout.is_none() && unit.is_none() && may_be_a_date(time) {
+            return Err(format!(
+                "{time:.30} in the column {name:?} could be a date or a count of seconds; give --time-format \
+                 spreadsheet, unix, or a layout such as %Y%m%d%H%M"
+            ));
+        }
+        self.time.parse(time, unit).or_else(|error| match date {
+            Some(date) => self.time.parse(&format!("{date} {time}"), None),
+            None => Err(error),
+        })
     }
 
     /// The attributes of a request.
@@ -194,6 +297,22 @@ impl Fields {
         self.slots.iter().filter(|slot| !slot.seen).find_map(|slot| slot.field.as_deref())
     }
 
+    /// Where the client's address was missing or uncertain.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let partial = self.slots.iter().filter(|slot| slot.is_address() && slot.seen && slot.missing > 0);
+        let partial = partial.map(|Slot { name, missing, .. }| {
+            format!("requests without {name}: {missing}; log the client's address, or use --map {name}=FIELD")
+        });
+        let ambiguous = (self.ambiguous_clients > 0).then(|| {
+            format!(
+                "address lists in which the last public address was taken for the client: {}; if it is a CDN or \
+                 another proxy, name all proxies with --trusted-proxies",
+                self.ambiguous_clients
+            )
+        });
+        partial.chain(ambiguous).collect()
+    }
+
     /// The field names that the logs have.
     pub(super) fn names(&self) -> Vec<String> {
         self.uses.keys().filter(|name| !name.is_empty()).cloned().collect()
@@ -207,6 +326,7 @@ impl Fields {
                 || field.ends_with(&format!("_{ending}"));
             is_unit.then_some((stem, *unit))
         });
+        let is_forwarded = FORWARDED.contains(&&*leaf);
         let rank = |index: usize, slot: &Slot| {
             let wanted = slot.field.as_ref().unwrap_or(&slot.name);
             let folded = fold(wanted);
@@ -219,21 +339,34 @@ impl Fields {
             let leaf = Some(&*leaf).filter(|_| index != COST);
             let spellings = [Some(&*whole), stem, leaf].into_iter();
             let mut matches = spellings.flat_map(|spelling| names().map(move |name| Some(name) == spelling));
-            if field == wanted { Some(0) } else { matches.position(|found| found).map(|rank| rank + 1) }
+            let last_resort = (is_forwarded && group == Some(&ADDRESSES)).then_some(usize::MAX);
+            if field == wanted {
+                Some(0)
+            } else {
+                matches.position(|found| found).map(|rank| rank + 1).or(last_resort)
+            }
         };
         let unit = with_unit.map(|(_, unit)| unit);
         let slots = self.slots.iter().enumerate();
-        slots.filter_map(|(index, slot)| Some(Use { slot: index, rank: rank(index, slot)?, unit })).collect()
+        let is_address = |slot: &Slot| is_forwarded || ADDRESSES.contains(&&*leaf) || slot.is_address();
+        slots
+            .filter_map(|(index, slot)| {
+                Some(Use { slot: index, rank: rank(index, slot)?, unit, is_address: is_address(slot) })
+            })
+            .collect()
     }
 
     /// The value that `/v1/authorize` would pass to the rules.
     fn canonical(&self, attribute: &str, text: &str) -> String {
-        let address = || text.parse::<IpAddr>().ok().or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip()));
         let changed = match attribute {
-            "ip" => address().map(|ip| network_text(network_of(ip, self.v6_prefix))),
-            "remote_address" => address().map(|ip| ip.to_string()),
+            "ip" => address(text).map(|ip| network_text(network_of(ip, self.v6_prefix))),
+            "remote_address" => address(text).map(|ip| ip.to_string()),
             "path" if text.starts_with('/') => text.split(['?', '#']).next().map(str::to_owned),
-            "path" if text.contains("://") => text.parse::<http::Uri>().ok().map(|uri| uri.path().to_owned()),
+            "path" => text
+                .split(['?', '#'])
+                .next()
+                .and_then(|url| url.split_once("://"))
+                .map(|(_, rest)| rest.find('/').map_or("/", |start| &rest[start..]).to_owned()),
             "host" => text.parse::<http::uri::Authority>().ok().map(|host| host.host().to_ascii_lowercase()),
             _ => None,
         };

@@ -1,16 +1,23 @@
-//! Splits one log line into named fields: nginx and Apache, Envoy's default format, CSV and JSON Lines.
+//! Detects the format of a log line, and reads the formats that have a header: CSV and the W3C extended log format.
 //!
 //! Invariant: a record is one line, so a damaged line never affects the next.
 
+mod json;
+mod text;
+
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
-use serde_json::Value;
 
 use super::fields::{Fields, Record};
+
+/// The directives of the W3C format that say nothing about its fields.
+const DIRECTIVES: [&str; 6] = ["#Version:", "#Software:", "#Date:", "#Start-Date:", "#End-Date:", "#Remark:"];
 
 /// Reads the lines of one file. It is CSV if a header comes before the first request; other formats are detected per line.
 #[derive(Default)]
 pub(super) struct Parser {
     csv: Option<Csv>,
+    /// The names of the latest `#Fields:` directive.
+    w3c: Option<Vec<String>>,
     has_requests: bool,
 }
 
@@ -29,11 +36,18 @@ impl Parser {
         if let Some(csv) = &mut self.csv {
             return csv.row(line, fields);
         }
-        let record = if trimmed.starts_with('{') {
-            json(trimmed, fields)?
-        } else if trimmed.starts_with("# ") {
+        if let Some(names) = trimmed.strip_prefix("#Fields:") {
+            self.w3c = Some(names.split_whitespace().map(str::to_owned).collect());
             return Ok(None);
-        } else if let Some(found) = access_log(trimmed) {
+        }
+        let message = text::without_prefix(trimmed);
+        let record = if trimmed.starts_with("# ") || DIRECTIVES.iter().any(|name| trimmed.starts_with(name)) {
+            return Ok(None);
+        } else if let Some(names) = &self.w3c {
+            w3c_row(names, trimmed, fields)?
+        } else if message.starts_with('{') {
+            fields.record(json::split(message)?.iter().map(|(name, value)| (&**name, &**value)))?
+        } else if let Some(found) = text::split(trimmed) {
             fields.record(found)?
         } else if !self.has_requests
             && let Some(csv) = Csv::with_header(line, fields)
@@ -42,14 +56,24 @@ impl Parser {
             return Ok(None);
         } else {
             return Err(
-                "it is not an nginx, Apache, Envoy or JSON log line, or a CSV header with a time column \
-                        (name one with --map time=COLUMN)"
+                "it is not an nginx, Apache, Envoy, HAProxy, AWS load balancer, logfmt or JSON line, or a CSV \
+                 header with a time column (name one with --map time=COLUMN)"
                     .to_owned(),
             );
         };
         self.has_requests = true;
         Ok(Some(record))
     }
+}
+
+/// CloudFront separates values with tabs, and IIS with spaces.
+fn w3c_row(names: &[String], line: &str, fields: &mut Fields) -> Result<Record, String> {
+    let values: Vec<_> =
+        if line.contains('\t') { line.split('\t').collect() } else { line.split_whitespace().collect() };
+    if values.len() != names.len() {
+        return Err(format!("it has {} values and #Fields names {}", values.len(), names.len()));
+    }
+    fields.record(names.iter().map(String::as_str).zip(values))
 }
 
 impl Csv {
@@ -93,75 +117,4 @@ fn cells(reader: &mut Reader, line: &str) -> Result<Vec<String>, String> {
             return Ok(cells);
         }
     }
-}
-
-fn json(line: &str, fields: &mut Fields) -> Result<Record, String> {
-    let value = serde_json::from_str(line.trim_end_matches(','))
-        .map_err(|error| format!("invalid JSON at column {}; write one object per line", error.column()))?;
-    let mut flat = Vec::new();
-    flatten(String::new(), value, &mut flat);
-    // nginx's `$request`.
-    let request = flat.iter().filter(|(name, _)| name == "request").flat_map(|(_, line)| request_line(line));
-    fields.record(flat.iter().map(|(name, value)| (&**name, &**value)).chain(request))
-}
-
-/// Nested names are joined with dots. Of a list, such as a header's values, the first item counts.
-fn flatten(path: String, value: Value, flat: &mut Vec<(String, String)>) {
-    match value {
-        Value::Null => {}
-        Value::String(text) => flat.push((path, text)),
-        Value::Bool(_) | Value::Number(_) => flat.push((path, value.to_string())),
-        Value::Array(items) => flatten(path, items.into_iter().next().unwrap_or_default(), flat),
-        Value::Object(members) => {
-            for (name, value) in members {
-                flatten(if path.is_empty() { name } else { format!("{path}.{name}") }, value, flat);
-            }
-        }
-    }
-}
-
-/// Both formats have `[time] "request" status`, and quoted fields later. Only Envoy's begins with the time.
-fn access_log(line: &str) -> Option<Vec<(&str, &str)>> {
-    let (before, rest) = line.split_once("] \"")?;
-    let (client, time) = before.rsplit_once('[')?;
-    let (request, mut rest) = until_quote(rest)?;
-    let mut found = vec![("time", time), ("status", rest.split_whitespace().next()?)];
-    found.extend(request_line(request));
-    let mut quoted = Vec::new();
-    while let Some((_, open)) = rest.split_once('"') {
-        let (value, after) = until_quote(open)?;
-        quoted.push(value);
-        rest = after;
-    }
-    match *client.split_whitespace().collect::<Vec<_>>() {
-        [] => {
-            // Istio's variant has one more quoted field before these.
-            let &[forwarded, agent, _request_id, host, _upstream] =
-                quoted.get(usize::from(quoted.len() == 6)..)?.first_chunk()?;
-            found.extend([("ip", last_hop(forwarded)), ("user_agent", agent), ("host", host)]);
-            return Some(found);
-        }
-        [host, ip, "-", user] => found.extend([("host", host), ("ip", ip), ("user", user)]),
-        [.., ip, "-", user] | [ip, _, user, ..] => found.extend([("ip", ip), ("user", user)]),
-        _ => return None,
-    }
-    found.extend(["referer", "user_agent"].into_iter().zip(quoted.iter().copied()));
-    found.extend(quoted.get(2).map(|forwarded| ("x_forwarded_for", last_hop(forwarded))));
-    Some(found)
-}
-
-/// The entry of `X-Forwarded-For` that the nearest proxy wrote. The client controls the earlier ones.
-fn last_hop(forwarded: &str) -> &str {
-    forwarded.rsplit(',').next().unwrap_or(forwarded)
-}
-
-fn request_line(line: &str) -> impl Iterator<Item = (&str, &str)> {
-    ["method", "path"].into_iter().zip(line.split(' ')).filter(move |_| line.contains(' '))
-}
-
-/// Splits at the first quote that no backslash escapes.
-fn until_quote(text: &str) -> Option<(&str, &str)> {
-    let is_escaped = |at: usize| text[..at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1;
-    let (end, _) = text.match_indices('"').find(|(at, _)| !is_escaped(*at))?;
-    Some((&text[..end], &text[end + 1..]))
 }

@@ -134,7 +134,13 @@ impl Logs {
                 plain(&fields.join(", "))
             );
         }
-        Ok(Input { from: time::show(first), to: time::show(last), fields, ..self.input })
+        Ok(Input {
+            from: time::show(first),
+            to: time::show(last),
+            fields,
+            address_warnings: self.fields.warnings(),
+            ..self.input
+        })
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub mod fields;
 mod formats;
+mod forwarded;
 pub mod input;
 pub mod limiter;
 pub mod report;

@@ -32,6 +32,8 @@ pub struct Input {
     pub(super) out_of_order: u64,
     #[serde(skip)]
     pub(super) fields: Vec<String>,
+    #[serde(skip)]
+    pub(super) address_warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]

@@ -2,24 +2,31 @@
 
 use jiff::fmt::{rfc2822, strtime};
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, civil};
+use jiff::{SignedDuration, Timestamp, civil};
 use leasehold_model::Stamp;
 
 /// Unambiguous layouts besides ISO 8601 and RFC 2822. The first is nginx's and Apache's.
-const LAYOUTS: [&str; 7] = [
+const LAYOUTS: [&str; 8] = [
     "%d/%b/%Y:%H:%M:%S%.f %z",
     "%d/%b/%Y:%H:%M:%S%.f",
     "%Y-%m-%d %H:%M:%S%.f %z",
     "%Y-%m-%d %H:%M:%S%.f %:z",
+    "%d/%b/%Y %H:%M:%S%.f",
     "%Y/%m/%d %H:%M:%S%.f",
     "%d.%m.%Y %H:%M:%S%.f",
     "%b %d, %Y @ %H:%M:%S%.f",
 ];
 
+/// Spreadsheets count days from here.
+const SERIAL_EPOCH: civil::DateTime = civil::datetime(1899, 12, 30, 0, 0, 0, 0);
+
+/// The years 2000 to 2099 as such days.
+const SERIAL_DAYS: std::ops::Range<u64> = 36_526..73_051;
+
 /// How timestamps are read.
 #[derive(Clone, Debug)]
 pub struct TimeFormat {
-    /// A `strptime` layout that replaces detection.
+    /// A `strptime` layout that replaces detection, or `spreadsheet` or `unix` for numbers.
     pub layout: Option<String>,
     /// The zone of times without an offset.
     pub zone: TimeZone,
@@ -29,7 +36,9 @@ impl TimeFormat {
     /// Reads a timestamp. A number counts units of 10^`unit` ns; without a unit, its size tells which.
     pub(super) fn parse(&self, text: &str, unit: Option<u32>) -> Result<Stamp, String> {
         let nanos = |time: Timestamp| u64::try_from(time.as_nanosecond()).ok();
-        let parsed = match &self.layout {
+        let parsed = match self.layout.as_deref() {
+            Some("spreadsheet") => serial_date(text, &self.zone).and_then(nanos),
+            Some("unix") => number(text, unit),
             Some(layout) => by_layout(layout, text, &self.zone).and_then(nanos),
             None => number(text, unit).or_else(|| self.detect(text).and_then(nanos)),
         };
@@ -49,6 +58,26 @@ impl TimeFormat {
             .or_else(|| LAYOUTS.iter().find_map(|layout| by_layout(layout, text, zone)))
             .or_else(|| rfc2822::parse(text).ok().map(|time| time.timestamp()))
     }
+}
+
+/// Whether a number could be a spreadsheet's serial date, or a date without separators such as `202603041000`.
+pub(super) fn may_be_a_date(text: &str) -> bool {
+    let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, ""));
+    let is_compact = || {
+        matches!(whole.len(), 8 | 12 | 14)
+            && whole.starts_with("20")
+            && whole[..8].parse::<civil::Date>().is_ok()
+    };
+    fraction.bytes().all(|byte| byte.is_ascii_digit())
+        && whole.parse::<u64>().is_ok_and(|days| SERIAL_DAYS.contains(&days) || is_compact())
+}
+
+/// Rounded to milliseconds, which is what spreadsheets keep.
+fn serial_date(text: &str, zone: &TimeZone) -> Option<Timestamp> {
+    const DIGITS: u32 = 12;
+    let (days, one_day) = (i128::from(number(&text.replace(',', "."), Some(DIGITS))?), 10_i128.pow(DIGITS));
+    let millis = i64::try_from((days * 86_400_000 + one_day / 2) / one_day).ok()?;
+    zone.to_timestamp(SERIAL_EPOCH.checked_add(SignedDuration::from_millis(millis)).ok()?).ok()
 }
 
 fn by_layout(layout: &str, text: &str, zone: &TimeZone) -> Option<Timestamp> {

@@ -72,6 +72,83 @@ fn every_format_gives_the_same_result() {
     check(gzip.finish().unwrap(), &[]);
 }
 
+const NGINX: &str =
+    r#"192.0.2.4 - - [25/Dec/2026:06:00:SS +0000] "GET /login HTTP/1.1" 200 5 "-" "a: b | c""#;
+const ISTIO: &str = r#"[2026-12-25T06:00:SS.000Z] "GET /login HTTP/2" 200 - via_upstream - "-" 0 5 3 2 "-" "curl" "id" "h" "10.0.0.1:80" inbound|80|| 127.0.0.6:1 10.0.0.1:80 192.0.2.4:40SS - default"#;
+const HAPROXY: &str = r#"::ffff:192.0.2.4:40SS [25/Dec/2026:06:00:SS.000] web~ app/s1 0/0/-1/2/+3 200 9 - - ---- 1/1/0/0/0 0/0 {h|a b} "GET https://h/login HTTP/2.0" 0/0/0/0/0 h/TLSv1.3"#;
+
+#[test]
+fn logs_of_load_balancers_and_cdns_give_the_same_result() {
+    let elb = r#"2026-12-25T06:00:SS.000000Z lb 192.0.2.4:40SS - -1 -1 -1 503 - 0 5 "GET https://h:443/login?a=<b> HTTP/1.1" "curl" - -"#;
+    for line in [
+        elb,
+        &format!("h2 {elb}"),
+        r#"2026-12-25T06:00:SS+00:00 heroku[router]: at=info method=GET path="/login" fwd="192.0.2.4" status=200"#,
+        r#"{"ClientIP":"192.0.2.4","ClientRequestURI":"/login?a","EdgeStartTimestamp":17981784SS000000000}"#,
+        r#"{"httpRequest":{"remoteIp":"192.0.2.4","requestUrl":"https://h/login"},"timestamp":"2026-12-25T06:00:SSZ"}"#,
+        r#"{"client_ip":"192.0.2.4","request":{"uri":"/login"},"service":{"path":"/"},"started_at":17981784SS000}"#,
+        r#"{"ip":"192.0.2.4","requestTime":"25/Dec/2026:06:00:SS +0000","resourcePath":"/login"}"#,
+    ] {
+        check(log("", line), &[]);
+    }
+    let header = "#Version: 1.0\n#Fields: date time s-ip c-ip cs-uri-stem time-taken\n";
+    for separator in [" ", "\t"] {
+        check(log(header, &"2026-12-25 06:00:SS 10.0.0.1 192.0.2.4 /login 3".replace(' ', separator)), &[]);
+    }
+}
+
+#[test]
+fn lines_are_found_inside_what_container_runtimes_and_syslog_add() {
+    for line in [NGINX, ISTIO, HAPROXY, r#"{"ts": 17981784SS, "ip": "192.0.2.4", "uri": "/login"}"#] {
+        for prefix in [
+            "",
+            "web-1  | ",
+            "[pod/web/proxy] 2027-01-01T00:00:00.1Z ",
+            "2027-01-01T00:00:00.1Z stdout F ",
+            "Jan  1 00:00:00 lb proxy[7]: ",
+        ] {
+            check(log("", &format!("{prefix}{line}")), &[]);
+        }
+        let docker =
+            json!({ "log": format!("{line}\n"), "stream": "stdout", "time": "2027-01-01T00:00:00Z" });
+        check(log("", &docker.to_string()), &[]);
+        check(log("", &json!({ "message": line }).to_string()), &[]);
+    }
+}
+
+#[test]
+fn the_client_of_an_address_list_is_the_last_that_is_not_a_proxy() {
+    let nginx = |client: &str| log("", &NGINX.replace("192.0.2.4", client));
+    for list in ["192.0.2.4, 10.0.0.1", "192.0.2.4,10.0.0.1,fd00::1", "203.0.113.1SS, 192.0.2.4, 10.0.0.1"] {
+        for client in ["LIST", "\"LIST\"", "h:443 LIST", "LIST 10.0.0.2", "10.0.0.2 (LIST)"] {
+            check(nginx(&client.replace("LIST", list)), &[]);
+        }
+        check(log("t,X-Forwarded-For,path\n", &format!("17981784SS,\"{list}\",/login")), &[]);
+        let forwarded = format!("\"{}\" \"curl\"", list.replace("SS", ""));
+        check(log("", ISTIO).replacen("\"-\" \"curl\"", &forwarded, 2), &[]);
+    }
+    let behind_cdn = nginx("192.0.2.4, 198.51.100.1SS");
+    assert!(stderr(&replay(LOGIN, &behind_cdn, &[])).contains("--trusted-proxies"));
+    check(behind_cdn, &["--trusted-proxies", "198.51.100.0/24"]);
+    assert!(stderr(&replay(LOGIN, nginx("-") + &log("", NGINX), &[])).contains("requests without ip: 4"));
+}
+
+#[test]
+fn a_number_that_could_be_a_date_needs_its_format() {
+    for (log, format, from) in [
+        ("time\n46085.0416666667\n", "spreadsheet", "2026-03-04T01:00:00Z"),
+        ("time;ip\n46085,5;a\n", "spreadsheet", "2026-03-04T12:00:00Z"),
+        ("date,time\n46085,0.25\n", "spreadsheet", "2026-03-04T06:00:00Z"),
+        ("time\n46085\n", "unix", "1970-01-01T12:48:05Z"),
+        ("time\n202603041000\n", "%Y%m%d%H%M", "2026-03-04T10:00:00Z"),
+    ] {
+        let refused = replay(LOGIN, log, &[]);
+        assert!(!refused.status.success() && stderr(&refused).contains("column \"time\""), "{refused:?}");
+        assert_eq!(report(LOGIN, log, &["--time-format", format])["from"], from);
+    }
+    assert_eq!(report(LOGIN, "t\n0\n46085\n", &[])["requests"], 2);
+}
+
 #[test]
 fn unreadable_and_late_lines_are_counted_and_missing_fields_are_named() {
     let damaged = format!("{}\"open\n{}\nsoon,a,b\n1798178405,a,b\n", csv(), "x".repeat(300_000));

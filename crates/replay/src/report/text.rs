@@ -10,7 +10,7 @@ const BARS: [char; 9] = ['.', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '
 impl Input {
     /// What was wrong with the lines.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
+        let mut warnings = self.address_warnings.clone();
         if let Some(first) = &self.first_unreadable {
             warnings
                 .push(format!("unreadable lines skipped: {}; the first is {first}", count(self.unreadable)));

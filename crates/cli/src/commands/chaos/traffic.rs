@@ -38,7 +38,7 @@ pub(super) struct Args {
     /// The caller's timeout, before which the failure mode decides [default: 100ms plus 4 times --rtt].
     #[arg(long, value_name = "TIME", value_parser = timeout)]
     timeout: Option<Duration>,
-    /// Send the requests of this log instead, in order: nginx, Apache, Envoy, CSV or JSON Lines. Repeatable.
+    /// Send the requests of this log instead, in order. It may have any format that `simulate` reads. Repeatable.
     #[arg(long, value_name = "LOG")]
     traffic: Vec<PathBuf>,
     /// Keep the log's timing instead of a fixed rate, this many times faster.

@@ -21,7 +21,7 @@ use leasehold_replay::time::TimeFormat;
 #[command(next_help_heading = "Replaying logs")]
 #[group(args = ["rules", "against", "top", "each"], requires = "rules", conflicts_with_all = ["compare", "limit"])]
 pub(super) struct LogArgs {
-    /// Replay logs against these rules: nginx, Apache, Envoy, CSV or JSON Lines, plain or gzipped.
+    /// Replay logs against these rules: nginx, Apache, Envoy, HAProxy, ALB, CloudFront, Docker, CSV or JSON Lines, plain or gzipped.
     #[arg(long, value_name = "FILE|DIR")]
     pub(super) rules: Option<PathBuf>,
     /// Replay against these rules too, and count the requests that they decide differently.
@@ -50,12 +50,16 @@ pub(in crate::commands) struct LogFormat {
     /// Give an attribute this value where the log has none. Repeatable.
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     set: Vec<(String, String)>,
-    /// The strptime layout of timestamps that are not detected, such as '%m/%d/%Y %H:%M:%S'.
+    /// The strptime layout of timestamps that are not detected, such as '%m/%d/%Y %H:%M:%S'. For numbers,
+    /// `spreadsheet` or `unix`.
     #[arg(long, value_name = "LAYOUT")]
     time_format: Option<String>,
     /// The IANA time zone of timestamps without an offset.
     #[arg(long, value_name = "ZONE", default_value = "UTC", value_parser = TimeZone::get)]
     time_zone: TimeZone,
+    /// The proxies to skip at the end of an address list such as X-Forwarded-For [default: private networks].
+    #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
+    trusted_proxies: Vec<String>,
     /// How many lines a request may be out of order and still be replayed at its own time.
     #[arg(long, value_name = "LINES", default_value_t = 100_000)]
     sort_buffer: usize,
@@ -67,6 +71,7 @@ impl LogFormat {
         let attributes = limiters.iter().flat_map(Limiter::attributes).collect();
         let time = TimeFormat { layout: self.time_format.clone(), zone: self.time_zone.clone() };
         let fields = Fields::new(&attributes, &self.map, &self.set, time)
+            .and_then(|fields| fields.with_trusted_proxies(&self.trusted_proxies))
             .map_err(|why| Failure::usage(anyhow!(why)))?;
         Ok(Logs::open(paths, fields, self.sort_buffer)?)
     }
