@@ -58,6 +58,9 @@ fn assert_quiet(browser: &Browser) {
 async fn assert_fits(browser: &mut Browser, view: View) {
     let fits = "document.documentElement.scrollWidth <= document.documentElement.clientWidth";
     assert_eq!(browser.evaluate(fits).await, json!(true), "{view:?}: it scrolls sideways");
+    let clipped = "[...document.querySelectorAll('.scroll')].filter(box => box.scrollWidth > box.clientWidth)\
+                   .map(box => box.closest('section').id)";
+    assert_eq!(browser.evaluate(clipped).await, json!([]), "{view:?}: tables are clipped");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -71,6 +74,7 @@ async fn the_page_follows_a_cluster_while_nodes_die_and_shows_what_one_knows_tha
     browser.wait_for("all shards are led", &shows("Shards without leader", "0 of 8"), SOON).await;
     browser.wait_for("its region is listed", &says("#regions-rows", "(here)"), SOON).await;
     browser.wait_for("rules are counted", &says("#rules-rows", "api / login"), SOON).await;
+    browser.wait_for("with their limits", &says("#rules-rows", "100/min"), SOON).await;
     browser.wait_for("clocks are compared", &says("#strip", "the furthest from this node's"), SOON).await;
     browser.wait_for("events are told", &says("#feed", "this node is ready for clients"), SOON).await;
     browser.wait_for("no trouble", "document.getElementById('banner').hidden", SOON).await;
@@ -188,6 +192,36 @@ async fn a_page_whose_node_has_gone_says_how_old_it_is() {
     browser.wait_for("it says so", &says("#banner", "has had no update from its node since"), SOON).await;
     browser.wait_for("what it had stays", &shows("This process", "ready"), SOON).await;
     browser.wait_for("with its time", &says("#rules > .note", "as of "), SOON).await;
+
+    // No update arrives any more, so the panels keep what the test gives them.
+    browser.evaluate("void import('/page/usage.js').then(module => { window.usage = module })").await;
+    browser.wait_for("the module", "window.usage !== undefined", SOON).await;
+    assert_ended_leases_leave_no_rows(&mut browser).await;
+    assert_only_meaningful_estimates_are_shown(&mut browser).await;
+    assert_fits(&mut browser, WIDE).await;
+}
+
+async fn assert_ended_leases_leave_no_rows(browser: &mut Browser) {
+    let lease = json!({
+        "edge": "e", "edge_name": "gateway".repeat(9), "key": "0".repeat(32), "domain": "domain".repeat(9),
+        "out": 1_000_000, "granted": 1_000_000, "expires_in_ms": 1,
+    });
+    for count in [3, 3, 1] {
+        let panel = json!({ "leases": { "totals": {}, "leases": vec![&lease; count] } });
+        let rows = format!("usage.showLeases({panel}); document.querySelectorAll('#leases-rows tr').length");
+        assert_eq!(browser.evaluate(&rows).await, count);
+    }
+}
+
+async fn assert_only_meaningful_estimates_are_shown(browser: &mut Browser) {
+    let keys = [("hot", 6_464, 1_472), ("rare", 64, 320)].map(|(key, requests, error)| {
+        json!({ "domain": "api", "rule": "login", "key": key, "requests": requests, "error": error, "refused": 0 })
+    });
+    let panel = json!({ "keys": { "keys": keys } });
+    let cells = format!(
+        "usage.showKeys({panel}); [...document.querySelectorAll('#keys-rows td')].map(cell => cell.textContent)"
+    );
+    assert_eq!(browser.evaluate(&cells).await, json!(["api / login", "hot", "≈ 6,500", "0"]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -198,6 +232,7 @@ async fn an_edge_shows_what_it_decides_and_where_to_ask_for_the_rest() {
     browser.open(&url(edge.admin), WIDE).await;
     browser.wait_for("it leases", &says("#feed", "this sidecar leases from"), SOON).await;
     browser.wait_for("its rules", &says("#rules-rows", "api / login"), SOON).await;
+    browser.wait_for("their limits", &says("#rules-rows", "100/min"), SOON).await;
     browser.wait_for("what nodes know", &says("#leases > .note", "send this request to a node"), SOON).await;
     assert_quiet(&browser);
 }

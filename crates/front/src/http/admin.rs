@@ -6,6 +6,7 @@
 mod cluster;
 mod endpoints;
 mod events;
+mod limits;
 mod live;
 mod panels;
 mod requests;

@@ -27,6 +27,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 use super::super::problem::Problem;
 use super::super::routes::get_only;
 use super::events::{feed, last_event_id};
+use super::limits::Limits;
 use super::stream::{Streams, stream};
 use super::{cluster, panels, usage};
 use crate::events::EVENTS_DEFAULT;
@@ -89,7 +90,10 @@ async fn ended(mut news: watch::Receiver<u64>) {
 
 /// What was told last of each panel, for all streams: a page more asks other nodes for nothing more.
 #[derive(Default)]
-struct Told([Mutex<Last>; PANELS.len()]);
+struct Told {
+    panels: [Mutex<Last>; PANELS.len()],
+    limits: Limits,
+}
 
 /// A message's text, and when it was made.
 type Last = Option<(Instant, Arc<str>)>;
@@ -98,14 +102,14 @@ impl Told {
     /// What is told now of the panel at this place.
     async fn now<D: Admin>(&self, place: usize, admin: &D) -> Arc<str> {
         let (panel, every) = PANELS[place];
-        let mut last = self.0[place].lock().await;
+        let mut last = self.panels[place].lock().await;
         // A little less than a tick, so that a stream alone has something new at each.
         if let Some((at, text)) = &*last
             && at.elapsed() < every.mul_f32(0.9)
         {
             return Arc::clone(text);
         }
-        let text: Arc<str> = panel.json(admin).await.to_string().into();
+        let text: Arc<str> = panel.json(admin, &self.limits).await.to_string().into();
         *last = Some((Instant::now(), Arc::clone(&text)));
         text
     }
@@ -155,11 +159,11 @@ impl Panel {
     }
 
     /// What its route answers.
-    async fn json<D: Admin>(self, admin: &D) -> Value {
+    async fn json<D: Admin>(self, admin: &D, limits: &Limits) -> Value {
         let told = match self {
             Self::Overview => Ok(panels::overview_of(admin).await),
             Self::Cluster => admin.cluster(false).await.map(|status| cluster::status_json(&status)),
-            Self::Traffic => Ok(panels::traffic_json(&admin.traffic(TRAFFIC_DEFAULT, false).await)),
+            Self::Traffic => Ok(panels::traffic_of(admin, limits, TRAFFIC_DEFAULT, false).await),
             Self::Regions => panels::regions_of(admin).await,
             Self::Leases => {
                 admin.leases(None, LEASES_DEFAULT).await.map(|status| usage::leases_json(&status))

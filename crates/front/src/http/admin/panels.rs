@@ -29,7 +29,7 @@
 //!   "step_ms": 5000, "steps_max": 120,
 //!   "rules": [{
 //!     "domain": "api", "rule": "login", "shadow": false, "allowed": 900, "denied": 41, "degraded": 0,
-//!     "allowed_steps": [10, 12], "denied_steps": [0, 1]
+//!     "limit": "5/min", "allowed_steps": [10, 12], "denied_steps": [0, 1]
 //!   }],
 //!   "more": false, "nodes": 3, "nodes_unanswered": []
 //! }
@@ -70,17 +70,20 @@ use serde_json::{Value, json};
 use super::super::problem::Problem;
 use super::super::routes::{get_only, json};
 use super::events::event_json;
+use super::limits::Limits;
 use super::usage::within;
 use crate::AdminError;
 use crate::overview::{NodeGlance, Overview, RegionStatus, RegionsStatus};
-use crate::traffic::{RuleTraffic, TRAFFIC_DEFAULT, TRAFFIC_MAX, TRAFFIC_STEP, TRAFFIC_STEPS, TrafficStatus};
+use crate::traffic::{RuleTraffic, TRAFFIC_DEFAULT, TRAFFIC_MAX, TRAFFIC_STEP, TRAFFIC_STEPS};
 use crate::{Admin, Decider, Readiness, Status};
 
 /// The routes.
 pub(super) fn routes<D: Decider + Admin>() -> Router<Arc<D>> {
+    let limits = Arc::<Limits>::default();
+    let traffic = move |admin, query| traffic::<D>(admin, query, Arc::clone(&limits));
     Router::new()
         .route("/v1/overview", get(overview::<D>).fallback(get_only))
-        .route("/v1/traffic", get(traffic::<D>).fallback(get_only))
+        .route("/v1/traffic", get(traffic).fallback(get_only))
         .route("/v1/regions", get(regions::<D>).fallback(get_only))
 }
 
@@ -107,11 +110,12 @@ pub(super) async fn overview_of(admin: &impl Admin) -> Value {
 async fn traffic<D: Admin>(
     State(admin): State<Arc<D>>,
     query: Result<Query<TrafficQuery>, QueryRejection>,
+    limits: Arc<Limits>,
 ) -> Result<Response, Problem> {
     let Query(TrafficQuery { limit, this_node }) =
         query.map_err(|_| Problem::field("query", "it takes limit=NUMBER and this_node=true"))?;
     let most = within(limit, TRAFFIC_DEFAULT, TRAFFIC_MAX)?;
-    Ok(json(&traffic_json(&admin.traffic(most, this_node).await)))
+    Ok(json(&traffic_of(&*admin, &limits, most, this_node).await))
 }
 
 async fn regions<D: Admin>(State(admin): State<Arc<D>>) -> Result<Response, Problem> {
@@ -155,21 +159,24 @@ fn node_json(node: &NodeGlance) -> Value {
     })
 }
 
-pub(super) fn traffic_json(traffic: &TrafficStatus) -> Value {
+pub(super) async fn traffic_of(admin: &impl Admin, limits: &Limits, most: u32, this_node: bool) -> Value {
+    let traffic = admin.traffic(most, this_node).await;
+    let limits = limits.of(admin, &traffic.rules).await;
     json!({
         "step_ms": TRAFFIC_STEP.millis_ceil(),
         "steps_max": TRAFFIC_STEPS,
-        "rules": traffic.rules.iter().map(rule_json).collect::<Vec<_>>(),
+        "rules": traffic.rules.iter().zip(limits).map(rule_json).collect::<Vec<_>>(),
         "more": traffic.more,
         "nodes": traffic.nodes,
         "nodes_unanswered": traffic.nodes_unanswered,
     })
 }
 
-fn rule_json(rule: &RuleTraffic) -> Value {
+fn rule_json((rule, limit): (&RuleTraffic, Option<String>)) -> Value {
     json!({
         "domain": rule.domain,
         "rule": rule.rule,
+        "limit": limit,
         "shadow": rule.shadow,
         "allowed": rule.allowed,
         "denied": rule.denied,

@@ -34,12 +34,15 @@ export function setText(node, text) {
  * `make(item)` makes a child, `update(child, item)` shows the item in it.
  */
 export function keyed(parent, items, key, make, update) {
-  const known = new Map([...parent.children].map((child) => [child.dataset.key, child]));
+  // Items can share a key, as two leases of one counter do.
+  const unused = new Set(parent.children);
+  const known = new Map([...unused].map((child) => [child.dataset.key, child]));
   let before = null;
   for (const item of items) {
     const name = String(key(item));
     let child = known.get(name);
     known.delete(name);
+    unused.delete(child);
     if (!child) {
       child = make(item);
       child.dataset.key = name;
@@ -49,7 +52,7 @@ export function keyed(parent, items, key, make, update) {
     if (place !== child) parent.insertBefore(child, place);
     before = child;
   }
-  for (const gone of known.values()) gone.remove();
+  for (const gone of unused) gone.remove();
 }
 
 /**

@@ -5,6 +5,9 @@ const tenths = new Intl.NumberFormat("en", { minimumFractionDigits: 1, maximumFr
 
 export const count = (number) => (number === null || number === undefined ? "–" : whole.format(number));
 
+/** An estimate, to two significant digits. */
+export const about = (number) => `≈ ${whole.format(Number(number.toPrecision(2)))}`;
+
 /** A number a second: tenths below 100, where they say something. */
 export const rate = (number) => (number === 0 || number >= 100 ? whole.format(number) : tenths.format(number));
 

@@ -22,6 +22,7 @@ function row(rule, { step_ms, steps_max }) {
     key: `${rule.domain}\n${rule.rule}`,
     cells: [
       { text: `${rule.domain} / ${rule.rule}${rule.shadow ? " (shadow)" : ""}`, kind: "name" },
+      { text: rule.limit ?? "–", kind: "limit" },
       { node: chart(rule, steps_max, `${count(allowed)} allowed and ${count(denied)} denied in the last ten minutes`) },
       { text: rate(latest(rule.allowed_steps)) },
       { text: rate(latest(rule.denied_steps)) },

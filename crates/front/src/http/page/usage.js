@@ -1,23 +1,24 @@
 // Hot keys, leases, and whether all that was lent is accounted for.
 
 import { byId, element, keyed, rows, setText, terms } from "./dom.js";
-import { count, left, shortKey, span } from "./format.js";
+import { about, count, left, shortKey, span } from "./format.js";
 
 export function showKeys({ keys }) {
   if (!keys) return;
   const note = document.querySelector("#keys > .note");
   note.dataset.usual = `of the last ${span(keys.window_ms)}, by hashes; sampled 1 in ${keys.sampled_one_in}`;
-  const items = keys.keys.map((key) => ({
+  // A key that was sampled only a few times may have had a single request for each.
+  const hot = keys.keys.filter((key) => key.error < key.requests);
+  const items = hot.map((key) => ({
     key: `${key.domain}\n${key.rule}\n${key.key}`,
     cells: [
       { text: `${key.domain} / ${key.rule}`, kind: "name" },
       { text: shortKey(key.key), kind: "key", title: key.key },
-      { text: `≈ ${count(key.requests)}` },
-      { text: `± ${count(key.error)}` },
-      { text: count(key.refused) },
+      { text: about(key.requests), title: `${count(key.requests - key.error)} to ${count(key.requests + key.error)}, with 95 % confidence` },
+      { text: key.refused === 0 ? "0" : about(key.refused) },
     ],
   }));
-  rows(byId("keys-rows"), items, "no key has enough requests to be sampled");
+  rows(byId("keys-rows"), items, "no key has enough requests to be estimated");
 }
 
 export function showLeases({ leases }) {

@@ -100,7 +100,7 @@ async fn traffic_is_told_in_the_shape_that_is_documented() {
             "step_ms": 5000, "steps_max": 120,
             "rules": [{
                 "domain": "api", "rule": "login", "shadow": false, "allowed": 900, "denied": 41, "degraded": 2,
-                "allowed_steps": [10, 12], "denied_steps": [0, 1],
+                "limit": null, "allowed_steps": [10, 12], "denied_steps": [0, 1],
             }],
             "more": true, "nodes": 2, "nodes_unanswered": ["c"],
         })

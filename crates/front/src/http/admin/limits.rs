@@ -1,0 +1,45 @@
+//! The limit of each rule as its file spells it, for the status page.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use leasehold_limit::KeySecret;
+use leasehold_limit::rules::{self, rate::describe};
+use tokio::sync::Mutex;
+
+use crate::Admin;
+use crate::traffic::RuleTraffic;
+
+/// The domains that were last asked for. Each is parsed again only when its text has changed.
+#[derive(Default)]
+pub(super) struct Limits(Mutex<BTreeMap<String, Parsed>>);
+
+#[derive(Default)]
+struct Parsed {
+    source: String,
+    by_rule: BTreeMap<Arc<str>, String>,
+}
+
+impl Limits {
+    /// One for each rule; `None` if it is not in force in this process.
+    pub(super) async fn of(&self, admin: &impl Admin, rules: &[RuleTraffic]) -> Vec<Option<String>> {
+        let domains: BTreeSet<&str> = rules.iter().map(|rule| &*rule.domain).collect();
+        let mut cache = self.0.lock().await;
+        cache.retain(|domain, _| domains.contains(&**domain));
+        for domain in domains {
+            let source = admin.rules_get(domain).map(|(source, _)| source).unwrap_or_default();
+            let parsed = cache.entry(domain.to_owned()).or_default();
+            if parsed.source != source {
+                *parsed = tokio::task::spawn_blocking(|| parse(source)).await.unwrap_or_default();
+            }
+        }
+        rules.iter().map(|rule| cache.get(&*rule.domain)?.by_rule.get(&*rule.rule).cloned()).collect()
+    }
+}
+
+fn parse(source: String) -> Parsed {
+    // No counter key is used, so any secret will do.
+    let domains = rules::parse_all(rules::SENT_TEXT, &source, &KeySecret::new([0; 16])).unwrap_or_default();
+    let rules = domains.iter().flat_map(|domain| &domain.rules);
+    Parsed { by_rule: rules.map(|rule| (Arc::clone(&rule.name), describe(&rule.limit))).collect(), source }
+}
