@@ -31,11 +31,11 @@ mod windows;
 use std::fmt;
 use std::time::Duration;
 
-use crate::history::{History, Mode};
-use crate::meter::RuleFigures;
+use crate::history::{BusyPeriods, History, Mode};
+use crate::meter::{RuleFigures, by_rule_without};
 
 pub(crate) use bounded_overshoot::{Reach, overshoot, reach};
-pub(crate) use heals::{NOT_HEALED, regrants, unserved_when_calm};
+pub(crate) use heals::{EXITED, NOT_HEALED, regrants, unserved_when_calm};
 pub(crate) use no_false_denials::Costs;
 pub(crate) use windows::CLOCKS_APART_NS;
 
@@ -186,8 +186,19 @@ impl Checked {
             Mode::MeasureOnly => invariant.name == "bounded_overshoot",
         };
         let findings = INVARIANTS.iter().filter(applies).map(|one| (*one, (one.findings)(history)));
-        let (unheld, missed) = (hold::unheld(history, rules), reached::missed(history));
+        let (unheld, missed) = (hold::unheld(history, rules, &BusyPeriods::NONE), reached::missed(history));
         Self { findings: findings.collect(), unheld, missed }
+    }
+
+    /// Whether nothing is violated once the machine's busy periods are left out. They never excuse a safety violation.
+    pub(crate) fn is_explained_by_busy_machine(&self, history: &History) -> bool {
+        let busy = &history.busy;
+        let explained = |(invariant, findings): &(Invariant, Vec<Finding>)| {
+            findings.is_empty()
+                || (invariant.name == "heals" && heals::findings_without(history, busy).is_empty())
+        };
+        self.findings.iter().all(explained)
+            && hold::unheld(history, &by_rule_without(history, busy), busy).is_empty()
     }
 }
 

@@ -5,6 +5,7 @@
 //! (cost 0) of the keys whose limits hardly refill while it lasts, in `calm`, at the owner: what is used of them is compared
 //! with what was admitted.
 
+mod busy;
 mod event;
 mod names;
 mod reader;
@@ -19,8 +20,9 @@ use std::path::Path;
 
 use thiserror::Error;
 
+pub(crate) use busy::BusyPeriods;
 pub(crate) use event::{
-    Algorithm, Check, Event, Fault, FaultPhase, Held, Lent, Limit, Mode, OnUnavailable, Outcome, Phase,
+    Algorithm, Busy, Check, Event, Fault, FaultPhase, Held, Lent, Limit, Mode, OnUnavailable, Outcome, Phase,
     PhaseName, Reached, Resolved, Rules, Run, Shard, Source, State,
 };
 pub(crate) use names::{Name, Names};
@@ -41,6 +43,9 @@ pub(crate) struct History {
     pub(crate) states: Vec<State>,
     pub(crate) phases: Vec<Phase>,
     pub(crate) reached: Vec<Reached>,
+    pub(crate) busy: BusyPeriods,
+    /// The highest cost of a request for each key.
+    costs_max: BTreeMap<Name, u64>,
     names: Names,
     /// Sets of keys that requests had, each once.
     key_sets: Vec<Vec<Name>>,
@@ -68,12 +73,15 @@ pub(crate) struct Call {
     pub(crate) remaining: Option<u64>,
     pub(crate) retry_after_ns: Option<u64>,
     pub(crate) hasty: bool,
+    /// Admitted from `max_overshoot`, as cold keys are in a healthy cluster too. It says nothing about the owner.
+    pub(crate) from_overshoot: bool,
 }
 
 impl Call {
     /// Whether it got a failure mode's answer, or none.
     pub(crate) const fn is_undecided(&self) -> bool {
-        self.degraded || matches!(self.outcome, Outcome::Unavailable | Outcome::Unknown)
+        (self.degraded && !self.from_overshoot)
+            || matches!(self.outcome, Outcome::Unavailable | Outcome::Unknown)
     }
 }
 
@@ -166,6 +174,10 @@ impl History {
             Event::State(state) => self.states.push(state),
             Event::Phase(phase) => self.phases.push(phase),
             Event::Reached(reached) => self.reached.push(reached),
+            Event::Busy(Busy { from, to }) if to < from => {
+                return Err(("busy.to", format!("{to} is before {from}")));
+            }
+            Event::Busy(busy) => self.busy.add(busy),
         }
         Ok(())
     }
@@ -180,6 +192,19 @@ impl History {
             return Err(("check.returned", "absent although there was an outcome".to_owned()));
         }
         let keys = self.key_names(&check.keys, "check.keys")?;
+        for key in &keys {
+            let cost_max = self.costs_max.entry(*key).or_default();
+            *cost_max = check.cost.max(*cost_max);
+        }
+        let may_overshoot = |key: &Name| {
+            self.rules
+                .iter()
+                .filter_map(|rules| self.limit(*key, rules))
+                .any(|limit| limit.max_overshoot > 0.0)
+        };
+        let from_overshoot = check.outcome == Outcome::Allowed
+            && matches!(check.source, Some(Source::Fallback | Source::BestEffort))
+            && keys.iter().all(may_overshoot);
         let next = KeySet(self.key_sets.len());
         let keys = *self.key_set_of.entry(keys).or_insert_with_key(|keys| {
             self.key_sets.push(keys.clone());
@@ -198,6 +223,7 @@ impl History {
             remaining: check.remaining,
             retry_after_ns: check.retry_after_ns,
             hasty: check.hasty,
+            from_overshoot,
         })
     }
 
@@ -238,6 +264,11 @@ impl History {
         let (limit, _) = self.text(key).split_once('=').unwrap_or((self.text(key), ""));
         let (domain, name) = limit.rsplit_once('/')?;
         rules.limits.iter().find(|limit| limit.domain == domain && limit.name == name)
+    }
+
+    /// The highest cost of a request for a key.
+    pub(crate) fn cost_max(&self, key: Name) -> u64 {
+        self.costs_max.get(&key).copied().unwrap_or(0)
     }
 
     /// Calls whose askers waited for an answer: they tell how everybody was served.

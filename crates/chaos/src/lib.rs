@@ -10,6 +10,7 @@ mod isolate;
 #[doc(hidden)]
 pub mod kit;
 mod look;
+mod machine;
 mod meter;
 mod net;
 mod planted;

@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::check::charges::{charges, is_charged};
 use crate::check::overshoot;
 use crate::check::undershoot::by_key;
-use crate::history::{Call, History, Limit, Name, Outcome};
+use crate::history::{BusyPeriods, Call, History, Limit, Name, Outcome};
 use crate::kit::bound::Operation;
 
 /// What one rule did in a run.
@@ -74,11 +74,18 @@ pub(crate) fn failed_open(call: &Call) -> bool {
 
 /// The figures of every rule that had traffic.
 pub(crate) fn by_rule(history: &History) -> Vec<RuleFigures> {
+    by_rule_without(history, &BusyPeriods::NONE)
+}
+
+/// The same without the waits, denials and fail-open admissions that the `excused` periods can have caused.
+pub(crate) fn by_rule_without(history: &History, excused: &BusyPeriods) -> Vec<RuleFigures> {
     let (mut charged, faults) = (charges(history), outages::faults(history));
+    let is_excused =
+        |call: &Call| excused.affects(call) && !faults.iter().any(|fault| fault.contains(&call.invoked));
     let figures = |((domain, rule), counters): ((&str, &str), Counters<'_>)| {
         let calls: Vec<&Call> = counters.iter().flat_map(|(.., calls)| calls).copied().collect();
         let count = |wanted: &dyn Fn(&Call) -> bool| calls.iter().filter(|call| wanted(call)).count() as u64;
-        let failovers_ms = outages::failovers_ms(history, &calls, &faults);
+        let failovers_ms = outages::failovers_ms(history, &calls, &faults, excused);
         let own_numbers = counters.iter().map(|(_, limit, _)| limit).min_by_key(|limit| &limit.name);
         let mut figures = RuleFigures {
             domain: domain.to_owned(),
@@ -87,7 +94,7 @@ pub(crate) fn by_rule(history: &History) -> Vec<RuleFigures> {
             requests: calls.len() as u64,
             admitted: count(&|call| call.outcome == Outcome::Allowed),
             denied: count(&|call| call.outcome == Outcome::OverLimit),
-            fail_open: count(&failed_open),
+            fail_open: count(&|call| failed_open(call) && !is_excused(call)),
             fail_closed: count(&|call| call.outcome == Outcome::Unavailable),
             unanswered: count(&|call| call.outcome == Outcome::Unknown),
             failover_ms_max: failovers_ms.iter().copied().max(),
@@ -97,7 +104,7 @@ pub(crate) fn by_rule(history: &History) -> Vec<RuleFigures> {
         for (key, limit, calls) in &counters {
             figures.add_overshoot(history, *key, charged.remove(key).unwrap_or_default(), calls);
             if history.rules.len() == 1 {
-                let found = denials::false_denials(history, limit, calls, &faults);
+                let found = denials::false_denials(history, limit, calls, &faults, excused);
                 *figures.false_denials.get_or_insert(0) += found.healthy;
                 *figures.fault_denials.get_or_insert(0) += found.around_faults;
             }

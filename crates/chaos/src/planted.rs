@@ -1,6 +1,6 @@
 //! Known bugs put back: whether the scenario that is made for each catches it, and after how many seconds.
 //!
-//! The running binary must have been built with the feature `planted`.
+//! The binary under test must have been built with the feature `planted`.
 
 use std::time::Duration;
 

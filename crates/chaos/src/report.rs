@@ -10,6 +10,8 @@ mod rules;
 #[cfg(test)]
 mod tests;
 mod timeline;
+#[cfg(test)]
+mod verdicts;
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,6 +28,9 @@ pub use page::html;
 /// Findings of one invariant that are listed. The history has all.
 const FINDINGS_MAX: usize = 10;
 
+/// Restarting a node keeps a small machine busy for less of a run than this.
+const BUSY_PERCENT_WARNED: u64 = 20;
+
 /// How a run ended, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -34,7 +39,7 @@ pub enum Verdict {
     Passed,
     /// The machine lacks something that the scenario needs.
     Skipped,
-    /// A fault never happened, or the run never reached a state that it is meant to test.
+    /// A fault never happened, the run never reached a state that it is meant to test, or the machine was too busy.
     Inconclusive,
     /// An invariant or an expectation was violated.
     Failed,
@@ -103,6 +108,10 @@ impl Report {
         let verdict = match (reasons.is_empty(), checked.missed.is_empty()) {
             (true, true) => Verdict::Passed,
             (true, false) => Verdict::Inconclusive,
+            (false, _) if checked.is_explained_by_busy_machine(history) => {
+                reasons.insert(0, "the machine was busy, which explains the rest; run it on a quieter one or with less load".to_owned());
+                Verdict::Inconclusive
+            }
             (false, _) => Verdict::Failed,
         };
         reasons.extend(checked.missed.iter().map(|missed| format!("never happened: {missed}")));
@@ -146,5 +155,9 @@ fn warnings(history: &History, rules: &[RuleFigures]) -> Vec<String> {
     let undecided = about("were mostly decided by their failure mode, or not answered", |rule| {
         rule.fail_open + rule.fail_closed + rule.unanswered > rule.requests / 2
     });
-    history.run.warnings.iter().cloned().chain(idle).chain(undecided).collect()
+    let busy_percent = history.busy.within_ns(0, history.end()) / (history.end() / 100).max(1);
+    let busy = (busy_percent >= BUSY_PERCENT_WARNED).then(|| {
+        format!("the machine was short of CPU or its disk was slow for {busy_percent} % of the run, which inflates the figures")
+    });
+    history.run.warnings.iter().cloned().chain(idle).chain(undecided).chain(busy).collect()
 }

@@ -22,6 +22,7 @@ use crate::isolate;
 use crate::kit::Deadline;
 use crate::kit::clock::unix_ms;
 use crate::kit::tools::{find_faketime, on_path};
+use crate::machine::Monitor;
 use crate::record::{Progress, Record};
 use crate::report::{Report, Verdict};
 use crate::scenario::{FaultKind, LimitSpec, Need, Scenario, Settings, millis, plan, yaml};
@@ -62,6 +63,8 @@ pub struct Runner {
     pub out: Option<PathBuf>,
     /// The product's version, for reports.
     pub version: String,
+    /// The `leasehold` binary to test. `None`: the current one.
+    pub program: Option<PathBuf>,
     progress: Progress,
     pub(crate) planted: Option<Bug>,
 }
@@ -82,10 +85,10 @@ impl Runner {
     /// With seed 1, keeping nothing.
     #[must_use]
     pub const fn new(progress: Progress) -> Self {
-        Self { seed: 1, out: None, version: String::new(), progress, planted: None }
+        Self { seed: 1, out: None, version: String::new(), program: None, progress, planted: None }
     }
 
-    /// Runs a scenario on processes of the current binary, with its own loads or else with `workload`.
+    /// Runs a scenario on processes of [`Self::program`], with its own loads or else with `workload`.
     ///
     /// # Errors
     /// When the cluster does not start, or the harness cannot do its work.
@@ -194,10 +197,12 @@ impl Runner {
     ) -> io::Result<()> {
         self.progress.say(&format!("starting {}", topology(scenario)));
         let rules = workload.as_ref().map_or_else(|| yaml(&scenario.limits), |workload| workload.rule_file());
-        let mut world = World::start(scenario, rules, self.seed, self.planted).await?;
+        let program = self.program.clone().map_or_else(std::env::current_exe, Ok)?;
+        let mut world = World::start(program, scenario, rules, self.seed, self.planted).await?;
         let record = Record::create(&folder.join(HISTORY), self.progress.clone())?;
         let (run, version) =
             (self.about_scenario(scenario, &record), rules_version(&world).await.unwrap_or(1));
+        let monitor = Monitor::start(record.clone(), world.cluster.folder())?;
         let mut watching = JoinSet::new();
         let ran = if let Some(workload) = workload {
             let hold = Held { failover_max_ms: scenario.hold.regrant_ms, ..run.hold.clone() };
@@ -212,6 +217,7 @@ impl Runner {
             watching.spawn(world.watched().watch(record.clone()));
             with_loads(scenario, self.seed, &mut world, &record).await
         };
+        drop(monitor);
         watching.shutdown().await;
         world.watched().look(&record).await;
         record.phase(PhaseName::End);
@@ -323,8 +329,11 @@ fn topology(scenario: &Scenario) -> String {
     let topology = &scenario.topology;
     let mut text = format!("{} nodes and {} sidecars", topology.nodes, topology.edges);
     if !topology.regions.is_empty() {
-        text +=
-            &format!(" in {} ({} ms apart)", topology.regions.join(", "), scenario.round_trip().as_millis());
+        text += &format!(
+            " in {} (up to {} ms apart)",
+            topology.regions.join(", "),
+            scenario.round_trip().as_millis()
+        );
     }
     text + if isolate::is_isolated() { ", in network namespaces" } else { ", on loopback" }
 }

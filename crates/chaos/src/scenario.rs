@@ -102,6 +102,9 @@ pub(crate) struct Topology {
     /// How long a packet is on its way to another region.
     #[serde(default)]
     pub(crate) between_regions_ms: u64,
+    /// One-way delays that the command line sets for pairs of regions. `between_regions_ms` is then the longest.
+    #[serde(skip)]
+    pair_delays_ms: Vec<([String; 2], u64)>,
     /// More lines of every node's configuration, at the left margin.
     #[serde(default)]
     pub(crate) node_config: String,
@@ -357,7 +360,13 @@ impl Scenario {
         self.needs().into_iter().map(Need::name).collect()
     }
 
-    /// The round trip between two regions.
+    /// The names of its regions.
+    #[must_use]
+    pub fn regions(&self) -> &[String] {
+        &self.topology.regions
+    }
+
+    /// The longest round trip between two regions.
     #[must_use]
     pub const fn round_trip(&self) -> Duration {
         Duration::from_millis(2 * self.topology.between_regions_ms)

@@ -195,6 +195,7 @@ fn describe(Matched { rule, limit, escrow, .. }: &Matched) -> Limit {
         leased: rule.lease == Lease::Auto,
         text: rules::rate::describe(limit),
         calendar: matches!(limit.algorithm(), Algorithm::FixedWindow(Window::Calendar { .. })),
+        post_paid: rule.post_paid(),
         block_for_ns: limit.block_for().map_or(0, |length| length.0),
     }
 }

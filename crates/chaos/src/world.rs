@@ -16,6 +16,7 @@ use crate::kit::tools::find_faketime;
 use crate::kit::{Deadline, Http, Links, Process, Seat, SmallDisk, own_port};
 use leasehold_model::planted::Bug;
 
+use crate::check::EXITED;
 use crate::isolate;
 use crate::look::Watched;
 use crate::net::switch::Switch;
@@ -74,6 +75,7 @@ impl World {
     /// # Errors
     /// When the network or the files can't be made.
     pub(crate) async fn start(
+        program: PathBuf,
         scenario: &Scenario,
         rules: String,
         seed: u64,
@@ -87,7 +89,6 @@ impl World {
         let seats =
             (0..topology.nodes).map(|node| seat(net.as_mut(), Place::Node(node), scenario.region(node)));
         let seats = seats.collect::<io::Result<Vec<Seat>>>()?;
-        let program = std::env::current_exe()?;
         let plan = Plan {
             founders: topology.nodes,
             shards: Some(topology.shards),
@@ -189,10 +190,12 @@ impl World {
 
     /// What lies between regions takes its time.
     pub(crate) fn lengthen_ways(&self) {
-        let (topology, delay) = (&self.scenario.topology, self.scenario.topology.between_regions_ms);
+        let topology = &self.scenario.topology;
         let places = places(topology.nodes, topology.edges);
         for (from, to) in pairs(&places) {
-            if delay > 0 && self.region(from) != self.region(to) {
+            let delay =
+                self.region(from).zip(self.region(to)).map_or(0, |(from, to)| topology.delay_ms(from, to));
+            if delay > 0 {
                 self.net.delay(self.peers(), from, to, Duration::from_millis(delay));
             }
         }
@@ -303,13 +306,15 @@ impl World {
         let mut found = Vec::new();
         for node in self.cluster.running() {
             if self.cluster.has_ended(node) {
-                found.push(format!("node-{node} has exited"));
+                found.push(format!("node-{node} {EXITED}"));
             } else if !self.cluster.is_ready(node).await {
                 found.push(format!("node-{node} is not ready"));
             }
         }
-        for (place, edge) in self.edges.iter().enumerate() {
-            if edge.running.is_none() {
+        for (place, edge) in self.edges.iter_mut().enumerate() {
+            let Some(process) = &mut edge.running else { continue };
+            if !process.is_running() {
+                found.push(format!("edge-{place} {EXITED}"));
                 continue;
             }
             if crate::look::get(edge.seat.admin, "/readyz").await.is_none() {

@@ -5,10 +5,15 @@ use std::collections::BTreeMap;
 
 use super::spans::spans;
 use super::{Finding, seconds};
-use crate::history::{Algorithm, Call, FaultPhase, History, Limit, Mode, Name, Outcome, PhaseName, Source};
+use crate::history::{
+    Algorithm, BusyPeriods, Call, FaultPhase, History, Limit, Mode, Name, Outcome, PhaseName, Source,
+};
 
 /// What a run says when somebody still didn't serve when the time to heal was over; its note says who.
 pub(crate) const NOT_HEALED: &str = "not-healed";
+
+/// How that note describes a crash, which no busy machine explains.
+pub(crate) const EXITED: &str = "has exited";
 
 /// A key that isn't asked for so soon after a kill tells nothing about it.
 const ASKED_WITHIN: u64 = 200_000_000;
@@ -155,7 +160,15 @@ fn is_troubled(history: &History, from: u64, to: u64) -> bool {
 }
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
-    let regrants = regrants(history);
+    findings_without(history, &BusyPeriods::NONE)
+}
+
+/// The findings that remain if the `excused` periods do not count.
+pub(super) fn findings_without(history: &History, excused: &BusyPeriods) -> Vec<Finding> {
+    let mut regrants = regrants(history);
+    for Regrant { at, after, waited, .. } in &mut regrants {
+        (*after, *waited) = (after.map(|after| excused.deduct(*at, after)), excused.deduct(*at, *waited));
+    }
     let slow = slow_half(history, &regrants);
     let late = regrants.into_iter().filter(|regrant| {
         // Faults that overlap have their own time.
@@ -170,9 +183,9 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
         .collect();
     found.extend(slow);
     if overloaded(history).is_none() {
-        found.extend(unserved(history));
+        found.extend(unserved(history, excused));
     }
-    found.extend(away(history));
+    found.extend(away(history, excused));
     found
 }
 
@@ -195,9 +208,13 @@ fn slow_half(history: &History, regrants: &[Regrant]) -> Option<Finding> {
 }
 
 /// Processes that didn't come back by themselves, whether or not somebody asked them for anything.
-fn away(history: &History) -> impl Iterator<Item = Finding> {
+fn away(history: &History, excused: &BusyPeriods) -> impl Iterator<Item = Finding> {
     let notes = history.reached.iter().filter(|reached| reached.name == NOT_HEALED);
-    notes.map(|late| Finding::at(late.at, format!("not recovered in time: {}", late.note)))
+    let began = history.began(PhaseName::Heal).unwrap_or(0);
+    let mostly_busy = move |until: u64| excused.within_ns(began, until) > until.saturating_sub(began) / 2;
+    notes
+        .filter(move |late| late.note.contains(EXITED) || !mostly_busy(late.at))
+        .map(|late| Finding::at(late.at, format!("not recovered in time: {}", late.note)))
 }
 
 /// Of so many checks of a key one may go wrong though all is calm: the machine may be busy with something else.
@@ -229,9 +246,9 @@ pub(super) fn overloaded(history: &History) -> Option<usize> {
 }
 
 /// Keys that weren't served for longer than a failover takes, or again and again, although everything has to be.
-fn unserved(history: &History) -> Vec<Finding> {
+fn unserved(history: &History, excused: &BusyPeriods) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (key, served) in calm(history) {
+    for (key, served) in calm(history, excused) {
         let (longest, at) = served.longest;
         if longest > history.run.regrant_ns {
             found.push(Finding::at(
@@ -251,15 +268,18 @@ fn unserved(history: &History) -> Vec<Finding> {
 
 /// Checks that weren't served though all was calm, and all that were asked then.
 pub(crate) fn unserved_when_calm(history: &History) -> (usize, usize) {
-    calm(history).values().fold((0, 0), |sum, key| (sum.0 + key.unserved, sum.1 + key.checks))
+    calm(history, &BusyPeriods::NONE)
+        .values()
+        .fold((0, 0), |sum, key| (sum.0 + key.unserved, sum.1 + key.checks))
 }
 
 /// By key; under a user's rules by limit, because each of their keys has only a few requests.
-fn calm(history: &History) -> BTreeMap<&str, Served> {
+fn calm<'a>(history: &'a History, excused: &BusyPeriods) -> BTreeMap<&'a str, Served> {
     let Some(calm) = history.began(PhaseName::Calm) else { return BTreeMap::new() };
     let end = history.began(PhaseName::End).unwrap_or_else(|| history.end());
     let mut calls: Vec<&Call> =
         history.waited_for().filter(|call| (calm..end).contains(&call.invoked)).collect();
+    calls.retain(|call| !(call.from_overshoot || (call.is_undecided() && excused.affects(call))));
     calls.sort_by_key(|call| call.returned.unwrap_or(call.invoked));
     let mut keys: BTreeMap<&str, Served> = BTreeMap::new();
     for call in calls {
@@ -267,7 +287,7 @@ fn calm(history: &History) -> BTreeMap<&str, Served> {
         if call.returned.is_none() && call.invoked >= end.saturating_sub(ASKED_WITHIN) {
             continue;
         }
-        let unserved = call.degraded || matches!(call.outcome, Outcome::Unavailable | Outcome::Unknown);
+        let unserved = call.is_undecided();
         for key in history.keys(call.keys) {
             let key = history.text(*key);
             let limit = key.split_once('=').filter(|_| history.run.mode != Mode::Scenario);

@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use super::undershoot::undershoot;
-use crate::history::{Held, History, Outcome};
+use crate::history::{BusyPeriods, Held, History, Outcome};
 use crate::meter::RuleFigures;
 
-/// What the scenario says and wasn't so.
-pub(super) fn unheld(history: &History, rules: &[RuleFigures]) -> Vec<String> {
+/// What the scenario says and wasn't so, outside the `excused` periods.
+pub(super) fn unheld(history: &History, rules: &[RuleFigures], excused: &BusyPeriods) -> Vec<String> {
     let hold = &history.run.hold;
     let silence = hold.silence_max.as_ref().and_then(|(limit, most_ns)| {
-        let (silence, most) = (longest_silence(history, limit), Duration::from_nanos(*most_ns));
+        let (silence, most) = (longest_silence(history, limit, excused), Duration::from_nanos(*most_ns));
         (silence > most).then(|| format!("{limit} stalled for {silence:.2?}, and the maximum is {most:.2?}"))
     });
-    let undershoot = hold.undershoot_max_percent.and_then(|most| too_few(history, most));
+    let excused_percent = 100.0 * excused.within_ns(0, history.end()) as f64 / history.end().max(1) as f64;
+    let undershoot = hold.undershoot_max_percent.and_then(|most| too_few(history, most + excused_percent));
     silence.into_iter().chain(undershoot).chain(rules.iter().flat_map(|rule| exceeded(hold, rule))).collect()
 }
 
@@ -46,7 +47,7 @@ fn too_few(history: &History, most_percent: f64) -> Option<String> {
 }
 
 /// The longest time without a decision on a limit, of any of its counters, while the run lasted.
-fn longest_silence(history: &History, limit: &str) -> Duration {
+fn longest_silence(history: &History, limit: &str, excused: &BusyPeriods) -> Duration {
     let is_of =
         |name: &str| name.split_once('=').map_or(name, |(limit, _)| limit).rsplit('/').next() == Some(limit);
     let decided = |outcome| matches!(outcome, Outcome::Allowed | Outcome::OverLimit);
@@ -56,7 +57,7 @@ fn longest_silence(history: &History, limit: &str) -> Duration {
     let mut ends: Vec<u64> =
         of_limit.filter_map(|call| call.returned).filter(|returned| *returned <= end).collect();
     ends.sort_unstable();
-    let longest = ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(end);
+    let longest = ends.windows(2).map(|pair| excused.deduct(pair[0], pair[1] - pair[0])).max().unwrap_or(end);
     Duration::from_nanos(longest)
 }
 
@@ -70,7 +71,7 @@ mod tests {
     fn check(hold: Held, history: History, expected: &[&str]) {
         let mut history = history;
         history.run.hold = hold;
-        assert_eq!(unheld(&history, &crate::meter::by_rule(&history)), expected);
+        assert_eq!(unheld(&history, &crate::meter::by_rule(&history), &BusyPeriods::NONE), expected);
     }
 
     #[test]

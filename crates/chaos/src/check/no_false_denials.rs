@@ -21,7 +21,9 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (key, calls) in by_key(history) {
         let Some(limit) = history.limit(key, rules) else { continue };
-        let Some((capacity, refill_ns)) = capacity(limit) else { continue };
+        let Some((capacity, refill_ns)) = capacity(limit, history.cost_max(key)) else { continue };
+        // The most expensive request can lock a key out for all others.
+        let locking_cost = if limit.block_for_ns > 0 { history.cost_max(key) } else { 0 };
         let refill_ns = refill_ns.saturating_add(limit.block_for_ns);
         let (denials, others): (Vec<&Call>, Vec<&Call>) =
             calls.into_iter().partition(|call| claims_used_up(history, call));
@@ -32,7 +34,9 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
             let from = denial.invoked.saturating_sub(refill_ns.saturating_add(2 * history.run.lease_ns));
             let to = denial.returned.unwrap_or(u64::MAX);
             let used_max = begun.before(to.saturating_add(1)) - ended.before(from) + expired;
-            if (to < trouble_from || from >= calm_from) && used_max + denial.cost <= capacity {
+            if (to < trouble_from || from >= calm_from)
+                && used_max + denial.cost.max(locking_cost) <= capacity
+            {
                 let (process, key) = (history.text(denial.door), history.text(key));
                 let retry = seconds(denial.retry_after_ns.unwrap_or_default());
                 findings.push(Finding::at(
@@ -55,12 +59,13 @@ fn claims_used_up(history: &History, call: &Call) -> bool {
 }
 
 /// The units that a counter holds, and how long a charge can count against them.
-fn capacity(limit: &Limit) -> Option<(u64, u64)> {
+fn capacity(limit: &Limit, cost_max: u64) -> Option<(u64, u64)> {
     match limit.algorithm {
         _ if limit.on_unavailable == OnUnavailable::Local => None,
         Algorithm::Shaper => None,
         Algorithm::TokenBucket | Algorithm::LeakyBucket => {
-            Some((limit.burst, limit.period_ns.div_ceil(limit.amount.max(1)).saturating_mul(limit.burst)))
+            let used_max = limit.burst.saturating_add(limit.debt_max(cost_max));
+            Some((limit.burst, limit.period_ns.div_ceil(limit.amount.max(1)).saturating_mul(used_max)))
         }
         Algorithm::FixedWindow | Algorithm::SlidingLog => Some((limit.amount, limit.period_ns)),
         Algorithm::SlidingCounter => Some((limit.amount, limit.period_ns.saturating_mul(2))),

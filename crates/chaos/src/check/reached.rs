@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::charges::{charges, is_charged};
 use super::isolation::isolations;
-use crate::history::{Call, Fault, FaultPhase, History, Mode, Name, Outcome, PhaseName, Source};
+use crate::history::{Fault, FaultPhase, History, Mode, Name, Outcome, PhaseName, Source};
 
 /// A request got no answer, and the log later had it.
 pub(crate) const UNKNOWN_FOUND_COMMITTED: &str = "unknown_found_committed";
@@ -71,7 +71,8 @@ pub(crate) fn missed(history: &History) -> Vec<String> {
     let missed = history.run.must_reach.iter().filter(|name| !reached.contains(*name)).cloned();
     let is_done = |name: &&String| history.faults.iter().any(|fault| fault.name == **name);
     let undone = history.run.faults.iter().filter(|name| !is_done(name));
-    let undecided = history.run.mode != Mode::Scenario && history.calls.iter().all(Call::is_undecided);
+    let undecided = history.run.mode != Mode::Scenario
+        && history.calls.iter().all(|call| call.is_undecided() || call.from_overshoot);
     let undecided = undecided.then(|| "a decision by a counter's owner".to_owned());
     let overloaded = super::heals::overloaded(history).map(|percent| {
         format!("a healthy start; {percent} % of the requests timed out before any fault, so lower --rate or raise --timeout")

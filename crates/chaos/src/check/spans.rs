@@ -59,11 +59,10 @@ fn bound_between(
         .map(|rules| rules.version)
         .max()
         .unwrap_or(0);
-    let mut possible = history
-        .rules
-        .iter()
-        .filter(|rules| rules.version >= superseded && rules.pushed < to)
-        .map(|rules| history.limit(key, rules).map(|limit| bound(limit, history.run.clock_ppm)));
+    let mut possible =
+        history.rules.iter().filter(|rules| rules.version >= superseded && rules.pushed < to).map(|rules| {
+            history.limit(key, rules).map(|limit| bound(limit, history.cost_max(key), history.run.clock_ppm))
+        });
     let first = possible.next()??;
     possible.try_fold(first, |(bound, short), other| {
         let (other, other_short) = other?;
@@ -72,32 +71,35 @@ fn bound_between(
 }
 
 /// What a limit lets be admitted in intervals of any length, and in short ones.
-fn bound(limit: &Limit, clock_ppm: u64) -> (Bound, Option<(u64, Duration)>) {
+fn bound(limit: &Limit, cost_max: u64, clock_ppm: u64) -> (Bound, Option<(u64, Duration)>) {
     let over_ppm = millionths(limit.max_overshoot);
     let over = |units: u64| {
         let units = u128::from(units) * u128::from(MILLION + over_ppm) / u128::from(MILLION);
         u64::try_from(units).unwrap_or(u64::MAX)
     };
+    // A bucket repays debt from its refill. Each window can end with new debt.
+    let debt = limit.debt_max(cost_max);
+    let amount = if limit.is_bucket() { limit.amount } else { limit.amount.saturating_add(debt) };
     let burst = match limit.algorithm {
-        Algorithm::TokenBucket | Algorithm::LeakyBucket => limit.burst,
+        Algorithm::TokenBucket | Algorithm::LeakyBucket => limit.burst.saturating_add(debt),
         // One unit departs while others wait.
         Algorithm::Shaper => limit.burst.saturating_add(1),
         // An interval of no length may touch the end of one window and the beginning of the next.
-        Algorithm::FixedWindow => limit.amount.saturating_mul(2),
-        Algorithm::SlidingLog => limit.amount,
+        Algorithm::FixedWindow => amount.saturating_mul(2),
+        Algorithm::SlidingLog => amount,
         // What is left of the last window is rounded down.
-        Algorithm::SlidingCounter => limit.amount.saturating_add(1),
+        Algorithm::SlidingCounter => amount.saturating_add(1),
     };
     let bound = Bound {
         burst,
-        units: limit.amount,
+        units: amount,
         period: Duration::from_nanos(limit.period_ns),
         fast_ppm: clock_ppm,
         over_ppm,
     };
     let slow = u128::from(limit.period_ns) * u128::from(MILLION) / u128::from(MILLION + clock_ppm);
     let shorter = Duration::from_nanos(u64::try_from(slow).unwrap_or(u64::MAX));
-    let short = (limit.algorithm == Algorithm::SlidingLog).then(|| (over(limit.amount), shorter));
+    let short = (limit.algorithm == Algorithm::SlidingLog).then(|| (over(amount), shorter));
     (bound, short)
 }
 
@@ -159,7 +161,7 @@ mod tests {
     fn each_algorithm_has_its_own_bound() {
         let of = |algorithm| {
             let limit = Limit { algorithm, burst: 3, ..limit("a", 10) };
-            let (bound, short) = bound(&limit, 0);
+            let (bound, short) = bound(&limit, 1, 0);
             (bound.burst, short)
         };
         assert_eq!(of(Algorithm::TokenBucket), (3, None));

@@ -44,7 +44,8 @@ pub(super) fn overfull(history: &History, key: Name, operations: &[Operation]) -
     else {
         return Vec::new();
     };
-    let most = u128::from(limit.amount) * u128::from(1_000_000 + millionths(limit.max_overshoot)) / 1_000_000;
+    let amount = limit.amount.saturating_add(limit.debt_max(history.cost_max(key)));
+    let most = u128::from(amount) * u128::from(1_000_000 + millionths(limit.max_overshoot)) / 1_000_000;
     let (most, grid) = (u64::try_from(most).unwrap_or(u64::MAX), limit.window_grid_ns());
     let windows = by_window(operations, began, grid).into_iter().filter(|(_, admitted)| *admitted > most);
     let start = |window: u64| window.saturating_mul(grid).saturating_sub(began);

@@ -17,6 +17,7 @@ pub(crate) enum Event {
     State(State),
     Phase(Phase),
     Reached(Reached),
+    Busy(Busy),
 }
 
 /// The first line: what was run and what it promised.
@@ -209,6 +210,9 @@ pub(crate) struct Limit {
     /// How long a denial locks a key out.
     #[serde(default)]
     pub(crate) block_for_ns: u64,
+    /// Whether a request is admitted while one token is left, and charged in full.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) post_paid: bool,
 }
 
 /// In every time zone, calendar windows start at a multiple of 15 minutes since 1970.
@@ -228,6 +232,11 @@ impl Limit {
     /// The tokens that an unused key admits at once.
     pub(crate) const fn capacity(&self) -> u64 {
         if self.is_bucket() { self.burst } else { self.amount }
+    }
+
+    /// The most debt that requests of up to `cost_max` tokens can leave.
+    pub(crate) const fn debt_max(&self, cost_max: u64) -> u64 {
+        if self.post_paid { cost_max.saturating_sub(1) } else { 0 }
     }
 
     /// No fixed window starts between two multiples of this since 1970.
@@ -470,4 +479,11 @@ pub(crate) struct Reached {
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) note: String,
+}
+
+/// A period in which the machine kept the run waiting for a CPU or for the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Busy {
+    pub(crate) from: u64,
+    pub(crate) to: u64,
 }

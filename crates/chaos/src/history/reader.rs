@@ -99,6 +99,7 @@ fn event(text: &str, line: u64) -> Result<Event, ReadError> {
         "state" => fields(text, line, name).map(Event::State),
         "phase" => fields(text, line, name).map(Event::Phase),
         "reached" => fields(text, line, name).map(Event::Reached),
+        "busy" => fields(text, line, name).map(Event::Busy),
         _ => Err(ReadError::Line { line, problem: format!("no such event: {name}") }),
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::outages::{Period, overlap};
 use crate::check::spans::millionths;
 use crate::check::{CLOCKS_APART_NS, Costs};
-use crate::history::{Algorithm, Call, History, Limit, OnUnavailable, Outcome};
+use crate::history::{Algorithm, BusyPeriods, Call, History, Limit, OnUnavailable, Outcome};
 
 /// A request that timed out can still be charged for this long.
 const LATE_CHARGE_NS: u64 = 5_000_000_000;
@@ -27,6 +27,7 @@ pub(super) fn false_denials(
     limit: &Limit,
     calls: &[&Call],
     faults: &[Period],
+    excused: &BusyPeriods,
 ) -> FalseDenials {
     let mut ids = BTreeSet::new();
     let calls: Vec<&Call> =
@@ -46,12 +47,13 @@ pub(super) fn false_denials(
             usage.charge(charged_by(charge), charge.cost);
         }
         let in_flight = sent.before(to.saturating_add(1)) - settled.before(from);
-        let fits = usage.at(from).saturating_add(in_flight).saturating_add(denial.cost) <= usage.capacity;
+        let needed = if limit.post_paid { 1 } else { denial.cost };
+        let fits = usage.at(from).saturating_add(in_flight).saturating_add(needed) <= usage.capacity;
         // Of several limits on one line, any may have refused.
         let is_own = history.keys(denial.keys).len() == 1;
         if fits && is_own && from >= locked_until {
             let in_use = usage.since.min(from)..=to;
-            let near_fault = faults.iter().any(|fault| overlap(fault, &in_use));
+            let near_fault = excused.affects(denial) || faults.iter().any(|fault| overlap(fault, &in_use));
             *(if near_fault { &mut found.around_faults } else { &mut found.healthy }) += 1;
             usage.charge(from, denial.cost);
         } else if denial.outcome == Outcome::Unavailable {
@@ -99,7 +101,8 @@ impl<'a> Usage<'a> {
         if self.limit.is_bucket() {
             self.drain(now);
             let period = u128::from(self.limit.period_ns);
-            self.level.0 = (self.level.0 + u128::from(cost) * period).min(u128::from(self.capacity) * period);
+            let full = u128::from(self.capacity.saturating_add(self.limit.debt_max(cost))) * period;
+            self.level.0 = (self.level.0 + u128::from(cost) * period).min(full).max(self.level.0);
         } else {
             self.entries.push_back((now, cost));
         }

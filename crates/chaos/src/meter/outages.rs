@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::history::{Call, FaultPhase, History, Mode};
+use crate::history::{BusyPeriods, Call, FaultPhase, History, Mode};
 
 /// Affected requests that are closer than this belong to one outage. Keys on other shards are served in between.
 const GAP_NS: u64 = 500_000_000;
@@ -29,11 +29,17 @@ pub(super) fn faults(history: &History) -> Vec<Period> {
 }
 
 /// The longest outage of these calls after each fault that caused one. An outage counts for the last fault that overlaps it.
-pub(super) fn failovers_ms(history: &History, calls: &[&Call], faults: &[Period]) -> Vec<u64> {
+pub(super) fn failovers_ms(
+    history: &History,
+    calls: &[&Call],
+    faults: &[Period],
+    excused: &BusyPeriods,
+) -> Vec<u64> {
     let mut longest = vec![None; faults.len()];
     for outage in outages(history, calls.iter().copied()) {
         if let Some(fault) = faults.iter().rposition(|fault| overlap(fault, &outage)) {
-            longest[fault] = longest[fault].max(Some((outage.end() - outage.start()).div_ceil(1_000_000)));
+            let length_ns = excused.deduct(*outage.start(), outage.end() - outage.start());
+            longest[fault] = longest[fault].max(Some(length_ns.div_ceil(1_000_000)));
         }
     }
     longest.into_iter().flatten().collect()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{FaultKind, Hold, Scenario, ScenarioError, check};
+use super::{FaultKind, Hold, Scenario, ScenarioError, Topology, check};
 
 /// A region needs this many nodes to be the home of a shard.
 pub(super) const NODES_PER_REGION: usize = 3;
@@ -23,6 +23,8 @@ pub struct Settings {
     pub regions: Vec<String>,
     /// The round trip between regions.
     pub round_trip: Option<Duration>,
+    /// Other round trips for particular pairs of regions, in either order.
+    pub pair_round_trips: Vec<([String; 2], Duration)>,
     /// The run fails if a rule has more false denials.
     pub false_denials_max: Option<u64>,
     /// The run fails if a rule has more fail-open admissions.
@@ -33,6 +35,24 @@ pub struct Settings {
 
 pub(crate) fn millis(length: Duration) -> u64 {
     u64::try_from(length.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Topology {
+    /// The one-way delay between two regions.
+    pub(crate) fn delay_ms(&self, from: &str, to: &str) -> u64 {
+        let own = self.pair_delays_ms.iter().find(|(pair, _)| *pair == [from, to] || *pair == [to, from]);
+        if from == to { 0 } else { own.map_or(self.between_regions_ms, |(_, ms)| *ms) }
+    }
+
+    fn set_round_trips(&mut self, given: &[([String; 2], Duration)]) {
+        self.pair_delays_ms = given.iter().map(|(pair, rtt)| (pair.clone(), millis(*rtt) / 2)).collect();
+        let pairs = self.regions.iter().flat_map(|from| self.regions.iter().map(move |to| (from, to)));
+        let distinct = pairs.filter(|(from, to)| from < to);
+        self.pair_delays_ms =
+            distinct.map(|(from, to)| ([from.clone(), to.clone()], self.delay_ms(from, to))).collect();
+        self.between_regions_ms =
+            self.pair_delays_ms.iter().map(|(_, ms)| *ms).max().unwrap_or(self.between_regions_ms);
+    }
 }
 
 impl Scenario {
@@ -51,6 +71,7 @@ impl Scenario {
         topology.edges = settings.sidecars.unwrap_or(topology.edges);
         topology.between_regions_ms =
             settings.round_trip.map_or(topology.between_regions_ms, |rtt| millis(rtt) / 2);
+        topology.set_round_trips(&settings.pair_round_trips);
         self.phases.trouble_s = settings.duration.map_or(self.phases.trouble_s, |length| length.as_secs());
         if settings.user_rules && !self.loads.is_empty() {
             // The other expectations are about the loads that go.

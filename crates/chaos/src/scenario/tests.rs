@@ -162,3 +162,17 @@ fn user_rules_replace_the_loads_and_their_expectations() {
     assert_eq!((scenario.topology.nodes, scenario.region(3)), (6, Some("us")));
     assert!(with("rules-midway").is_err_and(|error| error.fix.contains("without --rules")));
 }
+
+#[test]
+fn a_pair_of_regions_can_have_its_own_round_trip() {
+    let settings = Settings {
+        regions: ["eu", "us", "ap"].map(str::to_owned).into(),
+        round_trip: Some(Duration::from_millis(40)),
+        pair_round_trips: vec![(["us", "ap"].map(str::to_owned), Duration::from_millis(120))],
+        ..Settings::default()
+    };
+    let scenario = Scenario::named("kill-owners").unwrap().with(&settings).unwrap();
+    let pairs = [("ap", "us"), ("us", "ap"), ("eu", "us"), ("eu", "eu")];
+    assert_eq!(pairs.map(|(from, to)| scenario.topology.delay_ms(from, to)), [60, 60, 20, 0]);
+    assert_eq!(scenario.round_trip(), Duration::from_millis(120));
+}

@@ -13,6 +13,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use leasehold_chaos::{Progress, Report, Runner, Scenario, Settings, Verdict};
 use leasehold_service::files::read_text;
 
+use super::round_trips::RoundTrips;
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
 use crate::remote::parse_duration;
@@ -88,9 +89,9 @@ struct Cluster {
     /// Spread the processes over these regions.
     #[arg(long, value_name = "A,B", value_delimiter = ',', conflicts_with = "endpoint")]
     regions: Vec<String>,
-    /// The round trip between regions [default: 40ms].
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
-    rtt: Option<Duration>,
+    /// Round-trip times between regions: 80ms for all pairs, or eu-us=80ms for one [default: 40ms].
+    #[arg(long, value_name = "[A-B=]TIME,...", value_delimiter = ',')]
+    rtt: Vec<String>,
     /// Use loopback even as root, instead of network namespaces.
     #[arg(long)]
     loopback: bool,
@@ -160,9 +161,12 @@ async fn execute(args: &Args, format: Format) -> Result<Outcome, Failure> {
     if args.planted {
         return planted(&runner, &args.scenarios).await;
     }
-    let (settings, mut runs) = (args.settings(), Vec::new());
+    let mut runs = Vec::new();
     let tick = || bar.enable_steady_tick(Duration::from_millis(200));
     if args.endpoints.are_given() {
+        let mut settings = args.settings(&args.endpoints.regions())?;
+        settings.round_trip =
+            settings.pair_round_trips.iter().map(|(_, time)| *time).max().max(settings.round_trip);
         let (length, round_trip) =
             (args.duration.unwrap_or(MEASURE_FOR), settings.round_trip.unwrap_or_default());
         let workload =
@@ -171,7 +175,7 @@ async fn execute(args: &Args, format: Format) -> Result<Outcome, Failure> {
         tick();
         runs.push(runner.measure(endpoints, workload, length, &settings).await?);
     } else {
-        let scenarios = scenarios(&args.scenarios, &settings)?;
+        let scenarios = scenarios(args)?;
         let longest = |of: fn(&Scenario) -> Duration| scenarios.iter().map(of).max().unwrap_or_default();
         // Recovery may take a little longer than planned.
         let length = longest(Scenario::length) * 5 / 4;
@@ -186,22 +190,29 @@ async fn execute(args: &Args, format: Format) -> Result<Outcome, Failure> {
 }
 
 impl Args {
-    fn settings(&self) -> Settings {
+    /// `--rtt` names pairs of `regions`, unless `--regions` replaces those.
+    fn settings(&self, regions: &[String]) -> Result<Settings, Failure> {
         let (cluster, mut settings) = (&self.cluster, Settings::default());
         settings.user_rules = self.traffic.has_rules();
         settings.duration = self.duration;
         (settings.nodes, settings.sidecars) = (cluster.nodes, cluster.sidecars);
         settings.regions.clone_from(&cluster.regions);
-        settings.round_trip = cluster.rtt.or((cluster.regions.len() > 1).then_some(ROUND_TRIP));
+        let regions = if cluster.regions.is_empty() { regions } else { &cluster.regions };
+        let RoundTrips { default, pairs } = RoundTrips::read(&cluster.rtt, regions, DURATION_MAX)?;
+        settings.pair_round_trips = pairs
+            .into_iter()
+            .map(|((a, b), time)| ([regions[a].clone(), regions[b].clone()], time))
+            .collect();
+        settings.round_trip = default.or((cluster.regions.len() > 1).then_some(ROUND_TRIP));
         settings.false_denials_max = self.thresholds.max_false_denials;
         settings.fail_open_max = self.thresholds.max_fail_open;
         settings.failover_max = self.thresholds.max_failover;
-        settings
+        Ok(settings)
     }
 }
 
-fn scenarios(words: &[String], settings: &Settings) -> Result<Vec<Scenario>, Failure> {
-    let named = words.iter().flat_map(|word| Scenario::expand(word));
+fn scenarios(args: &Args) -> Result<Vec<Scenario>, Failure> {
+    let named = args.scenarios.iter().flat_map(|word| Scenario::expand(word));
     let read = |name: &str| {
         let scenario = if name.ends_with(".yaml") || name.ends_with(".yml") {
             return Err(anyhow!("{name}: scenarios are TOML; for a rule file, write --rules {name}"));
@@ -211,11 +222,15 @@ fn scenarios(words: &[String], settings: &Settings) -> Result<Vec<Scenario>, Fai
         } else {
             Scenario::named(name)
         };
-        Ok(scenario?.with(settings)?)
+        Ok(scenario?)
     };
     named
-        .chain(words.is_empty().then_some(DEFAULT_SCENARIO))
-        .map(|name| read(name).map_err(Failure::usage))
+        .chain(args.scenarios.is_empty().then_some(DEFAULT_SCENARIO))
+        .map(|name| {
+            let scenario = read(name).map_err(Failure::usage)?;
+            let settings = args.settings(scenario.regions())?;
+            scenario.with(&settings).map_err(Failure::usage)
+        })
         .collect()
 }
 

@@ -34,8 +34,8 @@ pub(crate) struct Args {
     /// Regions of a cluster, each with its own nodes.
     #[arg(long, value_name = "A,B,...", value_delimiter = ',')]
     regions: Vec<String>,
-    /// Simulated round-trip times between regions [default: 0].
-    #[arg(long, value_name = "A-B=TIME,...", value_delimiter = ',')]
+    /// Simulated round-trip times between regions: 80ms for all pairs, or eu-us=80ms for one [default: 0].
+    #[arg(long, value_name = "[A-B=]TIME,...", value_delimiter = ',')]
     rtt: Vec<String>,
     /// Send each region's sidecar N requests per second (100 without N) and show live statistics. 0 sends none.
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "100", requires = "regions",

@@ -15,6 +15,7 @@ mod keys;
 mod leases;
 mod node;
 mod ratelimit;
+mod round_trips;
 mod rules;
 mod serving;
 mod simulate;

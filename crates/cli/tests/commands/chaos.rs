@@ -70,9 +70,23 @@ fn measuring_finds_a_server_that_admits_more_than_the_rules_say() {
 }
 
 #[test]
+fn the_debt_of_post_paid_rules_is_not_overshoot() {
+    let folder = tempfile::tempdir().unwrap();
+    let rule = |algorithm| {
+        format!("- {{ name: {algorithm}, limit: 100/year, post_paid: true, algorithm: {algorithm} }}\n")
+    };
+    let limits = ["token_bucket", "fixed_window", "sliding_log", "sliding_counter"].map(rule).concat();
+    let rules = file(&folder, "rules.yaml", &format!("domain: llm\nlimits:\n{limits}"));
+    let (dev, log) = (Dev::start(&rules), file(&folder, "log.csv", "t,cost\n1,70\n"));
+    let measure = ["--endpoint", &dev.clients, "--duration", "1s", "--timeout", "10s"];
+    let (code, run, _) = chaos(&folder, &[&measure[..], &["--rules", &rules, "--traffic", &log]].concat());
+    assert_eq!((code, &run["rules"][0]["admitted"]), (0, &Value::from(2)), "{run:#}");
+}
+
+#[test]
 fn a_scenario_that_cannot_run_here_says_what_it_needs_and_fails() {
     let folder = tempfile::tempdir().unwrap();
-    for more in [&[][..], &["--allow-skipped"]] {
+    for more in [&[][..], &["--allow-skipped"], &["--regions", "eu,us,ap", "--rtt", "20ms,eu-us=80ms"]] {
         let (code, run, report) = chaos(&folder, &[&["lossy-network"], more].concat());
         assert_eq!((code, &run["verdict"], &*report), (1, &Value::from("skipped"), ""));
         assert!(run["reasons"][0].as_str().unwrap().starts_with("needs root"), "{run}");
@@ -90,6 +104,7 @@ fn mistakes_exit_2_before_anything_starts() {
     check_fails(&["chaos", "--rules", &rules, "--only", "logon"], 2, "logon");
     check_fails(&["chaos", "--rules", &rules, "--rate", "2001"], 2, "--rate");
     check_fails(&["chaos", "--traffic", "access.log"], 2, "--rules");
+    check_fails(&["chaos", "--regions", "eu,us", "--rtt", "eu-ap=80ms"], 2, "name two of eu, us");
     check_ok(&["chaos", "--print", "kill-owners"], "[[fault]]");
     check_ok(&["chaos", "--list"], "libfaketime");
 }

@@ -1,5 +1,6 @@
 //! The endpoints of measure-only mode, reached as every other command reaches a server.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
@@ -34,6 +35,12 @@ pub(super) struct Args {
 impl Args {
     pub(super) const fn are_given(&self) -> bool {
         !self.endpoint.is_empty()
+    }
+
+    /// The regions that they name.
+    pub(super) fn regions(&self) -> Vec<String> {
+        let named = self.endpoint.iter().filter_map(|given| Some(given.split_once('=')?.0.to_owned()));
+        named.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Connects to all of them. A connection that breaks later is opened again for the next request.

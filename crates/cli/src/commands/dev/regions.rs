@@ -1,14 +1,14 @@
 //! `--regions` and `--rtt`: the regions of a cluster in this process, and how far they are from each other.
 //!
-//! Invariant: every pair of regions has one round trip, whichever of the two is named first; what isn't named is no way at all.
+//! Invariant: every pair of regions has one round trip, whichever of the two is named first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::anyhow;
 
+use crate::commands::round_trips::RoundTrips;
 use crate::failure::Failure;
-use crate::remote::parse_duration;
 
 /// Regions of one process. Further ones are refused: the nodes would only wait for each other's turn on the processor.
 const REGIONS_MAX: usize = 5;
@@ -21,8 +21,7 @@ const NAME_BYTES_MAX: usize = 32;
 #[derive(Debug)]
 pub(super) struct Regions {
     names: Vec<String>,
-    /// By pair, in the order of `names`.
-    round_trips: BTreeMap<(usize, usize), Duration>,
+    round_trips: RoundTrips,
 }
 
 impl Regions {
@@ -38,53 +37,7 @@ impl Regions {
             };
         }
         check_names(names)?;
-        let mut regions = Self { names: names.to_vec(), round_trips: BTreeMap::new() };
-        for item in rtt {
-            regions.add(item)?;
-        }
-        Ok(Some(regions))
-    }
-
-    fn add(&mut self, item: &str) -> Result<(), Failure> {
-        let example = self.example();
-        let (pair, time) = item
-            .split_once('=')
-            .ok_or_else(|| wrong(format!("--rtt: {item:?} has no time"), format!("write --rtt {example}")))?;
-        let places = self.pair(pair)?;
-        let time = parse_duration(time).map_err(|fix| wrong(format!("--rtt: {item:?}"), fix))?;
-        if time > ROUND_TRIP_MAX {
-            let most = format!("write {} ms or less", ROUND_TRIP_MAX.as_millis());
-            return Err(wrong(format!("--rtt: {item:?} is too far for one cluster"), most));
-        }
-        if self.round_trips.insert(places, time).is_some() {
-            return Err(wrong(
-                format!("--rtt: {pair} is named twice"),
-                "name each pair once, in either order",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Where the two regions of `a-b` stand. Names may have dashes too.
-    fn pair(&self, pair: &str) -> Result<(usize, usize), Failure> {
-        let place = |name: &str| self.names.iter().position(|known| known == name);
-        let splits = pair.match_indices('-').map(|(at, dash)| (&pair[..at], &pair[at + dash.len()..]));
-        let known = splits.filter_map(|(a, b)| Some((place(a)?, place(b)?))).next();
-        match known {
-            Some((a, b)) if a == b => {
-                let fix = "leave it out: nodes of one region are next to each other";
-                Err(wrong(format!("--rtt: {pair} is one region"), fix))
-            }
-            Some((a, b)) => Ok((a.min(b), a.max(b))),
-            None => {
-                let fix = format!("name two of {}, for example {}", self.names.join(", "), self.example());
-                Err(wrong(format!("--rtt: {pair:?} is not a pair of --regions"), fix))
-            }
-        }
-    }
-
-    fn example(&self) -> String {
-        format!("{}-{}=80ms", self.names[0], self.names[1])
+        Ok(Some(Self { names: names.to_vec(), round_trips: RoundTrips::read(rtt, names, ROUND_TRIP_MAX)? }))
     }
 
     /// Their names, as they were given.
@@ -94,15 +47,10 @@ impl Regions {
 
     /// How long what a region's node sends is held back on its way to each other region: half of the round trip.
     pub(super) fn delays(&self, from: &str) -> BTreeMap<String, Duration> {
-        let mut delays = BTreeMap::new();
-        for ((a, b), round_trip) in &self.round_trips {
-            for (own, other) in [(a, b), (b, a)] {
-                if self.names[*own] == from {
-                    delays.insert(self.names[*other].clone(), *round_trip / 2);
-                }
-            }
-        }
-        delays
+        let Some(own) = self.names.iter().position(|name| name == from) else { return BTreeMap::new() };
+        let delay =
+            |(other, name): (usize, &String)| (name.clone(), self.round_trips.between(own, other) / 2);
+        self.names.iter().enumerate().map(delay).filter(|(_, delay)| !delay.is_zero()).collect()
     }
 
     /// Every pair with its round trip, as a line.
@@ -111,7 +59,7 @@ impl Regions {
         let pairs = (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b)));
         let described: Vec<_> = pairs
             .map(|(a, b)| {
-                let time = self.round_trips.get(&(a, b)).copied().unwrap_or_default();
+                let time = self.round_trips.between(a, b);
                 format!("{}-{} {} ms", self.names[a], self.names[b], time.as_millis())
             })
             .collect();

@@ -32,6 +32,13 @@ fn each_way_takes_half_of_the_round_trip_and_a_pair_that_is_not_named_none() {
 }
 
 #[test]
+fn a_time_without_a_pair_is_for_all_other_pairs() {
+    let regions = regions("eu,us,ap", "us-eu=80ms, 40ms");
+    assert_eq!(regions.describe(), "eu-us 80 ms, eu-ap 40 ms, us-ap 40 ms");
+    assert_eq!(regions.delays("eu"), [("ap".to_owned(), ms(20)), ("us".to_owned(), ms(40))].into());
+}
+
+#[test]
 fn names_may_have_dashes() {
     let regions = regions("eu-west-1,us-east", "us-east-eu-west-1=90ms");
     assert_eq!(regions.describe(), "eu-west-1-us-east 90 ms");
