@@ -1,6 +1,7 @@
 //! What each release stored, accepted and answered still holds. `tests/compat/record.py` wrote the fixtures with that
 //! release's binary; they are never regenerated with a later one.
 
+mod chaos;
 mod interface;
 mod quota;
 #[path = "../compat/0.1.0/client.rs"]
