@@ -9,6 +9,7 @@ mod edges;
 mod machine;
 mod node;
 mod observed;
+mod rollback;
 mod world;
 mod write_behind;
 

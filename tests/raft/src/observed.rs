@@ -45,6 +45,8 @@ pub struct Reached {
     pub answered_from_memory: u64,
     /// A leader resigned, and its successor took over.
     pub resignations: u64,
+    /// A node started on an older copy of its log.
+    pub rollbacks: u64,
 }
 
 impl Reached {
@@ -61,10 +63,11 @@ impl Reached {
         self.granted_again += other.granted_again;
         self.answered_from_memory += other.answered_from_memory;
         self.resignations += other.resignations;
+        self.rollbacks += other.rollbacks;
     }
 
     /// Name and count of each.
-    pub fn rows(&self) -> [(&'static str, u64); 11] {
+    pub fn rows(&self) -> [(&'static str, u64); 12] {
         [
             ("a leader killed while it was asked", self.killed_while_asked),
             ("a lost answer, later found committed", self.unknown_committed),
@@ -77,6 +80,7 @@ impl Reached {
             ("a grant repeated under its id", self.granted_again),
             ("a check answered from memory", self.answered_from_memory),
             ("a handover by resignation", self.resignations),
+            ("a log that went back in time", self.rollbacks),
         ]
     }
 }
@@ -186,6 +190,12 @@ impl Observed {
         let known = self.snapshots.entry((group, node)).or_default();
         self.reached.snapshots_installed += count.saturating_sub(*known);
         *known = count;
+    }
+
+    /// The node's stored votes were taken from it, so it starts in an older term.
+    pub fn rolled_back(&mut self, node: u64) {
+        self.reached.rollbacks += 1;
+        self.terms.retain(|(_, other), _| *other != node);
     }
 
     /// The node's memory is gone.

@@ -15,6 +15,7 @@ use crate::clients::{Clients, HEALED_WITHIN};
 use crate::edges::{Edges, LIFETIME_MAX_NS};
 use crate::node::{self, ALL_GROUPS, Asker, ENTRIES_MAX, GROUPS, NODES, World, name, open};
 use crate::observed::{Breach, Reached};
+use crate::rollback::{self, Files, is_segment};
 
 /// One step, in nanoseconds.
 pub const MS: u64 = 1_000_000;
@@ -22,6 +23,8 @@ pub const MS: u64 = 1_000_000;
 pub const TROUBLE: u64 = 12_000 * MS;
 /// What edges spend after this was lent when the faults were over.
 const LENT_ANEW: u64 = TROUBLE + LIFETIME_MAX_NS;
+/// How much of a log a rollback loses, at least.
+const ROLLED_BACK_BY: u64 = 1_500 * MS;
 /// Two new asks in this many steps, on average.
 const ASKS_EVERY: u32 = 20;
 
@@ -88,6 +91,8 @@ struct Run<'a> {
     down: Vec<u64>,
     /// Until then nodes die when they take a new term over.
     voters_die: u64,
+    /// When a serving node's log goes back in time. Once in a run: two lost disks of three can lose a commit.
+    rollback_at: Option<u64>,
     now: u64,
     story: Vec<String>,
 }
@@ -128,6 +133,7 @@ pub fn run(seed: u64) -> Outcome {
         excused: Vec::new(),
         down: Vec::new(),
         voters_die: 0,
+        rollback_at: seed.is_multiple_of(2).then_some((3_000 + seed * 997 % 6_000) * MS),
         now: 0,
         story: Vec::new(),
     };
@@ -142,7 +148,18 @@ impl Run<'_> {
         self.tell(format!("faults: {classes:?}"));
         self.clients.want_left(&mut open(&self.world));
         let mut next = 1_500 * MS;
+        let mut older = Vec::new();
         while self.now < TROUBLE {
+            if self.rollback_at == Some(self.now + ROLLED_BACK_BY) {
+                older = self
+                    .disks
+                    .iter()
+                    .map(|disk| rollback::copy(disk, is_segment).expect("it can be read"))
+                    .collect();
+            }
+            if !quiet && self.rollback_at.is_some_and(|at| self.now >= at) {
+                self.roll_back(&older);
+            }
             if self.chance.random_ratio(2, ASKS_EVERY) {
                 self.clients.begin(self.now, &mut self.chance);
             }
@@ -301,6 +318,19 @@ impl Run<'_> {
             }
         }
         self.ends.push((self.now + lasts * MS, Ends::Mend(node, peer)));
+    }
+
+    /// Kills a node that serves, if there is one, and gives it its `older` segments back.
+    fn roll_back(&mut self, older: &[Files]) {
+        let Some(node) = open(&self.world).serving.values().next().copied() else { return };
+        self.tell(format!("the log of node {node} goes back in time"));
+        self.rollback_at = None;
+        let disk = self.disks[node as usize - 1].clone();
+        let mut files = rollback::copy(&disk, |name| !is_segment(name)).expect("it can be read");
+        files.extend_from_slice(&older[node as usize - 1]);
+        self.kill(node, 20);
+        rollback::restore(&disk, &files).expect("a crash ends the disk's faults");
+        open(&self.world).observed.rolled_back(node);
     }
 
     fn kill(&mut self, node: u64, down_ms: u64) {

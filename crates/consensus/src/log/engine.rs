@@ -17,8 +17,10 @@ use super::index::{Effect, Index, Run, SegmentFile};
 use super::read::{Reader, read_run};
 use super::record::{self, Batch, Kind, MARKER_BYTES, Place};
 use super::recover;
+use super::rollback::Rollback;
 use super::segment::{self, Segment};
 use super::{Change, Entry, EntryId, GroupId, LogConfig, OnFatal, OpenError, RECORD_BYTES_MAX, WriteError};
+use crate::clock;
 use crate::disk::Disk;
 
 /// A write is synced when it has grown to this, even if more changes wait: bounds memory and the first one's delay.
@@ -74,6 +76,7 @@ pub struct Engine {
     /// The same, for others: told when a piece of work is done.
     told_full: watch::Sender<bool>,
     stopped: bool,
+    rollback: Option<Arc<Rollback>>,
 }
 
 impl fmt::Debug for Engine {
@@ -104,7 +107,20 @@ impl Engine {
     /// # Errors
     /// When an acknowledged record can't be read back, or the disk fails.
     pub fn open(disk: Arc<dyn Disk>, config: LogConfig, on_fatal: OnFatal) -> Result<Self, OpenError> {
+        Self::open_checked(disk, config, on_fatal, None)
+    }
+
+    /// As [`Self::open`], and keeps the high-water mark of `rollback`.
+    pub(super) fn open_checked(
+        disk: Arc<dyn Disk>,
+        config: LogConfig,
+        on_fatal: OnFatal,
+        rollback: Option<Arc<Rollback>>,
+    ) -> Result<Self, OpenError> {
         let recovered = recover::recover(disk.as_ref())?;
+        if let Some(rollback) = &rollback {
+            rollback.check((recovered.last_sequence, recovered.last_end))?;
+        }
         let mut index = recovered.index;
         index.tail_bytes_max = config.tail_bytes_max;
         let mut engine = Self {
@@ -121,6 +137,7 @@ impl Engine {
             full: false,
             told_full: watch::Sender::new(false),
             stopped: false,
+            rollback,
         };
         // Always a new segment: what a torn write left behind in the last one must never be reached by a record again.
         match engine.roll(0) {
@@ -377,6 +394,7 @@ impl Engine {
     fn flush(&mut self) {
         let Some(staged) = self.staged.take() else { return };
         let active = self.active.as_mut().expect("nothing is staged without a segment");
+        let began = clock::now();
         match active.file.write_at(staged.batch.bytes(), active.end) {
             Ok(()) => {}
             Err(error) if is_full(&error) => {
@@ -390,18 +408,21 @@ impl Engine {
                 return tell(staged.dones, &Err(WriteError::Stopped));
             }
         }
-        if !is_taken_for_synced(&staged.effects)
-            && let Err(error) = active.file.sync_data()
-        {
+        let syncs = !is_taken_for_synced(&staged.effects);
+        if syncs && let Err(error) = active.file.sync_data() {
             self.fail(&error);
             return tell(staged.dones, &Err(WriteError::Stopped));
         }
         active.end += staged.batch.len();
         self.last_end = active.end;
+        if let Some(rollback) = self.rollback.as_ref().filter(|_| syncs) {
+            rollback.advance(self.position());
+        }
         self.buffer = Some(staged.batch.into_buffer())
             .filter(|buffer| buffer.capacity() <= BUFFER_BYTES_MAX)
             .unwrap_or_default();
         let mut index = self.index.lock();
+        index.syncs = (index.syncs.0 + 1, index.syncs.1.saturating_add(clock::now().since(began).0));
         for (group, effect) in staged.effects {
             index.apply(group, effect);
         }

@@ -18,6 +18,8 @@ pub(super) struct Index {
     pub(super) live: LiveMap,
     pub(super) files: BTreeMap<u64, SegmentFile>,
     pub(super) tail_bytes_max: usize,
+    /// The number and total nanoseconds of the synced writes since they were last taken.
+    pub(super) syncs: (u64, u64),
 }
 
 /// A segment that can be read.

@@ -18,6 +18,7 @@ mod read;
 pub(crate) mod receipts;
 mod record;
 mod recover;
+mod rollback;
 mod segment;
 mod tail;
 #[cfg(feature = "simulated")]

@@ -35,13 +35,19 @@ pub struct GroupStore {
     log: Log,
     group: GroupId,
     receipts: Receipts,
+    demoted: bool,
 }
 
 impl GroupStore {
     /// The part of `log` that is `group`'s.
     #[must_use]
     pub fn new(log: Log, group: GroupId) -> Self {
-        Self { log, group, receipts: Receipts::default() }
+        Self { log, group, receipts: Receipts::default(), demoted: false }
+    }
+
+    /// Reports the stored vote as not yet won, so that openraft does not resume leading in its term.
+    pub(crate) const fn demote(&mut self) {
+        self.demoted = true;
     }
 
     /// When its newest entries came.
@@ -145,7 +151,7 @@ impl RaftLogStorage<RaftTypes> for GroupStore {
         let vote = self.log.state(self.group).vote;
         Ok(vote.map(|vote| openraft::Vote {
             leader_id: LeaderId::new(vote.term, vote.node),
-            committed: vote.committed,
+            committed: vote.committed && !self.demoted,
         }))
     }
 

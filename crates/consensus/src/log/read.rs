@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leasehold_model::Nanos;
 use parking_lot::Mutex;
 
 use super::index::{Index, Run, SegmentFile};
@@ -75,6 +76,13 @@ impl Reader {
     pub fn usage(&self) -> Usage {
         let index = self.index.lock();
         Usage { segments: index.files.len(), disk_bytes: index.disk_bytes(), live_bytes: index.live.bytes() }
+    }
+
+    /// The mean duration of a write and its sync since the last call; `None` if there was none.
+    #[must_use]
+    pub fn take_sync_time(&self) -> Option<Nanos> {
+        let (count, total_ns) = std::mem::take(&mut self.index.lock().syncs);
+        total_ns.checked_div(count).map(Nanos)
     }
 
     /// The entries with an index in `range`, in order: those that exist, and of these no more than about `bytes_max`,

@@ -13,6 +13,7 @@ use super::batcher::Batcher;
 use super::engine::Engine;
 use super::read::Reader;
 use super::record::entries_bytes;
+use super::rollback::Rollback;
 #[cfg(feature = "simulated")]
 use super::task::start;
 #[cfg(not(feature = "simulated"))]
@@ -31,6 +32,7 @@ pub struct Log(Arc<Shared>);
 struct Shared {
     reader: Reader,
     batcher: Batcher,
+    rollback: Arc<Rollback>,
     room: Arc<Semaphore>,
     full: watch::Receiver<bool>,
 }
@@ -60,13 +62,15 @@ impl Log {
     /// # Errors
     /// As [`Self::open`].
     pub fn open_on(disk: Arc<dyn Disk>, config: LogConfig, on_fatal: OnFatal) -> Result<Self, OpenError> {
-        let engine = Engine::open(disk, config, Arc::clone(&on_fatal))?;
+        let rollback = Arc::new(Rollback::open(Arc::clone(&disk))?);
+        let engine = Engine::open_checked(disk, config, Arc::clone(&on_fatal), Some(Arc::clone(&rollback)))?;
         let reader = engine.reader();
         let full = engine.full();
         let writer = start(engine, on_fatal)?;
         Ok(Self(Arc::new(Shared {
             reader,
             batcher: Batcher::new(writer),
+            rollback,
             room: Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize)),
             full,
         })))
@@ -92,6 +96,10 @@ impl Log {
     #[must_use]
     pub fn full(&self) -> watch::Receiver<bool> {
         self.0.full.clone()
+    }
+
+    pub(crate) fn rollback(&self) -> &Rollback {
+        &self.0.rollback
     }
 
     /// Waits for the changes that were accepted, and ends the writer. Later ones get [`WriteError::Stopped`]. Blocks.

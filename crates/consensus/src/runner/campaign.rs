@@ -42,7 +42,7 @@ pub(super) async fn campaign(group: &Arc<Group>) {
 async fn ask(group: &Group) -> Verdict {
     let voter_sets = group.voter_sets();
     let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
-    if !voters.contains(&group.me) {
+    if !voters.contains(&group.me) || !group.recovery.may_elect(group.last_log()) {
         return Verdict::NoMajority;
     }
     let last = group.last_log().as_ref().map(messages::log_id);

@@ -13,6 +13,7 @@ use super::Inner;
 use super::campaign::campaign;
 use super::compaction::compact;
 use super::group::Group;
+use super::handover::step_down;
 use crate::clock;
 use crate::transport::PeerEvent;
 
@@ -63,6 +64,10 @@ async fn beat_all(groups: &[Arc<Group>]) {
 fn look_after(group: &Arc<Group>, now: Stamp) -> Option<Stamp> {
     let mut election = group.election.lock();
     if group.leads() {
+        if let Some(term) = group.followers.take_reverted() {
+            let group = Arc::clone(group);
+            leasehold_task::spawn(async move { step_down(&group, term).await });
+        }
         // Who has just lost the lead doesn't ask for it at once.
         election.heard(now);
         return None;

@@ -1,7 +1,8 @@
 //! One group's replica on this node.
 //!
-//! Invariant: a replica serves only when it leads, has applied all that was ever acknowledged (an entry of its own term shows it;
-//! after a restart its whole log does), holds a lease of a majority, and isn't handing over.
+//! Invariant: a replica serves only when it leads, has applied all that was ever acknowledged (an entry of its own term shows it),
+//! holds a lease of a majority, and isn't handing over. It never serves in a term from before its start: its disk may have lost
+//! entries of that term, and it would write others under the same ids.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,19 +11,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leasehold_model::{Nanos, NodeId, Stamp};
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
-use openraft::storage::RaftLogStorageExt;
+use openraft::storage::{RaftLogStorageExt, StorageHelper};
 use openraft::{
     Config, EmptyNode, Entry, EntryPayload, LogId, Membership, Raft, ServerState, SnapshotPolicy, Vote,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::CancellationToken;
 
 use super::compaction::spread;
 use super::contact::{CANDIDATE, Contact, ROUND_TRIP_MAX};
-use super::network::Network;
+use super::network::{Followers, Network};
 use super::receive::Receiving;
+use super::recovery::{Recovery, Stage};
 use super::snapshots::SnapshotDir;
-use super::state::{Resumed, StateMachine};
+use super::state::StateMachine;
 use super::{CreateError, Inner, Leadership, RunnerConfig};
 use crate::blocking::blocking;
 use crate::clock;
@@ -35,7 +38,7 @@ use crate::types::{GroupId, RaftTypes};
 /// Proposals of a group that wait for their answers; at the bound further ones are refused as overloaded. A group commits some
 /// thousands a second, so this is about 100 ms of work: who waits longer has no use for the answer.
 pub(super) const PROPOSALS_MAX: u32 = 512;
-/// An append that wasn't answered is sent again after this.
+/// An append that wasn't answered is sent again after this, unless it is a bulk transfer.
 const APPEND_MAX_MS: u64 = 500;
 /// Entries in one append at most; the log bounds their bytes.
 const ENTRIES_MAX: u64 = 512;
@@ -52,6 +55,11 @@ pub(super) struct Group {
     pub(super) transport: Transport,
     pub(super) machine: StateMachine,
     pub(super) contact: Arc<Contact>,
+    pub(super) followers: Arc<Followers>,
+    pub(super) recovery: Recovery,
+    /// The term in which this replica led before its start.
+    former_term: Option<u64>,
+    pub(super) stopped: CancellationToken,
     pub(super) election: Mutex<Election>,
     pub(super) proposals: Semaphore,
     pub(super) receiving: tokio::sync::Mutex<Option<Receiving>>,
@@ -76,33 +84,42 @@ impl Group {
         let (dir, timing) = (config.group_dir(id), config.timing_of(id));
         let stored = log.state(id);
         let led = stored.vote.filter(|vote| vote.committed && vote.node == config.node.0);
-        let resumed = led.zip(stored.last).map(|(vote, last)| Resumed { term: vote.term, last: last.index });
         let mut store = GroupStore::new(log.clone(), id);
         let me = config.node.0;
         let snapshots = SnapshotDir::new(dir);
         let receipts = store.receipts();
         let (machine, permits) = ((runner.machines)(id), Arc::clone(&runner.snapshot_permits));
-        let opened = blocking(move || StateMachine::open(machine, snapshots, resumed, receipts, permits));
-        let machine = opened.await.map_err(io::Error::other)??;
+        let opened = blocking(move || StateMachine::open(machine, snapshots, receipts, permits));
+        let mut machine = opened.await.map_err(io::Error::other)??;
         let applied = machine.read(|state| state.applied.map(|applied| applied.index));
         if let Some(purged) = stored.purged.filter(|purged| applied.is_none_or(|at| at < purged.index)) {
             return Err(CreateError::SnapshotGone { group: id, purged: purged.index });
         }
-        let pristine = stored.last.is_none() && applied.is_none();
+        // A removed replica keeps its vote. Two of them that began anew would be a majority of the first voters.
+        let has_voted = stored.vote.is_some_and(|vote| vote != log::Vote::default());
+        let pristine = stored.last.is_none() && applied.is_none() && !has_voted;
         if let Some(founders) = founders.filter(|_| pristine) {
             found(&mut store, founders).await?;
         }
+        if led.is_some() && !was_leaving(me, &mut store, &mut machine).await? {
+            store.demote();
+        }
         let now = clock::now();
-        let promised = if stored.vote.is_some_and(|vote| vote != log::Vote::default()) {
-            now.after(timing.lease)
-        } else {
-            Stamp::ZERO
-        };
+        let rolled_back = log.rollback().is_detected();
+        let stage = if runner.began_empty && !rolled_back { Stage::Done } else { Stage::Surveying };
+        let promised = if has_voted || rolled_back { now.after(timing.lease) } else { Stamp::ZERO };
         let contact = Arc::new(Contact::new(timing.lease, promised));
-        let network = Network { transport: transport.clone(), group: id, contact: Arc::clone(&contact) };
+        let followers = Arc::new(Followers::default());
+        let network = Network {
+            transport: transport.clone(),
+            group: id,
+            contact: Arc::clone(&contact),
+            followers: Arc::clone(&followers),
+        };
         let raft_config = Arc::new(raft_config(config, id));
         let raft = Raft::new(me, raft_config, network, store, machine.clone()).await;
         let raft = raft.map_err(|error| CreateError::Io(io::Error::other(error)))?;
+        followers.watch(raft.data_metrics());
         let seed = config.seed ^ u64::from(id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ me.rotate_left(32);
         Ok(Arc::new(Self {
             id,
@@ -113,6 +130,10 @@ impl Group {
             transport: transport.clone(),
             machine,
             contact,
+            followers,
+            recovery: Recovery::new(stage),
+            former_term: led.map(|vote| vote.term),
+            stopped: CancellationToken::new(),
             election: Mutex::new(Election::new(timing, seed, false, now)),
             proposals: Semaphore::new(PROPOSALS_MAX as usize),
             receiving: tokio::sync::Mutex::default(),
@@ -177,6 +198,7 @@ impl Group {
     }
 
     pub(super) async fn stop(&self) {
+        self.stopped.cancel();
         // What it fails with is what `watch` tells.
         let _ = self.raft.shutdown().await;
         self.machine.stop();
@@ -237,7 +259,7 @@ impl Group {
                 Leadership {
                     term,
                     leader: server.current_leader.map(NodeId),
-                    serving: leads && applied == term,
+                    serving: leads && applied == term && Some(term) > self.former_term,
                 }
             };
             if self.leadership.send_if_modified(|known| std::mem::replace(known, now) != now) {
@@ -255,6 +277,14 @@ impl Group {
             }
         }
     }
+}
+
+/// Whether a former leader's log ends with voters that exclude it. It cannot be elected again, and the others may be unable to
+/// elect anybody without that entry. So it resumes its term to replicate what it has, and proposes nothing.
+async fn was_leaving(me: u64, store: &mut GroupStore, machine: &mut StateMachine) -> io::Result<bool> {
+    let members = StorageHelper::new(store, machine).get_membership().await.map_err(io::Error::other)?;
+    let members = members.effective();
+    Ok(members.log_id().is_some() && members.voter_ids().all(|voter| voter != me))
 }
 
 /// The first entry, the same on every founder: who the voters are. It counts as committed since all of them start with it.

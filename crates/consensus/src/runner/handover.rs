@@ -178,7 +178,7 @@ pub(super) async fn on_resignation(group: &Group, from: NodeId, term: u64, succe
     }
     // openraft reports a vote only after syncing it, so a later leader may already count on this replica.
     let heard_term = group.heard_term.lock().await;
-    if *heard_term > term {
+    if *heard_term > term || !group.recovery.may_elect(group.last_log()) {
         return false;
     }
     // No pre-vote: the others would answer that they have just heard a leader.
@@ -194,9 +194,24 @@ pub(super) async fn on_resignation(group: &Group, from: NodeId, term: u64, succe
 /// lease. The leader of `term` committed an entry, so every later leader has a higher term, and this vote is below all of
 /// theirs: it cannot end a promise to one of them.
 async fn leave_term(group: &Group, term: u64) -> bool {
-    let vote = Vote::new(term.saturating_add(1), NOBODY);
+    adopt_vote(group, Vote::new(term.saturating_add(1), NOBODY)).await
+}
+
+/// Ends this replica's leadership in `term` without a successor.
+pub(super) async fn step_down(group: &Group, term: u64) {
+    let _appends = group.heard_term.lock().await;
+    let leads = group.raft.with_raft_state(|state| *state.vote_ref()).await
+        == Ok(Vote::new_committed(term, group.me));
+    if leads {
+        group.contact.resign(term);
+        leave_term(group, term).await;
+    }
+}
+
+/// Durably adopts an uncommitted vote. False if the replica has a higher one.
+pub(super) async fn adopt_vote(group: &Group, vote: Vote<u64>) -> bool {
     // An index beyond any log stops the append with a conflict, after the vote is stored and before the log is touched.
-    let prev_log_id = Some(LogId::new(CommittedLeaderId::new(term, NOBODY), u64::MAX / 2));
+    let prev_log_id = Some(LogId::new(CommittedLeaderId::new(vote.leader_id.term, NOBODY), u64::MAX / 2));
     let empty = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
     group.raft.append_entries(empty).await.is_ok_and(|response| response.is_conflict())
 }

@@ -9,6 +9,7 @@
 mod campaign;
 mod compaction;
 mod contact;
+mod corruption;
 mod driver;
 mod error;
 mod founded;
@@ -18,6 +19,7 @@ mod members;
 mod messages;
 mod network;
 mod receive;
+mod recovery;
 mod serve;
 mod snapshots;
 mod state;
@@ -48,6 +50,7 @@ use crate::types::{GroupId, Proposal};
 use group::Group;
 use snapshots::sync_dir;
 
+pub use corruption::Comparison;
 pub use error::{CreateError, MemberError, ProposeError, TransferError};
 pub use founded::store_founded;
 
@@ -151,6 +154,8 @@ pub struct Runner(Arc<Inner>);
 struct Inner {
     config: RunnerConfig,
     log: Log,
+    /// The log had no group at the start, so there is nothing to recover.
+    began_empty: bool,
     machines: Machines,
     transport: Transport,
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
@@ -185,6 +190,7 @@ impl Runner {
         config.control_timing.check().map_err(CreateError::Timing)?;
         let inner = Arc::new(Inner {
             config,
+            began_empty: log.groups().is_empty(),
             log,
             machines,
             transport: transport.clone(),
@@ -196,12 +202,17 @@ impl Runner {
             stop: CancellationToken::new(),
         });
         inner.finish_removals().await?;
+        // First, so that peers learn what the log holds while snapshots load.
+        serve::register_recovery(&transport, &inner);
         for group in inner.stored_groups()? {
             inner.start(group, None).await?;
         }
         serve::register(&transport, &inner);
         let (driven, stop) = (Arc::clone(&inner), inner.stop.clone());
         leasehold_task::spawn(async move { stop.run_until_cancelled(driver::drive(driven)).await });
+        leasehold_task::spawn(
+            inner.stop.clone().run_until_cancelled_owned(recovery::supervise(Arc::clone(&inner))),
+        );
         Ok(Self(inner))
     }
 
@@ -233,12 +244,7 @@ impl Runner {
     /// When the disk fails; the removal is finished at the next start. A group that isn't here is fine.
     pub async fn remove_group(&self, group: GroupId) -> io::Result<()> {
         let _changing = self.0.changing.lock().await;
-        let Some(removed) = self.0.groups.write().remove(&group) else { return Ok(()) };
-        removed.stop().await;
-        let config = &self.0.config;
-        fs::rename(config.group_dir(group), config.dir.join(format!("{group}.{REMOVED}")))?;
-        sync_dir(&config.dir)?;
-        self.0.finish_removals().await
+        self.0.remove(group).await
     }
 
     /// Proposes an entry to a group that this node leads, and returns the machine's answer.
@@ -357,6 +363,24 @@ impl Inner {
         if self.groups.read().contains_key(&group) {
             return Err(CreateError::Exists);
         }
+        self.create(group, founders).await
+    }
+
+    /// The caller holds `changing`.
+    async fn remove(&self, group: GroupId) -> io::Result<()> {
+        let Some(removed) = self.groups.write().remove(&group) else { return Ok(()) };
+        removed.stop().await;
+        fs::rename(self.config.group_dir(group), self.config.dir.join(format!("{group}.{REMOVED}")))?;
+        sync_dir(&self.config.dir)?;
+        self.finish_removals().await
+    }
+
+    /// The caller holds `changing`.
+    async fn create(
+        self: &Arc<Self>,
+        group: GroupId,
+        founders: Option<&BTreeSet<u64>>,
+    ) -> Result<(), CreateError> {
         fs::create_dir_all(self.config.group_dir(group))?;
         sync_dir(&self.config.dir)?;
         self.start(group, founders).await
@@ -379,6 +403,12 @@ impl Inner {
     ) -> Result<(), CreateError> {
         let group = Group::start(id, founders, self).await?;
         self.groups.write().insert(id, Arc::clone(&group));
+        let (inner, recovering) = (Arc::clone(self), Arc::clone(&group));
+        leasehold_task::spawn(group.stopped.clone().run_until_cancelled_owned(async move {
+            if let Err(error) = recovery::recover(&inner, &recovering).await {
+                (inner.config.on_fatal)(id, &format!("a loss of data can't be recorded: {error}"));
+            }
+        }));
         let inner = Arc::clone(self);
         leasehold_task::spawn(async move {
             let told = |now| {

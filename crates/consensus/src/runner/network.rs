@@ -3,9 +3,12 @@
 //! Invariant: every call has a deadline and goes to the node that is meant; what a follower accepted is noted with the time it
 //! was sent at, which is what a leader's lease stands on.
 
+mod transfer;
+
 use std::future::Future;
 use std::io;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,22 +18,25 @@ use openraft::error::{
     Fatal, InstallSnapshotError, NetworkError, PayloadTooLarge, RPCError, RaftError, ReplicationClosed,
     StreamingError, Unreachable,
 };
+use openraft::metrics::RaftDataMetrics;
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{AnyError, EmptyNode, LogId, Snapshot, StorageError, StorageIOError, Vote};
+use openraft::{AnyError, EmptyNode, LogId, LogIdOptionExt, Snapshot, StorageError, StorageIOError, Vote};
+use tokio::sync::watch;
 
 use super::contact::Contact;
 use super::messages;
 use super::snapshots::{Stored, referenced};
 use crate::blocking::blocking;
 use crate::clock;
-use crate::transport::{CallError, Kind, PAYLOAD_BYTES_MAX, Refusal, Transport};
+use crate::transport::{BULK_BYTES, CallError, Kind, PAYLOAD_BYTES_MAX, Refusal, Transport};
 use crate::types::{GroupId, RaftTypes};
+use transfer::Transfer;
 
-/// Snapshots travel in pieces of this size, each after the answer to the one before: heartbeats fit between.
+/// Snapshots travel in pieces of this size, each after the answer to the one before.
 const CHUNK_BYTES: usize = 256 << 10;
 /// A piece is answered in this time; the last one after the snapshot is stored and restored.
 const CHUNK_MAX: Duration = Duration::from_secs(10);
@@ -38,6 +44,8 @@ const LAST_CHUNK_MAX: Duration = Duration::from_secs(60);
 /// A replica that was sent entries so lately isn't told by a message of its own what of them is committed: the next entries
 /// or heartbeats do. Half a heartbeat, so that neither lease nor state falls behind by more than one and a half.
 const FRESH: Nanos = Nanos::from_millis(50);
+/// Entries that are committed already go as a bulk transfer above this size: no request waits for them.
+const CATCH_UP_BYTES: usize = 8 << 10;
 /// Pause before a node that couldn't be reached is tried again.
 const PAUSE: Duration = Duration::from_millis(150);
 
@@ -48,15 +56,49 @@ pub(super) struct Network {
     pub(super) transport: Transport,
     pub(super) group: GroupId,
     pub(super) contact: Arc<Contact>,
+    pub(super) followers: Arc<Followers>,
 }
 
-/// One other replica.
+/// What a leader's followers have acknowledged.
+///
+/// openraft assumes that this only grows within a term. When a follower loses entries, the leader therefore steps down, and the
+/// next one finds out anew what everybody has.
+#[derive(Default)]
+pub(super) struct Followers {
+    progress: OnceLock<watch::Receiver<RaftDataMetrics<u64>>>,
+    /// The term in which a follower lost entries; 0 for none.
+    reverted_in: AtomicU64,
+}
+
+impl Followers {
+    pub(super) fn watch(&self, progress: watch::Receiver<RaftDataMetrics<u64>>) {
+        self.progress.get_or_init(|| progress);
+    }
+
+    pub(super) fn matched(&self, follower: u64) -> Option<LogId<u64>> {
+        *self.progress.get()?.borrow().replication.as_ref()?.get(&follower)?
+    }
+
+    pub(super) fn take_reverted(&self) -> Option<u64> {
+        Some(self.reverted_in.swap(0, Ordering::Relaxed)).filter(|term| *term != 0)
+    }
+}
+
+/// The replication to one other replica.
 pub(super) struct Replica {
+    peer: Peer,
+    followers: Arc<Followers>,
+    acknowledged: Option<Acknowledged>,
+    transfer: Option<Transfer>,
+}
+
+/// The calls to one other replica.
+#[derive(Clone)]
+struct Peer {
     transport: Transport,
     group: GroupId,
     contact: Arc<Contact>,
     node: u64,
-    acknowledged: Option<Acknowledged>,
 }
 
 /// What a replica is known to have.
@@ -90,13 +132,13 @@ impl RaftNetworkFactory<RaftTypes> for Network {
     type Network = Replica;
 
     async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> Replica {
-        Replica {
+        let peer = Peer {
             transport: self.transport.clone(),
             group: self.group,
             contact: Arc::clone(&self.contact),
             node: target,
-            acknowledged: None,
-        }
+        };
+        Replica { peer, followers: Arc::clone(&self.followers), acknowledged: None, transfer: None }
     }
 }
 
@@ -111,13 +153,69 @@ impl Acknowledged {
 }
 
 impl Replica {
+    async fn replicate(
+        &mut self,
+        request: AppendEntriesRequest<RaftTypes>,
+        within: Duration,
+    ) -> Result<AppendEntriesResponse<u64>, RpcError> {
+        let (vote, sent) = (request.vote, clock::now());
+        let last = request.entries.last().map(|entry| entry.log_id);
+        if self.transfer.as_ref().is_some_and(|transfer| transfer.is_for(&request)) {
+            return self.finish_transfer(last).await;
+        }
+        let payload = raft::encode(&messages::append_request(&request));
+        if payload.len() > PAYLOAD_BYTES_MAX && request.entries.len() > 1 {
+            let hint = u64::try_from(request.entries.len() / 2).unwrap_or(1);
+            return Err(PayloadTooLarge::new_entries_hint(hint).into());
+        }
+        if payload.len() > if last <= request.leader_commit { CATCH_UP_BYTES } else { BULK_BYTES } {
+            self.acknowledged = None;
+            self.transfer = Some(Transfer::start(self.peer.clone(), &request, payload));
+            return self.finish_transfer(last).await;
+        }
+        self.transfer.take_if(|_| last.is_some());
+        let reply =
+            self.peer.append(vote, self.peer.call(Kind::APPEND, payload, within)).await.map_err(rpc_error)?;
+        self.acknowledged = match (&reply, last) {
+            (AppendEntriesResponse::Success, Some(last)) => Some(Acknowledged { vote, last, sent }),
+            (AppendEntriesResponse::Success, None) => self.acknowledged.take(),
+            _ => None,
+        };
+        Ok(reply)
+    }
+
+    /// The transfer stays in place if openraft stops waiting.
+    async fn finish_transfer(
+        &mut self,
+        last: Option<LogId<u64>>,
+    ) -> Result<AppendEntriesResponse<u64>, RpcError> {
+        let reply = self.transfer.as_mut().expect("a transfer was started").reply(last).await;
+        self.transfer = None;
+        reply.map_err(rpc_error)
+    }
+}
+
+impl Peer {
     async fn call(&self, kind: Kind, payload: Bytes, within: Duration) -> Result<Bytes, CallError> {
         self.transport.call(NodeId(self.node), kind, self.group, payload, within).await
     }
 
-    async fn append(&self, payload: Bytes, within: Duration) -> Result<AppendEntriesResponse<u64>, Failure> {
-        let answer = self.call(Kind::APPEND, payload, within).await?;
-        Ok(messages::to_append_reply(raft::decode(answer)?)?)
+    async fn call_bulk(&self, kind: Kind, payload: Bytes, within: Duration) -> Result<Bytes, CallError> {
+        self.transport.call_bulk(NodeId(self.node), kind, self.group, payload, within).await
+    }
+
+    /// Makes the call of an append, and renews the lease if the follower accepts this leader.
+    async fn append(
+        &self,
+        vote: Vote<u64>,
+        call: impl Future<Output = Result<Bytes, CallError>>,
+    ) -> Result<AppendEntriesResponse<u64>, Failure> {
+        let sent = clock::now();
+        let reply = messages::to_append_reply(raft::decode(call.await?)?)?;
+        if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+            self.contact.accept(self.node, vote.leader_id.term, sent);
+        }
+        Ok(reply)
     }
 
     async fn ask_vote(&self, payload: Bytes, within: Duration) -> Result<VoteResponse<u64>, Failure> {
@@ -161,7 +259,7 @@ impl Replica {
         last: bool,
     ) -> Result<Option<Vote<u64>>, Failure> {
         let within = if last { LAST_CHUNK_MAX } else { CHUNK_MAX };
-        let answer = self.call(Kind::SNAPSHOT, raft::encode(chunk), within).await?;
+        let answer = self.call_bulk(Kind::SNAPSHOT, raft::encode(chunk), within).await?;
         let reply: raft::SnapshotReply = raft::decode(answer)?;
         Ok((last || reply.vote.is_some()).then(|| messages::to_vote(reply.vote)).transpose()?)
     }
@@ -173,29 +271,23 @@ impl RaftNetwork<RaftTypes> for Replica {
         request: AppendEntriesRequest<RaftTypes>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        let (sent, term) = (clock::now(), request.vote.leader_id.term);
         // What nodes do hangs on the control state that they have applied: they hear of it at once.
-        let spared = self.acknowledged.as_ref().filter(|_| self.group != GroupId::CONTROL);
-        if spared.is_some_and(|last| last.makes_needless(&request, sent)) {
+        let spared = self.acknowledged.as_ref().filter(|_| self.peer.group != GroupId::CONTROL);
+        if spared.is_some_and(|last| last.makes_needless(&request, clock::now())) {
             return Ok(AppendEntriesResponse::Success);
         }
-        let last = request.entries.last().map(|entry| entry.log_id);
-        let payload = raft::encode(&messages::append_request(&request));
-        if payload.len() > PAYLOAD_BYTES_MAX && request.entries.len() > 1 {
-            let hint = u64::try_from(request.entries.len() / 2).unwrap_or(1);
-            return Err(PayloadTooLarge::new_entries_hint(hint).into());
+        let (vote, previous) = (request.vote, request.prev_log_id);
+        let reply = self.replicate(request, option.hard_ttl()).await?;
+        if reply.is_conflict() && previous.next_index() <= self.followers.matched(self.peer.node).next_index()
+        {
+            tracing::warn!(
+                group = self.peer.group.0,
+                peer = self.peer.node,
+                "a follower has lost entries that it acknowledged"
+            );
+            self.followers.reverted_in.store(vote.leader_id.term, Ordering::Relaxed);
+            return Err(Unreachable::new(&CallError::Refused(Refusal::Failed)).into());
         }
-        let reply = self.append(payload, option.hard_ttl()).await.map_err(rpc_error)?;
-        if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
-            self.contact.accept(self.node, term, sent);
-        }
-        self.acknowledged = match (&reply, last) {
-            (AppendEntriesResponse::Success, Some(last)) => {
-                Some(Acknowledged { vote: request.vote, last, sent })
-            }
-            (AppendEntriesResponse::Success, None) => self.acknowledged.take(),
-            _ => None,
-        };
         Ok(reply)
     }
 
@@ -214,7 +306,7 @@ impl RaftNetwork<RaftTypes> for Replica {
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RpcError> {
         let payload = raft::encode(&messages::vote_request(&request));
-        self.ask_vote(payload, option.hard_ttl()).await.map_err(rpc_error)
+        self.peer.ask_vote(payload, option.hard_ttl()).await.map_err(rpc_error)
     }
 
     async fn full_snapshot(
@@ -224,9 +316,10 @@ impl RaftNetwork<RaftTypes> for Replica {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<RaftTypes, Fatal<u64>>> {
+        self.transfer = None;
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            sent = self.send_snapshot(vote, snapshot) => match sent {
+            sent = self.peer.send_snapshot(vote, snapshot) => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 // A file that is gone was replaced by a newer snapshot, which the next attempt sends.
                 Err(SendError::Disk(error)) if error.kind() != io::ErrorKind::NotFound => {

@@ -16,11 +16,12 @@ use super::group::Group;
 use super::handover::on_resignation;
 use super::receive::{ReceiveError, Receiving};
 use super::snapshots::{referenced, remove};
-use super::{Inner, messages};
+use super::{Inner, corruption, messages, recovery};
 use crate::blocking::blocking;
 use crate::clock;
 use crate::log::is_full;
 use crate::transport::{Access, Incoming, Kind, Refusal, Transport};
+use crate::types::GroupId;
 
 type Served = Result<Bytes, Refusal>;
 
@@ -51,6 +52,30 @@ pub(super) fn register(transport: &Transport, runner: &Arc<Inner>) {
     on(transport, runner, Kind::PRE_VOTE, async |group, from, payload| pre_vote(&group, from, payload));
     on(transport, runner, Kind::ELECT, async |group, _, _| Ok(elect(group)));
     on(transport, runner, Kind::RESIGN, resign);
+    on(transport, runner, Kind::HASH, corruption::answer);
+    on_node(transport, runner, Kind::REBUILD, |runner, group, _| {
+        corruption::rebuild(runner, group);
+        Bytes::new()
+    });
+}
+
+/// Has the surveys of starting replicas answered.
+pub(super) fn register_recovery(transport: &Transport, runner: &Arc<Inner>) {
+    on_node(transport, runner, Kind::RECOVER, |runner, group, from| recovery::answer(&runner, group, from));
+}
+
+/// For calls that need no running replica.
+fn on_node(
+    transport: &Transport,
+    runner: &Arc<Inner>,
+    kind: Kind,
+    serve: fn(Arc<Inner>, GroupId, NodeId) -> Bytes,
+) {
+    let runner = Arc::downgrade(runner);
+    transport.register(kind, Access::Members, move |call: Incoming| {
+        let served = runner.upgrade().zip(call.from).map(|(runner, from)| serve(runner, call.group, from));
+        std::future::ready(served.ok_or(Refusal::NotServed))
+    });
 }
 
 fn on<F, A>(transport: &Transport, runner: &Arc<Inner>, kind: Kind, serve: F)
@@ -63,6 +88,10 @@ where
         let group = runner.upgrade().and_then(|runner| runner.group(call.group));
         async move {
             match (group, call.from) {
+                (Some(group), Some(_)) if !group.recovery.may_follow() => {
+                    group.recovery.note_contact();
+                    Err(Refusal::Busy)
+                }
                 (Some(group), Some(from)) => serve(group, from, call.payload).await,
                 (Some(_), None) => Err(Refusal::NotAllowed),
                 (None, _) => Err(Refusal::NotServed),
@@ -92,7 +121,9 @@ async fn append(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
 async fn vote(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
     let request = messages::to_vote_request(raft::decode(payload)?)?;
     speaks_for(from, &request.vote)?;
-    let reply = if group.contact.restarted_for(clock::now()) > Nanos::ZERO {
+    let reply = if group.contact.restarted_for(clock::now()) > Nanos::ZERO
+        || !group.recovery.may_elect(request.last_log_id)
+    {
         let mine = group.vote();
         VoteResponse::new(mine, group.last_log(), false)
     } else {
@@ -120,14 +151,15 @@ fn pre_vote(group: &Group, from: NodeId, payload: Bytes) -> Served {
     } else {
         Nanos::ZERO
     };
-    if leader_for == Nanos::ZERO && theirs >= ours {
+    let behind = theirs < ours || !group.recovery.may_elect(theirs);
+    if leader_for == Nanos::ZERO && !behind {
         if group.me < from.0 {
             group.contact.yield_to();
         } else if theirs == ours && group.election.lock().is_asking() {
             leader_for = group.candidate_for();
         }
     }
-    let reply = raft::PreVoteReply { leader_for_ms: leader_for.millis_ceil(), behind: theirs < ours };
+    let reply = raft::PreVoteReply { leader_for_ms: leader_for.millis_ceil(), behind };
     Ok(raft::encode(&reply))
 }
 

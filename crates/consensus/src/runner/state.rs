@@ -16,7 +16,7 @@ use openraft::{
     SnapshotMeta, StorageError, StorageIOError, StoredMembership,
 };
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -42,6 +42,8 @@ pub(super) struct State {
     pub(super) machine: Box<dyn Machine>,
     pub(super) applied: Option<LogId<u64>>,
     membership: StoredMembership<u64, EmptyNode>,
+    /// The index at which a checkpoint is wanted.
+    awaited: Option<(u64, oneshot::Sender<Checkpoint>)>,
 }
 
 /// See the module. Clones are the same machine.
@@ -49,9 +51,8 @@ pub(super) struct State {
 pub(super) struct StateMachine {
     state: Arc<Mutex<State>>,
     snapshots: SnapshotDir,
-    /// The term of the last entry that was applied: a leader serves when this is its own. 0 until [`Resumed`] is reached.
+    /// The term of the last entry that was applied: a leader serves when this is its own.
     applied_term: Arc<watch::Sender<u64>>,
-    resumed: Option<Resumed>,
     receipts: Receipts,
     sizes: Arc<Sizes>,
     /// Shared by the groups of a node.
@@ -59,15 +60,8 @@ pub(super) struct StateMachine {
     stopped: CancellationToken,
 }
 
-/// A leader that is restarted leads on in the same term, with a machine that lacks what it applied after its last snapshot.
-/// An entry of its own term isn't enough then: it has to apply its whole log again.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Resumed {
-    /// The term it leads in.
-    pub(super) term: u64,
-    /// The last entry it had.
-    pub(super) last: u64,
-}
+/// An applied entry, and what computes the hash of the state after it outside the lock.
+pub(super) type Checkpoint = (LogId<u64>, Box<dyn FnOnce() -> u64 + Send>);
 
 /// Writes the state that was captured.
 pub(super) type Encode = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()>>;
@@ -80,6 +74,15 @@ impl State {
         }
         let bytes = self.machine.snapshot();
         Box::new(move |out| out.write_all(&bytes))
+    }
+
+    fn deliver_checkpoint(&mut self) {
+        let Some(applied) = self.applied else { return };
+        let due = self.awaited.take_if(|(index, _)| *index <= applied.index);
+        let Some((_, waiting)) = due.filter(|(index, _)| *index == applied.index) else { return };
+        let view = self.machine.view().ok_or_else(|| self.machine.state_hash());
+        // The receiver may have timed out.
+        let _ = waiting.send((applied, Box::new(|| view.map_or_else(|hash| hash, |view| view.state_hash()))));
     }
 
     fn snapshot_meta(&self) -> Meta {
@@ -95,7 +98,6 @@ impl StateMachine {
     pub(super) fn open(
         machine: Box<dyn Machine>,
         snapshots: SnapshotDir,
-        resumed: Option<Resumed>,
         receipts: Receipts,
         snapshot_permits: Arc<Semaphore>,
     ) -> io::Result<Self> {
@@ -104,10 +106,10 @@ impl StateMachine {
                 machine,
                 applied: None,
                 membership: StoredMembership::default(),
+                awaited: None,
             })),
             snapshots,
             applied_term: Arc::default(),
-            resumed,
             receipts,
             sizes: Arc::default(),
             snapshot_permits,
@@ -138,6 +140,21 @@ impl StateMachine {
         read(&self.state.lock())
     }
 
+    /// Captures the state right after the entry at `index`. Fails if the machine is past it, or on a later request.
+    pub(super) fn checkpoint(&self, index: u64) -> oneshot::Receiver<Checkpoint> {
+        let (sender, receiver) = oneshot::channel();
+        let mut state = self.state.lock();
+        state.awaited = Some((index, sender));
+        state.deliver_checkpoint();
+        receiver
+    }
+
+    /// Changes the state behind the log's back.
+    #[cfg(test)]
+    pub(super) fn corrupt(&self, entry: &[u8]) {
+        self.state.lock().machine.apply(entry, Arrival::default()).unwrap();
+    }
+
     pub(super) fn applied_term(&self) -> watch::Receiver<u64> {
         self.applied_term.subscribe()
     }
@@ -159,6 +176,7 @@ impl StateMachine {
         };
         // An entry that wasn't applied must be in no snapshot either.
         state.applied = Some(entry.log_id);
+        state.deliver_checkpoint();
         Ok(answer)
     }
 
@@ -199,10 +217,7 @@ impl StateMachine {
     }
 
     fn tell_term(&self, applied: Option<LogId<u64>>) {
-        let lacks = |applied: &LogId<u64>| {
-            self.resumed.is_some_and(|from| applied.leader_id.term == from.term && applied.index < from.last)
-        };
-        let term = applied.filter(|applied| !lacks(applied)).map_or(0, |applied| applied.leader_id.term);
+        let term = applied.map_or(0, |applied| applied.leader_id.term);
         self.applied_term.send_if_modified(|told| std::mem::replace(told, term) != term);
     }
 }

@@ -2,9 +2,12 @@
 
 mod basics;
 mod cluster;
+mod corruption;
 mod failover;
 mod handover;
 mod members;
+mod rollback;
+mod slow_link;
 mod snapshot;
 
 pub(super) use cluster::Tape;

@@ -24,7 +24,7 @@ use super::net::TcpStream;
 use super::pump::{FrameReader, PumpError, Queue, Showing, write_frames};
 use super::round_trip::Pings;
 use super::stream::{ReadHalf, SecureStream};
-use super::{CallError, Identity, Inner, Kind, PeerEvent};
+use super::{CallError, Identity, Inner, Kind, PeerEvent, bulk};
 use crate::types::GroupId;
 
 /// Calls to one peer that wait for an answer; at the bound further ones fail as overloaded.
@@ -46,7 +46,8 @@ pub(super) struct Link {
 }
 
 /// One connection's calls.
-struct Session {
+pub(super) struct Session {
+    pub(super) bulk: bulk::Sender,
     queue: Queue,
     next_id: AtomicU64,
     pings: Pings,
@@ -88,15 +89,8 @@ impl Link {
         self.session.lock().as_ref()?.pings.round_trip()
     }
 
-    pub(super) async fn call(
-        &self,
-        kind: Kind,
-        group: GroupId,
-        payload: Bytes,
-        within: Duration,
-    ) -> Result<Bytes, CallError> {
-        let session = self.session.lock().as_ref().map(Arc::clone).ok_or(CallError::Unreachable)?;
-        session.call(kind, group, payload, within).await
+    pub(super) fn session(&self) -> Option<Arc<Session>> {
+        self.session.lock().clone()
     }
 
     async fn run(&self, inner: &Inner, node: NodeId) {
@@ -171,10 +165,10 @@ impl Drop for SessionGuard<'_> {
 impl Session {
     fn new(queue: Queue) -> Self {
         let (next_id, pings) = (AtomicU64::new(1), Pings::default());
-        Self { queue, next_id, pings, waiting: Mutex::new(Some(Waiting::new())) }
+        Self { bulk: bulk::Sender::new(), queue, next_id, pings, waiting: Mutex::new(Some(Waiting::new())) }
     }
 
-    async fn call(
+    pub(super) async fn call(
         &self,
         kind: Kind,
         group: GroupId,

@@ -7,6 +7,7 @@
 //! A connection opens with a `hello`, then carries `frame`s both ways through the two loops of `pump`. `link` is the
 //! calling side of one peer, `server` the answering side of all.
 
+mod bulk;
 mod delay;
 mod frame;
 mod hello;
@@ -52,6 +53,9 @@ pub const PROTOCOL_LEVEL: u32 = 1;
 /// The longest payload of a call or an answer, in bytes. A longer one is refused before anything is sent.
 pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - frame::HEADER_BYTES_MAX;
 
+/// A call with a longer payload is sent in pieces.
+pub(crate) const BULK_BYTES: usize = 128 << 10;
+
 /// Peer events that a slow listener may be behind; it then misses the oldest.
 const EVENTS_MAX: usize = 1024;
 
@@ -85,6 +89,14 @@ impl Kind {
     pub const ELECT: Self = Self(5);
     /// Raft: the leader has left its term, and names its successor.
     pub const RESIGN: Self = Self(6);
+    /// A starting replica asks what the receiver has of the group.
+    pub(crate) const RECOVER: Self = Self(7);
+    /// The leader asks for the state hash after an entry.
+    pub(crate) const HASH: Self = Self(8);
+    /// The receiver's state differs from the majority's.
+    pub(crate) const REBUILD: Self = Self(9);
+    /// A piece of a long call.
+    const PIECE: Self = Self(10);
 
     /// The node's own calls: above all of the runner's.
     #[must_use]
@@ -409,11 +421,34 @@ impl Transport {
         payload: Bytes,
         within: Duration,
     ) -> Result<Bytes, CallError> {
+        let session = self.session(to, &payload)?;
+        if payload.len() <= BULK_BYTES {
+            return session.call(kind, group, payload, within).await;
+        }
+        let began = Instant::now();
+        let call =
+            session.bulk.call(&session, kind, group, payload, || within.saturating_sub(began.elapsed()));
+        Box::pin(tokio::time::timeout(within, call)).await.unwrap_or(Err(CallError::Deadline))
+    }
+
+    /// As [`Self::call`], but always in pieces, and for as long as they make progress. `within` counts from the last.
+    pub(crate) async fn call_bulk(
+        &self,
+        to: NodeId,
+        kind: Kind,
+        group: GroupId,
+        payload: Bytes,
+        within: Duration,
+    ) -> Result<Bytes, CallError> {
+        let session = self.session(to, &payload)?;
+        session.bulk.call(&session, kind, group, payload, || within).await
+    }
+
+    fn session(&self, to: NodeId, payload: &Bytes) -> Result<Arc<link::Session>, CallError> {
         if payload.len() > PAYLOAD_BYTES_MAX {
             return Err(CallError::TooLarge);
         }
-        let link = self.0.links.lock().get(&to).map(Arc::clone).ok_or(CallError::UnknownPeer)?;
-        link.call(kind, group, payload, within).await
+        self.0.links.lock().get(&to).ok_or(CallError::UnknownPeer)?.session().ok_or(CallError::Unreachable)
     }
 
     /// Asks whoever answers at an address, as a stranger, on a connection of its own: how a node finds its cluster.

@@ -14,11 +14,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::frame::{Frame, FrameError};
-use super::hello;
 use super::net::{TcpListener, TcpStream};
 use super::pump::{FrameReader, PumpError, Queue, write_frames};
 use super::stream::{ReadHalf, SecureStream};
 use super::{Access, Incoming, Inner, Kind, PAYLOAD_BYTES_MAX, PeerEvent, Refusal};
+use super::{bulk, hello};
 use crate::types::GroupId;
 
 /// Strangers' connections at most; a further one is closed.
@@ -120,8 +120,25 @@ async fn serve(inner: Arc<Inner>, stream: TcpStream, nameless: Slot, strangers: 
 async fn receive(inner: &Arc<Inner>, from: Option<NodeId>, reader: ReadHalf, queue: Queue) -> PumpError {
     let mut reader = FrameReader::new(reader);
     let room = Arc::new(Semaphore::new(CALLS_MAX));
+    let mut pieces = bulk::Receiver::default();
     loop {
-        let answer = match reader.next().await {
+        let mut frame = reader.next().await;
+        if let Ok(Frame::Call { id, kind, payload, .. }) = &mut frame
+            && *kind == Kind::PIECE
+            && from.is_some()
+        {
+            match pieces.take(std::mem::take(payload), Instant::now()) {
+                Ok(Some(whole)) => (*kind, *payload) = whole,
+                taken => match queue
+                    .send(Frame::Reply { id: *id, outcome: taken.map(|_| bytes::Bytes::new()) })
+                    .await
+                {
+                    Ok(()) => continue,
+                    Err(error) => return error,
+                },
+            }
+        }
+        let answer = match frame {
             Ok(Frame::Call { id, kind, group, deadline_ms, payload }) => {
                 let within = Duration::from_millis(deadline_ms.into()).min(CALL_MAX);
                 let call = Incoming { from, group, deadline: Instant::now() + within, payload };

@@ -66,7 +66,7 @@ pub(super) struct Node {
 }
 
 pub(super) struct Cluster {
-    dirs: BTreeMap<u64, TempDir>,
+    pub(super) dirs: BTreeMap<u64, TempDir>,
     pub(super) nodes: BTreeMap<u64, Node>,
     configure: fn(&mut RunnerConfig),
     pub(super) fatal: Arc<Mutex<Vec<String>>>,

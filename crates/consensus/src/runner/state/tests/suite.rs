@@ -89,7 +89,7 @@ impl StoreBuilder<RaftTypes, Bridged, StateMachine, tempfile::TempDir> for Build
         fs::create_dir(&snapshots).unwrap();
         let config = LogConfig { segment_bytes: 64 << 10, reserve_bytes: 4096, tail_bytes_max: 4096 };
         let log = Log::open(&log_dir, config, Arc::new(|error| panic!("fatal: {error}"))).unwrap();
-        Ok((dir, Bridged(GroupStore::new(log, GroupId(7))), open_in(snapshots, None)))
+        Ok((dir, Bridged(GroupStore::new(log, GroupId(7))), open_in(snapshots)))
     }
 }
 

@@ -1,0 +1,86 @@
+//! An append that may take longer than openraft waits for one.
+//!
+//! Invariant: its entries cross the link once. The transfer outlives openraft's timeout, and the retry waits for the same
+//! transfer. openraft sends that follower nothing else meanwhile, so the transfer sends the heartbeats.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use leasehold_wire::raft;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::{LogId, Vote};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::{Failure, Peer};
+use crate::runner::messages;
+use crate::transport::{CallError, Kind};
+use crate::types::RaftTypes;
+
+/// How long the follower may take to answer once it has all the bytes.
+const REPLY_MAX: Duration = Duration::from_secs(5);
+/// Heartbeats in the time of one lease.
+const HEARTBEATS_PER_LEASE: u64 = 4;
+
+type Reply = Result<AppendEntriesResponse<u64>, Failure>;
+
+/// See the module. Dropping it cancels it.
+pub(super) struct Transfer {
+    vote: Vote<u64>,
+    previous: Option<LogId<u64>>,
+    last: Option<LogId<u64>>,
+    task: JoinSet<Reply>,
+}
+
+impl Transfer {
+    /// `payload` is the encoded request.
+    pub(super) fn start(peer: Peer, request: &AppendEntriesRequest<RaftTypes>, payload: Bytes) -> Self {
+        let (vote, previous) = (request.vote, request.prev_log_id);
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            // openraft bisects to find the end of a follower's log, so the entries may not fit, or be there already.
+            let (fits, has_all) = tokio::try_join!(probe(&peer, vote, previous), probe(&peer, vote, last))?;
+            if !fits.is_success() || has_all.is_success() {
+                return Ok(fits);
+            }
+            tokio::select! {
+                reply = peer.append(vote, peer.call_bulk(Kind::APPEND, payload, REPLY_MAX)) => reply,
+                never = send_heartbeats(&peer, vote) => match never {},
+            }
+        });
+        Self { vote, previous, last, task }
+    }
+
+    /// Whether `request` is a retry. It may have more entries or fewer.
+    pub(super) fn is_for(&self, request: &AppendEntriesRequest<RaftTypes>) -> bool {
+        !request.entries.is_empty() && (request.vote, request.prev_log_id) == (self.vote, self.previous)
+    }
+
+    /// The reply to a request that ends with `last`. Cancel-safe.
+    pub(super) async fn reply(&mut self, last: Option<LogId<u64>>) -> Reply {
+        let reply = self.task.join_next().await.and_then(Result::ok).ok_or(CallError::Lost)??;
+        Ok(if reply.is_success() && self.last < last {
+            AppendEntriesResponse::PartialSuccess(self.last)
+        } else {
+            reply
+        })
+    }
+}
+
+/// An empty append, which succeeds if the follower has `entry`.
+async fn probe(peer: &Peer, vote: Vote<u64>, entry: Option<LogId<u64>>) -> Reply {
+    let empty = AppendEntriesRequest { vote, prev_log_id: entry, entries: Vec::new(), leader_commit: None };
+    peer.append(vote, peer.call(Kind::APPEND, raft::encode(&messages::append_request(&empty)), REPLY_MAX))
+        .await
+}
+
+async fn send_heartbeats(peer: &Peer, vote: Vote<u64>) -> Infallible {
+    let every = Duration::from_nanos(peer.contact.lease().0 / HEARTBEATS_PER_LEASE);
+    sleep(every).await;
+    loop {
+        // The transfer itself reports a broken connection or a newer leader.
+        let _ = tokio::join!(probe(peer, vote, None), sleep(every));
+    }
+}

@@ -1,0 +1,119 @@
+//! What peers tell a starting replica about its group, and what follows from their reports. Pure.
+//!
+//! On the wire: a byte of flags, the acknowledged length as a little-endian `u64`, then a `VoteReply`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use leasehold_wire::raft;
+use openraft::raft::VoteResponse;
+use openraft::{LogId, LogIdOptionExt, Vote};
+
+use crate::log::{GroupState, codec};
+use crate::runner::messages;
+
+const SERVING: u8 = 1;
+const ROLLED_BACK: u8 = 2;
+
+/// What one node has stored of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Report {
+    pub(super) vote: Vote<u64>,
+    pub(super) last: Option<LogId<u64>>,
+    /// From a leader: the length of the log that the caller has acknowledged.
+    pub(super) acknowledged: u64,
+    /// It leads under a lease.
+    pub(super) serving: bool,
+    /// It has lost writes itself.
+    pub(super) rolled_back: bool,
+}
+
+impl Report {
+    pub(super) fn of(stored: GroupState) -> Self {
+        let vote = stored.vote.unwrap_or_default();
+        Self {
+            vote: Vote::new(vote.term, vote.node),
+            last: stored.last.map(codec::log_id),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        out.put_u8((u8::from(self.serving) * SERVING) | (u8::from(self.rolled_back) * ROLLED_BACK));
+        out.put_u64_le(self.acknowledged);
+        out.put(raft::encode(&messages::vote_reply(&VoteResponse::new(self.vote, self.last, false))));
+        out.freeze()
+    }
+
+    pub(super) fn decode(mut from: Bytes) -> Option<Self> {
+        let (flags, acknowledged) = (from.try_get_u8().ok()?, from.try_get_u64_le().ok()?);
+        let reply = messages::to_vote_reply(raft::decode(from).ok()?).ok()?;
+        let (serving, rolled_back) = (flags & SERVING != 0, flags & ROLLED_BACK != 0);
+        Some(Self { vote: reply.vote, last: reply.last_log_id, acknowledged, serving, rolled_back })
+    }
+
+    /// Whether this report shows that `me` once synced more than it has in `own`.
+    pub(super) fn proves_loss(&self, me: u64, own: &Self) -> bool {
+        let forgot_candidacy = self.vote.leader_id.node_id == me && self.vote > own.vote;
+        // A later leader may have truncated the log, and a removed replica has none.
+        let must_have = |leader| own.last.is_some() && own.vote.leader_id <= leader;
+        let forgot_proposal = self.last > own.last
+            && self.last.is_some_and(|last| last.leader_id.node_id == me && must_have(last.leader_id));
+        let forgot_append = self.acknowledged > own.last.next_index() && must_have(self.vote.leader_id);
+        forgot_candidacy || forgot_proposal || forgot_append
+    }
+}
+
+/// Whether the reports include another member of every majority that `me` can have been part of.
+pub(super) fn is_conclusive(me: u64, voter_sets: &[BTreeSet<u64>], reports: &BTreeMap<u64, Report>) -> bool {
+    let covered = |voters: &BTreeSet<u64>| {
+        let unknown =
+            voters.iter().filter(|voter| reports.get(voter).is_none_or(|report| report.rolled_back));
+        unknown.count() <= voters.len() / 2
+            || voters.iter().all(|voter| *voter == me || reports.contains_key(voter))
+    };
+    reports.values().any(|report| report.serving)
+        || (!voter_sets.is_empty() && voter_sets.iter().all(covered))
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::CommittedLeaderId;
+
+    use super::*;
+
+    fn following(term: u64, leader: u64, index: u64) -> Report {
+        let last = Some(LogId::new(CommittedLeaderId::new(term, leader), index));
+        Report { vote: Vote::new(term, leader), last, ..Report::default() }
+    }
+
+    #[test]
+    fn only_what_a_node_must_have_synced_proves_a_loss() {
+        assert!(following(3, 1, 9).proves_loss(1, &following(3, 1, 8)));
+        assert!(following(4, 1, 9).proves_loss(1, &following(3, 2, 8)));
+        assert!(Report { acknowledged: 10, ..following(3, 2, 20) }.proves_loss(1, &following(3, 2, 8)));
+        assert!(!Report { acknowledged: 9, ..following(3, 2, 20) }.proves_loss(1, &following(3, 2, 8)));
+        let truncated = Report { vote: Vote::new(4, 3), ..following(3, 1, 8) };
+        assert!(!following(3, 1, 9).proves_loss(1, &truncated));
+        assert!(!following(3, 1, 9).proves_loss(1, &Report { last: None, ..following(3, 1, 0) }));
+    }
+
+    #[test]
+    fn a_survey_needs_a_witness_of_every_majority() {
+        let check = |voters: u64, reports: &[Report]| {
+            is_conclusive(1, &[(1..=voters).collect()], &(2..).zip(reports.iter().copied()).collect())
+        };
+        let (intact, lost) = (Report::default(), Report { rolled_back: true, ..Report::default() });
+        assert!(check(1, &[]) && check(3, &[intact, lost]) && check(5, &[intact; 3]));
+        assert!(!check(3, &[intact]) && !check(5, &[intact, intact, lost]));
+        assert!(check(5, &[Report { serving: true, ..intact }]));
+    }
+
+    #[test]
+    fn a_report_survives_the_wire() {
+        let report = Report { acknowledged: 7, rolled_back: true, ..following(3, 2, 8) };
+        assert_eq!(Report::decode(report.encode()), Some(report));
+        assert_eq!(Report::decode(report.encode().slice(..9)), None);
+    }
+}

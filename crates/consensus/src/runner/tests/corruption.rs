@@ -1,0 +1,59 @@
+//! Replicas whose state differs at the same entry.
+
+use super::super::*;
+use super::cluster::{Cluster, SOON, until};
+
+const GROUP: GroupId = GroupId(1);
+
+async fn compare(cluster: &Cluster) -> Comparison {
+    let deadline = Instant::now() + SOON;
+    loop {
+        let comparison = cluster.runner(cluster.leader(GROUP).await).compare_replicas(GROUP).await;
+        if comparison != Comparison::Skipped || Instant::now() > deadline {
+            return comparison;
+        }
+    }
+}
+
+fn corrupt(cluster: &Cluster, node: u64) {
+    cluster.runner(node).0.group(GROUP).unwrap().machine.corrupt(&node.to_le_bytes());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_corrupt_follower_or_leader_is_rebuilt() {
+    let cluster = Cluster::of_three(2, |_| {}).await;
+    for is_leader in [false, true] {
+        cluster.propose(GROUP, "entry").await;
+        cluster.agree(GROUP, &[1, 2, 3]).await;
+        assert_eq!(compare(&cluster).await, Comparison::Equal);
+        let leader = cluster.leader(GROUP).await;
+        let (odd, tape) = (if is_leader { leader } else { leader % 3 + 1 }, cluster.tape(leader, GROUP));
+        corrupt(&cluster, odd);
+        assert_eq!(compare(&cluster).await, Comparison::Outvoted([NodeId(odd)].into()));
+        until("it is rebuilt", || cluster.tape(odd, GROUP) == tape).await;
+    }
+    assert_eq!(*cluster.fatal.lock(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_group_is_compared_and_nothing_is_discarded_without_a_majority() {
+    let cluster = Cluster::of_three(2, |_| {}).await;
+    let load = async {
+        loop {
+            cluster.propose(GROUP, "load").await;
+        }
+    };
+    let comparisons = async {
+        for _ in 0..20 {
+            assert_eq!(compare(&cluster).await, Comparison::Equal);
+        }
+        corrupt(&cluster, 1);
+        corrupt(&cluster, 2);
+        assert_eq!(compare(&cluster).await, Comparison::NoMajority);
+    };
+    tokio::select! {
+        () = load => {}
+        () = comparisons => {}
+    }
+    assert!(cluster.nodes.values().all(|node| !node.log.rollback().is_detected()));
+}

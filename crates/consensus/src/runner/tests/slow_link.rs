@@ -1,0 +1,77 @@
+//! Replication over links of about 5 Mbit/s.
+
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::super::*;
+use super::cluster::{Cluster, SOON, until};
+
+const NANOS_PER_BYTE: u64 = 1_600;
+
+/// From now on the others reach `node` through a slow proxy.
+async fn throttle(cluster: &Cluster, node: u64) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for other in cluster.nodes.values() {
+        other.transport.remove_peer(NodeId(node));
+        other.transport.set_peer(NodeId(node), &listener.local_addr().unwrap().to_string());
+    }
+    let address = cluster.nodes[&node].transport.address();
+    tokio::spawn(async move {
+        while let (Ok((caller, _)), Ok(callee)) = (listener.accept().await, TcpStream::connect(address).await)
+        {
+            tokio::spawn(relay(caller, callee));
+        }
+    });
+}
+
+async fn relay(mut caller: TcpStream, mut callee: TcpStream) -> io::Result<()> {
+    caller.set_nodelay(true)?;
+    callee.set_nodelay(true)?;
+    let ((mut calls, mut back), (mut replies, mut forth)) = (caller.split(), callee.split());
+    let slowly = async {
+        let mut buffer = vec![0; 16 << 10];
+        while let read @ 1.. = calls.read(&mut buffer).await? {
+            tokio::time::sleep(Duration::from_nanos(read as u64 * NANOS_PER_BYTE)).await;
+            forth.write_all(&buffer[..read]).await?;
+        }
+        Ok(())
+    };
+    tokio::try_join!(slowly, tokio::io::copy(&mut replies, &mut back)).map(drop)
+}
+
+fn sent_bytes(cluster: &Cluster) -> u64 {
+    cluster.nodes.values().map(|node| node.transport.traffic().bytes).sum()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_returning_node_is_sent_what_it_missed_once() {
+    let mut cluster = Cluster::of_three(2, |_| {}).await;
+    let groups = [GroupId(0), GroupId(1)];
+    cluster.kill(3).await;
+    for group in groups.repeat(100) {
+        cluster.propose(group, &"x".repeat(8_000)).await;
+    }
+    let before = sent_bytes(&cluster);
+    cluster.start(3).await;
+    throttle(&cluster, 3).await;
+    until("it has caught up", || groups.iter().all(|group| cluster.tape(3, *group).len() >= 100)).await;
+    let sent = sent_bytes(&cluster) - before;
+    assert!(sent < 2 * 1_600_000, "{sent} bytes");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_entry_that_takes_several_leases_to_send_commits_once_in_the_same_term() {
+    let cluster = Cluster::of_three(1, |config| config.control_timing = Timing::far_apart()).await;
+    for node in 1..=3 {
+        throttle(&cluster, node).await;
+    }
+    cluster.propose(GroupId::CONTROL, "small").await;
+    let leader = cluster.runner(cluster.leader(GroupId::CONTROL).await);
+    let (before, term) = (sent_bytes(&cluster), leader.term_led(GroupId::CONTROL));
+    leader.propose(GroupId::CONTROL, vec![7; 1_500_000].into(), Instant::now() + SOON).await.unwrap();
+    assert_eq!(leader.term_led(GroupId::CONTROL), term);
+    let sent = sent_bytes(&cluster) - before;
+    assert!(sent < 3_300_000, "{sent} bytes");
+}
