@@ -16,7 +16,7 @@ use leasehold_shard::{Anchor, Ground};
 use leasehold_wire::peer::ClockReply;
 use parking_lot::Mutex;
 
-use super::majority::{AGREEMENT, MajorityClock};
+use super::majority::MajorityClock;
 use crate::clock::Clock;
 use crate::peers::calls::CLOCK;
 
@@ -65,8 +65,8 @@ impl CatchUp {
             tracing::warn!(group = group.0, "no majority of wall clocks agrees: the shard clock may lag");
         }
         let Some((anchor, reached)) = ground.anchor.zip(reached) else { return Some(ground) };
-        // The former leader's clock may have been behind by that much. Slewing closes the rest.
-        let stamp = Stamp(reached.wall.0).before(AGREEMENT);
+        // The former leader's clock may be the slowest of those that agree. Slewing closes the rest.
+        let stamp = Stamp(reached.wall.0).before(reached.spread);
         let lag = stamp.since(anchor.stamp.after(now.since(anchor.boot)));
         if lag == Nanos::ZERO || !self.enabled.load(Relaxed) {
             return Some(ground);

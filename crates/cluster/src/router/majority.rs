@@ -28,6 +28,8 @@ pub(crate) struct MajorityClock {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reached {
     pub(crate) wall: WallTime,
+    /// How far the slowest clock that agrees with it is behind.
+    pub(crate) spread: Nanos,
     /// Missing readings could not raise it by more than [`AGREEMENT`].
     pub(crate) conclusive: bool,
 }
@@ -83,7 +85,9 @@ fn reached(mut readings: Vec<WallTime>, clocks: usize) -> Option<Reached> {
     let wall = *readings.get(clocks / 2)?;
     let missing = clocks.saturating_sub(readings.len());
     let if_missing_are_ahead = readings[(clocks / 2).saturating_sub(missing)];
-    Some(Reached { wall, conclusive: if_missing_are_ahead.0 - wall.0 <= AGREEMENT.0 })
+    let behind = readings.iter().map(|reading| Nanos(wall.0.saturating_sub(reading.0)));
+    let spread = behind.filter(|behind| *behind <= AGREEMENT).max()?;
+    Some(Reached { wall, spread, conclusive: if_missing_are_ahead.0 - wall.0 <= AGREEMENT.0 })
 }
 
 #[cfg(test)]
@@ -93,8 +97,18 @@ mod tests {
     #[track_caller]
     fn check(seconds: &[u64], clocks: usize, expected: Option<(u64, bool)>) {
         let wall = |seconds| WallTime(Nanos::from_secs(seconds).0);
-        let expected = expected.map(|(seconds, conclusive)| Reached { wall: wall(seconds), conclusive });
+        let expected = expected.map(|(seconds, conclusive)| Reached {
+            wall: wall(seconds),
+            spread: Nanos::ZERO,
+            conclusive,
+        });
         assert_eq!(reached(seconds.iter().copied().map(wall).collect(), clocks), expected);
+    }
+
+    #[test]
+    fn the_spread_is_measured_among_the_clocks_that_agree() {
+        let readings = [9_040, 9_010, 9_007, 9_000, 100].map(|ms| WallTime(Nanos::from_millis(ms).0));
+        assert_eq!(reached(readings.to_vec(), 5).unwrap().spread, Nanos::from_millis(7));
     }
 
     #[test]
