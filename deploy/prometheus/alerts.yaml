@@ -118,6 +118,12 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} has no room for its log and is out of service"
       description: It transfers leadership, and recovers by itself once there is room.
+  - alert: LeaseholdAlarm
+    expr: leasehold_cluster_alarm{kind!="lagging"} == 1
+    labels: { severity: warning }
+    annotations:
+      summary: "{{ $labels.instance }} has raised the alarm {{ $labels.kind }}"
+      description: Run leasehold health for the affected node and the fix.
   - alert: LeaseholdRefillReduced
     expr: leasehold_cluster_refill_ratio < 1
     for: 1m

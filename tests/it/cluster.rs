@@ -5,6 +5,7 @@ mod faults;
 mod forming;
 mod gossip;
 mod growing;
+mod half_failures;
 mod kills;
 mod partition;
 mod requests;

@@ -25,7 +25,8 @@ pub struct ClusterConfig {
     pub node: String,
     /// Everything that this node keeps.
     pub data: PathBuf,
-    /// Peer addresses of the founders, `host:port`; the same on every node.
+    /// Peer addresses of the founders, `host:port`; the same on every node. A name that stands for several is repeated: a
+    /// new cluster waits for as many nodes as there are entries.
     pub seeds: Vec<String>,
     /// Where peers are served.
     pub peers_listen: SocketAddr,

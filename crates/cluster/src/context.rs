@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::router::Leaders;
 use crate::warnings::Warnings;
+use crate::warnings::alarms::{Alarm, Alarms};
 
 /// Has the control group carry out a command, by a deadline.
 pub(crate) type Commands = Arc<
@@ -50,6 +51,7 @@ pub(crate) struct Context {
     pub(crate) leaving: AtomicBool,
     /// What is worth an operator's look here.
     pub(crate) warnings: Arc<Warnings>,
+    pub(crate) alarms: Arc<Alarms>,
 }
 
 impl fmt::Debug for Context {
@@ -76,6 +78,9 @@ impl Context {
         }
         if self.standing(self.node) == Some(Standing::Draining) {
             return Some("the node is drained");
+        }
+        if self.alarms.is_raised(Alarm::Slow) {
+            return Some("the node is slow");
         }
         self.full.borrow().then_some("the node's disk is full")
     }

@@ -50,4 +50,5 @@ pub use machine::machines;
 pub use member::{Addresses, Cluster, Gauges, Happening, Holdings, LeaderChange, Phase};
 pub use rehome::{RehomeError, RetireError, Retirement};
 pub use router::{Hint, Router, RouterParts, await_recall};
+pub use warnings::alarms::Alarm;
 pub use warnings::{ClockOffset, Clocks, Disk, Warning};

@@ -11,6 +11,8 @@ mod load;
 mod operations;
 mod part;
 mod place;
+mod replicas;
+mod slow;
 mod standing;
 mod start;
 mod vitals;
@@ -46,6 +48,7 @@ use crate::inspect::questions::{self, Question};
 use crate::machine::ShardMachine;
 use crate::membership::form::ClusterIdentity;
 use crate::peers::whereabouts::Whereabouts;
+use crate::warnings::alarms::{Alarm, Alarms};
 use crate::warnings::{Warning, Warnings};
 pub use gauges::Gauges;
 use happenings::Happenings;
@@ -111,6 +114,7 @@ struct Inner {
     /// It was decommissioned, and holds nothing any more.
     left: watch::Sender<bool>,
     warnings: Arc<Warnings>,
+    alarms: Arc<Alarms>,
     /// Looks for a cluster, and begins to take part in it.
     forming: Mutex<Option<JoinHandle<()>>>,
     tasks: TaskTracker,
@@ -267,6 +271,17 @@ impl Cluster {
         self.0.warnings.now()
     }
 
+    /// Whether this node has raised an alarm of this kind.
+    #[must_use]
+    pub fn has_alarm(&self, alarm: Alarm) -> bool {
+        self.0.alarms.is_raised(alarm)
+    }
+
+    /// Raises an alarm, or prolongs it. Every node's reports show it.
+    pub fn raise_alarm(&self, alarm: Alarm, text: String, lasts: Duration) {
+        self.0.alarms.raise(alarm, text, lasts);
+    }
+
     /// Why clients should rather ask another node.
     ///
     /// # Errors
@@ -334,6 +349,9 @@ impl Inner {
         }
         if self.fatal.told.load(Ordering::SeqCst) {
             return Err("the node can't go on".to_owned());
+        }
+        if let Some(why) = self.part.get().and_then(|part| replicas::rebuilding(&part.runner)) {
+            return Err(why);
         }
         if let Phase::Waiting(why) = &*self.phase.borrow() {
             return Err(why.clone());

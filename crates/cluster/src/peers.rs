@@ -2,6 +2,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod own;
+pub(crate) mod resolve;
 pub(crate) mod secure;
 pub(crate) mod survey;
 pub(crate) mod whereabouts;

@@ -2,6 +2,8 @@
 //!
 //! Invariant: nothing is decided by it. A warning stands as long as its cause, and its coming and going make a line each.
 
+pub(crate) mod alarms;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;

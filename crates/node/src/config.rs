@@ -5,6 +5,7 @@
 
 mod cluster;
 mod fields;
+mod memory;
 mod read;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -192,7 +193,19 @@ impl Default for AdminConfig {
 
 impl Default for CountersConfig {
     fn default() -> Self {
-        let bounds = leasehold_shard::Bounds::default();
+        Self::for_shards(1)
+    }
+}
+
+impl CountersConfig {
+    /// The defaults of a node that may hold so many shards.
+    fn for_shards(shards: u32) -> Self {
+        let mut bounds = leasehold_shard::Bounds::default();
+        if let Some(bytes) = memory::limit_bytes() {
+            bounds.keys_max = memory::keys_per_shard(bytes, shards);
+            // A flood in one domain leaves room for the others.
+            bounds.keys_per_tenant_max = bounds.keys_max - bounds.keys_max / 4;
+        }
         Self {
             keys_per_domain_max: bounds.keys_per_tenant_max,
             keys_max: bounds.keys_max,

@@ -13,6 +13,7 @@ use leasehold_service::{EventLog, Fullness, Gate, TrafficLog};
 use crate::authority::NodeAuthority;
 use crate::clock;
 use crate::figures::Figures;
+use crate::key_bound::KeyBound;
 use crate::lease_service::EdgeNames;
 use crate::metrics::{Metrics, RuleMeters};
 use crate::rules::{Active, Keeper, RulesInForce};
@@ -32,6 +33,7 @@ pub(crate) struct Core<A> {
     /// What the rules said of late.
     pub(crate) traffic: TrafficLog,
     pub(crate) figures: Figures,
+    pub(crate) key_bound: Arc<KeyBound>,
     engine: Engine<A, Base>,
 }
 
@@ -43,6 +45,7 @@ struct Base {
     gate: Arc<Gate>,
     top_keys: Arc<TopKeys>,
     fullness: Fullness,
+    key_bound: Arc<KeyBound>,
 }
 
 impl<A: NodeAuthority> Core<A> {
@@ -58,12 +61,14 @@ impl<A: NodeAuthority> Core<A> {
         let authority = Arc::new(authority);
         let gate = Arc::new(Gate::closed("starting"));
         let top_keys = Arc::new(top_keys);
+        let key_bound = Arc::new(KeyBound::new(&keeper));
         let base = Base {
             rules: Arc::clone(&rules),
             metrics: Arc::clone(&metrics),
             gate: Arc::clone(&gate),
             top_keys: Arc::clone(&top_keys),
             fullness: Fullness::default(),
+            key_bound: Arc::clone(&key_bound),
         };
         let engine = Engine::new(base, Arc::clone(&authority), demands_max);
         let (started, names) = (clock::boot(), Arc::default());
@@ -81,6 +86,7 @@ impl<A: NodeAuthority> Core<A> {
             events,
             traffic,
             figures,
+            key_bound,
             engine,
         }
     }
@@ -120,6 +126,8 @@ impl Host for Base {
     }
 
     fn full(&self, domain: &str) {
+        self.metrics.keys_refused.inc();
+        self.key_bound.refused(domain, clock::boot());
         self.fullness.note(domain, clock::boot());
     }
 }

@@ -147,7 +147,7 @@ impl<A: NodeAuthority> Core<A> {
             over_limit,
             unavailable,
             state_hash: None,
-            degraded: None,
+            degraded: self.key_bound.degraded(clock::boot()),
         }
     }
 

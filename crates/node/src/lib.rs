@@ -12,6 +12,7 @@ mod core;
 mod figures;
 #[cfg(test)]
 mod kept;
+mod key_bound;
 mod lease_service;
 mod membership;
 mod metrics;

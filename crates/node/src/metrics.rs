@@ -11,6 +11,7 @@ use leasehold_cluster::Cluster;
 use leasehold_model::ShardId;
 pub(crate) use leasehold_service::metrics::{RuleMeters, Totals};
 use leasehold_shard::LeaseNumbers;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
 use crate::authority::NodeLeases;
@@ -25,6 +26,7 @@ pub(crate) struct Metrics {
     shared: leasehold_service::metrics::Metrics,
     leases: Arc<LeaseMeters>,
     lent: Arc<LeaseFigures>,
+    pub(crate) keys_refused: Counter,
 }
 
 impl Metrics {
@@ -47,7 +49,15 @@ impl Metrics {
         let leases = Arc::new(LeaseMeters::register(&mut registry));
         let lent = Arc::new(LeaseFigures::default());
         registry.register_collector(Box::new(Arc::clone(&lent)));
-        Self { shared: leasehold_service::metrics::Metrics::new(registry, keys_help), leases, lent }
+        let (keys_refused, help) =
+            (Counter::default(), "Checks with a new key that found its domain or shard at its bound");
+        registry.register("leasehold_keys_refused", help, keys_refused.clone());
+        Self {
+            shared: leasehold_service::metrics::Metrics::new(registry, keys_help),
+            leases,
+            lent,
+            keys_refused,
+        }
     }
 
     /// Notes what is out on leases for the page, a shard each that this node answers for.

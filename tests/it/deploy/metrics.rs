@@ -21,6 +21,7 @@ const LABELS: &[(&str, &str)] = &[
     ("certificate", "two words"),
     ("decision", "five words"),
     ("domain", "domains that have rules"),
+    ("kind", "six words"),
     ("le", "buckets"),
     ("mode", "three words"),
     ("peer", "nodes of the cluster"),

@@ -81,7 +81,8 @@ async fn of_this_node(context: &Context, request: &StatusRequest) -> StatusReply
         let hash = if request.hash { state_hash(runner, group).await } else { None };
         replicas.push(ReplicaStatus { hash, keys: keys(runner, group), ..status });
     }
-    let warnings = context.warnings.now().iter().map(ToString::to_string).collect();
+    let warnings =
+        context.warnings.now().iter().map(ToString::to_string).chain(context.alarms.texts()).collect();
     StatusReply { replicas, warnings }
 }
 

@@ -13,9 +13,11 @@ use leasehold_model::{NodeId, ShardId};
 use leasehold_placement::Standing;
 use tokio::time::{Instant, sleep};
 
+use super::replicas::{ALARM_LASTS, STUCK_AFTER};
 use super::{Inner, each_second};
 use crate::inspect::group_view::GroupView;
 use crate::inspect::status::{self, Statuses};
+use crate::warnings::alarms::Alarm;
 
 /// The pause between two checks while the node catches up.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
@@ -32,10 +34,19 @@ pub(super) async fn watch(inner: Arc<Inner>) {
         tick.tick().await;
         let mut progress =
             Progress { me: inner.data.node(), targets: BTreeMap::new(), control_at: None, was_empty: false };
+        let began = Instant::now();
         while !inner.vitals.is_caught_up() && !inner.vitals.is_dead() {
             let statuses = part.coordinator.statuses(STATUS_MAX).await;
             let control = Arc::clone(&inner.control.borrow());
-            inner.vitals.set_caught_up(progress.check(&control, &statuses, Instant::now()));
+            let state = progress.check(&control, &statuses, Instant::now());
+            if let Some(why) = state.as_ref().err().filter(|_| began.elapsed() >= STUCK_AFTER) {
+                inner.alarms.raise(
+                    Alarm::Lagging,
+                    format!("not ready after {} s: {why}", began.elapsed().as_secs()),
+                    ALARM_LASTS,
+                );
+            }
+            inner.vitals.set_caught_up(state);
             sleep(CHECK_EVERY).await;
         }
     }

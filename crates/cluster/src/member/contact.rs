@@ -14,9 +14,10 @@ use tokio::time::Instant;
 
 use super::catch_up::is_dead;
 use super::vitals::Word;
-use super::{Inner, Part, Phase, each_second};
+use super::{Inner, Part, Phase, each_second, replicas};
 use crate::membership::follow::is_leaving_empty;
 use crate::peers::calls::{FORM, JOIN, STATUS};
+use crate::peers::resolve;
 
 /// How long the leader may take to say that it leads.
 const STATUS_MAX: Duration = Duration::from_secs(1);
@@ -176,7 +177,11 @@ async fn seek(inner: &Inner) -> Vec<String> {
     let mut strangers = Vec::new();
     let Some(me) = inner.transport.identity() else { return strangers };
     let away = |node: NodeId| node != me.node && !inner.transport.peers().contains(&(node, true));
-    for seed in &inner.config.seeds {
+    let mut targets = Vec::new();
+    for seed in &inner.identity.request().seeds {
+        targets.extend(resolve::targets(seed).await);
+    }
+    for seed in &targets {
         let question = inner.identity.request().clone().encode();
         let answer = inner.transport.call_address(seed, FORM, question, ASK_MAX).await;
         match answer {
@@ -206,6 +211,9 @@ fn tell_missing(inner: &Inner, strangers: &[String]) {
     let away: Vec<String> =
         inner.transport.peers().into_iter().filter(|(_, up)| !up).map(|(node, _)| name(node)).collect();
     let mut text = LEADERLESS.to_owned();
+    if let Some(rebuilding) = inner.part.get().and_then(|part| replicas::rebuilding(&part.runner)) {
+        text = rebuilding;
+    }
     if !away.is_empty() {
         text = format!("{text}; not reached: {}", away.join(", "));
     }

@@ -13,7 +13,7 @@ use leasehold_model::NodeId;
 use leasehold_wire::peer::Founding;
 use parking_lot::Mutex;
 
-use super::{Inner, Phase, catch_up, contact, happenings, load, place, standing, watched};
+use super::{Inner, Phase, catch_up, contact, happenings, load, place, replicas, slow, standing, watched};
 use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::data::blocking;
@@ -125,6 +125,7 @@ fn context(inner: &Arc<Inner>, runner: &Runner, router: &Router, founding: Optio
         full: inner.log.full(),
         leaving: false.into(),
         warnings: Arc::clone(&inner.warnings),
+        alarms: Arc::clone(&inner.alarms),
     })
 }
 
@@ -200,6 +201,9 @@ fn run(inner: &Arc<Inner>, follower: Follower) {
     inner.spawn_until_stopped(place::watch(Arc::clone(inner)));
     inner.spawn_until_stopped(standing::mind(Arc::clone(inner)));
     inner.spawn_until_stopped(watched::clocks(Arc::clone(inner)));
+    inner.spawn_until_stopped(replicas::compare(Arc::clone(inner)));
+    inner.spawn_until_stopped(replicas::watch(Arc::clone(inner)));
+    inner.spawn_until_stopped(slow::watch(Arc::clone(inner)));
     if let Some(leaders) = inner.part.get().map(|part| part.runner.events()) {
         let (watching, peers) = (Arc::clone(inner), inner.transport.events());
         inner.spawn_until_stopped(async move { happenings::watch(&watching, leaders, peers).await });

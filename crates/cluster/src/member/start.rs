@@ -78,6 +78,7 @@ async fn boot(
         drained: AtomicBool::new(false),
         left: watch::Sender::new(false),
         warnings: Arc::default(),
+        alarms: Arc::default(),
         forming: Mutex::default(),
         tasks: TaskTracker::new(),
         stop,
@@ -128,7 +129,10 @@ async fn join(inner: &Arc<Inner>) -> Result<(), StartError> {
         tracing::info!("{text}");
         inner.phase.send_replace(Phase::Waiting(text.to_owned()));
     };
-    let way = inner.stop.run_until_cancelled(form::form(&inner.identity, &inner.transport, waiting)).await;
+    let way = inner
+        .stop
+        .run_until_cancelled(form::form(&inner.identity, &inner.transport, inner.config.seeds.len(), waiting))
+        .await;
     let Some(way) = way.transpose()? else { return Ok(()) };
     let (cluster, peers) = match way {
         form::Way::Founder(founding) => (founding.cluster.id, Vec::new()),

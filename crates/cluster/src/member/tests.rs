@@ -3,6 +3,7 @@
 mod forming;
 mod full;
 mod gauges;
+mod headless;
 mod joining;
 mod regions;
 mod returning;

@@ -13,13 +13,17 @@
 //! founding of the earlier one that is stored by others only after that (it was still on its way) lacks the earlier one for
 //! ever: with one disk lost, what is left of its founders is shared with the later founding, and each stores one of the two.
 //!
+//! A seed's name may stand for several nodes, and each node may see other addresses for it. The one with the lowest id then
+//! founds, after it has reserved all that it found. Two nodes whose views overlap therefore never both found.
+//!
 //! Where a node ends between two steps: before it stored, it has promised nothing and asks again, and is handed the founding
 //! if there is one; after it stored, it goes on as a member of it, and the others are handed it by whoever has it. A founder
 //! that lost its disk isn't named by the founding any more: it joins as a new node.
 
 pub(crate) mod agree;
+mod discover;
 
-use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -32,11 +36,13 @@ use leasehold_wire::peer::{FormReply, FormRequest, FoundReply, Founding, JoinRep
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::data::{DataDir, blocking};
-use crate::peers::calls::{FORM, FOUND, JOIN};
+use crate::peers::calls::{FORM, FOUND, JOIN, RESERVE};
+use crate::peers::resolve;
 use agree::{Heard, Step};
+use discover::Discovered;
 
 /// How long a seed may take to answer.
 const ASK_MAX: Duration = Duration::from_secs(1);
@@ -45,6 +51,11 @@ const JOIN_MAX: Duration = Duration::from_secs(8);
 /// Pause before the seeds are asked again while something changes, and at most.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A reservation outlasts reserving the other nodes and offering them the founding.
+const RESERVED_FOR: Duration = Duration::from_secs(10);
+/// Without an expected size, fewer nodes than this behind one name wait [`MORE_NODES_WAIT`] for others to appear.
+const USUAL_NODES_MIN: usize = 3;
+const MORE_NODES_WAIT: Duration = Duration::from_secs(15);
 
 /// What this node is to a cluster so far, and what it tells strangers of that.
 #[derive(Debug)]
@@ -61,6 +72,8 @@ pub(crate) struct ClusterIdentity {
 struct Held {
     founding: Option<Founding>,
     cluster: Option<ClusterId>,
+    /// Which node has reserved this one, and when.
+    reserved: Option<(NodeId, Instant)>,
 }
 
 /// How a node came to its cluster.
@@ -83,7 +96,7 @@ impl ClusterIdentity {
     /// # Errors
     /// When they can't be read.
     pub(crate) fn read(data: Arc<DataDir>, request: FormRequest) -> Result<Self, MetaError> {
-        let held = Held { founding: data.founding()?, cluster: data.cluster()? };
+        let held = Held { founding: data.founding()?, cluster: data.cluster()?, reserved: None };
         Ok(Self { data, request, held: RwLock::new(held), accepted: Notify::new() })
     }
 
@@ -132,6 +145,18 @@ impl ClusterIdentity {
         agree::answer(&self.request, held.founding.as_ref(), held.cluster, asker)
     }
 
+    /// False if this node has a cluster, or is reserved for another node.
+    fn reserve(&self, by: NodeId, now: Instant) -> bool {
+        let mut held = self.held.write();
+        let is_free = held.founding.is_none()
+            && held.cluster.is_none()
+            && held.reserved.is_none_or(|(holder, at)| holder == by || now >= at + RESERVED_FOR);
+        if is_free {
+            held.reserved = Some((by, now));
+        }
+        is_free
+    }
+
     async fn offered(&self, founding: Founding) -> Result<FoundReply, MetaError> {
         let offered = founding.cluster.id;
         if let Some(cluster) = self.cluster().filter(|cluster| *cluster != offered) {
@@ -151,6 +176,17 @@ pub(crate) fn serve(
     identity: &Arc<ClusterIdentity>,
     fatal: Arc<dyn Fn(&MetaError) + Send + Sync>,
 ) {
+    let weak: Weak<ClusterIdentity> = Arc::downgrade(identity);
+    transport.register(RESERVE, Access::Anyone, move |call: Incoming| {
+        let identity = weak.upgrade();
+        async move {
+            let by = FormRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?.record.id;
+            identity
+                .is_some_and(|identity| identity.reserve(by, Instant::now()))
+                .then(Bytes::new)
+                .ok_or(Refusal::Busy)
+        }
+    });
     let weak: Weak<ClusterIdentity> = Arc::downgrade(identity);
     transport.register(FORM, Access::Anyone, move |call: Incoming| {
         let identity = weak.upgrade();
@@ -175,26 +211,39 @@ pub(crate) fn serve(
     });
 }
 
-/// Asks the seeds until this node belongs to a cluster; `waiting` is told for whom it waits whenever that changes.
+/// Asks the seeds until this node belongs to a cluster; `waiting` is told for whom it waits whenever that changes. A new cluster
+/// needs `expected` nodes.
 ///
 /// # Errors
 /// When the metadata can't be written: the node can't go on.
 pub(crate) async fn form(
     identity: &Arc<ClusterIdentity>,
     transport: &Transport,
+    expected: usize,
     waiting: impl Fn(&str),
 ) -> Result<Way, MetaError> {
     let mut pause = PAUSE_MIN;
     let mut said = String::new();
+    let (mut nodes, mut stable_since) = (Vec::new(), Instant::now());
     loop {
         let accepted = identity.accepted.notified();
         if let Some(founding) = identity.founding() {
             return Ok(Way::Founder(founding));
         }
-        let heard = ask_all(identity, transport).await;
-        let text = match agree::next(&identity.request, &heard) {
+        let discovered = ask_all(identity, transport).await;
+        if !discovered.nodes.keys().eq(&nodes) {
+            (nodes, stable_since) = (discovered.nodes.keys().copied().collect(), Instant::now());
+        }
+        let text = match discovered.next(&identity.request, expected) {
             Step::Agree(founding) => return Ok(Way::Founder(identity.agree(founding).await?)),
-            Step::Found(founders) => return found(identity, transport, founders).await.map(Way::Founder),
+            Step::Found(founders) => {
+                match prepare(&identity.request, transport, &discovered, expected, stable_since.elapsed())
+                    .await
+                {
+                    Ok(()) => return found(identity, transport, founders).await.map(Way::Founder),
+                    Err(text) => text,
+                }
+            }
             Step::Join { seed, cluster } => match join(identity, transport, &seed, cluster).await {
                 Ok(peers) => return Ok(Way::Joined { cluster, peers }),
                 Err(text) => text,
@@ -212,17 +261,53 @@ pub(crate) async fn form(
     }
 }
 
-async fn ask_all(identity: &Arc<ClusterIdentity>, transport: &Transport) -> BTreeMap<String, Heard> {
+async fn ask_all(identity: &Arc<ClusterIdentity>, transport: &Transport) -> Discovered {
     let question = identity.request.clone().encode();
     let mut asked = JoinSet::new();
     for seed in identity.request.seeds.iter().cloned() {
         let (transport, question) = (transport.clone(), question.clone());
         asked.spawn(async move {
-            let heard = ask(&transport, &seed, question).await;
-            (seed, heard)
+            let mut asked = JoinSet::new();
+            for address in resolve::addresses(&seed).await {
+                let (transport, question) = (transport.clone(), question.clone());
+                asked.spawn(async move { (address, ask(&transport, &address.to_string(), question).await) });
+            }
+            (seed, asked.join_all().await)
         });
     }
-    asked.join_all().await.into_iter().collect()
+    Discovered::from(asked.join_all().await.into_iter().collect())
+}
+
+/// Reserves the nodes that this one would bootstrap a cluster with. The error says what it waits for.
+async fn prepare(
+    me: &FormRequest,
+    transport: &Transport,
+    found: &Discovered,
+    expected: usize,
+    stable_for: Duration,
+) -> Result<(), String> {
+    if me.seeds.iter().all(|seed| seed.parse::<SocketAddr>().is_ok()) {
+        // Every node finds the same nodes, so only one gets here.
+        return Ok(());
+    }
+    let size_is_unknown = expected == 1 && !me.seeds.iter().all(|seed| discover::names_only(seed, me));
+    if size_is_unknown && found.nodes.len() < USUAL_NODES_MIN && stable_for < MORE_NODES_WAIT {
+        return Err(format!(
+            "waiting {} s for more nodes behind the seed's name; set `cluster.bootstrap_expect` if there are several",
+            MORE_NODES_WAIT.as_secs()
+        ));
+    }
+    // Everybody reserves in the same order, so one of two rivals gets all the nodes that they share.
+    for address in found.nodes.values() {
+        match transport.call_address(&address.to_string(), RESERVE, me.clone().encode(), ASK_MAX).await {
+            // An older release has no reservations.
+            Ok(_) | Err(CallError::Refused(Refusal::NotServed)) => {}
+            Err(_) => {
+                return Err(format!("waiting for {address}: another node may be bootstrapping the cluster"));
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn ask(transport: &Transport, seed: &str, question: Bytes) -> Heard {

@@ -9,6 +9,10 @@ use leasehold_wire::peer::Answered;
 pub(crate) const FORM: Kind = Kind::app(1);
 /// A founding is offered to a founder. Open to strangers.
 pub(crate) const FOUND: Kind = Kind::app(2);
+/// A node that is about to bootstrap a cluster reserves the receiver for it. Open to strangers.
+pub(crate) const RESERVE: Kind = Kind::app(40);
+/// How long the receiver's stalls and disk syncs take: nanoseconds, as a little-endian `u64`.
+pub(crate) const DELAY: Kind = Kind::app(41);
 /// A node asks to join. Open to strangers.
 pub(crate) const JOIN: Kind = Kind::app(3);
 /// A command for the control group.

@@ -47,7 +47,10 @@ fn the_default_configuration_takes_in_what_the_doors_do_by_default() {
         leasehold_front::ServerLimits { header_bytes_max: 65_536, headers_max: 200, ..defaults }
     );
     let bounds = shard_bounds(&CountersConfig::default());
-    assert_eq!(bounds, Bounds::default());
+    // These two follow the machine's memory.
+    let Bounds { keys_max, keys_per_tenant_max, .. } = bounds;
+    assert!(keys_per_tenant_max < keys_max);
+    assert_eq!(bounds, Bounds { keys_max, keys_per_tenant_max, ..Bounds::default() });
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! The section `cluster:`: how this node is one of several. The same on every node, but for the machine's own name and
 //! directory, which the command line may give.
 
+mod section;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -10,69 +12,52 @@ use leasehold_control::FeatureLevels;
 use serde::{Deserialize, Serialize};
 
 use super::fields;
+use section::Section;
 
 /// A node's part in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
+#[serde(try_from = "Section", into = "Section")]
 pub struct ClusterConfig {
     /// The cluster's name: nodes of differently named clusters don't hear each other.
-    #[serde(deserialize_with = "fields::cluster_name")]
     pub name: String,
     /// What this node is called, unique in the cluster. `None`: the machine's host name.
-    #[serde(default, deserialize_with = "fields::node_name")]
     pub node: Option<String>,
     /// The directory of everything that this node keeps.
-    #[serde(deserialize_with = "fields::directory")]
     pub data: PathBuf,
-    /// Peer addresses of the nodes that found the cluster, `host:port`; the same on every node.
-    #[serde(deserialize_with = "fields::seeds")]
+    /// Peer addresses of the nodes that found the cluster, `host:port`; the same on every node. A name that stands for
+    /// several is repeated, so that the length is the file's `bootstrap_expect`.
     pub seeds: Vec<String>,
     /// Where other nodes reach this one.
-    #[serde(default)]
     pub peers: PeersConfig,
     /// Where nodes tell each other how they are.
-    #[serde(default)]
     pub gossip: GossipConfig,
     /// Where clients reach this node, as others are told. `None`: `clients.listen`, with a host that others reach.
-    #[serde(default, deserialize_with = "fields::host_port")]
     pub clients_advertise: Option<String>,
     /// What fails together: replicas are spread over zones.
-    #[serde(default, deserialize_with = "fields::place")]
     pub zone: String,
     /// What is near each other.
-    #[serde(default, deserialize_with = "fields::place")]
     pub region: String,
     /// How long what is sent to other regions is held back, by the region: for trying out on one machine what is far apart.
     /// No file says it.
-    #[serde(skip)]
     pub delays: BTreeMap<String, Duration>,
     /// Share of the work relative to other nodes; 0 holds nothing.
-    #[serde(default = "defaults::weight", deserialize_with = "fields::weight")]
     pub weight: u32,
     /// How many shards the cluster is made with.
-    #[serde(default = "defaults::shards", deserialize_with = "fields::shards")]
     pub shards: u32,
     /// Replicas of each.
-    #[serde(default = "defaults::replicas", deserialize_with = "fields::replicas")]
     pub replicas: u32,
     /// A node that nobody hears for this long is replaced.
-    #[serde(default = "defaults::replace_after_seconds", deserialize_with = "fields::replace_after_seconds")]
     pub replace_after_seconds: u64,
     /// Log entries of a group between two snapshots, about.
-    #[serde(default = "defaults::snapshot_every", deserialize_with = "fields::snapshot_every")]
     pub snapshot_every: u64,
     /// Where less than so many MiB are free for `data`, the node warns: before the disk is full.
-    #[serde(default = "defaults::disk_free_min_mib", deserialize_with = "fields::disk_free_min_mib")]
     pub disk_free_min_mib: u64,
     /// Where another node's clock is farther away than so many milliseconds, this one warns.
-    #[serde(default = "defaults::clock_offset_max_ms", deserialize_with = "fields::clock_offset_max_ms")]
     pub clock_offset_max_ms: u64,
     /// The feature levels that this program supports. No file says it.
-    #[serde(skip, default = "defaults::levels")]
     pub levels: FeatureLevels,
     /// Whether this node holds tokens of counters that other nodes lead, and lends them to edges of its region. Without, each
     /// check is decided by its counter's leader.
-    #[serde(default = "defaults::leases")]
     pub leases: bool,
 }
 

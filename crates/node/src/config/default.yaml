@@ -89,8 +89,9 @@ intake:
 # Limits on counters, per shard in a cluster. No live counter is evicted: at a limit, a new key gets its rule's
 # on_unavailable.
 counters:
-  keys_per_domain_max: 1000000
-  keys_max: 10000000
+  # By default these two follow the memory of the machine or cgroup: 128 bytes per key, and three quarters for one domain.
+  #keys_per_domain_max: 1000000
+  #keys_max: 10000000
   # About 600 bytes each; a request counts once per four limits. At this limit, requests with a new id get 503, and those
   # without an id are still decided.
   request_ids_per_domain_max: 100000
@@ -136,6 +137,8 @@ data: null
 #  # Peer addresses of the nodes that bootstrap the cluster. It forms when all of them have connected; later nodes join
 #  # through any of them. Loopback is for trials on one machine.
 #  seeds: [127.0.0.1:7601]
+#  # How many nodes a new cluster waits for. Set it if one seed's name stands for several nodes, as a headless Service's does.
+#  bootstrap_expect: null
 #  # The peer listener.
 #  peers:
 #    listen: 127.0.0.1:7601

@@ -4,15 +4,26 @@ use leasehold_service::config::read::{
     DoorPlace, Location, Mistake, Placed, check_door, expand, parse, place, places, same,
 };
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
-use super::{ClusterConfig, Config, ConfigError};
+use super::{ClusterConfig, Config, ConfigError, CountersConfig};
 
 /// Inline, so that the deserializers are compiled in the calling crate, which is not optimised. They are a megabyte of code.
 #[inline]
 pub(super) fn config(file: &str, text: &str) -> Result<Config, ConfigError> {
     let text = &expand(file, text)?;
-    let config = parse(file, text, "rules: rules.yaml")?;
-    check(&config, &Places::find(text)).map_err(|mistake| mistake.in_file(file))?;
+    let mut config = parse(file, text, "rules: rules.yaml")?;
+    let places = Places::find(text);
+    check(&config, &places).map_err(|mistake| mistake.in_file(file))?;
+    if let Some(cluster) = &config.cluster {
+        let default = CountersConfig::for_shards(cluster.shards);
+        if places.counters.keys_max.is_none() {
+            config.counters.keys_max = default.keys_max;
+        }
+        if places.counters.keys_per_domain_max.is_none() {
+            config.counters.keys_per_domain_max = default.keys_per_domain_max;
+        }
+    }
     Ok(config)
 }
 
@@ -78,6 +89,15 @@ struct Places {
     clients: Option<Location>,
     admin: Option<Location>,
     cluster: ClusterPlaces,
+    counters: GivenCounters,
+}
+
+/// The bounds whose defaults depend on the number of shards.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct GivenCounters {
+    keys_max: Option<IgnoredAny>,
+    keys_per_domain_max: Option<IgnoredAny>,
 }
 
 #[derive(Default)]
@@ -98,6 +118,7 @@ impl Places {
             admin: Option<DoorPlace>,
             key_secret_file: Option<Placed>,
             cluster: Option<Cluster>,
+            counters: Option<GivenCounters>,
         }
         #[derive(Default, Deserialize)]
         #[serde(default)]
@@ -112,6 +133,7 @@ impl Places {
         Self {
             clients: listen(file.clients),
             admin: listen(file.admin),
+            counters: file.counters.unwrap_or_default(),
             cluster: ClusterPlaces {
                 name: place(cluster.name),
                 peers: listen(cluster.peers),

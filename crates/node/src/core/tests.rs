@@ -102,7 +102,7 @@ async fn why_the_rules_are_not_known_is_told() {
     let rules = Arc::new(RulesInForce::unknown("nowhere".to_owned(), secret, Arc::clone(&metrics), None));
     let gate = Arc::new(Gate::closed("waiting for b"));
     let (top_keys, fullness) = (Arc::new(TopKeys::new(false)), Fullness::default());
-    let base = Base { rules, metrics, gate, top_keys, fullness };
+    let base = Base { rules, metrics, gate, top_keys, fullness, key_bound: Arc::default() };
     let authority = Arc::new(LocalAuthority::new(Bounds::default()));
     let answered = Engine::new(base, authority, 256).check(&request(&[], 1), None).await;
     let Err(CheckError::Overloaded { reason, .. }) = answered else { panic!("{answered:?}") };

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use leasehold_cluster::{Cluster, Count, Counts, Disk, Gauges, GossipCounts, Phase, Reason, Warning};
+use leasehold_cluster::{Alarm, Cluster, Count, Counts, Disk, Gauges, GossipCounts, Phase, Reason, Warning};
 use leasehold_service::metrics::encode_durations;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -173,6 +173,12 @@ fn watched(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
     for (name, help, value) in counts {
         let gauge = ConstGauge::new(value);
         gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
+    }
+    let help = "Whether this node has raised an alarm, which leasehold health explains";
+    let mut alarms = encoder.encode_descriptor("leasehold_cluster_alarm", help, None, MetricType::Gauge)?;
+    for &alarm in Alarm::ALL {
+        let labels = [("kind", alarm.name())];
+        ConstGauge::new(u64::from(cluster.has_alarm(alarm))).encode(alarms.encode_family(&labels)?)?;
     }
     let help = "How far a peer's clock is ahead of this node's, estimated from round trips";
     let name = "leasehold_clock_offset";

@@ -99,7 +99,7 @@ fn of_several(formed: &[(String, ClusterId)]) -> String {
 fn forming(me: &FormRequest, heard: &BTreeMap<String, Heard>) -> Step {
     let mut others: BTreeMap<&str, &FormRequest> = BTreeMap::new();
     let mut missing: Vec<String> = Vec::new();
-    for seed in &me.seeds {
+    for seed in me.seeds.iter().chain(heard.keys()).collect::<BTreeSet<_>>() {
         match heard.get(seed) {
             None => missing.push(format!("{seed} (not contacted yet)")),
             Some(Heard::Nothing(why)) => missing.push(format!("{seed} ({why})")),

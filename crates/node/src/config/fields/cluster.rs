@@ -111,6 +111,19 @@ pub(in crate::config) fn seeds<'de, D: Deserializer<'de>>(deserializer: D) -> Re
     Ok(seeds)
 }
 
+pub(in crate::config) fn bootstrap_expect<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<usize>, D::Error> {
+    struct Nodes(usize);
+    impl<'de> Deserialize<'de> for Nodes {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            within(deserializer, 1, u8::try_from(SEEDS_MAX).unwrap_or(u8::MAX))
+                .map(|nodes| Self(nodes.into()))
+        }
+    }
+    Ok(Option::<Nodes>::deserialize(deserializer)?.map(|nodes| nodes.0))
+}
+
 pub(in crate::config) fn host_port<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<String>, D::Error> {

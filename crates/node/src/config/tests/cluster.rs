@@ -173,3 +173,25 @@ fn a_machine_may_have_its_own_name_and_directory() {
     assert!(Config::default().on_this_machine(Some("b".to_owned()), None).is_err());
     assert_eq!(Config::default().on_this_machine(None, None), Ok(Config::default()));
 }
+
+#[test]
+fn bootstrap_expect_counts_the_nodes_behind_a_name() {
+    let named = with("bootstrap_expect: 3").replace("127.0.0.1", "localhost");
+    assert_eq!(Config::from_yaml("node.yaml", &named).unwrap().cluster.unwrap().seeds, ["localhost:7601"; 3]);
+    assert_eq!(read("bootstrap_expect: 1"), read(""));
+    for (value, expected) in
+        [(3, "bootstrap_expect is 3, but seeds lists 1"), (0, "cluster.bootstrap_expect")]
+    {
+        let error = Config::from_yaml("node.yaml", &with(&format!("bootstrap_expect: {value}"))).unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn default_key_bounds_divide_the_memory_among_the_shards() {
+    let counters = |more: &str| Config::from_yaml("node.yaml", &(with("shards: 4") + more)).unwrap().counters;
+    let default = counters("");
+    assert_eq!(default.keys_max, CountersConfig::for_shards(4).keys_max);
+    assert_eq!(counters("counters: { keys_max: 7 }"), CountersConfig { keys_max: 7, ..default });
+    assert_eq!(counters("counters: { keys_per_domain_max: 4000000000 }").keys_per_domain_max, 4_000_000_000);
+}

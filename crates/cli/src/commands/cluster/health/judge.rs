@@ -18,6 +18,16 @@ const NAMED_MAX: usize = 4;
 /// milliseconds.
 const CLOCK_APART_US_MAX: u64 = 500_000;
 
+/// A member's warning that begins with one of these words and a colon is an alarm.
+const ALARMS: [(&str, Level); 6] = [
+    ("corrupt", Level::Ill),
+    ("rebuild", Level::Ill),
+    ("stuck", Level::Ill),
+    ("keys", Level::Ill),
+    ("lagging", Level::Warning),
+    ("slow", Level::Warning),
+];
+
 /// How bad it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::commands) enum Level {
@@ -102,7 +112,9 @@ fn ready(told: &Told, level: Level) -> Option<Reason> {
 fn counters(told: &Told, level: Level) -> Option<Reason> {
     let why = told.overview.degraded.as_ref()?;
     let says = format!("failure modes decide for some counters: {why}");
-    Some(Reason::new(level, "counters", says, "see whom it can't reach"))
+    // A standalone node reaches all its counters, and its reason names the fix.
+    let next = if told.overview.role == "alone" { "" } else { "see whom it can't reach" };
+    Some(Reason::new(level, "counters", says, next))
 }
 
 /// Nodes that should be there and don't answer.
@@ -225,8 +237,13 @@ fn leaving(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
 /// What nodes warn of themselves.
 fn warnings(cluster: &pb::ClusterResponse, names: &Names) -> Vec<Reason> {
     let told = cluster.members.iter().flat_map(|member| {
-        let says = |warning: &String| format!("{}: {warning}", names.or_dash(member.id));
-        member.warnings.iter().map(move |warning| Reason::new(Level::Warning, "warning", says(warning), ""))
+        member.warnings.iter().map(|warning| {
+            let alarm = ALARMS.iter().find_map(|&(check, level)| {
+                Some((level, check, warning.strip_prefix(check)?.strip_prefix(": ")?))
+            });
+            let (level, check, text) = alarm.unwrap_or((Level::Warning, "warning", warning));
+            Reason::new(level, check, format!("{}: {text}", names.or_dash(member.id)), "")
+        })
     });
     told.collect()
 }

@@ -268,3 +268,13 @@ fn declaring_a_node_dead_is_advised_only_if_its_replicas_can_be_rebuilt() {
     assert!(!advised(&[2], 0));
     assert!(!advised(&[1, 2], 3));
 }
+
+#[test]
+fn an_alarm_names_its_node_and_corruption_is_a_failure() {
+    check(
+        |cluster| {
+            cluster.members[1].warnings = vec!["slow: stalls".to_owned(), "corrupt: shard 3".to_owned()]
+        },
+        &["Ill corrupt: node-2: shard 3", "Warning slow: node-2: stalls"],
+    );
+}

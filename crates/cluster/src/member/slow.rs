@@ -1,0 +1,129 @@
+//! A node that stalls, or syncs, much longer than its peers hands over what it leads.
+//!
+//! Invariant: a node is slow only in comparison with a majority of its region, so nothing moves when all are slow.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use leasehold_consensus::transport::{Access, Incoming, Refusal};
+use leasehold_model::{Nanos, NodeId};
+use leasehold_placement::Standing;
+use tokio::time::Instant;
+
+use super::part::HAND_OVER_MAX;
+use super::{Inner, each_second};
+use crate::clock::{Clock, SystemClock};
+use crate::peers::calls::DELAY;
+use crate::peers::survey::Survey;
+use crate::warnings::alarms::Alarm;
+
+/// Stalls are measured by how much a sleep of this length overruns.
+const PROBE_EVERY: Nanos = Nanos::from_millis(20);
+/// A delay counts if it was there in each of so many seconds.
+const WINDOW_SECONDS: usize = 4;
+/// A shorter delay is never slow. It is a proxy's usual deadline for a check.
+const SLOW_MIN: Nanos = Nanos::from_millis(20);
+/// How many times longer than its peers' a node's delay has to be.
+const SLOW_FACTOR: u64 = 4;
+/// A node takes no leadership for this long after it was last slow. The time doubles with each relapse, because a node under a
+/// CPU quota is fast as long as it leads nothing.
+const HOLD_MIN: Duration = Duration::from_secs(15);
+const HOLD_MAX: Duration = Duration::from_secs(600);
+/// A peer that takes longer to report its delay does not count as fast.
+const SURVEY_MAX: Duration = Duration::from_millis(500);
+
+/// Runs until the node stops.
+pub(super) async fn watch(inner: Arc<Inner>) {
+    let Some(part) = inner.part.get() else { return };
+    let (stalls, reported) = (start_probe(), serve(&inner));
+    let (mut tick, mut window) = (each_second(), [Nanos::ZERO; WINDOW_SECONDS]);
+    let (mut hold, mut slow_at, mut last_sync) = (HOLD_MIN, None::<Instant>, None);
+    loop {
+        tick.tick().await;
+        let (stall, sync) = (Nanos(stalls.swap(0, Relaxed)), inner.log.take_sync_time());
+        // A quiet node does not sync in every second.
+        let sync = sync.or(std::mem::replace(&mut last_sync, sync)).unwrap_or(Nanos::ZERO);
+        window.rotate_right(1);
+        window[0] = stall.max(sync);
+        let mut sorted = window;
+        sorted.sort_unstable();
+        reported.store(sorted[WINDOW_SECONDS / 2].0, Relaxed);
+        if sorted[0] >= SLOW_MIN && is_outlier(sorted[0], &delays_of_peers(&inner).await) {
+            if !inner.alarms.is_raised(Alarm::Slow) {
+                let is_relapse = slow_at.is_some_and(|at| at.elapsed() < hold + HOLD_MAX);
+                hold = if is_relapse { (hold * 2).min(HOLD_MAX) } else { HOLD_MIN };
+            }
+            slow_at = Some(Instant::now());
+            let (stall, sync) = (stall.millis_ceil(), sync.millis_ceil());
+            let text = format!(
+                "it is slower than its peers and gives up leadership: stalls of {stall} ms, disk syncs of {sync} ms; check its CPU quota and disk"
+            );
+            inner.alarms.raise(Alarm::Slow, text, hold);
+            part.coordinator.step_back(HAND_OVER_MAX).await;
+        }
+    }
+}
+
+/// Whether the peers that are much faster make a majority of the region.
+fn is_outlier(own: Nanos, peers: &[Option<Nanos>]) -> bool {
+    let faster = peers.iter().flatten().filter(|peer| peer.0.saturating_mul(SLOW_FACTOR) <= own.0);
+    2 * faster.count() > peers.len() + 1
+}
+
+async fn delays_of_peers(inner: &Inner) -> Vec<Option<Nanos>> {
+    let control = Arc::clone(&inner.control.borrow());
+    let region = control
+        .nodes()
+        .values()
+        .filter(|node| *node.region == *inner.config.region && node.standing != Standing::Dead);
+    let peers: Vec<NodeId> = region.map(|node| node.id).filter(|node| *node != inner.data.node()).collect();
+    let survey = Survey { kind: DELAY, payload: Bytes::new(), within: SURVEY_MAX };
+    let heard = survey.ask(&inner.transport, peers).await;
+    heard.into_iter().map(|heard| heard.answer?.try_get_u64_le().ok().map(Nanos)).collect()
+}
+
+/// Reports the returned value to peers.
+fn serve(inner: &Inner) -> Arc<AtomicU64> {
+    let delay_ns = Arc::new(AtomicU64::new(0));
+    let reported = Arc::clone(&delay_ns);
+    inner.transport.register(DELAY, Access::Members, move |_: Incoming| {
+        std::future::ready(Ok::<_, Refusal>(Bytes::copy_from_slice(&reported.load(Relaxed).to_le_bytes())))
+    });
+    delay_ns
+}
+
+/// Adds up stalls until the result is dropped. It has a thread of its own, so a node that is merely busy does not count.
+fn start_probe() -> Arc<AtomicU64> {
+    let stalls_ns = Arc::new(AtomicU64::new(0));
+    let weak = Arc::downgrade(&stalls_ns);
+    if let Err(error) = std::thread::Builder::new().name("stall-probe".to_owned()).spawn(move || probe(&weak))
+    {
+        tracing::warn!(%error, "stalls of this process can't be measured");
+    }
+    stalls_ns
+}
+
+/// Each stall is weighted by its share of a second, so a second's sum is the stall that a random request runs into.
+fn probe(stalls_ns: &Weak<AtomicU64>) {
+    while let Some(sum) = stalls_ns.upgrade() {
+        let due = SystemClock.boot().0.saturating_add(PROBE_EVERY.0);
+        std::thread::sleep(Duration::from_nanos(PROBE_EVERY.0));
+        let late = SystemClock.boot().0.saturating_sub(due);
+        sum.fetch_add(late.saturating_mul(late) / Nanos::from_secs(1).0, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_slow_only_beside_a_fast_majority() {
+        let (fast, slow) = (Some(Nanos::from_millis(2)), Some(Nanos::from_millis(40)));
+        let check = |peers: &[Option<Nanos>]| is_outlier(Nanos::from_millis(60), peers);
+        assert!(check(&[fast, fast]) && check(&[fast, slow, fast, fast]));
+        assert!(!check(&[]) && !check(&[slow, slow]) && !check(&[fast, slow]) && !check(&[fast, None]));
+    }
+}

@@ -1,0 +1,106 @@
+//! From the responses at every address of the seeds to the nodes behind them. Pure.
+//!
+//! Invariant: a node counts once, however many addresses and names it has, and any sign of an existing cluster comes first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use leasehold_wire::peer::{FORM_NODES_MAX, FormReply, FormRequest};
+
+use super::agree::{self, Heard, Step};
+
+/// By seed, the response at each of its addresses.
+pub(super) type Responses = BTreeMap<String, Vec<(SocketAddr, Heard)>>;
+
+/// What one round has found.
+#[derive(Debug, Default)]
+pub(super) struct Discovered {
+    /// The node with the lowest id behind each seed under the seed's name, and the others under their addresses.
+    heard: BTreeMap<String, Heard>,
+    /// The nodes without a cluster, by nonce.
+    pub(super) nodes: BTreeMap<u128, SocketAddr>,
+    /// Addresses at which a further node may be down.
+    silent: BTreeSet<SocketAddr>,
+}
+
+impl Discovered {
+    pub(super) fn from(responses: Responses) -> Self {
+        let mut found = Self::default();
+        for (seed, responses) in responses {
+            found.add(seed, &responses);
+        }
+        found
+    }
+
+    fn add(&mut self, seed: String, responses: &[(SocketAddr, Heard)]) {
+        let (mut forming, mut silent) = (Vec::new(), Vec::new());
+        let mut first = Heard::Nothing("its name has no address".to_owned());
+        for (address, heard) in responses {
+            match heard {
+                Heard::Said(FormReply::Forming(node)) => forming.push((*address, node, heard)),
+                Heard::Said(FormReply::Formed(_) | FormReply::Founding(_)) => {
+                    self.heard.insert(address.to_string(), heard.clone());
+                }
+                Heard::Nothing(_) => {
+                    silent.push(*address);
+                    first = heard.clone();
+                }
+            }
+        }
+        if !forming.iter().any(|(_, node, _)| names_only(&seed, node)) {
+            // The nodes of a dual-stack name may listen on one family only.
+            let is_served =
+                |at: &SocketAddr| forming.iter().any(|(address, ..)| address.is_ipv4() == at.is_ipv4());
+            self.silent.extend(silent.into_iter().filter(is_served));
+        }
+        forming.sort_by_key(|(_, node, _)| (self.nodes.contains_key(&node.nonce), node.record.id));
+        for (place, (address, node, heard)) in forming.into_iter().enumerate() {
+            let is_new = self.nodes.insert(node.nonce, address).is_none();
+            if place == 0 {
+                first = heard.clone();
+            } else if is_new {
+                self.heard.insert(address.to_string(), heard.clone());
+            }
+        }
+        self.heard.entry(seed).or_insert(first);
+    }
+
+    /// What `me` does next, if a new cluster needs `expected` nodes.
+    pub(super) fn next(&self, me: &FormRequest, expected: usize) -> Step {
+        let step = agree::next(me, &self.heard);
+        let all_forming =
+            self.heard.values().all(|heard| matches!(heard, Heard::Said(FormReply::Forming(_))));
+        // Otherwise the step gives the better reason.
+        let is_complete = all_forming && self.nodes.len() >= self.heard.len();
+        self.shortfall(expected).filter(|_| is_complete).map_or(step, Step::Wait)
+    }
+
+    /// Why these nodes may not bootstrap a cluster of `expected` nodes yet.
+    fn shortfall(&self, expected: usize) -> Option<String> {
+        let found = self.nodes.len();
+        if found < expected {
+            return Some(format!(
+                "waiting for seed nodes: found {found} of the {expected} in `cluster.bootstrap_expect`"
+            ));
+        }
+        if found > FORM_NODES_MAX {
+            return Some(format!(
+                "waiting: the seeds name {found} nodes; start at most {FORM_NODES_MAX} at first"
+            ));
+        }
+        // They may be the members of an existing cluster.
+        let silent: Vec<String> =
+            self.silent.iter().map(|address| format!("{address} (unreachable)")).collect();
+        (silent.len() >= found).then(|| format!("waiting for seed nodes: {}", silent.join(", ")))
+    }
+}
+
+/// Whether `seed`, at which `node` answered, evidently stands for no other node.
+pub(super) fn names_only(seed: &str, node: &FormRequest) -> bool {
+    let host = seed.rsplit_once(':').map_or(seed, |(host, _)| host);
+    let labels = [host, host.split('.').next().unwrap_or(host)];
+    seed.parse::<SocketAddr>().is_ok()
+        || *node.record.peer_address == *seed
+        || host.eq_ignore_ascii_case("localhost")
+        || labels.iter().any(|label| label.eq_ignore_ascii_case(&node.record.name))
+}

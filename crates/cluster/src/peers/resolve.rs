@@ -1,0 +1,32 @@
+//! The addresses behind a seed. One name may stand for many nodes, as that of a headless Service does.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use leasehold_wire::peer::FORM_NODES_MAX;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+/// A name that takes longer has no address this time.
+const LOOKUP_MAX: Duration = Duration::from_secs(1);
+
+/// Names that tests define.
+#[cfg(test)]
+pub(crate) static HOSTS: parking_lot::Mutex<Vec<(String, SocketAddr)>> = parking_lot::Mutex::new(Vec::new());
+
+/// Looks `seed` up anew.
+pub(crate) async fn addresses(seed: &str) -> BTreeSet<SocketAddr> {
+    #[cfg(test)]
+    if seed.contains(".test:") {
+        return HOSTS.lock().iter().filter(|(name, _)| name == seed).map(|(_, address)| *address).collect();
+    }
+    let found = timeout(LOOKUP_MAX, lookup_host(seed)).await.ok().and_then(Result::ok);
+    found.into_iter().flatten().take(2 * FORM_NODES_MAX).collect()
+}
+
+/// What to dial to reach every node behind `seed`. A name with one address is kept, so that it is looked up on each connect.
+pub(crate) async fn targets(seed: &str) -> Vec<String> {
+    let found = addresses(seed).await;
+    if found.len() == 1 { vec![seed.to_owned()] } else { found.iter().map(ToString::to_string).collect() }
+}
