@@ -53,7 +53,7 @@ fn check(schema: &Value, pointer: &str, whole: &Value, parse: Parse) {
 fn the_node_schema_matches_the_parser() {
     let parse: Parse =
         |text| leasehold_node::Config::from_yaml("node.yaml", text).map(|config| json!(config));
-    let whole = parse(&format!("{TLS}cluster: {{ name: c, data: d, seeds: ['127.0.0.1:7601'] }}")).unwrap();
+    let whole = parse(&format!("{TLS}cluster: {{ name: c, data: d, seeds: ['localhost:7601'] }}")).unwrap();
     check(&include_str!("../../../../docs/schemas/node.schema.json").parse().unwrap(), "", &whole, parse);
 }
 
