@@ -241,6 +241,18 @@ impl<U: Upstream> Holder<U> {
         }
     }
 
+    /// See [`leasehold_lease::Wallet::pin`].
+    pub(crate) fn pin(&self, key: Key, units: u64, from: Generation) -> Option<leasehold_lease::LeaseId> {
+        let now = self.now();
+        self.shared.touch(key, now, |inside| inside.wallet.pin(key, units, from, now))
+    }
+
+    /// See [`leasehold_lease::Wallet::unpin`].
+    pub(crate) fn unpin(&self, key: Key, units: u64, lease: leasehold_lease::LeaseId, is_spent: bool) {
+        let now = self.now();
+        self.shared.touch(key, now, |inside| inside.wallet.unpin(key, units, lease, is_spent, now));
+    }
+
     /// See [`Wallet::handle_notice`].
     pub(crate) fn notify(&self, notice: Notice) -> Vec<Notice> {
         self.shared.notify(notice)

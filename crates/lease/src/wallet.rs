@@ -33,6 +33,7 @@ mod flight;
 mod fork;
 mod leases;
 mod notice;
+mod pin;
 mod replies;
 mod serve;
 mod sizing;

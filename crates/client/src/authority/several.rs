@@ -26,6 +26,7 @@ struct AtHand<'a, U: Upstream> {
     found: Vec<Option<(Decision, Source)>>,
     /// To be put back, unless the request is admitted.
     taken: Vec<Taken>,
+    is_admitted: bool,
 }
 
 /// Units out of a cell.
@@ -34,13 +35,21 @@ struct Taken {
     key: Key,
     units: u64,
     from: Generation,
+    /// The lease that they are pinned in.
+    pinned: Option<leasehold_lease::LeaseId>,
 }
 
 impl<U: Upstream> Drop for AtHand<'_, U> {
     fn drop(&mut self) {
-        for Taken { key, units, from } in self.taken.drain(..) {
-            self.authority.meters.put_back(units);
-            self.authority.holder.put_back(key, units, from);
+        for Taken { key, units, from, pinned } in self.taken.drain(..) {
+            if !self.is_admitted {
+                self.authority.meters.put_back(units);
+            }
+            match pinned {
+                Some(lease) => self.authority.holder.unpin(key, units, lease, self.is_admitted),
+                None if self.is_admitted => {}
+                None => self.authority.holder.put_back(key, units, from),
+            }
         }
     }
 }
@@ -69,9 +78,7 @@ impl<U: Upstream> AtHand<'_, U> {
             demand.shadow || found.is_some_and(|(decision, _)| decision.allowed)
         };
         let admitted = demands.iter().zip(&self.found).all(passes);
-        if admitted {
-            self.taken.clear();
-        }
+        self.is_admitted = admitted;
         let found: Vec<_> = self.found.iter().copied().flatten().collect();
         let decisions =
             found.iter().map(|&(decision, _)| if admitted { decision } else { untaken(decision) });
@@ -198,6 +205,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     fn take(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> AtHand<'_, U> {
         let mut hand = AtHand {
             authority: self,
+            is_admitted: false,
             found: vec![None; demands.len()],
             taken: Vec::with_capacity(demands.len()),
         };
@@ -210,7 +218,12 @@ impl<U: Upstream> LeaseAuthority<U> {
             };
             match self.holder.spend(demand.key, cost, now) {
                 Some(Spent::Taken { left, low, generation, known: Known { beside, reset_after } }) => {
-                    hand.taken.push(Taken { key: demand.key, units: cost, from: generation });
+                    // Pinning takes a lock, which is not worth it where a lost token is back within moments.
+                    let is_lasting = Pace::of(&spec.limit) == Pace::Slow || spec.limit.uncommitted_max() == 0;
+                    let pinned = (is_lasting && cost > 0 && demands.len() > 1)
+                        .then(|| self.holder.pin(demand.key, cost, generation))
+                        .flatten();
+                    hand.taken.push(Taken { key: demand.key, units: cost, from: generation, pinned });
                     let decision = taken(&spec.limit, cost, left.saturating_add(beside), reset_after);
                     *found = Some((decision, Source::Lease));
                     if low {
@@ -251,8 +264,12 @@ impl<U: Upstream> LeaseAuthority<U> {
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
         let Acquire { id, remember_denial, demands } = acquire;
-        let mut hand =
-            AtHand { authority: self, found: Vec::with_capacity(demands.len()), taken: Vec::new() };
+        let mut hand = AtHand {
+            authority: self,
+            is_admitted: false,
+            found: Vec::with_capacity(demands.len()),
+            taken: Vec::new(),
+        };
         hand.found.extend(demands.iter().map(|demand| self.seen(demand, limits, terms)));
         let open: Vec<usize> = (0..demands.len()).filter(|&place| hand.found[place].is_none()).collect();
         if !open.is_empty() {

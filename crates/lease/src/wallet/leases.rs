@@ -222,14 +222,24 @@ impl Leases {
 
     /// Takes back units of a filling that is over, unless its lease's owner may know them as spent.
     pub(super) fn put_back(&mut self, units: u64, from: Generation) -> bool {
-        let Some(lease) = self.all.iter_mut().find(|lease| lease.fillings.contains(&from)) else {
-            return false;
-        };
-        if lease.spent - lease.told.0 < units {
-            return false;
-        }
+        self.unspend(units, from).is_some()
+    }
+
+    /// As [`Self::put_back`], but the units count as sub-leased until it is known whether they are spent.
+    pub(super) fn pin(&mut self, units: u64, from: Generation) -> Option<LeaseId> {
+        let lease = self.unspend(units, from)?;
+        lease.lent += units;
+        Some(lease.id)
+    }
+
+    fn unspend(&mut self, units: u64, from: Generation) -> Option<&mut Lease> {
+        let lease = self
+            .all
+            .iter_mut()
+            .find(|lease| lease.fillings.contains(&from))
+            .filter(|lease| lease.spent - lease.told.0 >= units)?;
         lease.spent -= units;
-        true
+        Some(lease)
     }
 
     /// Moves units to a child: the live lease that lasts longest and has any. Returns which, and how many.

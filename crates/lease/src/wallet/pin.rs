@@ -1,0 +1,33 @@
+//! Tokens that a request has taken from a lease while it waits for its other limits.
+//!
+//! Invariant: they are not reported as spent until the request is admitted, so a refusal can always put them back.
+
+use leasehold_model::{BootTime, Key};
+
+use super::Wallet;
+use crate::{Generation, LeaseId};
+
+impl<L: Clone> Wallet<L> {
+    /// Pins units that were just taken from a cell, and returns their lease. `None`: they were reported already.
+    pub fn pin(&mut self, key: Key, units: u64, from: Generation, now: BootTime) -> Option<LeaseId> {
+        let entry = self.keys.get_mut(&key)?;
+        entry.look(&mut self.shared, now);
+        entry.withdraw(now);
+        let lease = entry.leases.pin(units, from);
+        self.review(key, now);
+        lease
+    }
+
+    /// Spends pinned units, or puts them back.
+    pub fn unpin(&mut self, key: Key, units: u64, lease: LeaseId, is_spent: bool, now: BootTime) {
+        let Some(entry) = self.keys.get_mut(&key) else { return };
+        entry.look(&mut self.shared, now);
+        entry.withdraw(now);
+        if is_spent {
+            entry.leases.lent_spent(lease, units);
+        } else {
+            entry.leases.lent_returned(lease, units);
+        }
+        self.review(key, now);
+    }
+}
