@@ -261,7 +261,10 @@ impl<U: Upstream> LeaseAuthority<U> {
             Begun::Answered(answer) => Some(Heard::Answer(answer)),
             Begun::Waiting(wait) => {
                 let wanted = self.wanted(&demand, &way.spec, way.terms);
-                if let Some(decision) = self.holder.set_aside().at_once(wanted, started) {
+                // An owner in this region answers in time, and knows what remains.
+                if !self.upstream().is_near(demand.key)
+                    && let Some(decision) = self.holder.set_aside().at_once(wanted, started)
+                {
                     wait.leave();
                     self.meters.decided(Source::Fallback);
                     return Ok(proposed(&demand, decision, Source::Fallback));
