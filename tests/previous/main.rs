@@ -1,5 +1,5 @@
 //! `leasehold-previous node --config FILE`: a node whose program supports the first feature level alone, for tests of
-//! clusters in the middle of a rolling upgrade.
+//! clusters in the middle of a rolling upgrade. Started through a link named `level-N`, it supports levels up to N.
 //!
 //! Invariant: beside the levels it is the same node. What a later level brought it doesn't understand: it refuses to run at
 //! that level, and ends when it is told of it.
@@ -28,7 +28,8 @@ fn run() -> anyhow::Result<bool> {
     let text = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
     let mut config = Config::from_yaml(&path.display().to_string(), &text)?;
     let Some(cluster) = &mut config.cluster else { bail!("the configuration has no section `cluster:`") };
-    cluster.levels = FeatureLevels::FIRST;
+    let max = std::env::args().next().and_then(|name| name.rsplit_once("level-")?.1.parse().ok());
+    cluster.levels = FeatureLevels { max: max.unwrap_or(1), ..FeatureLevels::FIRST };
     logging::init(&config.log)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let finished = runtime.block_on(async {

@@ -16,7 +16,7 @@ use leasehold_control::{Control, FeatureLevels};
 use leasehold_model::{BootTime, Nanos, Stamp};
 use leasehold_shard::{Anchor, Bounds, Ground, Shard, checksum};
 use leasehold_wire::control::LogEntry;
-use leasehold_wire::{control, entry, snapshot};
+use leasehold_wire::{control, entry, replication, snapshot};
 use tokio::sync::watch;
 
 use crate::clock::Clock;
@@ -94,7 +94,9 @@ impl ShardMachine {
 /// Answers with the `Vec` of its [`Reply`](leasehold_shard::Reply)s.
 impl Machine for ShardMachine {
     fn apply(&mut self, entry: &[u8], arrival: Arrival) -> Result<Answer, MachineError> {
-        let replies = self.shard.apply_entry(&entry::decode_log_entry(entry).map_err(unread)?);
+        let exchange = replication::decode_exchange(entry).map_err(unread)?;
+        let replies =
+            self.shard.apply_entry_with(&entry::decode_log_entry(entry).map_err(unread)?, &exchange);
         self.noted.note(self.shard.last(), arrival.age);
         Ok(Box::new(replies))
     }

@@ -68,20 +68,23 @@ pub(crate) struct Rehomer {
 }
 
 impl Rehomer {
-    /// Raises the feature level. If that divides global limits among regions, their used quota is carried over.
+    /// Raises the feature level. If that gives global counters new keys, their used quota is carried over.
     pub(crate) async fn raise_level(&self, level: u32, by: Arc<str>) -> Result<Reply, RehomeError> {
         let _raising = self.raising.lock().await;
         let control = self.context.control();
         let raise = |level| self.command(Command::RaiseLevel { level, by: Arc::clone(&by) });
-        let divides = (control.feature_level() + 1..=level).contains(&FeatureLevels::REGION_SHARES);
-        if !divides || control.map().shards.iter().any(|shard| shard.home.is_none()) {
+        if level <= control.feature_level()
+            || Control::share_map_at(level, control.map()) == control.share_map()
+        {
             return Ok(raise(level).await?);
         }
         // The control group would refuse too, but only after the copy.
         if let Some(node) = control.node_without(level) {
             return Ok(Reply::Refused(Refusal::MemberBehind(node)));
         }
-        if let refused @ Reply::Refused(_) = raise(FeatureLevels::SHARE_FORMATS).await? {
+        if control.feature_level() < FeatureLevels::SHARE_FORMATS
+            && let refused @ Reply::Refused(_) = raise(FeatureLevels::SHARE_FORMATS).await?
+        {
             return Ok(refused);
         }
         // Until this node has applied that, it would refuse to send the copies.
@@ -91,7 +94,7 @@ impl Rehomer {
             applied.wait_for(|now| now.feature_level() >= FeatureLevels::SHARE_FORMATS),
         )
         .await;
-        self.carry_over(&control, control.map(), raise(level)).await
+        self.carry_over_at(level, &control, control.map(), raise(level)).await
     }
 
     /// While this node leads the control group, gives shards to regions that have come and takes them from those that have
@@ -154,7 +157,18 @@ impl Rehomer {
         next: &ShardMap,
         switch: impl Future<Output = Result<Reply, Unanswered>>,
     ) -> Result<Reply, RehomeError> {
-        let change = Arc::new(Change::new(control, next).ok_or(Unanswered::Forming)?);
+        self.carry_over_at(control.feature_level(), control, next, switch).await
+    }
+
+    /// The same, if `switch` leads to this feature level.
+    async fn carry_over_at(
+        &self,
+        level: u32,
+        control: &Control,
+        next: &ShardMap,
+        switch: impl Future<Output = Result<Reply, Unanswered>>,
+    ) -> Result<Reply, RehomeError> {
+        let change = Arc::new(Change::new(control, next, level).ok_or(Unanswered::Forming)?);
         tracing::info!(regions = change.regions(), "copying used quota to the regions' new counters");
         let copied = Arc::new(self.read(&change, None).await?);
         self.write(&change, &copied, None).await?;

@@ -3,6 +3,7 @@
 pub mod await_recall;
 mod catch_up;
 mod deliver;
+mod frames;
 mod host;
 mod leaders;
 mod lines;
@@ -88,10 +89,13 @@ impl Router {
         let (meters, stop) = (Arc::<Meters>::default(), CancellationToken::new());
         let notifier = Notifier::new(node, transport.clone(), control.clone());
         let (to_transfer, started) = mpsc::unbounded_channel();
-        let leaders = Leaders::new(local, control, notifier, to_transfer, Arc::clone(&meters), stop.clone());
+        let (to_peers, outgoing) = mpsc::channel(frames::FRAMES_MAX);
+        let leaders =
+            Leaders::new(local, control, notifier, to_transfer, to_peers, Arc::clone(&meters), stop.clone());
         let host = NodeHost { leaders, transport, hint, timer: TokioTimer::new(), wake: Notify::new() };
         let core = leasehold_router::Router::new(host, meters);
         leasehold_task::spawn(deliver::run(core.clone(), stop.clone()));
+        leasehold_task::spawn(stop.clone().run_until_cancelled_owned(frames::run(core.clone(), outgoing)));
         leasehold_task::spawn(transfers::run(core.clone(), started, stop.clone()));
         Self { core, _stop_on_drop: Arc::new(stop.clone().drop_guard()), stop }
     }

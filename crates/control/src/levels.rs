@@ -42,6 +42,8 @@ impl FeatureLevels {
     pub const DIRECT_STREAMS: u32 = 9;
     /// Files of envoyproxy/ratelimit may have long domain names, and more than 10,000 limits.
     pub const LARGE_DOMAINS: u32 = 10;
+    /// The first level at which regions replicate the usage of global limits, in place of shares and refill leases.
+    pub const REPLICATED_USAGE: u32 = 10;
 
     /// Whether a cluster at `level` can have a node with such a program.
     #[must_use]

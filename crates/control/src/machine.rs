@@ -308,7 +308,20 @@ impl Control {
     /// Where the regional shares of global limits are. `None`: limits are not divided.
     #[must_use]
     pub fn share_map(&self) -> Option<ShareMap> {
-        (self.feature_level() >= FeatureLevels::REGION_SHARES).then(|| ShareMap::of(&self.map))?
+        Self::share_map_at(self.feature_level(), &self.map)
+    }
+
+    /// What [`Self::share_map`] is at a feature level and under a shard map.
+    #[must_use]
+    pub fn share_map_at(level: u32, map: &ShardMap) -> Option<ShareMap> {
+        let map = (level >= FeatureLevels::REGION_SHARES).then(|| ShareMap::of(map))??;
+        Some(
+            if level >= FeatureLevels::REPLICATED_USAGE && map.regions() <= ShareMap::REPLICATED_REGIONS_MAX {
+                map.replicated()
+            } else {
+                map
+            },
+        )
     }
 
     /// Its epoch.

@@ -101,7 +101,7 @@ impl Control {
     #[must_use]
     pub fn leased_shares(&self) -> Option<ShareMap> {
         let map = (self.feature_level() >= FeatureLevels::REFILL_LEASES).then(|| self.share_map())??;
-        (map.regions() >= REGIONS_MIN).then_some(map)
+        (map.regions() >= REGIONS_MIN && !map.is_replicated()).then_some(map)
     }
 
     /// The refill of a shard, for a node that asked `age` ago and was confirmed this state or an earlier one. `None`: refill is

@@ -22,7 +22,7 @@ use self::outage::Local;
 use crate::breaker::Breaker;
 use crate::deadline::{Asked, Deadline};
 use crate::plan::{Plan, Planner, Told};
-use crate::region::{counter, shares};
+use crate::region::{self, counter};
 use crate::shaping::Holds;
 use crate::{
     Authority, CheckError, CheckOptions, Decider, Host, Proposal, Proposed, Readiness, Region, ResetTarget,
@@ -111,9 +111,9 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
     async fn reset<'a>(&'a self, target: ResetTarget<'a>) -> Result<u32, CheckError> {
         let active = self.host.active().ok_or_else(|| self.without_rules())?;
         let counters = reset_keys(&active.book, active.region.as_ref(), target)?;
-        let keys = counters.concat();
+        let keys: Vec<Key> = counters.iter().flat_map(|(_, keys)| keys).copied().collect();
         if let Some(local) = self.local.get() {
-            keys.iter().for_each(|&key| local.counters.forget(key));
+            counters.iter().for_each(|&(key, _)| local.counters.forget(key));
         }
         let deadline = Deadline::within(Instant::now(), self.authority.patience());
         let mut held = 0_u32;
@@ -398,18 +398,18 @@ fn domain_with<'a>(book: &'a RuleBook, domain: &str, rule: Option<&str>) -> Resu
     Ok(domain)
 }
 
-/// For each counter, its key and those of its shares.
+/// For each counter, its key and those that shards have it under.
 fn reset_keys(
     book: &RuleBook,
     region: Option<&Region>,
     target: ResetTarget<'_>,
-) -> Result<Vec<Vec<Key>>, CheckError> {
+) -> Result<Vec<(Key, Vec<Key>)>, CheckError> {
     let domain = domain_with(book, target.domain, target.rule)?;
     let named = |rule: &&Arc<Rule>| target.rule.is_none_or(|name| *rule.name == *name);
     let matched = domain.rules.iter().filter(named).filter_map(|rule| Rule::matched(rule, target.attributes));
     let keys = |matched: Matched| {
         let key = counter(region, &matched.rule, matched.key?);
-        Some([vec![key], shares(region, &matched, key)].concat())
+        Some((key, region::reset_keys(region, &matched, key)))
     };
     Ok(matched.filter_map(keys).collect())
 }

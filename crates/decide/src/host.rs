@@ -71,6 +71,9 @@ impl<M> Active<M> {
     #[must_use]
     pub fn counter(&self, matched: &Matched) -> Option<Key> {
         let key = region::counter(self.region.as_ref(), &matched.rule, matched.key?);
-        Some(region::share(self.region.as_ref(), matched, key, false).map_or(key, |(share, _)| share))
+        Some(
+            region::locate(self.region.as_ref(), matched, key, region::Route::ByRule)
+                .map_or(key, |(located, _)| located),
+        )
     }
 }

@@ -44,6 +44,8 @@ pub(crate) struct Plan {
     local: Vec<(Slot, LocalDemand)>,
     /// A local counter refuses the request, which no outcome shows yet.
     refused: bool,
+    /// A denial may be waiting for other regions.
+    is_strict: bool,
     version: RulesVersion,
     since: Stamp,
 }
@@ -258,7 +260,10 @@ impl Plan {
 
     fn record(&mut self, admitted: bool, decisions: impl Iterator<Item = (Decision, Source)>) {
         let mut refused = false;
-        for (index, (decision, source)) in decisions.enumerate().take(self.slots.len()) {
+        for (index, (mut decision, source)) in decisions.enumerate().take(self.slots.len()) {
+            if self.is_strict {
+                decision.retry_after = decision.retry_after.map(leasehold_shard::pending_retry);
+            }
             let answer = self.answer_mut(index);
             answer.outcome = Outcome::Decided(decision);
             answer.source = source;

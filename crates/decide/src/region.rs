@@ -1,4 +1,4 @@
-//! The region that a process decides in: it has its own counters of limits with `scope: region`, and its share of global ones.
+//! The region that a process decides in: it has its own counters of limits with `scope: region`, and its copies of global ones.
 //!
 //! Invariant: a region's keys follow from a rule's, its name and the shards at home in it, so that its nodes and edges name
 //! the same counters; two regions never name the same one. Where shards are is for others to know: the key says it.
@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use leasehold_limit::rules::{Matched, Rule, Scope};
-use leasehold_limit::{RegionShare, region_bits};
+use leasehold_limit::{Consistency, Limit, RegionCopy, RegionShare, region_bits};
 use leasehold_model::{Key, ShardId};
 use leasehold_placement::{Shards, ShareMap};
 
@@ -74,6 +74,15 @@ impl Region {
     }
 }
 
+/// Which region's copy of a counter a request goes to. A region without shards always uses the counter's home.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// The local one, unless the rule has a single owner.
+    ByRule,
+    Home,
+    Local,
+}
+
 /// The counter that a rule's `key` stands for in this region.
 pub(crate) fn counter(region: Option<&Region>, rule: &Rule, key: Key) -> Key {
     match (rule.scope, region) {
@@ -82,25 +91,44 @@ pub(crate) fn counter(region: Option<&Region>, rule: &Rule, key: Key) -> Key {
     }
 }
 
-/// The share of the counter `key` that a request is charged to, and its key. `None`: the limit is not divided.
-///
-/// A request with an id goes to the counter's home region, so that a retry finds its reply from anywhere. So does one from
-/// a region without shards.
-pub(crate) fn share(
+/// Where the counter `key` of a global rule is charged from here: its key and limit in one region. `None`: it has one owner.
+pub(crate) fn locate(
     region: Option<&Region>,
     matched: &Matched,
     key: Key,
-    has_id: bool,
-) -> Option<(Key, RegionShare)> {
-    let (region, map) = region.and_then(|region| Some((region, region.dividing(matched)?)))?;
-    let own = region.homes.as_ref().filter(|_| !has_id).and_then(|homes| map.region_of(homes.here[0]));
-    let index = own.unwrap_or_else(|| map.home(key));
-    Some((map.key(key, index), RegionShare::new(index, map.regions())?))
+    route: Route,
+) -> Option<(Key, Limit)> {
+    let (region, map, limit) = (region?, region?.share_map()?, Limit::clone(matched.owner()));
+    let consistency = matched.rule.consistency(&limit)?;
+    let is_local =
+        route == Route::Local || (route == Route::ByRule && consistency != Consistency::SingleOwner);
+    let own = region.homes.as_ref().filter(|_| is_local);
+    let index = own.and_then(|homes| map.region_of(homes.here[0])).unwrap_or_else(|| map.home(key));
+    let limit = if map.is_replicated() {
+        limit.with_region_copy(RegionCopy::new(index, map.regions(), consistency)?)
+    } else {
+        limit.with_region_share(RegionShare::new(index, region.dividing(matched)?.regions())?)?
+    };
+    Some((map.key(key, index), limit))
 }
 
-/// The keys of all shares of the counter `key`. Empty if the limit is not divided.
-pub(crate) fn shares(region: Option<&Region>, matched: &Matched, key: Key) -> Vec<Key> {
-    region.and_then(|region| region.dividing(matched)).map_or_else(Vec::new, |map| map.keys(key).collect())
+/// Whether a request with an id goes to its counters' home regions, so that a retry finds its reply from anywhere. Copies
+/// replicate replies, but only those in which no single owner has a part.
+pub(crate) fn id_goes_home<'a>(
+    region: Option<&Region>,
+    mut matches: impl Iterator<Item = &'a Matched>,
+) -> bool {
+    !region.and_then(Region::share_map).is_some_and(ShareMap::is_replicated)
+        || matches.any(|matched| matched.rule.consistency(&matched.limit) == Some(Consistency::SingleOwner))
+}
+
+/// The keys that a reset of the counter `key` names. One copy passes it on to the others.
+pub(crate) fn reset_keys(region: Option<&Region>, matched: &Matched, key: Key) -> Vec<Key> {
+    match (locate(region, matched, key, Route::ByRule), region.and_then(Region::share_map)) {
+        (Some((copy, _)), Some(map)) if map.is_replicated() => vec![copy],
+        (Some(_), Some(map)) => std::iter::once(key).chain(map.keys(key)).collect(),
+        _ => vec![key],
+    }
 }
 
 #[cfg(test)]

@@ -201,6 +201,12 @@ impl Ledger {
         self.keys.iter().flat_map(|(&key, held)| held.leases(key))
     }
 
+    /// When the oldest lease of a key that lasts beyond `at` was granted.
+    #[must_use]
+    pub fn leased_since(&self, key: Key, at: Stamp) -> Option<Stamp> {
+        self.live_leases(key, at).map(|lease| lease.granted_at).min()
+    }
+
     /// The leases of one key that last beyond `at`.
     pub(crate) fn live_leases(&self, key: Key, at: Stamp) -> impl Iterator<Item = LeaseRecord> {
         let leases = self.keys.get(&key).into_iter().flat_map(move |held| held.leases(key));

@@ -182,7 +182,7 @@ impl Recalls {
     }
 
     /// Recalls every lease of the counter, and returns whether that is worth waiting for.
-    fn recall(&mut self, Counter { key, ledger, at, .. }: Counter<'_>) -> bool {
+    pub fn recall(&mut self, Counter { key, ledger, at, .. }: Counter<'_>) -> bool {
         let mut history = self.history(key);
         if !within(history.recalled_at, NOTICE_INTERVAL, at) {
             history.recalled_at = Some(at);

@@ -6,7 +6,7 @@
 
 use leasehold_model::Nanos;
 
-use crate::{Algorithm, Limit};
+use crate::{Algorithm, Limit, Operation};
 
 /// A crash costs a counter at most one part in this many of its capacity,
 const CAPACITY_DIVISOR: u64 = 10;
@@ -44,7 +44,8 @@ impl Limit {
             Algorithm::SlidingLog => self.period() <= WINDOW_MAX && self.n() <= LOG_UNITS_MAX,
             Algorithm::Shaper { .. } => false,
         };
-        if !is_short || self.commit_mode() == CommitMode::WriteThrough {
+        // Other regions would not learn what a crash has lost.
+        if !is_short || self.commit_mode() == CommitMode::WriteThrough || self.is_strict() {
             return 0;
         }
         let refill = self.n().saturating_mul(REFILL_MAX.0) / self.rate_period();
@@ -54,14 +55,16 @@ impl Limit {
     /// Whether a check of `cost` units under this limit may be answered before it is committed.
     #[must_use]
     pub fn writes_behind(&self, cost: u64) -> bool {
-        self.commit_mode() == CommitMode::WriteBehind && self.lends() && cost.max(1) <= self.uncommitted_max()
+        self.commit_mode() == CommitMode::WriteBehind
+            && (self.lends() || (self.operation() == Operation::Count && self.block_for().is_none()))
+            && cost.max(1) <= self.uncommitted_max()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Operation, Window};
+    use crate::Window;
 
     fn limit(algorithm: Algorithm, n: u64, secs: u64) -> Limit {
         Limit::new(algorithm, n, Nanos::from_secs(secs)).unwrap()

@@ -3,7 +3,7 @@
 //! An operation travels with the limit of one request ([`Limit::with_operation`](crate::Limit::with_operation)). Counters
 //! never store it.
 
-use leasehold_model::Nanos;
+use leasehold_model::{Nanos, Stamp};
 
 /// How a cost is applied to a counter. A cost of 0 changes nothing under any operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -34,12 +34,14 @@ pub enum Operation {
     },
     /// Credits usage that another region's share has taken over, less what a bucket refills in this time. Always allowed.
     TransferOut(Nanos),
+    /// Copies usage from another counter: always recorded as of this timestamp, and not sent to other regions.
+    Import(Stamp),
 }
 
 impl Operation {
     /// Whether it changes the counter even if the request is refused. Such a change is never rolled back.
     #[must_use]
     pub const fn is_unconditional(self) -> bool {
-        matches!(self, Self::Report | Self::Count | Self::Refund | Self::TransferOut(_))
+        matches!(self, Self::Report | Self::Count | Self::Refund | Self::TransferOut(_) | Self::Import(_))
     }
 }

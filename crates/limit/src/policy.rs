@@ -2,7 +2,7 @@
 
 use leasehold_model::{Nanos, RefillRate};
 
-use crate::{CommitMode, Operation, RegionShare};
+use crate::{CommitMode, Operation, RegionCopy, RegionShare};
 
 /// Rate, capacity and algorithm of one limit. Checked when it is made; everything after trusts it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -17,6 +17,7 @@ pub struct Limit {
     operation: Operation,
     commit_mode: CommitMode,
     region_share: Option<RegionShare>,
+    region_copy: Option<RegionCopy>,
     /// Set by the shard that holds the counter. It is in no message and no file.
     refill_rate: RefillRate,
 }
@@ -236,6 +237,7 @@ impl Limit {
             operation: Operation::Check,
             commit_mode: CommitMode::Unspecified,
             region_share: None,
+            region_copy: None,
             refill_rate: RefillRate::NORMAL,
         })
     }
@@ -264,7 +266,23 @@ impl Limit {
     /// the share's.
     #[must_use]
     pub fn with_region_share(self, share: RegionShare) -> Option<Self> {
-        self.divides_among(share.regions()).then_some(Self { region_share: Some(share), ..self })
+        self.divides_among(share.regions()).then_some(Self {
+            region_share: Some(share),
+            region_copy: None,
+            ..self
+        })
+    }
+
+    /// The whole limit, as one region's copy of a replicated counter.
+    #[must_use]
+    pub fn with_region_copy(self, copy: RegionCopy) -> Self {
+        Self { region_copy: Some(copy), region_share: None, refill_rate: RefillRate::NORMAL, ..self }
+    }
+
+    /// The copy that its counter is, if regions replicate it.
+    #[must_use]
+    pub const fn region_copy(&self) -> Option<RegionCopy> {
+        self.region_copy
     }
 
     /// The same share of a bucket, refilling at this rate. Any other limit is returned as it is.
@@ -291,6 +309,24 @@ impl Limit {
             Algorithm::FixedWindow(Window::Calendar { unit: CalendarUnit::Month, .. })
         );
         (monthly && (1..=31).contains(&day)).then(|| Self { billing_day: (day > 1).then_some(day), ..self })
+    }
+
+    /// The rate and capacity of `other` under this limit's algorithm and options, or `other` if they do not go together.
+    #[must_use]
+    pub fn with_rate_of(&self, other: &Self) -> Self {
+        let algorithm = match &self.algorithm {
+            Algorithm::TokenBucket { .. } => Algorithm::TokenBucket { burst: other.cap() },
+            Algorithm::LeakyBucket { .. } => Algorithm::LeakyBucket { burst: other.cap() },
+            Algorithm::FixedWindow(Window::Calendar { .. }) if self.period != other.period => {
+                return other.clone();
+            }
+            Algorithm::FixedWindow(_)
+            | Algorithm::Shaper { .. }
+            | Algorithm::SlidingLog
+            | Algorithm::SlidingCounter => self.algorithm.clone(),
+        };
+        Self::new(algorithm, other.n, other.period)
+            .map_or_else(|_| other.clone(), |limit| limit.with_options_of(self))
     }
 
     /// The same numbers with the options of `other`, which has the same algorithm.
@@ -329,6 +365,7 @@ impl Limit {
             || self.block_for().is_some()
             || self.billing_day.is_some()
             || self.region_share.is_some()
+            || self.region_copy.is_some()
     }
 
     /// What a shard does with a demand under this limit. [`Self::decide`] and [`Self::acquire`] always check.

@@ -81,6 +81,13 @@ impl LogState {
         }
     }
 
+    /// Adds units at any timestamp.
+    pub(crate) fn insert(&mut self, at: Stamp, units: u64) {
+        let mut later = self.entries.split_off(self.entries.partition_point(|&(entry, _)| entry <= at));
+        self.add(at, units);
+        self.entries.append(&mut later);
+    }
+
     /// Takes up to `units` out of an entry, and the entry away when none are left. Returns how many it took.
     pub(crate) fn take(&mut self, index: usize, units: u64) -> u64 {
         let Some((_, held)) = self.entries.get_mut(index) else { return 0 };

@@ -86,8 +86,11 @@ struct Owner {
 
 impl LocalAuthority {
     pub(crate) fn new(bounds: Bounds) -> Self {
-        let owner =
-            Owner { shard: Shard::new(bounds), recalls: Recalls::default(), line: clock::start_line() };
+        let owner = Owner {
+            shard: Shard::standalone(bounds),
+            recalls: Recalls::default(),
+            line: clock::start_line(),
+        };
         Self { owner: Arc::new(Mutex::new(owner)), notices: broadcast::Sender::new(NOTICES_MAX) }
     }
 

@@ -1,4 +1,4 @@
-//! Where the regional shares of a global counter are.
+//! Where the regions' copies of a global counter are, or its shares in a cluster that does not replicate usage yet.
 //!
 //! Invariant: the key of any share leads to the keys of all others, and differs from that of the undivided counter
 //! and from its keys under other maps.
@@ -19,11 +19,16 @@ pub struct ShareMap {
     shards: Shards,
     /// The [`MARK_BITS`] of its keys: a hash of the map.
     mark: u64,
+    /// If replicated, how many shards of each region hold copies: as many as the smallest region has.
+    peer_groups: Option<usize>,
     by_shard: Arc<[u8]>,
     by_region: Arc<[Vec<ShardId>]>,
 }
 
 impl ShareMap {
+    /// The most regions that can replicate a counter. A larger cluster keeps shares.
+    pub const REPLICATED_REGIONS_MAX: u8 = 64;
+
     /// From each shard's region. `None` unless the indexes count from 0 without a gap.
     #[must_use]
     pub fn new(by_shard: &[u8]) -> Option<Self> {
@@ -40,6 +45,7 @@ impl ShareMap {
         (!has_gap).then(|| Self {
             shards,
             mark: hash & MARK_BITS,
+            peer_groups: None,
             by_shard: by_shard.into(),
             by_region: by_region.into(),
         })
@@ -53,6 +59,37 @@ impl ShareMap {
         let names: BTreeSet<_> = homes.iter().collect();
         let index = |home| u8::try_from(names.iter().position(|name| *name == home)?).ok();
         Self::new(&homes.iter().map(index).collect::<Option<Vec<_>>>()?)
+    }
+
+    /// The same homes, with a copy of the whole counter in each. Counters that share a shard in one region do so in all.
+    #[must_use]
+    pub fn replicated(self) -> Self {
+        Self { peer_groups: self.by_region.iter().map(Vec::len).min(), ..self }
+    }
+
+    /// The same homes, with a share in each.
+    #[must_use]
+    pub fn divided(self) -> Self {
+        Self { peer_groups: None, ..self }
+    }
+
+    /// Whether regions hold copies rather than shares.
+    #[must_use]
+    pub const fn is_replicated(&self) -> bool {
+        self.peer_groups.is_some()
+    }
+
+    /// The shard of `region` that holds the copies of those on `shard`.
+    #[must_use]
+    pub fn peer(&self, shard: ShardId, region: u8) -> Option<ShardId> {
+        let own = &self.by_region[usize::from(self.region_of(shard)?)][..self.peer_groups?];
+        self.by_region.get(usize::from(region))?.get(own.iter().position(|&other| other == shard)?).copied()
+    }
+
+    /// A mask for the low half of a key, and what the keys of this map have under it.
+    #[must_use]
+    pub const fn mark(&self) -> (u64, u64) {
+        (MARK_BITS, if self.is_replicated() { self.mark ^ MARK_BITS } else { self.mark })
     }
 
     /// Each shard's region.
@@ -85,8 +122,9 @@ impl ShareMap {
     /// If there is no such region.
     #[must_use]
     pub fn key(&self, key: Key, region: u8) -> Key {
-        let marked = Key { high: key.high, low: (key.low & !MARK_BITS) | self.mark };
-        self.shards.place_among(marked, &self.by_region[usize::from(region)])
+        let marked = Key { high: key.high, low: (key.low & !MARK_BITS) | self.mark().1 };
+        let shards = &self.by_region[usize::from(region)];
+        self.shards.place_among(marked, &shards[..self.peer_groups.unwrap_or(shards.len())])
     }
 
     /// The keys of all shares, by region.
@@ -97,7 +135,7 @@ impl ShareMap {
     /// Whether the key of a share is one under this map.
     #[must_use]
     pub const fn holds(&self, key: Key) -> bool {
-        key.low & MARK_BITS == self.mark
+        key.low & MARK_BITS == self.mark().1
     }
 }
 

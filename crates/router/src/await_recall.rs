@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use leasehold_lease::recall;
-use leasehold_shard::{Acquire, Batch, Command, Reply};
+use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Reply};
 
 use crate::time::{nanos, timeout_at};
 use crate::{Time, Timer};
@@ -32,7 +32,10 @@ where
         let ([Command::Acquire(acquire)], [reply]) = (&batch.commands[..], &replies[..]) else {
             return Ok(replies);
         };
-        let recorded = acquire.id.is_some() && acquire.remember_denial && !reply.is_deferred();
+        let recorded = acquire.id.is_some()
+            && acquire.remember_denial
+            && !reply.is_deferred()
+            && !reply.may_pass_on_retry(&batch.limits, acquire);
         if recorded || !reply.is_provisional(&batch.limits, acquire) {
             return Ok(replies);
         }
@@ -41,7 +44,9 @@ where
         match Box::pin(wait.poll(timer, || preview(acquire), is_final)).await {
             _ if reply.is_deferred() => {}
             // Another attempt could only turn this denial into a timeout, which may fail open.
-            Some(Reply::Acquired(denied)) if !denied.admitted => return Ok(vec![Reply::Acquired(denied)]),
+            Some(Reply::Acquired(denied)) if !denied.admitted && !changes_when_refused(&batch.limits) => {
+                return Ok(vec![Reply::Acquired(denied)]);
+            }
             // If this attempt times out it may still be charged, so the provisional denial cannot stand in for it.
             Some(_) => {}
             None => return Ok(replies),
@@ -64,6 +69,11 @@ pub async fn preview<E, P: Future<Output = Result<Reply, E>>>(
         return Ok(first);
     }
     Ok(Box::pin(Wait::new(timer.now(), deadline).poll(timer, preview, is_final)).await.unwrap_or(first))
+}
+
+/// Whether a refused request may still change its shard: by unconditional demands, or by starting a lockout.
+pub(crate) fn changes_when_refused(limits: &[LimitSpec]) -> bool {
+    limits.iter().any(|spec| spec.limit.operation().is_unconditional() || spec.limit.block_for().is_some())
 }
 
 /// The time that one check may spend waiting.

@@ -51,11 +51,26 @@ impl Counts {
     }
 }
 
+/// What a node has replicated between regions since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicationCounts {
+    /// Messages sent.
+    pub frames: u64,
+    /// Their payload.
+    pub bytes: u64,
+    /// Units that other regions admitted and that no longer fitted when they arrived at a shard led here.
+    pub overshoot: u64,
+}
+
 /// Counts up.
 #[derive(Debug, Default)]
 pub struct Meters {
     counts: [AtomicU64; Count::MANY],
     far_checks: AtomicU64,
+    frames: AtomicU64,
+    frame_bytes: AtomicU64,
+    overshoot: AtomicU64,
 }
 
 impl Meters {
@@ -73,8 +88,12 @@ impl Meters {
     pub fn count_far_checks(&self, batch: &Batch) {
         let is_awaited = |command: &&Command| match command {
             Command::Acquire(acquire) => {
-                let is_transfer =
-                    |demand: &Demand| matches!(demand.operation(&batch.limits), Operation::TransferIn { .. });
+                let is_transfer = |demand: &Demand| {
+                    matches!(
+                        demand.operation(&batch.limits),
+                        Operation::TransferIn { .. } | Operation::Import(_)
+                    )
+                };
                 !acquire.demands.iter().any(is_transfer)
             }
             Command::Lease(lease) => lease.ask.need > 0,
@@ -87,6 +106,24 @@ impl Meters {
     #[must_use]
     pub fn far_checks(&self) -> u64 {
         self.far_checks.load(Ordering::Relaxed)
+    }
+
+    /// Counts a replication frame that was sent.
+    pub fn count_frame(&self, bytes: usize) {
+        self.frames.fetch_add(1, Ordering::Relaxed);
+        self.frame_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_overshoot(&self, units: u64) {
+        self.overshoot.fetch_add(units, Ordering::Relaxed);
+    }
+
+    /// The totals of replication so far.
+    #[must_use]
+    pub fn replication(&self) -> ReplicationCounts {
+        let [frames, bytes, overshoot] =
+            [&self.frames, &self.frame_bytes, &self.overshoot].map(|meter| meter.load(Ordering::Relaxed));
+        ReplicationCounts { frames, bytes, overshoot }
     }
 
     /// The totals so far.

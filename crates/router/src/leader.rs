@@ -13,8 +13,8 @@ use leasehold_control::FeatureLevels;
 use leasehold_lease::recall::{Notice, Recalls};
 use leasehold_model::{Nanos, RequestId, Stamp};
 use leasehold_shard::{
-    Acquire, Batch, Bounds, Charge, Command, Entry, LimitSpec, RefillLease, Reply, Shard, Transfer,
-    Transfers, Uncommitted,
+    Acquire, Batch, Bounds, Charge, Command, Entry, Exchange, Frame, LimitSpec, RefillLease, Reply, Shard,
+    Streams, Topology, Transfer, Transfers, Uncommitted,
 };
 
 use crate::merge::{COMMANDS_MAX, COMMANDS_WAITING_MAX, Merger, Size};
@@ -83,6 +83,11 @@ pub struct Leader<T> {
     demand: [Option<Stamp>; 2],
     uncommitted: Uncommitted,
     recalls: Recalls,
+    streams: Streams,
+    /// For the next entry.
+    topology: Option<Topology>,
+    /// What the entry in flight carries besides, and the shard's overshoot before it.
+    exchange: (Exchange, u64),
     transfers: Transfers,
     /// The refill lease under which `transfers` began.
     refill: Option<RefillLease>,
@@ -120,6 +125,9 @@ impl<T> Leader<T> {
             demand: [None; 2],
             uncommitted: Uncommitted::default(),
             recalls: Recalls::default(),
+            streams: Streams::default(),
+            topology: None,
+            exchange: Default::default(),
             transfers: Transfers::default(),
             refill: None,
             next_refill: None,
@@ -145,7 +153,7 @@ impl<T> Leader<T> {
         }
         let reply = match (reply, command) {
             (reply, _) if !reviews(replica) => reply,
-            (None, Command::Acquire(acquire)) if has_share(limits, acquire) => {
+            (None, Command::Acquire(acquire)) if may_wait_for_regions(limits, acquire) => {
                 self.defer(replica, limits, acquire)
             }
             (None, _) => shard.defer(&mut self.recalls, limits, command, at),
@@ -156,6 +164,7 @@ impl<T> Leader<T> {
             (Some(mut reply), _) => {
                 shard.review_reply(&mut self.recalls, limits, command, &mut reply, at);
                 self.transfers.review(shard, &mut self.recalls, limits, command, &mut reply, at);
+                self.streams.review(shard, limits, command, &mut reply, at);
                 Some(reply)
             }
         };
@@ -221,6 +230,29 @@ impl<T> Leader<T> {
         self.next_refill = lease;
     }
 
+    /// Sets the shard's [place among its peers](crate::peers::topology). A host that does so must log the
+    /// [exchange](Self::exchange) with each entry, and deliver [frames](Self::take_frames).
+    pub const fn set_topology(&mut self, topology: Option<Topology>) {
+        self.topology = topology;
+    }
+
+    /// What the entry in flight carries about other regions.
+    #[must_use]
+    pub const fn exchange(&self) -> &Exchange {
+        &self.exchange.0
+    }
+
+    /// The frames for peers that were built since the last call, each with its region.
+    pub fn take_frames(&mut self) -> Vec<(u8, Frame)> {
+        self.streams.take_frames()
+    }
+
+    /// A peer's frame has arrived.
+    pub fn receive(&mut self, replica: Replica<'_>, frame: Frame) {
+        self.enter(replica);
+        self.streams.receive(replica.shard, frame, replica.at);
+    }
+
     /// Stops answering from memory and commits what is left, so that a successor has nothing to charge. Returns whether
     /// that is complete; until then, poll and call it again.
     pub fn close(&mut self, replica: Replica<'_>) -> bool {
@@ -234,6 +266,10 @@ impl<T> Leader<T> {
     /// Whether to poll now.
     #[must_use]
     pub fn has_work(&self) -> bool {
+        self.needs_entry() || (self.in_flight.is_none() && self.streams.has_news())
+    }
+
+    fn needs_entry(&self) -> bool {
         self.in_flight.is_none()
             && (!self.waiting.is_empty()
                 || self.wants_tick
@@ -253,16 +289,27 @@ impl<T> Leader<T> {
         self.renewed
     }
 
-    /// The next entry, if one is due.
+    /// The next entry, if one is due. It also builds the [frames](Self::take_frames) that are due.
     pub fn poll(&mut self, replica: Replica<'_>) -> Next {
         self.enter(replica);
+        match (self.streams.send(replica.shard, replica.at), self.poll_entry(replica)) {
+            (Some(sending), Next::At(due)) => Next::At(due.min(sending)),
+            (Some(sending), Next::Idle) => Next::At(sending),
+            (_, next) => next,
+        }
+    }
+
+    fn poll_entry(&mut self, replica: Replica<'_>) -> Next {
         let Replica { shard, at, .. } = replica;
+        let flush = self.renewed.then(|| self.proposed_at.after(FLUSH_INTERVAL));
         let due = match () {
             () if self.in_flight.is_some() => return Next::Idle,
             () if self.commands_waiting >= COMMANDS_MAX || (self.renewed && at < self.closed_until) => at,
-            () if self.has_work() => self.rests_until,
-            () if self.renewed => self.proposed_at.after(FLUSH_INTERVAL),
-            () => return Next::Idle,
+            () if self.needs_entry() => self.rests_until,
+            () => match flush.into_iter().chain(self.streams.entry_due()).min() {
+                Some(due) => due,
+                None => return Next::Idle,
+            },
         };
         // A takeover must be dated after everything that the former holder can have admitted.
         let foreign = shard.standing().lease.filter(|lease| lease.holder != self.holder);
@@ -285,8 +332,12 @@ impl<T> Leader<T> {
             let limits = shard.with_refill_rate(&entry.batch.limits);
             for (command, reply) in entry.batch.commands.iter().zip(&mut replies) {
                 self.transfers.review(shard, &mut self.recalls, &limits, command, reply, entry.at);
+                self.streams.review(shard, &limits, command, reply, entry.at);
             }
             self.transfers.observe(shard, &entry.batch, &replies, entry.at);
+            let (exchange, overshoot) = std::mem::take(&mut self.exchange);
+            Streams::review_exchange(shard, &mut self.recalls, &exchange, entry.at);
+            self.meters.count_overshoot(shard.overshoot().saturating_sub(overshoot));
         }
         if waiters.len() > 1 && took >= BUSY {
             self.rests_until = entry.at.after(took).after(REST);
@@ -352,12 +403,13 @@ impl<T> Leader<T> {
     ) {
         let Replica { shard, at, .. } = replica;
         self.uncommitted.review(shard, &mut self.recalls, limits, acquire, reply, at);
+        self.streams.review_acquire(shard, limits, acquire, reply, at);
         if let Reply::Acquired(acquired) = reply {
             self.transfers.review_acquire(shard, &mut self.recalls, limits, acquire, acquired, at);
         }
     }
 
-    /// As [`Shard::defer`], for a request with a regional share. It is deferred once for each credit that others used up.
+    /// As [`Shard::defer`], for a request that may wait for other regions. It is deferred once for each credit that others used up.
     fn defer(&mut self, replica: Replica<'_>, limits: &[LimitSpec], acquire: &Acquire) -> Option<Reply> {
         let id = acquire.id.filter(|_| acquire.remember_denial)?;
         let mut reply = self.uncommitted.preview(replica.shard, limits, acquire, replica.at);
@@ -376,6 +428,7 @@ impl<T> Leader<T> {
             (self.term, self.demand) = (replica.term, [None; 2]);
             (self.closed_until, self.rests_until) = (Stamp::ZERO, Stamp::ZERO);
             self.transfers.clear();
+            self.streams = Streams::default();
             self.abandon();
         }
         self.follow_refill(replica.shard);
@@ -408,12 +461,14 @@ impl<T> Leader<T> {
         if self.wants_tick {
             self.transfers.top_up(replica.shard, at);
         }
+        let exchange = self.streams.start_entry(replica.shard, self.topology, at);
         if !std::mem::take(&mut self.wants_tick)
+            && exchange.is_empty()
             && waiters.is_empty()
             && !self.renewed
             && !self.transfers.has_credits()
         {
-            return Next::Idle;
+            return self.streams.entry_due().map_or(Next::Idle, Next::At);
         }
         let mut merger = Merger::with_capacity(waiters.iter().map(|waiter| waiter.replies.len()).sum());
         for waiter in &waiters {
@@ -431,6 +486,8 @@ impl<T> Leader<T> {
             && self.demand[0].is_some_and(|demand| at.since(demand) < DEMAND_WINDOW);
         let holder = (renew || self.renewed).then_some(self.holder);
         let usage = if holder.is_some() { self.uncommitted.start_entry(&batch) } else { Default::default() };
+        self.uncommitted.also_in_flight(exchange.keys());
+        self.exchange = (exchange, replica.shard.overshoot());
         (self.renewed, self.proposed_at) = (renew, at);
         let entry = Arc::new(Entry { at, batch, usage, holder, renew, refill });
         self.in_flight = Some((Arc::clone(&entry), waiters));
@@ -454,12 +511,12 @@ impl<T> Leader<T> {
     }
 }
 
-fn has_share(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+fn may_wait_for_regions(limits: &[LimitSpec], acquire: &Acquire) -> bool {
     acquire
         .demands
         .iter()
         .filter_map(|demand| demand.spec(limits))
-        .any(|spec| spec.limit.region_share().is_some())
+        .any(|spec| spec.limit.region_share().is_some() || spec.limit.is_strict())
 }
 
 /// Below this level the cluster may have nodes that do not know recalls.

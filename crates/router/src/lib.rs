@@ -14,6 +14,7 @@ mod leader;
 mod local;
 mod merge;
 mod message;
+pub mod peers;
 mod permits;
 mod route;
 mod router;
@@ -23,7 +24,7 @@ mod shares;
 mod spread;
 mod time;
 
-pub use counts::{Count, Counts, Meters};
+pub use counts::{Count, Counts, Meters, ReplicationCounts};
 pub use error::{AttemptError, Unanswered};
 pub use host::{Host, Leaders, Span, Task};
 pub use leader::{Leader, Next, Replica, Submitted};

@@ -230,7 +230,9 @@ impl<H: Host> Router<H> {
 
 /// Removes what older replicas would ignore. Returns `false` if the limits would then count differently.
 fn fit_to_level(limits: &mut [LimitSpec], level: u32) -> bool {
-    if level < FeatureLevels::SHARE_FORMATS && limits.iter().any(|spec| spec.limit.region_share().is_some()) {
+    if level < FeatureLevels::SHARE_FORMATS
+        && limits.iter().any(|spec| spec.limit.region_share().is_some() || spec.limit.region_copy().is_some())
+    {
         return false;
     }
     if level >= FeatureLevels::WRITE_BEHIND {

@@ -6,9 +6,12 @@ use leasehold_model::{Key, Nanos, RequestId, Stamp, TenantId};
 use crate::evaluate::{Evaluation, Numbers, Touched};
 use crate::hash::{fingerprint_acquire, fingerprint_refund};
 use crate::intern::Under;
+use crate::replication::is_pending;
 use crate::replies::{Remembered, weight};
 use crate::table::Held;
-use crate::{Acquire, Command, LimitSpec, Refund, RefundItem, Refusal, Reply, Reset, Shard, Uncommitted};
+use crate::{
+    Acquire, Acquired, Command, LimitSpec, Refund, RefundItem, Refusal, Reply, Reset, Shard, Uncommitted,
+};
 
 /// Expired replies dropped, and keys whose leases ended looked at, with each command, which adds one at most: a backlog
 /// shrinks, and no command pays for all of it.
@@ -55,7 +58,10 @@ impl Shard {
         }
         let fingerprint = acquire.id.map_or(0, |_| fingerprint_acquire(limits, acquire));
         if let Some(id) = acquire.id
-            && let Some(reply) = self.replies.recall(id, fingerprint, at, self.bounds.retry_window)
+            && let Some(reply) = self
+                .replies
+                .recall(id, fingerprint, at, self.bounds.retry_window)
+                .or_else(|| self.imported_reply(limits, acquire, fingerprint, at))
         {
             return Err(reply);
         }
@@ -77,8 +83,11 @@ impl Shard {
         match self.evaluate(limits, &acquire.demands, at, uncommitted) {
             Ok(evaluation) => {
                 let has_effect = evaluation.acquired.admitted || !evaluation.touched.is_empty();
-                let remember = remember
-                    .filter(|&(_, _, tenant)| has_effect || self.keeps_denial(limits, acquire, tenant));
+                let remember = remember.filter(|&(_, _, tenant)| {
+                    has_effect
+                        || (!may_pass_on_retry(limits, acquire, &evaluation.acquired)
+                            && self.keeps_denial(limits, acquire, tenant))
+                });
                 Ok(Open { evaluation, remember })
             }
             Err(refusal) => refused(refusal),
@@ -97,23 +106,26 @@ impl Shard {
             Ok(open) => open,
             Err(reply) => return reply,
         };
+        let effects = self.effects(limits, acquire, &open.evaluation);
         let Evaluation { acquired, touched, lockouts } = open.evaluation;
         for touched in touched {
             self.commit(limits, touched, at);
         }
         for (key, asked) in lockouts {
             self.lock_out(key, &limits[asked], at);
+            self.export_lockout(key, &limits[asked], at);
         }
         let reply = Reply::Acquired(acquired);
         if let Some((id, fingerprint, tenant)) = open.remember {
             self.replies.remember(Remembered { id, at, fingerprint, tenant, reply: reply.clone() });
         }
+        self.export_acquire(limits, acquire, effects, at);
         reply
     }
 
     pub(crate) fn commit(&mut self, limits: &[LimitSpec], touched: Touched, at: Stamp) {
         let Touched { key, numbers, state, taken, carried, .. } = touched;
-        self.ledger.drop_ended(key, at);
+        self.drop_ended_leases(key, at);
         let Some(state) = state else {
             let Numbers::Stored(id) = numbers else { return };
             let limit = &self.limits.get(id).spec.limit;
@@ -144,10 +156,13 @@ impl Shard {
         if let Some(reply) = self.replies.recall(refund.id, fingerprint, at, self.bounds.retry_window) {
             return reply;
         }
+        let acquire_id = Refund::rollback_id(refund.id);
         if let Some(item) = refund.items.first() {
-            self.replies.revoke(Refund::rollback_id(refund.id), item.charged_at);
+            self.replies.revoke(acquire_id, item.charged_at);
+            self.export_revocation(acquire_id, item, at);
         }
-        let Some(tenant) = refund.items.iter().find_map(|item| self.tenant_of(item.key, at)) else {
+        let tenant = refund.items.iter().find_map(|item| self.tenant_of(item.key, at));
+        let Some(tenant) = tenant.filter(|_| !self.is_charged_elsewhere(acquire_id)) else {
             return Reply::Refunded(vec![0; refund.items.len()]);
         };
         if self.replies_full(tenant, refund.items.len()) {
@@ -158,21 +173,26 @@ impl Shard {
         reply
     }
 
-    fn give_back(&mut self, item: &RefundItem, at: Stamp) -> u64 {
+    pub(crate) fn give_back(&mut self, item: &RefundItem, at: Stamp) -> u64 {
         let Some(counter) = self.table.get(item.key) else { return 0 };
         let id = counter.limit;
-        let Under { spec: LimitSpec { limit, .. }, carried } = self.limits.get(id);
+        let Under { spec: LimitSpec { limit, since, .. }, carried } = self.limits.get(id);
         // Whether it was returned already isn't remembered any more.
         if at.since(item.charged_at) >= self.bounds.retry_window {
             return 0;
         }
-        // Under other numbers it would be credited by the wrong refill.
-        if *carried > Stamp::ZERO && item.charged_at <= *carried {
+        // Under other numbers it would be credited by the wrong refill. Older replicas also refuse the charge that brought
+        // the new numbers, and must reach the same state.
+        let is_current = self.replication.is_enabled();
+        if *carried > Stamp::ZERO && item.charged_at <= *carried && !(is_current && item.charged_at >= *since)
+        {
             return 0;
         }
         let mut state = counter.state.into_owned();
         let out = self.ledger.beside(item.key, limit, &mut state, at);
-        let returned = limit.refund_beside(&mut state, at, item.cost, item.charged_at, out);
+        let refund = if is_current { Limit::roll_back } else { Limit::refund_beside };
+        let returned = refund(limit, &mut state, at, item.cost, item.charged_at, out);
+        self.export_rollback(item, at);
         self.keep(item.key, id, state, at);
         returned
     }
@@ -185,9 +205,10 @@ impl Shard {
         for &key in &reset.keys {
             let locked = self.locked_for(key, Nanos::MAX, at).is_some();
             held = held.saturating_add(u32::from(locked || self.tenant_of(key, at).is_some()));
+            self.export_reset(key, at);
             self.unlock(key);
             let Some(id) = self.table.get(key).map(|counter| counter.limit) else { continue };
-            self.ledger.drop_ended(key, at);
+            self.drop_ended_leases(key, at);
             let out = self.ledger.out(key, at);
             if out.units() > 0 {
                 // It may be spent still, so it stays used.
@@ -204,7 +225,7 @@ impl Shard {
     /// Stores what has become of a counter, all leases that have ended by `at` being spent in it; or drops it, if nothing
     /// has.
     pub(crate) fn keep(&mut self, key: Key, id: u32, state: State, at: Stamp) {
-        self.ledger.drop_ended(key, at);
+        self.drop_ended_leases(key, at);
         if self.is_fresh(key, id, &state, at) {
             self.drop_counter(key);
         } else {
@@ -252,6 +273,20 @@ impl Shard {
     fn too_many(&self, items: usize) -> bool {
         items > usize::try_from(self.bounds.items_max).unwrap_or(usize::MAX)
     }
+}
+
+/// Whether a whole request is pending. The denial of a part is remembered, because its other parts are rolled back.
+pub(crate) fn may_pass_on_retry(
+    limits: &[LimitSpec],
+    acquire: &Acquire,
+    Acquired { decisions, .. }: &Acquired,
+) -> bool {
+    decisions.len() == acquire.demands.len()
+        && acquire
+            .demands
+            .iter()
+            .zip(decisions)
+            .any(|(demand, decision)| is_pending(limits, demand, decision))
 }
 
 /// The reply that [`Shard::consider`] gave, unless it refuses a full tenant: applying that makes the sweep look for room.

@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 
 use crate::intern::Under;
 use crate::lockout::locked;
+use crate::replication::{is_pending, pending, tested_units};
 use crate::table::Held;
 use crate::{Acquired, Demand, LimitSpec, Refusal, Shard, Uncommitted};
 
@@ -86,17 +87,19 @@ impl Shard {
     ) -> Result<Evaluation, Refusal> {
         let touched = PerCounter::with_capacity(demands.len());
         let mut evaluator = Evaluator { shard: self, uncommitted, limits, at, touched, lockouts: Vec::new() };
-        let (demands, mut admitted) = match demands.split_last() {
+        let (demands, is_open) = match demands.split_last() {
             Some((last, rest)) if last.operation(limits) == Operation::Bind => (rest, true),
             Some((last, rest)) if last.operation(limits) == Operation::BindRefused => (rest, false),
             Some(_) | None => (demands, true),
         };
-        let mut decisions = Vec::with_capacity(demands.len());
+        let (mut decisions, mut fits) = (Vec::with_capacity(demands.len()), true);
         for demand in demands {
             let decision = evaluator.demand(demand)?;
-            admitted &= decision.allowed || demand.shadow;
+            fits &= decision.allowed || demand.shadow;
             decisions.push(decision);
         }
+        // A part that another shard has left pending needs its own claim for the retry.
+        let admitted = fits && self.fits_guards(limits, demands, &mut decisions, at) && is_open;
         if admitted {
             evaluator.charge_all();
             evaluator.fit_bounds(demands, &mut decisions)?;
@@ -105,6 +108,29 @@ impl Shard {
         }
         let Evaluator { touched, lockouts, .. } = evaluator;
         Ok(Evaluation { acquired: Acquired { admitted, at, decisions }, touched, lockouts })
+    }
+
+    /// Whether strict counters may give what they granted. Those that may not become pending.
+    fn fits_guards(
+        &self,
+        limits: &[LimitSpec],
+        demands: &[Demand],
+        decisions: &mut [Decision],
+        at: Stamp,
+    ) -> bool {
+        let mut fits = true;
+        for (index, demand) in demands.iter().enumerate() {
+            let Some(spec) = demand.spec(limits).filter(|spec| spec.limit.is_strict()) else { continue };
+            let same = demands.iter().zip(&decisions[..=index]).filter(|(other, _)| other.key == demand.key);
+            let units = same.fold(0_u64, |sum, (other, decision)| {
+                sum.saturating_add(tested_units(other.operation(limits), decision.granted))
+            });
+            let (admissible, peek) = self.admissible(demand.key, spec, at);
+            if units > admissible {
+                (decisions[index], fits) = (pending(peek), false);
+            }
+        }
+        fits
     }
 
     /// The counter as a command finds it at `at`, under the numbers that hold for it. Leases that have ended by then are
@@ -307,7 +333,8 @@ impl<'a> Evaluator<'a> {
     fn take_back(&mut self, demands: &[Demand], decisions: &mut [Decision]) -> Result<(), Refusal> {
         let mut unconditional = Vec::new();
         for (demand, decision) in demands.iter().zip(decisions) {
-            if demand.operation(self.limits).is_unconditional() {
+            if demand.operation(self.limits).is_unconditional() && !is_pending(self.limits, demand, decision)
+            {
                 decision.granted = 0;
                 unconditional.push(demand);
             } else if decision.granted > 0 {

@@ -81,7 +81,9 @@ pub(crate) fn fingerprint_acquire(limits: &[LimitSpec], acquire: &Acquire) -> u6
     feed.u64(0);
     feed.len(acquire.demands.len());
     for demand in &acquire.demands {
-        feed.key(demand.key);
+        // The low half of a copy's key differs between regions, and a retry may arrive in any.
+        let is_copy = demand.spec(limits).is_some_and(|spec| spec.limit.region_copy().is_some());
+        feed.key(if is_copy { Key { low: 0, ..demand.key } } else { demand.key });
         feed.u64(demand.ask.min);
         feed.u64(demand.ask.max);
     }
@@ -147,6 +149,11 @@ pub(crate) fn state_hash(shard: &View) -> u128 {
     }
     feed_ledger(&mut feed, &shard.head.ledger);
     feed_standing(&mut feed, &shard.head.standing);
+    if let Some(encoded) = shard.replication.encode() {
+        encoded.words.iter().for_each(|&word| feed.u64(word));
+        encoded.limits.iter().for_each(|spec| feed_spec(&mut feed, spec));
+        encoded.replies.iter().for_each(|remembered| feed_reply(&mut feed, &remembered.reply));
+    }
     feed.0.finish128().as_u128()
 }
 
@@ -175,6 +182,10 @@ fn feed_spec(feed: &mut Feed, spec: &LimitSpec) {
     }
     if let Some(share) = spec.limit.region_share() {
         [9, share.region(), share.regions()].into_iter().for_each(|n| feed.u64(n.into()));
+    }
+    if let Some(copy) = spec.limit.region_copy() {
+        [10, copy.region(), copy.regions()].into_iter().for_each(|n| feed.u64(n.into()));
+        feed.bytes(copy.consistency().name().as_bytes());
     }
     match spec.limit.algorithm() {
         Algorithm::TokenBucket { burst } => [0, *burst].map(|n| feed.u64(n)),

@@ -32,11 +32,17 @@ impl Shard {
             Numbers::Stored(id) => &self.limits.get(id).spec.limit,
             Numbers::Asked(asked) => &limits[asked].limit,
         };
-        let asked = self.ledger.ask(limit, state, at, ask, self.leases_max());
+        let (spent_before, since) = (self.ledger.totals().spent, self.ledger.leased_since(ask.key, at));
+        let restricted = self.restrict_lease(spec, ask, at);
+        let asked = self.ledger.ask(limit, state, at, &restricted, self.leases_max());
         if asked.counter {
             self.commit(limits, touched, at);
         }
-        let reply = Reply::Leased(asked.leased);
+        let spent = u64::try_from(self.ledger.totals().spent - spent_before).unwrap_or(u64::MAX);
+        self.export_spent(ask.key, spec, spent, since.unwrap_or(at), at);
+        self.export_admitted(ask.key, spec, asked.leased.sync, at);
+        self.note_lease(spec, ask, &asked.leased);
+        let reply = Reply::Leased(self.complete_lease(spec, ask, asked.leased));
         if let Some(id) = id.filter(|_| took(&asked.leased)) {
             let (fingerprint, tenant) = (fingerprint_lease(command), spec.tenant);
             self.replies.remember(Remembered { id, at, fingerprint, tenant, reply: reply.clone() });
@@ -52,12 +58,16 @@ impl Shard {
         if let Some(reply) = self.recall_lease(command, at) {
             return Some(reply);
         }
-        let Some((touched, _)) = self.load_lease(limits, command, at) else {
+        let Some((touched, asked)) = self.load_lease(limits, command, at) else {
             return Some(Reply::Refused(Refusal::Malformed));
         };
         let limit = self.limit_of(touched.numbers, limits);
-        let leased = self.ledger.settled(limit, touched.state.as_ref()?, at, &command.ask, self.leases_max());
-        leased.map(Reply::Leased)
+        let (spec, ask) = (&limits[asked], &command.ask);
+        let restricted = self.restrict_lease(spec, ask, at);
+        let leased =
+            self.ledger.settled(limit, touched.state.as_ref()?, at, &restricted, self.leases_max())?;
+        (leased.remaining == 0 || !self.starts_claim(spec, ask, at))
+            .then(|| Reply::Leased(self.complete_lease(spec, ask, leased)))
     }
 
     /// Every lease, by key and then soonest end first, and some that have ended just now.
@@ -91,14 +101,14 @@ impl Shard {
         }
     }
 
-    fn end_leases_of(&mut self, key: Key, at: Stamp) {
+    pub(crate) fn end_leases_of(&mut self, key: Key, at: Stamp) {
         match self.table.get(key).filter(|_| self.ledger.holds(key)) {
             Some(counter) => {
                 let id = counter.limit;
                 let state = self.beside(key, &self.limits.get(id).spec.limit, counter.state, at);
                 self.keep(key, id, state.into_owned(), at);
             }
-            None => self.ledger.drop_ended(key, at),
+            None => self.drop_ended_leases(key, at),
         }
     }
 

@@ -18,6 +18,7 @@ mod lockout;
 mod pack;
 mod pages;
 mod refill;
+mod replication;
 mod replies;
 mod review;
 mod snapshot;
@@ -37,6 +38,7 @@ pub use hash::{Checksum, checksum};
 pub use intern::Under;
 pub use lent::{LeaseNumbers, LentLease, LentLeases};
 pub use refill::RefillLease;
+pub use replication::{Encoded, Exchange, Frame, Replication, Streams, Topology, is_pending, pending_retry};
 pub use replies::Remembered;
 pub use snapshot::{Head, Loader, RestoreError, Snapshot, SnapshotCounter, View};
 pub use standing::{Charge, Entry, STANDING_LEASE, Standing, StandingLease, Usage};
@@ -62,10 +64,13 @@ pub struct Shard {
     /// A counter is kept as long as units of it are out.
     ledger: Ledger,
     standing: Standing,
+    replication: Replication,
     /// Where the sweep looks next.
     cursor: Key,
     /// For operators; influences nothing.
     evicted: u64,
+    /// The same.
+    overshoot: u64,
 }
 
 impl Shard {
@@ -82,6 +87,8 @@ impl Shard {
             standing: Standing::default(),
             cursor: Key::MIN,
             evicted: 0,
+            overshoot: 0,
+            replication: Replication::default(),
         }
     }
 
@@ -103,7 +110,9 @@ impl Shard {
             self.tick(at);
         }
         let limits = self.with_refill_rate(&batch.limits);
-        batch.commands.iter().map(|command| self.command(&limits, command, at)).collect()
+        let replies = batch.commands.iter().map(|command| self.command(&limits, command, at)).collect();
+        self.finish_replication(batch, at);
+        replies
     }
 
     /// What `acquire` would be answered at `at`, without taking, recording or moving time.
@@ -156,6 +165,7 @@ impl Shard {
             || self.replies() > 0
             || self.standing.lease.is_some()
             || !self.standing.takeovers.is_empty()
+            || !self.replication.is_idle()
     }
 
     /// A counter as it is stored, and the numbers it was last charged under. For operators and tests.

@@ -27,6 +27,7 @@ impl Shard {
         let limit =
             spec.limit.block_for().and_then(|length| Limit::new(Algorithm::SlidingLog, 1, length).ok());
         let Some(limit) = limit.filter(|_| self.has_room(spec.tenant, &[])) else { return };
+        let limit = spec.limit.region_copy().into_iter().fold(limit, Limit::with_region_copy);
         let mut state = limit.fresh();
         limit.charge(&mut state, at, 1);
         let id = self.limits.take(&Under { spec: LimitSpec { limit, ..*spec }, carried: Stamp::ZERO });
@@ -59,6 +60,6 @@ pub(crate) fn locked(decision: Decision, left: Nanos) -> Decision {
     }
 }
 
-const fn lockout_key(key: Key) -> Key {
+pub(crate) const fn lockout_key(key: Key) -> Key {
     Key { high: key.high ^ KEY_SALT, low: key.low }
 }

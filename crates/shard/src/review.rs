@@ -166,14 +166,21 @@ impl Reply {
         let Self::Acquired(acquired) = self else { return false };
         let mut decided = acquire.demands.iter().zip(&acquired.decisions);
         !acquired.admitted
-            && !acquire.demands.iter().any(|demand| {
-                let operation = demand.operation(limits);
-                operation.is_unconditional() || operation == Operation::BindRefused
+            && !decided.clone().any(|(demand, decision)| {
+                demand.operation(limits).is_unconditional()
+                    && !crate::replication::is_pending(limits, demand, decision)
             })
+            && !acquire.demands.iter().any(|demand| demand.operation(limits) == Operation::BindRefused)
             && acquired.decisions.iter().any(|decision| decision.retry_after == Some(PROVISIONAL))
             && decided.all(|(demand, decision)| {
                 demand.shadow || decision.allowed || decision.retry_after == Some(PROVISIONAL)
             })
+    }
+
+    /// Whether this denial waits for other regions, and is not recorded under its request id.
+    #[must_use]
+    pub fn may_pass_on_retry(&self, limits: &[LimitSpec], acquire: &Acquire) -> bool {
+        matches!(self, Self::Acquired(acquired) if crate::apply::may_pass_on_retry(limits, acquire, acquired))
     }
 
     /// Marks a provisional denial as one that was not recorded under its request id.

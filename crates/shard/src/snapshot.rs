@@ -16,7 +16,7 @@ use crate::intern::{Interned, Ranks, Under};
 use crate::pages::PagedMap;
 use crate::replies::{Remembered, Replies};
 use crate::table::Table;
-use crate::{Bounds, Shard, Standing, hash};
+use crate::{Bounds, Replication, Shard, Standing, hash};
 
 /// The small part of a shard's state: everything but its counters and replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +41,7 @@ pub struct View {
     pub(crate) table: Table,
     pub(crate) ranks: Ranks,
     pub(crate) replies: PagedMap<Remembered>,
+    pub(crate) replication: Replication,
 }
 
 /// Builds a shard from counters that arrive one at a time.
@@ -164,7 +165,13 @@ impl Shard {
             ledger: self.ledger.record(),
             standing: self.standing.clone(),
         };
-        View { head, table: self.table.clone(), ranks: self.limits.ranks(), replies: self.replies.share() }
+        View {
+            head,
+            table: self.table.clone(),
+            ranks: self.limits.ranks(),
+            replies: self.replies.share(),
+            replication: self.replication.clone(),
+        }
     }
 
     /// Everything the shard's answers rest on, except for its [standing lease](Self::standing).
@@ -190,6 +197,12 @@ impl Shard {
 }
 
 impl View {
+    /// What the shard stores about other regions.
+    #[must_use]
+    pub const fn replication(&self) -> &Replication {
+        &self.replication
+    }
+
     /// Everything but counters and replies.
     #[must_use]
     pub const fn head(&self) -> &Head {
@@ -259,6 +272,8 @@ impl Loader {
             standing: Standing::default(),
             cursor,
             evicted: 0,
+            overshoot: 0,
+            replication: Replication::default(),
         };
         Ok(shard.with_standing(standing))
     }

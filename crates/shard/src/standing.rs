@@ -10,7 +10,7 @@ use leasehold_limit::{Ask, Limit, State, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::planted::write_behind::{self as planted, Bug};
 use leasehold_model::{Key, Nanos, RefillRate, Stamp};
 
-use crate::{Batch, LimitSpec, RefillLease, Reply, Shard};
+use crate::{Batch, Exchange, LimitSpec, RefillLease, Reply, Shard};
 
 /// How long a standing lease lasts from the entry that renews it. A successor waits for its end, so it is no longer than
 /// an election takes anyway.
@@ -102,6 +102,12 @@ impl Standing {
 impl Shard {
     /// Applies one log entry; one reply a command, in order.
     pub fn apply_entry(&mut self, entry: &Entry) -> Vec<Reply> {
+        self.apply_entry_with(entry, &Exchange::default())
+    }
+
+    /// The same for an entry that also carries an exchange with other regions, which is applied before its commands.
+    pub fn apply_entry_with(&mut self, entry: &Entry, exchange: &Exchange) -> Vec<Reply> {
+        self.set_topology(exchange);
         if let Some(lease) = self.standing.lease.take().filter(|lease| Some(lease.holder) != entry.holder) {
             self.take_over(lease.until.min(entry.at));
         }
@@ -110,6 +116,7 @@ impl Shard {
             self.replay(&limits, charge);
         }
         self.renew_refill(entry.refill, entry.at);
+        self.apply_exchange(exchange, entry.at);
         let replies = self.apply(&entry.batch, entry.at);
         let at = self.last();
         self.standing.takeovers.retain(|&takeover| at.since(takeover) <= UNCOMMITTED_LOSS_MAX);
@@ -165,6 +172,7 @@ impl Shard {
             None => touched.taken = charge.units,
         }
         self.commit(limits, touched, at);
+        self.export_admitted(charge.key, &limits[index], charge.units, at);
         self.sweep_after_charge(at);
     }
 }

@@ -83,7 +83,12 @@ impl Uncommitted {
         let is_covered = shard.standing.lease.is_some_and(|lease| {
             Some(lease.holder) == holder && (at < lease.until || planted::is(Bug::StandingLeaseOverrun))
         });
+        // Usage carries only what was granted, and a ratelimit file counts refused requests too.
+        let mut decided = acquire.demands.iter().zip(&open.evaluation.acquired.decisions);
         let admits = is_covered
+            && decided.all(|(demand, decision)| {
+                decision.granted == demand.ask.max || !demand.operation(limits).is_unconditional()
+            })
             && acquire.writes_behind(limits)
             && self.queued().len() < CHARGES_MAX
             && open
@@ -124,6 +129,11 @@ impl Uncommitted {
         }
         self.limit_indexes.clear();
         mem::take(&mut self.usage)
+    }
+
+    /// Adds counters that the entry in flight changes without a command.
+    pub fn also_in_flight(&mut self, keys: impl Iterator<Item = Key>) {
+        self.in_flight.extend(keys);
     }
 
     /// The entry in flight has been applied to the shard.

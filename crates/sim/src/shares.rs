@@ -57,3 +57,7 @@ pub(crate) fn overshoot(limit: &Limit, admitted: &mut [Admitted]) -> u64 {
     let mut exact = Exact::default();
     admitted.iter().filter(|&&one| !exact.admits(limit, one)).map(|one| one.units).sum()
 }
+
+/// The levels of a cluster that still divides its limits.
+pub(crate) const LEVELS: leasehold_control::FeatureLevels =
+    leasehold_control::FeatureLevels { min: 1, max: leasehold_control::FeatureLevels::REPLICATED_USAGE - 1 };

@@ -476,7 +476,7 @@ fn record(node: usize, plan: &Plan) -> NodeRecord {
         region,
         weight,
         standing,
-        levels: FeatureLevels::THIS,
+        levels: if plan.shares.is_some() { crate::shares::LEVELS } else { FeatureLevels::THIS },
     }
 }
 

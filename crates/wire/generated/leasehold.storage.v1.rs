@@ -1036,3 +1036,19 @@ pub struct ArchivePart {
     #[prost(uint64, tag = "4")]
     pub bytes: u64,
 }
+/// Appended to an encoded Batch or Snapshot, in which its field number is reserved. By itself it is a frame between two shards.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WithReplication {
+    #[prost(message, optional, tag = "16")]
+    pub replication: ::core::option::Option<Replication>,
+}
+/// An entry's exchange, a shard's replication state or a frame. crates/shard/src/replication/codec.rs defines the words.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Replication {
+    #[prost(uint64, repeated, tag = "1")]
+    pub words: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "2")]
+    pub limits: ::prost::alloc::vec::Vec<LimitSpec>,
+    #[prost(message, repeated, tag = "3")]
+    pub replies: ::prost::alloc::vec::Vec<Remembered>,
+}

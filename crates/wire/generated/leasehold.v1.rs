@@ -18,6 +18,8 @@ pub struct LimitOptions {
     #[prost(enumeration = "CommitMode", tag = "5")]
     pub commit_mode: i32,
     /// From cluster feature level 6: the counter is one of this many regional shares of the limit. 0 = it is not divided.
+    /// From level 10, a second byte makes it a copy of the whole counter: 1 = eventual, 2 = strict, 3 = single owner.
+    /// Older programs refuse that, where they would skip a new field and count a share.
     #[prost(uint32, tag = "6")]
     pub regions: u32,
     /// Which share, from 0.
@@ -81,6 +83,7 @@ pub enum CounterOperation {
     /// The same, for a request that another shard has refused.
     BindRefused = 7,
     /// Between nodes, from feature level 6: charges as much of the cost as leaves the share `keep` units.
+    /// With a wait_max, from level 10: records the whole cost as of that timestamp.
     TransferIn = 8,
     /// In a shard's log: credits usage that another share has taken over, less what a bucket refills in wait_max.
     TransferOut = 9,
@@ -1268,6 +1271,7 @@ pub struct ShardLeaders {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShareMap {
     /// One byte for each shard: the index of its home region.
+    /// From stream feature level 4, a final 255 says that regions hold copies of whole counters.
     #[prost(bytes = "bytes", tag = "1")]
     pub regions: ::prost::bytes::Bytes,
 }

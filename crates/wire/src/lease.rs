@@ -28,11 +28,15 @@ pub use greeting::{DomainRules, Hello, RuleSet, Welcome};
 pub use notice::{decode_notices, encode_notices};
 
 /// The highest feature level that this version speaks. Both sides use what the lower one of theirs has.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 4;
 /// The first level of a stream at which a sidecar names regional shares by itself.
 pub const SHARES_LEVEL: u32 = 2;
 /// The first level at which a node names shard leaders and accepts direct streams.
 pub const DIRECT_LEVEL: u32 = 3;
+/// The first level whose sidecars name the regions' copies of a counter.
+pub const COPIES_LEVEL: u32 = 4;
+/// Ends the bytes of a replicated [`ShareMap`]. No region has this index.
+const REPLICATED: u8 = u8::MAX;
 
 /// Asks in one message, and limits that they refer to. An edge with more to ask sends another message; a node refuses more
 /// as malformed. As many as one entry of a shard's log may carry.
@@ -176,9 +180,14 @@ impl From<LeaseResponse> for proto::LeaseResponse {
             }
             LeaseResponse::GoAway => Some(Message::GoAway(proto::GoAway {})),
             LeaseResponse::Notices(notices) => Some(Message::Notices(notice::to_proto(&notices))),
-            LeaseResponse::ShareMap(map) => {
-                Some(Message::ShareMap(proto::ShareMap { regions: map.by_shard().to_vec().into() }))
-            }
+            LeaseResponse::ShareMap(map) => Some(Message::ShareMap(proto::ShareMap {
+                regions: map
+                    .by_shard()
+                    .iter()
+                    .copied()
+                    .chain(map.is_replicated().then_some(REPLICATED))
+                    .collect(),
+            })),
             LeaseResponse::ShardLeaders(leaders) => {
                 let nodes = leaders.iter().map(|leader| leader.map_or(0, |node| node.0)).collect();
                 Some(Message::ShardLeaders(proto::ShardLeaders { nodes }))
@@ -203,7 +212,11 @@ impl TryFrom<proto::LeaseResponse> for LeaseResponse {
             Some(Message::GoAway(_)) => Self::GoAway,
             Some(Message::Notices(notices)) => Self::Notices(notice::from_proto(notices)),
             Some(Message::ShareMap(map)) => Self::ShareMap(
-                ShareMap::new(&map.regions).ok_or_else(|| PartError::absent("share_map.regions"))?,
+                match map.regions.strip_suffix(&[REPLICATED]) {
+                    Some(regions) => ShareMap::new(regions).map(ShareMap::replicated),
+                    None => ShareMap::new(&map.regions),
+                }
+                .ok_or_else(|| PartError::absent("share_map.regions"))?,
             ),
             Some(Message::ShardLeaders(proto::ShardLeaders { nodes })) => {
                 bounded(&nodes, SHARDS_MAX, "shard_leaders.nodes")?;

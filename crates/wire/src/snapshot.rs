@@ -10,7 +10,7 @@ mod counter;
 mod head;
 mod ledger;
 mod read;
-mod reply;
+pub(crate) mod reply;
 mod write;
 
 use leasehold_model::RefillRate;

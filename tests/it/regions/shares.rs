@@ -1,4 +1,4 @@
-//! Global limits that regions share, over real processes. Nothing here refills while a test runs.
+//! Global limits in a cluster below feature level 10, and its upgrade. Nothing here refills while a test runs.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,8 +11,11 @@ use serde_json::{Value, json};
 
 use super::{DIVIDED, LIMIT, RULES, WITHIN, request, settled, spend, spend_until};
 
-async fn start(regions: usize) -> Regions {
-    let mut regions = Regions::prepare(regions, 1, Some(4), RULES).await;
+async fn start() -> Regions {
+    let mut regions = Regions::prepare(3, 1, Some(4), RULES).await;
+    let program = regions.cluster.folder().join("level-9");
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_leasehold-previous"), &program).expect("a link");
+    (0..regions.nodes(2).end).for_each(|node| regions.cluster.set_program(node, Some(&program)));
     regions.start().await;
     regions
 }
@@ -32,7 +35,7 @@ fn remaining(reply: &Reply) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn regions_decide_locally_and_together_admit_exactly_the_limit() {
-    let regions = start(3).await;
+    let regions = start().await;
     let sidecars: Vec<_> = regions.sidecars.iter().map(|sidecar| sidecar.http()).collect();
     let far_calls = regions.far_calls().await;
     for (user, sidecar) in sidecars.iter().cycle().take(30).enumerate() {
@@ -99,7 +102,7 @@ async fn regions_decide_locally_and_together_admit_exactly_the_limit() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_side_of_a_cut_decides_every_key_and_the_majority_takes_over_the_refill() {
-    let regions = start(3).await;
+    let regions = start().await;
     let (majority, alone) = (regions.sidecars[1].http(), regions.sidecars[0].http());
     regions.wait_until_refill_is_leased().await;
     regions.cut_off(0);
@@ -164,7 +167,7 @@ async fn upgrade(older: &Path, old_sidecar: bool) {
     regions
         .cluster
         .wait_for_by(1, "the level can be raised", WITHIN, |status| {
-            (status.feature_level_max >= 7).then_some(())
+            (status.feature_level_max >= 10).then_some(())
         })
         .await;
     let raised = tokio::task::block_in_place(|| regions.cluster.operate(1, &["feature-level", "raise"]));
@@ -175,7 +178,7 @@ async fn upgrade(older: &Path, old_sidecar: bool) {
     for user in 0..10 {
         assert_eq!(spend(&second, "bucket", &format!("new {user}"), 1).await, 1);
     }
-    assert_eq!(regions.far_calls().await, far_calls, "the limit is divided");
+    assert_eq!(regions.far_calls().await, far_calls, "each region has a copy");
     for rule in DIVIDED {
         assert_eq!(
             spend(&first, rule, "a", 10).await + spend(&second, rule, "a", LIMIT).await,
@@ -188,12 +191,12 @@ async fn upgrade(older: &Path, old_sidecar: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn used_quota_stays_used_when_a_cluster_begins_to_divide_its_limits() {
+async fn used_quota_stays_used_when_a_cluster_begins_to_replicate_its_limits() {
     upgrade(Path::new(env!("CARGO_BIN_EXE_leasehold-previous")), false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_an_older_build_divides_its_limits_with_an_old_sidecar_attached() {
+async fn a_cluster_of_an_older_build_replicates_its_limits_with_an_old_sidecar_attached() {
     let Some(older) = older_build() else { return };
     upgrade(&older, true).await;
 }

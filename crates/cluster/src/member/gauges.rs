@@ -37,6 +37,12 @@ impl Cluster {
         self.0.part.get().map_or(0, |part| part.router.far_checks())
     }
 
+    /// What this node has replicated to other regions, and how many events its shards have yet to deliver.
+    #[must_use]
+    pub fn replication(&self) -> (leasehold_router::ReplicationCounts, usize) {
+        self.0.part.get().map(|part| part.router.leaders().replication()).unwrap_or_default()
+    }
+
     /// How fast the shares of this node's region refill where it leads.
     #[must_use]
     pub fn refill_rate(&self) -> RefillRate {

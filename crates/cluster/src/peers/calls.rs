@@ -29,6 +29,8 @@ pub(crate) const CHANGE: Kind = Kind::app(8);
 pub(crate) const NOTICES: Kind = Kind::app(24);
 /// The control leader confirms who has each region's refill.
 pub(crate) const REFILL: Kind = Kind::app(25);
+/// Usage from another region, for a shard that the receiver leads.
+pub(crate) const REPLICATE: Kind = Kind::app(26);
 /// What is out on leases of the shards that the receiver leads.
 pub(crate) const LEASES: Kind = Kind::app(9);
 /// Who edges are that are connected to the receiver.

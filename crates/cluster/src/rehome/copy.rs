@@ -105,51 +105,68 @@ impl Rehomer {
         let mut writes = Vec::new();
         for (&shard, targets) in &by_shard {
             for chunk in targets.chunks(CHUNK) {
-                writes.push(
-                    async move { self.write_chunk(chunk, copied).await.ok_or(RehomeError::Write(shard)) },
-                );
+                writes.push(async move {
+                    self.write_chunk(change, chunk, copied).await.ok_or(RehomeError::Write(shard))
+                });
             }
         }
         // One shard's failure must not keep the others from their usage.
         stream::iter(writes).buffer_unordered(CONCURRENCY).collect::<Vec<_>>().await.into_iter().collect()
     }
 
-    async fn write_chunk(&self, targets: &[(Key, &Target)], copied: Option<&Targets>) -> Option<()> {
+    async fn write_chunk(
+        &self,
+        change: &Change,
+        targets: &[(Key, &Target)],
+        copied: Option<&Targets>,
+    ) -> Option<()> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         // A credit of nothing is a peek that tells what the share itself has left, not the whole limit.
-        let limits = |operation| -> Vec<_> {
-            let spec =
-                |spec: &LimitSpec| LimitSpec { limit: spec.limit.clone().with_operation(operation), ..*spec };
-            targets.iter().map(|(_, target)| spec(&target.spec)).collect()
-        };
+        let peeking: Vec<_> =
+            targets.iter().map(|(_, target)| under(target, Operation::TransferOut(Nanos::ZERO))).collect();
         let peeks =
             (0..).zip(targets).map(|(limit, &(key, _))| Demand { key, limit, ask: Ask::PEEK, shadow: true });
-        let mut acquire = Acquire { demands: peeks.collect(), ..Acquire::default() };
-        let peeking = limits(Operation::TransferOut(Nanos::ZERO));
+        let acquire = Acquire { demands: peeks.collect(), ..Acquire::default() };
+
         let Ok(Reply::Acquired(seen)) = self.router.preview(&peeking, &acquire, deadline).await else {
             return None;
         };
-        for ((demand, (key, target)), decision) in
-            acquire.demands.iter_mut().zip(targets).zip(&seen.decisions)
-        {
-            let has = match copied {
-                Some(copied) => copied.get(key).map_or(0, |copied| copied.usage(seen.at)),
-                None => target.spec.limit.cap().saturating_sub(decision.remaining),
+        let (mut limits, mut demands) = (Vec::new(), Vec::new());
+        for (&(key, target), decision) in targets.iter().zip(&seen.decisions) {
+            let missing = match copied {
+                Some(copied) => target
+                    .usage(seen.at)
+                    .saturating_sub(copied.get(&key).map_or(0, |copied| copied.usage(seen.at))),
+                None if decision.reset_after == Nanos::ZERO => target.usage(seen.at),
+                None => decision.remaining.saturating_sub(target.remaining(seen.at)),
             };
-            demand.ask = Ask::exactly(target.usage(seen.at).saturating_sub(has));
+            for (charged_at, units) in target.newest(missing, seen.at) {
+                let operation = match copied {
+                    _ if change.is_replicated() => Operation::Import(charged_at),
+                    // A report can go into debt, but also starts transfers, which need the new map.
+                    Some(_) => Operation::Report,
+                    None => Operation::TransferIn { keep: 0 },
+                };
+                demands.push(Demand {
+                    key,
+                    limit: limits.len().try_into().ok()?,
+                    ask: Ask::exactly(units),
+                    shadow: true,
+                });
+                limits.push(under(target, operation));
+            }
         }
-        acquire.demands.retain(|demand| !demand.ask.is_peek());
-        if acquire.demands.is_empty() {
+        if demands.is_empty() {
             return Some(());
         }
-        // A report can go into debt, but also starts transfers, which need the new map.
-        let operation = if copied.is_some() { Operation::Report } else { Operation::TransferIn { keep: 0 } };
-        let batch = Batch {
-            limits: limits(operation),
-            commands: vec![Command::Acquire(acquire)],
-            ..Batch::default()
-        };
-        matches!(self.router.propose(batch, deadline).await.as_deref(), Ok([Reply::Acquired(_)]))
-            .then_some(())
+        let acquires =
+            demands.chunks(CHUNK).map(|demands| Acquire { demands: demands.to_vec(), ..Acquire::default() });
+        let batch = Batch { limits, commands: acquires.map(Command::Acquire).collect(), ..Batch::default() };
+        let replies = self.router.propose(batch, deadline).await.ok()?;
+        replies.iter().all(|reply| matches!(reply, Reply::Acquired(_))).then_some(())
     }
+}
+
+fn under(target: &Target, operation: Operation) -> LimitSpec {
+    LimitSpec { limit: target.spec.limit.clone().with_operation(operation), ..target.spec }
 }

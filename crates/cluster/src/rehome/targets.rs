@@ -8,10 +8,13 @@ use std::sync::Arc;
 
 use leasehold_control::Control;
 use leasehold_limit::rules::{SENT_TEXT, Scope, parse};
-use leasehold_limit::{Ask, CommitMode, KeySecret, RegionShare, State};
-use leasehold_model::{Key, ShardId, Stamp, TenantId};
+use leasehold_limit::{Ask, CommitMode, Consistency, KeySecret, RegionCopy, RegionShare, State};
+use leasehold_model::{Key, RulesVersion, ShardId, Stamp, TenantId};
 use leasehold_placement::{ShardMap, Shards, ShareMap};
 use leasehold_shard::LimitSpec;
+
+/// The entries that the copy of a sliding log begins with.
+const CHARGES_MAX: usize = 8;
 
 /// A change of homes or of the share map.
 #[derive(Debug)]
@@ -45,8 +48,8 @@ pub(super) struct Target {
 pub(super) type Targets = BTreeMap<Key, Target>;
 
 impl Change {
-    /// From the state of `control` to the homes of `next`, with global limits divided.
-    pub(super) fn new(control: &Control, next: &ShardMap) -> Option<Self> {
+    /// From the state of `control` to the homes of `next`, at a feature level.
+    pub(super) fn new(control: &Control, next: &ShardMap, level: u32) -> Option<Self> {
         let secret = KeySecret::new(control.cluster()?.secret);
         let domains =
             control.rules().values().filter_map(|rules| parse(SENT_TEXT, &rules.text, &secret).ok());
@@ -56,7 +59,7 @@ impl Change {
         Some(Self {
             shards: control.layout()?.shards,
             old_shares: control.share_map(),
-            shares: ShareMap::of(next)?,
+            shares: Control::share_map_at(level, next)?,
             moved: homes.filter(|(before, after)| before != after).collect(),
             divided: rules.iter().filter(|rule| rule.has_region_shares()).map(|rule| rule.tenant).collect(),
             regional: rules
@@ -67,6 +70,10 @@ impl Change {
         })
     }
 
+    pub(super) const fn is_replicated(&self) -> bool {
+        self.shares.is_replicated()
+    }
+
     pub(super) fn regions(&self) -> u8 {
         self.shares.regions()
     }
@@ -74,7 +81,11 @@ impl Change {
     /// Adds the counter `key` to the sources of its targets.
     pub(super) fn add(&self, targets: &mut Targets, key: Key, counter: Counter) {
         let counter = Arc::new(counter);
-        for (key, spec) in self.shares_of(key, &counter.spec).chain(self.regional_of(key, &counter.spec)) {
+        for (key, spec) in self
+            .copies_of(key, &counter.spec)
+            .chain(self.shares_of(key, &counter.spec))
+            .chain(self.regional_of(key, &counter.spec))
+        {
             let target =
                 targets.entry(key).or_insert_with(|| Target { spec: spec.clone(), sources: Vec::new() });
             if target.spec.version < spec.version {
@@ -84,12 +95,32 @@ impl Change {
         }
     }
 
+    fn copies_of(&self, key: Key, spec: &LimitSpec) -> impl Iterator<Item = (Key, LimitSpec)> {
+        let is_source = match &self.old_shares {
+            Some(old) if old.is_replicated() || is_located(spec) => old.holds(key),
+            Some(_) | None => !is_located(spec),
+        };
+        // Each request brings its own consistency along.
+        let consistency = spec.limit.region_copy().map_or(Consistency::Eventual, RegionCopy::consistency);
+        (0..self.regions()).filter(move |_| is_source && self.shares.is_replicated()).filter_map(
+            move |region| {
+                let limit = spec.limit.clone().with_region_copy(RegionCopy::new(
+                    region,
+                    self.regions(),
+                    consistency,
+                )?);
+                Some((self.shares.key(key, region), LimitSpec { limit, ..*spec }))
+            },
+        )
+    }
+
     fn shares_of(&self, key: Key, spec: &LimitSpec) -> impl Iterator<Item = (Key, LimitSpec)> {
         let limit = &spec.limit;
-        let is_source = match (limit.region_share(), &self.old_shares) {
-            (Some(_), old) => old.as_ref().is_some_and(|old| old.holds(key)),
-            (None, Some(old)) if limit.divides_among(old.regions()) => false,
-            (None, _) => {
+        let is_source = match (is_located(spec), &self.old_shares) {
+            _ if self.shares.is_replicated() => false,
+            (true, old) => old.as_ref().is_some_and(|old| old.holds(key)),
+            (false, Some(old)) if limit.divides_among(old.regions()) => false,
+            (false, _) => {
                 self.divided.contains(&spec.tenant) && limit.commit_mode() != CommitMode::WriteThrough
             }
         };
@@ -102,7 +133,7 @@ impl Change {
     }
 
     fn regional_of(&self, key: Key, spec: &LimitSpec) -> impl Iterator<Item = (Key, LimitSpec)> {
-        let may_be_regional = spec.limit.region_share().is_none() && self.regional.contains(&spec.tenant);
+        let may_be_regional = !is_located(spec) && self.regional.contains(&spec.tenant);
         let regions = self
             .moved
             .iter()
@@ -115,19 +146,55 @@ impl Change {
 impl Target {
     /// The units that it inherits at `at`.
     pub(super) fn usage(&self, at: Stamp) -> u64 {
-        let (mut of_shares, mut undivided) = (0_u64, 0);
-        for Counter { spec: LimitSpec { limit, .. }, state, leased } in self.sources.iter().map(Arc::as_ref) {
-            let used = limit
-                .cap()
-                .saturating_sub(limit.decide(state, at, Ask::PEEK).remaining)
-                .saturating_sub(*leased);
-            match limit.region_share() {
-                Some(_) => of_shares = of_shares.saturating_add(used),
-                // Further ones are surplus copies of the first.
-                None => undivided = used.max(undivided),
-            }
-        }
-        let used = of_shares.max(undivided);
+        let used = sum(&self.charges(at));
         self.spec.limit.region_share().map_or(used, |share| share.part_of(used))
     }
+
+    /// What it has left once it has inherited everything.
+    pub(super) fn remaining(&self, at: Stamp) -> u64 {
+        let (limit, mut state) = (&self.spec.limit, self.spec.limit.fresh());
+        for (charged_at, units) in self.newest(self.usage(at), at) {
+            limit.record_past(&mut state, at, units, charged_at, 0);
+        }
+        limit.decide(&state, at, Ask::PEEK).remaining
+    }
+
+    /// The newest `units` of what it inherits, in at most [`CHARGES_MAX`] charges. Merged ones get the later timestamp.
+    pub(super) fn newest(&self, mut units: u64, at: Stamp) -> Vec<(Stamp, u64)> {
+        let charges = self.charges(at);
+        let merged = charges.rchunks(charges.len().div_ceil(CHARGES_MAX).max(1)).filter_map(|chunk| {
+            let taken = sum(chunk).min(units);
+            units -= taken;
+            chunk.last().filter(|_| taken > 0).map(|&(charged_at, _)| (charged_at, taken))
+        });
+        merged.collect()
+    }
+
+    /// Shares add up. Any other sources are copies of one counter, of which the fullest with the newest rules counts.
+    fn charges(&self, at: Stamp) -> Vec<(Stamp, u64)> {
+        let (mut of_shares, mut whole) = ((RulesVersion::default(), 0_u64), Vec::new());
+        for Counter { spec: LimitSpec { limit, version, .. }, state, leased } in
+            self.sources.iter().map(Arc::as_ref)
+        {
+            let charges = limit.charges(state, at, *leased);
+            match limit.region_share() {
+                Some(_) => of_shares = (of_shares.0.max(*version), of_shares.1.saturating_add(sum(&charges))),
+                None => whole.push((*version, charges)),
+            }
+        }
+        whole.push((of_shares.0, vec![(at, of_shares.1)]));
+        whole
+            .into_iter()
+            .max_by_key(|(version, charges)| (*version, sum(charges)))
+            .map_or_else(Vec::new, |(_, charges)| charges)
+    }
+}
+
+/// Whether the counter is a region's share or copy of a global one.
+const fn is_located(spec: &LimitSpec) -> bool {
+    spec.limit.region_share().is_some() || spec.limit.region_copy().is_some()
+}
+
+fn sum(charges: &[(Stamp, u64)]) -> u64 {
+    charges.iter().fold(0, |sum, &(_, units)| sum.saturating_add(units))
 }

@@ -14,14 +14,15 @@ use leasehold_consensus::types::GroupId;
 use leasehold_control::{self as control, Control, FeatureLevels};
 use leasehold_model::{Nanos, NodeId, ShardId};
 use leasehold_observe::Durations;
-use leasehold_router::{AttemptError, Leader, Meters, Next, Replica, Submitted};
-use leasehold_shard::{Acquire, Batch, Command, Entry, LimitSpec, Reply, Transfer};
-use leasehold_wire::entry::encode_log_entry;
+use leasehold_router::{AttemptError, Leader, Meters, Next, Replica, ReplicationCounts, Submitted, peers};
+use leasehold_shard::{Acquire, Batch, Command, Entry, Frame, LimitSpec, Reply, Transfer};
+use leasehold_wire::replication::encode_entry;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::frames::Outgoing;
 use super::notices::Notifier;
 use super::refill::Refill;
 use super::transfers::Started;
@@ -44,6 +45,7 @@ pub(crate) struct Leaders {
     pub(super) notifier: Notifier,
     pub(super) refill: Refill,
     transfers: mpsc::UnboundedSender<Started>,
+    frames: mpsc::Sender<Outgoing>,
     pub(super) meters: Arc<Meters>,
     /// From an entry's proposal until it was applied.
     pub(super) commits: Durations,
@@ -67,6 +69,7 @@ impl Leaders {
         control: watch::Receiver<Arc<Control>>,
         notifier: Notifier,
         transfers: mpsc::UnboundedSender<Started>,
+        frames: mpsc::Sender<Outgoing>,
         meters: Arc<Meters>,
         stop: CancellationToken,
     ) -> Arc<Self> {
@@ -76,6 +79,7 @@ impl Leaders {
             notifier,
             refill: Refill::default(),
             transfers,
+            frames,
             meters,
             commits: Durations::default(),
             shards: RwLock::default(),
@@ -169,6 +173,26 @@ impl Leaders {
         {
             sleep(SUSPENDED_POLL).await;
         }
+    }
+
+    /// See [`Leader::receive`]. `None` if this node does not serve the shard.
+    pub(super) fn receive(self: &Arc<Self>, shard: ShardId, frame: Frame) -> Option<()> {
+        self.serve(&*self.led(shard)?, |leader, replica| leader.receive(replica, frame))
+    }
+
+    /// What was replicated so far, and the events that shards led here have yet to deliver.
+    pub(crate) fn replication(&self) -> (ReplicationCounts, usize) {
+        let served = self
+            .local
+            .runner
+            .groups()
+            .into_iter()
+            .filter(|&group| group.shard().is_some() && self.local.serves(group));
+        let backlog = |machine: &ShardMachine| machine.shard.replication().backlog();
+        (
+            self.meters.replication(),
+            served.filter_map(|group| self.local.runner.with_machine(group, backlog)).sum(),
+        )
     }
 
     /// See [`Leader::credited`].
@@ -291,6 +315,10 @@ impl Leaders {
     fn release(&self, led: &Led, mut leader: MutexGuard<'_, Leader<Ticket>>) {
         let (finished, notices, transfers) =
             (leader.take_finished(), leader.take_notices(), leader.take_transfers());
+        for (region, frame) in leader.take_frames() {
+            // A frame without room is sent again.
+            let _ = led.group.shard().map(|shard| self.frames.try_send((shard, region, frame)));
+        }
         drop(leader);
         for started in transfers.into_iter().filter_map(|transfer| Some((led.group.shard()?, transfer))) {
             // The router has stopped otherwise.
@@ -312,10 +340,17 @@ impl Leaders {
     }
 
     async fn commit_all(&self, led: &Led) {
+        let (mut control, mut topology) = (self.control.clone(), None);
+        control.mark_changed();
         loop {
+            if control.has_changed().unwrap_or(false) {
+                topology =
+                    led.group.shard().and_then(|shard| peers::topology(&control.borrow_and_update(), shard));
+            }
             let confirmed = self.confirmed();
             let poll = move |leader: &mut Leader<Ticket>, replica: Replica<'_>| {
                 leader.set_refill(led.group.shard().and_then(|shard| confirmed.lease(shard, replica.at)));
+                leader.set_topology(topology);
                 (leader.poll(replica), replica.at)
             };
             let pause = match self.serve(led, poll) {
@@ -343,9 +378,10 @@ impl Leaders {
 
     async fn commit(&self, led: &Led, entry: &Entry) {
         let proposed = Instant::now();
+        let exchange = led.leader.lock().exchange().clone();
         let outcome = self
             .local
-            .propose::<Vec<Reply>>(led.group, encode_log_entry(entry), proposed + APPLIED_MAX)
+            .propose::<Vec<Reply>>(led.group, encode_entry(entry, &exchange), proposed + APPLIED_MAX)
             .await;
         let took = Nanos(u64::try_from(proposed.elapsed().as_nanos()).unwrap_or(u64::MAX));
         let level = self.control.borrow().feature_level();

@@ -20,6 +20,7 @@ pub(super) fn register(transport: &Transport, leaders: &Arc<Leaders>) {
     on(transport, leaders, calls::ASK, commands);
     on(transport, leaders, calls::PREVIEW, preview);
     on(transport, leaders, calls::COMMAND, control);
+    on(transport, leaders, calls::REPLICATE, |leaders, call| ready(frame(&leaders, &call)));
     on(transport, leaders, calls::NOTICES, |leaders, call| ready(notices(&leaders, call)));
 }
 
@@ -65,6 +66,12 @@ async fn preview(leaders: Arc<Leaders>, call: Incoming) -> Served {
 async fn control(leaders: Arc<Leaders>, call: Incoming) -> Served {
     let CommandRequest(command) = CommandRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
     Ok(respond(&leaders, GroupId::CONTROL, leaders.command(&command, call.deadline).await))
+}
+
+fn frame(leaders: &Arc<Leaders>, call: &Incoming) -> Served {
+    let frame = leasehold_wire::replication::decode_frame(&call.payload).map_err(|_| Refusal::Malformed)?;
+    leaders.receive(call.group.shard().ok_or(Refusal::Malformed)?, frame).ok_or(Refusal::NotServed)?;
+    Ok(Bytes::new())
 }
 
 fn notices(leaders: &Leaders, call: Incoming) -> Served {

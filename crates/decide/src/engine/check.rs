@@ -10,10 +10,13 @@ use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
 use leasehold_model::{Key, Nanos};
 use tokio::time::Instant;
 
-use super::{Engine, Settled, domain_with, nanos, overloaded};
+use super::{Engine, Settled, domain_with, nanos, overloaded, told};
 use crate::deadline::{Deadline, less_margin};
 use crate::plan::{Plan, Planner};
 use crate::{Active, Authority, CheckError, CheckOptions, Host, shaping};
+
+/// The most that a look at a local copy can delay an answer, while its shard has no leader.
+const LOCAL_COPY_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// How far a check got without waiting.
 pub(super) enum Begun<'a> {
@@ -50,7 +53,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if !down.is_empty() || !self.settle_at_once(&mut plan, request, timing) {
             return Ok(Begun::Waiting(Box::pin(async move {
                 let planner = self.planner(&active, request, &options, timing);
-                let settled = self.settle_by_owners(&planner, &mut plan, &down, timing.deadline).await;
+                let settled = match planner.local_copies(&plan).map(Box::new) {
+                    None => self.settle_by_owners(&planner, &mut plan, &down, timing.deadline).await,
+                    Some(copies) => {
+                        Box::pin(self.settle_far(&planner, &mut plan, *copies, &down, timing.deadline)).await
+                    }
+                };
                 let answer = self.conclude(&planner, plan, settled, timing)?;
                 self.count(&active, &planner, &answer, timing);
                 self.hold(answer, timing).await
@@ -99,6 +107,30 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         let reply = self.authority.try_local(plan.demands(), plan.limits(), plan.terms());
         reply.as_ref().map(|reply| plan.taken_locally(reply)).is_some()
+    }
+
+    /// Asks owners in other regions. If they do not answer in time, a local copy that is used up refuses the request:
+    /// late checks are still charged, and would otherwise all fail open.
+    async fn settle_far(
+        &self,
+        planner: &Planner<'_>,
+        plan: &mut Plan,
+        mut copies: Plan,
+        down: &[Key],
+        deadline: Deadline,
+    ) -> Result<Settled, CheckError> {
+        let soon =
+            Deadline::within(Instant::now(), Some(deadline.left(Instant::now()).min(LOCAL_COPY_TIMEOUT)));
+        let look = self.preview(&copies, copies.as_asked(), soon);
+        let (settled, seen) = tokio::join!(self.settle_by_owners(planner, plan, down, deadline), look);
+        match (settled?, seen.ok().and_then(told)) {
+            (Settled::Unreached, Some(denied)) if !denied.acquired.admitted => {
+                copies.decided(&denied);
+                *plan = copies;
+                Ok(Settled::Done)
+            }
+            (settled, _) => Ok(settled),
+        }
     }
 
     /// Asks the owners that are not known to be `down`.

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
 use leasehold_limit::rules::{Lease, Matched, Rule, RuleBook, drop_replaced};
-use leasehold_limit::{Algorithm, Ask, CommitMode, Limit, Operation, RegionShare, RuleKeys};
+use leasehold_limit::{Algorithm, Ask, CommitMode, Limit, Operation, RuleKeys};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Demand, LimitSpec};
 
 use super::{Few, Plan, Slot};
 use crate::best_effort::LocalDemand;
-use crate::region::{counter, share};
+use crate::region::{Route, counter, id_goes_home, locate};
 use crate::{CheckError, CheckOptions, Hits, Region, Terms, Usage, bounds};
 
 /// Stands for the rule in the keys of overridden descriptors. No rule file can spell it, so no rule's counters are theirs.
@@ -34,9 +34,28 @@ impl Planner<'_> {
     /// # Errors
     /// The request needs more counters than `demands_max`, or refunds a rule that its caller may not.
     pub(crate) fn plan(&self) -> Result<Plan, CheckError> {
+        self.plan_by(Route::ByRule)
+    }
+
+    /// The demands of `plan` whose single owner is in another region, on the local copies. `None` if there are none.
+    pub(crate) fn local_copies(&self, plan: &Plan) -> Option<Plan> {
+        let has_owner = |spec: &LimitSpec| {
+            spec.limit.region_copy().is_some_and(|copy| copy.regions() > 1) && !spec.limit.is_multi_writer()
+        };
+        // A retry may have been admitted with the last token.
+        let applies =
+            plan.limits.iter().any(has_owner) && self.request.request_id.is_none() && !plan.records_usage();
+        let mut local = applies.then(|| self.plan_by(Route::Local))?.ok()?;
+        local.retain(|key| plan.demands.iter().all(|demand| demand.key != *key));
+        (!local.demands.is_empty()).then_some(local)
+    }
+
+    fn plan_by(&self, route: Route) -> Result<Plan, CheckError> {
         let descriptors = &self.request.descriptors;
         let mut matches: Few<_> = descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
         drop_replaced(&mut matches);
+        let home = self.request.request_id.is_some() && id_goes_home(self.region, matches.iter().flatten());
+        let route = if home { Route::Home } else { route };
         let mut plan = Plan { version: self.book.version, since: self.book.since, ..Plan::default() };
         plan.descriptors.reserve_exact(descriptors.len());
         for (descriptor, (matches, sent)) in matches.into_iter().zip(descriptors).enumerate() {
@@ -47,7 +66,7 @@ impl Planner<'_> {
                     (Some(decision), _) => Outcome::Decided(decision),
                     (None, None) => Outcome::Unidentified,
                     (None, Some(key)) => {
-                        self.add(&mut plan, &matched, counter(self.region, &matched.rule, key), slot)?;
+                        self.add(&mut plan, &matched, counter(self.region, &matched.rule, key), slot, route)?;
                         Outcome::Unavailable
                     }
                 };
@@ -72,9 +91,16 @@ impl Planner<'_> {
         matches
     }
 
-    fn add(&self, plan: &mut Plan, matched: &Matched, counter: Key, slot: Slot) -> Result<(), CheckError> {
-        let share = share(self.region, matched, counter, self.request.request_id.is_some());
-        let key = share.map_or(counter, |(key, _)| key);
+    fn add(
+        &self,
+        plan: &mut Plan,
+        matched: &Matched,
+        counter: Key,
+        slot: Slot,
+        route: Route,
+    ) -> Result<(), CheckError> {
+        let (key, limit) = locate(self.region, matched, counter, route)
+            .unwrap_or_else(|| (counter, Limit::clone(matched.owner())));
         let (rule, shadow) = (&matched.rule, matched.rule.shadow);
         let is_own_hit = |slot: &Slot| self.options.hits(slot.descriptor) == Some(Hits::OfRequest);
         // envoyproxy/ratelimit counts every descriptor.
@@ -87,7 +113,8 @@ impl Planner<'_> {
         }
         let cost = self.request.descriptors[slot.descriptor].cost;
         let operation = self.operation(matched, self.options.hits(slot.descriptor), cost)?;
-        let limit = plan.limit(matched, operation, share.map(|(_, share)| share));
+        let cost = if operation == Operation::Overdraw { cost.min(overdraft_max(&limit)) } else { cost };
+        let limit = plan.limit(matched, limit.with_operation(operation));
         plan.demands.push(Demand { key, limit, ask: Ask::exactly(cost), shadow });
         plan.slots.push(slot);
         if rule.best_effort() {
@@ -126,14 +153,16 @@ impl Planner<'_> {
 
 impl Plan {
     /// The index in the batch of the limit that the owner decides by. A batch carries equal limits once.
-    fn limit(&mut self, matched: &Matched, operation: Operation, share: Option<RegionShare>) -> u32 {
+    fn limit(&mut self, matched: &Matched, limit: Limit) -> u32 {
         // A lockout would turn the few units that a crash costs into a long refusal.
-        let is_exact = matched.rule.lease == Lease::Never || matched.limit.block_for().is_some();
+        let is_exact = (matched.rule.lease == Lease::Never && matched.rule.ratelimit().is_none())
+            || matched.limit.block_for().is_some();
         let commit_mode = if is_exact { CommitMode::WriteThrough } else { CommitMode::WriteBehind };
-        let limit = Limit::clone(matched.owner()).with_operation(operation).with_commit_mode(commit_mode);
-        let limit = share.and_then(|share| limit.clone().with_region_share(share)).unwrap_or(limit);
+        let limit = limit.with_commit_mode(commit_mode);
+        let terms = Terms { edges: limit.own_slots(matched.rule.edges), ..Terms::of(matched) };
+        self.is_strict |= limit.is_strict();
         let spec = LimitSpec { tenant: matched.rule.tenant, version: self.version, since: self.since, limit };
-        let terms = Terms::of(matched);
+
         let known = self.limits.iter().zip(&self.terms).position(|known| known == (&spec, &terms));
         let index = known.unwrap_or_else(|| {
             self.terms.push(terms);
@@ -144,11 +173,28 @@ impl Plan {
     }
 }
 
+/// The largest post-paid cost that is charged. A larger one could saturate its counter, and its rollback erase real usage.
+fn overdraft_max(limit: &Limit) -> u64 {
+    const CENTURY: Nanos = Nanos::from_secs(100 * 365 * 86_400);
+    limit.refill_in(CENTURY).unwrap_or(u64::MAX).min(u64::MAX / 2).max(limit.cap())
+}
+
 /// The numbers that came with a descriptor, as a nameless rule of its own that replaces the domain's. Counters of one
-/// period are no counters of another.
+/// period are no counters of another. Post-paid rules take the numbers instead, so that reports and resets find them.
 ///
 /// Only in a domain that has rules: else callers could open tenants, each with its own share of counters, at will.
 fn overridden(book: &RuleBook, domain: &str, descriptor: &Descriptor<'_>, limit: &Limit) -> Vec<Matched> {
+    let mut post_paid = book.matching(domain, &descriptor.attributes).unwrap_or_default();
+    post_paid.retain(|matched| matched.rule.post_paid());
+    if !post_paid.is_empty() {
+        // Of several budgets, the numbers are meant for those of their period.
+        let has_period = |matched: &Matched| matched.limit.period() == limit.period();
+        let any_has_period = post_paid.iter().any(has_period);
+        for matched in post_paid.iter_mut().filter(|matched| !any_has_period || has_period(matched)) {
+            matched.limit = Arc::new(matched.limit.with_rate_of(limit));
+        }
+        return post_paid;
+    }
     let Some(domain) = book.domains.get(domain) else { return Vec::new() };
     let keys = RuleKeys::new(&domain.secret, OVERRIDE_KEYS);
     let mut key = keys.start();

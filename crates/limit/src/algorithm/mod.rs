@@ -6,6 +6,7 @@
 mod bucket;
 mod calendar;
 mod counter;
+mod history;
 mod lend;
 mod log;
 mod movable;

@@ -42,6 +42,10 @@ impl Limit {
                 ));
                 return allowed(cost, None, self.decide_beside(state, at, Ask::PEEK, out));
             }
+            Operation::Import(charged_at) => {
+                self.record_past(state, at, cost, charged_at, out.units());
+                return allowed(cost, None, self.decide_beside(state, at, Ask::PEEK, out));
+            }
             Operation::Count if cost == 0 && !self.is_in_debt(state, at, out) => {
                 return allowed(0, None, self.decide_beside(state, at, Ask::PEEK, out));
             }

@@ -33,7 +33,7 @@ pub const OVERRIDES_MAX: usize = 100_000;
 /// Up to this many rules are tested one by one, without an index.
 const SCAN_RULES_MAX: usize = 8;
 
-const FIELDS: [&str; 7] =
+pub(super) const FIELDS: [&str; 7] =
     ["domain", "attributes", "limits", "overrides", "on_unavailable", "normalize", "unless"];
 
 /// Most attributes that a file declares.
@@ -187,6 +187,7 @@ fn finish(
     let options = RuleOptions {
         best_effort: draft.failure_mode.best_effort,
         post_paid: draft.post_paid,
+        single_owner: draft.single_owner,
         predicates: draft.when.predicates,
         exemptions: draft.when.exemptions,
         normalizers: normalizers.clone(),

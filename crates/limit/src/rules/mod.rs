@@ -204,3 +204,8 @@ pub struct Domain {
     /// Further properties, read through methods such as [`Self::warnings`].
     pub options: DomainOptions,
 }
+
+/// The names of all fields of a rule file and of its rules.
+pub fn field_names() -> impl Iterator<Item = &'static str> {
+    file::FIELDS.into_iter().chain(rule::FIELDS)
+}

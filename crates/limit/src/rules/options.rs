@@ -9,7 +9,8 @@ use super::index::Index;
 use super::normalize::Normalizers;
 use super::overrides::OverrideTable;
 use super::ratelimit::{RatelimitRule, Tree};
-use super::{Domain, OnUnavailable, Predicate, Rule, RuleError};
+use super::{Domain, OnUnavailable, Predicate, Rule, RuleError, Scope};
+use crate::{Algorithm, Consistency, Limit};
 
 /// The first feature level whose programs read the whole rule language.
 pub(super) const SYNTAX_LEVEL: u32 = 4;
@@ -19,6 +20,7 @@ pub(super) const SYNTAX_LEVEL: u32 = 4;
 pub struct RuleOptions {
     pub(super) best_effort: bool,
     pub(super) post_paid: bool,
+    pub(super) single_owner: bool,
     pub(super) predicates: Vec<Predicate>,
     pub(super) exemptions: Vec<Exemption>,
     pub(super) normalizers: Normalizers,
@@ -50,6 +52,20 @@ pub(super) enum Lookup {
 }
 
 impl Rule {
+    /// How regions decide this rule under `limit`, its own or an override. `None`: each region counts separately.
+    #[must_use]
+    pub fn consistency(&self, limit: &Limit) -> Option<Consistency> {
+        if self.scope == Scope::Region {
+            None
+        } else if self.options.single_owner || matches!(limit.algorithm(), Algorithm::Shaper { .. }) {
+            Some(Consistency::SingleOwner)
+        } else if self.on_unavailable == OnUnavailable::Allow || self.shadow {
+            Some(Consistency::Eventual)
+        } else {
+            Some(Consistency::Strict)
+        }
+    }
+
     /// Whether each process enforces the limit on its own traffic while the owner is unreachable.
     /// [`Self::on_unavailable`] is `Allow` for such a rule.
     #[must_use]

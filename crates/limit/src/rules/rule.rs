@@ -19,7 +19,7 @@ use crate::Limit;
 /// Most attributes that tell one rule's counters apart.
 pub(super) const PER_MAX: usize = 8;
 
-const FIELDS: [&str; 20] = [
+pub(super) const FIELDS: [&str; 20] = [
     "name",
     "when",
     "per",
@@ -82,6 +82,8 @@ pub(super) struct Draft {
     pub(super) scope: Scope,
     pub(super) failure_mode: FailureMode,
     pub(super) post_paid: bool,
+    /// The file says `lease: never`, which other fields only imply.
+    pub(super) single_owner: bool,
     pub(super) shadow: bool,
 }
 
@@ -145,6 +147,7 @@ impl Draft {
             scope: scope?,
             failure_mode: failure_mode?,
             post_paid: post_paid?,
+            single_owner: lease == Some(Lease::Never),
             shadow: shadow?,
         };
         if let Some(field) =

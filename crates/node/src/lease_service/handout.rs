@@ -33,6 +33,15 @@ impl Handout {
         Self { active, origin: secret.origin(), home, bound, share_map, told: 0, ended: false }
     }
 
+    /// For a stream of this feature level. A sidecar that predates copies names shares, which the node redirects.
+    pub(super) fn at_level(self, level: u32) -> Self {
+        if level >= leasehold_wire::lease::COPIES_LEVEL {
+            self
+        } else {
+            Self { share_map: self.share_map.map(ShareMap::divided), ..self }
+        }
+    }
+
     /// Whether everything is told.
     pub(super) const fn is_over(&self) -> bool {
         self.ended

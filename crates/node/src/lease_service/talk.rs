@@ -17,8 +17,8 @@ use leasehold_lease::recall::Notice;
 use leasehold_model::NodeId;
 use leasehold_shard::Reply;
 use leasehold_wire::lease::{
-    Answer, AskedKey, Asks, DIRECT_LEVEL, Hello, LeaseProtoError, LeaseRequest, LeaseResponse, Outcome,
-    SHARES_LEVEL, Unanswered, What,
+    Answer, AskedKey, Asks, COPIES_LEVEL, DIRECT_LEVEL, Hello, LeaseProtoError, LeaseRequest, LeaseResponse,
+    Outcome, SHARES_LEVEL, Unanswered, What,
 };
 use leasehold_wire::proto::leasehold::v1 as proto;
 use leasehold_wire::status;
@@ -225,7 +225,12 @@ impl<O: Owners, L: Lender> Talk<O, L> {
         if let Some(active) = &active
             && let Some(map) = active.region.as_ref().and_then(Region::share_map)
         {
-            self.undivided.redirect(&mut asks, &active.book, map, self.level >= SHARES_LEVEL);
+            self.undivided.redirect(
+                &mut asks,
+                &active.book,
+                map,
+                self.level >= if map.is_replicated() { COPIES_LEVEL } else { SHARES_LEVEL },
+            );
         }
         for settled in &asks.settled {
             self.sessions.note(*settled);
@@ -343,7 +348,8 @@ impl<O: Owners, L: Lender> Talk<O, L> {
             let home = self.shared.owners.home();
             let active = self.shared.rules.active();
             let secret = self.shared.rules.secret();
-            self.rules = active.map(|active| Handout::new(active, &secret, home, self.bound.clone()));
+            self.rules = active
+                .map(|active| Handout::new(active, &secret, home, self.bound.clone()).at_level(self.level));
         }
         let message = self.rules.as_mut().map(Handout::next);
         self.rules.take_if(|handout| handout.is_over());

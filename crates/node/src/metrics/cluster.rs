@@ -26,6 +26,7 @@ impl Collector for ClusterCollector {
             None,
             MetricType::Gauge,
         )?)?;
+        encode_replication(&self.0, &mut encoder)?;
         for (name, help, value) in gauges(now) {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
@@ -188,4 +189,35 @@ fn watched(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
         ConstGauge::new(offset.seconds()).encode(encoder.encode_family(&labels)?)?;
     }
     Ok(())
+}
+
+fn encode_replication(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let (counts, backlog) = cluster.replication();
+    for (name, help, value) in [
+        (
+            "leasehold_replication_frames",
+            "Messages with usage or acknowledgements sent to other regions",
+            counts.frames,
+        ),
+        ("leasehold_replication_sent_bytes", "Their payload", counts.bytes),
+        (
+            "leasehold_replication_overshoot_tokens",
+            "Tokens that other regions admitted and that no longer fitted when they arrived",
+            counts.overshoot,
+        ),
+    ] {
+        ConstCounter::new(value).encode(encoder.encode_descriptor(
+            name,
+            help,
+            None,
+            MetricType::Counter,
+        )?)?;
+    }
+    let help = "Events of the shards led here that another region has not acknowledged";
+    ConstGauge::new(backlog as u64).encode(encoder.encode_descriptor(
+        "leasehold_replication_backlog",
+        help,
+        None,
+        MetricType::Gauge,
+    )?)
 }

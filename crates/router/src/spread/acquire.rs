@@ -10,15 +10,16 @@
 //!
 //! Below feature level 4 there is no digest and no revocation, and a caller's id keeps the order by shard.
 
-use futures_util::future::{join, join_all};
-use leasehold_limit::Operation;
+use futures_util::future::{FutureExt as _, join, join_all};
+use leasehold_limit::{Ask, Decision, Operation};
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Batch, Command, Reply};
+use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply};
 
 use super::alone;
 use super::request_id::IdOrigin;
 use super::rollback::{Denial, RETURN_MAX};
 use super::split::{Outcome, Part, bind, merge_acquired, split_acquire};
+use crate::await_recall::changes_when_refused;
 use crate::shard_call::ShardCall;
 use crate::{Count, Host, Router, Time, Unanswered};
 
@@ -53,14 +54,53 @@ impl<'a, H: Host> Spread<'a, H> {
         Self { router, batch, acquire, origin, digest, parts, deadline }
     }
 
-    pub(super) async fn run(&self) -> Result<Reply, Unanswered> {
+    pub(super) async fn run(mut self) -> Result<Reply, Unanswered> {
         if self.parts.len() > 1 {
             self.router.0.meters.count(Count::Spread);
         }
         if self.acquire.demands.iter().all(|demand| demand.operation(&self.batch.limits).is_unconditional()) {
             self.all_at_once().await
         } else {
+            if self.parts.iter().filter(|part| part.has_shaper()).count() > 1 && self.router.has_operations()
+            {
+                Box::pin(self.put_full_shaper_first()).await;
+            }
             self.in_turn().await
+        }
+    }
+
+    /// Only one shaper can be asked last, so several are previewed before any is charged.
+    async fn put_full_shaper_first(&mut self) {
+        let shapers = self.parts.iter().enumerate().filter(|(_, part)| part.has_shaper()).skip(1);
+        let previews: Vec<_> = shapers
+            .map(|(index, part)| {
+                self.preview(part, &part.acquire).map(move |seen| seen.filter(is_denial).map(|_| index))
+            })
+            .collect();
+        if let Some(full) = join_all(previews).await.into_iter().flatten().next() {
+            self.parts[..=full].rotate_right(1);
+        }
+    }
+
+    /// Shows the counters of a refused request as they stay, where taking the cost off the decision does not.
+    async fn peek_obscured(&self, part: &Part, outcome: &mut Outcome) {
+        let (Outcome::Returned(acquired) | Outcome::Looked(acquired)) = outcome else { return };
+        let obscured = part.obscured(acquired);
+        let demands =
+            obscured.iter().map(|&index| Demand { ask: Ask::PEEK, ..part.acquire.demands[index] }).collect();
+        if !obscured.is_empty()
+            && let Some(seen) = self.preview(part, &Acquire { demands, ..Acquire::default() }).await
+        {
+            for (index, peek) in obscured.into_iter().zip(seen.decisions).filter(|(_, peek)| peek.allowed) {
+                acquired.decisions[index] = Decision { wait: None, ..peek };
+            }
+        }
+    }
+
+    async fn preview(&self, part: &Part, acquire: &Acquire) -> Option<Acquired> {
+        match self.router.preview_once(part.shard, &part.limits, acquire, self.deadline).await {
+            Ok(Reply::Acquired(acquired)) => Some(acquired),
+            Ok(_) | Err(_) => None,
         }
     }
 
@@ -133,7 +173,10 @@ impl<'a, H: Host> Spread<'a, H> {
             self.router.roll_back(charged, denial, self.deadline).await;
         }
         let earlier = passed.into_iter().map(Outcome::Returned);
-        let outcomes: Vec<_> = earlier.chain([Outcome::Decided(denied)]).chain(later).collect();
+        let mut outcomes: Vec<_> = earlier.chain([Outcome::Decided(denied)]).chain(later).collect();
+        for (part, outcome) in self.parts.iter().zip(&mut outcomes) {
+            self.peek_obscured(part, outcome).await;
+        }
         let answer = merge_acquired(&self.parts, &outcomes);
         self.router.0.refusers.lock().note(&self.acquire.demands, &answer, self.router.host().now());
         answer
@@ -142,7 +185,7 @@ impl<'a, H: Host> Spread<'a, H> {
     /// A preview is enough, unless the shard has usage to record, a lockout to start, or an answer to keep for a retry.
     async fn after_refusal(&self, part: &Part, denial: Option<Denial>) -> Outcome {
         let writes =
-            part.changes_when_refused() || (self.origin == IdOrigin::Caller && self.digest.is_some());
+            changes_when_refused(&part.limits) || (self.origin == IdOrigin::Caller && self.digest.is_some());
         let reply = if writes {
             let call = self.ask(part, Operation::BindRefused, false);
             let reply = call.reply(self.deadline).await;

@@ -42,14 +42,23 @@ impl Refusers {
     }
 
     /// Among the parts that take: first those that refused lately, and of equals the slower limit, which runs out sooner and
-    /// loses less by a return. Refunds come last, because a request that finds no room on another shard is proposed again.
+    /// loses less by a return. Post-paid limits follow, whose debt would refuse others meanwhile, and then shapers,
+    /// which return nothing.
+    /// Refunds come last, because a request that finds no room on another shard is proposed again.
     pub(super) fn sort(&self, parts: &mut [Part], now: Time) {
         parts.sort_by_key(|part| {
             let enforced = part.acquire.demands.iter().filter(|demand| !demand.shadow);
-            let likeliest =
-                enforced.map(|demand| (self.refuses(demand.key, now), unit_time(part, demand))).max();
+            let likeliest = enforced
+                .map(|demand| {
+                    (
+                        self.refuses(demand.key, now),
+                        demand.operation(&part.limits) != Operation::Overdraw,
+                        unit_time(part, demand),
+                    )
+                })
+                .max();
             let refunds = part.limits.iter().any(|spec| spec.limit.operation() == Operation::Refund);
-            (refunds, order(&part.acquire.demands), std::cmp::Reverse(likeliest))
+            (refunds, order(&part.acquire.demands), part.has_shaper(), std::cmp::Reverse(likeliest))
         });
     }
 

@@ -39,7 +39,10 @@ impl<H: Host> Router<H> {
         denial: Option<Denial>,
         deadline: Time,
     ) {
-        let until = deadline.min(self.host().now() + RETURN_WAIT);
+        // An answer that has to look at a counter again needs its rollback to have arrived.
+        let is_needed = charges.iter().any(|(part, acquired)| !part.obscured(acquired).is_empty());
+        let now = self.host().now();
+        let until = deadline.min(now + if is_needed { deadline.since(now) / 2 } else { RETURN_WAIT });
         let mut tasks = Vec::new();
         for (part, acquired) in charges {
             let (router, shard, id, items) =

@@ -5,10 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_limit::{Ask, Decision, Operation};
+use leasehold_limit::{Algorithm, Ask, Decision, Operation};
 use leasehold_model::{Key, Nanos, ShardId, Stamp};
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refund, RefundItem, Reset};
+use leasehold_shard::{
+    Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refund, RefundItem, Reset, is_pending,
+};
 
 /// What one shard is asked for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,11 +23,24 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// Whether a refused request may still change its shard: by unconditional demands, or by starting a lockout.
-    pub(super) fn changes_when_refused(&self) -> bool {
-        self.limits
-            .iter()
-            .any(|spec| spec.limit.operation().is_unconditional() || spec.limit.block_for().is_some())
+    /// Whether a rollback would leave it charged: a shaper has promised the turns behind this one.
+    pub(super) fn has_shaper(&self) -> bool {
+        self.limits.iter().any(|spec| matches!(spec.limit.algorithm(), Algorithm::Shaper { .. }))
+    }
+
+    /// The demands, by index, whose decision does not tell what their counter has without the charge.
+    pub(super) fn obscured(&self, acquired: &Acquired) -> Vec<usize> {
+        let is_obscured = |demand: &Demand, decision: &Decision| {
+            let operation = demand.operation(&self.limits);
+            decision.granted > 0
+                && !operation.is_unconditional()
+                && (self.has_shaper() || (operation == Operation::Overdraw && decision.remaining == 0))
+        };
+        let decided = self.acquire.demands.iter().zip(&acquired.decisions).enumerate();
+        decided
+            .filter(|(_, (demand, decision))| is_obscured(demand, decision))
+            .map(|(index, _)| index)
+            .collect()
     }
 }
 
@@ -134,10 +149,21 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
             merged.decisions[place] = decision;
         }
     }
+    let is_denied = |part: &Part| {
+        part.places.iter().zip(&part.acquire.demands).any(|(&place, demand)| {
+            let decision = &merged.decisions[place];
+            !decision.allowed && !demand.shadow && !is_pending(&part.limits, demand, decision)
+        })
+    };
+    let is_denied = !merged.admitted && parts.iter().any(is_denied);
     for part in parts.iter().filter(|_| !merged.admitted) {
         for (&place, demand) in part.places.iter().zip(&part.acquire.demands) {
             let decision = &mut merged.decisions[place];
             *decision = nothing_granted(*decision, demand.operation(&part.limits));
+            // A limit that has the tokens is not why the request is refused.
+            if is_denied && is_pending(&part.limits, demand, decision) {
+                (decision.allowed, decision.retry_after) = (true, None);
+            }
         }
     }
     merged

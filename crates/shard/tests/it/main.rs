@@ -10,6 +10,7 @@ mod model;
 mod refill;
 mod refund;
 mod replicas;
+mod replication;
 mod retries;
 mod review;
 mod rule_change;

@@ -1,7 +1,7 @@
 //! The control group of a scenario: the product's state and planner, and what each region's node has of them.
 
 use leasehold_control::refill::Planner;
-use leasehold_control::{Cluster, ClusterId, Command, Control, FeatureLevels, NodeRecord};
+use leasehold_control::{Cluster, ClusterId, Command, Control, NodeRecord};
 use leasehold_model::{BootTime, Nanos, NodeId, ShardId, Stamp};
 use leasehold_placement::{Placement, ShardMap, Standing};
 use leasehold_shard::RefillLease;
@@ -27,7 +27,7 @@ impl ControlGroup {
             region: name(region).into(),
             weight: 100,
             standing: Standing::Active,
-            levels: FeatureLevels::THIS,
+            levels: crate::shares::LEVELS,
         };
         let (regions, shards) = (u32::from(regions), u32::from(regions).next_power_of_two());
         let placement = |shard: u32| Placement {

@@ -2,11 +2,15 @@
 //!
 //! Invariant: a limit without options encodes to the same bytes as before feature level 4.
 
-use leasehold_limit::{CommitMode, Limit, Operation, RegionShare};
-use leasehold_model::Nanos;
+use leasehold_limit::{CommitMode, Consistency, Limit, Operation, RegionCopy, RegionShare};
+use leasehold_model::{Nanos, Stamp};
 
 use super::LimitProtoError;
 use crate::proto::leasehold::v1::{self, CounterOperation, LimitOptions};
+
+/// Numbered from 1 in the second byte of `regions`.
+const CONSISTENCIES: [Consistency; 3] =
+    [Consistency::Eventual, Consistency::Strict, Consistency::SingleOwner];
 
 pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
     let (operation, wait_max) = match limit.operation() {
@@ -20,6 +24,7 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
         Operation::BindRefused => (CounterOperation::BindRefused, 0),
         Operation::TransferIn { .. } => (CounterOperation::TransferIn, 0),
         Operation::TransferOut(refilled) => (CounterOperation::TransferOut, refilled.0),
+        Operation::Import(charged_at) => (CounterOperation::TransferIn, charged_at.0.max(1)),
         other => unreachable!("{other:?} was added without a wire format"),
     };
     let commit_mode = match limit.commit_mode() {
@@ -27,14 +32,15 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
         CommitMode::WriteBehind => v1::CommitMode::WriteBehind,
         CommitMode::WriteThrough => v1::CommitMode::WriteThrough,
     };
+    let (region, regions) = region_to_proto(limit);
     let options = LimitOptions {
         operation: operation.into(),
         wait_max,
         block_for: limit.block_for().map_or(0, |length| length.0),
         billing_day: limit.billing_day().map_or(0, u32::from),
         commit_mode: commit_mode.into(),
-        regions: limit.region_share().map_or(0, |share| share.regions().into()),
-        region: limit.region_share().map_or(0, |share| share.region().into()),
+        regions,
+        region,
         keep: if let Operation::TransferIn { keep } = limit.operation() { keep } else { 0 },
     };
     (options != LimitOptions::default()).then_some(options)
@@ -53,6 +59,7 @@ pub(crate) fn apply(limit: Limit, options: Option<LimitOptions>) -> Result<Limit
         CounterOperation::Refund => Operation::Refund,
         CounterOperation::Bind => Operation::Bind,
         CounterOperation::BindRefused => Operation::BindRefused,
+        CounterOperation::TransferIn if options.wait_max > 0 => Operation::Import(Stamp(options.wait_max)),
         CounterOperation::TransferIn => Operation::TransferIn { keep: options.keep },
         CounterOperation::TransferOut => Operation::TransferOut(Nanos(options.wait_max)),
     };
@@ -69,7 +76,7 @@ pub(crate) fn apply(limit: Limit, options: Option<LimitOptions>) -> Result<Limit
     let limit = match (options.region, options.regions) {
         (_, 0) => limit,
         (region, regions) => {
-            with_share(limit, region, regions).ok_or(LimitProtoError::RegionShare { region, regions })?
+            with_region(limit, region, regions).ok_or(LimitProtoError::RegionShare { region, regions })?
         }
     };
     match options.billing_day {
@@ -81,6 +88,23 @@ pub(crate) fn apply(limit: Limit, options: Option<LimitOptions>) -> Result<Limit
     }
 }
 
-fn with_share(limit: Limit, region: u32, regions: u32) -> Option<Limit> {
-    limit.with_region_share(RegionShare::new(region.try_into().ok()?, regions.try_into().ok()?)?)
+fn with_region(limit: Limit, region: u32, regions: u32) -> Option<Limit> {
+    let region = region.try_into().ok()?;
+    match u16::try_from(regions).ok()?.to_le_bytes() {
+        [regions, 0] => limit.with_region_share(RegionShare::new(region, regions)?),
+        [regions, number] => Some(limit.with_region_copy(RegionCopy::new(
+            region,
+            regions,
+            *CONSISTENCIES.get(usize::from(number - 1))?,
+        )?)),
+    }
+}
+
+fn region_to_proto(limit: &Limit) -> (u32, u32) {
+    let Some(copy) = limit.region_copy() else {
+        return limit.region_share().map_or((0, 0), |share| (share.region().into(), share.regions().into()));
+    };
+    let number = (1..).zip(CONSISTENCIES).find(|&(_, known)| known == copy.consistency());
+    let (number, _) = number.expect("every consistency has a wire format");
+    (copy.region().into(), u16::from_le_bytes([copy.regions(), number]).into())
 }

@@ -57,8 +57,13 @@ pub fn read_shard(from: &mut dyn Read, len: u64, bounds: Bounds) -> Result<Shard
         .map_err(EnvelopeError::from)
         .and_then(|opening| envelope::verify(&opening, checksum.finish()))
         .map_err(SnapshotError::from)?;
-    let rest = storage::Snapshot::decode(&*rest?).map_err(SnapshotError::Body)?;
-    Ok(loader.finish(head::from_proto(&rest)?, reply::all_from_proto(rest.replies)?, bounds)?)
+    let bytes = rest?;
+    let rest = storage::Snapshot::decode(&*bytes).map_err(SnapshotError::Body)?;
+    let replication = crate::replication::decode_state(&bytes)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    Ok(loader
+        .finish(head::from_proto(&rest)?, reply::all_from_proto(rest.replies)?, bounds)?
+        .with_replication(replication))
 }
 
 /// Passes the body's counters to `loader`, and returns its other fields as they were encoded.

@@ -9,7 +9,7 @@ use crate::proto::leasehold::v1;
 use crate::reply;
 use storage::remembered::Reply as Proto;
 
-pub(super) fn to_proto(remembered: &Remembered) -> storage::Remembered {
+pub(crate) fn to_proto(remembered: &Remembered) -> storage::Remembered {
     let Key { high: session_high, low: session_low } = Key::from_u128(remembered.id.session);
     storage::Remembered {
         session_high,
@@ -22,7 +22,7 @@ pub(super) fn to_proto(remembered: &Remembered) -> storage::Remembered {
     }
 }
 
-pub(super) fn all_from_proto(protos: Vec<storage::Remembered>) -> Result<Vec<Remembered>, SnapshotError> {
+pub(crate) fn all_from_proto(protos: Vec<storage::Remembered>) -> Result<Vec<Remembered>, SnapshotError> {
     protos.into_iter().enumerate().map(|(index, proto)| from_proto(index, proto)).collect()
 }
 

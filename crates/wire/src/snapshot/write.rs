@@ -38,6 +38,9 @@ pub fn write_shard_paced(view: &View, out: &mut dyn Write, pause: fn()) -> io::R
         len += piece.len();
         Ok(())
     })?;
+    let replication = crate::replication::encode(view.replication().encode());
+    checksum.update(&replication);
+    len += replication.len();
     let envelope = storage::SnapshotEnvelope {
         format: SNAPSHOT_FORMAT,
         checksum: checksum.finish(),
@@ -47,7 +50,8 @@ pub fn write_shard_paced(view: &View, out: &mut dyn Write, pause: fn()) -> io::R
     opening.push(BODY_KEY);
     prost::encode_length_delimiter(len, &mut opening)?;
     out.write_all(&opening)?;
-    encode_body(view.head(), view.counters(), view.replies(), pause, &mut |piece| out.write_all(piece))
+    encode_body(view.head(), view.counters(), view.replies(), pause, &mut |piece| out.write_all(piece))?;
+    out.write_all(&replication)
 }
 
 /// The bytes of a snapshot.

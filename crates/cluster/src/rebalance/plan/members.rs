@@ -65,7 +65,15 @@ fn voters(view: &View<'_>, group: &GroupView) -> Option<Change> {
 
 /// Where regions lease their refill, the control group must outlive any one of them, even if shards have a single replica.
 fn voter_count(view: &View<'_>) -> usize {
-    view.replicas().max(if view.control.leased_shares().is_some() { 3 } else { 1 })
+    view.replicas().max(
+        if view.control.feature_level() >= leasehold_control::FeatureLevels::REFILL_LEASES
+            && view.control.share_map().is_some_and(|map| map.regions() >= 3)
+        {
+            3
+        } else {
+            1
+        },
+    )
 }
 
 /// Those that should vote: as if the control group were one shard that is at home nowhere, spread over regions where there

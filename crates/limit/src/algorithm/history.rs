@@ -1,0 +1,120 @@
+//! Usage as a list of dated charges, for copying it from one counter to another.
+//!
+//! Invariant: a charge is only ever moved to a later time, and never out of its window.
+
+use leasehold_model::{Nanos, Stamp};
+
+use super::{Counting, Kind, with};
+use crate::{Limit, Out, State};
+
+/// Charges of a sliding log are merged within one part in this many of its period.
+const LOG_SLOTS: u64 = 16;
+
+impl Limit {
+    /// Records a past charge at `at`, into debt if necessary, beside `out` leased units. A bucket that has changed since
+    /// `charged_at` counts it from that change.
+    pub fn record_past(&self, state: &mut State, at: Stamp, units: u64, charged_at: Stamp, out: u64) {
+        let charged_at = charged_at.min(at);
+        if units == 0 || self.charge_expiry(units, charged_at) <= at {
+            return;
+        }
+        self.settle(state, at, out);
+        match (self.kind(), state) {
+            (Kind::Log(log), State::Log(own)) => {
+                own.insert(charged_at, units);
+                log.record(own, at, 0);
+            }
+            (Kind::Counter(counter), State::Counter(own)) => {
+                counter.charge(own, at, 0);
+                let is_current = charged_at.0 / counter.period == own.window;
+                let count = if is_current { &mut own.current } else { &mut own.previous };
+                *count = count.saturating_add(units);
+            }
+            (_, state) => with!(self, state, |algorithm, own| algorithm.record(own, charged_at, units)),
+        }
+    }
+
+    /// As [`Self::refund_beside`]. If a refund or a merge has taken the units out of their log entry, others are credited.
+    pub fn roll_back(
+        &self,
+        state: &mut State,
+        at: Stamp,
+        units: u64,
+        charged_at: Stamp,
+        out: Out<'_>,
+    ) -> u64 {
+        let returned = self.refund_beside(state, at, units, charged_at, out);
+        match (self.kind(), state) {
+            (Kind::Log(log), State::Log(own)) if at.since(charged_at) < log.period => {
+                let rest = log.in_use(own, at, 0).0.min(units - returned);
+                log.credit(own, at, rest, 0);
+                returned + rest
+            }
+            _ => returned,
+        }
+    }
+
+    /// When a charge stops counting: it has left its window, or a bucket has had time to refill it and a whole burst.
+    #[must_use]
+    pub fn charge_expiry(&self, units: u64, charged_at: Stamp) -> Stamp {
+        // During a partition the other regions use all but 1/R of the refill, which a strict limit has to allow for.
+        let bursts =
+            self.region_copy().filter(|_| self.is_strict()).map_or(1, |copy| u64::from(copy.regions()) + 1);
+        let (mut state, units) = (self.fresh(), units.max(self.cap()).saturating_mul(bursts));
+        with!(self, &mut state, |algorithm, own| algorithm.record(own, charged_at, units));
+        self.fresh_at(&state)
+    }
+
+    /// Whether a charge may be moved from `earlier` to `later`, to merge it with another.
+    #[must_use]
+    pub fn merges(&self, earlier: Stamp, later: Stamp) -> bool {
+        match self.kind() {
+            Kind::Bucket(_) | Kind::Queue(_) => true,
+            Kind::Window(_) | Kind::Counter(_) => {
+                self.charge_expiry(1, earlier) == self.charge_expiry(1, later)
+            }
+            Kind::Log(log) => {
+                let slot = log.period.0.div_ceil(LOG_SLOTS);
+                earlier.0 / slot == later.0 / slot
+            }
+        }
+    }
+
+    /// The whole units that a bucket or shaper refills in this time. `None` for windows and logs.
+    #[must_use]
+    pub fn refill_in(&self, span: Nanos) -> Option<u64> {
+        let rate = match self.kind() {
+            Kind::Bucket(bucket) => bucket.rate,
+            Kind::Queue(queue) => queue.rate,
+            Kind::Window(_) | Kind::Log(_) | Kind::Counter(_) => return None,
+        };
+        Some(rate.units_floor(rate.drain(span)))
+    }
+
+    /// Charges that bring a fresh counter to `state` at `at`, oldest first, without its `out` leased units. A part of a
+    /// unit counts as one.
+    #[must_use]
+    pub fn charges(&self, state: &State, at: Stamp, out: u64) -> Vec<(Stamp, u64)> {
+        let mut charges = match (self.kind(), state) {
+            (Kind::Log(log), State::Log(own)) => {
+                own.entries().iter().copied().filter(|&(entry, _)| at.since(entry) < log.period).collect()
+            }
+            (Kind::Counter(counter), &State::Counter(mut own)) => {
+                counter.settle(&mut own, at, out);
+                vec![(at.before(self.period()), own.previous), (at, own.current.saturating_sub(out))]
+            }
+            _ => {
+                let (used, _) = with!(self, state, |algorithm, own| algorithm.in_use(own, at, out));
+                vec![(at, used.saturating_sub(out))]
+            }
+        };
+        charges.retain(|&(_, units)| units > 0);
+        charges
+    }
+
+    /// The sum of [`Self::charges`]: the most that a refund can credit.
+    #[must_use]
+    pub fn charged(&self, state: &State, at: Stamp, out: u64) -> u64 {
+        self.charges(state, at, out).iter().fold(0, |sum, &(_, units)| sum.saturating_add(units))
+    }
+}

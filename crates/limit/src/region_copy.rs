@@ -1,0 +1,85 @@
+//! One region's copy of a global counter, and how the copies are kept consistent.
+
+use crate::Limit;
+
+/// How a global rule is decided when every region holds a copy of its counters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Consistency {
+    /// Each region decides by the usage that has reached it.
+    Eventual,
+    /// Each region also leaves room for the usage that may not have reached it.
+    Strict,
+    /// The key's home region decides every request.
+    SingleOwner,
+}
+
+impl Consistency {
+    /// As JSON output spells it.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Eventual => "eventual",
+            Self::Strict => "strict",
+            Self::SingleOwner => "single_owner",
+        }
+    }
+}
+
+/// Which copy of a counter a request is decided by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct RegionCopy {
+    region: u8,
+    regions: u8,
+    consistency: Consistency,
+}
+
+impl RegionCopy {
+    /// The copy of the region with this index. `None` unless it is one of `regions`.
+    #[must_use]
+    pub const fn new(region: u8, regions: u8, consistency: Consistency) -> Option<Self> {
+        if region < regions { Some(Self { region, regions, consistency }) } else { None }
+    }
+
+    /// The index of its region.
+    #[must_use]
+    pub const fn region(self) -> u8 {
+        self.region
+    }
+
+    /// How many regions have a copy.
+    #[must_use]
+    pub const fn regions(self) -> u8 {
+        self.regions
+    }
+
+    /// How it is decided.
+    #[must_use]
+    pub const fn consistency(self) -> Consistency {
+        self.consistency
+    }
+}
+
+impl Limit {
+    /// Whether other regions admit requests on the same counter.
+    #[must_use]
+    pub fn is_multi_writer(&self) -> bool {
+        self.region_copy()
+            .is_some_and(|copy| copy.regions > 1 && copy.consistency != Consistency::SingleOwner)
+    }
+
+    /// Whether an admission must leave room for what other regions may be admitting.
+    #[must_use]
+    pub fn is_strict(&self) -> bool {
+        self.region_copy().is_some_and(|copy| copy.regions > 1 && copy.consistency == Consistency::Strict)
+    }
+
+    /// How many of a rule's fallback `slots` belong to this copy. Each copy assigns slots by itself, so they are divided.
+    #[must_use]
+    pub fn own_slots(&self, slots: u16) -> u16 {
+        match self.region_copy().filter(|_| self.is_multi_writer()) {
+            Some(copy) => slots.saturating_sub(copy.region.into()).div_ceil(copy.regions.into()),
+            None => slots,
+        }
+    }
+}

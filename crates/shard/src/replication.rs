@@ -1,0 +1,237 @@
+//! Replicates the usage of global counters between regions.
+//!
+//! Every region has a copy of the whole counter, on one shard. Those shards are *peers*. Each sends the others an ordered
+//! stream of what it has committed ([`event`], [`link`]), and applies theirs exactly once through its own log ([`import`]).
+//! Strict limits add a test that keeps concurrent admissions within the limit ([`guard`], [`claim`]).
+//!
+//! Invariant: everything here but [`Streams`] is replicated state, so a crash or a lost message loses no usage.
+
+mod claim;
+mod codec;
+mod credit;
+mod event;
+mod export;
+mod guard;
+mod import;
+mod link;
+mod streams;
+mod strict;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+
+use leasehold_model::{Key, Stamp};
+
+pub use self::codec::Encoded;
+use self::codec::codec;
+use self::credit::{Cleared, PendingCredit};
+use self::event::Event;
+pub use self::event::{Exchange, Frame};
+use self::guard::Guard;
+use self::link::Link;
+pub use self::streams::Streams;
+use self::strict::PENDING_RETRY;
+pub use self::strict::{is_pending, pending_retry};
+pub(crate) use self::strict::{pending, tested_units};
+use crate::{Bounds, Shard};
+
+/// Guards, credits and backlog entries that one log entry without commands examines for expiry.
+const SWEEP_MAX: usize = 256;
+
+/// A shard's place among its peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Topology {
+    epoch: u64,
+    region: u8,
+    regions: u8,
+    key_mask: u64,
+    key_mark: u64,
+}
+
+/// What a shard stores about its peers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Replication {
+    /// `None` below the feature level that replicates usage.
+    topology: Option<Topology>,
+    /// By region. This shard's own has only its version vector.
+    links: Vec<Link>,
+    guards: BTreeMap<Key, Guard>,
+    /// The guards that wait for an acknowledgement or a timeout.
+    active: BTreeSet<Key>,
+    credits: BTreeMap<Key, Vec<PendingCredit>>,
+    resets: BTreeMap<Key, Cleared>,
+    /// Where the sweep continues.
+    cursor: u64,
+    /// The events of the entry that is being applied. Empty between entries, as is `changed`.
+    staged: Vec<Event>,
+    changed: BTreeSet<Key>,
+}
+
+codec!(Topology { epoch, region, regions, key_mask, key_mark });
+codec!(Replication { topology, links, guards, active, credits, resets, cursor, staged, changed });
+
+impl Topology {
+    /// The most regions that can replicate a counter: a set of them is one word.
+    const REGIONS_MAX: u8 = 64;
+
+    /// The shard of `region`. It replicates the keys whose low half has `mark` under `mask`. A higher `epoch` starts all
+    /// streams again.
+    #[must_use]
+    pub const fn new(epoch: u64, (region, regions): (u8, u8), (mask, mark): (u64, u64)) -> Self {
+        Self { epoch, region, regions, key_mask: mask, key_mark: mark }
+    }
+
+    /// A shard without peers.
+    #[must_use]
+    pub const fn alone(epoch: u64) -> Self {
+        Self::new(epoch, (0, 1), (0, 0))
+    }
+
+    const fn is_valid(self) -> bool {
+        self.region < self.regions && self.regions <= Self::REGIONS_MAX
+    }
+}
+
+impl Replication {
+    fn new(topology: Topology) -> Self {
+        let regions = usize::from(topology.regions);
+        Self { topology: Some(topology), links: vec![Link::new(regions); regions], ..Self::default() }
+    }
+
+    /// Events that some peer has not acknowledged, for the peer that is furthest behind.
+    #[must_use]
+    pub fn backlog(&self) -> usize {
+        self.links.iter().map(Link::len).max().unwrap_or(0)
+    }
+
+    /// Whether every replica has the feature level.
+    pub(crate) const fn is_enabled(&self) -> bool {
+        self.topology.is_some()
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.guards.is_empty()
+            && self.credits.is_empty()
+            && self.resets.is_empty()
+            && self.peers().all(|peer| self.is_in_sync(peer))
+    }
+
+    fn own(&self) -> usize {
+        self.topology.map_or(0, |topology| topology.region.into())
+    }
+
+    fn peers(&self) -> impl Iterator<Item = usize> + use<> {
+        let own = self.own();
+        (0..self.links.len()).filter(move |&region| region != own)
+    }
+
+    fn is_in_sync(&self, peer: usize) -> bool {
+        self.links[peer].len() == 0 && self.links[peer].versions == self.links[self.own()].versions
+    }
+
+    fn accepts(&self, topology: Topology) -> bool {
+        topology.is_valid() && self.topology.is_none_or(|current| current.epoch < topology.epoch)
+    }
+
+    fn replicates(&self, key: Key) -> bool {
+        self.topology
+            .is_some_and(|topology| topology.regions > 1 && key.low & topology.key_mask == topology.key_mark)
+    }
+
+    /// The version of the staged events.
+    fn next_version(&self) -> u64 {
+        self.links[self.own()].versions[self.own()].saturating_add(1)
+    }
+
+    fn is_valid(&self) -> bool {
+        let regions = self.links.len();
+        self.topology.is_some_and(|topology| topology.is_valid() && usize::from(topology.regions) == regions)
+            && self.links.iter().all(|link| link.versions.len() == regions)
+            && self.guards.values().all(|guard| guard.is_valid(regions))
+    }
+
+    /// Appends the staged events to every stream.
+    fn flush(&mut self) {
+        if self.staged.is_empty() {
+            return;
+        }
+        let own = self.own();
+        self.links[own].versions[own] = self.next_version();
+        for event in mem::take(&mut self.staged) {
+            for peer in self.peers() {
+                self.links[peer].push(event.clone());
+            }
+        }
+    }
+
+    /// Drops what has expired in the next range of keys, and schedules its guards for an update.
+    fn sweep(&mut self, at: Stamp, most: usize) {
+        let from = Key { high: self.cursor, low: 0 };
+        let ends = [
+            self.resets.range(from..).nth(most).map(|(key, _)| key),
+            self.guards.range(from..).nth(most).map(|(key, _)| key),
+            self.credits.range(from..).nth(most).map(|(key, _)| key),
+        ];
+        let backlogs = self.links.iter().map(|link| link.backlog.range(from..).nth(most).map(|(key, _)| key));
+        let end = ends.into_iter().chain(backlogs).flatten().map(|key| key.high).min().unwrap_or(u64::MAX);
+        let range = from..=Key { high: end, low: u64::MAX };
+        self.cursor = end.wrapping_add(1);
+
+        self.changed.extend(self.guards.range(range.clone()).map(|(key, _)| key));
+        self.credits
+            .extract_if(range.clone(), |_, credits| credits.iter().all(|credit| credit.has_expired(at)))
+            .for_each(drop);
+        self.resets.extract_if(range.clone(), |_, cleared| cleared.until <= at).for_each(drop);
+        for link in &mut self.links {
+            link.backlog
+                .extract_if(range.clone(), |_, events| events.iter().all(|event| event.has_expired(at)))
+                .for_each(drop);
+        }
+    }
+}
+
+impl Shard {
+    /// An empty shard of a node that runs alone, and so need not wait for a feature level.
+    #[must_use]
+    pub fn standalone(bounds: Bounds) -> Self {
+        Self::new(bounds).with_replication(Replication::new(Topology::alone(0)))
+    }
+
+    /// What it stores about its peers. A [`View`](crate::View) contains it, and a [`Snapshot`](crate::Snapshot) does not.
+    #[must_use]
+    pub const fn replication(&self) -> &Replication {
+        &self.replication
+    }
+
+    /// A [restored](Self::restore) shard with the [`Replication`] that was stored beside its snapshot.
+    #[must_use]
+    pub fn with_replication(self, replication: Replication) -> Self {
+        Self { replication, ..self }
+    }
+
+    /// Units that other regions admitted and that no longer fitted when they arrived, since this process loaded the shard.
+    #[must_use]
+    pub const fn overshoot(&self) -> u64 {
+        self.overshoot
+    }
+
+    /// Ends a batch: updates the guards that it changed, and sends its events.
+    pub(crate) fn finish_replication(&mut self, batch: &crate::Batch, at: Stamp) {
+        if !self.replication.is_enabled() {
+            return;
+        }
+        let replication = &mut self.replication;
+        let is_tick = batch.commands.is_empty() && replication.staged.is_empty();
+        replication.sweep(at, if is_tick { SWEEP_MAX } else { 2 * batch.commands.len() });
+        if is_tick {
+            replication.changed.extend(&replication.active);
+        }
+        // A session never retries in another region.
+        let is_of_session = |session| batch.settled.iter().any(|settled| settled.session == session);
+        replication.staged.retain(|event| !event.reply_id().is_some_and(|id| is_of_session(id.session)));
+        for key in mem::take(&mut replication.changed) {
+            self.update_guard(key, at);
+        }
+        self.replication.flush();
+    }
+}

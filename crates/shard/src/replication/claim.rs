@@ -1,0 +1,256 @@
+//! Claims: units of a strict counter that one region asks the others to leave to it.
+//!
+//! A claim charges nothing, and is withdrawn when it is no longer used. It serves costs above 1/R of what is left, the last
+//! units of a limit, and leases.
+//!
+//! Invariant: a region spends only the part of its claim that is stable. How large claims are decides who waits, and has no
+//! part in the bound.
+
+use leasehold_model::{Nanos, Stamp};
+
+use super::codec::codec;
+use super::event::Change;
+use super::guard::{Context, Guard, Regions};
+
+/// A claim is kept this long after its last request. A refused caller is told to retry within a second.
+const KEPT_FOR: Nanos = Nanos::from_millis(1_500);
+
+/// How long an announcement is valid. It covers a lease, and bounds how long a lost region's claim blocks the others.
+const LIFETIME: Nanos = Nanos::from_secs(8);
+
+/// The longest claim on the last units of a limit. It spares a lone caller the round trip when it returns.
+const IDLE_LIFETIME_MAX: Nanos = Nanos::from_secs(3_600);
+
+/// A region stops using its claim one part in this many early, for the rate error of clocks.
+const DRIFT_DIVISOR: u64 = 100;
+
+/// Recent demand is halved this often.
+const HALF_LIFE: Nanos = Nanos::from_millis(250);
+
+/// A lone claim includes this much refill, which arrives while it becomes stable.
+const REFILL_AHEAD: Nanos = Nanos::from_millis(500);
+
+/// What a region announces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Claim {
+    /// Reserved and leased.
+    pub(super) units: u64,
+    /// The cost of one request. 0: the region wants nothing more.
+    need: u64,
+    /// Lower goes first: the caller that has waited longest, then the region that was served last.
+    rank: u64,
+    /// Zero: the claim's expiry stays as it is.
+    pub(super) lasts: Nanos,
+    /// The regions outside the sender's side.
+    pub(super) excluded: Regions,
+}
+
+/// This region's own demand and claim.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Reservation {
+    /// Claimed and not leased, stable or not.
+    units: u64,
+    /// The latest expiry among announcements that are no longer listed as unstable.
+    confirmed_until: Stamp,
+    need: u64,
+    recent: u64,
+    requested_at: Stamp,
+    /// When a request last began to wait.
+    waited_at: Stamp,
+    is_waiting: bool,
+    claiming_since: Option<Stamp>,
+}
+
+codec!(Claim { units, need, rank, lasts, excluded });
+codec!(Reservation {
+    units,
+    confirmed_until,
+    need,
+    recent,
+    requested_at,
+    waited_at,
+    is_waiting,
+    claiming_since
+});
+
+impl Claim {
+    pub(super) const fn is_waiting(&self) -> bool {
+        self.need > 0 && self.rank <= u64::MAX / 2
+    }
+}
+
+impl Reservation {
+    pub(super) fn confirm(&mut self, until: Stamp) {
+        self.confirmed_until = self.confirmed_until.max(until);
+    }
+
+    /// Notes a request that has to wait for a claim of `units`.
+    pub(super) fn wait_for(&mut self, units: u64, at: Stamp) {
+        self.note(0, at);
+        if !self.is_waiting {
+            (self.need, self.waited_at, self.is_waiting) = (0, at, true);
+        }
+        self.need = self.need.max(units);
+        self.claiming_since.get_or_insert(at);
+    }
+
+    /// Whether [`Self::wait_for`] would change nothing that matters.
+    pub(super) fn is_waiting_for(&self, units: u64, at: Stamp) -> bool {
+        self.is_waiting && self.need >= units && at.since(self.requested_at) < HALF_LIFE
+    }
+
+    /// Notes a lease request that wanted `wanted` units and got `granted`.
+    pub(super) fn lease(&mut self, wanted: u64, granted: u64, at: Stamp) {
+        self.note(granted, at);
+        self.units = self.units.saturating_sub(granted);
+        (self.recent, self.need) = (self.recent.max(wanted), self.need.max(1));
+        self.claiming_since.get_or_insert(at);
+    }
+
+    /// The last admission was of many requests, so each single unit is of use.
+    pub(super) const fn divide_need(&mut self) {
+        if !self.is_waiting {
+            self.need = 1;
+        }
+    }
+
+    /// Whether it is to be updated as time passes.
+    pub(super) fn is_active(&self, at: Stamp) -> bool {
+        self.claiming_since.is_some() && at.since(self.requested_at) < KEPT_FOR
+    }
+
+    fn note(&mut self, units: u64, at: Stamp) {
+        let halvings = (at.0 / HALF_LIFE.0).saturating_sub(self.requested_at.0 / HALF_LIFE.0);
+        self.is_waiting &= self.is_active(at);
+        self.recent = (self.recent >> halvings.min(63)).saturating_add(units);
+        self.requested_at = at;
+    }
+
+    const fn rank(&self) -> u64 {
+        if self.is_waiting { self.waited_at.0 / 2 } else { u64::MAX - self.waited_at.0 / 2 }
+    }
+}
+
+impl Guard {
+    /// The reserved units that are stable.
+    pub(super) fn usable(&self, context: Context<'_>) -> u64 {
+        if self.usable_for(context) == Nanos::ZERO {
+            return 0;
+        }
+        self.in_doubt(context)
+            .fold(self.reservation.units, |units, events| units.saturating_sub(events.raised))
+    }
+
+    /// How long the other regions are known to respect this region's claim.
+    pub(super) fn usable_for(&self, context: Context<'_>) -> Nanos {
+        let stable = self.unstable.iter().filter(|events| self.is_stable(events, context));
+        stable
+            .fold(self.reservation.confirmed_until, |until, events| until.max(events.until))
+            .since(context.at)
+    }
+
+    /// Takes admitted units out of the claim, and returns how many it did not cover. `context` is after the charge.
+    pub(super) fn spend(&mut self, units: u64, context: Context<'_>) -> u64 {
+        let (claimed, members) = (self.usable(context).min(units), self.members());
+        let (available, own) = (self.available(context), &mut self.reservation);
+        own.note(units, context.at);
+        own.units -= claimed;
+        if units >= own.need || !own.is_waiting {
+            (own.need, own.is_waiting) = (units, false);
+        }
+        // Reserve ahead if the same request, or a burst like this one, would have to wait.
+        let expected = if own.recent > units { own.recent.saturating_mul(2) } else { units };
+        if expected > available / members {
+            own.claiming_since.get_or_insert(context.at);
+        }
+        units - claimed
+    }
+
+    /// Whether several regions have competed for the counter for so long that waiting is unlikely to help.
+    pub(super) fn is_contended(&self, context: Context<'_>) -> bool {
+        self.rivals(context.own).next().is_some()
+            && self.reservation.claiming_since.is_some_and(|since| context.at.since(since) > KEPT_FOR)
+    }
+
+    /// Resizes this region's claim, and returns its announcement if the others need one.
+    pub(super) fn resize(&mut self, context: Context<'_>, reset_after: Nanos) -> Option<Change> {
+        let (at, announced) = (context.at, self.claims[context.own]);
+        let is_alone = self.rivals(context.own).next().is_none();
+        let holds_last_units = is_alone && self.reservation.need == 1 && context.left < self.members();
+        let is_active = self.reservation.is_active(at);
+        if !is_active && (!holds_last_units || announced.until <= at) {
+            self.reservation.claiming_since = None;
+        }
+        self.reservation.is_waiting &= is_active;
+
+        let (target, own) = (self.target(context, is_alone), &mut self.reservation);
+        let may_grow = is_active && (own.requested_at == at || own.units < own.need);
+        let raised = if may_grow { target.saturating_sub(own.units) } else { 0 };
+        let mut lowered = own.units.saturating_sub(target);
+        own.units = own.units + raised - lowered;
+        for events in self.unstable.iter_mut().rev() {
+            let cancelled = lowered.min(events.raised);
+            (events.raised, lowered) = (events.raised - cancelled, lowered - cancelled);
+        }
+
+        let (need, rank) = if own.claiming_since.is_some() { (own.need, own.rank()) } else { (0, 0) };
+        let lifetime = if holds_last_units {
+            Nanos(reset_after.0.saturating_add(LIFETIME.0)).min(IDLE_LIFETIME_MAX)
+        } else {
+            LIFETIME
+        };
+        let renews =
+            own.units > 0 && own.requested_at == at && announced.until.since(at).0 < lifetime.0 / 4 * 3;
+        let lasts = if raised > 0 || renews { lifetime } else { Nanos::ZERO };
+        let units = own.units.saturating_add(context.leased);
+        if units == 0 {
+            // The others may now forget the claim, and its expiry with it.
+            own.confirmed_until = Stamp::ZERO;
+            self.unstable.iter_mut().for_each(|events| events.until = Stamp::ZERO);
+        }
+        let claim = Claim { units, need, rank, lasts, excluded: self.excluded() };
+        (claim != Claim { lasts: Nanos::ZERO, ..announced.claim }).then_some(Change::Claim {
+            claim,
+            raised,
+            replaces: announced.claim != Claim::default(),
+        })
+    }
+
+    /// Each claimant gets one request's cost by rank, and an equal part of three quarters of the rest. The last quarter is for
+    /// regions without a claim.
+    fn target(&self, context: Context<'_>, is_alone: bool) -> u64 {
+        let own = &self.reservation;
+        if own.claiming_since.is_none() {
+            return 0;
+        }
+        let mut claimants: Vec<_> =
+            self.rivals(context.own).map(|(region, claim)| (claim.rank, region, claim.need)).collect();
+        claimants.push((own.rank(), context.own, own.need));
+        claimants.sort_unstable();
+        let unreachable =
+            self.other_claims(context.own).filter(|(region, _)| self.excluded() >> region & 1 == 1);
+        let refill = self.spec.limit.refill_in(REFILL_AHEAD).filter(|_| is_alone).unwrap_or(0);
+        let mut pool = unreachable
+            .fold(self.available(context), |pool, (_, claim)| pool.saturating_sub(claim.units))
+            .saturating_add(refill);
+        let mut base = 0;
+        for &(_, region, need) in &claimants {
+            if need <= pool {
+                pool -= need;
+                base = if region == context.own { need } else { base };
+            }
+        }
+        let extra = ((pool - pool / 4) / claimants.len() as u64).min(own.recent.saturating_mul(2));
+        let last_units = if is_alone && own.need == 1 { self.members() - 1 } else { 0 };
+        if base > 0 && own.is_active(context.at) { (base + extra).max(last_units) } else { last_units }
+    }
+
+    fn rivals(&self, own: usize) -> impl Iterator<Item = (usize, &Claim)> {
+        self.other_claims(own).filter(|(region, claim)| claim.need > 0 && self.excluded() >> region & 1 == 0)
+    }
+}
+
+/// Until when the sender of a claim may use it.
+pub(super) fn usable_until(claim: &Claim, sent_at: Stamp) -> Stamp {
+    sent_at.after(Nanos(claim.lasts.0 - claim.lasts.0 / DRIFT_DIVISOR))
+}

@@ -1,0 +1,164 @@
+//! Refunds that arrive before their charge, which a sidecar has yet to report or another region has yet to send.
+//!
+//! Invariant: a pending credit offsets only usage that may have been spent before the refund.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use leasehold_limit::{Ask, Operation};
+use leasehold_model::{Key, Nanos, Stamp};
+
+use super::codec::codec;
+use super::event::{Change, Event};
+use crate::{LimitSpec, RefundItem, Shard};
+
+/// How long a local refund waits for its charge: twice the default lifetime of a lease.
+const LOCAL_WAIT: Nanos = Nanos::from_secs(10);
+
+/// Counters with a pending credit. At the bound a refund credits only what has arrived.
+const COUNTERS_MAX: usize = 64 << 10;
+
+/// Pending credits of one counter. Beyond, they are merged into the latest.
+const CREDITS_MAX: usize = 64;
+
+/// The units that all resets of a counter have removed. Concurrent resets remove the same ones, so totals merge by maximum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Cleared {
+    pub(super) units: u128,
+    /// When those units would have stopped counting anyway.
+    pub(super) until: Stamp,
+}
+
+codec!(Cleared { units, until });
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PendingCredit {
+    units: u64,
+    refunded_at: Stamp,
+    until: Stamp,
+    /// Peers learn of a local refund as it is credited. Another region's has been sent to all of them.
+    is_local: bool,
+}
+
+codec!(PendingCredit { units, refunded_at, until, is_local });
+
+impl PendingCredit {
+    pub(super) fn local(units: u64, at: Stamp) -> Self {
+        Self { units, refunded_at: at, until: at.after(LOCAL_WAIT), is_local: true }
+    }
+
+    /// The sender had the charge, so it will arrive unless it expires first.
+    pub(super) fn remote(units: u64, at: Stamp, spec: &LimitSpec) -> Self {
+        Self { units, refunded_at: at, until: spec.limit.charge_expiry(units, at), is_local: false }
+    }
+
+    pub(super) fn has_expired(&self, at: Stamp) -> bool {
+        self.units == 0 || self.until <= at
+    }
+}
+
+impl Shard {
+    /// Keeps what is left of a refund that has `credited` some units already.
+    pub(super) fn defer_credit(&mut self, key: Key, credit: PendingCredit, mut credited: u64, at: Stamp) {
+        let mut credits = self.replication.credits.remove(&key).unwrap_or_default();
+        credits.retain(|old| !old.has_expired(at));
+        // It may have taken the charge that an earlier refund waits for, and left its own.
+        for index in 0..credits.len() {
+            let old = &mut credits[index];
+            if old.refunded_at < credit.refunded_at {
+                let moved =
+                    PendingCredit { units: old.units.min(credited), refunded_at: credit.refunded_at, ..*old };
+                (old.units, credited) = (old.units - moved.units, credited - moved.units);
+                credits.push(moved);
+            }
+        }
+        credits.push(credit);
+        self.store_credits(key, credits, at);
+    }
+
+    fn store_credits(&mut self, key: Key, mut credits: Vec<PendingCredit>, at: Stamp) {
+        credits.retain(|credit| !credit.has_expired(at));
+        if credits.len() > CREDITS_MAX {
+            credits.sort_by_key(|credit| (credit.is_local, Reverse(credit.refunded_at)));
+            credits.dedup_by(|earlier, later| {
+                let merges = earlier.is_local == later.is_local;
+                later.units = later.units.saturating_add(if merges { earlier.units } else { 0 });
+                merges
+            });
+        }
+        credits.sort_by_key(|credit| credit.refunded_at);
+        if !credits.is_empty() && self.replication.credits.len() < COUNTERS_MAX {
+            self.replication.credits.insert(key, credits);
+        }
+    }
+
+    /// Credits another region's refund or reset, and keeps the rest for the charges that are still on their way.
+    pub(super) fn import_credit(&mut self, event: &Event, units: u64, at: Stamp) {
+        let credited = self.credit(event.key, &event.spec, units, at);
+        let rest = if units == u64::MAX { 0 } else { units - credited };
+        self.defer_credit(event.key, PendingCredit::remote(rest, event.at, &event.spec), credited, at);
+    }
+
+    /// What the resets of a counter had cleared at `at`.
+    pub(super) fn cleared(&self, key: Key, at: Stamp) -> u128 {
+        self.replication
+            .resets
+            .get(&key)
+            .filter(|cleared| at < cleared.until)
+            .map_or(0, |cleared| cleared.units)
+    }
+
+    /// Notes a reset at `at`, and returns the units that it clears beyond those known here.
+    pub(super) fn note_reset(&mut self, key: Key, mut cleared: Cleared, at: Stamp) -> u64 {
+        let known = self.cleared(key, at);
+        cleared.units = cleared.units.max(known);
+        cleared.until =
+            self.replication.resets.get(&key).map_or(cleared.until, |old| old.until.max(cleared.until));
+        self.replication.resets.insert(key, cleared);
+        u64::try_from(cleared.units - known).unwrap_or(u64::MAX)
+    }
+
+    /// Keeps the part of a rollback for which a refund has left no usage. Call it before the rollback.
+    pub(super) fn defer_rollback(&mut self, item: &RefundItem, spec: &LimitSpec, at: Stamp) {
+        let (limit, age) = (&spec.limit, at.since(item.charged_at));
+        if limit.charge_expiry(item.cost, item.charged_at) > at && limit.refill_in(age).unwrap_or(0) == 0 {
+            let units = item.cost.saturating_sub(self.charged(item.key, spec, at));
+            self.defer_credit(item.key, PendingCredit::remote(units, at, spec), item.cost - units, at);
+        }
+    }
+
+    /// Offsets `units` that have just been charged, and were spent at `since` or later.
+    pub(super) fn apply_pending_credits(
+        &mut self,
+        key: Key,
+        spec: &Arc<LimitSpec>,
+        mut units: u64,
+        since: Stamp,
+        at: Stamp,
+    ) {
+        let mut credits = self.replication.credits.remove(&key).unwrap_or_default();
+        for credit in &mut credits {
+            if units > 0 && !credit.has_expired(at) && since <= credit.refunded_at {
+                let credited = self.credit(key, spec, units.min(credit.units), at);
+                (units, credit.units) = (units - credited, credit.units - credited);
+                if credit.is_local && credited > 0 {
+                    self.export(key, spec, at, Change::Credit { units: credited });
+                }
+            }
+        }
+        self.store_credits(key, credits, at);
+    }
+
+    /// Removes up to `units` of usage, and returns how many.
+    pub(super) fn credit(&mut self, key: Key, spec: &LimitSpec, units: u64, at: Stamp) -> u64 {
+        self.change_counter(key, spec, at, |limit, state, out| {
+            let credited = limit.charged(state, at, out.units()).min(units);
+            limit.perform(Operation::Refund, state, at, Ask::exactly(credited), out);
+            // A log can hold more than one cost can say.
+            if credited == u64::MAX {
+                *state = limit.fresh_beside(at, out);
+            }
+            credited
+        })
+    }
+}

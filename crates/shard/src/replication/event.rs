@@ -1,0 +1,230 @@
+//! What peers send to each other, and what a leader puts into its log about them.
+
+use std::sync::Arc;
+
+use leasehold_model::{Key, RequestId, Stamp};
+
+use super::Topology;
+use super::claim::Claim;
+use super::codec::codec;
+use super::credit::Cleared;
+use crate::{LimitSpec, Remembered};
+
+/// One committed change to a counter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Event {
+    pub(super) key: Key,
+    pub(super) spec: Arc<LimitSpec>,
+    /// Counts the sender's log entries that had events.
+    pub(super) version: u64,
+    pub(super) at: Stamp,
+    pub(super) change: Change,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Charge {
+        charge: Charge,
+    },
+    /// A refund, as the units that it removed at the sender. It therefore commutes with concurrent charges.
+    Credit {
+        units: u64,
+    },
+    /// The same for a reset.
+    Reset {
+        cleared: Cleared,
+    },
+    /// The charge of a request that another shard refused.
+    Rollback {
+        units: u64,
+        charged_at: Stamp,
+    },
+    /// A lockout of the limit's `block_for` starts, or a reset ends it.
+    Lockout {
+        is_locked: bool,
+    },
+    Claim {
+        claim: Claim,
+        raised: u64,
+        /// Whether the receiver has an earlier claim to withdraw.
+        replaces: bool,
+    },
+    /// The reply under a caller's request id, and what that request did.
+    Reply {
+        reply: Arc<Remembered>,
+        effects: Vec<Effect>,
+    },
+    /// That request was rolled back.
+    Revoke {
+        id: RequestId,
+        charged_at: Stamp,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Charge {
+    pub(super) units: u64,
+    /// Of those, the units that had to fit the limit. Reported usage does not.
+    pub(super) tested: u64,
+    /// Of those, the units of a strict limit that no claim covered.
+    pub(super) unclaimed: u64,
+    /// The earliest time at which any of them may have been spent.
+    pub(super) since: Stamp,
+}
+
+/// What a request did to one counter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Effect {
+    pub(super) key: Key,
+    pub(super) spec: Arc<LimitSpec>,
+    /// Charged, or credited if the limit's operation is a refund.
+    pub(super) units: u64,
+    /// See [`Charge::tested`].
+    pub(super) tested: u64,
+    /// The part of a refund that found no usage to credit.
+    pub(super) uncredited: u64,
+}
+
+/// One message of a stream. It may be lost, repeated or overtaken.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Frame {
+    pub(super) epoch: u64,
+    pub(super) from: usize,
+    pub(super) sent_at: Stamp,
+    /// The stream position of the first event.
+    pub(super) first: u64,
+    pub(super) events: Vec<Event>,
+    /// How many events of the opposite stream the sender has applied.
+    pub(super) received: u64,
+    /// The sender's version vector. Present only if no event follows, so that it never overtakes a charge.
+    pub(super) versions: Option<Vec<u64>>,
+    pub(super) wants_reply: bool,
+}
+
+/// A request that a strict limit could not decide yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Want {
+    pub(super) spec: Arc<LimitSpec>,
+    pub(super) units: u64,
+}
+
+/// The part of a log entry that concerns other regions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Exchange {
+    /// Present if it has changed.
+    pub(super) topology: Option<Topology>,
+    pub(super) frames: Vec<Frame>,
+    pub(super) wants: std::collections::BTreeMap<Key, Want>,
+}
+
+codec!(Event { key, spec, version, at, change });
+codec!(enum Change {
+    0 => Charge { charge },
+    1 => Credit { units },
+    2 => Rollback { units, charged_at },
+    3 => Lockout { is_locked },
+    4 => Claim { claim, raised, replaces },
+    5 => Reply { reply, effects },
+    6 => Revoke { id, charged_at },
+    7 => Reset { cleared },
+});
+codec!(Charge { units, tested, unclaimed, since });
+codec!(Effect { key, spec, units, tested, uncredited });
+codec!(Frame { epoch, from, sent_at, first, events, received, versions, wants_reply });
+codec!(Want { spec, units });
+codec!(Exchange { topology, frames, wants });
+
+impl Charge {
+    pub(super) const fn new(units: u64, tested: u64, since: Stamp) -> Self {
+        Self { units, tested, unclaimed: 0, since }
+    }
+
+    pub(super) fn add(&mut self, other: Self) {
+        self.units = self.units.saturating_add(other.units);
+        self.tested = self.tested.saturating_add(other.tested);
+        self.unclaimed = self.unclaimed.saturating_add(other.unclaimed);
+        self.since = self.since.min(other.since);
+    }
+
+    /// Removes up to `units`, and returns how many.
+    pub(super) fn remove(&mut self, units: u64) -> u64 {
+        let removed = units.min(self.units);
+        self.units -= removed;
+        self.tested = self.tested.min(self.units);
+        self.unclaimed = self.unclaimed.min(self.units);
+        removed
+    }
+}
+
+impl Event {
+    /// Its size, in plain events.
+    pub(super) fn weight(&self) -> usize {
+        1 + self.effects().len()
+    }
+
+    fn effects(&self) -> &[Effect] {
+        if let Change::Reply { effects, .. } = &self.change { effects } else { &[] }
+    }
+
+    pub(super) fn reply_id(&self) -> Option<RequestId> {
+        if let Change::Reply { reply, .. } = &self.change { Some(reply.id) } else { None }
+    }
+
+    /// Whether a peer that received it now would ignore it.
+    pub(super) fn has_expired(&self, now: Stamp) -> bool {
+        let limit = &self.spec.limit;
+        match self.change {
+            Change::Charge { charge: Charge { units, .. } }
+            | Change::Credit { units }
+            | Change::Rollback { units, .. } => units == 0 || limit.charge_expiry(units, self.at) <= now,
+            // The end of a lockout has the lockout's own limit, whose period is its length.
+            Change::Lockout { .. } => now.since(self.at) >= limit.block_for().unwrap_or(limit.period()),
+            Change::Reset { cleared } => cleared.until <= now,
+            Change::Claim { claim, replaces, .. } => !replaces && claim == Claim::default(),
+            Change::Reply { .. } | Change::Revoke { .. } => false,
+        }
+    }
+}
+
+impl Frame {
+    /// Replaces each counter's key, to name the receiver's copy.
+    pub fn map_keys(&mut self, map: impl Fn(Key) -> Key) {
+        for event in &mut self.events {
+            event.key = map(event.key);
+            if let Change::Reply { effects, .. } = &mut event.change {
+                effects.iter_mut().for_each(|effect| effect.key = map(effect.key));
+            }
+        }
+    }
+
+    /// Moves its timestamps as if it had been sent at `now`.
+    pub(super) fn redate(&mut self, now: Stamp) {
+        let redate = |stamp: &mut Stamp| *stamp = now.before(self.sent_at.since(*stamp));
+        for event in &mut self.events {
+            redate(&mut event.at);
+            if let Change::Charge { charge: Charge { since: stamp, .. } }
+            | Change::Rollback { charged_at: stamp, .. } = &mut event.change
+            {
+                redate(stamp);
+            }
+        }
+        self.sent_at = now;
+    }
+}
+
+impl Exchange {
+    /// Whether it changes nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.topology.is_none() && self.frames.is_empty() && self.wants.is_empty()
+    }
+
+    /// The counters that it may change.
+    pub fn keys(&self) -> impl Iterator<Item = Key> {
+        self.events().flat_map(|event| event.effects().iter().map(|effect| effect.key).chain([event.key]))
+    }
+
+    pub(super) fn events(&self) -> impl Iterator<Item = &Event> {
+        self.frames.iter().flat_map(|frame| &frame.events)
+    }
+}

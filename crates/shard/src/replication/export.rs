@@ -1,0 +1,210 @@
+//! Turns what local commands did into events for the peers.
+
+use std::sync::Arc;
+
+use leasehold_limit::Operation;
+use leasehold_model::{Key, RequestId, Stamp};
+
+use super::credit::{Cleared, PendingCredit};
+use super::event::{Change, Charge, Effect, Event};
+use super::{is_pending, tested_units};
+use crate::evaluate::Evaluation;
+use crate::{Acquire, Demand, LimitSpec, RefundItem, Shard};
+
+/// A charge is merged with one of this many staged before it. That is enough for hot keys, which gain most.
+const MERGE_LOOKBACK: usize = 8;
+
+impl Shard {
+    /// What an evaluated acquire will do to replicated or leased counters. Call it before the commit.
+    pub(crate) fn effects(
+        &self,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        evaluation: &Evaluation,
+    ) -> Vec<Effect> {
+        let mut effects = Vec::<Effect>::new();
+        for (demand, decision) in acquire.demands.iter().zip(&evaluation.acquired.decisions) {
+            let (key, cost, operation) = (demand.key, demand.ask.max, demand.operation(limits));
+            let Some(spec) = demand.spec(limits) else { continue };
+            let is_refund = operation == Operation::Refund;
+            let is_leased_refund = is_refund && self.replication.is_enabled() && self.ledger.holds(key);
+            if !self.is_exported(key, spec) && !is_leased_refund {
+                continue;
+            }
+            let mut effect = Effect { key, spec: Arc::new(spec.clone()), units: 0, tested: 0, uncredited: 0 };
+            if is_refund {
+                let earlier = effects.iter().filter(|earlier| earlier.key == key);
+                let charged =
+                    earlier.fold(self.charged(key, spec, evaluation.acquired.at), |sum, earlier| {
+                        if earlier.is_refund() {
+                            sum.saturating_sub(earlier.units)
+                        } else {
+                            sum.saturating_add(earlier.units)
+                        }
+                    });
+                (effect.units, effect.uncredited) = (cost.min(charged), cost.saturating_sub(charged));
+            } else if evaluation.touched.iter().any(|touched| touched.key == key)
+                && !is_pending(limits, demand, decision)
+            {
+                effect.units = if operation.is_unconditional() { cost } else { decision.granted };
+                effect.tested = tested_units(operation, decision.granted);
+            }
+            effects.push(effect);
+        }
+        effects
+    }
+
+    /// Exports the effects of a committed acquire, and its reply if a retry may arrive in another region.
+    pub(crate) fn export_acquire(
+        &mut self,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        effects: Vec<Effect>,
+        at: Stamp,
+    ) {
+        for effect @ Effect { key, spec, units, .. } in &effects {
+            if !effect.is_refund() {
+                self.export_charge(*key, spec, at, Charge::new(*units, effect.tested, at));
+                continue;
+            }
+            if *units > 0 {
+                self.export(*key, spec, at, Change::Credit { units: *units });
+            }
+            self.defer_credit(*key, PendingCredit::local(effect.uncredited, at), *units, at);
+        }
+        if let Some(Effect { key, spec, .. }) = effects.first().cloned()
+            && is_portable(limits, acquire)
+            && let Some(reply) = acquire.id.and_then(|id| self.recall(id))
+        {
+            self.export(key, &spec, at, Change::Reply { reply: Arc::new(reply.clone()), effects });
+        }
+    }
+
+    /// Exports units that were admitted outside an acquire: from a leader's memory, or with a lease request.
+    pub(crate) fn export_admitted(&mut self, key: Key, spec: &LimitSpec, units: u64, at: Stamp) {
+        if self.is_exported(key, spec) {
+            self.export_charge(key, &Arc::new(spec.clone()), at, Charge::new(units, units, at));
+        }
+    }
+
+    /// Exports leased units that were reported as spent, of leases granted at `since` or later.
+    pub(crate) fn export_spent(&mut self, key: Key, spec: &LimitSpec, units: u64, since: Stamp, at: Stamp) {
+        if units > 0 && (self.is_exported(key, spec) || self.replication.credits.contains_key(&key)) {
+            let spec = Arc::new(spec.clone());
+            self.export(key, &spec, at, Change::Charge { charge: Charge::new(units, units, since) });
+            self.apply_pending_credits(key, &spec, units, since, at);
+        }
+    }
+
+    /// Drops the leases of a counter that have ended, and exports their tokens as spent.
+    pub(crate) fn drop_ended_leases(&mut self, key: Key, at: Stamp) {
+        if self.replication.replicates(key) {
+            let leases = self.ledger.out(key, Stamp::ZERO).due();
+            let ended: Vec<_> = leases.iter().copied().take_while(|due| due.at <= at).collect();
+            for due in ended {
+                self.export_stored(key, due.at, Change::Charge { charge: Charge::new(due.units, 0, due.at) });
+            }
+        }
+        self.ledger.drop_ended(key, at);
+    }
+
+    /// Call it before the counter is credited.
+    pub(crate) fn export_rollback(&mut self, item: &RefundItem, at: Stamp) {
+        if let Some(spec) = self.stored_spec(item.key) {
+            self.defer_rollback(item, &spec, at);
+        }
+        self.export_stored(item.key, at, Change::Rollback { units: item.cost, charged_at: item.charged_at });
+    }
+
+    pub(crate) fn export_revocation(&mut self, id: RequestId, item: &RefundItem, at: Stamp) {
+        if self.recall(id).is_some() {
+            self.export_stored(item.key, at, Change::Revoke { id, charged_at: item.charged_at });
+        }
+    }
+
+    pub(crate) fn export_lockout(&mut self, key: Key, spec: &LimitSpec, at: Stamp) {
+        self.export(key, &Arc::new(spec.clone()), at, Change::Lockout { is_locked: true });
+    }
+
+    /// Call it before the counter is reset.
+    pub(crate) fn export_reset(&mut self, key: Key, at: Stamp) {
+        if !self.replication.replicates(key) {
+            return;
+        }
+        self.end_leases_of(key, at);
+        if let Some(spec) = self.stored_spec(key) {
+            let units = self.charged(key, &spec, at);
+            let cleared = Cleared {
+                units: self.cleared(key, at).saturating_add(units.into()),
+                until: spec.limit.charge_expiry(units, at),
+            };
+            self.note_reset(key, cleared, at);
+            self.observe(
+                self.replication.own(),
+                &Event { key, spec: Arc::clone(&spec), version: 0, at, change: Change::Credit { units } },
+            );
+            self.export(key, &spec, at, Change::Reset { cleared });
+        }
+        if let Some(spec) = self.stored_spec(crate::lockout::lockout_key(key)) {
+            self.export(key, &spec, at, Change::Lockout { is_locked: false });
+        }
+    }
+
+    fn export_stored(&mut self, key: Key, at: Stamp, change: Change) {
+        if let Some(spec) = self.stored_spec(key) {
+            self.export(key, &spec, at, change);
+        }
+    }
+
+    fn stored_spec(&self, key: Key) -> Option<Arc<LimitSpec>> {
+        let counter = self.replication.replicates(key).then(|| self.table.get(key))??;
+        Some(Arc::new(self.limits.get(counter.limit).spec.clone()))
+    }
+
+    fn export_charge(&mut self, key: Key, spec: &Arc<LimitSpec>, at: Stamp, mut charge: Charge) {
+        if charge.units > 0 {
+            charge.unclaimed = self.spend_claim(key, spec, charge.tested, at);
+            self.export(key, spec, at, Change::Charge { charge });
+        }
+    }
+
+    pub(super) fn export(&mut self, key: Key, spec: &Arc<LimitSpec>, at: Stamp, change: Change) {
+        if !self.is_exported(key, spec) {
+            return;
+        }
+        let event =
+            Event { key, spec: Arc::clone(spec), version: self.replication.next_version(), at, change };
+        self.observe(self.replication.own(), &event);
+        let mut recent = self.replication.staged.iter_mut().rev().take(MERGE_LOOKBACK);
+        let same =
+            recent.find(|staged| staged.key == key).filter(|staged| staged.at == at && staged.spec == *spec);
+        match (same.map(|staged| &mut staged.change), &event.change) {
+            (Some(Change::Charge { charge: staged }), Change::Charge { charge }) => staged.add(*charge),
+            _ => self.replication.staged.push(event),
+        }
+    }
+
+    fn is_exported(&self, key: Key, LimitSpec { limit, .. }: &LimitSpec) -> bool {
+        limit.region_copy().is_some()
+            && self.replication.replicates(key)
+            && !matches!(limit.operation(), Operation::Import(_))
+    }
+
+    /// The most that a refund can credit.
+    pub(super) fn charged(&self, key: Key, spec: &LimitSpec, at: Stamp) -> u64 {
+        let (limit, state) = self.read_counter(key, spec, at);
+        limit.charged(&state, at, self.ledger.out(key, at).units())
+    }
+}
+
+impl Effect {
+    pub(super) fn is_refund(&self) -> bool {
+        self.spec.limit.operation() == Operation::Refund
+    }
+}
+
+/// Whether a caller's retry in another region is the same acquire on a peer of this shard.
+pub(super) fn is_portable(limits: &[LimitSpec], acquire: &Acquire) -> bool {
+    let is_shared = |demand: &Demand| demand.spec(limits).is_some_and(|spec| spec.limit.is_multi_writer());
+    acquire.remember_denial && acquire.demands.iter().all(is_shared)
+}

@@ -1,0 +1,390 @@
+//! The test that keeps the regions' concurrent admissions within a strict limit.
+//!
+//! An event is *stable* once every region is known to have applied it. With R regions, a region may admit:
+//!
+//! - units under its own stable [claim](super::claim), which every other region subtracts from what it has left;
+//! - further units if the limit holds with them, and with all unstable unclaimed units, counted R times.
+//!
+//! During a partition nothing becomes stable. The k regions that still reach each other then agree on a *side*, and run the
+//! same test among themselves on a second counter, in which every unit counts R/k times. A side therefore gets k/R of the limit.
+//!
+//! Invariant: a side only shrinks until everything that it admitted is stable, so two sides never count on the same region.
+
+use std::mem::discriminant;
+use std::sync::Arc;
+
+use leasehold_limit::{Ask, Limit, Operation, Out, State};
+use leasehold_model::{Nanos, Stamp};
+
+use super::claim::{Claim, Reservation, usable_until};
+use super::codec::codec;
+use super::event::{Change, Charge, Event};
+use super::import::record;
+use super::link::Link;
+use crate::LimitSpec;
+
+/// Regions that have not acknowledged an event after this long are left out of its counter's side. It outlasts an election.
+const ACK_TIMEOUT: Nanos = Nanos::from_secs(2);
+
+/// A set of regions, one bit each.
+pub(super) type Regions = u64;
+
+/// What a region knows about a strict counter besides its usage. It exists only while that is in doubt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Guard {
+    pub(super) spec: Arc<LimitSpec>,
+    /// The latest announcement of each region, this one included.
+    pub(super) claims: Vec<HeldClaim>,
+    pub(super) reservation: Reservation,
+    /// Oldest first.
+    pub(super) unstable: Vec<Unstable>,
+    side: Option<Side>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct HeldClaim {
+    pub(super) claim: Claim,
+    pub(super) until: Stamp,
+    /// It expired in an unreachable region, and the side's counter was charged for it.
+    is_written_off: bool,
+}
+
+/// The events of one region that one log entry applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Unstable {
+    origin: usize,
+    version: u64,
+    applied_at: Stamp,
+    /// Units that count R times.
+    unclaimed: u64,
+    /// All units that were charged or newly claimed.
+    units: u64,
+    /// Of this region's own claim: the units added, and its new expiry.
+    pub(super) raised: u64,
+    pub(super) until: Stamp,
+    /// The regions outside a former side that may have treated it as stable.
+    excluded: Regions,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Side {
+    excluded: Regions,
+    since: Stamp,
+    counter: State,
+    /// What `counter` lacks, in k-ths of a unit.
+    remainder: u64,
+    /// For each region, the newest version that is stable only within the side.
+    versions: Vec<u64>,
+}
+
+codec!(Guard { spec, claims, reservation, unstable, side });
+codec!(HeldClaim { claim, until, is_written_off });
+codec!(Unstable { origin, version, applied_at, unclaimed, units, raised, until, excluded });
+codec!(Side { excluded, since, counter, remainder, versions });
+
+/// What a guard needs to know of its shard and counter.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    pub(super) links: &'a [Link],
+    pub(super) own: usize,
+    pub(super) at: Stamp,
+    /// What the counter has left.
+    pub(super) left: u64,
+    /// Its units on leases in this region.
+    pub(super) leased: u64,
+}
+
+/// The units that a region may admit now.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Room {
+    pub(super) total: u64,
+    /// Of those, under its claim.
+    pub(super) claimed: u64,
+}
+
+impl Context<'_> {
+    /// The other regions that are not known to have applied a version.
+    fn lacking(&self, origin: usize, version: u64) -> Regions {
+        let lacks = |&(region, link): &(usize, &Link)| region != self.own && link.versions[origin] < version;
+        self.links.iter().enumerate().filter(lacks).fold(0, |set, (region, _)| set | 1 << region)
+    }
+}
+
+impl Guard {
+    pub(super) fn new(spec: Arc<LimitSpec>, regions: usize) -> Self {
+        let claims = vec![HeldClaim::default(); regions];
+        Self { spec, claims, reservation: Reservation::default(), unstable: Vec::new(), side: None }
+    }
+
+    pub(super) fn room(&self, context: Context<'_>) -> Room {
+        let members = u128::from(self.members());
+        let claims: u128 = self.other_claims(context.own).map(|(_, claim)| u128::from(claim.units)).sum();
+        let unclaimed: u128 = self.in_doubt(context).map(|events| u128::from(events.unclaimed)).sum();
+        let free = u128::from(self.available(context)).saturating_sub(claims + (members - 1) * unclaimed);
+        let free = u64::try_from(free).unwrap_or(u64::MAX);
+        let claimed = self.usable(context).min(free);
+        Room { total: claimed + (free - claimed) / self.members(), claimed }
+    }
+
+    /// What the regions of this side have left together.
+    pub(super) fn available(&self, context: Context<'_>) -> u64 {
+        let Some(side) = &self.side else { return context.left };
+        let left = self.spec.limit.decide(&side.counter, context.at, Ask::PEEK).remaining;
+        let parts = (u128::from(left) * u128::from(self.members())).saturating_sub(side.remainder.into());
+        saturate(parts / u128::from(self.regions())).saturating_sub(context.leased).min(context.left)
+    }
+
+    /// The other regions' claims that still count.
+    pub(super) fn other_claims(&self, own: usize) -> impl Iterator<Item = (usize, &Claim)> {
+        let counted = self
+            .claims
+            .iter()
+            .enumerate()
+            .filter(move |(region, held)| *region != own && !held.is_written_off);
+        counted.map(|(region, held)| (region, &held.claim))
+    }
+
+    /// The events that are not stable within the side.
+    pub(super) fn in_doubt(&self, context: Context<'_>) -> impl Iterator<Item = &Unstable> {
+        self.unstable.iter().filter(move |events| !self.is_stable(events, context))
+    }
+
+    pub(super) fn is_stable(&self, events: &Unstable, context: Context<'_>) -> bool {
+        let lacking = context.lacking(events.origin, events.version);
+        lacking == 0 || (lacking & !self.excluded() == 0 && self.dissenters(context.own) == 0)
+    }
+
+    /// Notes an event of any region, this one included.
+    pub(super) fn observe(&mut self, (origin, own): (usize, usize), event: &Event, at: Stamp) {
+        let mut noted = Unstable { origin, version: event.version, applied_at: at, ..Unstable::default() };
+        let (regions, members, limit) = (self.regions(), self.members(), &self.spec.limit);
+        match (&event.change, &mut self.side) {
+            (Change::Charge { charge }, _) => {
+                (noted.units, noted.unclaimed) = (charge.units, charge.unclaimed);
+                self.charge_side(*charge, event.at, at);
+            }
+            (&Change::Claim { claim, raised, .. }, _) => {
+                let held = &mut self.claims[origin];
+                let until = if claim.units == 0 { at } else { held.until.max(at.after(claim.lasts)) };
+                *held = HeldClaim { claim, until, is_written_off: false };
+                noted.units = raised;
+                if claim.lasts == Nanos::ZERO {
+                    return;
+                } else if origin == own {
+                    (noted.raised, noted.until) = (raised, usable_until(&claim, at));
+                }
+            }
+            (&Change::Credit { units }, Some(side)) => {
+                limit.perform(Operation::Refund, &mut side.counter, at, Ask::exactly(units), Out::NONE);
+                return;
+            }
+            (&Change::Rollback { units, charged_at }, Some(side)) => {
+                let units =
+                    if charged_at > side.since { units.saturating_mul(regions) / members } else { units };
+                limit.refund(&mut side.counter, at, units, charged_at);
+                return;
+            }
+            _ => return,
+        }
+        // A claim within the sender's side covers nothing outside it.
+        if origin != own && self.claims[origin].claim.excluded & !self.excluded() != 0 {
+            noted.unclaimed = noted.units;
+        }
+        match self
+            .unstable
+            .last_mut()
+            .filter(|last| (last.origin, last.version, last.applied_at) == (origin, noted.version, at))
+        {
+            Some(last) => {
+                last.units = last.units.saturating_add(noted.units);
+                last.unclaimed = last.unclaimed.saturating_add(noted.unclaimed);
+                (last.raised, last.until) =
+                    (last.raised.saturating_add(noted.raised), last.until.max(noted.until));
+            }
+            None => self.unstable.push(noted),
+        }
+    }
+
+    /// Follows a change of rules.
+    pub(super) fn set_spec(&mut self, spec: &Arc<LimitSpec>, at: Stamp) {
+        if spec.version >= self.spec.version {
+            if let Some(side) = self.side.as_mut().filter(|_| !spec.limit.counts_like(&self.spec.limit)) {
+                spec.limit.carry_over(&self.spec.limit, &mut side.counter, at);
+            }
+            self.spec = Arc::clone(spec);
+        }
+    }
+
+    /// Acts on acknowledgements and timeouts. `counter` reads the counter itself.
+    pub(super) fn settle<'a>(&mut self, context: Context<'_>, counter: impl FnOnce() -> (&'a Limit, State)) {
+        let silent = self.silent(context);
+        if silent != 0 {
+            self.exclude(silent, context, counter);
+        }
+        // Events stay listed for a while, so that the side's versions lag and become stable under steady traffic too.
+        for events in std::mem::take(&mut self.unstable) {
+            let is_old = context.at.since(events.applied_at) >= ACK_TIMEOUT;
+            if context.lacking(events.origin, events.version) != 0 {
+                if !is_old || !self.is_stable(&events, context) {
+                    self.unstable.push(events);
+                    continue;
+                } else if let Some(side) = &mut self.side {
+                    side.versions[events.origin] = events.version.max(side.versions[events.origin]);
+                }
+            }
+            self.reservation.confirm(events.until);
+        }
+        self.write_off_claims(context.at);
+        if self.may_rejoin(context) {
+            self.rejoin();
+        } else if self.is_spent(context) {
+            self.side = None;
+            self.claims
+                .iter_mut()
+                .filter(|held| held.is_written_off)
+                .for_each(|held| *held = HeldClaim::default());
+        }
+    }
+
+    /// Whether the partition is over, as far as this counter is concerned.
+    pub(super) fn may_rejoin(&self, context: Context<'_>) -> bool {
+        let is_overdue = |events: &Unstable| {
+            context.at.since(events.applied_at) >= ACK_TIMEOUT
+                && context.lacking(events.origin, events.version) != 0
+        };
+        self.side.as_ref().is_some_and(|side| {
+            side.versions.iter().enumerate().all(|(origin, &version)| context.lacking(origin, version) == 0)
+                && !self.unstable.iter().any(is_overdue)
+        })
+    }
+
+    pub(super) fn excluded(&self) -> Regions {
+        self.side.as_ref().map_or(0, |side| side.excluded)
+    }
+
+    pub(super) fn members(&self) -> u64 {
+        self.regions() - u64::from(self.excluded().count_ones())
+    }
+
+    /// Whether it equals a new guard.
+    pub(super) fn is_empty(&self) -> bool {
+        self.side.is_none()
+            && self.unstable.is_empty()
+            && self.claims.iter().all(|held| held.claim == Claim::default())
+    }
+
+    pub(super) fn is_valid(&self, regions: usize) -> bool {
+        let is_proper = |excluded: Regions| u128::from(excluded) < (1 << regions) - 1;
+        self.claims.len() == regions
+            && self.unstable.iter().all(|events| events.origin < regions && is_proper(events.excluded))
+            && self.side.as_ref().is_none_or(|side| {
+                side.versions.len() == regions
+                    && is_proper(side.excluded)
+                    && discriminant(&side.counter) == discriminant(&self.spec.limit.fresh())
+            })
+    }
+
+    fn regions(&self) -> u64 {
+        self.claims.len() as u64
+    }
+
+    /// The members of the side that have announced another.
+    fn dissenters(&self, own: usize) -> Regions {
+        let differing = self
+            .claims
+            .iter()
+            .enumerate()
+            .filter(|(region, held)| *region != own && held.claim.excluded != self.excluded());
+        differing.fold(0, |set, (region, _)| set | 1 << region) & !self.excluded()
+    }
+
+    /// The members that have kept an event unstable for too long.
+    fn silent(&self, context: Context<'_>) -> Regions {
+        let Some(oldest) = self.in_doubt(context).next() else { return 0 };
+        let since = self.side.as_ref().map_or(Stamp::ZERO, |side| side.since).max(oldest.applied_at);
+        match context.lacking(oldest.origin, oldest.version) & !self.excluded() {
+            // The others need time to notice the partition too.
+            0 if context.at.since(since).0 >= 2 * ACK_TIMEOUT.0 => self.dissenters(context.own),
+            lacking if context.at.since(since) >= ACK_TIMEOUT => lacking,
+            _ => 0,
+        }
+    }
+
+    fn exclude<'a>(
+        &mut self,
+        silent: Regions,
+        context: Context<'_>,
+        counter: impl FnOnce() -> (&'a Limit, State),
+    ) {
+        let (at, before, limit) = (context.at, self.members(), &self.spec.limit);
+        let unclaimed: u128 = self.in_doubt(context).map(|events| u128::from(events.unclaimed)).sum();
+        let excluded =
+            self.in_doubt(context).fold(self.excluded() | silent, |set, events| set | events.excluded)
+                & !(1 << context.own);
+        let mut side = self.side.take().unwrap_or_else(|| {
+            let (stored, mut counter) = counter();
+            if !limit.counts_like(stored) {
+                limit.carry_over(stored, &mut counter, at);
+            }
+            Side { excluded, since: at, counter, remainder: 0, versions: vec![0; self.claims.len()] }
+        });
+        // Units in doubt have counted R/before times, and now count R/after times.
+        let after = self.regions() - u64::from(excluded.count_ones());
+        let parts = (unclaimed * u128::from(self.regions() * (before - after))
+            + u128::from(side.remainder) * u128::from(after))
+        .div_ceil(before.into());
+        limit.record_past(&mut side.counter, at, saturate(parts / u128::from(after)), at, 0);
+        self.side =
+            Some(Side { excluded, since: at, remainder: saturate(parts % u128::from(after)), ..side });
+    }
+
+    fn rejoin(&mut self) {
+        let excluded = self.side.take().map_or(0, |side| side.excluded);
+        for events in &mut self.unstable {
+            (events.unclaimed, events.excluded) = (events.units, events.excluded | excluded);
+        }
+        self.claims.iter_mut().for_each(|held| held.is_written_off = false);
+    }
+
+    /// Whether nothing that the side admitted or claimed counts any longer.
+    fn is_spent(&self, context: Context<'_>) -> bool {
+        self.side.as_ref().is_some_and(|side| self.spec.limit.fresh_at(&side.counter) <= context.at)
+            && self.unstable.is_empty()
+            && self.claims.iter().all(|held| held.is_written_off || held.claim.units == 0)
+    }
+
+    /// Counts the expired claims of unreachable regions as spent, so that they refill.
+    fn write_off_claims(&mut self, at: Stamp) {
+        for region in 0..self.claims.len() {
+            let (is_excluded, held) = (self.excluded() >> region & 1 == 1, &mut self.claims[region]);
+            if is_excluded && !held.is_written_off && held.until <= at {
+                held.is_written_off = true;
+                let charge = Charge::new(held.claim.units, 0, at);
+                self.charge_side(charge, at, at);
+            }
+        }
+    }
+
+    fn charge_side(&mut self, charge: Charge, charged_at: Stamp, at: Stamp) {
+        let (regions, members) = (u128::from(self.regions()), u128::from(self.members()));
+        if let Some(side) = &mut self.side {
+            let parts = u128::from(charge.units) * regions + u128::from(side.remainder);
+            side.remainder = saturate(parts % members);
+            let (units, tested) = (
+                saturate(parts / members),
+                saturate((u128::from(charge.tested) * regions).div_ceil(members)),
+            );
+            record(
+                &self.spec.limit,
+                &mut side.counter,
+                Out::NONE,
+                (Charge::new(units, tested, charge.since), charged_at),
+                at,
+            );
+        }
+    }
+}
+
+fn saturate(units: u128) -> u64 {
+    u64::try_from(units).unwrap_or(u64::MAX)
+}

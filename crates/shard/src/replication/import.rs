@@ -1,0 +1,245 @@
+//! Applies the peers' events.
+//!
+//! Invariant: each event is applied once and in its sender's order, even if that makes debt or exceeds the key bounds. Its
+//! sender enforced both.
+
+use std::slice;
+
+use leasehold_limit::{Algorithm, Ask, Limit, Operation, Out, State};
+use leasehold_model::{Key, Nanos, RequestId, Stamp};
+
+use super::event::{Change, Charge, Effect, Event};
+use super::export::is_portable;
+use super::{Exchange, Frame, Replication};
+use crate::evaluate::Touched;
+use crate::{Acquire, LimitSpec, RefundItem, Remembered, Reply, Shard};
+
+/// A charge that is older than this was delayed by a fault.
+const DELAYED: Nanos = Nanos::from_secs(2);
+
+/// Peers' replies are kept while a tenant uses less than one in this many of its reply slots.
+const REPLIES_DIVISOR: u32 = 2;
+
+impl Shard {
+    pub(crate) fn set_topology(&mut self, exchange: &Exchange) {
+        if let Some(topology) = exchange.topology.filter(|&topology| self.replication.accepts(topology)) {
+            self.replication = Replication::new(topology);
+        }
+    }
+
+    pub(crate) fn apply_exchange(&mut self, exchange: &Exchange, at: Stamp) {
+        let at = self.time.advance(at);
+        for frame in &exchange.frames {
+            self.apply_frame(frame, at);
+        }
+        if !exchange.frames.is_empty() {
+            self.replication.changed.extend(&self.replication.active);
+        }
+        for (&key, want) in &exchange.wants {
+            self.note_want(key, want, at);
+        }
+    }
+
+    fn apply_frame(&mut self, frame: &Frame, at: Stamp) {
+        if !self.replication.is_from_peer(frame) {
+            return;
+        }
+        let link = &mut self.replication.links[frame.from];
+        link.acknowledge(frame.received);
+        let Some(repeated) = link.received.checked_sub(frame.first) else { return };
+        for event in frame.events.iter().skip(usize::try_from(repeated).unwrap_or(usize::MAX)) {
+            self.replication.links[frame.from].received += 1;
+            if !event.has_expired(at) {
+                self.apply_event(frame.from, event, at);
+            }
+        }
+        let (own, links) = (self.replication.own(), &mut self.replication.links);
+        for (known, &version) in links[frame.from].versions.iter_mut().zip(frame.versions.iter().flatten()) {
+            *known = version.max(*known);
+        }
+        links[own].versions[frame.from] = links[frame.from].versions[frame.from];
+    }
+
+    fn apply_event(&mut self, from: usize, event: &Event, at: Stamp) {
+        let (key, spec) = (event.key, &event.spec);
+        self.observe(from, event);
+        match &event.change {
+            Change::Charge { charge } => {
+                let excess = self.change_counter(key, spec, at, |limit, state, out| {
+                    record(limit, state, out, (*charge, event.at), at)
+                });
+                self.overshoot =
+                    self.overshoot.saturating_add(if spec.limit.is_strict() { 0 } else { excess });
+                self.apply_pending_credits(key, spec, charge.units, charge.since, at);
+            }
+            &Change::Credit { units } => self.import_credit(event, units, at),
+            // A shaper takes no credit, and has no concurrent charges to keep.
+            Change::Reset { .. } if matches!(spec.limit.algorithm(), Algorithm::Shaper { .. }) => {
+                self.change_counter(key, spec, at, |limit, state, out| *state = limit.fresh_beside(at, out));
+            }
+            &Change::Reset { cleared } => {
+                let change = Change::Credit { units: self.note_reset(key, cleared, event.at) };
+                self.apply_event(from, &Event { change, ..event.clone() }, at);
+            }
+            &Change::Rollback { units, charged_at } => {
+                self.defer_rollback(&RefundItem { key, cost: units, charged_at }, spec, at);
+                self.change_counter(key, spec, at, |limit, state, out| {
+                    // A bucket credits less the longer it held the charge. A strict one assumes the longest that it can have been.
+                    let is_delayed_alike = limit.refill_in(Nanos::ZERO).is_some() && !limit.is_strict();
+                    let charged_at =
+                        if is_delayed_alike { at.before(event.at.since(charged_at)) } else { charged_at };
+                    limit.roll_back(state, at, units, charged_at, out);
+                })
+            }
+            Change::Lockout { is_locked: true } => {
+                // Of concurrent lockouts, every region keeps the last.
+                let started = event.at.min(at);
+                if self.locked_for(key, Nanos::MAX, started) < spec.limit.block_for() {
+                    self.lock_out(key, spec, started);
+                }
+            }
+            Change::Lockout { is_locked: false } => self.unlock(key),
+            Change::Claim { .. } => {}
+            Change::Reply { reply, effects } if at.since(event.at) < self.bounds.retry_window => {
+                if from < self.replication.own() {
+                    self.undo_duplicate(reply, effects, at);
+                }
+                if self.replies.of(reply.tenant) < self.bounds.replies_per_tenant_max / REPLIES_DIVISOR {
+                    self.replies.remember(Remembered {
+                        id: imported(reply.id),
+                        at,
+                        ..Remembered::clone(reply)
+                    });
+                }
+            }
+            Change::Reply { .. } => {}
+            &Change::Revoke { id, charged_at } => self.replies.revoke(imported(id), charged_at),
+        }
+        self.replies.expire(at, self.bounds.retry_window, 2);
+        self.sweep_after_charge(at);
+    }
+
+    /// Undoes a request that a region with a lower index has applied too, before either knew of the other.
+    fn undo_duplicate(&mut self, theirs: &Remembered, effects: &[Effect], at: Stamp) {
+        let Some(own) = self.recall(theirs.id).filter(|own| own.fingerprint == theirs.fingerprint) else {
+            return;
+        };
+        let (Reply::Acquired(own), Reply::Acquired(other)) = (&own.reply, &theirs.reply) else { return };
+        if own.admitted != other.admitted || self.recall(undone(theirs.id)).is_some() {
+            return;
+        }
+        let charged_at = own.at;
+        self.replies.remember(Remembered { id: undone(theirs.id), at, ..theirs.clone() });
+        for effect @ Effect { key, spec, units, .. } in effects.iter().filter(|effect| effect.units > 0) {
+            if effect.is_refund() {
+                let charge = Charge::new(*units, 0, Stamp::ZERO);
+                self.change_counter(*key, spec, at, |limit, state, out| {
+                    limit.record_past(state, at, *units, at, out.units())
+                });
+                self.export(*key, spec, at, Change::Charge { charge });
+                self.apply_pending_credits(*key, spec, *units, charge.since, at);
+            } else {
+                self.give_back(&RefundItem { key: *key, cost: *units, charged_at }, at);
+            }
+        }
+    }
+
+    /// The reply that a peer gave to this acquire.
+    pub(crate) fn imported_reply(
+        &self,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        fingerprint: u64,
+        at: Stamp,
+    ) -> Option<Reply> {
+        let id = acquire.id.filter(|_| is_portable(limits, acquire))?;
+        let reply = self.replies.recall(imported(id), fingerprint, at, self.bounds.retry_window)?;
+        // The digest of a larger request differs between regions if it has regional counters.
+        let is_part =
+            matches!(acquire.demands.last()?.operation(limits), Operation::Bind | Operation::BindRefused);
+        (!is_part || matches!(reply, Reply::Acquired(_))).then_some(reply)
+    }
+
+    /// Whether the charge of the acquire `id` is another region's to roll back.
+    pub(crate) fn is_charged_elsewhere(&self, id: RequestId) -> bool {
+        self.recall(undone(id)).is_some()
+            || (self.recall(imported(id)).is_some() && self.recall(id).is_none())
+    }
+
+    /// Changes a counter under the numbers that hold for it, and stores it.
+    pub(super) fn change_counter<R>(
+        &mut self,
+        key: Key,
+        spec: &LimitSpec,
+        at: Stamp,
+        change: impl FnOnce(&Limit, &mut State, Out<'_>) -> R,
+    ) -> R {
+        let (limits, (mut touched, mut state)) = (slice::from_ref(spec), self.load_owned(key, spec, at));
+        let result = change(self.limit_of(touched.numbers, limits), &mut state, self.ledger.out(key, at));
+        touched.state = Some(state);
+        self.commit(limits, touched, at);
+        result
+    }
+
+    /// A copy of a counter, and the numbers that hold for it.
+    pub(super) fn read_counter<'a>(&'a self, key: Key, spec: &'a LimitSpec, at: Stamp) -> (&'a Limit, State) {
+        let (touched, state) = self.load_owned(key, spec, at);
+        (self.limit_of(touched.numbers, slice::from_ref(spec)), state)
+    }
+
+    fn load_owned(&self, key: Key, spec: &LimitSpec, at: Stamp) -> (Touched, State) {
+        let mut touched = self.load(key, 0, spec, at);
+        let stored = || self.table.get(key).expect("a counter without a copy is stored").state.into_owned();
+        let state = touched.state.take().unwrap_or_else(stored);
+        (touched, state)
+    }
+}
+
+impl Replication {
+    pub(super) fn is_from_peer(&self, frame: &Frame) -> bool {
+        self.topology.is_some_and(|topology| topology.epoch == frame.epoch)
+            && self.peers().any(|peer| peer == frame.from)
+    }
+}
+
+/// Records a peer's charge, and returns how many of its tested units did not fit.
+pub(super) fn record(
+    limit: &Limit,
+    state: &mut State,
+    out: Out<'_>,
+    (charge, charged_at): (Charge, Stamp),
+    at: Stamp,
+) -> u64 {
+    let left = limit.decide_beside(state, at, Ask::PEEK, out).remaining;
+    let (units, mut counted_from) = (charge.units, charged_at);
+    if let Some(refilled) = limit.refill_in(at.since(charged_at)) {
+        // A bucket does not know how much of its refill since then went to other charges, so it counts this one from now.
+        if limit.is_strict() || refilled >= units {
+            counted_from = at;
+        }
+        // After a partition that would turn hours of legal usage into debt.
+        let delay = at.since(if limit.is_strict() { charge.since } else { charged_at });
+        if delay > DELAYED {
+            let excess = charge.tested.min(units).saturating_sub(left);
+            let forgiven = excess.min(limit.refill_in(delay).unwrap_or(0));
+            if forgiven > 0 {
+                // This stops at an empty bucket, to the last part of a unit.
+                limit.charge_beside(state, at, left.saturating_add(forgiven), out.units());
+                limit.record_past(state, at, units - left - forgiven, at, out.units());
+                return excess - forgiven;
+            }
+        }
+    }
+    limit.record_past(state, at, units, counted_from, out.units());
+    charge.tested.min(units).saturating_sub(left.saturating_add(out.units()))
+}
+
+/// The id under which a peer's reply is kept.
+const fn imported(id: RequestId) -> RequestId {
+    RequestId { session: id.session ^ u128::from_be_bytes(*b"reply-of-a-peer."), ..id }
+}
+
+/// The id that marks a request as undone in favour of a peer's copy.
+const fn undone(id: RequestId) -> RequestId {
+    RequestId { session: id.session ^ u128::from_be_bytes(*b"duplicate-undone"), ..id }
+}

@@ -1,0 +1,113 @@
+//! The streams to and from one peer.
+//!
+//! Invariant: an event in the window may have been sent, so it never changes. Events behind it are merged per counter, which
+//! bounds the memory of a long partition by the number of counters.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::discriminant;
+
+use leasehold_model::Key;
+
+use super::codec::codec;
+use super::event::{Change, Event};
+
+/// Unacknowledged events that are kept one by one: 16,000 a second and shard at a round trip of half a second.
+const WINDOW_MAX: usize = 8 << 10;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Link {
+    /// The stream position of the first event in `window`.
+    pub(super) acknowledged: u64,
+    pub(super) window: VecDeque<Event>,
+    pub(super) backlog: BTreeMap<Key, Vec<Event>>,
+    /// How many of the peer's events were applied here.
+    pub(super) received: u64,
+    /// For each region, the version up to which the peer is known to have applied its events.
+    pub(super) versions: Vec<u64>,
+}
+
+codec!(Link { acknowledged, window, backlog, received, versions });
+
+impl Link {
+    pub(super) fn new(regions: usize) -> Self {
+        Self { versions: vec![0; regions], ..Self::default() }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.window.len() + self.backlog.len()
+    }
+
+    /// The stream position after the window.
+    pub(super) fn end(&self) -> u64 {
+        self.acknowledged.saturating_add(self.window.len() as u64)
+    }
+
+    pub(super) fn push(&mut self, event: Event) {
+        // A revocation must follow its reply, of which the window has at most one for each place.
+        let has_room = if matches!(event.change, Change::Revoke { .. }) {
+            self.window.len() < 2 * WINDOW_MAX
+        } else {
+            self.window.len() < WINDOW_MAX && self.backlog.is_empty()
+        };
+        if has_room {
+            self.window.push_back(event);
+        } else if !matches!(event.change, Change::Reply { .. } | Change::Revoke { .. }) {
+            merge(self.backlog.entry(event.key).or_default(), event);
+        }
+    }
+
+    pub(super) fn acknowledge(&mut self, position: u64) {
+        while self.acknowledged < position && self.window.pop_front().is_some() {
+            self.acknowledged += 1;
+        }
+        while self.window.len() < WINDOW_MAX
+            && let Some((_, events)) = self.backlog.pop_first()
+        {
+            self.window.extend(events);
+        }
+    }
+}
+
+/// Appends an event to the unsent ones of its counter, and merges those that it can.
+fn merge(events: &mut Vec<Event>, mut event: Event) {
+    let (limit, at, kind) = (&event.spec.limit, event.at, discriminant(&event.change));
+    for earlier in events.iter_mut().rev() {
+        match (&mut earlier.change, &mut event.change) {
+            (Change::Charge { charge: old }, Change::Charge { charge }) if limit.merges(earlier.at, at) => {
+                // Both sides of a partition count the same refill, which a strict limit cannot allow.
+                let refill = |until: leasehold_model::Stamp| {
+                    limit.refill_in(until.since(old.since)).filter(|_| !limit.is_strict()).unwrap_or(0)
+                };
+                old.remove(refill(at).saturating_sub(refill(earlier.at)));
+                charge.add(*old);
+                old.remove(u64::MAX);
+            }
+            (Change::Charge { charge }, Change::Credit { units })
+                if limit.charge_expiry(charge.units, earlier.at) > at =>
+            {
+                *units -= charge.remove(*units)
+            }
+            (Change::Charge { charge }, Change::Rollback { units, charged_at })
+                if (charge.since..=earlier.at).contains(charged_at) =>
+            {
+                *units -= charge.remove(*units)
+            }
+            (Change::Credit { units: old }, Change::Credit { units }) if limit.merges(earlier.at, at) => {
+                *old = old.saturating_add(std::mem::take(units));
+            }
+            (
+                Change::Claim { raised: old, replaces: first, .. },
+                Change::Claim { claim, raised, replaces },
+            ) => {
+                *replaces = *first;
+                *raised = raised.saturating_add(*old).min(claim.units)
+            }
+            _ => {}
+        }
+    }
+    if matches!(event.change, Change::Lockout { .. } | Change::Reset { .. } | Change::Claim { .. }) {
+        events.retain(|earlier| discriminant(&earlier.change) != kind);
+    }
+    events.push(event);
+    events.retain(|event| !event.has_expired(at));
+}

@@ -1,0 +1,301 @@
+//! A leader's side of replication: when to send frames, and which frames and claims go into its next entry.
+//!
+//! Invariant: frames carry only committed state, and nothing here is replicated. Losing it costs a retransmission.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::Arc;
+
+use leasehold_lease::recall::{PROVISIONAL, Pace, Recalls};
+use leasehold_limit::RetryAfter;
+use leasehold_model::{Key, Nanos, Stamp};
+
+use super::event::{Change, Want};
+use super::{Exchange, Frame, PENDING_RETRY, Replication, Topology, is_pending, tested_units};
+use crate::{Acquire, Command, LimitSpec, Reply, Shard};
+
+/// The shortest time between two frames to a peer. Each costs the peer a commit.
+const SEND_INTERVAL: Nanos = Nanos::from_millis(20);
+
+/// A frame without events waits this long for an entry to join, unless a strict counter waits for it.
+const ACK_DELAY: Nanos = Nanos::from_millis(200);
+
+/// Unacknowledged events are sent again after this long.
+const RESEND_AFTER: Nanos = Nanos::from_millis(700);
+
+/// Events of one frame, and of the frames in one entry. A reply counts once for each of its counters.
+const FRAME_EVENTS_MAX: usize = 1 << 10;
+const ENTRY_EVENTS_MAX: usize = 4 << 10;
+
+/// Frames and claims that wait for an entry. Further ones are dropped, and their senders repeat them.
+const INBOX_MAX: usize = 256;
+const WANTS_MAX: usize = 1 << 10;
+
+/// A frame from a clock that is at most this far ahead waits for this shard's clock, so that its charges keep their windows.
+const AHEAD_MAX: Nanos = Nanos::from_millis(500);
+
+/// A frame that is further ahead, or further behind than this, is taken to have been sent just now.
+const BEHIND_MAX: Nanos = Nanos::from_secs(2);
+
+/// The retry time under a fast limit for which regions compete. Waiting would only move denials between them.
+const CONTENDED_RETRY: RetryAfter = RetryAfter::In(Nanos::from_millis(100));
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub struct Streams {
+    /// The topology that `senders` belong to.
+    topology: Option<Topology>,
+    senders: Vec<Sender>,
+    /// Each with the time by which it is to be committed.
+    inbox: Vec<(Stamp, Frame)>,
+    wants: BTreeMap<Key, Want>,
+    outbox: Vec<(u8, Frame)>,
+    has_news: bool,
+}
+
+/// What was last sent to one peer.
+#[derive(Clone, Debug, Default)]
+struct Sender {
+    position: u64,
+    received: u64,
+    versions: Vec<u64>,
+    sent_at: Stamp,
+    /// While the peer is not in sync: how far it had acknowledged, and since when.
+    waiting: Option<(u64, Stamp)>,
+    /// After a timeout, one frame is repeated until the peer answers.
+    is_probing: bool,
+    owes_reply: bool,
+}
+
+impl Streams {
+    /// Queues a peer's frame for the next entry.
+    pub fn receive(&mut self, shard: &Shard, mut frame: Frame, at: Stamp) {
+        if frame.sent_at.since(at) > AHEAD_MAX || at.since(frame.sent_at) > BEHIND_MAX {
+            frame.redate(at);
+        }
+        let replication = &shard.replication;
+        self.follow(replication);
+        self.has_news = true;
+        let mut due = at;
+        if replication.is_from_peer(&frame) {
+            let (sender, link) = (&mut self.senders[frame.from], &replication.links[frame.from]);
+            (sender.owes_reply, sender.is_probing) = (sender.owes_reply || frame.wants_reply, false);
+            if frame.first.saturating_add(frame.events.len() as u64) <= link.received {
+                if frame.received <= link.acknowledged
+                    && frame.versions.as_ref().is_none_or(|versions| *versions == link.versions)
+                {
+                    return;
+                } else if replication.active.is_empty() && link.backlog.is_empty() {
+                    due = at.after(ACK_DELAY);
+                }
+            }
+        }
+        if self.inbox.len() < INBOX_MAX {
+            self.inbox.push((due.max(frame.sent_at), frame));
+        }
+    }
+
+    /// Whether anything has arrived since the last [`Self::send`].
+    #[must_use]
+    pub const fn has_news(&self) -> bool {
+        self.has_news
+    }
+
+    /// When an entry is needed, if one is.
+    #[must_use]
+    pub fn entry_due(&self) -> Option<Stamp> {
+        if self.wants.is_empty() { self.inbox.iter().map(|&(due, _)| due).min() } else { Some(Stamp::ZERO) }
+    }
+
+    /// What an entry with timestamp `at` carries.
+    pub fn start_entry(&mut self, shard: &Shard, topology: Option<Topology>, at: Stamp) -> Exchange {
+        self.inbox.sort_by_key(|(_, frame)| frame.sent_at);
+        let mut events = 0;
+        let ready = self.inbox.extract_if(.., |(_, frame)| {
+            let fits = frame.sent_at <= at && events < ENTRY_EVENTS_MAX;
+            events += frame.events.iter().map(super::Event::weight).sum::<usize>();
+            fits
+        });
+        let frames = ready.map(|(_, frame)| frame).collect();
+        let wants = mem::take(&mut self.wants);
+        // Without a topology, this node does not know yet that all replicas can read an exchange.
+        topology.map_or_else(Exchange::default, |topology| Exchange {
+            topology: shard.replication.accepts(topology).then_some(topology),
+            frames,
+            wants,
+        })
+    }
+
+    /// Builds the frames that are due, and returns when to call it again. Also call it after every entry.
+    pub fn send(&mut self, shard: &Shard, at: Stamp) -> Option<Stamp> {
+        let replication = &shard.replication;
+        self.follow(replication);
+        self.has_news = false;
+        replication.peers().filter_map(|peer| self.send_to(replication, peer, at)).min()
+    }
+
+    /// The frames built since the last call, each with its receiver's region.
+    pub fn take_frames(&mut self) -> Vec<(u8, Frame)> {
+        mem::take(&mut self.outbox)
+    }
+
+    /// Requests claims for what a reply leaves pending, and tells its caller whether to wait for them.
+    pub fn review(
+        &mut self,
+        shard: &Shard,
+        limits: &[LimitSpec],
+        command: &Command,
+        reply: &mut Reply,
+        at: Stamp,
+    ) {
+        match (command, reply) {
+            (Command::Acquire(acquire), reply) => self.review_acquire(shard, limits, acquire, reply, at),
+            (Command::Lease(lease), Reply::Leased(leased))
+                if leased.sync < lease.ask.need && leased.remaining > 0 =>
+            {
+                let spec = usize::try_from(lease.limit).ok().and_then(|index| limits.get(index));
+                if let Some(spec) = spec.filter(|spec| spec.limit.is_strict()) {
+                    leased.retry_after = Some(self.want(shard, lease.ask.key, spec, 1, at));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// As [`Self::review`].
+    pub fn review_acquire(
+        &mut self,
+        shard: &Shard,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        reply: &mut Reply,
+        at: Stamp,
+    ) {
+        let Reply::Acquired(acquired) = reply else { return };
+        for (demand, decision) in acquire.demands.iter().zip(&mut acquired.decisions) {
+            if let Some(spec) =
+                demand.spec(limits).filter(|_| acquired.at >= at && is_pending(limits, demand, decision))
+            {
+                let same = acquire.demands.iter().filter(|other| other.key == demand.key);
+                let units = same.fold(0_u64, |sum, other| {
+                    sum.saturating_add(tested_units(other.operation(limits), other.ask.max))
+                });
+                decision.retry_after = Some(self.want(shard, demand.key, spec, units, at));
+            }
+        }
+    }
+
+    /// Tells lease holders about an applied exchange: credits end cached denials, and scarce tokens are recalled.
+    pub fn review_exchange(shard: &Shard, recalls: &mut Recalls, exchange: &Exchange, at: Stamp) {
+        let mut credited = BTreeMap::<Key, u64>::new();
+        for event in exchange.events() {
+            let counter = || shard.counter_at(event.key, &event.spec, at).map(|(counter, _)| counter);
+            let is_recallable = shard.ledger.holds(event.key) && Pace::of(&event.spec.limit) == Pace::Slow;
+            let scarce = match event.change {
+                Change::Credit { units } | Change::Rollback { units, .. } => {
+                    // Only an empty counter has cached denials. Both figures are rounded down, hence the extra unit.
+                    let sum = credited.entry(event.key).or_insert(1);
+                    *sum = sum.saturating_add(units);
+                    if counter().is_some_and(|counter| counter.left <= *sum) {
+                        recalls.refunded(event.key, at);
+                    }
+                    None
+                }
+                Change::Reset { .. } => {
+                    recalls.reset(event.key);
+                    None
+                }
+                Change::Charge { .. } => {
+                    is_recallable.then(counter).flatten().filter(|counter| counter.left == 0)
+                }
+                Change::Claim { claim, .. } => (is_recallable && claim.is_waiting()).then(counter).flatten(),
+                Change::Lockout { .. } | Change::Reply { .. } | Change::Revoke { .. } => None,
+            };
+            if let Some(counter) = scarce {
+                recalls.recall(counter);
+            }
+        }
+    }
+
+    fn want(&mut self, shard: &Shard, key: Key, spec: &LimitSpec, units: u64, at: Stamp) -> RetryAfter {
+        let (guard, (context, _)) = (shard.replication.guards.get(&key), shard.context(key, spec, at));
+        if !guard.is_some_and(|guard| guard.reservation.is_waiting_for(units, at))
+            && self.wants.len() < WANTS_MAX
+        {
+            let want = self.wants.entry(key).or_insert_with(|| Want { spec: Arc::new(spec.clone()), units });
+            want.units = want.units.max(units);
+            self.has_news = true;
+        }
+        let is_slow = Pace::of(&spec.limit) == Pace::Slow;
+        let is_used_up =
+            guard.is_some_and(|guard| guard.available(context) < units && !guard.may_rejoin(context));
+        match (is_slow, is_used_up) {
+            (true, true) => PENDING_RETRY,
+            (false, _)
+                if is_used_up || (units == 1 && guard.is_some_and(|guard| guard.is_contended(context))) =>
+            {
+                CONTENDED_RETRY
+            }
+            _ => PROVISIONAL,
+        }
+    }
+
+    fn follow(&mut self, replication: &Replication) {
+        if self.topology != replication.topology {
+            let regions = replication.links.len();
+            self.topology = replication.topology;
+            self.senders = vec![Sender { versions: vec![0; regions], ..Sender::default() }; regions];
+        }
+    }
+
+    fn send_to(&mut self, replication: &Replication, peer: usize, at: Stamp) -> Option<Stamp> {
+        let (sender, link) = (&mut self.senders[peer], &replication.links[peer]);
+        let versions = &replication.links[replication.own()].versions;
+        let unchanged = sender.waiting.filter(|&(acknowledged, _)| acknowledged == link.acknowledged);
+        sender.waiting =
+            unchanged.or(Some((link.acknowledged, at))).filter(|_| !replication.is_in_sync(peer));
+        sender.position = sender.position.max(link.acknowledged);
+        let timed_out = sender.waiting.is_some_and(|(_, since)| at.since(since) >= RESEND_AFTER);
+        if timed_out {
+            (sender.position, sender.waiting) = (link.acknowledged, Some((link.acknowledged, at)));
+            sender.is_probing = !link.window.is_empty();
+        }
+        let has_more = |sender: &Sender| {
+            let has_news = sender.position < link.end()
+                || sender.received != link.received
+                || sender.versions != *versions;
+            !sender.is_probing && (has_news || sender.owes_reply)
+        };
+        if timed_out || (has_more(sender) && at.since(sender.sent_at) >= SEND_INTERVAL) {
+            let (first, mut weight) = (sender.position, 0);
+            let unsent =
+                link.window.iter().skip(usize::try_from(first - link.acknowledged).unwrap_or(usize::MAX));
+            let fitting = unsent.take_while(|event| {
+                let fits = weight < FRAME_EVENTS_MAX;
+                weight += event.weight();
+                fits
+            });
+            let events: Vec<_> = fitting.cloned().collect();
+            sender.position += events.len() as u64;
+            (sender.received, sender.sent_at, sender.owes_reply) = (link.received, at, false);
+            sender.versions.clone_from(versions);
+            let frame = Frame {
+                epoch: replication.topology?.epoch,
+                from: replication.own(),
+                sent_at: at,
+                first,
+                events,
+                received: link.received,
+                versions: (sender.position == link.end() && link.backlog.is_empty())
+                    .then(|| versions.clone()),
+                wants_reply: timed_out,
+            };
+            self.outbox.push((u8::try_from(peer).ok()?, frame));
+        }
+        if has_more(sender) {
+            Some(sender.sent_at.after(SEND_INTERVAL))
+        } else {
+            sender.waiting.map(|(_, since)| since.after(RESEND_AFTER))
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Applies the [guards](super::guard) of strict counters to a shard's commands.
+//!
+//! Invariant: a request that fits the counter but not its guard is *pending*. It is refused without a charge or a lockout.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use leasehold_lease::{LeaseAsk, Leased};
+use leasehold_limit::{Decision, Operation, RetryAfter};
+use leasehold_model::{Key, Nanos, Stamp};
+
+use super::event::{Change, Event, Want};
+use super::guard::{Context, Guard, Room};
+use crate::{Demand, LimitSpec, Shard};
+
+/// The retry time of a pending request. A claim becomes stable within it.
+pub(super) const PENDING_RETRY: RetryAfter = RetryAfter::In(Nanos::from_millis(500));
+
+/// A lease ends this long before its claim, and is not granted for less.
+const LEASE_MARGIN: Nanos = Nanos::from_millis(500);
+
+/// The retry time for the caller of a strict limit, in place of one that only says that the denial is provisional.
+#[must_use]
+pub fn pending_retry(retry: RetryAfter) -> RetryAfter {
+    if retry == leasehold_lease::recall::PROVISIONAL { PENDING_RETRY } else { retry }
+}
+
+/// How many of the `units` of an operation have to fit the limit.
+pub(crate) fn tested_units(operation: Operation, units: u64) -> u64 {
+    if matches!(operation, Operation::Check | Operation::Count) {
+        units
+    } else {
+        units.min((operation == Operation::Overdraw).into())
+    }
+}
+
+/// The decision of a pending request, from a peek at its counter.
+pub(crate) const fn pending(peek: Decision) -> Decision {
+    Decision { allowed: false, granted: 0, retry_after: Some(PENDING_RETRY), wait: None, ..peek }
+}
+
+/// Whether a demand was refused although its counter has enough left, because it has to wait for other regions.
+#[must_use]
+pub fn is_pending(limits: &[LimitSpec], demand: &Demand, decision: &Decision) -> bool {
+    !decision.allowed
+        && demand.spec(limits).is_some_and(|spec| spec.limit.is_strict())
+        && (1..=decision.remaining).contains(&tested_units(demand.operation(limits), demand.ask.max))
+}
+
+impl Shard {
+    /// The most units of a strict counter that may be admitted now, and a peek at it.
+    pub(crate) fn admissible(&self, key: Key, spec: &LimitSpec, at: Stamp) -> (u64, Decision) {
+        let (context, peek) = self.context(key, spec, at);
+        (self.room(key, spec, context).total, peek)
+    }
+
+    /// A lease request, reduced to what a strict counter may give.
+    pub(crate) fn restrict_lease<'a>(
+        &self,
+        spec: &LimitSpec,
+        ask: &'a LeaseAsk,
+        at: Stamp,
+    ) -> Cow<'a, LeaseAsk> {
+        if !spec.limit.is_strict() {
+            return Cow::Borrowed(ask);
+        }
+        let (context, _) = self.context(ask.key, spec, at);
+        let room = self.room(ask.key, spec, context);
+        let lasts =
+            self.replication.guards.get(&ask.key).map_or(Nanos::ZERO, |guard| guard.usable_for(context));
+        let lifetime = Nanos(lasts.0.saturating_sub(LEASE_MARGIN.0));
+        let need = ask.need.min(room.total);
+        let want = if lifetime < LEASE_MARGIN { need } else { ask.want.min(room.claimed).max(need) };
+        Cow::Owned(LeaseAsk { need, want, lifetime: ask.lifetime.min(lifetime), ..ask.clone() })
+    }
+
+    /// Gives a [restricted](Self::restrict_lease) request the retry time of the units that it was not allowed to ask for.
+    pub(crate) fn complete_lease(&self, spec: &LimitSpec, ask: &LeaseAsk, mut leased: Leased) -> Leased {
+        if leased.sync < ask.need && leased.retry_after.is_none() {
+            leased.retry_after = self.context(ask.key, spec, leased.at).1.retry_after.or(Some(PENDING_RETRY));
+        }
+        leased
+    }
+
+    /// Moves leased units out of the reserve, and claims more for the next lease.
+    pub(crate) fn note_lease(&mut self, spec: &LimitSpec, ask: &LeaseAsk, leased: &Leased) {
+        if spec.limit.is_strict() {
+            self.with_guard(ask.key, &Arc::new(spec.clone()), leased.at, |guard, _| {
+                guard.reservation.divide_need();
+                if ask.want > ask.need {
+                    guard.reservation.lease(ask.want, leased.granted, leased.at);
+                }
+            });
+        }
+    }
+
+    /// Whether a lease request has to be committed even if it gets nothing, because it would start a claim.
+    pub(crate) fn starts_claim(&self, spec: &LimitSpec, ask: &LeaseAsk, at: Stamp) -> bool {
+        spec.limit.is_strict()
+            && ask.want > ask.need
+            && !self.replication.guards.get(&ask.key).is_some_and(|guard| guard.reservation.is_active(at))
+    }
+
+    pub(super) fn note_want(&mut self, key: Key, want: &Want, at: Stamp) {
+        self.with_guard(key, &want.spec, at, |guard, _| guard.reservation.wait_for(want.units, at));
+    }
+
+    /// How many of the units that were just admitted no claim covers.
+    pub(super) fn spend_claim(&mut self, key: Key, spec: &Arc<LimitSpec>, units: u64, at: Stamp) -> u64 {
+        if units == 0 || !spec.limit.is_strict() {
+            return 0;
+        }
+        self.with_guard(key, spec, at, |guard, context| guard.spend(units, context)).unwrap_or(units)
+    }
+
+    /// Shows an event to its counter's guard.
+    pub(super) fn observe(&mut self, origin: usize, event: &Event) {
+        let is_usage =
+            !matches!(event.change, Change::Lockout { .. } | Change::Reply { .. } | Change::Revoke { .. });
+        let is_guarded = event.spec.limit.is_strict() || self.replication.guards.contains_key(&event.key);
+        if is_usage && is_guarded {
+            self.with_guard(event.key, &event.spec, self.last(), |guard, context| {
+                guard.observe((origin, context.own), event, context.at)
+            });
+        }
+    }
+
+    /// Brings a guard up to date, announces its claim, and drops it if nothing is in doubt.
+    pub(super) fn update_guard(&mut self, key: Key, at: Stamp) {
+        // Expired leases are exported first, so that the claim never shrinks ahead of their charge.
+        self.end_leases_of(key, at);
+        self.replication.changed.remove(&key);
+        self.replication.active.remove(&key);
+        let Some(mut guard) = self.replication.guards.remove(&key) else { return };
+        let spec = Arc::clone(&guard.spec);
+        let (context, peek) = self.context(key, &spec, at);
+        guard.settle(context, || self.read_counter(key, &spec, at));
+        if let Some(change) = guard.resize(context, peek.reset_after) {
+            let event = Event { key, spec, version: self.replication.next_version(), at, change };
+            guard.observe((context.own, context.own), &event, at);
+            self.replication.staged.push(event);
+        }
+        if !guard.unstable.is_empty() || guard.reservation.is_active(at) {
+            self.replication.active.insert(key);
+        }
+        if !guard.is_empty() {
+            self.replication.guards.insert(key, guard);
+        }
+    }
+
+    pub(super) fn context(&self, key: Key, spec: &LimitSpec, at: Stamp) -> (Context<'_>, Decision) {
+        let (_, peek) = self.counter_at(key, spec, at).expect("a counter without a copy is stored");
+        let (links, own, leased) =
+            (&self.replication.links, self.replication.own(), self.ledger.out(key, at).units());
+        (Context { links, own, at, left: peek.remaining, leased }, peek)
+    }
+
+    fn room(&self, key: Key, spec: &LimitSpec, context: Context<'_>) -> Room {
+        let regions = spec.limit.region_copy().map_or(1, |copy| u64::from(copy.regions()));
+        let unguarded = Room { total: context.left / regions, claimed: 0 };
+        self.replication.guards.get(&key).map_or(unguarded, |guard| guard.room(context))
+    }
+
+    /// `None` if the counter is not replicated under the current topology.
+    fn with_guard<R>(
+        &mut self,
+        key: Key,
+        spec: &Arc<LimitSpec>,
+        at: Stamp,
+        change: impl FnOnce(&mut Guard, Context<'_>) -> R,
+    ) -> Option<R> {
+        if !self.replication.replicates(key) {
+            return None;
+        }
+        let regions = self.replication.links.len();
+        let mut guard =
+            self.replication.guards.remove(&key).unwrap_or_else(|| Guard::new(Arc::clone(spec), regions));
+        if spec.limit.is_strict() {
+            guard.set_spec(spec, at);
+        }
+        let result = change(&mut guard, self.context(key, spec, at).0);
+        self.replication.guards.insert(key, guard);
+        self.replication.changed.insert(key);
+        Some(result)
+    }
+}
