@@ -8,7 +8,7 @@ use anyhow::anyhow;
 use leasehold_limit::check::Attribute;
 use leasehold_limit::rules::rate::describe;
 use leasehold_limit::rules::{Domain, Escrow, Matched, Mismatch, OnUnavailable, Rule};
-use leasehold_limit::{Ask, Decision};
+use leasehold_limit::{Ask, Consistency, Decision};
 use leasehold_model::Stamp;
 use leasehold_wire::proto::leasehold::v1 as pb;
 use pb::limiter_client::LimiterClient;
@@ -167,6 +167,7 @@ fn to_text(request: &Request, verdicts: &[Verdict<'_>], fresh: bool) -> String {
                     "\n{} applies{shadow}\n  limit     {numbers}, {algorithm}{special}\n",
                     rule.name
                 );
+                let _ = writeln!(text, "  regions   {}", across_regions(matched));
                 if let Some(aside) = set_aside(matched) {
                     let _ = writeln!(text, "  reserve   {aside}");
                 }
@@ -192,6 +193,15 @@ fn to_text(request: &Request, verdicts: &[Verdict<'_>], fresh: bool) -> String {
         text.push_str("The answers are those of fresh counters; --server asks a running node for its own.\n");
     }
     text
+}
+
+fn across_regions(matched: &Matched) -> &'static str {
+    match matched.rule.consistency(&matched.limit) {
+        None => "regional: each counts separately",
+        Some(Consistency::Strict) => "strict: each decides locally, and together they never exceed it",
+        Some(Consistency::SingleOwner) => "single owner: a check can take a round trip to another region",
+        Some(_) => "eventual: each decides locally, by the usage that has reached it",
+    }
 }
 
 /// What becomes of a limit under `on_unavailable: local`, in words.
@@ -232,6 +242,7 @@ fn to_json(request: &Request, verdicts: &[Verdict<'_>], live: Option<&pb::CheckR
             "limit": describe(&matched.limit),
             "algorithm": matched.limit.algorithm().name(),
             "set_aside": set_aside(matched),
+            "consistency": rule.consistency(&matched.limit).map_or("regional", Consistency::name),
             "key": matched.key.map(|key| key.to_string()),
             "fresh_counter": decision.map(|decision| json!({
                 "allowed": decision.allowed,

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use leasehold_limit::rules::{RuleError, SENT_TEXT, documents};
+use leasehold_limit::rules::{RuleError, SENT_TEXT, documents, parse};
+use leasehold_limit::{Consistency, KeySecret};
 use leasehold_wire::proto::leasehold::v1 as pb;
 use leasehold_wire::status::rule_errors;
 use pb::admin_client::AdminClient;
@@ -128,12 +129,34 @@ pub(super) fn apply(args: &ApplyArgs, format: Format) -> Result<Outcome, Failure
             }
             version = Some(applied);
         }
+        warn_of_round_trips(&remote, &texts).await;
         Ok(version)
     })?;
     if format == Format::Json {
         output::json(&json!({ "version": version }));
     }
     Ok(Outcome::Done)
+}
+
+/// Names the rules with a single owner, if the cluster has several regions. A standalone node has no members to report.
+async fn warn_of_round_trips(remote: &Remote, texts: &[(String, String)]) {
+    let domains = texts.iter().filter_map(|(name, text)| parse(name, text, &KeySecret::new([0; 16])).ok());
+    let rules = domains
+        .flat_map(|domain| domain.rules)
+        .filter(|rule| rule.consistency(&rule.limit) == Some(Consistency::SingleOwner));
+    let names: Vec<_> = rules.map(|rule| format!("{}/{}", rule.domain, rule.name)).collect();
+    if !names.is_empty()
+        && let Ok(cluster) = AdminClient::new(remote.channel.clone())
+            .cluster(remote.request(pb::ClusterRequest::default()))
+            .await
+        && cluster.get_ref().members.windows(2).any(|pair| pair[0].region != pair[1].region)
+    {
+        output::note(format!(
+            "warning: {}: with lease: never or a shaper, most checks take a round trip to another region; \
+             allow for that in callers' timeouts, or set scope: region",
+            names.join(", ")
+        ));
+    }
 }
 
 /// A name and a text for each domain. Several are validated here first, so that a mistake in one applies none. A single
