@@ -41,6 +41,10 @@ bench *options:
     [ -n "${PROGRAMS:-}" ] || cargo build --profile dist -p leasehold-cli -p leasehold-tests --features leasehold-tests/bench --bin leasehold --example load --example floor
     "${PROGRAMS:-target/dist}/examples/load" "$@"
 
+# A trace under any rule file, in three regions and on one node.
+bench-regions-rules trace rules:
+    LEASEHOLD_RULES={{absolute_path(rules)}} just bench-regions {{trace}}
+
 # Global limits in three regions of three nodes, behind Envoy. The trace is CSV with the header t_ms,client.
 bench-regions trace:
     LEASEHOLD_TRACE={{absolute_path(trace)}} cargo test --release -p leasehold-tests --test it -- proxies::regions --nocapture

@@ -178,6 +178,7 @@ const ARROWS: &[Row] = &[
         may_use: &["model", "limit", "shard", "control", "wire", "consensus", "gossip", "cluster", "front"],
     },
     Row { name: "consumer", layer: Layer::Test, may_use: &["client"] },
+    Row { name: "differential", layer: Layer::Test, may_use: BELOW_CLI },
     Row {
         name: "tests",
         layer: Layer::Test,

@@ -1,5 +1,6 @@
 //! Clusters in several regions.
 
+mod copies;
 mod dev;
 mod example;
 mod membership;

@@ -104,15 +104,27 @@ impl Regions {
 
     /// The requests that running nodes have sent to shards in other regions.
     pub async fn far_calls(&self) -> u64 {
-        let mut calls = 0;
-        for node in self.cluster.running() {
-            calls += self
-                .cluster
-                .admin_http(node)
-                .get("/metrics")
-                .await
-                .metric("leasehold_cluster_far_calls_total");
+        self.sum("leasehold_cluster_far_calls_total").await
+    }
+
+    /// Waits until every region has acknowledged all usage.
+    ///
+    /// # Panics
+    /// If that takes over a minute.
+    pub async fn wait_until_replicated(&self) {
+        let deadline = Deadline::after(LED_WITHIN);
+        while self.sum("leasehold_replication_backlog").await > 0 {
+            assert!(!deadline.passed(), "usage is not replicated");
+            tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        calls
+    }
+
+    /// A metric, added up over the running nodes.
+    pub async fn sum(&self, metric: &str) -> u64 {
+        let mut sum = 0;
+        for node in self.cluster.running() {
+            sum += self.cluster.admin_http(node).get("/metrics").await.metric(metric);
+        }
+        sum
     }
 }

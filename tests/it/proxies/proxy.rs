@@ -127,7 +127,12 @@ impl Config {
 
     /// Another Envoy configuration, which already points at Leasehold.
     pub(super) fn envoy(text: String) -> Self {
-        Self { kind: Kind::Envoy, texts: vec![text] }.timeout(Timeout::Long)
+        Self::envoy_as_is(text).timeout(Timeout::Long)
+    }
+
+    /// The same, with its own timeouts.
+    pub(super) fn envoy_as_is(text: String) -> Self {
+        Self { kind: Kind::Envoy, texts: vec![text] }
     }
 
     /// Replaces `from`, which one of the files must contain.

@@ -1,9 +1,12 @@
 //! Global limits in three regions, measured at the application behind an Envoy in each.
 //!
 //! By default one short case is asserted. `LEASEHOLD_TRACE=/path/to/trace.csv` selects the measuring mode: three nodes in
-//! each region, Envoy's default timeout, and the table of `docs/regions.md`.
+//! each region, Envoy's default timeout, and the table of `docs/regions.md`. With `LEASEHOLD_RULES=/path/to/rules.yaml`
+//! it compares the regions with a standalone node under those rules instead.
 
 #![expect(clippy::print_stdout, reason = "the table is the result")]
+
+mod rule_file;
 
 use std::time::Duration;
 use std::{env, fs};
@@ -25,15 +28,17 @@ limits:
   - { name: minute, when: { api_key: 'minute*' }, per: [api_key], limit: 100/min }
   - { name: tenant, when: { api_key: 'minute, tenant*' }, limit: 1000/second }
   - { name: second, when: { api_key: 'second*' }, per: [api_key], limit: 100/second }
-  - { name: small, when: { api_key: 'small*' }, per: [api_key], limit: 5/min }
+  - { name: small, when: { api_key: 'small*' }, per: [api_key], limit: 5/min, on_unavailable: deny }
 ";
 const MINUTE: Rule = Rule("minute", Bucket { burst: 100, interval_ns: 600_000_000 });
 const WITH_TENANT: Rule = Rule("minute, tenant", MINUTE.1);
 const SECOND: Rule = Rule("second", Bucket { burst: 100, interval_ns: 10_000_000 });
 const SMALL: Rule = Rule("small", Bucket { burst: 5, interval_ns: 12_000_000_000 });
 
+const SENT_BYTES: &str = "leasehold_replication_sent_bytes_total";
+
 const TABLE_HEAD: &str = "\
-| case | requests | exact limiter admits | admitted | overshoot | false denials | failed open | p50 / p99 ms | within 20 ms | between regions per 1000 |
+| case | requests | exact limiter admits | admitted | overshoot | false denials | failed open | p50 / p99 ms | within 20 ms | bytes between regions per request |
 |---|--:|--:|--:|--:|--:|--:|--:|--:|--:|";
 
 #[derive(Clone, Copy)]
@@ -49,13 +54,21 @@ async fn global_limits_hold_in_three_regions() {
     let Ok(path) = env::var("LEASEHOLD_TRACE") else { return Box::pin(verify()).await };
     let trace =
         fs::read_to_string(&path).map_err(|error| error.to_string()).and_then(|csv| trace::parse(&csv));
-    Box::pin(measure(&trace.unwrap_or_else(|error| panic!("LEASEHOLD_TRACE={path}: {error}")))).await;
+    let trace = trace.unwrap_or_else(|error| panic!("LEASEHOLD_TRACE={path}: {error}"));
+    match env::var("LEASEHOLD_RULES") {
+        Ok(path) => {
+            let rules =
+                fs::read_to_string(&path).unwrap_or_else(|error| panic!("LEASEHOLD_RULES={path}: {error}"));
+            Box::pin(rule_file::compare(&rules, &trace)).await;
+        }
+        Err(_) => Box::pin(measure(&trace)).await,
+    }
 }
 
 async fn verify() {
     let Some(deployment) = Deployment::start(1, Some(4), Timeout::Long).await else { return };
     let bursts = deployment.play("bursts", SMALL, &vec![vec![0; 20]; 3], |client, _| client).await;
-    assert!(bursts.overshoot == 0 && bursts.admitted >= 6, "{bursts}");
+    assert!(bursts.overshoot == 0 && bursts.admitted >= 15, "{bursts}");
 }
 
 async fn measure(trace: &Trace) {
@@ -74,26 +87,23 @@ async fn measure(trace: &Trace) {
     deployment.play("the same with a tenant limit of `1000/second`", WITH_TENANT, &users(10), stays).await;
     deployment.play("the trace at `100/min`", MINUTE, trace, stays).await;
     deployment
-        .play("`5/min`: a burst of 50 in each region, of three users", SMALL, &vec![every(20, 1); 3], stays)
-        .await;
-    deployment
         .play(
-            "`5/min`: 30 users send 5 requests, a second apart",
+            "`5/min`, `deny`: a burst of 50 in each region, of three users",
             SMALL,
-            &(0..30).map(|user| (0..5).map(|n| user * 33 + n * 1_000).collect()).collect(),
+            &vec![every(20, 1); 3],
             stays,
         )
         .await;
     deployment
         .play(
-            "`5/min`: 30 users send 4.5 a minute, where the share is one token",
+            "`5/min`, `deny`: 30 users send 5 requests, a second apart",
             SMALL,
-            &(0..30).map(|user| (0..10).map(|n| user * 400 + n * 13_333).collect()).collect(),
-            |_, _| 2,
+            &(0..30).map(|user| (0..5).map(|n| user * 33 + n * 1_000).collect()).collect(),
+            stays,
         )
         .await;
-    deployment.play("one user sends 300/min in one region", MINUTE, &vec![every(200, 120)], stays).await;
-    deployment.play("the same, in another region every 10 s", MINUTE, &vec![every(200, 120)], moves).await;
+    deployment.play("one user sends 300/min in one region", MINUTE, &vec![every(200, 40)], stays).await;
+    deployment.play("the same, in another region every 10 s", MINUTE, &vec![every(200, 40)], moves).await;
     deployment
         .play("one user sends 125/s in one region, at `100/second`", SECOND, &vec![every(8, 20)], stays)
         .await;
@@ -133,7 +143,7 @@ impl Deployment {
         trace: &Trace,
         region: impl Fn(usize, u64) -> usize,
     ) -> Score {
-        let far_calls = self.regions.far_calls().await;
+        let bytes = self.regions.sum(SENT_BYTES).await;
         let start = Instant::now() + Duration::from_millis(200);
         let play_client = async |(id, offsets_ms): (usize, &Vec<u64>)| {
             let client = Client::new(&self.proxy).with("x-api-key", format!("{prefix}: {case}: {id}"));
@@ -148,9 +158,9 @@ impl Deployment {
         let per = |count: u64, of: f64| count as f64 * of / all().count() as f64;
         let in_time =
             all().filter(|outcome| outcome.answered_ns - outcome.sent_ns <= 20_000_000).count() as u64;
-        let (score, far_calls) =
-            (Score::new(bucket, &outcomes, true), self.regions.far_calls().await - far_calls);
-        println!("| {case} | {score} | {:.1} % | {:.0} |", per(in_time, 100.0), per(far_calls, 1_000.0));
+        let (score, bytes) =
+            (Score::new(bucket, &outcomes, true), self.regions.sum(SENT_BYTES).await - bytes);
+        println!("| {case} | {score} | {:.1} % | {:.0} |", per(in_time, 100.0), per(bytes, 1.0));
         score
     }
 }

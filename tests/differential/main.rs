@@ -1,0 +1,70 @@
+//! Runs the shipped engine, lease client, router, leaders and shards as clusters and regions in virtual time, and compares
+//! their answers with a standalone node's. Raft, the transport and the sidecar's stream are modelled as delays.
+
+mod cases;
+mod cluster;
+mod concurrent;
+mod generate;
+mod process;
+mod spaced;
+mod world;
+
+use std::ops::Range;
+
+use oorandom::Rand64;
+
+/// Runs a test in virtual time.
+fn simulate<T>(test: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("a runtime")
+        .block_on(test)
+}
+
+/// `quick` seeds, 50 times as many in the nightly run, or the one in `LEASEHOLD_SEED`.
+fn seeds(quick: u64) -> Range<u64> {
+    match std::env::var("LEASEHOLD_SEED").map(|seed| seed.parse::<u64>().expect("LEASEHOLD_SEED is a number"))
+    {
+        Ok(seed) => seed..seed + 1,
+        Err(_) if std::env::var_os("LEASEHOLD_NIGHTLY").is_some() => 0..50 * quick,
+        Err(_) => 0..quick,
+    }
+}
+
+/// Runs a test for each seed, and reports those that fail.
+fn sweep(quick: u64, test: impl AsyncFn(Rng) -> Result<(), String>) {
+    let run = |seed: u64| {
+        simulate(test(Rng(Rand64::new(seed.into()))))
+            .err()
+            .map(|error| format!("LEASEHOLD_SEED={seed}: {error}"))
+    };
+    let failures: Vec<_> = seeds(quick).filter_map(run).collect();
+    assert!(
+        failures.is_empty(),
+        "{} seeds failed:\n{}",
+        failures.len(),
+        failures[..failures.len().min(12)].join("\n\n")
+    );
+}
+
+struct Rng(Rand64);
+
+impl Rng {
+    fn below(&mut self, bound: u64) -> u64 {
+        self.0.rand_range(0..bound)
+    }
+
+    fn index(&mut self, len: usize) -> usize {
+        usize::try_from(self.below(len as u64)).expect("below a length")
+    }
+
+    fn one_in(&mut self, n: u64) -> bool {
+        self.below(n) == 0
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.index(choices.len())]
+    }
+}

@@ -1,0 +1,181 @@
+//! What a decision engine runs in: a node or sidecar of the simulated cluster, or the standalone node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_client::{Answers, Grant, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk};
+use leasehold_decide::{Active, Authority, Host, Proposal, ProposeError, Proposed, Readiness, Region, Terms};
+use leasehold_lease::EdgeId;
+use leasehold_lease::recall::Notice;
+use leasehold_limit::check::Answer;
+use leasehold_limit::rules::RuleBook;
+use leasehold_model::{Key, Nanos, RequestId, ShardId, WallTime};
+use leasehold_placement::Shards;
+use leasehold_router::{Router, Time};
+use leasehold_shard::{Acquire, Batch, Command, Demand, LeaseCommand, LimitSpec, Reply, Settled, Shard};
+use parking_lot::Mutex;
+use tokio::sync::broadcast;
+use tokio::time::Instant;
+
+use crate::cluster::{Clock, Cluster, Node, SHARDS};
+
+pub(crate) struct Rules {
+    pub(crate) book: Arc<Mutex<Arc<RuleBook>>>,
+    pub(crate) region: Option<Region>,
+    pub(crate) clock: Arc<Clock>,
+}
+
+/// A node's router, as the node itself or a sidecar reaches it.
+pub(crate) struct Link {
+    pub(crate) router: Router<Node>,
+    pub(crate) edge: EdgeId,
+    pub(crate) is_sidecar: bool,
+}
+
+/// One shard behind a lock.
+pub(crate) struct Standalone {
+    pub(crate) shard: Mutex<Shard>,
+    pub(crate) clock: Arc<Clock>,
+}
+
+impl Host for Rules {
+    type Meters = ();
+
+    fn active(&self) -> Option<Arc<Active<()>>> {
+        Some(Arc::new(Active {
+            book: Arc::clone(&self.book.lock()),
+            meters: (),
+            region: self.region.clone(),
+        }))
+    }
+
+    fn readiness(&self) -> Readiness {
+        Readiness::Ready
+    }
+
+    fn wall(&self) -> WallTime {
+        WallTime(self.clock.stamp().0)
+    }
+
+    fn decided(&self, (): &(), _: &Answer, _: Nanos) {}
+
+    fn unmatched(&self, _: bool) {}
+
+    fn full(&self, domain: &str) {
+        panic!("{domain} has only a few keys");
+    }
+}
+
+impl Link {
+    fn cluster(&self) -> &Cluster {
+        &self.router.host().cluster
+    }
+
+    fn time(&self, deadline: Instant) -> Time {
+        self.cluster().clock.time(deadline)
+    }
+
+    fn is_led_here(&self, key: Key) -> bool {
+        self.cluster().node_of(self.shard(key)) == self.router.host().index
+    }
+}
+
+impl Upstream for Link {
+    fn edge(&self) -> EdgeId {
+        self.edge
+    }
+
+    fn lease(&self, asks: Vec<UpstreamAsk>, settled: Settled, deadline: Instant, answers: &Answers) {
+        for UpstreamAsk { id, spec, ask, .. } in asks {
+            let command = LeaseCommand { id: (ask.need > 0 || ask.want > 0).then_some(id), limit: 0, ask };
+            let batch = Batch {
+                limits: vec![LimitSpec::clone(&spec)],
+                commands: vec![Command::Lease(command)],
+                settled: vec![settled],
+                bounds: None,
+            };
+            let (router, answers, deadline) = (self.router.clone(), answers.clone(), self.time(deadline));
+            tokio::spawn(async move {
+                let outcome = match router.propose(batch, deadline).await.as_deref() {
+                    Ok(&[Reply::Leased(leased)]) => Ok(Grant { leased, slot_parts: 1 }),
+                    _ => Err(NoGrant::Unreachable),
+                };
+                answers.send(UpstreamAnswer { id, outcome })
+            });
+        }
+    }
+
+    async fn propose(
+        &self,
+        Proposal { mut batch, .. }: Proposal,
+        deadline: Instant,
+    ) -> Result<Reply, ProposeError> {
+        if let ([Command::Acquire(Acquire { id: id @ None, .. })], true) =
+            (&mut batch.commands[..], self.is_sidecar)
+        {
+            let session = self.cluster().new_id();
+            *id = Some(RequestId { session, seq: 1 });
+            batch.settled.push(Settled { session, below: 1 });
+        }
+        let replies = self.router.propose(batch, self.time(deadline)).await;
+        replies.ok().and_then(|mut replies| replies.pop()).ok_or(ProposeError::Unreachable)
+    }
+
+    async fn preview(
+        &self,
+        limits: &[LimitSpec],
+        _: &[Terms],
+        acquire: &Acquire,
+        deadline: Instant,
+    ) -> Result<Reply, ProposeError> {
+        self.router.preview(limits, acquire, self.time(deadline)).await.map_err(|_| ProposeError::Unreachable)
+    }
+
+    fn check_locally(&self, spec: &LimitSpec, demand: Demand) -> Option<Reply> {
+        self.router.check_locally(spec, demand, None)
+    }
+
+    fn shard(&self, key: Key) -> ShardId {
+        Shards::new(SHARDS).expect("a power of two").of(key)
+    }
+
+    fn is_here(&self, key: Key) -> bool {
+        !self.is_sidecar && self.is_led_here(key)
+    }
+
+    fn is_near(&self, key: Key) -> bool {
+        self.cluster().regions == 1 || self.is_led_here(key)
+    }
+
+    fn notices(&self) -> Option<broadcast::Receiver<Notice>> {
+        Some(self.cluster().notices[self.router.host().index].subscribe())
+    }
+
+    fn round_trip(&self) -> Nanos {
+        Nanos::from_millis(2)
+    }
+}
+
+impl Authority for Standalone {
+    fn patience(&self) -> Option<Duration> {
+        None
+    }
+
+    async fn propose(&self, proposal: Proposal, _: Option<Instant>) -> Result<Proposed, ProposeError> {
+        Ok(Proposed::by_owner(self.shard.lock().apply(&proposal.batch, self.clock.stamp()).remove(0)))
+    }
+
+    async fn preview(
+        &self,
+        limits: &[LimitSpec],
+        _: &[Terms],
+        acquire: &Acquire,
+        _: Option<Instant>,
+    ) -> Result<Proposed, ProposeError> {
+        Ok(Proposed::by_owner(self.shard.lock().preview(limits, acquire, self.clock.stamp())))
+    }
+
+    fn health(&self) -> Result<(), String> {
+        Ok(())
+    }
+}

@@ -1,0 +1,164 @@
+//! A cluster with a sidecar at each node, a standalone node with the same rules, and the calls that users make to them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_client::{AuthoritySettings, LeaseAuthority};
+use leasehold_control::FeatureLevels;
+use leasehold_decide::{CheckError, CheckOptions, Decider, Engine, Region, ResetTarget, Usage};
+use leasehold_lease::EdgeId;
+use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
+use leasehold_limit::rules::{RuleBook, parse};
+use leasehold_limit::{KeySecret, Limit};
+use leasehold_model::RulesVersion;
+use leasehold_shard::{Bounds, Shard};
+use parking_lot::Mutex;
+
+use crate::cluster::{Cluster, SHARDS};
+use crate::process::{Link, Rules, Standalone};
+
+const DEMANDS_MAX: usize = 64;
+
+pub(crate) struct World {
+    pub(crate) cluster: Arc<Cluster>,
+    /// The sidecars by node, then the nodes.
+    pub(crate) processes: Vec<Engine<LeaseAuthority<Link>, Rules>>,
+    pub(crate) oracle: Engine<Standalone, Rules>,
+    book: Arc<Mutex<Arc<RuleBook>>>,
+    secret: KeySecret,
+}
+
+/// One request to the domain `api`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Call {
+    pub(crate) user: Option<String>,
+    pub(crate) path: Option<&'static str>,
+    pub(crate) cost: u64,
+    pub(crate) id: Option<u64>,
+    pub(crate) usage: Option<(Usage, Option<&'static str>)>,
+    pub(crate) limit: Option<Limit>,
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl World {
+    /// `seed` decides where keys are.
+    pub(crate) fn new(regions: usize, seed: u64, rules: &str) -> Self {
+        Self::at_level(FeatureLevels::THIS.max, regions, seed, rules)
+    }
+
+    pub(crate) fn at_level(level: u32, regions: usize, seed: u64, text: &str) -> Self {
+        let ((cluster, routers), book) = (Cluster::start(regions, level), Arc::default());
+        let rules = |region| Rules { book: Arc::clone(&book), region, clock: Arc::clone(&cluster.clock) };
+        let mut processes = Vec::new();
+        for is_sidecar in [true, false] {
+            for (node, router) in routers.iter().enumerate() {
+                let name = if regions > 1 { node.to_string() } else { String::new() };
+                let region = Region::new(&name, SHARDS, cluster.control.map().at_home(&name));
+                let link = Link { router: router.clone(), edge: EdgeId(cluster.new_id()), is_sidecar };
+                let authority = LeaseAuthority::start(
+                    Arc::new(link),
+                    cluster.clock.clone(),
+                    AuthoritySettings::default(),
+                );
+                processes.push(Engine::new(
+                    rules(Region::with_shares(region, cluster.control.share_map())),
+                    Arc::new(authority),
+                    DEMANDS_MAX,
+                ));
+            }
+        }
+        let standalone = Standalone {
+            shard: Mutex::new(Shard::standalone(Bounds::default())),
+            clock: Arc::clone(&cluster.clock),
+        };
+        let oracle = Engine::new(rules(None), Arc::new(standalone), DEMANDS_MAX);
+        let world =
+            Self { cluster, processes, oracle, book, secret: KeySecret::new(u128::from(seed).to_le_bytes()) };
+        world.set_rules(text);
+        world
+    }
+
+    pub(crate) fn set_rules(&self, text: &str) {
+        let domain = parse("rules", text, &self.secret).unwrap_or_else(|errors| panic!("{text}: {errors:?}"));
+        let mut book = self.book.lock();
+        let next = RuleBook::new(RulesVersion(book.version.0 + 1), vec![("rules".into(), domain)])
+            .expect("one domain");
+        *book = Arc::new(RuleBook { since: self.cluster.clock.stamp(), ..next });
+        self.processes.iter().for_each(|process| process.authority().rules_changed());
+    }
+
+    pub(crate) async fn send(&self, process: usize, call: &Call) -> Answer {
+        call.send(&self.processes[process]).await.expect("an answer")
+    }
+
+    /// What the first rule has left for a user at each process, two seconds from now.
+    pub(crate) async fn remaining(&self, user: &str) -> Vec<u64> {
+        pause(2_000).await;
+        let mut remaining = Vec::new();
+        for process in 0..self.processes.len() {
+            remaining.extend(
+                self.send(process, &Call::check(user, 0)).await.matched().next().map(|rule| rule.remaining()),
+            );
+        }
+        remaining.dedup();
+        remaining
+    }
+}
+
+impl Call {
+    pub(crate) fn check(user: &str, cost: u64) -> Self {
+        Self { user: Some(user.into()), cost, timeout: Some(Duration::from_secs(3)), ..Self::default() }
+    }
+
+    /// With Envoy's default timeout.
+    pub(crate) fn hurried(self) -> Self {
+        Self { timeout: Some(Duration::from_millis(20)), ..self }
+    }
+
+    pub(crate) fn recording(self, usage: Usage) -> Self {
+        Self { usage: Some((usage, None)), ..self }
+    }
+
+    pub(crate) async fn send(&self, to: &impl Decider) -> Result<Answer, CheckError> {
+        let descriptors = vec![Descriptor {
+            attributes: self.attributes(),
+            cost: self.cost,
+            limit_override: self.limit.clone(),
+        }];
+        let request = Request {
+            domain: "api",
+            descriptors,
+            request_id: self.id.map(|id| to.request_id("api", &id.to_string())),
+        };
+        let options = CheckOptions::within(self.timeout).may_reset(true);
+        to.check_with(&request, self.usage.map_or(options, |(usage, rule)| options.recording(usage, rule)))
+            .await
+    }
+
+    pub(crate) async fn reset(&self, to: &impl Decider) -> u32 {
+        to.reset(ResetTarget { domain: "api", attributes: &self.attributes(), rule: None })
+            .await
+            .expect("a reset")
+    }
+
+    fn attributes(&self) -> Vec<Attribute<'_>> {
+        let given = [("user", self.user.as_deref()), ("path", self.path)];
+        given
+            .into_iter()
+            .filter_map(|(name, value)| Some(Attribute { name, value: value?.as_bytes() }))
+            .collect()
+    }
+}
+
+/// A rule file with one rule per user for each of these lists of fields.
+pub(crate) fn rules(fields: &[&str]) -> String {
+    let rules = fields
+        .iter()
+        .enumerate()
+        .map(|(index, fields)| format!("  - {{ name: r{index}, per: [user], {fields} }}\n"));
+    format!("domain: api\nlimits:\n{}", rules.collect::<String>())
+}
+
+pub(crate) async fn pause(ms: u64) {
+    tokio::time::sleep(Duration::from_millis(ms)).await;
+}
