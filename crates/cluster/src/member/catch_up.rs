@@ -14,7 +14,7 @@ use leasehold_placement::Standing;
 use tokio::time::{Instant, sleep};
 
 use super::replicas::{ALARM_LASTS, STUCK_AFTER};
-use super::{Inner, each_second};
+use super::{Inner, contact, each_second};
 use crate::inspect::group_view::GroupView;
 use crate::inspect::status::{self, Statuses};
 use crate::warnings::alarms::Alarm;
@@ -32,13 +32,18 @@ pub(super) async fn watch(inner: Arc<Inner>) {
     let mut tick = each_second();
     loop {
         tick.tick().await;
+        // A region serves without the control group, so its nodes must know the rules and the map after a restart.
+        if inner.control.borrow().share_map().is_some_and(|map| map.regions() > 1) {
+            part.runner.checkpoint(GroupId::CONTROL).await;
+        }
         let mut progress =
             Progress { me: inner.data.node(), targets: BTreeMap::new(), control_at: None, was_empty: false };
         let began = Instant::now();
         while !inner.vitals.is_caught_up() && !inner.vitals.is_dead() {
             let statuses = part.coordinator.statuses(STATUS_MAX).await;
             let control = Arc::clone(&inner.control.borrow());
-            let state = progress.check(&control, &statuses, Instant::now());
+            let may_serve_alone = began.elapsed() >= QUORUM_WAIT_MAX && contact::reaches_region(&inner);
+            let state = progress.check(&control, &statuses, may_serve_alone, Instant::now());
             if let Some(why) = state.as_ref().err().filter(|_| began.elapsed() >= STUCK_AFTER) {
                 inner.alarms.raise(
                     Alarm::Lagging,
@@ -63,11 +68,18 @@ struct Progress {
 }
 
 impl Progress {
-    /// The error says what the node is waiting for.
-    fn check(&mut self, control: &Control, statuses: &Statuses, now: Instant) -> Result<(), String> {
+    /// The error says what the node is waiting for. One that `may_serve_alone` needs no control leader.
+    fn check(
+        &mut self,
+        control: &Control,
+        statuses: &Statuses,
+        may_serve_alone: bool,
+        now: Instant,
+    ) -> Result<(), String> {
         let leaders = status::of_leaders(statuses);
-        let current =
-            leaders.get(&GroupId::CONTROL).is_some_and(|view| self.follows(GroupId::CONTROL, view, statuses));
+        let current = leaders
+            .get(&GroupId::CONTROL)
+            .map_or(may_serve_alone, |view| self.follows(GroupId::CONTROL, view, statuses));
         if !current || !control.nodes().contains_key(&self.me) || is_dead(control, self.me) {
             return Err("this node is catching up with the control group".to_owned());
         }

@@ -46,6 +46,19 @@ impl Sizes {
     }
 }
 
+impl super::Runner {
+    /// Starts a snapshot if entries were applied since the last. A replica that restarts has only its snapshot until a leader
+    /// tells it what is committed.
+    pub async fn checkpoint(&self, group: GroupId) {
+        if let Some(group) =
+            self.0.group(group).filter(|group| group.machine.sizes().log_bytes.load(Ordering::Relaxed) > 0)
+        {
+            // A replica that has failed reports that itself.
+            let _ = group.raft.trigger().snapshot().await;
+        }
+    }
+}
+
 /// A threshold for snapshots, raised by less than its own size, differently for neighbouring groups.
 pub(super) fn spread(threshold: u64, group: GroupId) -> u64 {
     threshold.saturating_add(threshold / u64::from(SPREAD_STEPS) * u64::from(group.0 % SPREAD_STEPS))
