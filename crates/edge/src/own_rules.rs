@@ -8,8 +8,6 @@ use std::sync::Arc;
 use leasehold_client::KnownRules;
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{RuleBook, SENT_TEXT, parse};
-use leasehold_wire::Message as _;
-use leasehold_wire::proto::leasehold::v1::RuleSet;
 use tokio::sync::watch;
 
 /// See the module.
@@ -28,7 +26,7 @@ impl OwnRules {
 
     /// `book` with the counter keys of the cluster that sent `known`. Takes as long as parsing it.
     pub(crate) fn keyed(&self, book: &RuleBook, known: &KnownRules) -> Option<RuleBook> {
-        let secret = KeySecret::new(KeySecret::new(origin(known)?).domain(&self.key_prefix).to_bytes());
+        let secret = KeySecret::new(KeySecret::new(known.origin()).domain(&self.key_prefix).to_bytes());
         let domains = book
             .domains
             .iter()
@@ -36,17 +34,6 @@ impl OwnRules {
         Some(RuleBook { domains: domains.collect::<Option<_>>()?, ..*known.book })
     }
 }
-
-/// The value that identifies the cluster's key space, from the stored form of its rules.
-fn origin(known: &KnownRules) -> Option<[u8; 16]> {
-    let bytes = known.to_bytes()?;
-    let (_checksum, mut payload) =
-        bytes.strip_prefix(b"leasehold rule cache 1\n")?.split_first_chunk::<CHECKSUM_BYTES>()?;
-    let _region = String::decode_length_delimited(&mut payload).ok()?;
-    RuleSet::decode(payload).ok()?.origin[..].try_into().ok()
-}
-
-const CHECKSUM_BYTES: usize = 8;
 
 impl std::fmt::Debug for OwnRules {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -49,6 +49,12 @@ impl KnownRules {
         Ok(Self { book, region: None, shards: 0, origin: secret.origin(), received: None })
     }
 
+    /// The value that identifies the cluster's key space.
+    #[must_use]
+    pub const fn origin(&self) -> [u8; 16] {
+        self.origin
+    }
+
     /// Whether the counter's shard is at home in the node's region, or there are no regions.
     pub(super) fn is_home(&self, key: Key) -> bool {
         self.received.as_deref().is_some_and(|(set, region)| {
