@@ -72,7 +72,7 @@ pub(super) fn denied_by(
 
 /// The same, of a request that another limit refused: nothing was taken.
 pub(super) fn untaken(decision: Decision) -> Decision {
-    if !decision.allowed {
+    if decision.granted == 0 {
         return decision;
     }
     let remaining = decision.remaining.saturating_add(decision.granted);
