@@ -38,8 +38,8 @@ million:
 # The speed goals beside Redis, throttlecrab and empty services, each met or missed. `just bench --help` lists the options.
 [positional-arguments]
 bench *options:
-    [ -n "${PROGRAMS:-}" ] || cargo build --profile dist -p leasehold-cli -p leasehold-tests --features leasehold-tests/bench --bin leasehold --example load --example floor
-    "${PROGRAMS:-target/dist}/examples/load" "$@"
+    [ -n "${PROGRAMS:-}" ] || cargo build --release -p leasehold-cli -p leasehold-tests --features leasehold-tests/bench --bin leasehold --example load --example floor
+    "${PROGRAMS:-target/release}/examples/load" "$@"
 
 # A trace under any rule file, in three regions and on one node.
 bench-regions-rules trace rules:

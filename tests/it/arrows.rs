@@ -52,9 +52,9 @@ const BELOW_PROCESSES: &[&str] = &[
     "front",
     "service",
 ];
-const BELOW_CLI: &[&str] = &with::<{ BELOW_PROCESSES.len() + 8 }>(
+const BELOW_CLI: &[&str] = &with::<{ BELOW_PROCESSES.len() + 7 }>(
     BELOW_PROCESSES,
-    &["node", "edge", "plot", "chaos", "allocator", "terminal", "replay", "loadgen"],
+    &["node", "edge", "plot", "chaos", "terminal", "replay", "loadgen"],
 );
 
 /// `below`, and `more`: `N` together.
@@ -162,7 +162,6 @@ const ARROWS: &[Row] = &[
     },
     Row { name: "plot", layer: Layer::Library, may_use: &[] },
     Row { name: "chaos", layer: Layer::Library, may_use: &["model", "limit", "plot"] },
-    Row { name: "allocator", layer: Layer::Adapter, may_use: &[] },
     Row { name: "terminal", layer: Layer::Library, may_use: &[] },
     Row {
         name: "replay",
