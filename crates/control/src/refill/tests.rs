@@ -65,7 +65,7 @@ impl World {
 }
 
 fn running(regions: u64) -> World {
-    let mut world = World::new(regions, FeatureLevels::THIS.max);
+    let mut world = World::new(regions, FeatureLevels::REPLICATED_USAGE - 1);
     world.run(10, &[]);
     world
 }
@@ -117,7 +117,7 @@ fn a_new_leader_waits_anew() {
 
 #[test]
 fn a_region_keeps_its_refill_until_all_its_nodes_have_used_leases() {
-    let mut world = World::new(3, FeatureLevels::THIS.max);
+    let mut world = World::new(3, FeatureLevels::REPLICATED_USAGE - 1);
     world.run(10, &[0]);
     assert_eq!(world.run(60, &[0, 1, 2]), [100, 100, 100]);
 }

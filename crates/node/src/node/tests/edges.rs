@@ -284,7 +284,7 @@ async fn an_edge_of_a_later_level_is_met_at_the_nodes_own() {
     let mut raw = Raw::open(&node).await;
     raw.say(LeaseRequest::Hello(hello(EdgeId(1), 7))).await;
     let LeaseResponse::Welcome(welcome) = raw.hear().await.expect("a welcome") else { panic!("none") };
-    assert_eq!(welcome.feature_level, 3);
+    assert_eq!(welcome.feature_level, 4);
     assert!(welcome.asks_max > 0);
     // Something that this node doesn't know is passed over.
     raw.say(LeaseRequest::Later).await;
