@@ -94,6 +94,8 @@ struct Shared<O, L> {
     relay: Relay,
     /// The latest of [`Owners::leaders`].
     leaders: watch::Sender<Vec<Option<NodeId>>>,
+    /// Changes when the node becomes slow. Its sidecars are sent away once, and return if they have no other node.
+    became_slow: watch::Sender<()>,
     rules: Arc<RulesInForce>,
     meters: Arc<LeaseMeters>,
     names: Arc<EdgeNames>,
@@ -123,6 +125,7 @@ impl<O: Owners, L: Lender> LeaseService<O, L> {
             lender,
             relay: Relay::default(),
             leaders: watch::Sender::default(),
+            became_slow: watch::Sender::default(),
             rules,
             meters,
             names,
@@ -144,7 +147,12 @@ impl<O: Owners, L: Lender> LeaseService<O, L> {
 
     /// Tells sidecars of changes of leader until `stop`.
     pub(crate) async fn announce_leaders(self, stop: CancellationToken) {
+        let mut was_slow = false;
         while stop.run_until_cancelled(tokio::time::sleep(LEADERS_INTERVAL)).await.is_some() {
+            let is_slow = self.0.owners.is_slow();
+            if !std::mem::replace(&mut was_slow, is_slow) && is_slow {
+                self.0.became_slow.send_replace(());
+            }
             let leaders = self.0.owners.leaders();
             if *self.0.leaders.borrow() != leaders {
                 self.0.leaders.send_replace(leaders);

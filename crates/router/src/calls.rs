@@ -359,7 +359,9 @@ impl Calls {
             Leaders::Here => Some((node, Duration::MAX)),
             Leaders::Elsewhere { followed, others } => {
                 let others = others.iter().copied().filter(|&other| other != node);
-                route.pick(*followed, others, now).map(|to| (to, route.patience(to)))
+                route
+                    .pick(*followed, others, now)
+                    .map(|to| (to, route.patience(to) + transfer_time(&request)))
             }
         };
         let Some((to, patience)) = picked else {
@@ -492,6 +494,15 @@ fn judge(response: &Response, flight: &Flight, now: Time) -> (Option<Asked>, Opt
         }
         Response::TimedOut => (Some(Asked::Silent), unless_unsent(true)),
     }
+}
+
+/// Extra time for a rule file to reach the leader and its followers over slow links. A retry would send it all again.
+fn transfer_time(request: &Request) -> Duration {
+    const PER_BYTE: Duration = Duration::from_micros(8);
+    let Request::Control(command) = request else { return Duration::ZERO };
+    let control::Command::Rules(change) = &**command else { return Duration::ZERO };
+    let bytes = change.text.as_deref().map_or(0, str::len);
+    PER_BYTE.saturating_mul(u32::try_from(bytes).unwrap_or(u32::MAX))
 }
 
 #[cfg(test)]

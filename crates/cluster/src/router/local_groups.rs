@@ -85,7 +85,9 @@ impl LocalGroups {
         entry: Bytes,
         deadline: Instant,
     ) -> Result<A, AttemptError> {
-        let deadline = deadline.min(Instant::now() + APPLIED_MAX);
+        // A rule file can take longer to replicate, and a retry would append it again.
+        let deadline =
+            if group == GroupId::CONTROL { deadline } else { deadline.min(Instant::now() + APPLIED_MAX) };
         let mut proposal = pin!(self.runner.propose(group, entry, deadline));
         loop {
             tokio::select! {

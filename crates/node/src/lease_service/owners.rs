@@ -27,6 +27,11 @@ pub(crate) trait Owners: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Whether this node is much slower than its peers.
+    fn is_slow(&self) -> bool {
+        false
+    }
+
     /// The reply to a sidecar's check of one counter, if that needs no waiting. `None`: nothing was charged.
     fn check_locally(&self, _: &LimitSpec, _: Demand, _: RequestId) -> Option<Reply> {
         None
@@ -94,6 +99,10 @@ impl Owners for LocalAuthority {
 }
 
 impl Owners for ClusterAuthority {
+    fn is_slow(&self) -> bool {
+        self.cluster().has_alarm(leasehold_cluster::Alarm::Slow)
+    }
+
     fn shards(&self) -> Option<Shards> {
         match &*self.cluster().phase().borrow() {
             Phase::Member(control) => control.layout().map(|layout| layout.shards),

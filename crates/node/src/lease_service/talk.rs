@@ -128,6 +128,7 @@ impl<O: Owners, L: Lender> Talk<O, L> {
     pub(super) async fn on(&mut self, requests: &mut Requests, responses: &Responses) -> Result<(), Status> {
         let (draining, is_primary) = (self.shared.draining.clone(), self.role == Role::Primary);
         let (mut rules, mut leaders) = (self.shared.rules.changes(), self.shared.leaders.subscribe());
+        let mut became_slow = self.shared.became_slow.subscribe();
         rules.mark_changed();
         if !leaders.borrow().is_empty() {
             leaders.mark_changed();
@@ -165,6 +166,7 @@ impl<O: Owners, L: Lender> Talk<O, L> {
                     self.rules_due = is_primary;
                 }
                 Ok(()) = leaders.changed(), if takes_leaders => self.leaders = Some(leaders.borrow().clone()),
+                Ok(()) = became_slow.changed(), if is_primary => self.go_away = true,
                 () = draining.cancelled(), if leaving.is_none() => {
                     self.go_away = true;
                     self.leaving = Some(Instant::now() + LEAVING_MAX);
