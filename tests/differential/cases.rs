@@ -226,7 +226,7 @@ fn a_ratelimit_file_is_decided_from_memory_and_counts_refused_requests() {
             1,
             "domain: api\ndescriptors: [{ key: user, rate_limit: { unit: minute, requests_per_unit: 100 } }]",
         );
-        assert_eq!(passed(&world, 30, costs([1; 120])).await, 100);
+        assert_eq!(passed(&world, 30, vec![Call::check("a", 1); 120]).await, 100);
         assert!(world.cluster.meters.read().of(leasehold_router::Count::Unlogged) >= 90);
         world.send(0, &Call::check("a", 25).recording(Usage::Refund)).await;
         assert_eq!(world.remaining("a").await, [5]);
