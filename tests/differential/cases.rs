@@ -280,3 +280,14 @@ fn a_request_that_loses_to_another_region_starts_a_lockout() {
         assert_eq!(world.remaining("a").await, [0]);
     });
 }
+
+#[test]
+fn a_cached_denial_follows_usage_that_is_reported_elsewhere() {
+    in_regions(&["limit: 1/hour"], async |world| {
+        assert_eq!(passed(world, 1_000, costs([1, 1])).await, 1);
+        world.send(1, &Call::check("a", 1).recording(Usage::Report)).await;
+        pause(1_000).await;
+        let retry = world.send(0, &Call::check("a", 1)).await.retry_after();
+        assert!(retry > Some(RetryAfter::In(Nanos::from_secs(7_000))), "{retry:?}");
+    });
+}

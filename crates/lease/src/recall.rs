@@ -149,7 +149,7 @@ impl Recalls {
         self.notices.push(Notice::Credit { key_high: key.high });
     }
 
-    /// An empty counter was refunded.
+    /// An empty counter was refunded, or its retry time has changed otherwise.
     pub fn refunded(&mut self, key: Key, at: Stamp) {
         let history = self.history(key);
         if !within(history.credited_at, NOTICE_INTERVAL, at) {

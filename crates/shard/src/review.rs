@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_lease::recall::{Counter, PROVISIONAL, Recalls};
-use leasehold_limit::{Ask, Decision, Operation};
+use leasehold_limit::{Ask, CommitMode, Decision, Operation};
 use leasehold_model::{Key, Stamp};
 
 use crate::evaluate::Numbers;
@@ -23,6 +23,8 @@ impl Shard {
                 let (sum, _) = refunded.entry(key).or_insert((0, spec));
                 *sum = sum.saturating_add(units);
             }
+            // A cached denial would keep the retry time of before the report.
+            deepened(&batch.limits, command, reply).for_each(|key| recalls.refunded(key, at));
             self.review_reply(recalls, &batch.limits, command, reply, at);
         }
         for (key, (units, spec)) in refunded {
@@ -214,4 +216,22 @@ fn refunds<'a>(
         }
         _ => Vec::new(),
     }
+}
+
+/// The leasable counters that were used up already when a command reported more usage.
+fn deepened(limits: &[LimitSpec], command: &Command, reply: &Reply) -> impl Iterator<Item = Key> {
+    let (demands, decisions) = match (command, reply) {
+        (Command::Acquire(acquire), Reply::Acquired(acquired)) => {
+            (&acquire.demands[..], &acquired.decisions[..])
+        }
+        _ => Default::default(),
+    };
+    let is_report = |spec: &LimitSpec| {
+        spec.limit.operation() == Operation::Report && spec.limit.commit_mode() == CommitMode::WriteBehind
+    };
+    demands
+        .iter()
+        .zip(decisions)
+        .filter(move |(demand, decision)| !decision.allowed && demand.spec(limits).is_some_and(is_report))
+        .map(|(demand, _)| demand.key)
 }
