@@ -1,4 +1,4 @@
-//! Wall time, for headers and events that carry it. Nothing is decided by it.
+//! Wall time, for headers and events. No decision depends on it.
 
 pub(crate) use leasehold_platform::wall_time as wall;
 

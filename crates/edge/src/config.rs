@@ -1,4 +1,4 @@
-//! The configuration of an edge: plain structs, read from YAML and checked as a whole before any port opens.
+//! A sidecar's configuration: plain structs, read from YAML and validated before any port opens.
 
 mod fields;
 mod read;
@@ -10,9 +10,9 @@ use std::time::Duration;
 use leasehold_client::stream::Address;
 use leasehold_lease::LIFETIME_DEFAULT;
 use leasehold_model::Nanos;
-use leasehold_service::config::read::same;
+use leasehold_service::config::read::addresses_conflict;
 use leasehold_service::config::{
-    AccessConfig, AddressConfig, AuthorizeConfig, ConfigError, DoorConfig, HttpConfig, IntakeConfig,
+    AccessConfig, AddressConfig, AuthorizeConfig, ConfigError, HttpConfig, IntakeConfig, ListenerConfig,
     LogConfig, TlsConfig, TracesConfig,
 };
 use serde::{Deserialize, Serialize};
@@ -22,50 +22,49 @@ pub use fields::parse_upstream;
 /// The default configuration, every field with its comment. Reading it gives `Config::default()`.
 pub const DEFAULT_CONFIG_YAML: &str = include_str!("config/default.yaml");
 
-/// What an edge is called that isn't told.
 const NAME_DEFAULT: &str = "edge";
 
-/// An edge's configuration, checked.
+/// A sidecar's validated configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Where nodes serve their clients: nodes of one cluster, or one that runs alone.
+    /// Client addresses of the nodes of one cluster, or of a standalone node.
     #[serde(
         deserialize_with = "fields::upstreams",
         serialize_with = "leasehold_service::config::fields::texts"
     )]
     pub upstreams: Vec<Address>,
-    /// The nodes' region that this edge is in: those are leased from, others only while none of them answers. `None`: from any.
+    /// The sidecar prefers nodes of this region, and uses others only while none responds. `None`: no preference.
     #[serde(deserialize_with = "fields::region")]
     pub region: Option<String>,
-    /// What the nodes' operators see of this edge.
+    /// The name that the nodes' admin API shows for this sidecar.
     #[serde(deserialize_with = "fields::name")]
     pub name: String,
     /// The rules to start from when no node is reachable.
     pub rules: RulesConfig,
-    /// The doors for clients: HTTP, gRPC and Envoy RLS.
+    /// The client listeners: HTTP, gRPC and Envoy RLS.
     pub clients: ClientsConfig,
-    /// The door for operators.
-    pub admin: DoorConfig,
-    /// Certificates: for nodes at `https://` addresses, and for the doors. `None`: nothing is encrypted.
+    /// The admin listener.
+    pub admin: ListenerConfig,
+    /// Certificates: for nodes at `https://` addresses, and for the listeners. `None`: nothing is encrypted.
     pub tls: Option<TlsConfig>,
-    /// Who may ask at the clients' port without a certificate.
+    /// Who may use the client port without a certificate.
     pub access: AccessConfig,
-    /// Who is calling.
+    /// How the client's address is determined.
     pub addresses: AddressConfig,
-    /// The door for proxies, `/v1/authorize`.
+    /// The forward-auth endpoint for proxies, `/v1/authorize`.
     pub authorize: AuthorizeConfig,
-    /// How HTTP answers look.
+    /// The format of HTTP responses.
     pub http: HttpConfig,
-    /// What each door for clients takes in.
+    /// Limits on each client listener's connections and requests.
     pub intake: IntakeConfig,
-    /// What is held, and how long a request waits for more.
+    /// Lease sizes and timeouts.
     pub wallet: WalletConfig,
     /// Logs.
     pub log: LogConfig,
     /// Traces of requests.
     pub traces: TracesConfig,
-    /// How long what is in flight may take to finish at shutdown, and what is held to be handed back.
+    /// How long shutdown may take to finish in-flight requests and return leases.
     #[serde(deserialize_with = "leasehold_service::config::fields::drain_seconds")]
     pub drain_seconds: u64,
 }
@@ -88,10 +87,9 @@ pub struct ClientsConfig {
     /// Address and port; port 0 takes any free one. `None`: no port.
     #[serde(deserialize_with = "fields::socket_addr")]
     pub listen: Option<SocketAddr>,
-    /// Says yes to unencrypted traffic, where there are certificates and where other machines come from. Loopback without
-    /// certificates needs no such word.
+    /// Serve without TLS. Not needed on loopback if no certificates are configured.
     pub plaintext: bool,
-    /// A socket file. `None`: none.
+    /// The path of a Unix socket, if one is served.
     #[serde(deserialize_with = "fields::socket_path")]
     pub unix: Option<PathBuf>,
     /// Permissions of the socket file.
@@ -102,28 +100,28 @@ pub struct ClientsConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mode(pub u32);
 
-/// What is held, and how long a request waits for more.
+/// Lease sizes and timeouts.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct WalletConfig {
-    /// How long a request waits that names no time. Then its rule's `on_unavailable` stands in.
+    /// The timeout of a request that sets none. After it, the rule's `on_unavailable` decides.
     #[serde(deserialize_with = "fields::patience_ms")]
     pub patience_ms: u64,
-    /// For how long to ask for leases.
+    /// The lease duration to request.
     #[serde(deserialize_with = "fields::lifetime_ms")]
     pub lifetime_ms: u64,
-    /// Demand of so much time is held, besides that of a round trip.
+    /// A lease is sized for the expected demand of this much time, plus one round trip.
     #[serde(deserialize_with = "fields::horizon_ms")]
     pub horizon_ms: u64,
-    /// After so long without a request a counter's units go back.
+    /// A counter's tokens are returned after this long without a request.
     #[serde(deserialize_with = "fields::horizon_ms")]
     pub idle_ms: u64,
-    /// Counters that units are held of, about. Others are asked for each time.
+    /// The approximate number of counters with a lease. Checks of further counters go to their owners.
     #[serde(deserialize_with = "leasehold_service::config::fields::positive_u32")]
     pub keys_max: u32,
 }
 
-/// What the command line names instead of a file.
+/// Command-line overrides of the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
     /// Instead of `upstreams`, if any.
@@ -134,7 +132,7 @@ pub struct Flags {
     pub name: Option<String>,
     /// Instead of `clients.listen`.
     pub http: Option<SocketAddr>,
-    /// Instead of `clients.unix`; without `http` no port is served beside it.
+    /// Instead of `clients.unix`. Without `http`, it also disables the TCP listener.
     pub unix: Option<PathBuf>,
     /// Instead of `admin.listen`.
     pub admin: Option<SocketAddr>,
@@ -146,14 +144,14 @@ impl Config {
     /// Reads and checks a configuration. `file_name` only goes into errors.
     ///
     /// # Errors
-    /// The first mistake found.
+    /// The first error found.
     #[inline]
     pub fn from_yaml(file_name: &str, text: &str) -> Result<Self, ConfigError> {
         read::config(file_name, text)
     }
 
-    /// This, with what the command line says. Without certificates a door named there is served in plaintext wherever it
-    /// listens: naming it is the explicit word.
+    /// Applies the flags. Without certificates, an address given by a flag is served in plaintext even if it is not
+    /// loopback.
     ///
     /// # Errors
     /// What is wrong with a flag, and what to write instead.
@@ -180,12 +178,12 @@ impl Config {
             self.clients = ClientsConfig { listen: http, plaintext, ..self.clients };
         }
         if let Some(listen) = admin {
-            self.admin = DoorConfig { listen, plaintext };
+            self.admin = ListenerConfig { listen, plaintext };
         }
         if let Some(node) = self.needs_certificates() {
             return Err(format!("{node}: https takes certificates; give --ca, --cert and --key"));
         }
-        if self.clients.listen.is_some_and(|clients| same(clients, self.admin.listen)) {
+        if self.clients.listen.is_some_and(|clients| addresses_conflict(clients, self.admin.listen)) {
             return Err(format!(
                 "{} is for clients and for operators; choose another with --admin",
                 self.admin.listen
@@ -196,7 +194,7 @@ impl Config {
 }
 
 impl Config {
-    /// A node that is reached over TLS, when there are no certificates.
+    /// The first TLS upstream, if no certificates are configured.
     fn needs_certificates(&self) -> Option<&Address> {
         let is_tls = |address: &&Address| matches!(address, Address::Tls(_));
         self.upstreams.iter().find(is_tls).filter(|_| self.tls.is_none())
@@ -204,13 +202,13 @@ impl Config {
 }
 
 impl WalletConfig {
-    /// How long a request waits.
+    /// The timeout of a request that sets none.
     #[must_use]
     pub const fn patience(&self) -> Duration {
         Duration::from_millis(self.patience_ms)
     }
 
-    /// As a wallet takes it.
+    /// Converts to the settings of the `lease` crate.
     #[must_use]
     pub fn settings(&self) -> leasehold_lease::Settings {
         leasehold_lease::Settings {
@@ -231,7 +229,7 @@ impl Default for Config {
             name: NAME_DEFAULT.to_owned(),
             rules: RulesConfig::default(),
             clients: ClientsConfig::default(),
-            admin: DoorConfig { listen: (Ipv4Addr::LOCALHOST, 7682).into(), plaintext: false },
+            admin: ListenerConfig { listen: (Ipv4Addr::LOCALHOST, 7682).into(), plaintext: false },
             tls: None,
             access: AccessConfig::default(),
             addresses: AddressConfig::default(),

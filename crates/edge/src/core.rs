@@ -1,4 +1,4 @@
-//! What the doors stand on: an engine over leases, the rules that nodes hand out, and what is counted.
+//! The state behind a sidecar's listeners: the decision engine, with its leases, the rules from its node, and metrics.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,47 +16,47 @@ use leasehold_limit::rules::RuleBook;
 use leasehold_model::{BootTime, Nanos, RequestId};
 use leasehold_service::decisions::Reported;
 use leasehold_service::metrics::{Metrics, RuleMeters};
-use leasehold_service::{EventLog, Fullness, Gate, TrafficLog};
+use leasehold_service::{EventLog, KeyLimitLog, ReadinessGate, TrafficLog};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::startup_rules::{StartupRules, write_cache};
 use crate::{OwnRules, clock};
 
-/// Counters that one request may be charged to; more are refused as invalid, as a node would.
+/// The most counters that one request may charge. More are rejected as invalid, as on a node.
 const DEMANDS_MAX: usize = 256;
 
 /// How long a node that is not known to be down has to send its rules, before the startup rules are used.
-const FIRST_RULES_WITHIN: Duration = Duration::from_secs(1);
+const FIRST_RULES_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the connection is checked meanwhile.
 const STARTUP_POLL: Duration = Duration::from_millis(10);
 
 type Active = leasehold_decide::Active<RuleMeters>;
 
-/// The process behind the doors.
+/// See the module.
 #[derive(Debug)]
 pub(crate) struct Core {
     pub(crate) stream: NodeStream,
     pub(crate) authority: Arc<LeaseAuthority<NodeStream>>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) gate: Arc<ReadinessGate>,
     pub(crate) started: BootTime,
     pub(crate) top_keys: Arc<TopKeys>,
     pub(crate) events: Arc<EventLog>,
-    /// What the rules said of late.
+    /// Recent verdicts per rule.
     pub(crate) traffic: TrafficLog,
-    /// Says whose limits may be spent here; none: all.
+    /// The certificate lists the allowed domains. `None`: all are allowed.
     credentials: Option<Credentials>,
-    engine: Engine<LeaseAuthority<NodeStream>, Base>,
+    engine: Engine<LeaseAuthority<NodeStream>, EngineHost>,
 }
 
-/// What the engine decides in.
+/// Supplies the engine with rules and readiness, and records its decisions.
 #[derive(Debug)]
-struct Base {
+struct EngineHost {
     active: ArcSwapOption<Active>,
     metrics: Arc<Metrics>,
-    gate: Arc<Gate>,
-    fullness: Fullness,
+    gate: Arc<ReadinessGate>,
+    key_limit_log: KeyLimitLog,
     top_keys: Arc<TopKeys>,
     stream: NodeStream,
     startup: Option<StartupRules>,
@@ -67,7 +67,7 @@ struct Base {
 }
 
 impl Core {
-    /// Without rules yet.
+    /// Starts without active rules.
     pub(crate) fn new(
         stream: NodeStream,
         authority: Arc<LeaseAuthority<NodeStream>>,
@@ -75,13 +75,13 @@ impl Core {
         credentials: Option<Credentials>,
         startup: Option<StartupRules>,
     ) -> Self {
-        let gate = Arc::new(Gate::closed("starting"));
+        let gate = Arc::new(ReadinessGate::closed("starting"));
         let top_keys = Arc::new(TopKeys::new(false));
-        let base = Base {
+        let host = EngineHost {
             active: ArcSwapOption::empty(),
             metrics: Arc::clone(&metrics),
             gate: Arc::clone(&gate),
-            fullness: Fullness::default(),
+            key_limit_log: KeyLimitLog::default(),
             top_keys: Arc::clone(&top_keys),
             stream: stream.clone(),
             last_known: startup.as_ref().map(|StartupRules { book, region, .. }| {
@@ -94,7 +94,7 @@ impl Core {
             startup,
             unkeyed: ArcSwapOption::empty(),
         };
-        let engine = Engine::new(base, Arc::clone(&authority), DEMANDS_MAX);
+        let engine = Engine::new(host, Arc::clone(&authority), DEMANDS_MAX);
         let (events, traffic) = (Arc::new(EventLog::new(clock::wall())), TrafficLog::default());
         Self {
             stream,
@@ -110,8 +110,9 @@ impl Core {
         }
     }
 
-    /// Whether this edge may spend a domain's limits. Nodes hand out no rules of others, and without rules everything passes.
-    fn may_spend(&self, domain: &str) -> Result<(), CheckError> {
+    /// Rejects a domain that the certificate does not allow. Nodes send no rules for it, so its requests would otherwise all
+    /// pass.
+    fn authorize_domain(&self, domain: &str) -> Result<(), CheckError> {
         let Some(name) = self.credentials.as_ref().and_then(Credentials::name) else { return Ok(()) };
         if name.domains.has(domain) {
             return Ok(());
@@ -122,12 +123,12 @@ impl Core {
         )))
     }
 
-    /// The rule set in force. `None`: no node has handed one out yet.
+    /// The active rules, if there are any yet.
     pub(crate) fn book(&self) -> Option<Arc<RuleBook>> {
         self.engine.host().active().map(|active| Arc::clone(&active.book))
     }
 
-    /// Puts every rule set from a node in force and into the `cache`, until `stop`.
+    /// Activates every rule set from a node and writes it to `cache`, until `stop`.
     pub(crate) async fn follow(self: Arc<Self>, cache: Option<PathBuf>, stop: CancellationToken) {
         let mut rules = self.stream.rules();
         if let Some(startup) = &self.engine.host().startup {
@@ -135,13 +136,13 @@ impl Core {
             if rules.borrow().is_none() {
                 let source = if startup.is_offline { "rules.files" } else { "rules.cache" };
                 tracing::warn!(source, "starting without rules from a node");
-                self.put_in_force(&startup.book, startup.region.clone());
+                self.activate(&startup.book, startup.region.clone());
             }
         }
         loop {
             let known = rules.borrow_and_update().clone();
             if let Some(known) = known {
-                self.put_in_force(&known.book, known.region.clone());
+                self.activate(&known.book, known.region.clone());
                 if let Some(path) = cache.clone()
                     && let Ok(Err(error)) =
                         leasehold_task::spawn_blocking(move || write_cache(&path, &known)).await
@@ -171,12 +172,12 @@ impl Core {
                 (Some(book), None) => {
                     tracing::warn!("no node is reachable yet, so nothing is counted");
                     self.engine.host().unkeyed.store(Some(Arc::clone(&book)));
-                    self.put_in_force(&book, None);
+                    self.activate(&book, None);
                 }
                 (Some(book), Some(known)) => {
                     let (own, region) = (own.clone(), known.region.clone());
                     match leasehold_task::spawn_blocking(move || own.keyed(&book, &known)).await {
-                        Ok(Some(book)) => self.put_in_force(&Arc::new(book), region),
+                        Ok(Some(book)) => self.activate(&Arc::new(book), region),
                         Ok(None) | Err(_) => {
                             tracing::error!("cannot derive counter keys: please report this")
                         }
@@ -192,22 +193,22 @@ impl Core {
     }
 
     async fn await_first_rules(&self) {
-        let (rules, deadline) = (self.stream.rules(), Instant::now() + FIRST_RULES_WITHIN);
+        let (rules, deadline) = (self.stream.rules(), Instant::now() + FIRST_RULES_TIMEOUT);
         while rules.borrow().is_none() && self.stream.away().is_none() && Instant::now() < deadline {
             sleep(STARTUP_POLL).await;
         }
     }
 
-    fn put_in_force(&self, book: &Arc<RuleBook>, region: Option<Region>) {
-        let base = self.engine.host();
+    fn activate(&self, book: &Arc<RuleBook>, region: Option<Region>) {
+        let host = self.engine.host();
         let book = Arc::clone(book);
         let meters = self.metrics.meters(&book);
         let (version, domains) = (book.version, book.domains.len());
         let next = Arc::new(Active { book, meters, region });
-        let old = base.active.swap(Some(Arc::clone(&next)));
-        // Refusals of the old rules are none of the new ones.
+        let old = host.active.swap(Some(Arc::clone(&next)));
+        // Cached denials do not apply under the new rules.
         self.authority.rules_changed();
-        if let Some(old) = old.or_else(|| base.last_known()) {
+        if let Some(old) = old.or_else(|| host.last_known()) {
             self.metrics.forget_rules_missing_from(&old.book, &next.book);
         }
         self.metrics.rules_version(version);
@@ -215,8 +216,8 @@ impl Core {
         tracing::info!(%version, domains, "rules in force");
     }
 
-    /// Notes what the rules said since the last step of time.
-    pub(crate) fn note_traffic(&self, reported: &mut Reported) {
+    /// Adds the latest verdicts to the traffic log, and reports them to the node.
+    pub(crate) fn record_traffic(&self, reported: &mut Reported) {
         if let Some(active) = self.engine.host().active() {
             let tallies = || active.meters.tallies(&active.book);
             self.traffic.note(SystemClock.boot(), tallies);
@@ -224,13 +225,13 @@ impl Core {
         }
     }
 
-    /// Why some answers are what stands in for counters. `None`: their owners can be asked.
+    /// Why no node is usable, so that failure modes decide. `None` in normal operation.
     pub(crate) fn degraded(&self) -> Option<String> {
         self.stream.away().map(|away| away.to_string())
     }
 }
 
-impl Host for Base {
+impl Host for EngineHost {
     type Meters = RuleMeters;
 
     fn active(&self) -> Option<Arc<Active>> {
@@ -247,7 +248,7 @@ impl Host for Base {
                 let why = self.stream.away().map_or_else(String::new, |away| format!(": {away}"));
                 Readiness::NotReady(format!("waiting for a node to hand out its rules{why}"))
             }
-            said @ (Readiness::Ready | Readiness::NotReady(_)) => said,
+            readiness @ (Readiness::Ready | Readiness::NotReady(_)) => readiness,
         }
     }
 
@@ -264,8 +265,8 @@ impl Host for Base {
         if self.top_keys.draws() {
             let region = active.region.as_ref();
             self.top_keys.see(SystemClock.boot(), region, request, answer);
-            if let Some(told) = self.stream.asked_keys() {
-                asked_keys(region, request, answer).into_iter().for_each(|key| told.note(key));
+            if let Some(samples) = self.stream.asked_keys() {
+                asked_keys(region, request, answer).into_iter().for_each(|key| samples.note(key));
             }
         }
     }
@@ -275,7 +276,7 @@ impl Host for Base {
     }
 
     fn full(&self, domain: &str) {
-        self.fullness.note(domain, SystemClock.boot());
+        self.key_limit_log.note(domain, SystemClock.boot());
     }
 }
 
@@ -285,7 +286,7 @@ impl Decider for Core {
         request: &'a Request<'a>,
         budget: Option<Duration>,
     ) -> Result<Answer, CheckError> {
-        self.may_spend(request.domain)?;
+        self.authorize_domain(request.domain)?;
         self.engine.check(request, budget).await
     }
 
@@ -294,7 +295,7 @@ impl Decider for Core {
         request: &'a Request<'a>,
         options: CheckOptions<'a>,
     ) -> Result<Answer, CheckError> {
-        self.may_spend(request.domain)?;
+        self.authorize_domain(request.domain)?;
         self.engine.check_with(request, options).await
     }
 
@@ -303,7 +304,7 @@ impl Decider for Core {
     }
 
     async fn reset<'a>(&'a self, target: ResetTarget<'a>) -> Result<u32, CheckError> {
-        self.may_spend(target.domain)?;
+        self.authorize_domain(target.domain)?;
         self.engine.reset(target).await
     }
 

@@ -1,4 +1,4 @@
-//! A running edge: what was bound, what it serves, and how it hands back what it holds.
+//! A running sidecar: startup, its listeners, and graceful shutdown.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,9 +15,9 @@ use leasehold_front::{
     ClientDoor, Entrance, ListenerOptions, Readiness, RulesStatus, SocketError, SocketListener, admin_router,
 };
 use leasehold_identity::{Credentials, Domains, Role};
-use leasehold_service::doors::{self, ADMIN_DRAIN, CUT_OFF_WITHIN, Served, Stuck};
+use leasehold_service::listeners::{self, ADMIN_DRAIN, CLOSE_GRACE, CloseError, RunningListener};
 use leasehold_service::security::{FileError, Watch};
-use leasehold_service::{Happened, Security};
+use leasehold_service::{NewEvent, Security};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -25,15 +25,15 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::config::Config;
 use crate::core::Core;
+use crate::events::record_events;
 use crate::metrics::metrics;
-use crate::observe::observe;
 use crate::startup_rules::StartupRules;
 use crate::{OwnRules, clock};
 
-/// How long goodbye to the node may take once everything is handed back.
-const GOODBYE_WITHIN: Duration = Duration::from_secs(1);
+/// The least time allowed for closing the stream after the leases are returned.
+const STREAM_CLOSE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-/// Why an edge did not start. Nothing is left running.
+/// Why a sidecar did not start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A port could not be bound.
@@ -41,26 +41,26 @@ pub enum StartError {
     Bind {
         /// The field of the configuration.
         field: &'static str,
-        /// As configured.
+        /// The configured address.
         addr: SocketAddr,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// Certificates, API keys or rules could not be read, or aren't any.
+    /// Certificates, API keys or rules are unreadable or malformed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A certificate that isn't an edge's.
+    /// The certificate has the wrong role or domains for this sidecar.
     #[error("tls.certificate: {0}")]
     Certificate(String),
-    /// Reading files was cut off.
+    /// The task that reads the files panicked or was cancelled.
     #[error("reading certificates: {0}")]
     Reading(#[from] tokio::task::JoinError),
-    /// A socket file could not be listened on.
+    /// The Unix socket could not be bound.
     #[error("clients.unix {path}: {source}")]
     Socket {
-        /// As configured.
+        /// The configured path.
         path: PathBuf,
-        /// What is in the way.
+        /// The cause.
         source: SocketError,
     },
 }
@@ -75,22 +75,21 @@ pub struct StartOptions {
     pub connection_age_max: Option<Duration>,
 }
 
-/// An edge that serves until it is [drained](Self::drain). Dropped, it stops as well; what it holds then ends with its
-/// leases.
+/// A sidecar that serves until it is [drained](Self::drain). Dropping it stops it at once, and leaves its leases to expire.
 #[derive(Debug)]
 pub struct Edge {
     core: Arc<Core>,
-    clients: Option<Served>,
-    socket: Option<Served<PathBuf>>,
-    admin: Served,
+    clients: Option<RunningListener>,
+    socket: Option<RunningListener<PathBuf>>,
+    admin: RunningListener,
     follow: JoinHandle<()>,
-    observing: JoinHandle<()>,
+    event_recorder: JoinHandle<()>,
     drain: Duration,
     stop: CancellationToken,
     _stopped: DropGuard,
 }
 
-/// Everything that is listened on, with nobody behind it yet.
+/// The listeners, bound but not served yet.
 struct Ports {
     clients: Option<(TcpListener, SocketAddr)>,
     socket: Option<(SocketListener, PathBuf)>,
@@ -98,11 +97,11 @@ struct Ports {
 }
 
 impl Edge {
-    /// Binds the ports, serves, and begins to connect to a node. It is ready as soon as one has handed out its rules,
-    /// or none is reachable and it has cached or local ones.
+    /// Binds the ports, serves, and starts connecting to a node. The sidecar is ready once a node has sent its rules, or
+    /// none is reachable and there are cached or local rules.
     ///
     /// # Errors
-    /// [`StartError`] names the field to mend.
+    /// [`StartError`] names the field to fix.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         Self::start_with(config, StartOptions::default()).await
     }
@@ -110,7 +109,7 @@ impl Edge {
     /// Like [`Self::start`], with options.
     ///
     /// # Errors
-    /// [`StartError`] names the field to mend.
+    /// [`StartError`] names the field to fix.
     pub async fn start_with(config: Config, options: StartOptions) -> Result<Self, StartError> {
         Self::boxed_start(config, options).await
     }
@@ -147,7 +146,7 @@ impl Edge {
         let core = Arc::new(core);
         core.gate.set(Readiness::Ready);
         let stop = CancellationToken::new();
-        let observing = leasehold_task::spawn(observe(Arc::clone(&core), stop.clone()));
+        let event_recorder = leasehold_task::spawn(record_events(Arc::clone(&core), stop.clone()));
         let follow = match options.own_rules {
             Some(own) => leasehold_task::spawn(Arc::clone(&core).follow_own(own, stop.clone())),
             None => leasehold_task::spawn(Arc::clone(&core).follow(config.rules.cache.clone(), stop.clone())),
@@ -155,29 +154,29 @@ impl Edge {
         leasehold_task::spawn(watch.run(stop.clone()));
         let http = || {
             let epoch = Arc::new(clock::epoch_seconds);
-            doors::http_door(&config.http, &config.authorize, &config.addresses, epoch)
+            listeners::http_config(&config.http, &config.authorize, &config.addresses, epoch)
         };
-        let limits = doors::client_limits(&config.intake, config.drain_seconds);
-        let door = || ClientDoor::new(Arc::clone(&core), http());
+        let limits = listeners::client_limits(&config.intake, config.drain_seconds);
+        let api = || ClientDoor::new(Arc::clone(&core), http());
         let port = |port: (TcpListener, SocketAddr)| {
-            let entrance = security.clients(config.clients.plaintext);
-            security.warn_of_plaintext("clients.listen", port.1, &entrance);
+            let client_access = security.clients(config.clients.plaintext);
+            security.warn_of_plaintext("clients.listen", port.1, &client_access);
             let listener = ListenerOptions::with_age_max(options.connection_age_max).apply(port.0);
-            Served::open((listener, port.1), door(), entrance, limits.clone(), &stop)
+            RunningListener::open((listener, port.1), api(), client_access, limits.clone(), &stop)
         };
         let operators = security.operators(config.admin.plaintext);
         security.warn_of_plaintext("admin.listen", ports.admin.1, &operators);
         let admin = admin_router(Arc::clone(&core));
-        // Whoever may open the socket's file may ask.
-        let socket = |socket| Served::open(socket, door(), Entrance::open(), limits.clone(), &stop);
+        // The socket's file permissions are its only access control.
+        let socket = |socket| RunningListener::open(socket, api(), Entrance::open(), limits.clone(), &stop);
         let edge = Self {
             clients: ports.clients.map(port),
             socket: ports.socket.map(socket),
-            admin: Served::open(ports.admin, admin, operators, doors::admin_limits(), &stop),
+            admin: RunningListener::open(ports.admin, admin, operators, listeners::admin_limits(), &stop),
             core,
             drain: limits.drain_timeout,
             follow,
-            observing,
+            event_recorder,
             _stopped: stop.clone().drop_guard(),
             stop,
         };
@@ -190,25 +189,25 @@ impl Edge {
         Ok(edge)
     }
 
-    /// Where clients are served over TCP.
+    /// The bound address of the TCP client listener.
     #[must_use]
     pub fn clients_addr(&self) -> Option<SocketAddr> {
         self.clients.as_ref().map(|served| served.addr)
     }
 
-    /// Where clients are served over a socket file.
+    /// The path of the Unix socket.
     #[must_use]
     pub fn socket_path(&self) -> Option<&Path> {
         self.socket.as_ref().map(|served| &*served.addr)
     }
 
-    /// Where operators are served.
+    /// The bound address of the admin listener.
     #[must_use]
     pub const fn admin_addr(&self) -> SocketAddr {
         self.admin.addr
     }
 
-    /// Why traffic should not come here yet; `None` when it should.
+    /// Why the sidecar is not ready, or `None` if it is.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
         match self.core.readiness() {
@@ -223,34 +222,34 @@ impl Edge {
         Backend::new(Arc::clone(&self.core), rules)
     }
 
-    /// What it did so far, in numbers.
+    /// Decision and lease statistics since startup.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.core.authority.counts()
     }
 
-    /// Stops: not ready first, then no new connections; what is in flight finishes, by the owners, while everything held is
-    /// handed back, within `drain_seconds`. Returns whether all of that was done in time. What isn't handed back ends with
-    /// its leases, unspent.
+    /// Shuts down gracefully. The sidecar reports not ready, stops accepting connections, and returns its leases while
+    /// owners decide the in-flight requests. Returns whether all of that finished within `drain_seconds`. Unreturned tokens
+    /// are wasted.
     pub async fn drain(self) -> bool {
         tracing::info!(seconds = self.drain.as_secs(), "draining");
         let text = "this sidecar is stopping: it finishes requests in flight and returns its leases";
-        self.core.events.record(clock::wall(), Happened::new(EventKind::Draining, text));
+        self.core.events.record(clock::wall(), NewEvent::new(EventKind::Draining, text));
         self.core.gate.drain();
-        let within = self.drain.saturating_add(CUT_OFF_WITHIN);
+        let timeout = self.drain.saturating_add(CLOSE_GRACE);
         let deadline = Instant::now() + self.drain;
         let (clients, socket, returned) = tokio::join!(
-            close(self.clients, within),
-            close(self.socket, within),
+            close(self.clients, timeout),
+            close(self.socket, timeout),
             self.core.authority.return_all(deadline)
         );
-        let left = deadline.saturating_duration_since(Instant::now()).max(GOODBYE_WITHIN);
+        let left = deadline.saturating_duration_since(Instant::now()).max(STREAM_CLOSE_TIMEOUT_MIN);
         let closed = self.core.stream.close(left).await;
         self.core.events.close();
-        let _ = self.admin.close(ADMIN_DRAIN.saturating_add(CUT_OFF_WITHIN)).await;
+        let _ = self.admin.close(ADMIN_DRAIN.saturating_add(CLOSE_GRACE)).await;
         self.stop.cancel();
         self.follow.abort();
-        self.observing.abort();
+        self.event_recorder.abort();
         if !returned {
             tracing::warn!("not all leased tokens were returned: the rest count as spent");
         }
@@ -263,7 +262,7 @@ impl Edge {
     }
 }
 
-/// Whether the certificate, if there is one, is that of an edge that may spend anything.
+/// Checks that the certificate, if there is one, has the role `edge` and suitable domains.
 fn check_certificate(security: &Security, has_own_rules: bool) -> Result<(), StartError> {
     let Some(name) = security.credentials.as_ref().and_then(Credentials::name) else { return Ok(()) };
     if name.role != Role::Edge {
@@ -287,24 +286,24 @@ fn check_certificate(security: &Security, has_own_rules: bool) -> Result<(), Sta
     Ok(())
 }
 
-/// Says at start that rules and tokens come over the network as they are.
+/// Warns if the connection to a node on another machine is unencrypted.
 fn warn_of_plaintext(node: &Address) {
     let Address::Tcp(host) = node else { return };
     let bare = host.rsplit_once(':').map_or(host.as_str(), |(host, _)| host);
     let bare = bare.trim_start_matches('[').trim_end_matches(']');
-    let is_here = bare.parse::<std::net::IpAddr>().map_or(bare == "localhost", |ip| ip.is_loopback());
-    if !is_here {
+    let is_loopback = bare.parse::<std::net::IpAddr>().map_or(bare == "localhost", |ip| ip.is_loopback());
+    if !is_loopback {
         tracing::warn!(%node, "talks to a node on another machine unencrypted");
     }
 }
 
-/// Closes a door, if there is one; whether all that was in flight finished.
-async fn close<A>(door: Option<Served<A>>, within: Duration) -> bool {
-    match door {
+/// Closes a listener, if there is one. Returns whether all its in-flight requests finished.
+async fn close<A>(server: Option<RunningListener<A>>, timeout: Duration) -> bool {
+    match server {
         None => true,
-        Some(door) => match door.close(within).await {
+        Some(server) => match server.close(timeout).await {
             Ok(cut_off) => cut_off == 0,
-            Err(Stuck) => false,
+            Err(CloseError) => false,
         },
     }
 }
@@ -329,5 +328,5 @@ impl Ports {
 }
 
 async fn bind(field: &'static str, addr: SocketAddr) -> Result<(TcpListener, SocketAddr), StartError> {
-    doors::bind(addr).await.map_err(|source| StartError::Bind { field, addr, source })
+    listeners::bind(addr).await.map_err(|source| StartError::Bind { field, addr, source })
 }

@@ -1,15 +1,15 @@
-//! The sidecar: a node's doors, over leases that it holds beside the services that ask.
+//! The sidecar (`leasehold edge`), which runs next to an application and answers checks from leased tokens.
 //!
-//! Invariant: it offers what a node offers, and decides by the same engine; what differs is whom it asks. It holds no
-//! counters: what it holds is lent to it, and goes back when it is drained.
+//! Invariant: it has the same client APIs and decision engine as a node, but owns no counters. It leases tokens from their
+//! owners, and returns them at shutdown.
 
+mod admin;
 mod clock;
 pub mod config;
 mod core;
 mod edge;
+mod events;
 mod metrics;
-mod observe;
-mod operate;
 mod own_rules;
 mod startup_rules;
 

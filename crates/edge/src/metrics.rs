@@ -1,10 +1,10 @@
-//! What leasing does here, on the metrics page, read when the page is made.
+//! A sidecar's lease and upstream metrics, collected at scrape time.
 
 use std::fmt;
 use std::sync::Arc;
 
 use leasehold_client::{Clock as _, LeaseAuthority, NodeStream, SystemClock, Upstream as _};
-use leasehold_service::metrics::{Metrics, Recent};
+use leasehold_service::metrics::{Metrics, RecentRatio};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -12,10 +12,10 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 
-/// Everything that is counted.
+/// Builds the sidecar's registry.
 pub(crate) fn metrics(authority: &Arc<LeaseAuthority<NodeStream>>) -> Metrics {
     let mut registry = Registry::default();
-    let collector = EdgeCollector { authority: Arc::clone(authority), hops: Recent::default() };
+    let collector = EdgeCollector { authority: Arc::clone(authority), hops: RecentRatio::default() };
     registry.register_collector(Box::new(collector));
     Metrics::new(registry, "Counters with a lease or a cached denial")
 }
@@ -23,7 +23,7 @@ pub(crate) fn metrics(authority: &Arc<LeaseAuthority<NodeStream>>) -> Metrics {
 #[derive(Debug)]
 struct EdgeCollector {
     authority: Arc<LeaseAuthority<NodeStream>>,
-    hops: Recent,
+    hops: RecentRatio,
 }
 
 impl Collector for EdgeCollector {

@@ -1,4 +1,9 @@
-//! What an operator can ask of the process.
+//! The node's side of the admin API. The submodules gather the data and run the commands.
+
+pub(crate) mod commands;
+pub(crate) mod events;
+pub(crate) mod stats;
+pub(crate) mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,14 +24,13 @@ use tokio::sync::watch;
 
 use crate::authority::NodeAuthority;
 use crate::core::Core;
-use crate::operate;
-use crate::rules::Keeper;
+use crate::rules::RuleStore;
 
 impl<A: NodeAuthority> Core<A> {
     fn joined(&self) -> Result<&Cluster, AdminError> {
-        match &self.keeper {
-            Keeper::Files(_) => Err(AdminError::Alone),
-            Keeper::Cluster { cluster, .. } => Ok(cluster),
+        match &self.rule_store {
+            RuleStore::Files(_) => Err(AdminError::Alone),
+            RuleStore::Cluster { cluster, .. } => Ok(cluster),
         }
     }
 }
@@ -44,7 +48,7 @@ impl<A: NodeAuthority> Admin for Core<A> {
         expected: Option<RulesVersion>,
         by: &'a str,
     ) -> Result<RulesVersion, AdminError> {
-        self.keeper.put(text, expected, by).await
+        self.rule_store.put(text, expected, by).await
     }
 
     async fn rules_remove<'a>(
@@ -53,7 +57,7 @@ impl<A: NodeAuthority> Admin for Core<A> {
         expected: Option<RulesVersion>,
         by: &'a str,
     ) -> Result<RulesVersion, AdminError> {
-        self.keeper.remove(domain, expected, by).await
+        self.rule_store.remove(domain, expected, by).await
     }
 
     fn rules_validate(&self, text: &str) -> Result<String, Vec<RuleError>> {
@@ -67,21 +71,25 @@ impl<A: NodeAuthority> Admin for Core<A> {
     async fn status(&self) -> Status {
         let authority = Arc::clone(&self.authority);
         let walk = leasehold_task::spawn_blocking(move || (authority.holdings(), authority.state_hash()));
-        // It panicked, which left a line, or the runtime is going down.
+        // The task fails only if it panicked, which is logged, or the runtime is shutting down.
         let (holdings, state_hash) = walk.await.unwrap_or_default();
         Status { keys: holdings.keys, state_hash, ..self.own_status() }
     }
 
-    async fn leases<'a>(&'a self, domain: Option<&'a str>, most: u32) -> Result<LeasesStatus, AdminError> {
-        self.lent(domain, most).await
+    async fn leases<'a>(
+        &'a self,
+        domain: Option<&'a str>,
+        count_max: u32,
+    ) -> Result<LeasesStatus, AdminError> {
+        self.leases_status(domain, count_max).await
     }
 
     async fn top_keys<'a>(&'a self, query: TopKeysQuery<'a>) -> Result<TopKeysStatus, AdminError> {
-        self.asked_most(query).await
+        self.hottest_keys(query).await
     }
 
     async fn overview(&self) -> Overview {
-        self.glance().await
+        self.build_overview().await
     }
 
     async fn decisions(&self) -> BTreeMap<String, Verdicts> {
@@ -92,42 +100,42 @@ impl<A: NodeAuthority> Admin for Core<A> {
         self.far_checks_by_region().await
     }
 
-    async fn traffic(&self, most: u32, this_node: bool) -> TrafficStatus {
-        self.rules_over_time(most, this_node).await
+    async fn traffic(&self, count_max: u32, this_node: bool) -> TrafficStatus {
+        self.traffic_status(count_max, this_node).await
     }
 
     async fn regions(&self) -> Result<RegionsStatus, AdminError> {
-        self.regions_now().await
+        self.regions_status().await
     }
 
-    fn events(&self, after: u64, most: u32) -> EventsStatus {
-        self.events.after(after, most)
+    fn events(&self, after: u64, count_max: u32) -> EventsStatus {
+        self.events.after(after, count_max)
     }
 
     fn event_news(&self) -> watch::Receiver<u64> {
-        self.events.news()
+        self.events.subscribe()
     }
 
     fn metrics(&self) -> String {
         let holdings = self.authority.holdings();
-        self.metrics.lent(self.authority.lease_numbers());
+        self.metrics.set_lease_stats(self.authority.lease_numbers());
         self.metrics.page(holdings.keys, holdings.evicted)
     }
 
     async fn cluster(&self, hashes: bool) -> Result<ClusterStatus, AdminError> {
-        operate::status(self.joined()?, hashes).await
+        commands::status(self.joined()?, hashes).await
     }
 
     async fn recall(&self, id: RequestId) -> Result<RecallStatus, AdminError> {
-        operate::recall(self.joined()?, id).await
+        commands::recall(self.joined()?, id).await
     }
 
     fn audit(&self) -> Result<Vec<AuditEntry>, AdminError> {
-        operate::audit(self.joined()?)
+        commands::audit(self.joined()?)
     }
 
     async fn move_leader<'a>(&'a self, shard: ShardId, to: &'a str) -> Result<(), AdminError> {
-        operate::move_leader(self.joined()?, shard, to).await
+        commands::move_leader(self.joined()?, shard, to).await
     }
 
     async fn set_standing<'a>(
@@ -136,15 +144,15 @@ impl<A: NodeAuthority> Admin for Core<A> {
         standing: Standing,
         by: &'a str,
     ) -> Result<(), AdminError> {
-        operate::set_standing(self.joined()?, member, standing, by).await
+        commands::set_standing(self.joined()?, member, standing, by).await
     }
 
     async fn force_dead<'a>(&'a self, member: &'a str, by: &'a str) -> Result<(), AdminError> {
-        operate::force_dead(self.joined()?, member, by).await
+        commands::force_dead(self.joined()?, member, by).await
     }
 
     async fn forget<'a>(&'a self, member: &'a str, by: &'a str) -> Result<(), AdminError> {
-        operate::forget(self.joined()?, member, by).await
+        commands::forget(self.joined()?, member, by).await
     }
 
     async fn retire_region<'a>(
@@ -152,14 +160,14 @@ impl<A: NodeAuthority> Admin for Core<A> {
         region: &'a str,
         by: Option<&'a str>,
     ) -> Result<leasehold_front::cluster::Retired, AdminError> {
-        operate::retire_region(self.joined()?, region, by).await
+        commands::retire_region(self.joined()?, region, by).await
     }
 
     async fn raise_feature_level<'a>(&'a self, level: Option<u32>, by: &'a str) -> Result<u32, AdminError> {
-        operate::raise_feature_level(self.joined()?, level, by).await
+        commands::raise_feature_level(self.joined()?, level, by).await
     }
 
     fn save_snapshot(&self) -> Result<SnapshotStream, AdminError> {
-        operate::save_snapshot(self.joined()?)
+        commands::save_snapshot(self.joined()?)
     }
 }

@@ -1,6 +1,7 @@
-//! Who may change counters. On one node it is a shard behind a lock; in a cluster, the leader of the key's shard.
+//! A node's [`Authority`], which charges counters: one shard behind a lock on a standalone node, or the shard leaders in a
+//! cluster.
 //!
-//! Invariant: stamps are taken under the lock that orders the commands, so that a later command never has an earlier one.
+//! Invariant: timestamps are taken under the lock that orders commands, so they never run backwards.
 
 mod cluster;
 mod upstream;
@@ -27,50 +28,48 @@ use tokio::time::Instant;
 use crate::clock;
 pub(crate) use cluster::{ClusterAuthority, NodeLeases};
 
-/// An authority of a node, which holds counters itself.
+/// An [`Authority`] that stores counters, and reports on them for the admin API and metrics.
 pub(crate) trait NodeAuthority: Authority {
-    /// What is held here now.
-    fn holdings(&self) -> Holdings;
+    fn holdings(&self) -> KeyCounts;
 
-    /// What is out on leases of the shards that this node answers for, in numbers.
+    /// Lease statistics of each shard that this node leads.
     fn lease_numbers(&self) -> Vec<(ShardId, LeaseNumbers)>;
 
-    /// The `most` leases with the most units out, and all in numbers; the leases of one tenant's counters only, if one is
-    /// named.
+    /// The `leases_max` leases with the most outstanding tokens, optionally of one tenant, and the totals.
     ///
     /// # Errors
-    /// The node can't ask anybody yet.
-    fn lent(
+    /// The node has not joined its cluster yet.
+    fn list_leases(
         &self,
         tenant: Option<TenantId>,
-        most: u32,
+        leases_max: u32,
     ) -> impl Future<Output = Result<Lent, AdminError>> + Send;
 
-    /// What all other members say to a question; nobody, where there are none.
+    /// Sends a query to every other member. Empty on a standalone node.
     fn ask_members(&self, question: Question, payload: Bytes) -> impl Future<Output = Vec<Told>> + Send;
 
-    /// What this node holds of counters that other nodes lead, and lends of it; decisions aside.
+    /// Statistics of the leases that this node holds, and of its sub-leases to sidecars.
     fn flow(&self) -> LeaseFlow;
 
-    /// Hash of the state of a node that holds all there is. Walks all of it, and nothing is decided meanwhile: for an
-    /// operator's question, not for every scrape, and off the async threads.
+    /// The state hash of a standalone node. This scans every counter, so call it on a blocking thread and not for each
+    /// scrape.
     fn state_hash(&self) -> Option<u128>;
 }
 
-/// The shard of a node that runs alone.
-const ONLY: ShardId = ShardId(0);
+/// The only shard of a standalone node.
+const ONLY_SHARD: ShardId = ShardId(0);
 
-/// Notices that wait to be relayed. Beyond, the oldest are lost.
+/// Capacity of the queue of notices to lease holders. When it is full, the oldest are dropped.
 const NOTICES_MAX: usize = 4 << 10;
 
-/// A shard in numbers.
+/// How many keys the node stores, and how many it has evicted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Holdings {
+pub(crate) struct KeyCounts {
     pub(crate) keys: u64,
     pub(crate) evicted: u64,
 }
 
-/// The authority of a node that runs alone. Its counters end with the process.
+/// The authority of a standalone node whose counters are in memory only.
 #[derive(Debug)]
 pub(crate) struct LocalAuthority {
     owner: Arc<Mutex<Owner>>,
@@ -81,7 +80,7 @@ pub(crate) struct LocalAuthority {
 struct Owner {
     shard: Shard,
     recalls: Recalls,
-    line: SteeredClock,
+    shard_clock: SteeredClock,
 }
 
 impl LocalAuthority {
@@ -89,17 +88,17 @@ impl LocalAuthority {
         let owner = Owner {
             shard: Shard::standalone(bounds),
             recalls: Recalls::default(),
-            line: clock::start_line(),
+            shard_clock: clock::start_shard_clock(),
         };
         Self { owner: Arc::new(Mutex::new(owner)), notices: broadcast::Sender::new(NOTICES_MAX) }
     }
 
-    /// What tells the time that commands are stamped with.
-    pub(crate) fn line(&self) -> Line {
-        Line(Arc::clone(&self.owner))
+    /// A handle to the clock that timestamps commands.
+    pub(crate) fn shard_clock(&self) -> ShardClock {
+        ShardClock(Arc::clone(&self.owner))
     }
 
-    /// Moves the shard's time on although nothing is asked, so that what equals a fresh counter is dropped.
+    /// Advances the shard's clock without traffic, so that counters that equal a fresh one are evicted.
     pub(crate) fn sweep(&self) {
         self.apply(&Batch::default());
     }
@@ -109,7 +108,7 @@ impl LocalAuthority {
         self.notices.subscribe()
     }
 
-    /// Applies a batch, after a recall if it needs one; one reply a command.
+    /// Applies a batch, after a recall if it needs one; returns one reply per command.
     pub(crate) async fn submit(
         &self,
         batch: &Batch,
@@ -119,8 +118,8 @@ impl LocalAuthority {
         await_recall::submit(batch, deadline, || ready(Ok(self.apply(batch))), preview).await
     }
 
-    /// What an acquire would be answered, after a recall if it needs one.
-    pub(crate) async fn look(
+    /// Previews an acquire without charging it, after a recall if it needs one.
+    pub(crate) async fn peek(
         &self,
         limits: &[LimitSpec],
         acquire: &Acquire,
@@ -140,8 +139,8 @@ impl LocalAuthority {
 
     /// Runs `decide` at the shard's current time, and sends the notices that result.
     fn with_shard<R>(&self, decide: impl FnOnce(&mut Shard, &mut Recalls, Stamp) -> R) -> R {
-        let Owner { shard, recalls, line } = &mut *self.owner.lock();
-        let result = decide(shard, recalls, clock::stamp(line));
+        let Owner { shard, recalls, shard_clock } = &mut *self.owner.lock();
+        let result = decide(shard, recalls, clock::stamp(shard_clock));
         for notice in recalls.take_notices() {
             // Nothing is leased before the relay has subscribed.
             let _ = self.notices.send(notice);
@@ -150,13 +149,13 @@ impl LocalAuthority {
     }
 }
 
-/// Reads the time line of an authority's counters: what is stamped after a reading isn't earlier than it.
+/// The clock of a standalone shard. A command applied after a reading never has an earlier timestamp.
 #[derive(Clone, Debug)]
-pub(crate) struct Line(Arc<Mutex<Owner>>);
+pub(crate) struct ShardClock(Arc<Mutex<Owner>>);
 
-impl Line {
+impl ShardClock {
     pub(crate) fn now(&self) -> Stamp {
-        clock::stamp(&mut self.0.lock().line)
+        clock::stamp(&mut self.0.lock().shard_clock)
     }
 }
 
@@ -198,7 +197,7 @@ impl Authority for LocalAuthority {
         acquire: &Acquire,
         deadline: Option<Instant>,
     ) -> Result<Proposed, ProposeError> {
-        self.look(limits, acquire, deadline).await.map(Proposed::by_owner)
+        self.peek(limits, acquire, deadline).await.map(Proposed::by_owner)
     }
 
     fn health(&self) -> Result<(), String> {
@@ -207,29 +206,29 @@ impl Authority for LocalAuthority {
 }
 
 impl NodeAuthority for LocalAuthority {
-    fn holdings(&self) -> Holdings {
+    fn holdings(&self) -> KeyCounts {
         let owner = self.owner.lock();
-        Holdings {
+        KeyCounts {
             keys: u64::try_from(owner.shard.keys()).unwrap_or(u64::MAX),
             evicted: owner.shard.evicted(),
         }
     }
 
     fn lease_numbers(&self) -> Vec<(ShardId, LeaseNumbers)> {
-        vec![(ONLY, self.owner.lock().shard.lease_numbers())]
+        vec![(ONLY_SHARD, self.owner.lock().shard.lease_numbers())]
     }
 
-    async fn lent(&self, tenant: Option<TenantId>, most: u32) -> Result<Lent, AdminError> {
+    async fn list_leases(&self, tenant: Option<TenantId>, leases_max: u32) -> Result<Lent, AdminError> {
         let owner = Arc::clone(&self.owner);
-        let most = usize::try_from(most).unwrap_or(usize::MAX);
-        let look = leasehold_task::spawn_blocking(move || {
+        let leases_max = usize::try_from(leases_max).unwrap_or(usize::MAX);
+        let scan = leasehold_task::spawn_blocking(move || {
             let mut owner = owner.lock();
-            let now = clock::stamp(&mut owner.line);
-            (owner.shard.lent(tenant, now, most), owner.shard.lease_numbers())
+            let now = clock::stamp(&mut owner.shard_clock);
+            (owner.shard.lent(tenant, now, leases_max), owner.shard.lease_numbers())
         });
-        // It panicked, which left a line, or the runtime is going down.
-        let (LentLeases { leases, more }, numbers) = look.await.unwrap_or_default();
-        let leases = leases.into_iter().map(|lease| (ONLY, lease)).collect();
+        // The task fails only if it panicked, which is logged, or the runtime is shutting down.
+        let (LentLeases { leases, more }, numbers) = scan.await.unwrap_or_default();
+        let leases = leases.into_iter().map(|lease| (ONLY_SHARD, lease)).collect();
         Ok(Lent { leases, more, numbers, unanswered: 0 })
     }
 

@@ -1,40 +1,41 @@
-//! From a configuration to the parts of a node. Nothing is served yet.
+//! Builds the parts of a node from its configuration, before anything is served.
 
 pub(crate) mod cluster;
 pub(crate) mod durable;
+pub(crate) mod options;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use leasehold_decide::TopKeys;
-use leasehold_front::http as door;
+use leasehold_front::http as front;
 use leasehold_identity::{Credentials, Role};
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::RuleError;
 use leasehold_model::Nanos;
 use leasehold_service::security::FileError;
-use leasehold_service::{Security, doors};
+use leasehold_service::{Security, listeners};
 use leasehold_shard::Bounds;
 
 use crate::authority::LocalAuthority;
 use crate::config::{Config, CountersConfig};
 use crate::core::Core;
 use crate::files::read_text;
-use crate::lease_service::Greeter;
+use crate::lease_service::NodeInfo;
 use crate::metrics::Metrics;
-use crate::rules::{FileRules, Keeper, LoadError};
+use crate::rules::{FileRules, LoadError, RuleStore};
 use crate::{StartOptions, clock};
 
-/// Bytes of a key secret, written as twice as many hexadecimal digits.
+/// Length of the key secret. Its file has two hexadecimal digits per byte.
 const SECRET_BYTES: usize = 16;
 
-/// Bytes of the file with the secret. A larger one holds something else.
+/// A larger file cannot be a key secret, and is rejected.
 const SECRET_FILE_BYTES_MAX: usize = 1_024;
 
 /// Why a node did not start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The rules are wrong. Print each mistake; there are no older rules to fall back to.
+    /// The rules are invalid. Print each error; there are no older rules to fall back to.
     #[error("{} mistakes in the rules", .0.len())]
     Rules(Vec<RuleError>),
     /// The rules could not be read.
@@ -42,20 +43,20 @@ pub enum StartError {
     ReadRules {
         /// File or folder.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// A secret could not be read, or isn't one.
+    /// A secret is unreadable or malformed.
     #[error("{field} {path}: {message}")]
     Secret {
         /// The field of the configuration.
         field: &'static str,
         /// The file.
         path: PathBuf,
-        /// What is wrong and what it must hold.
+        /// The problem and the expected content.
         message: String,
     },
-    /// Certificates or API keys could not be read, or aren't any.
+    /// Certificates or API keys are unreadable or malformed.
     #[error(transparent)]
     File(#[from] FileError),
     /// A port could not be bound.
@@ -63,12 +64,12 @@ pub enum StartError {
     Bind {
         /// The field of the configuration.
         field: &'static str,
-        /// As configured.
+        /// The configured address.
         addr: std::net::SocketAddr,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// A field can't be as it is on this machine.
+    /// A setting is invalid on this machine.
     #[error("{field}: {message}")]
     Setting {
         /// The field of the configuration.
@@ -76,15 +77,15 @@ pub enum StartError {
         /// What is wrong and what to write instead.
         message: String,
     },
-    /// The node's part in a cluster could not be taken up.
+    /// The node could not start as a cluster member.
     #[error("joining the cluster: {0}")]
     Cluster(#[source] Box<leasehold_cluster::StartError>),
-    /// The system refused something else that a node needs.
+    /// Another system call failed.
     #[error("{what}: {source}")]
     System {
-        /// What was being done.
+        /// The operation that failed.
         what: &'static str,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
     },
 }
@@ -106,7 +107,7 @@ pub(crate) fn security(config: &Config) -> Result<Security, StartError> {
     }
 }
 
-/// Reads what a node that runs alone needs and puts it together. Blocks on the disk.
+/// Reads the secret and rules, and assembles an in-memory standalone node. Blocks on the disk.
 pub(crate) fn core(
     config: &Config,
     options: StartOptions,
@@ -118,18 +119,18 @@ pub(crate) fn core(
     let authority = LocalAuthority::new(bounds);
     let fallback_domain = config.authorize.domain.clone();
     let rules = FileRules::load(source, secret, Arc::clone(&metrics), fallback_domain)?;
-    let rules = Arc::new(rules.since_by(authority.line()));
-    let keeper = Keeper::Files(Arc::clone(&rules));
+    let rules = Arc::new(rules.with_clock(authority.shard_clock()));
+    let rule_store = RuleStore::Files(Arc::clone(&rules));
     let top_keys = TopKeys::new(config.admin.show_key_values);
-    Ok((Core::new(keeper, authority, metrics, top_keys, demands_max(bounds)), rules))
+    Ok((Core::new(rule_store, authority, metrics, top_keys, demands_max(bounds)), rules))
 }
 
-/// How a node that runs alone greets edges.
-pub(crate) fn greeter(config: &Config) -> Greeter {
-    Greeter { reset: config.http.reset, ..Greeter::default() }
+/// What a standalone node tells sidecars about itself.
+pub(crate) fn node_info(config: &Config) -> NodeInfo {
+    NodeInfo { reset: config.http.reset, ..NodeInfo::default() }
 }
 
-/// Counters that one request may be charged to.
+/// The most counters that one request may charge.
 fn demands_max(bounds: Bounds) -> usize {
     usize::try_from(bounds.items_max).unwrap_or(usize::MAX)
 }
@@ -158,7 +159,7 @@ fn secret(path: Option<&Path>) -> Result<KeySecret, StartError> {
 }
 
 fn random_secret() -> Result<KeySecret, StartError> {
-    random("drawing a key secret").map(KeySecret::new)
+    random("generating a key secret").map(KeySecret::new)
 }
 
 fn random<const N: usize>(what: &'static str) -> Result<[u8; N], StartError> {
@@ -171,7 +172,7 @@ fn random<const N: usize>(what: &'static str) -> Result<[u8; N], StartError> {
     Ok(bytes)
 }
 
-/// Bytes written as twice as many hexadecimal digits, and nothing else.
+/// Parses exactly `2 * N` hexadecimal digits.
 fn from_hex<const N: usize>(digits: &str) -> Option<[u8; N]> {
     if digits.len() != N * 2 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
@@ -194,12 +195,12 @@ fn shard_bounds(counters: &CountersConfig) -> Bounds {
     }
 }
 
-/// How the clients' door answers over HTTP.
-pub(crate) fn http_door(config: &Config) -> door::HttpConfig {
-    doors::http_door(&config.http, &config.authorize, &config.addresses, epoch())
+/// The HTTP settings of the client listener.
+pub(crate) fn http_config(config: &Config) -> front::HttpConfig {
+    listeners::http_config(&config.http, &config.authorize, &config.addresses, epoch())
 }
 
-/// The seconds of the wall clock.
+/// A function that returns the Unix time in seconds.
 pub(crate) fn epoch() -> Arc<dyn Fn() -> u64 + Send + Sync> {
     Arc::new(|| clock::wall().0 / 1_000_000_000)
 }

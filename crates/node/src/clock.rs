@@ -1,7 +1,7 @@
-//! The one clock of the process. Everybody else takes a [`Stamp`] or a [`BootTime`] as an argument.
+//! The process clock. All other code takes a [`Stamp`] or a [`BootTime`] as an argument.
 //!
-//! It reads the boot-time clock, which goes on in suspend and never steps, and wall time only to steer by.
-//! It holds no state: the steering is the caller's [`SteeredClock`], behind the lock that orders the stamps.
+//! Time comes from the boot-time clock, which counts suspend and never steps, and is slewed towards wall time. That state is
+//! the caller's [`SteeredClock`], kept under the lock that orders the timestamps.
 
 use leasehold_cluster::{Clock, SystemClock};
 use leasehold_model::{BootTime, Stamp, WallTime};
@@ -19,13 +19,20 @@ pub fn wall() -> WallTime {
     SystemClock.wall()
 }
 
-/// A line anchored to wall time now.
+/// Starts a shard clock at the current wall time.
 #[must_use]
-pub fn start_line() -> SteeredClock {
+pub fn start_shard_clock() -> SteeredClock {
     SteeredClock::new(boot(), wall())
 }
 
-/// The stamp of now on `line`.
-pub fn stamp(line: &mut SteeredClock) -> Stamp {
-    line.stamp(boot(), wall)
+/// Reads a shard clock.
+pub fn stamp(clock: &mut SteeredClock) -> Stamp {
+    clock.stamp(boot(), wall)
+}
+
+/// The former name of [`start_shard_clock`].
+#[deprecated(note = "use `start_shard_clock`")]
+#[must_use]
+pub fn start_line() -> SteeredClock {
+    start_shard_clock()
 }

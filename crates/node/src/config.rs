@@ -1,7 +1,7 @@
-//! The configuration of a node: plain structs, read from YAML and checked as a whole before any port opens.
+//! A node's configuration: plain structs, read from YAML and validated before any port opens.
 //!
-//! Invariant: a `Config` from [`Config::from_yaml`] needs no second look. What only the system can say (is the port
-//! free, is the file there) is said by [`Node::start`](crate::Node::start).
+//! Invariant: a `Config` from [`Config::from_yaml`] is valid. Errors that depend on the machine, such as a busy port or a
+//! missing file, come from [`Node::start`](crate::Node::start).
 
 mod cluster;
 mod fields;
@@ -16,97 +16,95 @@ use serde::{Deserialize, Serialize};
 pub use cluster::{ClusterConfig, GossipConfig, PeersConfig};
 pub use leasehold_service::config::{
     AccessConfig, AddressConfig, AuthorizeConfig, ConfigError, DoorConfig, ForwardedBy, ForwardingHeader,
-    HttpConfig, IntakeConfig, LogConfig, LogFormat, TlsConfig, TracesConfig, XRateLimit,
+    HttpConfig, IntakeConfig, ListenerConfig, LogConfig, LogFormat, TlsConfig, TracesConfig, XRateLimit,
 };
 
-/// The default configuration, every field with its comment. Reading it gives `Config::default()`; the section `cluster:`,
-/// which has no default, stands in it as a comment.
+/// The default configuration, with a comment on every field. It parses to `Config::default()`; the `cluster:` section has no
+/// default and is commented out.
 pub const DEFAULT_CONFIG_YAML: &str = include_str!("config/default.yaml");
 
 /// A node's configuration, checked.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The door for clients: HTTP, gRPC and Envoy RLS.
-    pub clients: DoorConfig,
-    /// The door for operators.
+    /// The client listener: HTTP, gRPC and Envoy RLS.
+    pub clients: ListenerConfig,
+    /// The admin listener.
     pub admin: AdminConfig,
     /// Certificates. `None`: nothing is encrypted.
     pub tls: Option<TlsConfig>,
-    /// Who may ask at the clients' door without a certificate.
+    /// Who may use the client listener without a certificate.
     pub access: AccessConfig,
-    /// A rule file, or a folder of them, one a domain. `None`: the built-in example rules. In a cluster: what it is
-    /// created with, `None` being no rules.
+    /// A rule file or a folder of them. `None`: the built-in examples. A cluster bootstraps with these, or without rules if
+    /// `None`.
     pub rules: Option<PathBuf>,
-    /// Who is calling.
+    /// How the client's address is determined.
     pub addresses: AddressConfig,
-    /// The door for proxies, `/v1/authorize`.
+    /// The forward-auth endpoint for proxies, `/v1/authorize`.
     pub authorize: AuthorizeConfig,
-    /// How HTTP answers look.
+    /// The format of HTTP responses.
     pub http: HttpConfig,
-    /// What the client door takes in.
+    /// Limits on the client listener's connections and requests.
     pub intake: IntakeConfig,
-    /// What the counters may grow to.
+    /// Limits on stored counters and request ids.
     pub counters: CountersConfig,
     /// Logs.
     pub log: LogConfig,
     /// Traces of requests.
     pub traces: TracesConfig,
-    /// How long what is in flight may take to finish at shutdown.
+    /// How long in-flight requests may take to finish at shutdown.
     #[serde(deserialize_with = "fields::drain_seconds")]
     pub drain_seconds: u64,
-    /// File with the secret that keys counter names. `None`: random at each start. In a cluster it is the cluster's own.
+    /// A file with the secret that counter keys are hashed with. `None`: random at each start. A cluster generates its own.
     pub key_secret_file: Option<PathBuf>,
     /// The directory in which a standalone node stores its counters. `None`: a restart resets them.
     #[serde(deserialize_with = "fields::optional_directory")]
     pub data: Option<PathBuf>,
-    /// The cluster that this node is a part of. `None`: it runs alone.
+    /// The node's cluster. `None`: the node is standalone.
     pub cluster: Option<ClusterConfig>,
 }
 
-/// The port for operators, and what they may see there.
+/// The admin listener.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AdminConfig {
     /// Address and port; port 0 takes any free one.
     #[serde(deserialize_with = "fields::socket_addr")]
     pub listen: SocketAddr,
-    /// Says yes to unencrypted traffic, where there are certificates and where other machines come from. Loopback without
-    /// certificates needs no such word.
+    /// Serve without TLS. Not needed on loopback if no certificates are configured.
     pub plaintext: bool,
-    /// Whether the values that keys are hashes of are kept, of keys that are asked for often, and shown: to admins, and
-    /// where nobody is asked who they are, to whoever asks.
+    /// Keep the attribute values of the hottest keys. Admins can read them, and without mTLS so can anyone who reaches the
+    /// listener.
     pub show_key_values: bool,
 }
 
-/// What the counters may grow to. What is held is never dropped to make room: at a bound the newcomer is refused, and
-/// its rule's `on_unavailable` stands in.
+/// Limits on stored state. A live counter is never evicted: at a limit, a new key gets its rule's `on_unavailable`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CountersConfig {
-    /// Counters of one domain.
+    /// Counters per domain.
     #[serde(deserialize_with = "fields::positive_u32")]
     pub keys_per_domain_max: u32,
-    /// Counters in all.
+    /// Counters in total.
     #[serde(deserialize_with = "fields::positive_u32")]
     pub keys_max: u32,
-    /// Remembered request ids of one domain. One of a request under more than four limits counts once for each four, so
-    /// that this bounds bytes: some 600 for each. Beyond: requests with a new id are refused as overload.
+    /// Remembered request ids per domain, at about 600 bytes each. An id counts once per four limits of its request. At the
+    /// limit, requests with a new id are rejected as overload.
     #[serde(deserialize_with = "fields::positive_u32")]
     pub request_ids_per_domain_max: u32,
-    /// How long a request id is remembered: retries come within it.
+    /// How long a request id is remembered, and so how long a retry is idempotent.
     #[serde(deserialize_with = "fields::retry_window_seconds")]
     pub retry_window_seconds: u64,
 }
 
-/// What `leasehold dev` lets a user choose.
+/// The options of `leasehold dev`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DevOptions {
     /// A rule file or folder instead of the built-in examples.
     pub rules: Option<PathBuf>,
-    /// Where clients are served instead of 127.0.0.1:7600.
+    /// The client listener's address, instead of 127.0.0.1:7600.
     pub clients: Option<SocketAddr>,
-    /// Where operators are served instead of 127.0.0.1:7602.
+    /// The admin listener's address, instead of 127.0.0.1:7602.
     pub admin: Option<SocketAddr>,
 }
 
@@ -114,13 +112,13 @@ impl Config {
     /// Reads and checks a configuration. `file_name` only goes into errors.
     ///
     /// # Errors
-    /// The first mistake found.
+    /// The first error found.
     #[inline]
     pub fn from_yaml(file_name: &str, text: &str) -> Result<Self, ConfigError> {
         read::config(file_name, text)
     }
 
-    /// This, with what differs from machine to machine when the file is the same on all: the node's name and directory.
+    /// Overrides the node's name and data directory, so that all machines can share one file.
     ///
     /// # Errors
     /// The name is invalid, or is given to a standalone node.
@@ -140,24 +138,24 @@ impl Config {
         Ok(self)
     }
 
-    /// A configuration for trying things out on one machine: the built-in example rules, unless others are named.
-    /// A door named here is served in plaintext wherever it listens: naming it is the explicit word.
+    /// A configuration for local development, with the built-in example rules by default. An address in `options` is served
+    /// in plaintext even if it is not loopback.
     #[must_use]
     pub fn dev(options: DevOptions) -> Self {
         let mut config = Self { rules: options.rules, ..Self::default() };
         if let Some(listen) = options.clients {
-            config.clients = DoorConfig { listen, plaintext: true };
+            config.clients = ListenerConfig { listen, plaintext: true };
         }
         if let Some(listen) = options.admin {
             config.admin = AdminConfig { listen, plaintext: true, ..config.admin };
         }
-        // Who is on this machine sees what it asks for anyway.
+        // On loopback, only local users can read the values.
         config.admin.show_key_values = config.admin.listen.ip().is_loopback();
         config
     }
 }
 
-/// Whether a node can be called so; what to write instead.
+/// The error says what a valid name looks like.
 pub(crate) fn check_node_name(name: &str) -> Result<(), String> {
     fields::check_name(name)
 }
@@ -165,7 +163,7 @@ pub(crate) fn check_node_name(name: &str) -> Result<(), String> {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            clients: DoorConfig { listen: (Ipv4Addr::LOCALHOST, 7600).into(), plaintext: false },
+            clients: ListenerConfig { listen: (Ipv4Addr::LOCALHOST, 7600).into(), plaintext: false },
             admin: AdminConfig::default(),
             tls: None,
             access: AccessConfig::default(),
@@ -198,7 +196,7 @@ impl Default for CountersConfig {
 }
 
 impl CountersConfig {
-    /// The defaults of a node that may hold so many shards.
+    /// The defaults of a node that may hold up to `shards` shards.
     fn for_shards(shards: u32) -> Self {
         let mut bounds = leasehold_shard::Bounds::default();
         if let Some(bytes) = memory::limit_bytes() {

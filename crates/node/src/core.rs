@@ -1,4 +1,6 @@
-//! What the doors stand on: an engine over rules, authority and metrics, and whether traffic should come here.
+//! The state behind a node's listeners: the decision engine, with its rules, authority, metrics and readiness.
+
+mod key_bound;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -8,75 +10,75 @@ use leasehold_decide::{CheckError, CheckOptions, Decider, Engine, Host, Readines
 use leasehold_limit::check::{Answer, Request};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::{BootTime, Nanos, RequestId};
-use leasehold_service::{EventLog, Fullness, Gate, TrafficLog};
+use leasehold_service::{EventLog, KeyLimitLog, ReadinessGate, TrafficLog};
 
+use crate::admin::stats::StatsCache;
 use crate::authority::NodeAuthority;
 use crate::clock;
-use crate::figures::Figures;
-use crate::key_bound::KeyBound;
 use crate::lease_service::EdgeNames;
 use crate::metrics::{Metrics, RuleMeters};
-use crate::rules::{Active, Keeper, RulesInForce};
+use crate::rules::{Active, RuleStore, RulesInForce};
+use key_bound::KeyBound;
 
-/// The process behind the doors.
+/// See the module.
 #[derive(Debug)]
 pub(crate) struct Core<A> {
     pub(crate) rules: Arc<RulesInForce>,
-    pub(crate) keeper: Keeper,
+    pub(crate) rule_store: RuleStore,
     pub(crate) authority: Arc<A>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) started: BootTime,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) gate: Arc<ReadinessGate>,
     pub(crate) top_keys: Arc<TopKeys>,
     pub(crate) names: Arc<EdgeNames>,
     pub(crate) events: Arc<EventLog>,
-    /// What the rules said of late.
+    /// Recent verdicts per rule.
     pub(crate) traffic: TrafficLog,
-    pub(crate) figures: Figures,
+    pub(crate) peer_stats: StatsCache,
     pub(crate) key_bound: Arc<KeyBound>,
-    engine: Engine<A, Base>,
+    engine: Engine<A, EngineHost>,
 }
 
-/// What the engine decides in.
+/// Supplies the engine with rules and readiness, and records its decisions.
 #[derive(Debug)]
-struct Base {
+struct EngineHost {
     rules: Arc<RulesInForce>,
     metrics: Arc<Metrics>,
-    gate: Arc<Gate>,
+    gate: Arc<ReadinessGate>,
     top_keys: Arc<TopKeys>,
-    fullness: Fullness,
+    key_limit_log: KeyLimitLog,
     key_bound: Arc<KeyBound>,
 }
 
 impl<A: NodeAuthority> Core<A> {
-    /// Requests may be charged to `demands_max` counters each.
+    /// One request may charge at most `demands_max` counters.
     pub(crate) fn new(
-        keeper: Keeper,
+        rule_store: RuleStore,
         authority: A,
         metrics: Arc<Metrics>,
         top_keys: TopKeys,
         demands_max: usize,
     ) -> Self {
-        let rules = Arc::clone(keeper.in_force());
+        let rules = Arc::clone(rule_store.in_force());
         let authority = Arc::new(authority);
-        let gate = Arc::new(Gate::closed("starting"));
+        let gate = Arc::new(ReadinessGate::closed("starting"));
         let top_keys = Arc::new(top_keys);
-        let key_bound = Arc::new(KeyBound::new(&keeper));
-        let base = Base {
+        let key_bound = Arc::new(KeyBound::new(&rule_store));
+        let host = EngineHost {
             rules: Arc::clone(&rules),
             metrics: Arc::clone(&metrics),
             gate: Arc::clone(&gate),
             top_keys: Arc::clone(&top_keys),
-            fullness: Fullness::default(),
+            key_limit_log: KeyLimitLog::default(),
             key_bound: Arc::clone(&key_bound),
         };
-        let engine = Engine::new(base, Arc::clone(&authority), demands_max);
+        let engine = Engine::new(host, Arc::clone(&authority), demands_max);
         let (started, names) = (clock::boot(), Arc::default());
         let events = Arc::new(EventLog::new(clock::wall()));
-        let (traffic, figures) = (TrafficLog::default(), Figures::default());
+        let (traffic, peer_stats) = (TrafficLog::default(), StatsCache::default());
         Self {
             rules,
-            keeper,
+            rule_store,
             authority,
             metrics,
             started,
@@ -85,14 +87,14 @@ impl<A: NodeAuthority> Core<A> {
             names,
             events,
             traffic,
-            figures,
+            peer_stats,
             key_bound,
             engine,
         }
     }
 }
 
-impl Host for Base {
+impl Host for EngineHost {
     type Meters = RuleMeters;
 
     fn active(&self) -> Option<Arc<Active>> {
@@ -128,7 +130,7 @@ impl Host for Base {
     fn full(&self, domain: &str) {
         self.metrics.keys_refused.inc();
         self.key_bound.refused(domain, clock::boot());
-        self.fullness.note(domain, clock::boot());
+        self.key_limit_log.note(domain, clock::boot());
     }
 }
 

@@ -1,22 +1,22 @@
-//! `leasehold.v1.LeaseService`: what edges ask, passed on to the owners of counters, and the rules that they decide by.
+//! `leasehold.v1.LeaseService`: forwards sidecars' requests to the counters' owners, and sends the sidecars their rules.
 //!
-//! Invariant: a stream has its own bounds and its own failures: what one edge sends or doesn't read costs no other. Each ask
-//! is answered once, in the order in which owners answer; nothing is done for an ask beyond the bounds. The node adds
-//! nothing of its own to what an owner grants; what it lends itself it holds by an owner's grant.
+//! Invariants: each stream has its own limits, so a sidecar that floods or stops reading affects no other. Each request is
+//! answered once, in the order in which owners reply. The node creates no tokens: a sub-lease comes out of a lease that it
+//! holds.
 
-mod bound;
+mod allowed_domains;
 mod broker;
-mod conversation;
-mod handout;
-mod lender;
+mod handshake;
 mod meters;
 mod names;
 mod owners;
 mod plan;
+mod redirector;
 mod relay;
-mod talk;
+mod rule_messages;
+mod stream;
+mod sub_leaser;
 mod traces;
-mod undivided;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,51 +31,50 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::rules::RulesInForce;
-use bound::Bound;
+use allowed_domains::AllowedDomains;
 pub(crate) use broker::Broker;
-use conversation::Conversation;
-pub(crate) use lender::{ChildAsk, Lender, NoLender};
+use handshake::Handshake;
 pub(crate) use meters::LeaseMeters;
 pub(crate) use names::{EdgeNames, printable};
-pub(crate) use owners::{Home, Owners};
+pub(crate) use owners::{HomeShards, Owners};
 use relay::Relay;
+pub(crate) use sub_leaser::{NoSubLeases, SubLeaseRequest, SubLeaser};
 
-/// Streams at once. Beyond, an edge is told to try another node. Each costs some 50 KB while nothing is asked.
+/// Concurrent streams, at about 50 KB each when idle. At the limit, a sidecar is told to try another node.
 const STREAMS_MAX: usize = 4 << 10;
-/// Direct streams at once, besides those. Beyond, a sidecar's checks are forwarded by the node of its primary stream.
+/// Concurrent direct streams, counted separately. At the limit, the node of a sidecar's primary stream forwards its checks.
 const DIRECT_STREAMS_MAX: usize = 1 << 10;
-/// Asks of one stream that are unanswered at a time: what the edge is told it may have. An edge that has more is cut.
-const ASKS_MAX: usize = 4 << 10;
-/// Asks of all streams that are unanswered at a time. Beyond, asks are answered as overload at once: some 100 ms of work.
-const ASKS_OF_ALL_MAX: usize = 64 << 10;
-/// Messages that wait for an edge to read them. Beyond, answers wait to be sent together; they are bounded by the asks.
+/// In-flight requests per stream. The welcome announces this limit, and a sidecar that exceeds it is disconnected.
+const IN_FLIGHT_PER_STREAM_MAX: usize = 4 << 10;
+/// In-flight requests of all streams, about 100 ms of work. Further requests are answered as overloaded.
+const IN_FLIGHT_TOTAL_MAX: usize = 64 << 10;
+/// Unread messages per stream. At the limit, responses accumulate for a later message, bounded by [`IN_FLIGHT_PER_STREAM_MAX`].
 const MESSAGES_WAITING_MAX: usize = 4;
-/// How long asks are worth answering that don't say: longer than another leader takes to be elected.
-const PATIENCE_MAX: Duration = Duration::from_secs(2);
+/// The default and longest timeout of a request. It exceeds an election.
+const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// How often the shards' leaders are looked up for sidecars. Until a sidecar learns of a change, its checks are forwarded.
 const LEADERS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The node, as it greets edges.
+/// What the lease service needs to know about its node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Greeter {
-    /// Its id; 0 when it runs alone.
+pub(crate) struct NodeInfo {
+    /// The node's id, or 0 if it is standalone.
     pub(crate) node: u64,
-    /// For people.
     pub(crate) name: String,
-    /// Empty where regions aren't named.
+    /// Empty if no region is configured.
     pub(crate) region: String,
-    /// Whether edges may make counters fresh.
+    /// Whether sidecars may reset counters.
     pub(crate) reset: bool,
 }
 
-impl Greeter {
+impl NodeInfo {
     const fn id(&self) -> NodeId {
         NodeId(self.node)
     }
 }
 
-/// See the module. Clones are handles to the same one.
+/// See the module. Clones share their state.
 #[derive(Debug)]
 pub(crate) struct LeaseService<O, L>(Arc<Shared<O, L>>);
 
@@ -85,16 +84,16 @@ impl<O, L> Clone for LeaseService<O, L> {
     }
 }
 
-/// What streams share.
+/// State shared by all streams.
 #[derive(Debug)]
 struct Shared<O, L> {
-    greeter: Greeter,
+    node_info: NodeInfo,
     owners: Arc<O>,
-    lender: L,
+    sub_leaser: L,
     relay: Relay,
     /// The latest of [`Owners::leaders`].
     leaders: watch::Sender<Vec<Option<NodeId>>>,
-    /// Changes when the node becomes slow. Its sidecars are sent away once, and return if they have no other node.
+    /// Signalled when the node becomes slow. Its sidecars get one `GoAway`, and return if they have no other node.
     became_slow: watch::Sender<()>,
     rules: Arc<RulesInForce>,
     meters: Arc<LeaseMeters>,
@@ -102,27 +101,26 @@ struct Shared<O, L> {
     top_keys: Arc<TopKeys>,
     streams: Arc<Semaphore>,
     direct_streams: Semaphore,
-    asks: Arc<Semaphore>,
-    /// The node stops: edges are sent away.
+    request_permits: Arc<Semaphore>,
+    /// Cancelled at shutdown, which sends `GoAway` on every stream.
     draining: CancellationToken,
 }
 
-impl<O: Owners, L: Lender> LeaseService<O, L> {
-    /// A service that asks `owners`, but for what `lender` lends; what it counts, who is connected and what they are asked for, it notes in `known`.
-    /// Once `draining` is cancelled, edges are sent away.
+impl<O: Owners, L: SubLeaser> LeaseService<O, L> {
+    /// Requests go to `owners`, unless `sub_leaser` serves them. `telemetry` receives the metrics, sidecar names and hot keys.
     pub(crate) fn new(
-        greeter: Greeter,
+        node_info: NodeInfo,
         owners: Arc<O>,
-        lender: L,
+        sub_leaser: L,
         rules: Arc<RulesInForce>,
-        known: (Arc<LeaseMeters>, Arc<EdgeNames>, Arc<TopKeys>),
+        telemetry: (Arc<LeaseMeters>, Arc<EdgeNames>, Arc<TopKeys>),
         draining: CancellationToken,
     ) -> Self {
-        let (meters, names, top_keys) = known;
+        let (meters, names, top_keys) = telemetry;
         Self(Arc::new(Shared {
-            greeter,
+            node_info,
             owners,
-            lender,
+            sub_leaser,
             relay: Relay::default(),
             leaders: watch::Sender::default(),
             became_slow: watch::Sender::default(),
@@ -132,16 +130,16 @@ impl<O: Owners, L: Lender> LeaseService<O, L> {
             top_keys,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             direct_streams: Semaphore::new(DIRECT_STREAMS_MAX),
-            asks: Arc::new(Semaphore::new(ASKS_OF_ALL_MAX)),
+            request_permits: Arc::new(Semaphore::new(IN_FLIGHT_TOTAL_MAX)),
             draining,
         }))
     }
 
     /// Passes the owners' notices on to lease holders until `stop`.
     pub(crate) async fn relay_notices(self, stop: CancellationToken) {
-        let Shared { owners, lender, relay, .. } = &*self.0;
+        let Shared { owners, sub_leaser, relay, .. } = &*self.0;
         if let Some(Some(notices)) = stop.run_until_cancelled(owners.notices()).await {
-            stop.run_until_cancelled(relay.run(notices, lender)).await;
+            stop.run_until_cancelled(relay.run(notices, sub_leaser)).await;
         }
     }
 
@@ -162,7 +160,7 @@ impl<O: Owners, L: Lender> LeaseService<O, L> {
 }
 
 #[tonic::async_trait]
-impl<O: Owners, L: Lender> lease_service_server::LeaseService for LeaseService<O, L> {
+impl<O: Owners, L: SubLeaser> lease_service_server::LeaseService for LeaseService<O, L> {
     type LeaseStream = ReceiverStream<Result<proto::LeaseResponse, Status>>;
 
     async fn lease(
@@ -172,15 +170,15 @@ impl<O: Owners, L: Lender> lease_service_server::LeaseService for LeaseService<O
         if self.0.draining.is_cancelled() {
             return Err(Status::unavailable("the node is shutting down; try another one"));
         }
-        let Ok(place) = Arc::clone(&self.0.streams).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.0.streams).try_acquire_owned() else {
             self.0.meters.refused.inc();
             return Err(Status::unavailable("the node is at its limit on sidecars; try another one"));
         };
         let (responses, received) = mpsc::channel(MESSAGES_WAITING_MAX);
         let (_, extensions, requests) = request.into_parts();
-        let bound = Bound::of(extensions.get());
-        let conversation = Conversation::new(Arc::clone(&self.0), bound, requests, responses);
-        leasehold_task::spawn(conversation.run(place));
+        let allowed_domains = AllowedDomains::of(extensions.get());
+        let handshake = Handshake::new(Arc::clone(&self.0), allowed_domains, requests, responses);
+        leasehold_task::spawn(handshake.run(permit));
         Ok(Response::new(ReceiverStream::new(received)))
     }
 }

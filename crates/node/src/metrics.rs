@@ -1,8 +1,8 @@
-//! What a node counts: what every process does, and its part in its cluster.
+//! A node's metrics: those that it shares with sidecars, plus cluster and lease metrics.
 
 mod cluster;
-mod leases;
-mod lent;
+mod ledger;
+mod wallet;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -17,29 +17,29 @@ use prometheus_client::registry::Registry;
 use crate::authority::NodeLeases;
 use crate::lease_service::LeaseMeters;
 use cluster::ClusterCollector;
-use leases::LeasesCollector;
-use lent::LeaseFigures;
+use ledger::LedgerCollector;
+use wallet::WalletCollector;
 
-/// Everything that is counted.
+/// See the module.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     shared: leasehold_service::metrics::Metrics,
     leases: Arc<LeaseMeters>,
-    lent: Arc<LeaseFigures>,
+    ledger: Arc<LedgerCollector>,
     pub(crate) keys_refused: Counter,
 }
 
 impl Metrics {
-    /// Of a node that runs alone.
+    /// For a standalone node.
     pub(crate) fn new() -> Self {
         Self::registered(Registry::default(), "Counters held")
     }
 
-    /// Of a node of a cluster.
+    /// For a cluster node.
     pub(crate) fn of(cluster: Cluster, leases: Option<Arc<NodeLeases>>) -> Self {
         let mut registry = Registry::default();
         if let Some(leases) = leases {
-            registry.register_collector(Box::new(LeasesCollector::new(leases)));
+            registry.register_collector(Box::new(WalletCollector::new(leases)));
         }
         registry.register_collector(Box::new(ClusterCollector(cluster)));
         Self::registered(registry, "Counters held by the replicas on this node, those of followers included")
@@ -47,25 +47,25 @@ impl Metrics {
 
     fn registered(mut registry: Registry, keys_help: &str) -> Self {
         let leases = Arc::new(LeaseMeters::register(&mut registry));
-        let lent = Arc::new(LeaseFigures::default());
-        registry.register_collector(Box::new(Arc::clone(&lent)));
+        let ledger = Arc::new(LedgerCollector::default());
+        registry.register_collector(Box::new(Arc::clone(&ledger)));
         let (keys_refused, help) =
             (Counter::default(), "Checks with a new key that found its domain or shard at its bound");
         registry.register("leasehold_keys_refused", help, keys_refused.clone());
         Self {
             shared: leasehold_service::metrics::Metrics::new(registry, keys_help),
             leases,
-            lent,
+            ledger,
             keys_refused,
         }
     }
 
-    /// Notes what is out on leases for the page, a shard each that this node answers for.
-    pub(crate) fn lent(&self, numbers: Vec<(ShardId, LeaseNumbers)>) {
-        self.lent.set(numbers);
+    /// Updates the lease statistics of the shards that this node leads, before a scrape.
+    pub(crate) fn set_lease_stats(&self, numbers: Vec<(ShardId, LeaseNumbers)>) {
+        self.ledger.set(numbers);
     }
 
-    /// What the streams with edges count.
+    /// The metrics of sidecar streams.
     pub(crate) fn leases(&self) -> Arc<LeaseMeters> {
         Arc::clone(&self.leases)
     }

@@ -1,4 +1,4 @@
-//! A running node: what was bound, what it serves, and how it stops.
+//! A running node: startup, its listeners and background tasks, and graceful shutdown.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -11,8 +11,8 @@ use leasehold_front::events::EventKind;
 use leasehold_front::{AdminError, ClientDoor, ListenerOptions, Readiness, RulesStatus, admin_router};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::RulesVersion;
-use leasehold_service::doors::{self, ADMIN_DRAIN, CUT_OFF_WITHIN, Served, Stuck};
-use leasehold_service::{EventLog, Gate, Happened, Security};
+use leasehold_service::listeners::{self, ADMIN_DRAIN, CLOSE_GRACE, CloseError, RunningListener};
+use leasehold_service::{EventLog, NewEvent, ReadinessGate, Security};
 use leasehold_task::spawn_tracked;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -20,74 +20,70 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+use crate::admin::events::EventRecorder;
+use crate::admin::usage;
 use crate::authority::{LocalAuthority, NodeAuthority, NodeLeases};
 use crate::boot::{self, StartError};
 use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
-use crate::lease_service::{Broker, Greeter, LeaseService, Lender, NoLender, Owners};
-use crate::membership::Membership;
-use crate::observe::Observer;
-use crate::rules::{self, FileRules, Keeper, Watch};
-use crate::{StartOptions, clock, usage};
+use crate::lease_service::{Broker, LeaseService, NoSubLeases, NodeInfo, Owners, SubLeaser};
+use crate::rules::{self, ControlWatcher, FileRules, RuleStore, Watch};
+use crate::{StartOptions, clock};
 
-/// How often time moves on when nothing is asked, so that counters that equal fresh ones are dropped.
+/// How often an idle standalone shard evicts counters that equal a fresh one.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// How long watching and sweeping may take to end. Beyond, they are left behind: a disk that doesn't answer must not
-/// keep a node from stopping.
-const BACKGROUND_WITHIN: Duration = Duration::from_secs(1);
+/// How long shutdown waits for background tasks. They are then abandoned, so that a hung disk cannot block it.
+const BACKGROUND_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a node of a cluster takes to hand the shards that it leads to others before it stops serving. What is left
-/// then is taken over by an election.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(3);
+/// How long shutdown waits for leadership transfers. The remaining shards then hold an election.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a node of a cluster takes to hand back what it holds of counters that others lead. What is left then, and what
-/// edges hold of it, ends with its leases.
-const RETURN_WITHIN: Duration = Duration::from_secs(1);
+/// How long shutdown waits to return the node's leases. The remaining leases and sub-leases then expire.
+const LEASE_RETURN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a node that was decommissioned says that it isn't ready before it stops: longer than probes take to notice.
-const LEAVE_AFTER: Duration = Duration::from_secs(5);
+/// How long a decommissioned node reports not ready before it stops, so that probes notice.
+const DECOMMISSION_DELAY: Duration = Duration::from_secs(5);
 
-/// A node that serves until it is [drained](Self::drain). Dropped, it stops as well, without waiting for anything.
+/// A node that serves until it is [drained](Self::drain). Dropping it stops it at once.
 #[derive(Debug)]
 pub struct Node {
-    keeper: Keeper,
+    rule_store: RuleStore,
     /// The stored counters of a standalone node with `data:`.
     store: Option<Cluster>,
     backend: Backend,
-    gate: Arc<Gate>,
+    gate: Arc<ReadinessGate>,
     events: Arc<EventLog>,
-    /// What is held of counters that others lead.
+    /// The leases that this node holds.
     leases: Option<Arc<NodeLeases>>,
-    /// Edges are sent away.
+    /// Cancelled to send sidecars to other nodes.
     draining: CancellationToken,
-    clients: Served,
-    admin: Served,
-    /// Watching and sweeping, or following the cluster.
+    clients: RunningListener,
+    admin: RunningListener,
     background: TaskTracker,
     drain: Duration,
     stop: CancellationToken,
     _stopped: DropGuard,
 }
 
-/// Both ports, open, with nobody behind them yet.
+/// The client and admin ports, bound but not served yet.
 struct Ports {
     clients: (TcpListener, SocketAddr),
     admin: (TcpListener, SocketAddr),
 }
 
 impl Node {
-    /// Reads the rules, binds the ports and serves. A node that runs alone is ready when it returns; one of a cluster when
-    /// the cluster has formed and its rules are known, which its readiness tells.
+    /// Reads the rules, binds the ports and serves. A standalone node is ready on return. A cluster node becomes ready when
+    /// the cluster has formed and its rules are known.
     ///
     /// # Errors
-    /// [`StartError`] names the field or file to mend.
+    /// [`StartError`] names the field or file to fix.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         Self::start_on(config, None).await
     }
 
-    /// The same with the port for peers open already, in place of the configured one, if there is one: for nodes that have
-    /// to be told of each other's before any of them is started.
+    /// Like [`Self::start`], with an already bound peer listener. This lets nodes on ephemeral ports list each other as
+    /// seeds.
     ///
     /// # Errors
     /// As [`Self::start`].
@@ -119,12 +115,12 @@ impl Node {
         peers: Option<std::net::TcpListener>,
     ) -> Result<Self, StartError> {
         match config.cluster.clone() {
-            None => Self::start_alone(config, options).await,
+            None => Self::start_standalone(config, options).await,
             Some(cluster) => Self::start_in_cluster(config, options, cluster, peers).await,
         }
     }
 
-    async fn start_alone(config: Config, options: StartOptions) -> Result<Self, StartError> {
+    async fn start_standalone(config: Config, options: StartOptions) -> Result<Self, StartError> {
         let (config, security) = read(config, boot::security).await?;
         let Some(data) = config.data.clone() else {
             let (config, (core, rules)) = read(config, move |config| boot::core(config, options)).await?;
@@ -133,7 +129,7 @@ impl Node {
                 target: "leasehold_node::durability",
                 "counters are in memory only, so a restart resets every quota; set `data: DIR` to keep them"
             );
-            let node = Self::serve_alone(config, options, security, Arc::clone(&core), rules).await?;
+            let node = Self::serve_standalone(config, options, security, Arc::clone(&core), rules).await?;
             spawn_tracked(&node.background, sweep(core, node.stop.clone()));
             return Ok(node);
         };
@@ -145,7 +141,7 @@ impl Node {
                 boot::durable::core(config, options.source(config), &data, counters, secret)
             };
             let (config, (core, rules)) = read(config, assemble).await?;
-            Self::serve_alone(config, options, security, Arc::new(core), rules).await
+            Self::serve_standalone(config, options, security, Arc::new(core), rules).await
         };
         match Box::pin(started).await {
             Ok(node) => Ok(Self { store: Some(store), ..node }),
@@ -156,7 +152,7 @@ impl Node {
         }
     }
 
-    async fn serve_alone<A: NodeAuthority + Owners>(
+    async fn serve_standalone<A: NodeAuthority + Owners>(
         config: Config,
         options: StartOptions,
         security: Security,
@@ -165,11 +161,12 @@ impl Node {
     ) -> Result<Self, StartError> {
         let watch = Watch::new(Arc::clone(&rules));
         let ports = Ports::bind(&config).await?;
-        // Connections that wait in the ports' queues already are answered by a node that says it is ready.
+        // Set readiness first, so that connections already in the accept queue find a ready node.
         core.gate.set(Readiness::Ready);
-        let node = Self::serve(&config, options, ports, &core, &security, (boot::greeter(&config), NoLender));
+        let node =
+            Self::serve(&config, options, ports, &core, &security, (boot::node_info(&config), NoSubLeases));
         spawn_tracked(&node.background, watch.run(node.stop.clone()));
-        spawn_tracked(&node.background, Observer::new(&core).run(node.stop.clone()));
+        spawn_tracked(&node.background, EventRecorder::new(&core).run(node.stop.clone()));
         let version = rules.in_force().version();
         let (clients, admin) = (node.clients.addr, node.admin.addr);
         tracing::info!(%clients, %admin, rules = %rules.source(), %version, "serving");
@@ -179,36 +176,36 @@ impl Node {
     async fn start_in_cluster(
         config: Config,
         options: StartOptions,
-        named: ClusterConfig,
+        section: ClusterConfig,
         peers: Option<std::net::TcpListener>,
     ) -> Result<Self, StartError> {
         let prepared = {
-            let named = named.clone();
-            move |config: &Config| boot::cluster::prepare(config, &named, options)
+            let section = section.clone();
+            move |config: &Config| boot::cluster::prepare(config, &section, options)
         };
         let (config, security) = read(config, boot::security).await?;
         let (config, prepared) = read(config, prepared).await?;
         let ports = Ports::bind(&config).await?;
-        let mut part = boot::cluster::part(&config, &named, &prepared, ports.clients.1);
-        part.credentials = security.credentials.clone().filter(|_| !named.peers.plaintext);
-        if part.credentials.is_none() && !part.peers_listen.ip().is_loopback() {
-            let addr = part.peers_listen;
+        let mut member_config = boot::cluster::member_config(&config, &section, &prepared, ports.clients.1);
+        member_config.credentials = security.credentials.clone().filter(|_| !section.peers.plaintext);
+        if member_config.credentials.is_none() && !member_config.peers_listen.ip().is_loopback() {
+            let addr = member_config.peers_listen;
             tracing::warn!(door = "cluster.peers.listen", %addr, "peer traffic is unencrypted and unauthenticated");
         }
         let (clock, fatal) = (Arc::new(SystemClock), boot::cluster::fatal());
         let cluster = match peers {
-            Some(peers) => Cluster::start_on(peers, part, clock, fatal).await?,
-            None => Cluster::start(part, clock, fatal).await?,
+            Some(peers) => Cluster::start_on(peers, member_config, clock, fatal).await?,
+            None => Cluster::start(member_config, clock, fatal).await?,
         };
-        let (core, rules) = boot::cluster::core(&config, &named.name, &prepared, cluster.clone());
+        let (core, rules) = boot::cluster::core(&config, &section.name, &prepared, cluster.clone());
         let core = Arc::new(core);
         usage::answer_members(&cluster, &core);
-        let greeter = boot::cluster::greeter(&config, &named, &prepared, &cluster);
-        let follow = Membership::new(cluster.clone(), rules, Arc::clone(&core.gate), prepared.first);
-        let broker = Broker::new(&core.authority, named.region.clone());
-        let mut node = Self::serve(&config, options, ports, &core, &security, (greeter, broker));
+        let node_info = boot::cluster::node_info(&config, &section, &prepared, &cluster);
+        let follow = ControlWatcher::new(cluster.clone(), rules, Arc::clone(&core.gate), prepared.first);
+        let broker = Broker::new(&core.authority, section.region.clone());
+        let mut node = Self::serve(&config, options, ports, &core, &security, (node_info, broker));
         spawn_tracked(&node.background, follow.follow(node.stop.clone()));
-        spawn_tracked(&node.background, Observer::new(&core).run(node.stop.clone()));
+        spawn_tracked(&node.background, EventRecorder::new(&core).run(node.stop.clone()));
         if let Some(follower) = prepared.follower {
             let (following, stop) =
                 (follower.run(cluster.clone(), Arc::clone(&core.rules)), node.stop.clone());
@@ -220,49 +217,49 @@ impl Node {
             node.leases = Some(Arc::clone(leases));
             spawn_tracked(
                 &node.background,
-                forget_refusals(core.rules.changes(), Arc::clone(leases), node.stop.clone()),
+                clear_cached_denials(core.rules.changes(), Arc::clone(leases), node.stop.clone()),
             );
         }
         let (clients, admin, addresses) = (node.clients.addr, node.admin.addr, cluster.addresses());
         tracing::info!(
-            %clients, %admin, peers = %addresses.peers, gossip = %addresses.gossip, cluster = named.name,
+            %clients, %admin, peers = %addresses.peers, gossip = %addresses.gossip, cluster = section.name,
             node = prepared.node, id = %cluster.node(), "serving, and joining the cluster"
         );
         Ok(node)
     }
 
-    /// Opens both doors.
+    /// Starts the client and admin listeners.
     fn serve<A: NodeAuthority + Owners>(
         config: &Config,
         options: StartOptions,
         ports: Ports,
         core: &Arc<Core<A>>,
         security: &Security,
-        (greeter, lender): (Greeter, impl Lender),
+        (node_info, sub_leaser): (NodeInfo, impl SubLeaser),
     ) -> Self {
         let stop = CancellationToken::new();
         let draining = stop.child_token();
         let leases = LeaseService::new(
-            greeter,
+            node_info,
             Arc::clone(&core.authority),
-            lender,
+            sub_leaser,
             Arc::clone(&core.rules),
             (core.metrics.leases(), Arc::clone(&core.names), Arc::clone(&core.top_keys)),
             draining.clone(),
         );
         let relay = leases.clone().relay_notices(stop.clone());
         let announce = leases.clone().announce_leaders(stop.clone());
-        let door = ClientDoor::lending(Arc::clone(core), boot::http_door(config), leases);
-        let limits = doors::client_limits(&config.intake, config.drain_seconds);
+        let api = ClientDoor::lending(Arc::clone(core), boot::http_config(config), leases);
+        let limits = listeners::client_limits(&config.intake, config.drain_seconds);
         let drain = limits.drain_timeout;
-        let entrance = security.clients(config.clients.plaintext);
-        security.warn_of_plaintext("clients.listen", ports.clients.1, &entrance);
+        let access = security.clients(config.clients.plaintext);
+        security.warn_of_plaintext("clients.listen", ports.clients.1, &access);
         let listener = ListenerOptions::with_age_max(options.connection_age_max).apply(ports.clients.0);
-        let clients = Served::open((listener, ports.clients.1), door, entrance, limits, &stop);
-        let entrance = security.operators(config.admin.plaintext);
-        security.warn_of_plaintext("admin.listen", ports.admin.1, &entrance);
+        let clients = RunningListener::open((listener, ports.clients.1), api, access, limits, &stop);
+        let access = security.operators(config.admin.plaintext);
+        security.warn_of_plaintext("admin.listen", ports.admin.1, &access);
         let admin = admin_router(Arc::clone(core));
-        let admin = Served::open(ports.admin, admin, entrance, doors::admin_limits(), &stop);
+        let admin = RunningListener::open(ports.admin, admin, access, listeners::admin_limits(), &stop);
         let background = TaskTracker::new();
         spawn_tracked(&background, relay);
         spawn_tracked(&background, announce);
@@ -272,7 +269,7 @@ impl Node {
         let rules = Arc::clone(&core.rules);
         Self {
             backend: Backend::new(Arc::clone(core), move || rules.status()),
-            keeper: core.keeper.clone(),
+            rule_store: core.rule_store.clone(),
             gate: Arc::clone(&core.gate),
             events: Arc::clone(&core.events),
             store: None,
@@ -287,7 +284,7 @@ impl Node {
         }
     }
 
-    /// Where clients are served: the configured address, with the port that was bound.
+    /// The bound address of the client listener.
     #[must_use]
     pub fn client_addr(&self) -> SocketAddr {
         self.clients.addr
@@ -299,16 +296,16 @@ impl Node {
         self.backend.clone()
     }
 
-    /// Where operators are served.
+    /// The bound address of the admin listener.
     #[must_use]
     pub fn admin_addr(&self) -> SocketAddr {
         self.admin.addr
     }
 
     fn readiness(&self) -> Readiness {
-        let counters = match &self.keeper {
-            Keeper::Files(_) => self.store.as_ref(),
-            Keeper::Cluster { cluster, .. } => Some(cluster),
+        let counters = match &self.rule_store {
+            RuleStore::Files(_) => self.store.as_ref(),
+            RuleStore::Cluster { cluster, .. } => Some(cluster),
         };
         match (self.gate.get(), counters.map(Cluster::health)) {
             (Readiness::Ready, Some(Err(why))) => Readiness::NotReady(why),
@@ -316,7 +313,7 @@ impl Node {
         }
     }
 
-    /// Why traffic should not come here; `None` when it should.
+    /// Why the node is not ready, or `None` if it is.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
         match self.readiness() {
@@ -325,31 +322,30 @@ impl Node {
         }
     }
 
-    /// Messages with asks that this node sent to leaders in other regions since it started.
+    /// The number of request messages that this node has sent to leaders in other regions.
     #[must_use]
     pub fn far_calls(&self) -> u64 {
-        match &self.keeper {
-            Keeper::Files(_) => 0,
-            Keeper::Cluster { cluster, .. } => cluster.counts().of(Count::Far),
+        match &self.rule_store {
+            RuleStore::Files(_) => 0,
+            RuleStore::Cluster { cluster, .. } => cluster.counts().of(Count::Far),
         }
     }
 
-    /// The rules in force; of version 0, without a domain, while none are known.
+    /// The active rules. Until any are known, an empty set of version 0.
     #[must_use]
     pub fn rules(&self) -> Arc<RuleBook> {
-        self.keeper.in_force().active().map_or_else(Arc::default, |active| Arc::clone(&active.book))
+        self.rule_store.in_force().active().map_or_else(Arc::default, |active| Arc::clone(&active.book))
     }
 
-    /// What is in force and how the last reload went.
+    /// The active rules and the result of the last reload.
     #[must_use]
     pub fn rules_status(&self) -> RulesStatus {
-        self.keeper.in_force().status()
+        self.rule_store.in_force().status()
     }
 
-    /// Reads the rules again now, as SIGHUP does. Returns when they are in force or refused. In a cluster there is nothing
-    /// to read.
+    /// Reloads the rules, as SIGHUP does, and returns when they are active or rejected. Does nothing in a cluster.
     pub async fn reload_rules(&self) -> RulesStatus {
-        if let Keeper::Files(files) = &self.keeper {
+        if let RuleStore::Files(files) = &self.rule_store {
             rules::reload(files).await;
         }
         self.rules_status()
@@ -361,53 +357,53 @@ impl Node {
     /// # Errors
     /// The rules are invalid, or the node has another source. The old rules stay in force.
     pub async fn replace_rules(&self, files: Vec<(String, String)>) -> Result<(), AdminError> {
-        self.keeper.replace(files).await
+        self.rule_store.replace(files).await
     }
 
-    /// Ends when this node was decommissioned, holds nothing any more, and has said for some seconds that it isn't ready:
-    /// whoever goes by that has gone, and it is to be [drained](Self::drain). Else it never ends.
+    /// Completes when this node has been decommissioned, has no replicas left, and has reported not ready for a few seconds.
+    /// The caller should then [drain](Self::drain) it.
     pub async fn left(&self) {
-        let Keeper::Cluster { cluster, .. } = &self.keeper else { return std::future::pending().await };
+        let RuleStore::Cluster { cluster, .. } = &self.rule_store else {
+            return std::future::pending().await;
+        };
         if cluster.left().wait_for(|left| *left).await.is_err() {
             return std::future::pending().await;
         }
         self.gate.set(Readiness::NotReady("the node was decommissioned".to_owned()));
         tracing::info!("this node was decommissioned and holds nothing any more: it stops");
-        sleep(LEAVE_AFTER).await;
+        sleep(DECOMMISSION_DELAY).await;
     }
 
-    /// Stops gracefully: not ready first; then a node of a cluster hands back what it holds of counters that others lead, and
-    /// hands over what it leads, while it still serves; then no
-    /// new connections, then what is in flight finishes, within the configured `drain_seconds`. Returns whether everything
-    /// finished in time.
+    /// Shuts down gracefully. The node reports not ready, returns its leases, transfers leadership, stops accepting
+    /// connections, and gives in-flight requests `drain_seconds` to finish. Returns whether they all did.
     ///
-    /// Operators are served to the end, so that they see the drain.
+    /// The admin listener closes last, so that operators can watch.
     pub async fn drain(self) -> bool {
         tracing::info!(seconds = self.drain.as_secs(), "draining");
-        let text = "this node stops: what is in flight is finished, what it leads is handed over";
-        self.events.record(clock::wall(), Happened::new(EventKind::Draining, text));
+        let text = "this node is stopping: it finishes in-flight requests and transfers leadership";
+        self.events.record(clock::wall(), NewEvent::new(EventKind::Draining, text));
         self.gate.drain();
         self.draining.cancel();
-        let cluster = match &self.keeper {
-            Keeper::Files(_) => None,
-            Keeper::Cluster { cluster, .. } => Some(cluster),
+        let cluster = match &self.rule_store {
+            RuleStore::Files(_) => None,
+            RuleStore::Cluster { cluster, .. } => Some(cluster),
         };
         if let Some(leases) = &self.leases
-            && !leases.return_all(tokio::time::Instant::now() + RETURN_WITHIN.min(self.drain)).await
+            && !leases.return_all(tokio::time::Instant::now() + LEASE_RETURN_TIMEOUT.min(self.drain)).await
         {
             tracing::info!("not all tokens leased from other nodes were returned: the rest count as spent");
         }
         if let Some(cluster) = cluster {
-            cluster.hand_over(HAND_OVER_WITHIN.min(self.drain)).await;
+            cluster.hand_over(HAND_OVER_TIMEOUT.min(self.drain)).await;
         }
-        let clients = self.clients.close(self.drain.saturating_add(CUT_OFF_WITHIN)).await;
-        // Operators who only look lose nothing; those who follow needn't be waited for.
+        let clients = self.clients.close(self.drain.saturating_add(CLOSE_GRACE)).await;
+        // End the event streams, or the admin listener would wait for them.
         self.events.close();
-        let _ = self.admin.close(ADMIN_DRAIN.saturating_add(CUT_OFF_WITHIN)).await;
+        let _ = self.admin.close(ADMIN_DRAIN.saturating_add(CLOSE_GRACE)).await;
         self.stop.cancel();
         self.background.close();
-        if timeout(BACKGROUND_WITHIN, self.background.wait()).await.is_err() {
-            tracing::warn!("reading the rules takes long, and is left behind");
+        if timeout(BACKGROUND_STOP_TIMEOUT, self.background.wait()).await.is_err() {
+            tracing::warn!("background tasks did not stop in time and were abandoned");
         }
         if let Some(cluster) = self.store.as_ref().or(cluster) {
             cluster.shutdown().await;
@@ -415,7 +411,7 @@ impl Node {
         match clients {
             Ok(0) => tracing::info!("stopped"),
             Ok(cut_off) => tracing::warn!(cut_off, "stopped before these connections had their answers"),
-            Err(Stuck) => tracing::warn!("stopped before everything in flight had finished"),
+            Err(CloseError) => tracing::warn!("stopped before everything in flight had finished"),
         }
         matches!(clients, Ok(0))
     }
@@ -442,11 +438,11 @@ async fn read<T: Send + 'static>(
 }
 
 async fn bind(field: &'static str, addr: SocketAddr) -> Result<(TcpListener, SocketAddr), StartError> {
-    doors::bind(addr).await.map_err(|source| StartError::Bind { field, addr, source })
+    listeners::bind(addr).await.map_err(|source| StartError::Bind { field, addr, source })
 }
 
-/// Under other rules other requests may pass.
-async fn forget_refusals(
+/// Clears cached denials whenever the rules change, because the new rules may allow those requests.
+async fn clear_cached_denials(
     mut rules: watch::Receiver<RulesVersion>,
     leases: Arc<NodeLeases>,
     stop: CancellationToken,

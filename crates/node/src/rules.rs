@@ -1,15 +1,16 @@
-//! The rules in force: built as a whole, swapped as a whole, whoever keeps them.
+//! The active rules, which are built and swapped as a whole set.
 //!
-//! Invariants: a bad set leaves the old one in force, and versions only go up. Who keeps rules is [`files`] for a node that
-//! runs alone and [`cluster`] for one of several; nothing here knows where they come from.
+//! Invariants: an invalid set leaves the old one active, and versions only increase. The sets come from [`files`] on a
+//! standalone node, and from [`cluster`] otherwise.
 
+mod atomic_file;
 mod cache;
 mod cluster;
+mod control_watcher;
 mod files;
 mod follower;
-mod keeper;
+mod rule_store;
 mod source;
-mod store;
 mod tree;
 mod watcher;
 
@@ -26,23 +27,24 @@ use tokio::sync::watch;
 
 use crate::metrics::{Metrics, RuleMeters};
 pub(crate) use cache::RuleCache;
-pub(crate) use cluster::{ClusterRules, FirstRules};
+pub(crate) use cluster::{ClusterRules, InitialRules};
+pub(crate) use control_watcher::ControlWatcher;
 pub(crate) use files::{FileRules, LoadError};
 pub(crate) use follower::Follower;
-pub(crate) use keeper::Keeper;
+pub(crate) use rule_store::RuleStore;
 pub(crate) use source::Source;
 pub use source::{EXAMPLE_RULES_YAML, read_rule_tree, rule_files};
 pub(crate) use watcher::{Watch, reload};
 
-/// Mistakes of one reload that are logged one by one; all of them are in the status.
+/// The most errors logged for one reload. The status lists them all.
 const MISTAKES_LOGGED_MAX: usize = 50;
 
 /// The rules in force, if any are known yet.
 #[derive(Debug)]
 pub(crate) struct RulesInForce {
-    /// Where they come from, for people.
+    /// A description of the rules' source, for the status.
     source: String,
-    /// What counter names follow from. A cluster's is known before its first rules, and stays.
+    /// The secret that counter keys are hashed with. A cluster's is known before its first rules, and never changes.
     secret: Mutex<KeySecret>,
     metrics: Arc<Metrics>,
     /// The domain of requests that name none. Without rules they all pass, so the log warns of that.
@@ -50,15 +52,15 @@ pub(crate) struct RulesInForce {
     active: ArcSwapOption<Active>,
     /// What the [`RuleCache`] held at start. Its counter keys are not the cluster's.
     pub(crate) cached: OnceLock<Arc<Active>>,
-    /// The version in force, told after each swap.
+    /// Publishes the version after each swap.
     changes: watch::Sender<RulesVersion>,
     history: Mutex<History>,
 }
 
-/// One rule set, with the counters of its rules.
+/// One rule set, with its per-rule metrics.
 pub(crate) type Active = leasehold_decide::Active<RuleMeters>;
 
-/// Each domain, with the name of its text.
+/// Each domain, with the name of its file.
 type Origins = Vec<(Arc<str>, String)>;
 
 #[derive(Debug, Default)]
@@ -69,7 +71,7 @@ struct History {
 }
 
 impl RulesInForce {
-    /// None yet.
+    /// Starts without a rule set.
     pub(crate) fn unknown(
         source: String,
         secret: KeySecret,
@@ -87,12 +89,11 @@ impl RulesInForce {
         self.active.load_full()
     }
 
-    /// Tells of each set that comes into force.
+    /// Subscribes to the version of the active rules.
     pub(crate) fn changes(&self) -> watch::Receiver<RulesVersion> {
         self.changes.subscribe()
     }
 
-    /// The secret that counter names follow from.
     pub(crate) fn secret(&self) -> KeySecret {
         self.secret.lock().clone()
     }
@@ -102,7 +103,7 @@ impl RulesInForce {
         self.active.load().as_ref().map_or(RulesVersion(0), |active| active.book.version)
     }
 
-    /// What is in force and how the last reload went.
+    /// The active rules and the result of the last reload.
     pub(crate) fn status(&self) -> RulesStatus {
         let active = self.active();
         let history = self.history.lock();
@@ -120,7 +121,7 @@ impl RulesInForce {
     /// Validates one domain's rules.
     ///
     /// # Errors
-    /// Every mistake found.
+    /// Every error found.
     pub(crate) fn parse(&self, text: &str) -> Result<Domain, Vec<RuleError>> {
         parse(SENT_TEXT, text, &self.secret())
     }
@@ -128,8 +129,8 @@ impl RulesInForce {
     /// Checks that a domain has rules.
     ///
     /// # Errors
-    /// It has none, and which do.
-    fn knows(&self, domain: &str) -> Result<(), AdminError> {
+    /// The domain is unknown. The message lists the known ones.
+    fn require_domain(&self, domain: &str) -> Result<(), AdminError> {
         let active = self.active();
         let domains = || active.iter().flat_map(|active| active.book.domains.keys());
         if domains().any(|name| **name == *domain) {
@@ -140,7 +141,7 @@ impl RulesInForce {
         Err(AdminError::NotFound(format!("there is no domain {domain:?}; there are: {there}")))
     }
 
-    /// A set of these texts, each with the name that mistakes are reported under. Also where each domain is.
+    /// Parses a rule set from pairs of file name and text.
     fn build<'t>(
         &self,
         version: RulesVersion,
@@ -155,8 +156,8 @@ impl RulesInForce {
         Ok((Active { book: Arc::new(book), meters, region }, names))
     }
 
-    /// Puts a set in force that nobody changed to: the first one.
-    fn begin(&self, first: Active) {
+    /// Activates the initial set, which does not count as a reload.
+    fn activate_initial(&self, first: Active) {
         self.swap(first);
     }
 
@@ -193,7 +194,7 @@ impl RulesInForce {
         version
     }
 
-    /// Warns of domains without rules that had some, or that requests fall back to: their requests pass without a limit.
+    /// Warns if a domain has lost its rules, or the fallback domain has none. Their requests are not limited.
     fn warn_of_missing(&self, old: Option<&RuleBook>, new: &RuleBook) {
         for domain in old.map(|old| domains_missing_from(old, new)).unwrap_or_default() {
             tracing::warn!(domain, "this domain has no rules any more: its requests pass without a limit");
@@ -207,7 +208,7 @@ impl RulesInForce {
         }
     }
 
-    /// Notes a set that was not put in force. Returns whether these mistakes are news.
+    /// Records a rejected set. Returns whether its errors differ from the previous ones.
     fn refuse(&self, mistakes: Vec<RuleError>) -> bool {
         let mut history = self.history.lock();
         if history.mistakes == mistakes {
@@ -226,8 +227,8 @@ impl RulesInForce {
     }
 }
 
-/// Reads the texts of rule files, each with the name that its mistakes are reported under: the valid domains, and the
-/// mistakes. With `MERGE_DOMAIN_CONFIG=true` in the environment, envoyproxy/ratelimit files of one domain are merged.
+/// Parses pairs of file name and text, and returns the valid domains and all errors. With `MERGE_DOMAIN_CONFIG=true` in the
+/// environment, envoyproxy/ratelimit files of one domain are merged.
 pub fn parse_rule_files<'t>(
     texts: impl Iterator<Item = (String, &'t str)>,
     secret: &KeySecret,

@@ -1,5 +1,4 @@
-//! Archives of whole clusters, for those who have no running node: looked at, and restored into the directory that a node's
-//! configuration names.
+//! Inspects and restores backup archives of a cluster, without a running node.
 
 use std::path::Path;
 
@@ -15,32 +14,32 @@ use crate::config::Config;
 /// Why nothing was restored.
 #[derive(Debug, thiserror::Error)]
 pub enum NotRestored {
-    /// The configuration is of a node that runs alone.
+    /// The configuration is for a standalone node.
     #[error("the configuration has no section `cluster:`, and snapshots are restored only into a cluster")]
     Alone,
-    /// The configuration doesn't say who the node is.
+    /// The node's name cannot be determined.
     #[error("{0}")]
     Node(#[from] StartError),
-    /// The archive, or the directory.
+    /// The archive or the data directory is unusable.
     #[error("{0}")]
     Restore(#[from] RestoreError),
 }
 
-/// Makes the data directory that the configuration names from an archive: the first node of a new cluster. The time since
-/// the archive was saved counts as time that passed, unless `as_saved`. Blocks.
+/// Restores an archive into the configured data directory, as the first node of a new cluster. Counters refill for the time
+/// since the backup, unless `as_saved` is set. Blocks on the disk.
 ///
 /// # Errors
 /// [`NotRestored`].
 pub fn restore(config: &Config, archive: &Path, as_saved: bool) -> Result<Restored, NotRestored> {
-    let named = config.cluster.as_ref().ok_or(NotRestored::Alone)?;
+    let section = config.cluster.as_ref().ok_or(NotRestored::Alone)?;
     let into = RestoreInto {
-        data: named.data.clone(),
-        name: named.name.clone(),
-        node: named.node.clone().map_or_else(cluster::host_name, Ok)?,
-        zone: named.zone.clone(),
-        region: named.region.clone(),
-        weight: named.weight,
-        levels: named.levels,
+        data: section.data.clone(),
+        name: section.name.clone(),
+        node: section.node.clone().map_or_else(cluster::host_name, Ok)?,
+        zone: section.zone.clone(),
+        region: section.region.clone(),
+        weight: section.weight,
+        levels: section.levels,
     };
     let counted = if as_saved { Counted::Nothing } else { Counted::Passed(clock::wall()) };
     Ok(archive::restore(archive, &into, counted)?)

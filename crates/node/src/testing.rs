@@ -1,10 +1,14 @@
-//! What several tests of this crate begin with.
+//! Fixtures shared by this crate's tests.
+
+mod log;
 
 use leasehold_control::{FeatureLevels, NodeRecord};
 use leasehold_model::NodeId;
 use leasehold_placement::Standing;
 
-/// An active node of no region in particular.
+pub(crate) use log::Log;
+
+/// An active node without a region.
 pub(crate) fn record(id: u64, name: &str) -> NodeRecord {
     NodeRecord {
         id: NodeId(id),

@@ -1,6 +1,6 @@
-//! What the configurations of processes have in common: doors, how answers look, what comes in, logs; and mistakes in them.
+//! The configuration sections that nodes and sidecars share, and their error type.
 //!
-//! Invariant: a configuration is plain structs that are checked as a whole, before any port opens.
+//! Invariant: a configuration is plain structs, validated as a whole before any port opens.
 
 pub mod fields;
 pub mod read;
@@ -15,27 +15,26 @@ use serde::{Deserialize, Serialize};
 
 pub use traces::{Share, TracesConfig};
 
-/// A port that is served.
+/// A TCP listener.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct DoorConfig {
+pub struct ListenerConfig {
     /// Address and port; port 0 takes any free one.
     #[serde(deserialize_with = "fields::socket_addr")]
     pub listen: SocketAddr,
-    /// Says yes to unencrypted traffic, where there are certificates and where other machines come from. Loopback without
-    /// certificates needs no such word.
+    /// Serve without TLS. Not needed on loopback if no certificates are configured.
     #[serde(default)]
     pub plaintext: bool,
 }
 
-/// Certificates, as PEM files: with them every door and every connection is encrypted that doesn't say otherwise.
+/// PEM files. With them, every listener and connection uses TLS unless it is set to plaintext.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
-    /// The CAs whose certificates are taken.
+    /// The trusted CAs.
     #[serde(deserialize_with = "fields::file")]
     pub ca: PathBuf,
-    /// This process's certificate, and those between it and a CA.
+    /// This process's certificate, followed by any intermediates.
     #[serde(deserialize_with = "fields::file")]
     pub certificate: PathBuf,
     /// Its private key.
@@ -43,14 +42,14 @@ pub struct TlsConfig {
     pub key: PathBuf,
 }
 
-/// Who may ask at the clients' door, besides who shows a certificate.
+/// Who may use the client listener without a client certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AccessConfig {
     /// The file with the API keys. `None`: there are none.
     pub api_keys: Option<PathBuf>,
-    /// Whether whoever shows neither a certificate nor a key may check all the same. Where nothing is encrypted and there
-    /// are no keys, there is nothing to show.
+    /// Accept callers with neither a certificate nor an API key. Without TLS and a key file, all callers are accepted
+    /// anyway.
     pub anonymous: bool,
 }
 
@@ -58,12 +57,12 @@ pub struct AccessConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AddressConfig {
-    /// Proxies whose forwarding headers are believed.
+    /// Proxies whose forwarding headers are trusted.
     #[serde(deserialize_with = "fields::networks", serialize_with = "fields::texts")]
     pub trusted_proxies: Vec<IpNet>,
     /// The header they write.
     pub header: ForwardingHeader,
-    /// IPv6 clients count by networks of this many bits.
+    /// IPv6 clients are grouped by a prefix of this length.
     #[serde(deserialize_with = "fields::v6_prefix")]
     pub v6_prefix: u8,
 }
@@ -71,7 +70,7 @@ pub struct AddressConfig {
 /// Which header carries the addresses a request came through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum ForwardingHeader {
-    /// The habit.
+    /// The de facto standard.
     #[serde(rename = "x-forwarded-for")]
     XForwardedFor,
     /// RFC 7239.
@@ -79,41 +78,41 @@ pub enum ForwardingHeader {
     Forwarded,
 }
 
-/// The door for proxies, `/v1/authorize`.
+/// The forward-auth endpoint for proxies, `/v1/authorize`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AuthorizeConfig {
     /// The domain when the query names none. `None`: such requests are refused.
     #[serde(deserialize_with = "fields::domain")]
     pub domain: Option<String>,
-    /// The status of a refusal when the query names none. `None`: 429, or 503 when it could not be decided.
+    /// The status of a denial when the query names none. `None`: 429, or 503 when it could not be decided.
     #[serde(deserialize_with = "fields::deny_status")]
     pub deny_status: Option<u16>,
     /// How long the proxy waits for an answer, when the query names no `timeout_ms`.
     #[serde(deserialize_with = "fields::request_timeout_ms")]
     pub timeout_ms: u64,
-    /// Which headers tell the original request.
+    /// Which headers describe the original request.
     pub forwarded_by: ForwardedBy,
     /// Request headers that become attributes: header (lower case) to attribute.
     #[serde(deserialize_with = "fields::header_names")]
     pub headers: BTreeMap<String, String>,
 }
 
-/// Which headers tell the original request: only one pair may count, or a client could name another path than its own.
+/// Which headers describe the original request. Only one set is trusted, or a client could spoof its path with the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ForwardedBy {
-    /// Whichever pair is there; a request with both is refused.
+    /// Whichever set is present. A request with both is rejected.
     Either,
-    /// `X-Forwarded-Method` and its like (Traefik, Caddy).
+    /// `X-Forwarded-Method` and related headers (Traefik, Caddy).
     XForwarded,
-    /// `X-Original-Method` and its like (nginx).
+    /// `X-Original-Method` and related headers (nginx).
     XOriginal,
     /// The request's own method and target (Envoy, Gateway API).
     Own,
 }
 
-/// How HTTP answers look.
+/// The format of HTTP responses.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct HttpConfig {
@@ -137,26 +136,26 @@ pub enum XRateLimit {
     EpochSeconds,
 }
 
-/// What the client door takes in at once. Nothing waits in a queue: beyond a bound a caller is told so at once.
+/// Limits on the client listener. Nothing is queued: a caller over a limit is rejected at once.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct IntakeConfig {
-    /// Connections. Beyond: closed at once.
+    /// Open connections. Further ones are closed.
     #[serde(deserialize_with = "fields::positive_u32")]
     pub connections_max: u32,
-    /// Connections of one IPv4 address or IPv6 network of 64 bits. Beyond: closed at once, others still get in.
+    /// Open connections per IPv4 address or IPv6 /64. Further ones from that source are closed.
     #[serde(deserialize_with = "fields::positive_u32")]
     pub connections_per_source_max: u32,
-    /// Requests being answered. Beyond: 503, or UNAVAILABLE.
+    /// In-flight requests. Further ones get 503 or UNAVAILABLE.
     #[serde(deserialize_with = "fields::positive_u32")]
     pub requests_max: u32,
     /// HTTP/2 streams of one connection.
     #[serde(deserialize_with = "fields::positive_u32")]
     pub streams_per_connection_max: u32,
-    /// Bytes of one request's headers. Beyond: 431.
+    /// The size of one request's headers. A larger request gets 431.
     #[serde(deserialize_with = "fields::header_bytes_max")]
     pub header_bytes_max: u32,
-    /// How long one request may take. Beyond: 503, or DEADLINE_EXCEEDED.
+    /// A request that takes longer gets 503 or DEADLINE_EXCEEDED.
     #[serde(deserialize_with = "fields::request_timeout_ms")]
     pub request_timeout_ms: u64,
 }
@@ -165,31 +164,31 @@ pub struct IntakeConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogConfig {
-    /// Lines for people or for machines.
+    /// Text or JSON.
     pub format: LogFormat,
     /// A level, or a list of targets with levels.
     #[serde(deserialize_with = "fields::log_level")]
     pub level: String,
 }
 
-/// Lines for people or for machines.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogFormat {
-    /// One readable line an event.
+    /// One readable line per event.
     Text,
-    /// One JSON object an event.
+    /// One JSON object per event.
     Json,
 }
 
-/// A mistake in a configuration: where it is and what to write instead.
+/// An error in a configuration: where it is and what to write instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
-    /// As the caller named it.
+    /// The file name, as the caller gave it.
     pub file: String,
-    /// From 1; 0 when it belongs to no line.
+    /// One-based, or 0 if the error has no location.
     pub line: u64,
-    /// From 1; 0 when it belongs to no line.
+    /// One-based, or 0 if the error has no location.
     pub column: u64,
     /// Path of the field, such as `clients.listen`; empty for the file as a whole.
     pub field: String,
@@ -201,7 +200,7 @@ pub struct ConfigError {
 
 impl Default for AddressConfig {
     fn default() -> Self {
-        // A proxy on this machine writes what it likes anyway: whoever runs here is not kept out by a header.
+        // Loopback is trusted by default, because a local process can bypass the proxy anyway.
         let v4 = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
         let v6 = Ipv6Net::from(Ipv6Addr::LOCALHOST);
         let trusted_proxies = vec![v4.into(), v6.into()];
@@ -261,3 +260,6 @@ impl std::fmt::Display for ConfigError {
 }
 
 impl std::error::Error for ConfigError {}
+
+/// The former name of [`ListenerConfig`].
+pub use ListenerConfig as DoorConfig;

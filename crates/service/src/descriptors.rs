@@ -1,27 +1,24 @@
-//! File descriptors: how many a process needs at most, and how many this one may have open.
+//! The process's need for file descriptors, and its limit on them.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::doors::ADMIN_CONNECTIONS_MAX;
+use crate::listeners::ADMIN_CONNECTIONS_MAX;
 
-/// Connections of operators, which are beside those of clients.
-const OPERATORS: u64 = ADMIN_CONNECTIONS_MAX as u64;
-/// What stays open whoever comes: listeners, the log's segments and snapshots, watched files, an edge's ways to its nodes, the
-/// libraries' own.
-const ITS_OWN: u64 = 256;
-/// Connections that a node takes in from others at a time. They are far more than there are nodes, so the ways out to those
-/// are in it.
+/// Admin connections.
+const ADMIN: u64 = ADMIN_CONNECTIONS_MAX as u64;
+/// Listeners, log segments, snapshots, watched files, a sidecar's upstream connections and whatever libraries open.
+const INTERNAL: u64 = 256;
+/// The limit on incoming peer connections. It far exceeds any cluster size, so it also covers the outgoing ones.
 const PEERS: u64 = 1_024;
 
-/// Descriptors that a process may come to need that lets in so many clients' connections, and `has_peers` if it is a node of
-/// a cluster. Every bound is counted in full: with fewer, a flood at one door takes from what the others were promised.
+/// The most descriptors that a process can need. `has_peers` is true for a cluster node. Every limit counts in full, so that
+/// a flood at one listener cannot starve another.
 #[must_use]
 pub fn needed(connections_max: u32, has_peers: bool) -> u64 {
-    u64::from(connections_max) + OPERATORS + ITS_OWN + if has_peers { PEERS } else { 0 }
+    u64::from(connections_max) + ADMIN + INTERNAL + if has_peers { PEERS } else { 0 }
 }
 
-/// Lets the process open as many as the system allows it to, and says so when they are fewer than are [`needed`]. A service is
-/// usually started with a low limit that it may raise by itself.
+/// Raises the soft limit on open files to the hard limit, and warns if that is less than [`needed`].
 pub fn raise(needed: u64) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let allowed = match setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
@@ -35,7 +32,7 @@ pub fn raise(needed: u64) {
         tracing::warn!(
             allowed,
             needed,
-            "fewer files may be open than all connections that are let in may take; raise LimitNOFILE, or lower \
+            "the limit on open files is too low for the connection limits; raise LimitNOFILE, or lower \
              intake.connections_max"
         );
     }

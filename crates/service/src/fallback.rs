@@ -1,50 +1,56 @@
-//! When answers begin to be what stands in for counters, and when that is over: from a count that is looked at now and then.
+//! Detects when failure modes start and stop deciding requests, by polling the count of degraded answers.
 
 use leasehold_front::events::EventKind;
 use leasehold_model::{BootTime, Nanos};
 
-use crate::Happened;
+use crate::NewEvent;
 
-/// Without another such answer for so long it is over. Who asks once in a while is told of once.
+/// A fallback period ends after this long without a degraded answer, so sparse traffic still yields one pair of events.
 pub const FALLBACK_OVER_AFTER: Nanos = Nanos::from_secs(5);
 
-/// Looks at a count of requests that were decided so.
+/// See the module.
 #[derive(Debug, Default)]
 pub struct FallbackWatch {
-    seen: u64,
+    last_count: u64,
     now: Option<Fallback>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Fallback {
     since: BootTime,
-    /// The last look that found more of them.
+    /// The last poll at which the count had risen.
     last: BootTime,
-    seen_before: u64,
+    count_at_start: u64,
 }
 
 impl FallbackWatch {
-    /// What has begun or ended since the last look.
-    pub fn look(&mut self, counted: u64, now: BootTime) -> Option<Happened> {
-        let more = counted > self.seen;
-        let before = std::mem::replace(&mut self.seen, counted);
+    /// The former name of [`Self::poll`].
+    #[deprecated(note = "use `poll`")]
+    pub fn look(&mut self, count: u64, now: BootTime) -> Option<NewEvent> {
+        self.poll(count, now)
+    }
+
+    /// Takes the total of degraded answers, and returns an event if a fallback period has begun or ended.
+    pub fn poll(&mut self, count: u64, now: BootTime) -> Option<NewEvent> {
+        let has_risen = count > self.last_count;
+        let before = std::mem::replace(&mut self.last_count, count);
         match &mut self.now {
-            None if more => {
-                self.now = Some(Fallback { since: now, last: now, seen_before: before });
+            None if has_risen => {
+                self.now = Some(Fallback { since: now, last: now, count_at_start: before });
                 let text = "counters are unavailable: their rules' failure modes decide";
-                Some(Happened::new(EventKind::FallbackBegan, text))
+                Some(NewEvent::new(EventKind::FallbackBegan, text))
             }
-            Some(fallback) if more => {
+            Some(fallback) if has_risen => {
                 fallback.last = now;
                 None
             }
             Some(fallback) if now.since(fallback.last) >= FALLBACK_OVER_AFTER => {
-                let requests = counted.saturating_sub(fallback.seen_before);
+                let requests = count.saturating_sub(fallback.count_at_start);
                 let took = fallback.last.since(fallback.since);
                 self.now = None;
                 let text =
                     format!("counters are available again: {requests} requests were decided without them");
-                Some(Happened::new(EventKind::FallbackEnded, text).took(took))
+                Some(NewEvent::new(EventKind::FallbackEnded, text).took(took))
             }
             Some(_) | None => None,
         }
@@ -60,18 +66,18 @@ mod tests {
     }
 
     #[test]
-    fn it_is_told_when_it_begins_and_once_it_has_been_quiet_for_a_while() {
+    fn a_fallback_is_reported_at_its_start_and_after_a_quiet_period() {
         let mut watch = FallbackWatch::default();
-        assert_eq!(watch.look(0, at(0)), None);
-        let began = watch.look(3, at(1)).expect("it began");
+        assert_eq!(watch.poll(0, at(0)), None);
+        let began = watch.poll(3, at(1)).expect("it began");
         assert!(format!("{began:?}").contains("FallbackBegan"));
-        assert_eq!(watch.look(5, at(4)), None);
-        assert_eq!(watch.look(5, at(8)), None, "not long enough yet");
-        let ended = watch.look(5, at(9)).expect("it ended");
-        let told = format!("{ended:?}");
-        assert!(told.contains("FallbackEnded") && told.contains("5 requests"), "{told}");
-        assert!(told.contains("Nanos(3000000000)"), "{told}");
-        assert_eq!(watch.look(5, at(20)), None);
-        assert!(watch.look(6, at(21)).is_some(), "it begins anew");
+        assert_eq!(watch.poll(5, at(4)), None);
+        assert_eq!(watch.poll(5, at(8)), None, "not long enough yet");
+        let ended = watch.poll(5, at(9)).expect("it ended");
+        let text = format!("{ended:?}");
+        assert!(text.contains("FallbackEnded") && text.contains("5 requests"), "{text}");
+        assert!(text.contains("Nanos(3000000000)"), "{text}");
+        assert_eq!(watch.poll(5, at(20)), None);
+        assert!(watch.poll(6, at(21)).is_some(), "it begins anew");
     }
 }

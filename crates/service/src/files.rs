@@ -1,13 +1,13 @@
-//! Reading small files that somebody names: rules, secrets, configurations.
+//! Reads small user-supplied files: rules, secrets and configurations.
 //!
-//! Invariant: a read ends. What is no file (a pipe, a device, a socket) could keep its reader waiting for ever, so it is
-//! refused before it is opened; what is larger than its reader takes is refused before it is in memory.
+//! Invariant: a read is bounded in time and memory. Pipes, devices and sockets could block for ever, and are rejected before
+//! they are opened.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::Path;
 
-/// Bytes of a configuration. Every field with its comment takes some thousand.
+/// The largest configuration file. The fully commented default has a few kilobytes.
 pub const CONFIG_BYTES_MAX: usize = 1 << 20;
 
 /// The text of a regular file of at most `bytes_max` bytes. Links are followed.

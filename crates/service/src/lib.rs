@@ -1,29 +1,44 @@
-//! What the processes that serve have in common: configuration, files, logs, doors, whether traffic should come, metrics.
+//! What nodes and sidecars share: configuration, listeners, TLS files, readiness, logs, metrics and traces.
 //!
-//! Invariant: it is the same for a node and for a sidecar; what differs is in them. Nothing is decided here.
+//! Invariant: this crate behaves the same in both, and makes no rate limit decisions.
 
 pub mod config;
 pub mod decisions;
 pub mod descriptors;
-pub mod doors;
 mod events;
 mod fallback;
 pub mod files;
-mod fullness;
-mod gate;
+mod key_limit_log;
+pub mod listeners;
 pub mod logging;
 pub mod metrics;
+mod readiness;
 pub mod security;
 mod supervisor;
 mod top_keys;
 pub mod traces;
 mod traffic;
 
-pub use events::{EVENTS_KEPT, EventLog, Happened};
+pub use events::{EVENTS_KEPT, EventLog, NewEvent};
 pub use fallback::{FALLBACK_OVER_AFTER, FallbackWatch};
-pub use fullness::Fullness;
-pub use gate::Gate;
+pub use key_limit_log::KeyLimitLog;
+pub use readiness::ReadinessGate;
 pub use security::Security;
 pub use supervisor::Supervisor;
 pub use top_keys::top_keys;
 pub use traffic::{RULES_KEPT, TrafficLog, busiest_first};
+
+/// The former name of [`listeners`].
+pub use listeners as doors;
+
+/// The former name of [`NewEvent`].
+#[deprecated(note = "use `NewEvent`")]
+pub type Happened = NewEvent;
+
+/// The former name of [`KeyLimitLog`].
+#[deprecated(note = "use `KeyLimitLog`")]
+pub type Fullness = KeyLimitLog;
+
+/// The former name of [`ReadinessGate`].
+#[deprecated(note = "use `ReadinessGate`")]
+pub type Gate = ReadinessGate;

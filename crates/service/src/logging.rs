@@ -1,6 +1,6 @@
 //! Logs: text or JSON lines on standard error, filtered by `log.level` or the environment.
 //!
-//! Invariant: no key and no attribute value is logged above DEBUG; whoever logs sees to it, nothing here filters it.
+//! Invariant: no key and no attribute value is logged above DEBUG; each call site ensures that, and nothing here filters.
 
 use leasehold_observe::trace::TARGET;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -14,26 +14,25 @@ use crate::traces::{Origin, Traces, TracesError, environment};
 /// Replaces `log.level` when set.
 pub const LEVEL_VARIABLE: &str = "LEASEHOLD_LOG";
 
-/// Libraries that log their own workings at the levels of an operator's timeline: openraft has an ERROR for each message
-/// that a node that stops doesn't answer. What counts of it is said by those who use them. Spans are for traces. A level that
-/// names them replaces this.
+/// Default directives for noisy libraries: openraft logs an ERROR for each message to a stopping node. Our own code logs
+/// what matters of that, and spans go to traces. A configured directive for the same target overrides these.
 const QUIET: &str = "openraft=off,chitchat=error,h2=error,tower=error,leasehold_trace=off";
 
-/// The store of a node's metadata logs the bytes that it writes, the cluster's secret among them: no level turns that on.
+/// The metadata store logs the bytes that it writes, including the cluster's secret, so its level is fixed at INFO.
 const STORE: &str = "sled";
 
 /// Logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The filter isn't one. Mend `log.level`, or the environment's `LEASEHOLD_LOG`.
+    /// The filter is invalid. Fix `log.level` or `LEASEHOLD_LOG`.
     #[error(
         "log level {level:?} is not understood; use error, warn, info, debug, trace or a list such as info,leasehold_node=debug"
     )]
     Filter {
-        /// As given.
+        /// The invalid filter.
         level: String,
     },
-    /// The process logs already.
+    /// A global subscriber is already installed.
     #[error("logging is set up already")]
     Twice(#[source] TryInitError),
     /// Traces can't be sent.
@@ -52,15 +51,15 @@ pub fn init(config: &LogConfig) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Whether `level` is one.
+/// Validates a log filter.
 ///
 /// # Errors
-/// It isn't.
+/// The filter is invalid.
 pub fn check_level(level: &str) -> Result<(), LogError> {
     filter(level).map(drop)
 }
 
-/// Sets up logging as [`init`] does, and traces where they are sent somewhere: [finish](Traces::finish) them at the end.
+/// Like [`init`], and also sets up tracing if it has an endpoint. Call [`Traces::finish`] at exit.
 ///
 /// # Errors
 /// [`LogError`].
@@ -104,7 +103,7 @@ where
     }
 }
 
-/// What the environment says, else the configuration.
+/// The filter from the environment, or else from the configuration.
 fn level(config: &LogConfig) -> Result<EnvFilter, LogError> {
     let from_environment = std::env::var(LEVEL_VARIABLE).ok().filter(|level| !level.is_empty());
     filter(from_environment.as_deref().unwrap_or(&config.level))
@@ -113,7 +112,7 @@ fn level(config: &LogConfig) -> Result<EnvFilter, LogError> {
 fn filter(level: &str) -> Result<EnvFilter, LogError> {
     let unknown = || LogError::Filter { level: level.to_owned() };
     let level = &level.split(',').map(standard_level).collect::<Vec<_>>().join(",");
-    // A lone word that is no level would be taken for a target's name and turn everything on for it.
+    // `EnvFilter` would treat an unknown bare word as a target, and enable every level for it.
     let is_level =
         |word: &str| !word.is_empty() && word.parse::<tracing_subscriber::filter::LevelFilter>().is_ok();
     if level.split(',').any(|part| !part.contains('=') && !is_level(part.trim())) {
@@ -122,9 +121,9 @@ fn filter(level: &str) -> Result<EnvFilter, LogError> {
     if level.trim().eq_ignore_ascii_case("off") {
         return EnvFilter::try_new(level).map_err(|_| unknown());
     }
-    // What is said later of the same target counts.
-    let asked: Vec<_> = level.split(',').filter(|part| !part.trim().starts_with(STORE)).collect();
-    EnvFilter::try_new(format!("{QUIET},{},{STORE}=info", asked.join(","))).map_err(|_| unknown())
+    // The last directive for a target wins.
+    let directives: Vec<_> = level.split(',').filter(|part| !part.trim().starts_with(STORE)).collect();
+    EnvFilter::try_new(format!("{QUIET},{},{STORE}=info", directives.join(","))).map_err(|_| unknown())
 }
 
 /// One directive, with a level that other programs spell differently translated.
@@ -138,7 +137,7 @@ fn standard_level(directive: &str) -> String {
     }
 }
 
-/// A panic ends its task, not the process: it must leave a line where the other lines are.
+/// A panic ends only its task, so it must appear in the log.
 fn log_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
@@ -162,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn no_level_has_the_store_print_what_it_writes() {
+    fn no_level_makes_the_store_log_its_data() {
         for given in ["trace", "trace,sled=trace", "info,sled::tree=trace", " sled=debug,trace"] {
             let level = filter(given).expect("a level").to_string();
             assert!(level.contains("sled=info") && !level.contains("sled::tree"), "{level}");

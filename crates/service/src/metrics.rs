@@ -1,7 +1,7 @@
-//! What the process counts, and the page that shows it in OpenMetrics text.
+//! The metrics that nodes and sidecars share, and their OpenMetrics page.
 //!
-//! Invariants: no key and no attribute value is a label, so the number of series is bounded by the rules. A request
-//! touches atomics only: its rules' counters were resolved when the rules were swapped in.
+//! Invariants: no key or attribute value is a label, so the rules bound the number of series. A request touches only
+//! atomics, because its rules' series were resolved when the rules were activated.
 
 mod certificates;
 mod duration;
@@ -30,11 +30,11 @@ use duration::DurationHistogram;
 pub use duration::encode_durations;
 use meters::RuleFamilies;
 pub use meters::{RuleMeters, RuleTally};
-pub use recent::Recent;
+pub use recent::RecentRatio;
 
 type GaugeU64 = Gauge<u64, AtomicU64>;
 
-/// Everything that is counted.
+/// A process's metrics registry.
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
@@ -51,18 +51,18 @@ pub struct Metrics {
     tally: Tally,
 }
 
-/// Requests decided since start, by verdict and whatever their rules.
+/// Requests decided since startup, by verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Totals {
-    /// Let pass.
+    /// Allowed.
     pub allowed: u64,
-    /// Refused, since a limit was exceeded.
+    /// Denied because a limit was exceeded.
     pub over_limit: u64,
-    /// Refused, since a limit could not be asked and declares that.
+    /// Denied because a counter was unavailable and its rule fails closed.
     pub unavailable: u64,
 }
 
-/// [`Totals`] as they grow.
+/// The atomic counters behind [`Totals`].
 #[derive(Debug, Default)]
 struct Tally {
     allowed: AtomicU64,
@@ -103,7 +103,7 @@ enum Unmatched {
 }
 
 impl Metrics {
-    /// With what the process registered of its own before. `keys_help`: what `leasehold_keys` counts there.
+    /// Adds the shared metrics to the process's own `registry`. `keys_help` is the help text of `leasehold_keys`.
     #[must_use]
     pub fn new(mut registry: Registry, keys_help: &str) -> Self {
         let rules = RuleFamilies::register(&mut registry);
@@ -151,19 +151,19 @@ impl Metrics {
         }
     }
 
-    /// When certificates end.
+    /// The TLS metrics.
     #[must_use]
     pub fn certificates(&self) -> CertificateMeters {
         self.certificates.clone()
     }
 
-    /// Resolves the counters of a book's rules.
+    /// Resolves the metric series of each rule in `book`.
     #[must_use]
     pub fn meters(&self, book: &RuleBook) -> RuleMeters {
         self.rules.meters(book)
     }
 
-    /// Ends the series of rules that `old` had and `new` doesn't.
+    /// Removes the series of rules that `old` had and `new` doesn't.
     pub fn forget_rules_missing_from(&self, old: &RuleBook, new: &RuleBook) {
         self.rules.forget_rules_missing_from(old, new);
     }
@@ -200,7 +200,7 @@ impl Metrics {
         }
     }
 
-    /// Requests since start of which something was decided by what stands in for a counter.
+    /// Requests since startup for which a failure mode decided at least one rule.
     #[must_use]
     pub fn degraded(&self) -> u64 {
         self.tally.degraded.load(Relaxed)
@@ -228,12 +228,12 @@ impl Metrics {
         self.reloads_refused.get()
     }
 
-    /// Counts a rule set that was not.
+    /// Counts a rejected rule set.
     pub fn reload_refused(&self) {
         self.reloads_refused.inc();
     }
 
-    /// The page, with what the counters hold now.
+    /// Renders the page, with the current numbers of stored and evicted keys.
     pub fn page(&self, keys: u64, evicted: u64) -> String {
         self.keys.set(keys);
         self.evictions.inner().store(evicted, Relaxed);
@@ -247,6 +247,10 @@ impl Metrics {
         }
     }
 }
+
+/// The former name of [`RecentRatio`].
+#[deprecated(note = "use `RecentRatio`")]
+pub type Recent = RecentRatio;
 
 #[cfg(test)]
 mod tests;

@@ -24,10 +24,10 @@ pub use handshakes::handshake_logger;
 pub use roles::role_map;
 pub use watch::{RELOADED_WITHIN, Watch};
 
-/// Bytes of a PEM file: some dozens of certificates.
+/// The largest PEM file, enough for dozens of certificates.
 const PEM_BYTES_MAX: usize = 256 << 10;
 
-/// Bytes of the file with API keys: as many as are taken.
+/// The largest API key file, enough for the maximum number of keys.
 const KEYS_BYTES_MAX: usize = 4 << 20;
 
 /// A file that can't be used.
@@ -38,14 +38,14 @@ pub struct FileError {
     pub field: &'static str,
     /// The file.
     pub path: PathBuf,
-    /// What is wrong and what it must hold.
+    /// The problem and the expected content.
     pub message: String,
 }
 
-/// What the process shows, and asks of others.
+/// The process's own credentials, and how it authenticates callers.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
-    /// Its certificate and whom it trusts; none: nothing is encrypted.
+    /// Its certificate and trusted CAs. `None`: TLS is off.
     pub credentials: Option<Credentials>,
     keys: Option<SharedKeys>,
     anonymous: bool,
@@ -53,7 +53,7 @@ pub struct Security {
     first: Texts,
 }
 
-/// What the files held at start: whatever differs from it is a change, however soon it came.
+/// The files' contents at startup. The watcher compares with these, so it misses no early change.
 #[derive(Clone, Default)]
 struct Texts {
     pem: Option<Pem>,
@@ -66,7 +66,7 @@ impl std::fmt::Debug for Texts {
     }
 }
 
-/// Where it comes from.
+/// The configured paths.
 #[derive(Clone, Debug, Default)]
 struct Files {
     tls: Option<TlsConfig>,
@@ -86,34 +86,34 @@ impl Security {
         Ok(Self { credentials, keys, anonymous: access.anonymous, files, first: Texts { pem, keys: text } })
     }
 
-    /// What the clients' door asks of whoever comes; `plaintext`: whether it is to be served unencrypted.
+    /// The TLS and authentication settings of the client listener. `plaintext` turns TLS off.
     #[must_use]
     pub fn clients(&self, plaintext: bool) -> Entrance {
-        let tls = self.at(Door::Clients, plaintext);
-        // Who has nothing to be asked for is let in.
+        let tls = self.tls_for(Door::Clients, plaintext);
+        // Without TLS or API keys, nobody can authenticate.
         let anonymous = self.anonymous || tls.is_none() && self.keys.is_none();
         Entrance { tls, keys: self.keys.clone(), anonymous }
     }
 
-    /// What the operators' door asks of whoever comes. Keys don't open it.
+    /// The TLS and authentication settings of the admin listener, which accepts no API keys.
     #[must_use]
     pub fn operators(&self, plaintext: bool) -> Entrance {
-        Entrance { tls: self.at(Door::Operators, plaintext), ..Entrance::open() }
+        Entrance { tls: self.tls_for(Door::Operators, plaintext), ..Entrance::open() }
     }
 
-    fn at(&self, door: Door, plaintext: bool) -> Option<(Credentials, Door)> {
-        self.credentials.clone().filter(|_| !plaintext).map(|credentials| (credentials, door))
+    fn tls_for(&self, listener: Door, plaintext: bool) -> Option<(Credentials, Door)> {
+        self.credentials.clone().filter(|_| !plaintext).map(|credentials| (credentials, listener))
     }
 
-    /// Says at start that a door is open to other machines: once more than the configuration did.
-    pub fn warn_of_plaintext(&self, door: &str, addr: SocketAddr, entrance: &Entrance) {
-        if addr.ip().is_loopback() || entrance.tls.is_some() {
+    /// Warns if a non-loopback listener has no TLS. `field` is its configuration field.
+    pub fn warn_of_plaintext(&self, field: &str, addr: SocketAddr, access: &Entrance) {
+        if addr.ip().is_loopback() || access.tls.is_some() {
             return;
         }
-        if entrance.keys.is_some() {
-            tracing::warn!(door, %addr, "served unencrypted to other machines: API keys can be read on the way");
+        if access.keys.is_some() {
+            tracing::warn!(door = field, %addr, "served unencrypted to other machines: API keys can be read in transit");
         } else {
-            tracing::warn!(door, %addr, "served to other machines without TLS or authentication");
+            tracing::warn!(door = field, %addr, "served to other machines without TLS or authentication");
         }
     }
 }
@@ -148,11 +148,11 @@ fn read_pem(tls: &TlsConfig) -> Result<Pem, FileError> {
 fn read_file(field: &'static str, path: &Path, bytes_max: usize) -> Result<String, FileError> {
     let wrong = |message: String| FileError { field, path: path.to_owned(), message };
     let text = read_text(path, bytes_max).map_err(|error| wrong(error.to_string()))?;
-    // Without a word an empty file of a key would count as none.
+    // An empty key file would otherwise be silently treated as no key.
     if text.trim().is_empty() { Err(wrong("it is empty".to_owned())) } else { Ok(text) }
 }
 
-/// Reads the file with API keys: its text, and what is in it.
+/// Reads the API key file, and returns its text and the keys.
 fn api_keys(path: &Path) -> Result<(String, ApiKeys), FileError> {
     const FIELD: &str = "access.api_keys";
     let text = read_file(FIELD, path, KEYS_BYTES_MAX)?;
@@ -165,7 +165,7 @@ fn api_keys(path: &Path) -> Result<(String, ApiKeys), FileError> {
 /// The records in a file of API keys.
 ///
 /// # Errors
-/// What is wrong and where. It repeats no hash.
+/// What is wrong and where. The message contains no hash.
 pub fn key_records(file: &str, text: &str) -> Result<Vec<KeyRecord>, String> {
     let parsed: KeyFile = parse(file, text, "keys: []").map_err(|error| {
         if error.line > 0 {
@@ -199,7 +199,7 @@ impl From<KeyEntry> for KeyRecord {
     }
 }
 
-/// A record as a file has it.
+/// Formats a record as an entry of the API key file.
 #[must_use]
 pub fn key_entry(record: &KeyRecord) -> String {
     let domains: Vec<_> = record.domains.iter().map(|domain| format!("\"{domain}\"")).collect();

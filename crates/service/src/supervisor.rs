@@ -1,7 +1,7 @@
-//! What a service manager is told: systemd's notifications, a datagram each. Where nobody listens, nothing.
+//! Sends systemd notifications (`sd_notify`), if a service manager asks for them.
 //!
-//! Ready means that the doors are open; whether traffic should come is said at `/readyz`. The watchdog is answered from a
-//! task among the others: a process whose tasks don't run any more is ended and started again.
+//! `READY=1` means that the listeners are open; `/readyz` says whether the process can take traffic. Watchdog pings come
+//! from an ordinary task, so systemd restarts a process whose runtime hangs.
 //!
 //! The `sd-notify` crate is not used: it cannot reach abstract sockets, and it blocks when the manager does not read.
 
@@ -14,16 +14,14 @@ use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
 
-/// Where to send what.
 const SOCKET: &str = "NOTIFY_SOCKET";
-/// How often the manager wants a sign of life, in microseconds.
+/// The variable with the watchdog timeout, in microseconds.
 const WATCHDOG: &str = "WATCHDOG_USEC";
-/// Of which process it wants that.
+/// The variable with the id of the watched process.
 const WATCHDOG_PROCESS: &str = "WATCHDOG_PID";
-/// Signs of life come so many times as often as they must.
-const SIGNS_EACH: u32 = 3;
+const PINGS_PER_TIMEOUT: u32 = 3;
 
-/// The manager that started this process, if one did that wants to be told.
+/// The notification socket of the service manager.
 #[derive(Debug)]
 pub struct Supervisor {
     socket: UnixDatagram,
@@ -32,7 +30,7 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// As the environment says. What can't be used is logged, and nothing is told: a manager waits in vain then and says so.
+    /// Reads the environment. An unusable socket is logged and yields `None`, so the manager reports a start timeout.
     #[must_use]
     pub fn find() -> Option<Self> {
         let path = env::var_os(SOCKET)?;
@@ -61,37 +59,37 @@ impl Supervisor {
         Ok(Self { socket, addr, watchdog })
     }
 
-    /// The doors are open.
+    /// Reports that the listeners are open.
     pub fn ready(&self) {
-        self.tell("READY=1\nSTATUS=serving");
+        self.notify("READY=1\nSTATUS=serving");
     }
 
-    /// What is in flight is finished, and nobody new is taken.
+    /// Reports that the process is draining.
     pub fn stopping(&self) {
-        self.tell("STOPPING=1\nSTATUS=draining");
+        self.notify("STOPPING=1\nSTATUS=draining");
     }
 
-    /// Gives signs of life, as often as is wanted, for ever.
+    /// Pings the watchdog, if there is one. Never returns.
     pub async fn keep_alive(&self) {
         let Some(every) = self.watchdog else { return std::future::pending().await };
-        let mut tick = interval(every / SIGNS_EACH);
+        let mut tick = interval(every / PINGS_PER_TIMEOUT);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
-            self.tell("WATCHDOG=1");
+            self.notify("WATCHDOG=1");
         }
     }
 
-    fn tell(&self, state: &str) {
+    fn notify(&self, state: &str) {
         if let Err(error) = self.socket.send_to_addr(state.as_bytes(), &self.addr) {
             tracing::debug!(%error, "cannot notify the service manager");
         }
     }
 }
 
-/// How often a sign of life is wanted of process `own`.
-fn watchdog(every: Option<&str>, of: Option<&str>, own: u32) -> Option<Duration> {
-    let is_ours = of.is_none_or(|process| process.parse() == Ok(own));
+/// The watchdog timeout, if it applies to process `own_pid`.
+fn watchdog(every: Option<&str>, watched_pid: Option<&str>, own_pid: u32) -> Option<Duration> {
+    let is_ours = watched_pid.is_none_or(|process| process.parse() == Ok(own_pid));
     let every = every.and_then(|every| every.parse().ok()).filter(|&every| is_ours && every > 0);
     every.map(Duration::from_micros)
 }

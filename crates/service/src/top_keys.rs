@@ -1,4 +1,4 @@
-//! The keys that a process is asked for most often, for its operators.
+//! Reports a process's hottest keys to the admin API.
 
 use leasehold_decide::TopKeys;
 use leasehold_decide::top_keys::{HeavyKey, SAMPLED_ONE_IN};
@@ -6,17 +6,21 @@ use leasehold_front::AdminError;
 use leasehold_front::top_keys::{TopKey, TopKeysQuery, TopKeysStatus};
 use leasehold_model::BootTime;
 
-/// What there is of what an operator wants to know.
+/// The hottest keys that match `query`.
 ///
 /// # Errors
-/// Values are wanted and not kept.
-pub fn top_keys(seen: &TopKeys, now: BootTime, query: TopKeysQuery<'_>) -> Result<TopKeysStatus, AdminError> {
-    if query.show_values && !seen.keeps_values() {
+/// The query wants attribute values, and they are not kept.
+pub fn top_keys(
+    tracker: &TopKeys,
+    now: BootTime,
+    query: TopKeysQuery<'_>,
+) -> Result<TopKeysStatus, AdminError> {
+    if query.show_values && !tracker.keeps_values() {
         let why = "values are not kept here, only hashes: set admin.show_key_values: true on a node and start it again";
         return Err(AdminError::Refused(why.to_owned()));
     }
     let most = usize::try_from(query.most).unwrap_or(usize::MAX);
-    let (keys, window) = seen.read(now, query.domain, most);
+    let (keys, window) = tracker.read(now, query.domain, most);
     let keys = keys.into_iter().map(|key| top_key(key, query.show_values)).collect();
     Ok(TopKeysStatus { keys, window, sampled_one_in: SAMPLED_ONE_IN, nodes: 1, nodes_unanswered: Vec::new() })
 }

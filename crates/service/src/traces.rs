@@ -1,7 +1,7 @@
-//! Spans of traced requests, sent to an OpenTelemetry collector over OTLP.
+//! Exports the spans of traced requests to an OpenTelemetry collector over OTLP.
 //!
-//! Invariant: nobody who decides waits for a collector. Spans go into a queue that is bounded and drops the newcomer; sending
-//! has threads of its own, and each attempt a deadline. What became of spans is counted.
+//! Invariant: no decision waits for the collector. Spans go into a bounded queue that drops new ones when full, and separate
+//! threads export them with a timeout.
 
 mod bridge;
 pub(crate) mod environment;
@@ -28,35 +28,35 @@ use exporter::{Counting, Exporter};
 
 /// Spans of one message to the collector.
 const BATCH_MAX: usize = 512;
-/// How long spans wait for others to be sent with.
+/// How long a batch collects spans.
 const BATCH_EVERY: Duration = Duration::from_secs(1);
-/// How long the collector may take to accept a message. Beyond, its spans are lost.
-const SEND_WITHIN: Duration = Duration::from_secs(3);
-/// How long the last spans may take at the end of the process.
-const FINISH_WITHIN: Duration = Duration::from_secs(2);
+/// The timeout of one export. After it, the batch is lost.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout of the final flush at exit.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Attributes of a span: more than any of ours has.
 const ATTRIBUTES_MAX: u32 = 32;
 
-/// What the process did with spans; none, where nothing is traced.
+/// Export statistics. Unset if tracing is off.
 static COUNTS: OnceLock<Arc<Counts>> = OnceLock::new();
 
-/// Why nothing can be traced.
+/// Why tracing could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TracesError {
     /// The exporter can't be set up.
     #[error("traces.endpoint: {0}")]
     Exporter(String),
-    /// No threads for it.
+    /// The exporter's threads could not be started.
     #[error("threads for sending traces: {0}")]
     Threads(#[from] std::io::Error),
 }
 
-/// Who the spans are of.
+/// The process that the spans come from.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin<'a> {
     /// What kind of process: `leasehold-node` or `leasehold-edge`.
     pub service: &'static str,
-    /// Which one of them; empty: it isn't told.
+    /// The instance id. An empty one is omitted.
     pub instance: &'a str,
 }
 
@@ -68,13 +68,13 @@ pub struct Traces {
 }
 
 impl Traces {
-    /// Sends where the configuration says; `None`: nowhere. Spans are made once a subscriber has its tracer.
+    /// Starts the exporter, or returns `None` without an endpoint. Spans are recorded once a subscriber has its tracer.
     ///
     /// # Errors
     /// [`TracesError`].
     pub fn start(config: &TracesConfig, origin: Origin<'_>) -> Result<Option<Self>, TracesError> {
         let Some(endpoint) = &config.endpoint else { return Ok(None) };
-        // Threads apart from those that decide.
+        // A separate runtime keeps exports off the request threads.
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("traces")
@@ -85,7 +85,7 @@ impl Traces {
             opentelemetry_otlp::SpanExporter::builder()
                 .with_tonic()
                 .with_endpoint(endpoint)
-                .with_timeout(SEND_WITHIN)
+                .with_timeout(EXPORT_TIMEOUT)
                 .build()
                 .map_err(|error| TracesError::Exporter(error.to_string()))?
         };
@@ -99,7 +99,7 @@ impl Traces {
         let queue = BatchSpanProcessor::builder(exporter).with_batch_config(batch).build();
         let provider = SdkTracerProvider::builder()
             .with_span_processor(Counting::new(queue, counts))
-            // Whether a request is traced was settled at its front door.
+            // The sampling decision was made when the request arrived.
             .with_sampler(Sampler::AlwaysOn)
             .with_span_limits(limits())
             .with_resource(resource(origin))
@@ -107,27 +107,26 @@ impl Traces {
         Ok(Some(Self { provider, runtime }))
     }
 
-    /// Makes the spans.
     pub(crate) fn tracer(&self) -> SdkTracer {
         self.provider.tracer("leasehold")
     }
 
-    /// Has requests traced from here on, of those that come without a caller's word so many.
+    /// Enables request tracing, at the configured sampling ratio.
     pub(crate) fn install(config: &TracesConfig) -> bool {
-        let draw = || rand::random_range(0..trace::WHOLE);
-        trace::install(Box::new(OpenTelemetry), Ratio(config.sample.0), draw)
+        let random = || rand::random_range(0..trace::WHOLE);
+        trace::install(Box::new(OpenTelemetry), Ratio(config.sample.0), random)
     }
 
-    /// Sends what waits, within two seconds, and ends.
+    /// Flushes the queued spans for up to two seconds, and stops.
     pub fn finish(self) {
-        if let Err(error) = self.provider.shutdown_with_timeout(FINISH_WITHIN) {
+        if let Err(error) = self.provider.shutdown_with_timeout(FLUSH_TIMEOUT) {
             tracing::info!(%error, "the last spans were not sent");
         }
         self.runtime.shutdown_background();
     }
 }
 
-/// What the process did with spans so far; `None`: nothing is traced.
+/// Export statistics, or `None` if tracing is off.
 pub(crate) fn counts() -> Option<&'static Counts> {
     COUNTS.get().map(|counts| &**counts)
 }

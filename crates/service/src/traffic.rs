@@ -1,6 +1,7 @@
-//! What each rule said of requests over the last minutes: counts by steps of time, from counters that only rise.
+//! A time series of each rule's verdicts over the last minutes, sampled from its monotonic counters.
 //!
-//! Invariant: memory is bounded, [`RULES_KEPT`] rules with [`TRAFFIC_STEPS`] steps each. It knows no key and no value.
+//! Invariant: memory is bounded by [`RULES_KEPT`] rules with [`TRAFFIC_STEPS`] steps each. No key or attribute value is
+//! stored.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,15 +11,15 @@ use parking_lot::Mutex;
 
 use crate::metrics::RuleTally;
 
-/// Rules that are followed over time; those beyond, in the order of their names, are not. About a kilobyte each.
+/// The most rules with a time series, at about a kilobyte each. Further rules have none.
 pub const RULES_KEPT: usize = 2_000;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct TrafficLog(Mutex<Kept>);
+pub struct TrafficLog(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct Kept {
+struct State {
     rules: BTreeMap<(String, String), Series>,
     /// When the last step ended.
     stepped: Option<BootTime>,
@@ -31,43 +32,43 @@ struct Series {
 }
 
 impl TrafficLog {
-    /// Notes the counters of all rules in force, if a step has passed since the last time.
+    /// Samples the counters of the active rules, if a time step has passed.
     pub fn note(&self, now: BootTime, tallies: impl FnOnce() -> Vec<RuleTally>) {
-        let mut kept = self.0.lock();
-        match kept.stepped {
+        let mut state = self.0.lock();
+        match state.stepped {
             Some(last) if now.since(last) < TRAFFIC_STEP => return,
-            // Steps that nobody noted, as in suspend, are one.
-            Some(_) | None => kept.stepped = Some(now),
+            // Missed steps, as after a suspend, merge into one.
+            Some(_) | None => state.stepped = Some(now),
         }
-        let mut rules = std::mem::take(&mut kept.rules);
+        let mut rules = std::mem::take(&mut state.rules);
         for tally in tallies().into_iter().take(RULES_KEPT) {
-            let place = (tally.domain.clone(), tally.rule.clone());
-            // What is new began at 0: its first requests are of this step.
-            let mut series = rules.remove(&place).unwrap_or_default();
+            let name = (tally.domain.clone(), tally.rule.clone());
+            // A new rule starts from 0, so all its requests belong to this step.
+            let mut series = rules.remove(&name).unwrap_or_default();
             if series.steps.len() >= TRAFFIC_STEPS {
                 series.steps.pop_front();
             }
             series.steps.push_back(Step {
-                allowed: rise(series.last.allowed, tally.allowed),
-                denied: rise(series.last.denied, tally.denied),
+                allowed: increase(series.last.allowed, tally.allowed),
+                denied: increase(series.last.denied, tally.denied),
             });
             series.last = tally;
-            kept.rules.insert(place, series);
+            state.rules.insert(name, series);
         }
     }
 
-    /// What is known of all rules, those with the most requests in all steps first; at most `most`. Whether there are more.
-    pub fn read(&self, most: usize) -> (Vec<RuleTraffic>, bool) {
-        let kept = self.0.lock();
-        let mut rules: Vec<_> = kept.rules.values().map(Series::read).collect();
+    /// The series of the `rules_max` busiest rules, and whether there are more.
+    pub fn read(&self, rules_max: usize) -> (Vec<RuleTraffic>, bool) {
+        let state = self.0.lock();
+        let mut rules: Vec<_> = state.rules.values().map(Series::read).collect();
         busiest_first(&mut rules);
-        let more = rules.len() > most;
-        rules.truncate(most);
+        let more = rules.len() > rules_max;
+        rules.truncate(rules_max);
         (rules, more)
     }
 }
 
-/// In the order in which operators see them.
+/// Sorts by recent requests, then by total requests, then by name.
 pub fn busiest_first(rules: &mut [RuleTraffic]) {
     rules.sort_by_cached_key(|rule| {
         (
@@ -93,8 +94,8 @@ impl Series {
     }
 }
 
-/// A counter that fell is another one, which began at 0.
-fn rise(before: u64, now: u64) -> u32 {
+/// A counter that fell was reset to 0.
+fn increase(before: u64, now: u64) -> u32 {
     u32::try_from(now.checked_sub(before).unwrap_or(now)).unwrap_or(u32::MAX)
 }
 

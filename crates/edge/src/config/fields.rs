@@ -1,4 +1,4 @@
-//! Values of single fields: from text to a checked value, with the fix in the message (after the semicolon).
+//! Validating deserializers for a sidecar's fields. Each error message has its fix after a semicolon.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,20 +11,17 @@ use serde::ser::{Serialize, Serializer};
 
 use super::Mode;
 
-/// Nodes to connect to. More than a few are tried in vain when none can be reached.
+/// Bounds the connection attempts while no node is reachable.
 const UPSTREAMS_MAX: usize = 64;
-/// Bytes of an edge's name.
 const NAME_BYTES_MAX: usize = 128;
-/// Bytes of a region's name, as nodes have it.
+/// The same limit as on nodes.
 const REGION_BYTES_MAX: usize = 64;
-/// Bytes of a socket's path: what the system takes, less those that tell one from another while it is made.
+/// The system's limit, less room for the temporary name under which the socket is created.
 const SOCKET_PATH_BYTES_MAX: usize = 90;
-/// The longest that a request without a time of its own waits.
-const PATIENCE_MS_MAX: u64 = 60_000;
-/// The longest time whose demand is held.
+const TIMEOUT_MS_MAX: u64 = 60_000;
 const HORIZON_MS_MAX: u64 = 60_000;
 
-/// One node's address, so that a mistake is found at its own line.
+/// Validated one by one, so that an error points at the address's own line.
 struct Upstream(Address);
 
 impl<'de> Deserialize<'de> for Upstream {
@@ -50,8 +47,8 @@ pub(super) fn upstreams<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ve
     let upstreams = Vec::<Upstream>::deserialize(deserializer)?;
     match upstreams.len() {
         0 => Err(D::Error::custom("no node to lease from; write for example [http://127.0.0.1:7600]")),
-        many if many > UPSTREAMS_MAX => {
-            Err(D::Error::custom(format!("{many} nodes; name at most {UPSTREAMS_MAX} of the cluster")))
+        count if count > UPSTREAMS_MAX => {
+            Err(D::Error::custom(format!("{count} nodes; name at most {UPSTREAMS_MAX} of the cluster")))
         }
         _ => Ok(upstreams.into_iter().map(|Upstream(address)| address).collect()),
     }
@@ -63,7 +60,6 @@ pub(super) fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String,
     Ok(name)
 }
 
-/// Whether an edge can be called so; what to write instead.
 pub(super) fn check_name(name: &str) -> Result<(), String> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
         return Err(format!("{name:?} is not a name; use 1 to {NAME_BYTES_MAX} bytes of text"));
@@ -77,7 +73,6 @@ pub(super) fn region<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Optio
     Ok(region)
 }
 
-/// Whether nodes can be in a region of this name; what to write instead.
 pub(super) fn check_region(region: &str) -> Result<(), String> {
     if region.is_empty() || region.len() > REGION_BYTES_MAX || region.chars().any(char::is_control) {
         return Err(format!(
@@ -105,7 +100,6 @@ pub(super) fn socket_path<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     Ok(Some(path))
 }
 
-/// Whether a socket can be there; what to write instead.
 pub(super) fn check_socket_path(path: &Path) -> Result<(), String> {
     if path.is_absolute() && path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX {
         return Ok(());
@@ -137,7 +131,7 @@ impl Serialize for Mode {
 }
 
 pub(super) fn patience_ms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    millis(deserializer, 1, PATIENCE_MS_MAX)
+    millis(deserializer, 1, TIMEOUT_MS_MAX)
 }
 
 pub(super) fn horizon_ms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {

@@ -1,8 +1,8 @@
-//! From YAML text to a checked configuration, or to the mistake with its place and its fix.
+//! Parses and validates a configuration. An error has the line, the field and a fix.
 
 use leasehold_service::config::ConfigError;
 use leasehold_service::config::read::{
-    DoorPlace, Location, Mistake, check_door, expand, parse, places, same,
+    FieldError, ListenerLocation, Location, addresses_conflict, check_listener, expand, locations, parse,
 };
 use serde::Deserialize;
 
@@ -13,26 +13,26 @@ use super::{Config, parse_upstream};
 pub(super) fn config(file: &str, text: &str) -> Result<Config, ConfigError> {
     let text = &expand(file, text)?;
     let mut config: Config = parse(file, text, "upstreams: [http://127.0.0.1:7600]")?;
-    let places: Places = places(text);
-    for (address, written) in config.upstreams.iter_mut().zip(&places.upstreams) {
+    let locations: Locations = locations(text);
+    for (address, written) in config.upstreams.iter_mut().zip(&locations.upstreams) {
         if let Ok(settled) = parse_upstream(written, config.tls.is_some()) {
             *address = settled;
         }
     }
-    let (clients, admin) = (listen(places.clients), listen(places.admin));
-    check(&config, clients, admin).map_err(|mistake| mistake.in_file(file))?;
+    let (clients, admin) = (listen(locations.clients), listen(locations.admin));
+    check(&config, clients, admin).map_err(|error| error.in_file(file))?;
     Ok(config)
 }
 
-fn check(config: &Config, clients: Option<Location>, admin: Option<Location>) -> Result<(), Mistake> {
+fn check(config: &Config, clients: Option<Location>, admin: Option<Location>) -> Result<(), FieldError> {
     let listens = &config.clients;
     let tls = config.tls.is_some();
-    check_door("admin.listen", admin, config.admin.listen, config.admin.plaintext, tls)?;
+    check_listener("admin.listen", admin, config.admin.listen, config.admin.plaintext, tls)?;
     if let Some(node) = config.needs_certificates() {
-        return Err(Mistake {
+        return Err(FieldError {
             field: "upstreams",
             place: None,
-            message: format!("{node} takes certificates, and there are none"),
+            message: format!("{node} needs certificates, and there are none"),
             fix: "name them in a section tls: ca, certificate and key".to_owned(),
         });
     }
@@ -40,7 +40,7 @@ fn check(config: &Config, clients: Option<Location>, admin: Option<Location>) ->
         return if listens.unix.is_some() {
             Ok(())
         } else {
-            Err(Mistake {
+            Err(FieldError {
                 field: "clients",
                 place: clients,
                 message: "no client listener".to_owned(),
@@ -48,9 +48,9 @@ fn check(config: &Config, clients: Option<Location>, admin: Option<Location>) ->
             })
         };
     };
-    check_door("clients.listen", clients, addr, listens.plaintext, tls)?;
-    if same(addr, config.admin.listen) {
-        return Err(Mistake {
+    check_listener("clients.listen", clients, addr, listens.plaintext, tls)?;
+    if addresses_conflict(addr, config.admin.listen) {
+        return Err(FieldError {
             field: "admin.listen",
             place: admin,
             message: format!("{addr} is the clients' address already"),
@@ -60,15 +60,15 @@ fn check(config: &Config, clients: Option<Location>, admin: Option<Location>) ->
     Ok(())
 }
 
-/// Where the fields stand that are checked against others.
+/// The fields that are validated against each other, as they appear in the file.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Places {
+struct Locations {
     upstreams: Vec<String>,
-    clients: Option<DoorPlace>,
-    admin: Option<DoorPlace>,
+    clients: Option<ListenerLocation>,
+    admin: Option<ListenerLocation>,
 }
 
-fn listen(door: Option<DoorPlace>) -> Option<Location> {
-    door.and_then(DoorPlace::listen)
+fn listen(listener: Option<ListenerLocation>) -> Option<Location> {
+    listener.and_then(ListenerLocation::listen)
 }

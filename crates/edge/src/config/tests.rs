@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Asserts what a configuration is answered with, but for the file's name.
+/// Asserts the error for a configuration, without the file name.
 #[track_caller]
 fn check(yaml: &str, expected: &str) {
     let error = Config::from_yaml("edge.yaml", yaml).expect_err("a mistake");
@@ -16,7 +16,7 @@ fn the_printed_default_is_the_default() {
 }
 
 #[test]
-fn an_edge_leases_from_somebody() {
+fn a_sidecar_needs_valid_upstreams() {
     check(
         "upstreams: []\n",
         ":1:12: upstreams: no node to lease from; write for example [http://127.0.0.1:7600]",
@@ -28,7 +28,7 @@ fn an_edge_leases_from_somebody() {
 }
 
 #[test]
-fn a_region_is_one_that_nodes_are_in() {
+fn a_region_name_is_validated() {
     check(
         "region: ''\n",
         ":1:9: region: \"\" is not a region; write cluster.region of the nodes near this sidecar, or null for any node",
@@ -40,18 +40,18 @@ fn a_region_is_one_that_nodes_are_in() {
 }
 
 #[test]
-fn an_edge_has_a_door() {
+fn a_sidecar_needs_a_client_listener() {
     check(
         "clients: { listen: null }\n",
         ": clients: no client listener; write listen: 127.0.0.1:7680, or unix: with the path of a socket",
     );
     let only = Config::from_yaml("edge.yaml", "clients: { listen: null, unix: /run/edge.sock }\n")
-        .expect("one door");
+        .expect("one listener");
     assert_eq!((only.clients.listen, only.clients.unix), (None, Some("/run/edge.sock".into())));
 }
 
 #[test]
-fn a_socket_has_a_path_from_the_root_and_octal_permissions() {
+fn a_socket_needs_an_absolute_path_and_octal_permissions() {
     check(
         "clients: { unix: edge.sock }\n",
         ":1:18: clients.unix: edge.sock is not a socket path; write an absolute path, such as /run/leasehold/edge.sock, of at most 90 bytes",
@@ -65,7 +65,7 @@ fn a_socket_has_a_path_from_the_root_and_octal_permissions() {
 }
 
 #[test]
-fn other_machines_need_the_word_plaintext() {
+fn a_non_loopback_listener_needs_tls_or_plaintext() {
     check(
         "clients: { listen: 0.0.0.0:7680 }\n",
         ":1:20: clients.listen: 0.0.0.0:7680 is reached by other machines, unencrypted; add a tls: section, listen on loopback, or set plaintext: true",
@@ -77,7 +77,7 @@ fn other_machines_need_the_word_plaintext() {
 }
 
 #[test]
-fn the_command_line_names_doors_and_nodes_instead() {
+fn flags_override_listeners_and_upstreams() {
     let with = |flags| Config::default().with(flags).expect("good flags");
     let node: Address = "http://n:1".parse().expect("an address");
     let addr: SocketAddr = "0.0.0.0:80".parse().expect("an address");

@@ -1,5 +1,5 @@
-//! The authority of a node in a cluster: the leader of each counter's shard, found and asked by the cluster; and for counters
-//! that other nodes lead, what this node holds of them.
+//! The authority of a cluster node: it spends the node's own leases first, and otherwise calls the leader of the counter's
+//! shard.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,57 +17,55 @@ use leasehold_wire::peer::LeaseFlow;
 use tokio::time::Instant;
 
 use super::upstream::{NodeClock, NodeUpstream};
-use super::{Holdings, NodeAuthority};
+use super::{KeyCounts, NodeAuthority};
 
-/// How long a caller who names no time waits at most: longer than it takes to elect another leader in place of one that
-/// died, so that only its callers notice who can't wait.
-const PATIENCE_MAX: Duration = Duration::from_secs(2);
+/// The longest wait for a caller without a deadline. It exceeds an election, so such a caller does not notice a failover.
+const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// The leases of a node on counters that other nodes lead.
 pub(crate) type NodeLeases = LeaseAuthority<NodeUpstream>;
 
-/// Asks the cluster for what isn't held here.
+/// See the module.
 #[derive(Debug)]
 pub(crate) struct ClusterAuthority {
     cluster: Cluster,
-    patience: Duration,
+    timeout: Duration,
     leases: Option<Arc<NodeLeases>>,
 }
 
 impl ClusterAuthority {
-    /// Of a node whose requests may take `request_timeout`.
+    /// `request_timeout` is the client listener's. The authority gives up a little earlier.
     pub(crate) fn new(cluster: Cluster, request_timeout: Duration) -> Self {
-        Self { cluster, patience: less_margin(request_timeout).min(PATIENCE_MAX), leases: None }
+        Self { cluster, timeout: less_margin(request_timeout).min(TIMEOUT_MAX), leases: None }
     }
 
-    /// One that holds leases, as `edge`: a number drawn for this life of the process.
+    /// Enables leasing. `edge` is the node's holder id, which is random for each process.
     ///
     /// # Panics
     /// Outside a tokio runtime.
     pub(crate) fn leasing(self, edge: EdgeId) -> Self {
         let upstream = Arc::new(NodeUpstream::new(self.cluster.clone(), edge));
-        let settings = AuthoritySettings { patience: self.patience, ..AuthoritySettings::default() };
+        let settings = AuthoritySettings { patience: self.timeout, ..AuthoritySettings::default() };
         let leases = LeaseAuthority::start(upstream, Arc::new(NodeClock), settings);
         Self { leases: Some(Arc::new(leases)), ..self }
     }
 
-    /// What this node holds of counters that others lead; `None`: it holds none, by its configuration.
+    /// `None` if `cluster.leases` is off.
     pub(crate) const fn leases(&self) -> Option<&Arc<NodeLeases>> {
         self.leases.as_ref()
     }
 
-    /// The cluster that is asked.
     pub(crate) const fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// Has a batch applied by the leaders of its counters' shards.
-    pub(crate) async fn ask(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {
+    /// Proposes a batch to the leaders of its counters' shards.
+    pub(crate) async fn submit(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {
         self.cluster.propose(batch, deadline).await.map_err(error)
     }
 
-    /// What an acquire would be answered.
-    pub(crate) async fn look(
+    /// Previews an acquire without charging it.
+    pub(crate) async fn peek(
         &self,
         limits: &[LimitSpec],
         acquire: &Acquire,
@@ -76,14 +74,14 @@ impl ClusterAuthority {
         self.cluster.preview(limits, acquire, deadline).await.map_err(error)
     }
 
-    fn until(&self, deadline: Option<Instant>) -> Instant {
-        deadline.unwrap_or_else(|| Instant::now() + self.patience)
+    fn deadline_or_default(&self, deadline: Option<Instant>) -> Instant {
+        deadline.unwrap_or_else(|| Instant::now() + self.timeout)
     }
 }
 
 impl Authority for ClusterAuthority {
     fn patience(&self) -> Option<Duration> {
-        Some(self.patience)
+        Some(self.timeout)
     }
 
     fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
@@ -94,7 +92,7 @@ impl Authority for ClusterAuthority {
         if let Some(leases) = &self.leases {
             return leases.propose(proposal, deadline).await;
         }
-        let mut replies = self.ask(proposal.batch, self.until(deadline)).await?;
+        let mut replies = self.submit(proposal.batch, self.deadline_or_default(deadline)).await?;
         // A proposal has one command, and so one reply.
         let reply = replies.pop();
         reply.map(Proposed::by_owner).ok_or(ProposeError::Unreachable)
@@ -110,7 +108,7 @@ impl Authority for ClusterAuthority {
         if let Some(leases) = &self.leases {
             return leases.preview(limits, terms, acquire, deadline).await;
         }
-        self.look(limits, acquire, self.until(deadline)).await.map(Proposed::by_owner)
+        self.peek(limits, acquire, self.deadline_or_default(deadline)).await.map(Proposed::by_owner)
     }
 
     fn stand_in(&self, acquire: &Acquire, limits: &[LimitSpec], terms: &[Terms]) -> Vec<Option<Decision>> {
@@ -132,21 +130,21 @@ impl Authority for ClusterAuthority {
 }
 
 impl NodeAuthority for ClusterAuthority {
-    fn holdings(&self) -> Holdings {
+    fn holdings(&self) -> KeyCounts {
         let holdings = self.cluster.holdings();
-        Holdings { keys: holdings.keys, evicted: holdings.evicted }
+        KeyCounts { keys: holdings.keys, evicted: holdings.evicted }
     }
 
     fn lease_numbers(&self) -> Vec<(ShardId, LeaseNumbers)> {
         self.cluster.lease_numbers()
     }
 
-    async fn lent(&self, tenant: Option<TenantId>, most: u32) -> Result<Lent, AdminError> {
-        self.cluster.lent(tenant, most).await.map_err(|why| AdminError::Unavailable(why.to_string()))
+    async fn list_leases(&self, tenant: Option<TenantId>, leases_max: u32) -> Result<Lent, AdminError> {
+        self.cluster.lent(tenant, leases_max).await.map_err(|why| AdminError::Unavailable(why.to_string()))
     }
 
     async fn ask_members(&self, question: Question, payload: Bytes) -> Vec<Told> {
-        // Who belongs to no cluster yet knows no others.
+        // A node that has not joined yet knows no other members.
         self.cluster.ask_members(question, payload).await.unwrap_or_default()
     }
 
@@ -168,7 +166,7 @@ impl NodeAuthority for ClusterAuthority {
     }
 
     fn state_hash(&self) -> Option<u128> {
-        // Each replica has its own: they are in the cluster's report.
+        // Each replica has its own hash, which the cluster report lists.
         None
     }
 }

@@ -1,6 +1,6 @@
-//! The cluster, as a node's own wallet asks it: by the shards of its keys, each ask under the id that its owner remembers.
+//! Sends the requests of a node's own wallet to the shard leaders, batched by shard.
 //!
-//! Invariant: an ask that is under way isn't put a second time: the cluster asks again by itself until the ask's deadline.
+//! Invariant: a request in flight is not sent a second time, because the cluster retries it until its deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,10 +21,10 @@ use tracing::Instrument as _;
 use super::cluster::error;
 use crate::clock;
 
-/// Assumed until an answer was timed.
-const ROUND_TRIP_FIRST: Nanos = Nanos::from_millis(5);
+/// The round-trip estimate before the first measurement.
+const ROUND_TRIP_INITIAL: Nanos = Nanos::from_millis(5);
 
-/// The node's clock, for its wallet: there is one in a process.
+/// The process clock, for the node's wallet.
 #[derive(Debug)]
 pub(super) struct NodeClock;
 
@@ -39,7 +39,7 @@ pub(crate) struct NodeUpstream {
     edge: EdgeId,
     cluster: Cluster,
     runtime: Handle,
-    asking: Arc<Asking>,
+    shared: Arc<Shared>,
 }
 
 impl fmt::Debug for NodeUpstream {
@@ -48,42 +48,42 @@ impl fmt::Debug for NodeUpstream {
     }
 }
 
-/// What the tasks that ask have in common.
+/// State shared with the tasks that send requests.
 #[derive(Debug)]
-struct Asking {
-    under_way: Mutex<BTreeSet<RequestId>>,
+struct Shared {
+    in_flight: Mutex<BTreeSet<RequestId>>,
     round_trip_ns: AtomicU64,
     hops: AtomicU64,
 }
 
 impl NodeUpstream {
-    /// Asks as `edge`, a number drawn for this life of the process.
+    /// `edge` is the node's holder id, which is random for each process.
     ///
     /// # Panics
     /// Outside a tokio runtime.
     pub(super) fn new(cluster: Cluster, edge: EdgeId) -> Self {
-        let round_trip_ns = AtomicU64::new(ROUND_TRIP_FIRST.0);
-        let asking = Asking { under_way: Mutex::default(), round_trip_ns, hops: AtomicU64::new(0) };
-        Self { edge, cluster, runtime: Handle::current(), asking: Arc::new(asking) }
+        let round_trip_ns = AtomicU64::new(ROUND_TRIP_INITIAL.0);
+        let shared = Shared { in_flight: Mutex::default(), round_trip_ns, hops: AtomicU64::new(0) };
+        Self { edge, cluster, runtime: Handle::current(), shared: Arc::new(shared) }
     }
 
-    /// Asks of counters that other nodes led at the time, since the start.
+    /// The number of requests sent to shards that another node led.
     pub(crate) fn hops(&self) -> u64 {
-        self.asking.hops.load(Relaxed)
+        self.shared.hops.load(Relaxed)
     }
 
-    fn count(&self, shard: ShardId, asks: usize) {
+    fn count(&self, shard: ShardId, requests: usize) {
         if !self.cluster.leads(shard) {
-            self.asking.hops.fetch_add(u64::try_from(asks).unwrap_or(u64::MAX), Relaxed);
+            self.shared.hops.fetch_add(u64::try_from(requests).unwrap_or(u64::MAX), Relaxed);
         }
     }
 
-    /// Asks by shard, but for those that are under way.
-    fn by_shard(&self, asks: Vec<UpstreamAsk>) -> BTreeMap<ShardId, Vec<UpstreamAsk>> {
+    /// Groups requests by shard and marks them as in flight. Drops those that already are.
+    fn by_shard(&self, requests: Vec<UpstreamAsk>) -> BTreeMap<ShardId, Vec<UpstreamAsk>> {
         let shards = self.cluster.shards();
-        let mut under_way = self.asking.under_way.lock();
+        let mut in_flight = self.shared.in_flight.lock();
         let mut by_shard: BTreeMap<ShardId, Vec<UpstreamAsk>> = BTreeMap::new();
-        for ask in asks.into_iter().filter(|ask| under_way.insert(ask.id)) {
+        for ask in requests.into_iter().filter(|ask| in_flight.insert(ask.id)) {
             let shard = shards.map_or(ShardId(0), |shards| shards.of(ask.ask.key));
             by_shard.entry(shard).or_default().push(ask);
         }
@@ -96,25 +96,25 @@ impl Upstream for NodeUpstream {
         self.edge
     }
 
-    fn lease(&self, asks: Vec<UpstreamAsk>, settled: Settled, deadline: Instant, answers: &Answers) {
-        for (shard, asks) in self.by_shard(asks) {
-            self.count(shard, asks.len());
-            let (cluster, asking, answers) =
-                (self.cluster.clone(), Arc::clone(&self.asking), answers.clone());
-            let asked = async move {
-                let ids: Vec<_> = asks.iter().map(|ask| ask.id).collect();
+    fn lease(&self, requests: Vec<UpstreamAsk>, settled: Settled, deadline: Instant, answers: &Answers) {
+        for (shard, requests) in self.by_shard(requests) {
+            self.count(shard, requests.len());
+            let (cluster, shared, answers) =
+                (self.cluster.clone(), Arc::clone(&self.shared), answers.clone());
+            let task = async move {
+                let ids: Vec<_> = requests.iter().map(|ask| ask.id).collect();
                 let sent = clock::boot();
-                let replies = cluster.propose(batch(asks, settled), deadline).await.map_err(error);
+                let replies = cluster.propose(batch(requests, settled), deadline).await.map_err(error);
                 if replies.is_ok() {
-                    asking.took(clock::boot().since(sent));
+                    shared.record_round_trip(clock::boot().since(sent));
                 }
-                asking.ended(&ids);
-                for answer in told(&ids, replies) {
-                    // The wallet is gone when the node ends.
+                shared.finish(&ids);
+                for answer in to_answers(&ids, replies) {
+                    // The wallet is dropped at shutdown.
                     let _ = answers.send(answer);
                 }
             };
-            self.runtime.spawn(asked.instrument(leasehold_observe::trace::here()));
+            self.runtime.spawn(task.instrument(leasehold_observe::trace::here()));
         }
     }
 
@@ -160,43 +160,43 @@ impl Upstream for NodeUpstream {
     }
 
     fn round_trip(&self) -> Nanos {
-        Nanos(self.asking.round_trip_ns.load(Relaxed))
+        Nanos(self.shared.round_trip_ns.load(Relaxed))
     }
 }
 
-impl Asking {
-    fn ended(&self, ids: &[RequestId]) {
-        let mut under_way = self.under_way.lock();
+impl Shared {
+    fn finish(&self, ids: &[RequestId]) {
+        let mut in_flight = self.in_flight.lock();
         for id in ids {
-            under_way.remove(id);
+            in_flight.remove(id);
         }
     }
 
-    /// An eighth of the new, seven of the old. Of two at once one may be missed.
-    fn took(&self, time: Nanos) {
+    /// Updates the moving average with a weight of 1/8. A race may lose a sample.
+    fn record_round_trip(&self, time: Nanos) {
         let old = self.round_trip_ns.load(Relaxed);
         self.round_trip_ns.store(old - old / 8 + time.0 / 8, Relaxed);
     }
 }
 
-/// Asks of one shard in one batch.
-fn batch(asks: Vec<UpstreamAsk>, settled: Settled) -> Batch {
+/// Builds the batch for one shard's requests.
+fn batch(requests: Vec<UpstreamAsk>, settled: Settled) -> Batch {
     let mut batch = Batch { settled: vec![settled], ..Batch::default() };
-    for UpstreamAsk { id, spec, ask, .. } in asks {
+    for UpstreamAsk { id, spec, ask, .. } in requests {
         let limit = batch.limits.iter().position(|known| *known == *spec).unwrap_or_else(|| {
             batch.limits.push(spec.as_ref().clone());
             batch.limits.len() - 1
         });
-        let limit = u32::try_from(limit).expect("a wallet puts few asks at once");
-        // Usage is told in totals: it may be told twice.
+        let limit = u32::try_from(limit).expect("a wallet sends few requests at once");
+        // Usage reports are cumulative, so they are idempotent without an id.
         let id = (ask.need > 0 || ask.want > 0).then_some(id);
         batch.commands.push(Command::Lease(LeaseCommand { id, limit, ask }));
     }
     batch
 }
 
-/// One answer for each ask.
-fn told(ids: &[RequestId], replies: Result<Vec<Reply>, ProposeError>) -> Vec<UpstreamAnswer> {
+/// Pairs each request with its reply, or with the batch's error.
+fn to_answers(ids: &[RequestId], replies: Result<Vec<Reply>, ProposeError>) -> Vec<UpstreamAnswer> {
     let outcomes: Vec<_> = match replies {
         Ok(replies) if replies.len() == ids.len() => replies.into_iter().map(outcome).collect(),
         Ok(_) | Err(ProposeError::Unreachable) => vec![Err(NoGrant::Unreachable); ids.len()],

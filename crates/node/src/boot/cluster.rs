@@ -1,4 +1,4 @@
-//! From the section `cluster:` to what a node takes part with.
+//! Builds the parts of a cluster node from the `cluster:` section.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,32 +16,32 @@ use crate::authority::ClusterAuthority;
 use crate::config::{ClusterConfig, Config, GossipConfig, check_node_name};
 use crate::core::Core;
 use crate::files::read_text;
-use crate::lease_service::Greeter;
+use crate::lease_service::NodeInfo;
 use crate::metrics::Metrics;
-use crate::rules::{ClusterRules, FirstRules, Follower, Keeper, RuleCache};
+use crate::rules::{ClusterRules, Follower, InitialRules, RuleCache, RuleStore};
 
-/// Bytes of a gossip key, written as twice as many hexadecimal digits.
+/// Length of a gossip key. Its file has two hexadecimal digits per byte.
 const KEY_BYTES: usize = 32;
 
-/// Bytes of the file with the gossip keys. A larger one holds something else.
+/// A larger file cannot be a gossip key file, and is rejected.
 const KEY_FILE_BYTES_MAX: usize = 1_024;
 
-/// What a process says with its end when it can't go on: "internal software error" in `sysexits.h`.
+/// The exit code after a fatal error: `EX_SOFTWARE` in `sysexits.h`.
 const EXIT_FATAL: i32 = 70;
 
-/// Of the entries between two snapshots, the share that is kept for followers that are a little behind: they are sent
-/// entries, not the snapshot.
-const KEPT_SHARE: u64 = 4;
+/// The log keeps `snapshot_every` divided by this many entries behind a snapshot, so a slightly lagging follower needs no
+/// snapshot.
+const KEEP_ENTRIES_DIVISOR: u64 = 4;
 
-/// What is read before anything is opened.
+/// Everything that is read or generated before a port opens.
 pub(crate) struct Prepared {
-    pub(crate) first: FirstRules,
+    pub(crate) first: InitialRules,
     pub(crate) follower: Option<Arc<Follower>>,
     pub(crate) node: String,
     secret: KeySecret,
     rule_cache: RuleCache,
     cached_rules: Option<Arc<RuleBook>>,
-    /// As whom this life of the process holds leases.
+    /// The id under which this process holds leases.
     edge: EdgeId,
     gossip_key: GossipKey,
     gossip_key_other: Option<GossipKey>,
@@ -59,11 +59,11 @@ pub(crate) fn prepare(
         let message = "--follow-rules needs it; name a rule file or folder".to_owned();
         return Err(StartError::Setting { field: "rules", message });
     }
-    let first = match config.rules.as_ref().map(|_| FirstRules::read(&source, &secret)) {
+    let first = match config.rules.as_ref().map(|_| InitialRules::read(&source, &secret)) {
         Some(Err(error)) if options.follow_rules || rule_cache.exists() => {
             let error = StartError::from(error);
             tracing::warn!(%error, "starting with the cluster's rules; run `leasehold rules lint` on the files");
-            FirstRules::default()
+            InitialRules::default()
         }
         read => read.transpose()?.unwrap_or_default(),
     };
@@ -88,8 +88,8 @@ pub(crate) fn prepare(
     })
 }
 
-/// What the cluster is told of this node, whose clients are served at `clients`.
-pub(crate) fn part(
+/// The configuration for the `cluster` crate. `clients` is the bound address of the client listener.
+pub(crate) fn member_config(
     config: &Config,
     cluster: &ClusterConfig,
     prepared: &Prepared,
@@ -118,14 +118,14 @@ pub(crate) fn part(
         replace_after: Duration::from_secs(cluster.replace_after_seconds),
         bounds: shard_bounds(&config.counters),
         snapshot_every: cluster.snapshot_every,
-        keep_entries: cluster.snapshot_every / KEPT_SHARE,
+        keep_entries: cluster.snapshot_every / KEEP_ENTRIES_DIVISOR,
         levels: cluster.levels,
         disk_free_min_bytes: cluster.disk_free_min_mib.saturating_mul(1 << 20),
         clock_offset_max: Duration::from_millis(cluster.clock_offset_max_ms),
     }
 }
 
-/// The node behind the doors, with the rules that it will follow.
+/// Assembles the core of a cluster node, and the rules that follow the control group.
 pub(crate) fn core(
     config: &Config,
     name: &str,
@@ -145,30 +145,30 @@ pub(crate) fn core(
     if let Some(follower) = &prepared.follower {
         rules.follower.get_or_init(|| Arc::clone(follower));
     }
-    let keeper = Keeper::Cluster { rules: Arc::clone(&rules), cluster };
+    let rule_store = RuleStore::Cluster { rules: Arc::clone(&rules), cluster };
     let demands_max = demands_max(shard_bounds(&config.counters));
     let top_keys = TopKeys::new(config.admin.show_key_values);
-    let core = Core::new(keeper, authority, metrics, top_keys, demands_max);
-    core.names.keep(prepared.edge, &format!("node {}", prepared.node));
+    let core = Core::new(rule_store, authority, metrics, top_keys, demands_max);
+    core.names.insert(prepared.edge, &format!("node {}", prepared.node));
     (core, rules)
 }
 
-/// How the node greets edges.
-pub(crate) fn greeter(
+/// What the node tells sidecars about itself.
+pub(crate) fn node_info(
     config: &Config,
-    named: &ClusterConfig,
+    section: &ClusterConfig,
     prepared: &Prepared,
     cluster: &leasehold_cluster::Cluster,
-) -> Greeter {
-    Greeter {
+) -> NodeInfo {
+    NodeInfo {
         node: cluster.node().0,
         name: prepared.node.clone(),
-        region: named.region.clone(),
+        region: section.region.clone(),
         reset: config.http.reset,
     }
 }
 
-/// Ends the process, saying why: whoever goes on without its log or its votes is worse than one that is gone.
+/// Prints the reason and exits. A node that ran on without its Raft log or vote would be unsafe.
 pub(crate) fn fatal() -> Fatal {
     Fatal(Arc::new(|why| {
         eprintln!("leasehold: this node can't go on: {why}");
@@ -180,10 +180,10 @@ impl From<ClusterStartError> for StartError {
     fn from(error: ClusterStartError) -> Self {
         match error {
             ClusterStartError::Bind { field, address, source } => {
-                Self::Bind { field: configured(field), addr: address, source }
+                Self::Bind { field: full_path(field), addr: address, source }
             }
             ClusterStartError::Setting { field, message } => {
-                Self::Setting { field: configured(field), message }
+                Self::Setting { field: full_path(field), message }
             }
             other @ (ClusterStartError::Data { .. }
             | ClusterStartError::Meta(_)
@@ -197,8 +197,8 @@ impl From<ClusterStartError> for StartError {
     }
 }
 
-/// A field of the section by its whole path.
-fn configured(field: &'static str) -> &'static str {
+/// The full path of a field of the `cluster:` section.
+fn full_path(field: &'static str) -> &'static str {
     match field {
         "peers.listen" => "cluster.peers.listen",
         "peers.advertise" => "cluster.peers.advertise",
@@ -209,7 +209,7 @@ fn configured(field: &'static str) -> &'static str {
     }
 }
 
-/// What the machine is called.
+/// The machine's host name, validated as a node name.
 pub(crate) fn host_name() -> Result<String, StartError> {
     let name = leasehold_platform::host_name();
     let name = name.trim();
@@ -222,7 +222,8 @@ pub(crate) fn host_name() -> Result<String, StartError> {
     Ok(name.to_owned())
 }
 
-/// The configured address, or the one that is served with a host that others reach, as far as that is known.
+/// The configured address, or else the bound one. A wildcard host is replaced by the advertised peer host or the node's
+/// name.
 fn clients_advertise(cluster: &ClusterConfig, node: &str, clients: SocketAddr) -> String {
     if let Some(address) = &cluster.clients_advertise {
         return address.clone();
@@ -234,15 +235,15 @@ fn clients_advertise(cluster: &ClusterConfig, node: &str, clients: SocketAddr) -
     format!("{}:{}", peers.map_or(node, |(host, _)| host), clients.port())
 }
 
-/// What seals and opens the gossip of a cluster, for whoever asks from outside whether it answers.
+/// The cluster's gossip keys, for tools that probe its gossip port.
 ///
 /// # Errors
-/// The key file can't be read, or isn't one.
+/// The key file is unreadable or malformed.
 pub fn gossip_keys_of(cluster: &ClusterConfig) -> Result<(GossipKey, Option<GossipKey>), StartError> {
     gossip_keys(&cluster.name, &cluster.gossip)
 }
 
-/// The keys of gossip: the one that seals, and one that is also opened.
+/// The primary key, which encrypts, and an optional second key that is also accepted.
 fn gossip_keys(cluster: &str, gossip: &GossipConfig) -> Result<(GossipKey, Option<GossipKey>), StartError> {
     let Some(path) = &gossip.key_file else { return Ok((well_known(cluster), None)) };
     let wrong =
@@ -260,7 +261,7 @@ fn gossip_keys(cluster: &str, gossip: &GossipConfig) -> Result<(GossipKey, Optio
     }
 }
 
-/// A key that keeps clusters on one machine apart, and nobody out.
+/// A key derived from the cluster's name. It separates clusters on one machine, and gives no security.
 fn well_known(cluster: &str) -> GossipKey {
     let mut key = [0; KEY_BYTES];
     for (seed, half) in (0..).zip(key.chunks_exact_mut(KEY_BYTES / 2)) {

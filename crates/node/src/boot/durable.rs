@@ -19,7 +19,7 @@ use crate::authority::ClusterAuthority;
 use crate::config::{ClusterConfig, Config};
 use crate::core::Core;
 use crate::metrics::Metrics;
-use crate::rules::{FileRules, Keeper, Source};
+use crate::rules::{FileRules, RuleStore, Source};
 
 /// The name of the private cluster, and of its node.
 const NAME: &str = "standalone";
@@ -40,7 +40,7 @@ pub(crate) async fn open(
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
     let defaults = ClusterConfig::new(NAME, data, vec![address.to_string()]);
-    let part = leasehold_cluster::ClusterConfig {
+    let member_config = leasehold_cluster::ClusterConfig {
         name: defaults.name,
         node: NAME.to_owned(),
         data: defaults.data,
@@ -52,7 +52,7 @@ pub(crate) async fn open(
         // Nobody reads it, but it needs a real port, and the client listener is not bound yet.
         clients_advertise: address.to_string(),
         credentials,
-        gossip_key: GossipKey::from_bytes(random("drawing a gossip key")?),
+        gossip_key: GossipKey::from_bytes(random("generating a gossip key")?),
         gossip_key_other: None,
         zone: defaults.zone,
         region: defaults.region,
@@ -69,7 +69,7 @@ pub(crate) async fn open(
         disk_free_min_bytes: defaults.disk_free_min_mib << 20,
         clock_offset_max: Duration::from_millis(defaults.clock_offset_max_ms),
     };
-    let store = Cluster::start_on(listener, part, Arc::new(SystemClock), fatal()).await?;
+    let store = Cluster::start_on(listener, member_config, Arc::new(SystemClock), fatal()).await?;
     let mut logged = String::new();
     loop {
         match recovered(&store).await {
@@ -114,6 +114,10 @@ pub(crate) fn core(
     let domain = config.authorize.domain.clone();
     let rules = Arc::new(FileRules::resume(source, secret, Arc::clone(&metrics), domain, Some(data))?);
     let authority = ClusterAuthority::new(store, Duration::from_millis(config.intake.request_timeout_ms));
-    let (keeper, top_keys) = (Keeper::Files(Arc::clone(&rules)), TopKeys::new(config.admin.show_key_values));
-    Ok((Core::new(keeper, authority, metrics, top_keys, demands_max(shard_bounds(&config.counters))), rules))
+    let (rule_store, top_keys) =
+        (RuleStore::Files(Arc::clone(&rules)), TopKeys::new(config.admin.show_key_values));
+    Ok((
+        Core::new(rule_store, authority, metrics, top_keys, demands_max(shard_bounds(&config.counters))),
+        rules,
+    ))
 }

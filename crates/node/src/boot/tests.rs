@@ -1,8 +1,8 @@
-//! What a node needs of files before it serves.
+//! Startup of a standalone node: the key secret, rules and default limits.
 
 use super::*;
 
-/// What a secret file of this text is answered with.
+/// Asserts the result of reading a secret file.
 fn check(text: &str, expected: Result<(), &str>) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("secret");
@@ -27,7 +27,7 @@ fn a_key_secret_is_32_hexadecimal_digits() {
 }
 
 #[test]
-fn one_secret_gives_the_same_names_at_each_start_and_none_gives_others() {
+fn keys_are_stable_across_restarts_only_with_a_configured_secret() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("secret");
     std::fs::write(&path, "00112233445566778899aabbccddeeff").expect("written");
@@ -37,9 +37,9 @@ fn one_secret_gives_the_same_names_at_each_start_and_none_gives_others() {
 }
 
 #[test]
-fn the_default_configuration_takes_in_what_the_doors_do_by_default() {
+fn the_default_configuration_matches_the_default_listener_limits() {
     let config = Config::default();
-    let limits = doors::client_limits(&config.intake, config.drain_seconds);
+    let limits = listeners::client_limits(&config.intake, config.drain_seconds);
     // Proxies forward end users' headers to the client listener, so it takes more of them.
     let defaults = leasehold_front::ServerLimits::default();
     assert_eq!(
@@ -54,20 +54,20 @@ fn the_default_configuration_takes_in_what_the_doors_do_by_default() {
 }
 
 #[test]
-fn rules_that_are_not_there_are_named() {
+fn a_missing_rule_file_is_named_in_the_error() {
     let config = Config { rules: Some("no/such/rules.yaml".into()), ..Config::default() };
     let error = core(&config, StartOptions::default()).expect_err("no rules").to_string();
     assert!(error.starts_with("reading rules from no/such/rules.yaml: "), "{error}");
 }
 
 #[test]
-fn a_secret_is_read_from_a_file_and_from_nothing_that_never_ends() {
+fn a_secret_is_read_only_from_a_regular_file() {
     let error = secret(Some(Path::new("/dev/zero"))).expect_err("a device").to_string();
     assert!(error.contains("/dev/zero") && error.contains("not a regular file"), "{error}");
 }
 
 #[test]
-fn a_request_may_ask_a_counter_of_every_rule_that_a_domain_may_have() {
+fn a_request_may_charge_every_rule_of_the_largest_domain() {
     let items_max = usize::try_from(shard_bounds(&CountersConfig::default()).items_max).expect("small");
     assert!(leasehold_limit::rules::RULES_MAX <= items_max);
 }

@@ -1,5 +1,4 @@
-//! The section `cluster:`: how this node is one of several. The same on every node, but for the machine's own name and
-//! directory, which the command line may give.
+//! The `cluster:` section. It is the same on every node, except for the name and data directory, which flags can set.
 
 mod section;
 
@@ -14,79 +13,77 @@ use serde::{Deserialize, Serialize};
 use super::fields;
 use section::Section;
 
-/// A node's part in a cluster.
+/// The settings of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(try_from = "Section", into = "Section")]
 pub struct ClusterConfig {
-    /// The cluster's name: nodes of differently named clusters don't hear each other.
+    /// The cluster's name. Nodes with different names here ignore each other.
     pub name: String,
-    /// What this node is called, unique in the cluster. `None`: the machine's host name.
+    /// The node's name, unique in the cluster. `None`: the machine's host name.
     pub node: Option<String>,
-    /// The directory of everything that this node keeps.
+    /// The data directory.
     pub data: PathBuf,
-    /// Peer addresses of the nodes that found the cluster, `host:port`; the same on every node. A name that stands for
-    /// several is repeated, so that the length is the file's `bootstrap_expect`.
+    /// Peer addresses (`host:port`) of the nodes that bootstrap the cluster, the same on every node. A DNS name for several
+    /// nodes is repeated, so that the length is the file's `bootstrap_expect`.
     pub seeds: Vec<String>,
-    /// Where other nodes reach this one.
+    /// The peer listener.
     pub peers: PeersConfig,
-    /// Where nodes tell each other how they are.
+    /// The gossip socket.
     pub gossip: GossipConfig,
-    /// Where clients reach this node, as others are told. `None`: `clients.listen`, with a host that others reach.
+    /// The advertised client address. `None`: `clients.listen`, with a reachable host in place of a wildcard.
     pub clients_advertise: Option<String>,
-    /// What fails together: replicas are spread over zones.
+    /// The node's failure domain. Replicas are spread over zones.
     pub zone: String,
-    /// What is near each other.
+    /// The node's region: a group of nodes with low latency between them.
     pub region: String,
-    /// How long what is sent to other regions is held back, by the region: for trying out on one machine what is far apart.
-    /// No file says it.
+    /// Artificial delay of messages to each region, to simulate distance on one machine. Not settable in a file.
     pub delays: BTreeMap<String, Duration>,
     /// Share of the work relative to other nodes; 0 holds nothing.
     pub weight: u32,
-    /// How many shards the cluster is made with.
+    /// The number of shards, fixed at bootstrap.
     pub shards: u32,
-    /// Replicas of each.
+    /// Replicas per shard.
     pub replicas: u32,
-    /// A node that nobody hears for this long is replaced.
+    /// A node that is unreachable for this long is replaced.
     pub replace_after_seconds: u64,
-    /// Log entries of a group between two snapshots, about.
+    /// The approximate number of log entries between two snapshots of a Raft group.
     pub snapshot_every: u64,
-    /// Where less than so many MiB are free for `data`, the node warns: before the disk is full.
+    /// The node warns when `data` has less free space than this.
     pub disk_free_min_mib: u64,
-    /// Where another node's clock is farther away than so many milliseconds, this one warns.
+    /// The node warns when a peer's clock offset exceeds this.
     pub clock_offset_max_ms: u64,
-    /// The feature levels that this program supports. No file says it.
+    /// The feature levels that this build supports. Not settable in a file.
     pub levels: FeatureLevels,
-    /// Whether this node holds tokens of counters that other nodes lead, and lends them to edges of its region. Without, each
-    /// check is decided by its counter's leader.
+    /// Whether the node holds leases and sub-leases them to its region's sidecars. If not, the counter's leader decides
+    /// every check.
     pub leases: bool,
 }
 
-/// The door for peers.
+/// The listener for other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PeersConfig {
     /// Address and port.
     #[serde(deserialize_with = "fields::socket_addr")]
     pub listen: SocketAddr,
-    /// Where other nodes reach that, `host:port`. `None`: the address that this machine reaches the first seed from.
+    /// The advertised `host:port`. `None`: the local address of the route to the first seed.
     #[serde(deserialize_with = "fields::host_port")]
     pub advertise: Option<String>,
-    /// Says yes to unencrypted traffic, where there are certificates and between machines. Loopback without certificates
-    /// needs no such word.
+    /// Serve without TLS. Not needed on loopback if no certificates are configured.
     pub plaintext: bool,
 }
 
-/// Where nodes tell each other how they are. Datagrams are sealed.
+/// The socket on which nodes exchange liveness, in encrypted datagrams.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GossipConfig {
     /// Address and port, UDP.
     #[serde(deserialize_with = "fields::socket_addr")]
     pub listen: SocketAddr,
-    /// Where other nodes reach that. `None`: the host of `peers.advertise`, with this port.
+    /// The advertised address. `None`: the host of `peers.advertise`, with the port of `listen`.
     #[serde(deserialize_with = "fields::socket_addr_or_none")]
     pub advertise: Option<SocketAddr>,
-    /// The key that seals datagrams; the same on every node.
+    /// A file with the encryption key, the same on every node.
     pub key_file: Option<PathBuf>,
 }
 
@@ -132,7 +129,7 @@ pub(super) mod defaults {
 }
 
 impl ClusterConfig {
-    /// A cluster of this name, with the rest as it is by default.
+    /// A configuration with defaults for all other fields.
     #[must_use]
     pub fn new(name: impl Into<String>, data: impl Into<PathBuf>, seeds: Vec<String>) -> Self {
         Self {
@@ -158,7 +155,7 @@ impl ClusterConfig {
         }
     }
 
-    /// Whether no other machine can be a part of it.
+    /// Whether the peer, gossip and seed addresses are all loopback.
     #[must_use]
     pub fn is_on_one_machine(&self) -> bool {
         let listens = [self.peers.listen, self.gossip.listen];

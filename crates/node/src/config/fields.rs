@@ -1,4 +1,4 @@
-//! Values of single fields that only a node has.
+//! Validating deserializers for the fields that only a node has.
 
 mod cluster;
 
@@ -8,7 +8,7 @@ pub(super) use cluster::*;
 pub(super) use leasehold_service::config::fields::*;
 use serde::{Deserialize, Deserializer};
 
-/// The longest retry window: every second of it is memory for each request id.
+/// Request ids stay in memory for the whole retry window.
 const RETRY_WINDOW_SECONDS_MAX: u64 = 86_400;
 
 pub(super) fn retry_window_seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 /// About twice a counter's size, which leaves room for growing tables and snapshots.
 const BYTES_PER_KEY: u64 = 128;
-/// For all that does not grow with the keys; at most half of the memory.
+/// Memory for everything but counters. It is capped at half of the total.
 const RESERVED_BYTES: u64 = 128 << 20;
 
 pub(super) fn keys_per_shard(memory_bytes: u64, shards: u32) -> u32 {
@@ -13,7 +13,7 @@ pub(super) fn keys_per_shard(memory_bytes: u64, shards: u32) -> u32 {
     u32::try_from(keys / u64::from(shards.max(1))).unwrap_or(u32::MAX).max(1)
 }
 
-/// The least of the machine's memory and the limits of this process's cgroups. `None` where the system does not say.
+/// The least of the machine's memory and the limits of this process's cgroups. `None` if unknown.
 pub(super) fn limit_bytes() -> Option<u64> {
     limit_in(|path| fs::read_to_string(path).ok())
 }

@@ -1,7 +1,8 @@
-//! From YAML text to a checked configuration, or to the mistake with its place and its fix.
+//! Parses and validates a configuration. An error has the line, the field and a fix.
 
 use leasehold_service::config::read::{
-    DoorPlace, Location, Mistake, Placed, check_door, expand, parse, place, places, same,
+    FieldError, ListenerLocation, Located, Location, addresses_conflict, check_listener, expand, location,
+    locations, parse,
 };
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -13,59 +14,75 @@ use super::{ClusterConfig, Config, ConfigError, CountersConfig};
 pub(super) fn config(file: &str, text: &str) -> Result<Config, ConfigError> {
     let text = &expand(file, text)?;
     let mut config = parse(file, text, "rules: rules.yaml")?;
-    let places = Places::find(text);
-    check(&config, &places).map_err(|mistake| mistake.in_file(file))?;
+    let locations = Locations::find(text);
+    check(&config, &locations).map_err(|error| error.in_file(file))?;
     if let Some(cluster) = &config.cluster {
         let default = CountersConfig::for_shards(cluster.shards);
-        if places.counters.keys_max.is_none() {
+        if locations.counters.keys_max.is_none() {
             config.counters.keys_max = default.keys_max;
         }
-        if places.counters.keys_per_domain_max.is_none() {
+        if locations.counters.keys_per_domain_max.is_none() {
             config.counters.keys_per_domain_max = default.keys_per_domain_max;
         }
     }
     Ok(config)
 }
 
-fn check(config: &Config, places: &Places) -> Result<(), Mistake> {
+fn check(config: &Config, locations: &Locations) -> Result<(), FieldError> {
     let tls = config.tls.is_some();
-    check_door("clients.listen", places.clients, config.clients.listen, config.clients.plaintext, tls)?;
-    check_door("admin.listen", places.admin, config.admin.listen, config.admin.plaintext, tls)?;
-    if same(config.clients.listen, config.admin.listen) {
-        return Err(Mistake {
+    check_listener(
+        "clients.listen",
+        locations.clients,
+        config.clients.listen,
+        config.clients.plaintext,
+        tls,
+    )?;
+    check_listener("admin.listen", locations.admin, config.admin.listen, config.admin.plaintext, tls)?;
+    if addresses_conflict(config.clients.listen, config.admin.listen) {
+        return Err(FieldError {
             field: "admin.listen",
-            place: places.admin,
+            place: locations.admin,
             message: format!("{} is the clients' address already", config.admin.listen),
             fix: "give operators a port of their own, for example 127.0.0.1:7602".to_owned(),
         });
     }
-    config.cluster.as_ref().map_or(Ok(()), |cluster| check_cluster(config, cluster, &places.cluster))
+    config.cluster.as_ref().map_or(Ok(()), |cluster| check_cluster(config, cluster, &locations.cluster))
 }
 
-fn check_cluster(config: &Config, cluster: &ClusterConfig, places: &ClusterPlaces) -> Result<(), Mistake> {
+fn check_cluster(
+    config: &Config,
+    cluster: &ClusterConfig,
+    locations: &ClusterLocations,
+) -> Result<(), FieldError> {
     let listen = cluster.peers.listen;
-    check_door("cluster.peers.listen", places.peers, listen, cluster.peers.plaintext, config.tls.is_some())?;
+    check_listener(
+        "cluster.peers.listen",
+        locations.peers,
+        listen,
+        cluster.peers.plaintext,
+        config.tls.is_some(),
+    )?;
     for (whose, other) in [("clients", config.clients.listen), ("operators", config.admin.listen)] {
-        if same(listen, other) {
-            return Err(Mistake {
+        if addresses_conflict(listen, other) {
+            return Err(FieldError {
                 field: "cluster.peers.listen",
-                place: places.peers,
+                place: locations.peers,
                 message: format!("{listen} is the {whose}' address already"),
                 fix: "give peers a port of their own, for example 127.0.0.1:7601".to_owned(),
             });
         }
     }
     if cluster.gossip.key_file.is_none() && !cluster.is_on_one_machine() {
-        return Err(Mistake {
+        return Err(FieldError {
             field: "cluster.gossip.key_file",
-            place: places.gossip.or(places.name),
-            message: "gossip between machines is sealed with a key that only the nodes have".to_owned(),
+            place: locations.gossip.or(locations.name),
+            message: "gossip between machines is encrypted with a key that only the nodes have".to_owned(),
             fix: "make one by openssl rand -hex 32 > gossip.key, copy it to every node and name it here"
                 .to_owned(),
         });
     }
     if config.data.is_some() {
-        return Err(Mistake {
+        return Err(FieldError {
             field: "data",
             place: None,
             message: "it is for a standalone node".to_owned(),
@@ -73,9 +90,9 @@ fn check_cluster(config: &Config, cluster: &ClusterConfig, places: &ClusterPlace
         });
     }
     if config.key_secret_file.is_some() {
-        return Err(Mistake {
+        return Err(FieldError {
             field: "key_secret_file",
-            place: places.key_secret_file,
+            place: locations.key_secret_file,
             message: "a cluster generates its own secret when it is created".to_owned(),
             fix: "leave it out".to_owned(),
         });
@@ -83,12 +100,12 @@ fn check_cluster(config: &Config, cluster: &ClusterConfig, places: &ClusterPlace
     Ok(())
 }
 
-/// Where the fields stand that are checked against others.
+/// Source locations of the fields that are validated against each other.
 #[derive(Default)]
-struct Places {
+struct Locations {
     clients: Option<Location>,
     admin: Option<Location>,
-    cluster: ClusterPlaces,
+    cluster: ClusterLocations,
     counters: GivenCounters,
 }
 
@@ -101,44 +118,44 @@ struct GivenCounters {
 }
 
 #[derive(Default)]
-struct ClusterPlaces {
+struct ClusterLocations {
     name: Option<Location>,
     peers: Option<Location>,
     gossip: Option<Location>,
     key_secret_file: Option<Location>,
 }
 
-impl Places {
+impl Locations {
     #[inline]
     fn find(text: &str) -> Self {
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct File {
-            clients: Option<DoorPlace>,
-            admin: Option<DoorPlace>,
-            key_secret_file: Option<Placed>,
+            clients: Option<ListenerLocation>,
+            admin: Option<ListenerLocation>,
+            key_secret_file: Option<Located>,
             cluster: Option<Cluster>,
             counters: Option<GivenCounters>,
         }
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct Cluster {
-            name: Option<Placed>,
-            peers: Option<DoorPlace>,
-            gossip: Option<DoorPlace>,
+            name: Option<Located>,
+            peers: Option<ListenerLocation>,
+            gossip: Option<ListenerLocation>,
         }
-        let file: File = places(text);
-        let listen = |door: Option<DoorPlace>| door.and_then(DoorPlace::listen);
+        let file: File = locations(text);
+        let listen = |listener: Option<ListenerLocation>| listener.and_then(ListenerLocation::listen);
         let cluster = file.cluster.unwrap_or_default();
         Self {
             clients: listen(file.clients),
             admin: listen(file.admin),
             counters: file.counters.unwrap_or_default(),
-            cluster: ClusterPlaces {
-                name: place(cluster.name),
+            cluster: ClusterLocations {
+                name: location(cluster.name),
                 peers: listen(cluster.peers),
                 gossip: listen(cluster.gossip),
-                key_secret_file: place(file.key_secret_file),
+                key_secret_file: location(file.key_secret_file),
             },
         }
     }

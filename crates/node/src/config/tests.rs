@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-/// Asserts what a configuration is answered with, but for the file's name.
+/// Asserts the error for a configuration, without the file name.
 #[track_caller]
 fn check(yaml: &str, expected: &str) {
     let error = Config::from_yaml("node.yaml", yaml).expect_err("a mistake");
@@ -32,7 +32,7 @@ fn a_file_holds_only_what_differs() {
 }
 
 #[test]
-fn an_unknown_field_is_named_with_those_there_are() {
+fn an_unknown_field_is_reported_with_the_valid_ones() {
     check(
         "clients:\n  lissten: 127.0.0.1:1\n",
         ":2:3: clients.lissten: unknown field `lissten`; use one of listen, plaintext",
@@ -40,7 +40,7 @@ fn an_unknown_field_is_named_with_those_there_are() {
 }
 
 #[test]
-fn a_door_is_opened_by_true_alone() {
+fn only_true_enables_plaintext() {
     for text in ["'yes'", "yes", "on", "1", "'1'"] {
         let read = Config::from_yaml("node.yaml", &format!("clients: {{ plaintext: {text} }}\n"));
         let error = read.expect_err(text).to_string();
@@ -49,10 +49,10 @@ fn a_door_is_opened_by_true_alone() {
 }
 
 #[test]
-fn values_of_keys_are_kept_only_where_that_is_said_or_on_ones_own_machine() {
+fn key_values_are_kept_only_if_configured_or_in_local_development() {
     assert!(!Config::default().admin.show_key_values);
-    let told = Config::from_yaml("node.yaml", "admin: { show_key_values: true }\n").expect("valid");
-    assert!(told.admin.show_key_values && told.admin.listen.port() == 7602);
+    let enabled = Config::from_yaml("node.yaml", "admin: { show_key_values: true }\n").expect("valid");
+    assert!(enabled.admin.show_key_values && enabled.admin.listen.port() == 7602);
     let elsewhere = DevOptions { admin: Some(([0, 0, 0, 0], 1).into()), ..DevOptions::default() };
     let kept = [DevOptions::default(), elsewhere].map(|dev| Config::dev(dev).admin.show_key_values);
     assert_eq!(kept, [true, false]);
@@ -67,7 +67,7 @@ fn an_address_needs_a_port() {
 }
 
 #[test]
-fn other_machines_need_the_word_plaintext() {
+fn a_non_loopback_listener_needs_tls_or_plaintext() {
     check(
         "clients:\n  plaintext: false\n  listen: 0.0.0.0:7600\n",
         ":3:11: clients.listen: 0.0.0.0:7600 is reached by other machines, unencrypted; add a tls: section, listen on loopback, or set plaintext: true",
@@ -80,7 +80,7 @@ fn other_machines_need_the_word_plaintext() {
 }
 
 #[test]
-fn two_doors_need_two_addresses() {
+fn two_listeners_need_two_addresses() {
     check(
         "admin:\n  listen: 127.0.0.1:7600\n",
         ":2:11: admin.listen: 127.0.0.1:7600 is the clients' address already; give operators a port of their own, for example 127.0.0.1:7602",
@@ -118,7 +118,7 @@ fn numbers_keep_their_ranges() {
 }
 
 #[test]
-fn words_come_from_their_lists() {
+fn enum_fields_reject_unknown_values() {
     check("log: { format: xml }\n", ":1:16: log.format: unknown variant `xml`; use one of text, json");
     check(
         "log: { level: loud }\n",
@@ -148,7 +148,7 @@ fn header_names_fold_to_lower_case() {
 }
 
 #[test]
-fn a_header_becomes_an_attribute_that_rules_can_name_and_no_request_has_by_itself() {
+fn a_header_attribute_needs_a_valid_name_that_is_not_built_in() {
     check(
         "authorize: { headers: { x-plan: 'the plan' } }\n",
         ":1:23: authorize.headers: \"the plan\" is not an attribute name; use 1 to 128 bytes without blanks",
@@ -160,7 +160,7 @@ fn a_header_becomes_an_attribute_that_rules_can_name_and_no_request_has_by_itsel
 }
 
 #[test]
-fn as_many_headers_may_become_attributes_as_one_request_may_have_beside_its_own() {
+fn header_attributes_are_limited_to_what_fits_in_a_request() {
     let with = |count: usize| {
         let headers: String = (0..count).map(|index| format!("    x-{index}: a{index}\n")).collect();
         format!("authorize:\n  headers:\n{headers}")
@@ -170,7 +170,7 @@ fn as_many_headers_may_become_attributes_as_one_request_may_have_beside_its_own(
 }
 
 #[test]
-fn the_domain_for_proxies_is_one_that_rules_can_have() {
+fn the_authorize_domain_must_be_a_valid_domain_name() {
     check(
         "authorize: { domain: 'my api' }\n",
         ":1:22: authorize.domain: \"my api\" is not a domain name; use a letter or digit, then up to 127 letters, digits, _ . : / or -",
@@ -183,16 +183,16 @@ fn the_domain_for_proxies_is_one_that_rules_can_have() {
 }
 
 #[test]
-fn a_door_named_for_dev_is_opened() {
+fn an_explicit_dev_listener_is_plaintext() {
     let listen = (Ipv4Addr::UNSPECIFIED, 80).into();
     let config = Config::dev(DevOptions { clients: Some(listen), ..DevOptions::default() });
-    assert_eq!(config.clients, DoorConfig { listen, plaintext: true });
+    assert_eq!(config.clients, ListenerConfig { listen, plaintext: true });
     let admin = AdminConfig { show_key_values: true, ..AdminConfig::default() };
     assert_eq!(Config::dev(DevOptions::default()), Config { admin, ..Config::default() });
 }
 
 #[test]
-fn a_refusal_has_a_status_that_refuses() {
+fn the_denial_status_must_be_an_error_status() {
     check(
         "authorize: { deny_status: 204 }\n",
         ":1:27: authorize.deny_status: 204 refuses nothing; use 400 to 599",

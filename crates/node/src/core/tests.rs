@@ -1,4 +1,4 @@
-//! What a node's counters and pages say of what its engine decides.
+//! The metrics, readiness and traces that a node's decisions produce.
 
 use leasehold_limit::check::{Attribute, Descriptor, Verdict};
 use leasehold_limit::{Algorithm, KeySecret, Limit, Window};
@@ -6,11 +6,11 @@ use leasehold_shard::Bounds;
 
 use super::*;
 use crate::authority::LocalAuthority;
-use crate::kept::Log;
 use crate::metrics::Totals;
 use crate::rules::{FileRules, Source};
+use crate::testing::Log;
 
-/// Room for this many counters.
+/// A node with room for this many counters.
 fn core(keys: u32, rules: &str) -> Core<LocalAuthority> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("rules.yaml");
@@ -19,7 +19,13 @@ fn core(keys: u32, rules: &str) -> Core<LocalAuthority> {
     let secret = KeySecret::new([7; 16]);
     let rules = FileRules::load(Source::File(path), secret, Arc::clone(&metrics), None).expect("valid rules");
     let bounds = Bounds { keys_per_tenant_max: keys, ..Bounds::default() };
-    Core::new(Keeper::Files(Arc::new(rules)), LocalAuthority::new(bounds), metrics, TopKeys::new(true), 256)
+    Core::new(
+        RuleStore::Files(Arc::new(rules)),
+        LocalAuthority::new(bounds),
+        metrics,
+        TopKeys::new(true),
+        256,
+    )
 }
 
 fn request<'a>(attributes: &[(&'a str, &'a str)], cost: u64) -> Request<'a> {
@@ -32,7 +38,7 @@ async fn check(core: &Core<LocalAuthority>, request: &Request<'_>) -> Verdict {
     core.check(request, None).await.expect("decided").verdict
 }
 
-/// Checks that the page has this line.
+/// Asserts that the metrics page has this line.
 fn shows(core: &Core<LocalAuthority>, line: &str) {
     let page = core.metrics.page(0, 0);
     assert!(page.contains(line), "{line} is not in {page}");
@@ -41,7 +47,7 @@ fn shows(core: &Core<LocalAuthority>, line: &str) {
 const ONE_A_USER: &str = "{domain: d, limits: [{name: a, per: [user], limit: 1/day}]}";
 
 #[tokio::test]
-async fn what_is_decided_is_counted_and_a_peek_is_not() {
+async fn checks_are_counted_and_peeks_are_not() {
     let core = core(10, ONE_A_USER);
     for (cost, verdict) in [(0, Verdict::Allowed), (1, Verdict::Allowed), (1, Verdict::OverLimit)] {
         assert_eq!(check(&core, &request(&[("user", "u")], cost)).await, verdict);
@@ -51,7 +57,7 @@ async fn what_is_decided_is_counted_and_a_peek_is_not() {
 }
 
 #[tokio::test]
-async fn what_is_answered_as_declared_is_counted_as_degraded() {
+async fn a_failure_mode_answer_is_counted_as_degraded() {
     for on_unavailable in ["allow", "deny", "local"] {
         let rules = format!(
             "{{domain: d, limits: [{{name: a, per: [user], limit: 10/day, on_unavailable: {on_unavailable}}}]}}"
@@ -68,7 +74,7 @@ async fn what_is_answered_as_declared_is_counted_as_degraded() {
 }
 
 #[tokio::test]
-async fn what_a_shadow_would_have_refused_is_counted() {
+async fn shadow_denials_are_counted() {
     let core = core(10, "{domain: d, limits: [{name: a, limit: 1/day, shadow: true}]}");
     for _ in 0..3 {
         assert_eq!(check(&core, &request(&[], 1)).await, Verdict::Allowed);
@@ -97,21 +103,21 @@ async fn a_rule_named_override_is_counted_apart_from_overrides() {
 }
 
 #[tokio::test]
-async fn why_the_rules_are_not_known_is_told() {
+async fn a_node_without_rules_reports_the_reason() {
     let (metrics, secret) = (Arc::new(Metrics::new()), KeySecret::new([7; 16]));
     let rules = Arc::new(RulesInForce::unknown("nowhere".to_owned(), secret, Arc::clone(&metrics), None));
-    let gate = Arc::new(Gate::closed("waiting for b"));
-    let (top_keys, fullness) = (Arc::new(TopKeys::new(false)), Fullness::default());
-    let base = Base { rules, metrics, gate, top_keys, fullness, key_bound: Arc::default() };
+    let gate = Arc::new(ReadinessGate::closed("waiting for b"));
+    let (top_keys, key_limit_log) = (Arc::new(TopKeys::new(false)), KeyLimitLog::default());
+    let host = EngineHost { rules, metrics, gate, top_keys, key_limit_log, key_bound: Arc::default() };
     let authority = Arc::new(LocalAuthority::new(Bounds::default()));
-    let answered = Engine::new(base, authority, 256).check(&request(&[], 1), None).await;
+    let answered = Engine::new(host, authority, 256).check(&request(&[], 1), None).await;
     let Err(CheckError::Overloaded { reason, .. }) = answered else { panic!("{answered:?}") };
     assert_eq!(reason, "waiting for b");
 }
 
 #[tokio::test]
 async fn a_request_leaves_a_trace_without_its_attributes_values() {
-    let log = Log::keep();
+    let log = Log::capture();
     let core = core(10, ONE_A_USER);
     check(&core, &request(&[("user", "secret")], 1)).await;
     let text = log.text();

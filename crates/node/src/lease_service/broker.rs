@@ -1,10 +1,11 @@
-//! A node as the broker of its region: it lends edges what it holds of counters whose owners are in other regions.
+//! A node as its region's broker: it leases counters whose owners are in other regions, and sub-leases the tokens to
+//! sidecars.
 //!
-//! Invariant: which way an ask goes is a choice of where the units come from, never of how many there are: they were
-//! charged at the owner before, to the edge or to this node. A leader that changes regions changes the way, and what an
-//! edge says then of leases from the other way is passed over: their rest counts as spent when their time is over.
+//! Invariant: the route of a request never changes the number of tokens, because the owner charges them first on either
+//! route. If leadership moves to another region the route changes. Usage reports for leases from the old route are then
+//! ignored, and their remainder counts as spent at expiry.
 //!
-//! Numbers for shares are the owner's to give: an ask for one goes past the broker.
+//! Only owners assign fallback slots, so those requests bypass the broker.
 
 use std::sync::Arc;
 
@@ -19,10 +20,10 @@ use leasehold_wire::lease::{Outcome, Unanswered};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{ChildAsk, Lender};
+use super::{SubLeaseRequest, SubLeaser};
 use crate::authority::{ClusterAuthority, NodeLeases};
 
-/// What the wallet hands on with an ask, and nobody in a cluster reads.
+/// A placeholder: the wallet passes terms along with each request, but the cluster does not read them.
 const TERMS: Terms = Terms {
     lease: Lease::Auto,
     scope: Scope::Global,
@@ -38,19 +39,19 @@ pub(crate) struct Broker {
     leases: Option<Arc<NodeLeases>>,
     cluster: Cluster,
     phase: watch::Receiver<Phase>,
-    /// Of this node. Empty: regions aren't named, and nothing is far.
+    /// This node's region. If it is empty, no owner counts as remote.
     region: String,
 }
 
 impl Broker {
-    /// Lends what `authority` holds, in `region`.
+    /// Sub-leases from the leases of `authority`.
     pub(crate) fn new(authority: &ClusterAuthority, region: String) -> Self {
         let cluster = authority.cluster().clone();
         Self { leases: authority.leases().cloned(), phase: cluster.phase(), cluster, region }
     }
 
-    /// Whether the counter's owner is known to be in another region.
-    fn is_far(&self, key: Key) -> Option<bool> {
+    /// Whether the counter's owner is in another region, or `None` if that is unknown.
+    fn is_remote(&self, key: Key) -> Option<bool> {
         let control = match &*self.phase.borrow() {
             Phase::Member(control) => Arc::clone(control),
             Phase::Waiting(_) => return None,
@@ -61,14 +62,14 @@ impl Broker {
     }
 }
 
-impl Lender for Broker {
-    fn lends(&self, key: Key, scope: Scope) -> bool {
-        let may = self.leases.is_some() && scope == Scope::Global && !self.region.is_empty();
-        may && self.is_far(key) == Some(true)
+impl SubLeaser for Broker {
+    fn serves(&self, key: Key, scope: Scope) -> bool {
+        let is_eligible = self.leases.is_some() && scope == Scope::Global && !self.region.is_empty();
+        is_eligible && self.is_remote(key) == Some(true)
     }
 
-    async fn lend(&self, ask: ChildAsk, deadline: Instant) -> Outcome {
-        let ChildAsk { id, spec, ask } = ask;
+    async fn sub_lease(&self, ask: SubLeaseRequest, deadline: Instant) -> Outcome {
+        let SubLeaseRequest { id, spec, ask } = ask;
         let Some(leases) = &self.leases else { return Outcome::Unanswered(Unanswered::Unreachable) };
         let ask = UpstreamAsk { id, spec: Arc::new(spec), terms: TERMS, ask };
         match leases.lend(ask, deadline).await {

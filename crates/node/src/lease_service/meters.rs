@@ -1,4 +1,4 @@
-//! What the streams with edges count.
+//! Metrics of the streams from sidecars.
 
 use std::sync::atomic::AtomicI64;
 
@@ -8,33 +8,23 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Counts over all streams, for the metrics page.
+/// Totals over all streams. [`Self::register`] has the description of each metric.
 #[derive(Debug)]
 pub(crate) struct LeaseMeters {
-    /// Streams with edges now.
     pub(crate) streams: Gauge<i64, AtomicI64>,
-    /// Streams refused because there are as many as may be.
     pub(crate) refused: Counter,
-    /// Streams ended because of what an edge sent.
     pub(crate) malformed: Counter,
-    /// Asks for tokens.
-    pub(crate) asks: Counter,
-    /// Asks that only owners can answer.
+    pub(crate) lease_requests: Counter,
     pub(crate) exact: Counter,
-    /// Leases granted.
     pub(crate) grants: Counter,
-    /// Units lent by them.
     pub(crate) granted_units: Counter,
-    /// Units consumed for requests that waited at edges.
     pub(crate) sync_units: Counter,
-    /// Asks that nobody could answer, or that came when too much was going on.
     pub(crate) unanswered: Counter,
     /// What sidecars have decided. Not on the metrics page.
     pub(crate) decisions: Mutex<Reported>,
 }
 
 impl LeaseMeters {
-    /// Puts them on the page.
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let streams = Gauge::default();
         registry.register("leasehold_edge_streams", "Open streams from sidecars", streams.clone());
@@ -51,7 +41,7 @@ impl LeaseMeters {
                 "leasehold_edge_streams_malformed",
                 "Streams closed because the sidecar sent a malformed message",
             ),
-            asks: counter("leasehold_edge_asks", "Lease requests from sidecars"),
+            lease_requests: counter("leasehold_edge_asks", "Lease requests from sidecars"),
             exact: counter(
                 "leasehold_edge_exact",
                 "Requests from sidecars that only a counter's owner can decide",

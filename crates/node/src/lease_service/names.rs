@@ -1,6 +1,6 @@
-//! What edges call themselves, for operators who look at leases: as long as they are connected to this node.
+//! The names of connected sidecars, for the lease list of the admin API.
 //!
-//! Invariant: a name came from outside. It is bounded, and of characters that move no cursor and turn no direction.
+//! Invariant: a name is untrusted input. It is truncated, and has no control or bidirectional characters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,60 +8,60 @@ use std::sync::Arc;
 use leasehold_lease::EdgeId;
 use parking_lot::Mutex;
 
-/// Characters of a name that are kept; the rest is left out.
+/// Longer names are truncated.
 const CHARS_MAX: usize = 64;
 
-/// See the module. There are as many as there are streams, and this node's own.
+/// One entry per connected sidecar, and one for this node.
 #[derive(Debug, Default)]
-pub(crate) struct EdgeNames(Mutex<BTreeMap<EdgeId, Named>>);
+pub(crate) struct EdgeNames(Mutex<BTreeMap<EdgeId, Entry>>);
 
 #[derive(Debug)]
-struct Named {
+struct Entry {
     name: String,
-    /// An edge that connects again is there twice for a moment.
+    /// A reconnecting sidecar briefly has two streams.
     streams: usize,
 }
 
-/// An edge that is connected. Dropped, its name is forgotten.
+/// Unregisters a sidecar's name when dropped.
 #[derive(Debug)]
-pub(crate) struct Greeted {
+pub(crate) struct Registration {
     names: Arc<EdgeNames>,
     edge: EdgeId,
 }
 
 impl EdgeNames {
-    /// Keeps a name until the edge is gone.
-    pub(crate) fn greet(self: &Arc<Self>, edge: EdgeId, name: &str) -> Greeted {
-        self.keep(edge, name);
-        Greeted { names: Arc::clone(self), edge }
+    /// Registers a name until the result is dropped.
+    pub(crate) fn register(self: &Arc<Self>, edge: EdgeId, name: &str) -> Registration {
+        self.insert(edge, name);
+        Registration { names: Arc::clone(self), edge }
     }
 
-    /// Keeps a name for good.
-    pub(crate) fn keep(&self, edge: EdgeId, name: &str) {
+    /// Registers a name permanently.
+    pub(crate) fn insert(&self, edge: EdgeId, name: &str) {
         let mut names = self.0.lock();
-        let named = names.entry(edge).or_insert_with(|| Named { name: String::new(), streams: 0 });
-        named.name = printable(name);
-        named.streams += 1;
+        let entry = names.entry(edge).or_insert_with(|| Entry { name: String::new(), streams: 0 });
+        entry.name = printable(name);
+        entry.streams += 1;
     }
 
-    /// An edge's name, if it is connected and has one.
+    /// The sidecar's name, if it is connected and has one.
     pub(crate) fn of(&self, edge: EdgeId) -> Option<String> {
-        self.0.lock().get(&edge).map(|named| named.name.clone()).filter(|name| !name.is_empty())
+        self.0.lock().get(&edge).map(|entry| entry.name.clone()).filter(|name| !name.is_empty())
     }
 }
 
-impl Drop for Greeted {
+impl Drop for Registration {
     fn drop(&mut self) {
         let mut names = self.names.0.lock();
-        let Some(named) = names.get_mut(&self.edge) else { return };
-        named.streams -= 1;
-        if named.streams == 0 {
+        let Some(entry) = names.get_mut(&self.edge) else { return };
+        entry.streams -= 1;
+        if entry.streams == 0 {
             names.remove(&self.edge);
         }
     }
 }
 
-/// A name from outside as it may be shown: what ASCII prints, anything else a question mark.
+/// Truncates an untrusted name, and replaces everything but printable ASCII with `?`.
 pub(crate) fn printable(name: &str) -> String {
     let shown = |c: char| if c.is_ascii_graphic() || c == ' ' { c } else { '?' };
     name.trim().chars().take(CHARS_MAX).map(shown).collect()
@@ -72,20 +72,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_known_as_long_as_its_edge_is_connected() {
+    fn a_name_is_known_while_its_sidecar_is_connected() {
         let names = Arc::new(EdgeNames::default());
-        let first = names.greet(EdgeId(1), "gateway");
-        let again = names.greet(EdgeId(1), "gateway");
+        let first = names.register(EdgeId(1), "gateway");
+        let again = names.register(EdgeId(1), "gateway");
         drop(first);
         assert_eq!(names.of(EdgeId(1)).as_deref(), Some("gateway"));
         drop(again);
         assert_eq!(names.of(EdgeId(1)), None);
-        let _nameless = names.greet(EdgeId(2), "");
+        let _nameless = names.register(EdgeId(2), "");
         assert_eq!(names.of(EdgeId(2)), None);
     }
 
     #[test]
-    fn a_name_moves_no_cursor_and_fills_no_screen() {
+    fn a_name_is_sanitized_and_truncated() {
         assert_eq!(printable(" a\x1b[2J\u{202e}b\n "), "a?[2J?b");
         assert_eq!(printable(&"x".repeat(300)).len(), CHARS_MAX);
     }

@@ -1,4 +1,4 @@
-//! The owners of counters: a node's own shard when it runs alone, else its cluster.
+//! How the lease service reaches the owners of counters: a standalone node's own shard, or the cluster's shard leaders.
 
 use std::future::Future;
 
@@ -14,13 +14,13 @@ use tokio::time::Instant;
 
 use crate::authority::{ClusterAuthority, LocalAuthority};
 
-/// Whoever may change counters, asked for many at once.
+/// See the module.
 pub(crate) trait Owners: Send + Sync + 'static {
     /// How counters are spread over shards. `None`: there is one shard, or nothing is known yet.
     fn shards(&self) -> Option<Shards>;
 
-    /// What edges are told of the shards around them.
-    fn home(&self) -> Home;
+    /// The shard layout that sidecars receive with their rules.
+    fn home(&self) -> HomeShards;
 
     /// For each shard, the other node of this region that leads it.
     fn leaders(&self) -> Vec<Option<NodeId>> {
@@ -40,21 +40,21 @@ pub(crate) trait Owners: Send + Sync + 'static {
     /// Subscribes to their notices, as soon as there can be any. `None`: the node stopped first.
     fn notices(&self) -> impl Future<Output = Option<broadcast::Receiver<Notice>>> + Send;
 
-    /// Has a batch applied; one reply a command, in order. It ends by `deadline`.
+    /// Applies a batch by `deadline`, and returns one reply per command, in order.
     ///
     /// # Errors
-    /// It could not be applied, or it isn't known whether it was.
+    /// The batch was not applied, or the outcome is unknown.
     fn apply(
         &self,
         batch: Batch,
         deadline: Instant,
     ) -> impl Future<Output = Result<Vec<Reply>, ProposeError>> + Send;
 
-    /// What an acquire would be answered. It ends by `deadline`.
+    /// Previews an acquire by `deadline`, without charging it.
     ///
     /// # Errors
-    /// Nobody who knows can be asked.
-    fn look(
+    /// An owner is unreachable or overloaded.
+    fn peek(
         &self,
         limits: Vec<LimitSpec>,
         acquire: Acquire,
@@ -62,12 +62,12 @@ pub(crate) trait Owners: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Reply, ProposeError>> + Send;
 }
 
-/// The shards around a node.
+/// The shard count, and the shards of this node's region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Home {
-    /// In all; 0: there is only one.
+pub(crate) struct HomeShards {
+    /// The total, or 0 if counters are not sharded.
     pub(crate) shards: u32,
-    /// Those whose home is the node's region.
+    /// The shards whose home is this node's region.
     pub(crate) here: Vec<ShardId>,
 }
 
@@ -76,8 +76,8 @@ impl Owners for LocalAuthority {
         None
     }
 
-    fn home(&self) -> Home {
-        Home::default()
+    fn home(&self) -> HomeShards {
+        HomeShards::default()
     }
 
     async fn notices(&self) -> Option<broadcast::Receiver<Notice>> {
@@ -88,13 +88,13 @@ impl Owners for LocalAuthority {
         self.submit(&batch, Some(deadline)).await
     }
 
-    async fn look(
+    async fn peek(
         &self,
         limits: Vec<LimitSpec>,
         acquire: Acquire,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        Self::look(self, &limits, &acquire, Some(deadline)).await
+        Self::peek(self, &limits, &acquire, Some(deadline)).await
     }
 }
 
@@ -110,15 +110,15 @@ impl Owners for ClusterAuthority {
         }
     }
 
-    fn home(&self) -> Home {
+    fn home(&self) -> HomeShards {
         let phase = self.cluster().phase();
-        let Phase::Member(control) = &*phase.borrow() else { return Home::default() };
+        let Phase::Member(control) = &*phase.borrow() else { return HomeShards::default() };
         let node = control.nodes().get(&self.cluster().node());
         let region = node.map(|node| &node.region);
         let here = (0..).map(ShardId).zip(&control.map().shards);
         let here =
             here.filter(|(_, placement)| placement.home.is_some() && placement.home.as_ref() == region);
-        Home {
+        HomeShards {
             shards: control.layout().map_or(0, |layout| layout.shards.count()),
             here: here.map(|(shard, _)| shard).collect(),
         }
@@ -146,15 +146,15 @@ impl Owners for ClusterAuthority {
     }
 
     async fn apply(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, ProposeError> {
-        self.ask(batch, deadline).await
+        self.submit(batch, deadline).await
     }
 
-    async fn look(
+    async fn peek(
         &self,
         limits: Vec<LimitSpec>,
         acquire: Acquire,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        Self::look(self, &limits, &acquire, deadline).await
+        Self::peek(self, &limits, &acquire, deadline).await
     }
 }

@@ -1,7 +1,7 @@
-//! What is to be done for a message of asks. Pure.
+//! Turns one message of sidecar requests into work items, without I/O.
 //!
-//! Invariant: every ask is in exactly one piece of work or is answered at once. Asks for tokens of one shard are one piece,
-//! so that they reach it in one batch; each ask for owners is its own, since each has its own deadline.
+//! Invariant: every request is in exactly one work item, or is answered at once. The lease requests of a shard share one
+//! item, so they arrive as one batch. Any other request gets its own item, because it has its own deadline.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,46 +15,46 @@ use leasehold_shard::{
 };
 use leasehold_wire::lease::{Answer, Ask, AskedLease, AskedLimit, Asks, Outcome, What};
 
-use super::ChildAsk;
+use super::SubLeaseRequest;
 
 /// Sessions that one stream remembers. A sidecar has one for each part of its wallet, and starts another whenever it loses a
 /// stream. At the bound all are forgotten, and those in use are reported again with their next request.
 const SESSIONS_MAX: usize = 1_024;
 
-/// What is to be done.
+/// One work item. A tag identifies a request on its stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Work {
-    /// To have commands applied; `tags[i]` is asked by the i-th.
-    Apply { tags: Vec<u64>, batch: Batch, within: Duration },
-    /// To look what an acquire would be answered.
-    Look { tag: u64, limits: Vec<LimitSpec>, acquire: Acquire, within: Duration },
-    /// To lend out of what the node holds.
-    Lend { tag: u64, ask: ChildAsk, within: Duration },
+    /// Apply a batch. `tags[i]` belongs to command `i`.
+    Apply { tags: Vec<u64>, batch: Batch, timeout: Duration },
+    /// Preview an acquire.
+    Preview { tag: u64, limits: Vec<LimitSpec>, acquire: Acquire, timeout: Duration },
+    /// Sub-lease from the node's own leases.
+    SubLease { tag: u64, ask: SubLeaseRequest, timeout: Duration },
 }
 
 impl Work {
-    /// The asks that it answers.
+    /// The requests that this item answers.
     pub(super) fn tags(&self) -> &[u64] {
         match self {
             Self::Apply { tags, .. } => tags,
-            Self::Look { tag, .. } | Self::Lend { tag, .. } => std::slice::from_ref(tag),
+            Self::Preview { tag, .. } | Self::SubLease { tag, .. } => std::slice::from_ref(tag),
         }
     }
 }
 
-/// What the node knows beside the message.
-pub(super) struct Terms<'a> {
+/// The inputs of planning other than the message.
+pub(super) struct Context<'a> {
     pub(super) edge: EdgeId,
     pub(super) shards: Option<Shards>,
-    /// Whether edges may make counters fresh.
+    /// Whether sidecars may reset counters.
     pub(super) reset: bool,
-    /// How long an ask is worth waiting for at most.
-    pub(super) patience: Duration,
-    /// Whether the node lends tokens of a counter itself.
-    pub(super) lends: &'a dyn Fn(Key, Scope) -> bool,
+    /// The default and longest timeout of a request.
+    pub(super) timeout_max: Duration,
+    /// Whether the node sub-leases a counter.
+    pub(super) serves: &'a dyn Fn(Key, Scope) -> bool,
 }
 
-/// What each session has settled, as far as its edge said.
+/// For each session, the sequence number below which the sidecar will retry nothing.
 #[derive(Debug, Default)]
 pub(super) struct Sessions(BTreeMap<u128, u64>);
 
@@ -82,92 +82,92 @@ pub(super) fn single_check<'a>(
     let [demand] = demands[..] else { return None };
     // A session that never settles is a caller's own request id. A traced request needs its spans.
     sessions.of(ask.id.session).filter(|_| ask.trace.is_none())?;
-    Some((&at(limits, demand.limit)?.spec, demand))
+    Some((&limit_at(limits, demand.limit)?.spec, demand))
 }
 
-/// The work for a message, and what is answered without any.
-pub(super) fn plan(asks: Asks, sessions: &Sessions, terms: &Terms<'_>) -> (Vec<Work>, Vec<Answer>) {
+/// Returns the work items of a message, and the responses that need no work.
+pub(super) fn plan(asks: Asks, sessions: &Sessions, context: &Context<'_>) -> (Vec<Work>, Vec<Answer>) {
     let Asks { limits, asks, settled: _ } = asks;
-    let mut planning = Planning { limits: &limits, sessions, terms, leases: BTreeMap::new() };
+    let mut planner = Planner { limits: &limits, sessions, context, leases: BTreeMap::new() };
     let (mut work, mut answers) = (Vec::new(), Vec::new());
     for ask in asks {
         let tag = ask.tag;
-        match planning.one(ask) {
-            Ok(alone) => work.extend(alone),
+        match planner.plan_request(ask) {
+            Ok(unbatched) => work.extend(unbatched),
             Err(refusal) => answers.push(Answer { tag, outcome: Outcome::Refused(refusal) }),
         }
     }
-    let within = terms.patience;
-    let leases = planning.leases.into_values();
-    work.extend(leases.map(|Group { tags, batch, .. }| Work::Apply { tags, batch, within }));
+    let timeout = context.timeout_max;
+    let leases = planner.leases.into_values();
+    work.extend(leases.map(|Group { tags, batch, .. }| Work::Apply { tags, batch, timeout }));
     (work, answers)
 }
 
-/// What an ask needs by itself; `None`: it goes with others.
+/// The request's own work item, or `None` if it joined its shard's batch.
 type Planned = Result<Option<Work>, Refusal>;
 
-struct Planning<'a> {
+struct Planner<'a> {
     limits: &'a [AskedLimit],
     sessions: &'a Sessions,
-    terms: &'a Terms<'a>,
+    context: &'a Context<'a>,
     leases: BTreeMap<ShardId, Group>,
 }
 
-/// Asks for tokens of one shard.
+/// The lease requests of one shard.
 #[derive(Default)]
 struct Group {
     tags: Vec<u64>,
     batch: Batch,
-    places: BTreeMap<u32, u32>,
+    limit_indices: BTreeMap<u32, u32>,
 }
 
-impl Planning<'_> {
-    fn one(&mut self, Ask { tag, id, budget, trace: _, what }: Ask) -> Planned {
-        let within = self.within(budget);
+impl Planner<'_> {
+    fn plan_request(&mut self, Ask { tag, id, budget, trace: _, what }: Ask) -> Planned {
+        let timeout = self.timeout(budget);
         match what {
-            What::Lease(lease) => self.lease(tag, id, lease, within),
+            What::Lease(lease) => self.lease(tag, id, lease, timeout),
             What::Acquire(demands) => {
                 let (limits, demands) = self.demands(demands);
                 let acquire = Acquire { id: Some(id), remember_denial: true, demands };
-                self.alone(tag, id, limits, Command::Acquire(acquire), within)
+                self.unbatched(tag, id, limits, Command::Acquire(acquire), timeout)
             }
             What::Preview(demands) => {
                 let (limits, demands) = self.demands(demands);
                 let acquire = Acquire { id: None, remember_denial: false, demands };
-                Ok(Some(Work::Look { tag, limits, acquire, within }))
+                Ok(Some(Work::Preview { tag, limits, acquire, timeout }))
             }
             What::Refund(items) => {
-                self.alone(tag, id, Vec::new(), Command::Refund(Refund { id, items }), within)
+                self.unbatched(tag, id, Vec::new(), Command::Refund(Refund { id, items }), timeout)
             }
-            What::Reset(keys) if self.terms.reset => {
-                self.alone(tag, id, Vec::new(), Command::Reset(Reset { keys }), within)
+            What::Reset(keys) if self.context.reset => {
+                self.unbatched(tag, id, Vec::new(), Command::Reset(Reset { keys }), timeout)
             }
             What::Reset(_) | What::Later => Err(Refusal::Malformed),
         }
     }
 
-    fn within(&self, budget: Option<Nanos>) -> Duration {
-        let budget = budget.map_or(self.terms.patience, |budget| Duration::from_nanos(budget.0));
-        budget.min(self.terms.patience)
+    fn timeout(&self, budget: Option<Nanos>) -> Duration {
+        let budget = budget.map_or(self.context.timeout_max, |budget| Duration::from_nanos(budget.0));
+        budget.min(self.context.timeout_max)
     }
 
-    fn lease(&mut self, tag: u64, id: RequestId, lease: AskedLease, within: Duration) -> Planned {
-        let Some(AskedLimit { spec, scope }) = at(self.limits, lease.limit) else {
+    fn lease(&mut self, tag: u64, id: RequestId, lease: AskedLease, timeout: Duration) -> Planned {
+        let Some(AskedLimit { spec, scope }) = limit_at(self.limits, lease.limit) else {
             return Err(Refusal::Malformed);
         };
-        let (key, place) = (lease.key, lease.limit);
-        let ask = lease.by(self.terms.edge);
-        // Whoever asks for nothing and tells nothing is after the number that comes with the owner's answer.
-        let only_number = ask.need == 0 && ask.want == 0 && ask.usage.is_empty();
-        if !only_number && (self.terms.lends)(key, *scope) {
-            let ask = ChildAsk { id, spec: spec.clone(), ask };
-            return Ok(Some(Work::Lend { tag, ask, within }));
+        let (key, index) = (lease.key, lease.limit);
+        let ask = lease.by(self.context.edge);
+        // A request without demand or usage wants only a fallback slot, which the owner assigns.
+        let wants_slot_only = ask.need == 0 && ask.want == 0 && ask.usage.is_empty();
+        if !wants_slot_only && (self.context.serves)(key, *scope) {
+            let ask = SubLeaseRequest { id, spec: spec.clone(), ask };
+            return Ok(Some(Work::SubLease { tag, ask, timeout }));
         }
-        let shard = self.terms.shards.map_or(ShardId(0), |shards| shards.of(key));
+        let shard = self.context.shards.map_or(ShardId(0), |shards| shards.of(key));
         let group = self.leases.entry(shard).or_default();
-        let limit = *group.places.entry(place).or_insert_with(|| {
+        let limit = *group.limit_indices.entry(index).or_insert_with(|| {
             group.batch.limits.push(spec.clone());
-            last(&group.batch.limits)
+            last_index(&group.batch.limits)
         });
         if let Some(settled) = self.sessions.of(id.session)
             && !group.batch.settled.contains(&settled)
@@ -175,45 +175,44 @@ impl Planning<'_> {
             group.batch.settled.push(settled);
         }
         group.tags.push(tag);
-        // Usage is told in totals: it may be told twice.
+        // Usage reports are cumulative, so they are idempotent without an id.
         let id = (ask.need > 0 || ask.want > 0).then_some(id);
         group.batch.commands.push(Command::Lease(LeaseCommand { id, limit, ask }));
         Ok(None)
     }
 
-    fn alone(
+    fn unbatched(
         &self,
         tag: u64,
         id: RequestId,
         limits: Vec<LimitSpec>,
         command: Command,
-        within: Duration,
+        timeout: Duration,
     ) -> Planned {
         let settled = self.sessions.of(id.session).into_iter().collect();
         let batch = Batch { limits, commands: vec![command], settled, ..Batch::default() };
-        Ok(Some(Work::Apply { tags: vec![tag], batch, within }))
+        Ok(Some(Work::Apply { tags: vec![tag], batch, timeout }))
     }
 
-    /// The demands with the limits that they refer to, and no others.
+    /// Collects the limits that `demands` use, and renumbers the demands to match.
     fn demands(&self, mut demands: Vec<Demand>) -> (Vec<LimitSpec>, Vec<Demand>) {
         let mut limits = Vec::new();
-        let mut places = BTreeMap::new();
+        let mut limit_indices = BTreeMap::new();
         for demand in &mut demands {
-            demand.limit = *places.entry(demand.limit).or_insert_with(|| {
-                limits.extend(at(self.limits, demand.limit).map(|limit| limit.spec.clone()));
-                last(&limits)
+            demand.limit = *limit_indices.entry(demand.limit).or_insert_with(|| {
+                limits.extend(limit_at(self.limits, demand.limit).map(|limit| limit.spec.clone()));
+                last_index(&limits)
             });
         }
         (limits, demands)
     }
 }
 
-fn at(limits: &[AskedLimit], place: u32) -> Option<&AskedLimit> {
-    limits.get(usize::try_from(place).ok()?)
+fn limit_at(limits: &[AskedLimit], index: u32) -> Option<&AskedLimit> {
+    limits.get(usize::try_from(index).ok()?)
 }
 
-/// The position of the last.
-fn last<T>(list: &[T]) -> u32 {
+fn last_index<T>(list: &[T]) -> u32 {
     u32::try_from(list.len().saturating_sub(1)).unwrap_or(u32::MAX)
 }
 

@@ -1,6 +1,7 @@
-//! Passes the owners' notices on to this node's own wallet and to the edges that are connected to it.
+//! Relays the owners' notices to this node's wallet and its connected sidecars. A recall asks a holder to return tokens, and
+//! a credit invalidates cached denials.
 //!
-//! Invariant: a recall goes to its holder only. An edge that does not read loses its own notices and delays nobody.
+//! Invariant: a recall goes to its holder only. A sidecar that does not read loses its own notices and delays nobody.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,13 +13,13 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, sleep_until};
 
-use super::Lender;
+use super::SubLeaser;
 
 /// Notices in each queue here, and so in one message. A credit lost beyond it leaves a cached denial to expire.
 pub(super) const NOTICES_MAX: usize = 4 << 10;
 /// A credit is sent a second time after this long, since it may have overtaken the denial that it voids.
 const REPEAT_AFTER: Duration = Duration::from_millis(400);
-/// How long a credit is kept for edges that reconnect: as long as they cache a denial.
+/// How long a credit is kept for sidecars that reconnect: as long as they cache a denial.
 const REPLAY_FOR: Duration = Duration::from_secs(60);
 
 /// See the module.
@@ -33,7 +34,7 @@ struct Subscribers {
 }
 
 impl Relay {
-    /// The notices for an edge, beginning with the credits that it may have missed. Replaces its earlier subscription.
+    /// The notices for a sidecar, beginning with the credits that it may have missed. Replaces its earlier subscription.
     pub(super) fn subscribe(&self, edge: EdgeId) -> mpsc::Receiver<Notice> {
         let (sender, receiver) = mpsc::channel(NOTICES_MAX);
         let mut subscribers = self.0.lock();
@@ -46,7 +47,7 @@ impl Relay {
     }
 
     /// Relays until the owners are gone.
-    pub(super) async fn run(&self, mut notices: broadcast::Receiver<Notice>, lender: &impl Lender) {
+    pub(super) async fn run(&self, mut notices: broadcast::Receiver<Notice>, sub_leaser: &impl SubLeaser) {
         let mut repeats = VecDeque::<(Instant, Notice)>::new();
         loop {
             let due = repeats.front().map(|&(due, _)| due);
@@ -68,8 +69,8 @@ impl Relay {
                     repeats.pop_front().expect("a repeat is due").1
                 }
             };
-            // The broker first, or its children could fetch the void denial from it again.
-            lender.notify(notice).into_iter().chain([notice]).for_each(|notice| self.send(notice));
+            // Notify the broker first, or its sidecars could fetch the stale denial from it again.
+            sub_leaser.notify(notice).into_iter().chain([notice]).for_each(|notice| self.send(notice));
         }
     }
 
@@ -97,7 +98,7 @@ mod tests {
     use leasehold_model::Key;
 
     use super::*;
-    use crate::lease_service::NoLender;
+    use crate::lease_service::NoSubLeases;
 
     #[tokio::test(start_paused = true)]
     async fn a_recall_reaches_its_holder_and_a_credit_reaches_everybody_twice_and_after_a_reconnect() {
@@ -107,7 +108,7 @@ mod tests {
             (Notice::Recall { key: Key::MIN, holder: EdgeId(1) }, Notice::Credit { key_high: 7 });
         owner.send(recall).unwrap();
         owner.send(credit).unwrap();
-        tokio::time::timeout(Duration::from_secs(1), relay.run(notices, &NoLender)).await.unwrap_err();
+        tokio::time::timeout(Duration::from_secs(1), relay.run(notices, &NoSubLeases)).await.unwrap_err();
         let all =
             |mut queue: mpsc::Receiver<_>| std::iter::from_fn(|| queue.try_recv().ok()).collect::<Vec<_>>();
         assert_eq!(all(holder), [recall, credit, credit]);

@@ -1,17 +1,17 @@
-//! The asks of an edge that belong to requests which are traced.
+//! Continues the traces of a sidecar's requests on this node.
 //!
-//! Asks for tokens of one shard are carried out together: what their leader does is in the trace of the first of them, and in
-//! the others' is how long it took.
+//! The lease requests of one shard run as one batch. The leader's spans appear in the first request's trace, and the other
+//! traces get only the duration.
 
 use leasehold_model::TraceContext;
 use leasehold_wire::lease::Asks;
 use tracing::Span;
 
-/// Where the traced asks of a message stand, by tag.
+/// The trace contexts of one message, by request tag.
 #[derive(Debug)]
 pub(super) struct Traces(Vec<(u64, TraceContext)>);
 
-/// Spans of asks that are carried out together.
+/// The spans of the requests in one work item.
 #[derive(Debug)]
 pub(super) struct Spans(Vec<Span>);
 
@@ -23,11 +23,11 @@ impl Traces {
         Self(asks.asks.iter().filter_map(|ask| Some((ask.tag, ask.trace?))).collect())
     }
 
-    /// Those of the asks with these tags.
+    /// Starts a span for each traced request in `tags`.
     pub(super) fn spans(&self, tags: &[u64]) -> Spans {
-        let asked = self.0.iter().filter(|(tag, _)| tags.contains(tag));
+        let traced = self.0.iter().filter(|(tag, _)| tags.contains(tag));
         Spans(
-            asked
+            traced
                 .map(|(_, trace)| leasehold_observe::follow!(Some(*trace), "lend", otel.kind = "server"))
                 .collect(),
         )

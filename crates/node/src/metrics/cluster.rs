@@ -1,4 +1,4 @@
-//! A node's part in its cluster on the metrics page, read when the page is made.
+//! Cluster metrics, collected at scrape time.
 
 use std::fmt;
 
@@ -11,7 +11,6 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
-/// Reads the cluster.
 #[derive(Debug)]
 pub(super) struct ClusterCollector(pub(super) Cluster);
 
@@ -42,19 +41,19 @@ impl Collector for ClusterCollector {
             ("leasehold_cluster_peer_sent_bytes", "Bytes of messages written to other nodes", traffic.bytes),
         ];
         for (name, help, value) in
-            counters(self.0.counts()).into_iter().chain(of_gossip(&gossip)).chain(peers)
+            counters(self.0.counts()).into_iter().chain(gossip_counters(&gossip)).chain(peers)
         {
             let counter = ConstCounter::new(value);
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }
         round_trips(&self.0, &mut encoder)?;
-        space(&self.0, &mut encoder)?;
+        encode_disk_space(&self.0, &mut encoder)?;
         if let Some(times) = self.0.commit_times() {
             let help = "Time from proposing a log entry until it is committed by a majority and applied";
             encode_durations(&mut encoder, "leasehold_commit_duration", help, &times)?;
         }
-        watched(&self.0, &mut encoder)?;
-        dropped(&gossip, encoder)
+        encode_health(&self.0, &mut encoder)?;
+        encode_gossip_drops(&gossip, encoder)
     }
 }
 
@@ -114,14 +113,14 @@ fn counters(counts: Counts) -> [Row; Count::MANY] {
     .map(|(count, name, help)| (name, help, counts.of(count)))
 }
 
-fn of_gossip(counts: &GossipCounts) -> [Row; 2] {
+fn gossip_counters(counts: &GossipCounts) -> [Row; 2] {
     [
         ("leasehold_cluster_gossip_heard", "Valid gossip datagrams received", counts.heard),
         ("leasehold_cluster_gossip_sent", "Gossip datagrams sent", counts.sent),
     ]
 }
 
-fn dropped(counts: &GossipCounts, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+fn encode_gossip_drops(counts: &GossipCounts, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
     let help = "Gossip datagrams, or values in them, that were dropped";
     let name = "leasehold_cluster_gossip_dropped";
     let mut encoder = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
@@ -132,8 +131,8 @@ fn dropped(counts: &GossipCounts, mut encoder: DescriptorEncoder<'_>) -> fmt::Re
     Ok(())
 }
 
-/// What was left where the data is when the node last looked: a scrape waits for no disk.
-fn space(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+/// Uses the last measurement, so that a scrape never waits for the disk.
+fn encode_disk_space(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let Some(Disk { free_bytes, size_bytes }) = cluster.disk() else { return Ok(()) };
     for (name, help, bytes) in [
         ("leasehold_data_free", "Available space on the file system of the data directory", free_bytes),
@@ -160,8 +159,8 @@ fn round_trips(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) -> fmt::R
     Ok(())
 }
 
-/// What a node warns of, and how it stands.
-fn watched(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+/// Encodes warnings, alarms and clock offsets.
+fn encode_health(cluster: &Cluster, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let warnings = cluster.warnings();
     let (low, apart) = warnings.iter().fold((0_u64, 0_u64), |(low, apart), warning| match warning {
         Warning::DiskLow { .. } => (low + 1, apart),

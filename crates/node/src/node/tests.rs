@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 
 use super::*;
 use crate::config::DevOptions;
-use crate::kept::Log;
+use crate::testing::Log;
 
 /// The built-in examples on ports of their own.
 async fn dev() -> Node {
@@ -22,7 +22,7 @@ async fn dev() -> Node {
     Node::start(config).await.expect("it starts")
 }
 
-/// The status and the rest of one answer.
+/// Sends an HTTP request, and returns the status and the rest of the response.
 async fn ask(addr: SocketAddr, method: &str, path: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(addr).await.expect("it accepts");
     let request = format!(
@@ -55,20 +55,23 @@ async fn the_example_rules_let_five_logins_a_minute_pass() {
 }
 
 #[tokio::test]
-async fn a_door_that_other_machines_reach_unencrypted_is_warned_of_at_start() {
-    let log = Log::keep();
+async fn a_non_loopback_plaintext_listener_logs_a_warning() {
+    let log = Log::capture();
     let at = |address| Some(SocketAddr::from((address, 0)));
     let options = DevOptions { rules: None, clients: at([0, 0, 0, 0]), admin: at([127, 0, 0, 1]) };
     let node = Node::start(Config::dev(options)).await.expect("it starts");
     let text = log.text();
-    let said: Vec<_> =
+    let warnings: Vec<_> =
         text.lines().filter(|line| line.contains("served to other machines without TLS")).collect();
-    assert!(matches!(*said, [line] if line.contains("WARN") && line.contains("clients.listen")), "{text}");
+    assert!(
+        matches!(*warnings, [line] if line.contains("WARN") && line.contains("clients.listen")),
+        "{text}"
+    );
     assert!(node.drain().await);
 }
 
 #[tokio::test]
-async fn a_drain_says_so_to_operators_finishes_what_is_in_flight_and_takes_nobody_new() {
+async fn a_drain_reports_not_ready_finishes_requests_and_refuses_connections() {
     let node = dev().await;
     let (clients, admin) = (node.client_addr(), node.admin_addr());
     assert_eq!(ask(admin, "GET", "/readyz", "").await.0, 200);
@@ -79,7 +82,7 @@ async fn a_drain_says_so_to_operators_finishes_what_is_in_flight_and_takes_nobod
         LOGIN.len()
     );
     in_flight.write_all(request.as_bytes()).await.expect("it reads");
-    // A request is in flight once its headers were read; a second one, answered on a later connection, says they were.
+    // A request is in flight once its headers are read. A response on a later connection shows that they were.
     assert_eq!(ask(clients, "GET", "/livez", "").await.0, 200);
     tokio::time::sleep(Duration::from_millis(50)).await;
 
@@ -99,7 +102,7 @@ async fn a_drain_says_so_to_operators_finishes_what_is_in_flight_and_takes_nobod
 }
 
 #[tokio::test]
-async fn a_request_that_never_ends_doesnt_hold_up_the_end() {
+async fn a_hung_request_does_not_block_shutdown() {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = Config::dev(DevOptions { rules: None, clients: Some(any), admin: Some(any) });
     let node = Node::start(Config { drain_seconds: 0, ..config }).await.expect("it starts");
@@ -107,7 +110,7 @@ async fn a_request_that_never_ends_doesnt_hold_up_the_end() {
     let request = "POST /v1/check HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\ncontent-length: 10\r\n\r\n";
     stuck.write_all(request.as_bytes()).await.expect("it reads");
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let log = Log::keep();
+    let log = Log::capture();
     assert!(!node.drain().await, "cut off, and said to have finished");
     assert!(log.text().contains("cut_off=1"), "{}", log.text());
     let mut rest = Vec::new();

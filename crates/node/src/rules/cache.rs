@@ -10,7 +10,7 @@ use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{RuleBook, join_documents};
 use leasehold_model::RulesVersion;
 
-use super::{domains, store};
+use super::{atomic_file, domains};
 use crate::files::read_text;
 
 /// As much as a sidecar takes from a node. A larger copy is ignored.
@@ -49,7 +49,7 @@ impl RuleCache {
     /// Blocks on the disk.
     pub(super) fn write(&self, book: &RuleBook) {
         let text = join_documents(book.domains.values().map(|domain| &*domain.source));
-        if let Err(error) = store::write(&self.0, &text) {
+        if let Err(error) = atomic_file::write(&self.0, &text) {
             tracing::warn!(%error, "cannot write the rule cache");
         }
     }

@@ -1,7 +1,7 @@
-//! Rules that the cluster keeps: every node follows the control group's, whole versions in their order.
+//! The rules of a cluster node, which follow the control group's in version order.
 //!
-//! Invariant: what this node can't read leaves the set before it in force, and is an error in the log: the text was
-//! validated by the node that proposed it, so that builds must differ.
+//! Invariant: a set that this node cannot parse leaves the previous one active, and logs an error. The proposing node
+//! validated it, so the two must run different builds.
 
 use std::sync::{Arc, OnceLock};
 
@@ -22,19 +22,19 @@ pub(crate) struct ClusterRules {
     in_force: Arc<RulesInForce>,
     /// The region of this node; may be empty.
     region: String,
-    /// The last version that was looked at, in force or refused. `None`: the control group's are not known yet.
+    /// The last version processed, whether accepted or rejected. `None`: the control group's rules are not known yet.
     followed: watch::Sender<Option<RulesVersion>>,
     cache: Option<RuleCache>,
     /// Set if the files are the source of truth.
     pub(crate) follower: OnceLock<Arc<Follower>>,
 }
 
-/// Rules that a cluster is created with, by the leader of its control group: domains and their texts, ascending.
+/// The rules that a cluster is bootstrapped with: each domain and its text, sorted by domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FirstRules(Vec<(Arc<str>, Arc<str>)>);
+pub(crate) struct InitialRules(Vec<(Arc<str>, Arc<str>)>);
 
 impl ClusterRules {
-    /// Nothing is known yet.
+    /// Starts without a rule set.
     pub(crate) fn new(
         cluster: &str,
         secret: KeySecret,
@@ -62,22 +62,21 @@ impl ClusterRules {
         Self { cache: Some(cache), ..self }
     }
 
-    /// The rules in force.
     pub(crate) fn in_force(&self) -> &Arc<RulesInForce> {
         &self.in_force
     }
 
-    /// Tells the version that was followed last.
+    /// Subscribes to the last version processed.
     pub(crate) fn followed(&self) -> watch::Receiver<Option<RulesVersion>> {
         self.followed.subscribe()
     }
 
-    /// Whether a version, or a later one, was looked at.
+    /// Whether this version or a later one has been processed.
     pub(crate) fn has_followed(&self, version: RulesVersion) -> bool {
         self.followed.borrow().is_some_and(|followed| followed >= version)
     }
 
-    /// Puts the control group's rules in force if they are newer. Takes as long as reading all of them.
+    /// Activates the control group's rules if they are newer. Blocks while it parses them all.
     pub(crate) fn follow(&self, control: &Control) {
         let version = control.rules_version();
         let Some(cluster) = control.cluster() else { return };
@@ -90,7 +89,7 @@ impl ClusterRules {
         let texts = control.rules().iter().map(|(domain, rules)| (domain.to_string(), &*rules.text));
         match self.in_force.build(version, control.rules_since(), region, texts) {
             Ok((first, _)) if self.in_force.active().is_none() => {
-                self.in_force.begin(first);
+                self.in_force.activate_initial(first);
                 tracing::info!(%version, "the cluster's rules are in force");
             }
             Ok((next, _)) => drop(self.in_force.accept(next)),
@@ -109,11 +108,11 @@ impl ClusterRules {
     }
 }
 
-impl FirstRules {
-    /// Reads and checks them. Blocks on the disk.
+impl InitialRules {
+    /// Reads and validates the rules. Blocks on the disk.
     ///
     /// # Errors
-    /// They can't be read or are wrong: a node doesn't start with such.
+    /// The files are unreadable or invalid.
     pub(crate) fn read(source: &Source, secret: &KeySecret) -> Result<Self, LoadError> {
         Self::parse(&source.read().map_err(LoadError::Read)?, secret).map_err(LoadError::Mistakes)
     }
@@ -135,15 +134,15 @@ impl FirstRules {
         unsupported_at(control.feature_level(), &self.0)
     }
 
-    /// Whether the cluster is still about to have them: it has none or some of them, and nothing else was ever changed.
+    /// Whether bootstrap is incomplete: the cluster has a strict subset of these rules, and has seen no other change.
     pub(crate) fn are_awaited(&self, control: &Control) -> bool {
         let known = control.rules();
         let changes = usize::try_from(control.rules_version().0).unwrap_or(usize::MAX);
-        changes == known.len() && known.len() < self.0.len() && self.hold_all_of(control)
+        changes == known.len() && known.len() < self.0.len() && self.contains_rules_of(control)
     }
 
-    /// The changes that the cluster still lacks of these, one after the other. Each counts only if nobody else changed
-    /// rules before it.
+    /// The changes that add the missing domains. Each is conditional on the version, so it never follows an operator's
+    /// change.
     pub(crate) fn missing(&self, control: &Control) -> Vec<RulesChange> {
         if self.unsupported_by(control).is_some() {
             return Vec::new();
@@ -158,14 +157,14 @@ impl FirstRules {
         (control.rules_version().0..).zip(missing).map(change).collect()
     }
 
-    fn hold_all_of(&self, control: &Control) -> bool {
+    fn contains_rules_of(&self, control: &Control) -> bool {
         let held = |domain: &Arc<str>| self.0.iter().find(|(name, _)| name == domain).map(|(_, text)| text);
         control.rules().iter().all(|(domain, rules)| held(domain) == Some(&rules.text))
     }
 
     /// Whether the cluster has exactly these.
-    pub(crate) fn are_those_of(&self, control: &Control) -> bool {
-        control.rules().len() == self.0.len() && self.hold_all_of(control)
+    pub(crate) fn equals_rules_of(&self, control: &Control) -> bool {
+        control.rules().len() == self.0.len() && self.contains_rules_of(control)
     }
 }
 

@@ -1,8 +1,7 @@
-//! Rules that this node reads from files, and writes to them when an operator changes them.
+//! The rules of a standalone node, read from files and written back when an operator changes them.
 //!
-//! Invariants: the version counts up by one at each accepted change and at nothing else; whoever changes rules (watcher,
-//! SIGHUP, operator) holds `change` meanwhile, so that no change is lost and an operator's own write is not taken for
-//! somebody else's.
+//! Invariants: the version increases by one at each accepted change, and at no other time. The watcher, SIGHUP and the admin
+//! API all hold the `change` lock, so no change is lost and the node's own write is not mistaken for an edit.
 
 mod versions;
 
@@ -17,44 +16,43 @@ use leasehold_model::{RulesVersion, Stamp};
 use parking_lot::Mutex;
 
 use super::source::{ReadError, RuleFile, Source};
-use super::{Active, RulesInForce, store};
-use crate::authority::Line;
+use super::{Active, RulesInForce, atomic_file};
+use crate::authority::ShardClock;
 use crate::metrics::Metrics;
 use versions::Versions;
 
-/// The rules of a node that runs alone, and how they change.
+/// See the module.
 #[derive(Debug)]
 pub(crate) struct FileRules {
     in_force: Arc<RulesInForce>,
     source: Source,
     versions: Versions,
-    /// Held by whoever changes rules.
-    change: Mutex<Known>,
+    /// Locked for the duration of each change.
+    change: Mutex<FileState>,
 }
 
-/// What is known of the files.
 #[derive(Debug)]
-struct Known {
-    /// Those that were last looked at, in force or refused. `None`: they could not be read.
-    seen: Option<Vec<RuleFile>>,
-    /// Those that the rules in force were made from.
+struct FileState {
+    /// The files at the last read, whether accepted or rejected. `None`: they were unreadable.
+    last_read: Option<Vec<RuleFile>>,
+    /// The files of the active rules.
     accepted: Vec<RuleFile>,
-    /// Which of these holds which domain.
-    homes: BTreeMap<Arc<str>, PathBuf>,
+    /// The file of each domain.
+    domain_files: BTreeMap<Arc<str>, PathBuf>,
 }
 
-/// What a reload came to.
+/// The outcome of a reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reload {
     /// Nothing is different from the last time.
     Unchanged,
     /// New rules are in force.
     Accepted(RulesVersion),
-    /// There are mistakes; the old rules stay.
+    /// The files are invalid, and the old rules stay active.
     Refused,
 }
 
-/// Why there are no rules to start with.
+/// Why the initial rules could not be loaded.
 #[derive(Debug)]
 pub(crate) enum LoadError {
     Read(ReadError),
@@ -85,92 +83,92 @@ impl FileRules {
             data.map_or(Ok(Versions::InMemory(None)), Versions::stored_in).map_err(LoadError::Read)?;
         let files = source.read().map_err(LoadError::Read)?;
         let in_force = RulesInForce::unknown(source.to_string(), secret, metrics, fallback_domain);
-        let (mut first, homes) = build(&in_force, &files, versions.first()).map_err(LoadError::Mistakes)?;
+        let (mut first, domain_files) =
+            build(&in_force, &files, versions.first()).map_err(LoadError::Mistakes)?;
         versions.reserve(versions.first()).map_err(LoadError::Mistakes)?;
         Arc::make_mut(&mut first.book).since = versions.now();
         if source != Source::Pushed {
-            in_force.begin(first);
+            in_force.activate_initial(first);
         }
-        let known = Known { seen: Some(files.clone()), accepted: files, homes };
-        Ok(Self { in_force: Arc::new(in_force), source, versions, change: Mutex::new(known) })
+        let state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
+        Ok(Self { in_force: Arc::new(in_force), source, versions, change: Mutex::new(state) })
     }
 
-    /// These, with later sets in force since what `line` says when they are swapped in.
-    pub(crate) fn since_by(self, line: Line) -> Self {
-        Self { versions: Versions::InMemory(Some(line)), ..self }
+    /// Uses the shard's clock to timestamp the activation of later rule sets.
+    pub(crate) fn with_clock(self, clock: ShardClock) -> Self {
+        Self { versions: Versions::InMemory(Some(clock)), ..self }
     }
 
-    /// The rules in force.
     pub(crate) fn in_force(&self) -> &Arc<RulesInForce> {
         &self.in_force
     }
 
-    /// Where the rules come from.
     pub(crate) fn source(&self) -> &Source {
         &self.source
     }
 
-    /// Looks at the files and puts what has changed in force. Blocks on the disk.
+    /// Reads the files, and activates them if they have changed. Blocks on the disk.
     pub(crate) fn reload(&self) -> Reload {
-        self.catch_up(&mut self.change.lock())
+        self.reload_locked(&mut self.change.lock())
     }
 
     /// Puts a pushed set in force: the name and text of each file. An equal set changes nothing.
     pub(crate) fn replace(&self, files: Vec<(String, String)>) -> Result<(), AdminError> {
         let files: Vec<_> =
             files.into_iter().map(|(name, text)| RuleFile { path: name.into(), text }).collect();
-        let (mut known, is_first) = (self.change.lock(), self.in_force.active().is_none());
-        if !is_first && files == known.accepted {
+        let (mut state, is_first) = (self.change.lock(), self.in_force.active().is_none());
+        if !is_first && files == state.accepted {
             self.in_force.history.lock().mistakes.clear();
             return Ok(());
         }
-        let (next, homes) = self.build(&files).map_err(|mistakes| {
+        let (next, domain_files) = self.build(&files).map_err(|mistakes| {
             self.refuse(mistakes.clone());
             AdminError::Invalid(mistakes)
         })?;
-        (known.accepted, known.homes) = (files, homes);
+        (state.accepted, state.domain_files) = (files, domain_files);
         self.accept(next);
         Ok(())
     }
 
     /// Validates one domain's rules, writes them to their file and puts them in force. Blocks on the disk.
     pub(crate) fn put(&self, text: &str, expected: Option<RulesVersion>) -> Result<RulesVersion, AdminError> {
-        let mut known = self.change.lock();
-        self.catch_up(&mut known);
+        let mut state = self.change.lock();
+        self.reload_locked(&mut state);
         let current = self.in_force.version();
         if let Some(expected) = expected.filter(|expected| *expected != current) {
             return Err(AdminError::Conflict { expected, current });
         }
         let domain = self.in_force.parse(text).map_err(AdminError::Invalid)?;
-        let path = self.source.path_for(&domain.name, &known.homes)?;
+        let path = self.source.path_for(&domain.name, &state.domain_files)?;
         let active = self.in_force.active();
-        let held = active.as_ref().and_then(|active| active.book.domains.get(&domain.name));
-        if held.is_some_and(|held| *held.source == *text) {
+        let existing = active.as_ref().and_then(|active| active.book.domains.get(&domain.name));
+        if existing.is_some_and(|existing| *existing.source == *text) {
             return Ok(current);
         }
-        let shared = self.shared_file(&known, &path, &domain.name, text)?;
-        self.write(&mut known, &path, shared.as_deref().unwrap_or(text))
+        let shared = self.shared_file(&state, &path, &domain.name, text)?;
+        self.write(&mut state, &path, shared.as_deref().unwrap_or(text))
     }
 
     /// The file with one domain's document replaced, if the file holds other domains too.
     fn shared_file(
         &self,
-        known: &Known,
+        state: &FileState,
         path: &Path,
         domain: &str,
         text: &str,
     ) -> Result<Option<String>, AdminError> {
         let active = self.in_force.active();
-        let held = active.as_ref().and_then(|active| active.book.domains.get(domain));
-        let (Some(held), Some(file)) = (held, known.accepted.iter().find(|file| file.path == path)) else {
+        let existing = active.as_ref().and_then(|active| active.book.domains.get(domain));
+        let (Some(existing), Some(file)) = (existing, state.accepted.iter().find(|file| file.path == path))
+        else {
             return Ok(None);
         };
-        if file.text == *held.source {
+        if file.text == *existing.source {
             return Ok(None);
         }
         let mut parts = documents(&file.text);
-        let unedited = known.seen.iter().flatten().any(|seen| seen == file);
-        let Some(part) = parts.iter_mut().find(|part| unedited && **part == &*held.source) else {
+        let unedited = state.last_read.iter().flatten().any(|last_read| last_read == file);
+        let Some(part) = parts.iter_mut().find(|part| unedited && **part == &*existing.source) else {
             return Err(AdminError::ReadOnly(format!(
                 "{domain:?} is merged from several documents, or {} has changes that are not in force: edit the files",
                 path.display()
@@ -181,11 +179,11 @@ impl FileRules {
     }
 
     /// Writes one file, if the rules are valid with it, and puts them in force.
-    fn write(&self, known: &mut Known, path: &Path, text: &str) -> Result<RulesVersion, AdminError> {
-        let files = replaced(self.others(known.seen.as_deref())?, path, text);
-        let (next, homes) = self.build(&files).map_err(AdminError::Invalid)?;
-        store::write(path, text)?;
-        *known = Known { seen: Some(files.clone()), accepted: files, homes };
+    fn write(&self, state: &mut FileState, path: &Path, text: &str) -> Result<RulesVersion, AdminError> {
+        let files = replaced(self.current_files(state.last_read.as_deref())?, path, text);
+        let (next, domain_files) = self.build(&files).map_err(AdminError::Invalid)?;
+        atomic_file::write(path, text)?;
+        *state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
         Ok(self.accept(next))
     }
 
@@ -195,36 +193,36 @@ impl FileRules {
         domain: &str,
         expected: Option<RulesVersion>,
     ) -> Result<RulesVersion, AdminError> {
-        let mut known = self.change.lock();
-        self.catch_up(&mut known);
+        let mut state = self.change.lock();
+        self.reload_locked(&mut state);
         let current = self.in_force.version();
         if let Some(expected) = expected.filter(|expected| *expected != current) {
             return Err(AdminError::Conflict { expected, current });
         }
-        self.in_force.knows(domain)?;
-        let home = self.source.path_for(domain, &known.homes)?;
-        if let Some(rest) = self.shared_file(&known, &home, domain, "")? {
-            return self.write(&mut known, &home, &rest);
+        self.in_force.require_domain(domain)?;
+        let domain_file = self.source.path_for(domain, &state.domain_files)?;
+        if let Some(rest) = self.shared_file(&state, &domain_file, domain, "")? {
+            return self.write(&mut state, &domain_file, &rest);
         }
-        let path = self.source.path_to_remove(domain, &known.homes)?;
-        let seen = self.others(known.seen.as_deref())?;
-        let files: Vec<_> = seen.iter().filter(|file| file.path != path).cloned().collect();
+        let path = self.source.path_to_remove(domain, &state.domain_files)?;
+        let last_read = self.current_files(state.last_read.as_deref())?;
+        let files: Vec<_> = last_read.iter().filter(|file| file.path != path).cloned().collect();
         if files.is_empty() && !matches!(self.source, Source::Tree(_)) {
             return Err(AdminError::ReadOnly(format!(
-                "{} is the last rule file of its folder: an empty one is taken for one that isn't mounted",
+                "{} is the last rule file of its folder: an empty folder is treated as unmounted",
                 path.display()
             )));
         }
-        let (next, homes) = self.build(&files).map_err(AdminError::Invalid)?;
-        store::remove(&path)?;
-        *known = Known { seen: Some(files.clone()), accepted: files, homes };
+        let (next, domain_files) = self.build(&files).map_err(AdminError::Invalid)?;
+        atomic_file::remove(&path)?;
+        *state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
         Ok(self.accept(next))
     }
 
-    /// The files that one is replaced among. A folder that can't be read hides the limits of other domains; a file that
-    /// can't be read holds nothing but what is replaced.
-    fn others<'a>(&self, seen: Option<&'a [RuleFile]>) -> Result<&'a [RuleFile], AdminError> {
-        match (seen, &self.source) {
+    /// The files that a change starts from. An unreadable folder is an error, because other domains would lose their limits.
+    /// An unreadable single file is not, because the change replaces it.
+    fn current_files<'a>(&self, last_read: Option<&'a [RuleFile]>) -> Result<&'a [RuleFile], AdminError> {
+        match (last_read, &self.source) {
             (Some(files), _) => Ok(files),
             (None, Source::File(_) | Source::BuiltIn | Source::Pushed) => Ok(&[]),
             (None, Source::Folder(_) | Source::Tree(_)) => {
@@ -235,29 +233,29 @@ impl FileRules {
         }
     }
 
-    fn catch_up(&self, known: &mut Known) -> Reload {
+    fn reload_locked(&self, state: &mut FileState) -> Reload {
         if self.source == Source::Pushed {
             return Reload::Unchanged;
         }
         let files = match self.source.read() {
             Ok(files) => files,
             Err(error) => {
-                known.seen = None;
-                return self.refuse(vec![error.into_mistake()]);
+                state.last_read = None;
+                return self.refuse(vec![error.into_rule_error()]);
             }
         };
-        if known.seen.as_ref() == Some(&files) {
+        if state.last_read.as_ref() == Some(&files) {
             return Reload::Unchanged;
         }
-        known.seen = Some(files.clone());
-        if files == known.accepted {
+        state.last_read = Some(files.clone());
+        if files == state.accepted {
             self.in_force.history.lock().mistakes.clear();
             tracing::info!(version = %self.in_force.version(), "the rules on disk are again those in force");
             return Reload::Unchanged;
         }
         match self.build(&files) {
-            Ok((next, homes)) => {
-                (known.accepted, known.homes) = (files, homes);
+            Ok((next, domain_files)) => {
+                (state.accepted, state.domain_files) = (files, domain_files);
                 Reload::Accepted(self.accept(next))
             }
             Err(mistakes) => self.refuse(mistakes),
@@ -292,8 +290,8 @@ fn build(
     let (active, names) = in_force.build(version, Stamp::ZERO, None, texts)?;
     let paths: BTreeMap<_, _> =
         files.iter().map(|file| (file.path.display().to_string(), &file.path)).collect();
-    let homes = names.into_iter().map(|(domain, file)| (domain, paths[&file].clone()));
-    Ok((active, homes.collect()))
+    let domain_files = names.into_iter().map(|(domain, file)| (domain, paths[&file].clone()));
+    Ok((active, domain_files.collect()))
 }
 
 fn replaced(files: &[RuleFile], path: &Path, text: &str) -> Vec<RuleFile> {

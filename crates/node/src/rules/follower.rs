@@ -15,9 +15,9 @@ use leasehold_wire::peer::{FiguresRequest, RuleFilesDigest};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::keeper::ACCEPTED_WITHIN;
+use super::rule_store::COMMIT_TIMEOUT;
 use super::source::RuleFile;
-use super::{FirstRules, RulesInForce, Source};
+use super::{InitialRules, RulesInForce, Source};
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
@@ -36,11 +36,11 @@ pub(crate) struct Follower {
     has_synced: AtomicBool,
 }
 
-/// The files at the last poll, and what they come to at a feature level.
+/// The files at the last poll, and the result of parsing them at a feature level.
 struct Reading {
     files: Result<Vec<RuleFile>, RuleError>,
     feature_level: u32,
-    rules: Result<FirstRules, Vec<RuleError>>,
+    rules: Result<InitialRules, Vec<RuleError>>,
 }
 
 impl Follower {
@@ -67,7 +67,7 @@ impl Follower {
                 (Arc::clone(&self), Arc::clone(&control), Arc::clone(&in_force), last.take());
             last = leasehold_task::spawn_blocking(move || this.read(before, &state, &status)).await.ok();
             let Some(Reading { rules: Ok(rules), .. }) = &last else { continue };
-            if rules.are_those_of(&control) {
+            if rules.equals_rules_of(&control) {
                 self.has_synced.store(true, Ordering::Relaxed);
                 polls_apart = 0;
             } else if let Err(reason) = self.propose(&cluster, &control, rules).await {
@@ -84,13 +84,13 @@ impl Follower {
     /// Parses the files if they have changed, and reports their mistakes. Blocks on the disk.
     fn read(&self, last: Option<Reading>, control: &Control, in_force: &RulesInForce) -> Reading {
         let (files, feature_level) =
-            (self.source.read().map_err(|error| error.into_mistake()), control.feature_level());
+            (self.source.read().map_err(|error| error.into_rule_error()), control.feature_level());
         let unchanged = last.filter(|last| last.files == files && last.feature_level == feature_level);
         let reading = unchanged.unwrap_or_else(|| {
             let rules = files
                 .as_ref()
                 .map_err(|mistake| vec![mistake.clone()])
-                .and_then(|files| FirstRules::parse(files, &NO_SECRET))
+                .and_then(|files| InitialRules::parse(files, &NO_SECRET))
                 .and_then(|rules| {
                     rules.unsupported_by(control).map_or(Ok(rules), |mistake| Err(vec![mistake]))
                 });
@@ -105,7 +105,12 @@ impl Follower {
     }
 
     /// Changes the cluster's rules to `rules`, one domain at a time, if a majority of the nodes has the same files.
-    async fn propose(&self, cluster: &Cluster, control: &Control, rules: &FirstRules) -> Result<(), String> {
+    async fn propose(
+        &self,
+        cluster: &Cluster,
+        control: &Control,
+        rules: &InitialRules,
+    ) -> Result<(), String> {
         let others = cluster.ask_members(Question::Figures, FiguresRequest { rules_max: 0 }.encode()).await;
         let others = others.map_err(|error| error.to_string())?;
         let digests = others.iter().filter_map(|other| RuleFilesDigest::find_in(other.answer.as_ref()?));
@@ -117,7 +122,7 @@ impl Follower {
         let mut expected = control.rules_version();
         for (domain, text) in changes(control, rules) {
             let change = RulesChange { domain, text, expected: Some(expected), by: "the rule files".into() };
-            let reply = cluster.command(Command::Rules(change), Instant::now() + ACCEPTED_WITHIN).await;
+            let reply = cluster.command(Command::Rules(change), Instant::now() + COMMIT_TIMEOUT).await;
             match reply.map_err(|error| error.to_string())? {
                 Reply::Rules(version) => expected = version,
                 // Another node is making the change. The next poll compares again.
@@ -129,13 +134,13 @@ impl Follower {
     }
 }
 
-fn digest(rules: &FirstRules) -> RuleFilesDigest {
+fn digest(rules: &InitialRules) -> RuleFilesDigest {
     let text = join_documents(rules.texts().iter().map(|(_, text)| &**text));
     RuleFilesDigest::new(NO_SECRET.domain(&text).to_bytes())
 }
 
 /// Each domain that differs, with its new text. Removals come first, to make room at the bound on domains.
-fn changes(control: &Control, rules: &FirstRules) -> Vec<(Arc<str>, Option<Arc<str>>)> {
+fn changes(control: &Control, rules: &InitialRules) -> Vec<(Arc<str>, Option<Arc<str>>)> {
     let (held, wanted) = (control.rules(), rules.texts());
     let removed = held.keys().filter(|domain| wanted.iter().all(|(name, _)| name != *domain));
     let changed = wanted.iter().filter(|(name, text)| held.get(name).is_none_or(|held| held.text != *text));

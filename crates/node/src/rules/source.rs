@@ -16,10 +16,10 @@ use crate::files::read_text;
 /// The built-in example rules.
 pub const EXAMPLE_RULES_YAML: &str = include_str!("../dev_rules.yaml");
 
-/// Files of one folder. More are refused as a whole: a set that is read in part would drop limits.
+/// A folder with more rule files is rejected, because reading only some would drop limits.
 pub(super) const FILES_MAX: usize = 4_096;
 
-/// Readings until two agree. At the bound the last one is taken: the next event or poll reads again.
+/// Attempts to get two equal reads. After these the last read is used, and the next event or poll reads again.
 const READINGS_MAX: usize = 5;
 
 /// Where rules come from.
@@ -33,7 +33,7 @@ pub(crate) enum Source {
     Folder(PathBuf),
     /// A folder with its subfolders. It may be empty.
     Tree(PathBuf),
-    /// Whole sets that the program hands in.
+    /// Whole sets passed to [`Node::replace_rules`](crate::Node::replace_rules).
     Pushed,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct ReadError {
 }
 
 impl Source {
-    /// What a configured path is: a folder if it is one now, else a file.
+    /// Treats the path as a folder if it is one now, and otherwise as a file.
     pub(crate) fn at(path: Option<&Path>) -> Self {
         match path {
             None => Self::BuiltIn,
@@ -97,9 +97,9 @@ impl Source {
     pub(crate) fn path_for(
         &self,
         domain: &str,
-        held: &BTreeMap<Arc<str>, PathBuf>,
+        domain_files: &BTreeMap<Arc<str>, PathBuf>,
     ) -> Result<PathBuf, AdminError> {
-        let path = match (self, held.get(domain)) {
+        let path = match (self, domain_files.get(domain)) {
             (Self::BuiltIn, _) => {
                 return Err(AdminError::ReadOnly(
                     "the rules are the built-in examples; start with rules: FILE to change them".to_owned(),
@@ -121,18 +121,18 @@ impl Source {
         };
         if path.is_symlink() {
             return Err(AdminError::ReadOnly(format!(
-                "{} is a symbolic link: change what it is made from",
+                "{} is a symbolic link: edit its target",
                 path.display()
             )));
         }
         Ok(path)
     }
 
-    /// The file that goes with one domain's rules.
+    /// The file to delete when a domain is removed.
     pub(crate) fn path_to_remove(
         &self,
         domain: &str,
-        held: &BTreeMap<Arc<str>, PathBuf>,
+        domain_files: &BTreeMap<Arc<str>, PathBuf>,
     ) -> Result<PathBuf, AdminError> {
         if let Self::File(path) = self {
             return Err(AdminError::ReadOnly(format!(
@@ -140,7 +140,7 @@ impl Source {
                 path.display()
             )));
         }
-        self.path_for(domain, held)
+        self.path_for(domain, domain_files)
     }
 
     /// The folders whose changes may change the rules.
@@ -166,7 +166,7 @@ fn parent(path: &Path) -> PathBuf {
     }
 }
 
-/// The rule files of a folder, by path. What begins with a dot is an editor's, or Kubernetes' `..data`.
+/// The rule files of a folder, sorted by path. Skips hidden names, such as editor files and Kubernetes' `..data`.
 ///
 /// # Errors
 /// The folder can't be read, or holds no rule file, or too many.
@@ -183,7 +183,7 @@ pub fn rule_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     if paths.len() > FILES_MAX {
         return Err(io::Error::other(format!("more than {FILES_MAX} rule files")));
     }
-    // An empty folder is an unmounted one more often than a wish for no limits.
+    // An empty folder is more likely a missing mount than an intent to have no limits.
     if paths.is_empty() {
         return Err(io::Error::new(io::ErrorKind::NotFound, "no *.yaml file in this folder"));
     }
@@ -196,7 +196,7 @@ pub fn rule_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
 /// # Errors
 /// The folder or one of the files cannot be read.
 pub fn read_rule_tree(folder: &Path) -> Result<Vec<(String, String)>, RuleError> {
-    let files = Source::Tree(folder.to_owned()).read().map_err(ReadError::into_mistake)?;
+    let files = Source::Tree(folder.to_owned()).read().map_err(ReadError::into_rule_error)?;
     Ok(files.into_iter().map(|file| (file.path.display().to_string(), file.text)).collect())
 }
 
@@ -227,8 +227,8 @@ fn new_file(folder: &Path, domain: &str) -> Result<PathBuf, AdminError> {
 }
 
 impl ReadError {
-    /// As a mistake beside those in the files.
-    pub(crate) fn into_mistake(self) -> RuleError {
+    /// Converts to a rule error, so that it is reported like one.
+    pub(crate) fn into_rule_error(self) -> RuleError {
         RuleError {
             file: self.path.display().to_string(),
             line: 1,

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::files::Reload;
 use super::*;
 use crate::authority::LocalAuthority;
-use crate::kept::Log;
+use crate::testing::Log;
 
 /// An event or a poll comes within this, on a busy machine too.
 const NOTICED_WITHIN: Nanos = Nanos::from_secs(15);
@@ -106,7 +106,7 @@ fn a_bad_file_leaves_the_old_rules_in_force_and_says_where_it_is_wrong() {
 }
 
 #[test]
-fn a_file_that_is_again_what_is_in_force_mends_the_status_and_changes_nothing() {
+fn reverting_a_file_clears_the_errors_and_keeps_the_version() {
     let (_folder, path, in_force) = one_file(&rules("d", 1));
     fs::write(&path, bad()).expect("written");
     in_force.reload();
@@ -122,7 +122,7 @@ fn a_file_that_is_again_what_is_in_force_mends_the_status_and_changes_nothing() 
 }
 
 #[test]
-fn a_folder_is_read_as_one_set_and_hidden_files_are_nobodys() {
+fn a_folder_is_read_as_one_set_without_hidden_files() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
     file("a.yaml", &rules("a", 1));
@@ -144,7 +144,7 @@ fn a_folder_is_read_as_one_set_and_hidden_files_are_nobodys() {
 }
 
 #[test]
-fn an_emptied_folder_is_a_mistake_and_not_an_end_of_all_limits() {
+fn an_emptied_folder_is_an_error_and_keeps_the_limits() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     fs::write(folder.path().join("a.yaml"), rules("a", 1)).expect("written");
     let in_force = load(Source::at(Some(folder.path())));
@@ -154,7 +154,7 @@ fn an_emptied_folder_is_a_mistake_and_not_an_end_of_all_limits() {
 }
 
 #[test]
-fn a_put_is_written_and_not_taken_for_somebody_elses_change() {
+fn a_put_is_written_and_not_reloaded_as_an_edit() {
     let (_folder, path, in_force) = one_file(&rules("d", 1));
     assert_eq!(in_force.put(&rules("d", 2), Some(RulesVersion(1))), Ok(RulesVersion(2)));
     assert_eq!(fs::read_to_string(&path).expect("there"), rules("d", 2));
@@ -167,7 +167,7 @@ fn a_put_is_written_and_not_taken_for_somebody_elses_change() {
 #[test]
 fn a_put_on_a_stale_version_conflicts() {
     let (_folder, path, in_force) = one_file(&rules("d", 1));
-    // Somebody edits the file, and nobody has told us yet.
+    // The file is edited, and no reload has run yet.
     fs::write(&path, rules("d", 7)).expect("written");
     let conflict = AdminError::Conflict { expected: RulesVersion(1), current: RulesVersion(2) };
     assert_eq!(in_force.put(&rules("d", 2), Some(RulesVersion(1))), Err(conflict));
@@ -197,7 +197,7 @@ fn a_new_domain_gets_a_file_of_its_own_in_a_folder_and_none_beside_a_file() {
 }
 
 #[test]
-fn a_put_beside_a_file_that_cant_be_read_takes_no_other_domains_limits_away() {
+fn a_put_next_to_an_unreadable_file_keeps_other_domains_limits() {
     let unreadable: [&dyn Fn(&Path); 3] = [
         &|path| fs::write(path, b"domain: \xff\xfe").expect("written"),
         &|path| fs::write(path, "#".repeat(leasehold_limit::rules::FILE_BYTES_MAX + 1)).expect("written"),
@@ -226,7 +226,7 @@ fn a_put_beside_a_file_that_cant_be_read_takes_no_other_domains_limits_away() {
 }
 
 #[test]
-fn a_put_mends_a_file_that_cant_be_read() {
+fn a_put_repairs_an_unreadable_file() {
     let (_folder, path, in_force) = one_file(&rules("d", 1));
     fs::write(&path, b"domain: \xff\xfe").expect("written");
     assert_eq!(in_force.put(&rules("d", 2), None), Ok(RulesVersion(2)));
@@ -234,7 +234,7 @@ fn a_put_mends_a_file_that_cant_be_read() {
 }
 
 #[test]
-fn a_put_mends_a_file_that_is_bad_on_disk() {
+fn a_put_repairs_an_invalid_file() {
     let (_folder, path, in_force) = one_file(&rules("d", 1));
     fs::write(&path, bad()).expect("written");
     assert_eq!(in_force.put(&rules("d", 2), None), Ok(RulesVersion(2)));
@@ -243,7 +243,7 @@ fn a_put_mends_a_file_that_is_bad_on_disk() {
 }
 
 #[test]
-fn what_may_not_be_written_is_read_only() {
+fn a_put_to_an_unwritable_file_fails_as_read_only() {
     let (_folder, path, in_force) = one_file(&rules("d", 1));
     let mut permissions = fs::metadata(&path).expect("there").permissions();
     permissions.set_readonly(true);
@@ -263,7 +263,7 @@ fn folder_of(domains: &[&str]) -> (TempDir, FileRules) {
 }
 
 #[test]
-fn a_domain_that_is_removed_takes_its_file_along_and_the_watcher_sees_nothing_new() {
+fn removing_a_domain_deletes_its_file_without_a_second_reload() {
     let (folder, rules) = folder_of(&["a", "b"]);
     let conflict = AdminError::Conflict { expected: RulesVersion(7), current: RulesVersion(1) };
     assert_eq!(rules.remove("a", Some(RulesVersion(7))), Err(conflict));
@@ -276,7 +276,7 @@ fn a_domain_that_is_removed_takes_its_file_along_and_the_watcher_sees_nothing_ne
 }
 
 #[test]
-fn rules_that_cannot_be_removed_stay_and_it_is_said_why() {
+fn a_failed_removal_keeps_the_rules_and_gives_the_reason() {
     let (folder, last) = folder_of(&["a"]);
     let (_file, path, only) = one_file(&rules("d", 1));
     let (linked, links) = (tempfile::tempdir().expect("a temporary folder"), folder_of(&["b"]).0);
@@ -290,7 +290,7 @@ fn rules_that_cannot_be_removed_stay_and_it_is_said_why() {
         (&load(Source::at(None)), "api", "built-in examples"),
     ] {
         let refused = rules.remove(domain, None).expect_err("it is refused");
-        assert!(matches!(&refused, AdminError::ReadOnly(told) if told.contains(why)), "{refused}");
+        assert!(matches!(&refused, AdminError::ReadOnly(message) if message.contains(why)), "{refused}");
         assert_eq!(version(rules), 1);
     }
     assert!(folder.path().join("a.yaml").exists() && path.exists());
@@ -383,10 +383,10 @@ async fn puts_and_the_watcher_dont_race() {
 }
 
 #[test]
-fn the_first_rules_always_were_in_force_and_later_ones_are_since_they_were_swapped_in() {
+fn initial_rules_date_from_zero_and_later_ones_from_their_activation() {
     let (_folder, path, rules) = one_file(&rules("d", 1));
-    let line = LocalAuthority::new(Bounds::default()).line();
-    let rules = rules.since_by(line.clone());
+    let line = LocalAuthority::new(Bounds::default()).shard_clock();
+    let rules = rules.with_clock(line.clone());
     assert_eq!(book(&rules).since, Stamp::ZERO);
     let before = line.now();
     fs::write(&path, self::rules("d", 2)).expect("written");
@@ -396,7 +396,7 @@ fn the_first_rules_always_were_in_force_and_later_ones_are_since_they_were_swapp
 }
 
 #[test]
-fn what_is_no_file_among_the_rules_is_a_mistake_and_keeps_nobody_waiting() {
+fn a_special_file_among_the_rules_is_an_error_and_does_not_block() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     fs::write(folder.path().join("a.yaml"), rules("a", 1)).expect("written");
     let rules = load(Source::at(Some(folder.path())));
@@ -409,12 +409,12 @@ fn what_is_no_file_among_the_rules_is_a_mistake_and_keeps_nobody_waiting() {
 }
 
 #[test]
-fn a_domain_without_rules_that_requests_fall_back_to_or_that_had_some_is_warned_of() {
+fn an_emptied_domain_or_a_fallback_domain_without_rules_logs_a_warning() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     for name in ["a", "b"] {
         fs::write(folder.path().join(format!("{name}.yaml")), rules(name, 1)).expect("written");
     }
-    let log = Log::keep();
+    let log = Log::capture();
     let rules = load_for(Source::at(Some(folder.path())), Some("b"));
     assert!(!log.text().contains("WARN"), "{}", log.text());
     fs::remove_file(folder.path().join("b.yaml")).expect("removed");
@@ -427,7 +427,7 @@ fn a_domain_without_rules_that_requests_fall_back_to_or_that_had_some_is_warned_
     assert!(text.contains("authorize.domain has no rules"), "{text}");
     assert!(!text.contains("domain=\"a\""), "{text}");
 
-    let log = Log::keep();
+    let log = Log::capture();
     let _rules = load_for(Source::at(Some(folder.path())), Some("aa"));
     assert!(log.text().contains("authorize.domain has no rules"), "{}", log.text());
 }

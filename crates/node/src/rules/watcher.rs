@@ -1,6 +1,6 @@
-//! Notices that rules may have changed: events of their folders, SIGHUP, and a poll for file systems without events.
+//! Triggers a reload of the rule files on file system events, on SIGHUP, and periodically.
 //!
-//! It decides nothing: every hint ends in [`FileRules::reload`], which compares contents.
+//! A trigger is only a hint: [`FileRules::reload`] compares the contents.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use tokio_util::sync::CancellationToken;
 use super::FileRules;
 use super::files::Reload;
 
-/// An editor writes in several steps: the files are read once they have been quiet for this long,
-const QUIET: Duration = Duration::from_millis(50);
+/// Editors write in several steps, so a reload waits until there has been no event for this long.
+const DEBOUNCE: Duration = Duration::from_millis(50);
 
-/// or at the latest after this long.
-const QUIET_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The longest that further events can delay a reload.
+const DEBOUNCE_MAX: Duration = Duration::from_secs(1);
 
-/// Network file systems tell nothing. A poll reads a few files and compares them.
+/// Network file systems send no events, so the files are also polled.
 const POLL_EVERY: Duration = Duration::from_secs(2);
 
-/// What gives hints. Made before a port opens: from then on SIGHUP must not end the process.
+/// Create it before a port opens, because from then on SIGHUP must not end the process.
 pub(crate) struct Watch {
     rules: Arc<FileRules>,
     changed: Arc<Notify>,
@@ -34,7 +34,6 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Begins to listen.
     pub(crate) fn new(rules: Arc<FileRules>) -> Self {
         let changed = Arc::new(Notify::new());
         let watchers = watchers(&rules, &changed);
@@ -46,14 +45,14 @@ impl Watch {
         let mut poll = interval_at(Instant::now() + POLL_EVERY, POLL_EVERY);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let asked = tokio::select! {
+            let is_sighup = tokio::select! {
                 () = stop.cancelled() => break,
-                () = self.changed.notified() => { quiet(&self.changed).await; false }
+                () = self.changed.notified() => { debounce(&self.changed).await; false }
                 _ = poll.tick() => false,
                 () = next_hangup(&mut self.hangups) => true,
             };
             let outcome = reload(&self.rules).await;
-            if asked {
+            if is_sighup {
                 tracing::info!(?outcome, "rules read again on SIGHUP");
             }
         }
@@ -65,7 +64,7 @@ pub(crate) async fn reload(rules: &Arc<FileRules>) -> Reload {
     let rules = Arc::clone(rules);
     match leasehold_task::spawn_blocking(move || rules.reload()).await {
         Ok(outcome) => outcome,
-        // It panicked, which left a line, or the runtime is going down.
+        // The task fails only if it panicked, which is logged, or the runtime is shutting down.
         Err(_) => Reload::Unchanged,
     }
 }
@@ -90,7 +89,7 @@ fn watchers(rules: &FileRules, changed: &Arc<Notify>) -> Vec<RecommendedWatcher>
         .collect()
 }
 
-/// Reading the rules is an event too, and must not lead to reading them.
+/// Ignores read events, or each reload would trigger the next.
 fn is_change(kind: &EventKind) -> bool {
     match kind {
         EventKind::Access(access) => matches!(access, AccessKind::Close(AccessMode::Write)),
@@ -102,10 +101,10 @@ fn is_change(kind: &EventKind) -> bool {
     }
 }
 
-async fn quiet(changed: &Notify) {
-    let last = Instant::now() + QUIET_WAIT_MAX;
-    let settled = async { while timeout(QUIET, changed.notified()).await.is_ok() {} };
-    // At the bound it is read anyway: the next event reads again.
+async fn debounce(changed: &Notify) {
+    let last = Instant::now() + DEBOUNCE_MAX;
+    let settled = async { while timeout(DEBOUNCE, changed.notified()).await.is_ok() {} };
+    // After the timeout, reload anyway. The next event reloads again.
     drop(timeout_at(last, settled).await);
 }
 

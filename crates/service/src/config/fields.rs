@@ -1,4 +1,4 @@
-//! Values of single fields: from text to a checked value, with the fix in the message (after the semicolon).
+//! Validating deserializers for single fields. Each error message has its fix after a semicolon.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,20 +11,20 @@ use leasehold_model::Nanos;
 use serde::de::{Deserialize, Deserializer, Error};
 use serde::ser::Serializer;
 
-/// The longest drain: an orchestrator that waits longer for a process to end than this is not known.
+/// Longer than any usual termination grace period.
 const DRAIN_SECONDS_MAX: u64 = 3_600;
 
-/// The longest a request may take: a caller that still waits then has better things to do.
+/// Longer than any caller would wait.
 const REQUEST_TIMEOUT_MS_MAX: u64 = 600_000;
 
-/// Bytes of headers: fewer keep ordinary clients out, more are held for each connection that sends them.
+/// The minimum fits ordinary clients. The maximum bounds the memory of a connection.
 const HEADER_BYTES: (u32, u32) = (4_096, 1 << 20);
 
-/// Attributes that every authorize request has by itself. Of two with one name only the first would count.
-const AUTHORIZE_OWN: [&str; 4] = ["path", "method", "host", "ip"];
+/// The built-in attributes of an authorize request. They would hide a header attribute of the same name.
+const BUILT_IN_ATTRIBUTES: [&str; 4] = ["path", "method", "host", "ip"];
 
-/// Headers that may become attributes: with more, a request that has them all would be refused for its attributes.
-const AUTHORIZE_HEADERS_MAX: usize = leasehold_front::bounds::ATTRIBUTES_MAX - AUTHORIZE_OWN.len();
+/// With more mapped headers, a request that has them all would exceed the limit on attributes.
+const AUTHORIZE_HEADERS_MAX: usize = leasehold_front::bounds::ATTRIBUTES_MAX - BUILT_IN_ATTRIBUTES.len();
 
 /// An address with a port.
 ///
@@ -68,7 +68,7 @@ pub fn file<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PathBuf, D::Er
 /// # Errors
 /// What is wrong and what to write instead.
 pub fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
-    /// One network, so that a mistake is found at its own line.
+    /// Validated one by one, so that an error points at the network's own line.
     struct Network(IpNet);
     impl<'de> Deserialize<'de> for Network {
         fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -85,7 +85,7 @@ pub fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>
     Ok(networks.into_iter().map(|network| network.0).collect())
 }
 
-/// Values as a file has them: each as its text.
+/// Serializes each value as its `Display` text.
 ///
 /// # Errors
 /// The serializer's.
@@ -93,7 +93,7 @@ pub fn texts<T: std::fmt::Display, S: Serializer>(values: &[T], serializer: S) -
     serializer.collect_seq(values.iter().map(ToString::to_string))
 }
 
-/// Bits of a network.
+/// An IPv6 prefix length.
 ///
 /// # Errors
 /// What is wrong and what to write instead.
@@ -125,7 +125,7 @@ pub fn header_bytes_max<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u3
     within(deserializer, HEADER_BYTES.0, HEADER_BYTES.1)
 }
 
-/// A domain that rules can have: with another, every request that names none would go without a limit.
+/// A valid domain name. An invalid default domain could have no rules, so its requests would not be limited.
 ///
 /// # Errors
 /// What is wrong and what to write instead.
@@ -139,12 +139,12 @@ pub fn domain<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Strin
     Ok(Some(name))
 }
 
-/// A status that refuses: 2xx would let pass what was refused, 3xx would send it elsewhere.
+/// A 4xx or 5xx status. A proxy would let a denied request pass on 2xx, and redirect it on 3xx.
 ///
 /// # Errors
 /// What is wrong and what to write instead.
 pub fn deny_status<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u16>, D::Error> {
-    // Read wider than it is, so that a number of any size gets the same words.
+    // Parse a wider type, so that a huge number gets the same message.
     let Some(number) = Option::<i128>::deserialize(deserializer)? else { return Ok(None) };
     match u16::try_from(number) {
         Ok(status) if (400..=599).contains(&status) => Ok(Some(status)),
@@ -160,42 +160,42 @@ pub fn positive_u32<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D
     within(deserializer, 1, u32::MAX)
 }
 
-/// A number from `least` to `most`.
+/// A number from `min` to `max`.
 ///
 /// # Errors
 /// What is wrong and what to write instead.
-pub fn within<'de, D, T>(deserializer: D, least: T, most: T) -> Result<T, D::Error>
+pub fn within<'de, D, T>(deserializer: D, min: T, max: T) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
     T: TryFrom<i128> + Into<i128> + Copy + std::fmt::Display,
 {
-    in_range(i128::deserialize(deserializer)?, least, most).map_err(D::Error::custom)
+    in_range(i128::deserialize(deserializer)?, min, max).map_err(D::Error::custom)
 }
 
-fn in_range<T>(number: i128, least: T, most: T) -> Result<T, String>
+fn in_range<T>(number: i128, min: T, max: T) -> Result<T, String>
 where
     T: TryFrom<i128> + Into<i128> + Copy + std::fmt::Display,
 {
-    let value = T::try_from(number).ok().filter(|_| (least.into()..=most.into()).contains(&number));
-    value.ok_or_else(|| format!("{number} is out of range; use {least} to {most}"))
+    let value = T::try_from(number).ok().filter(|_| (min.into()..=max.into()).contains(&number));
+    value.ok_or_else(|| format!("{number} is out of range; use {min} to {max}"))
 }
 
-/// Seconds from `least` to `most`: a number, or a duration such as `90s` or `5m`.
+/// Seconds from `min` to `max`: a number, or a duration such as `90s` or `5m`.
 ///
 /// # Errors
 /// What is wrong and what to write instead.
-pub fn seconds<'de, D: Deserializer<'de>>(deserializer: D, least: u64, most: u64) -> Result<u64, D::Error> {
+pub fn seconds<'de, D: Deserializer<'de>>(deserializer: D, min: u64, max: u64) -> Result<u64, D::Error> {
     let number = duration(&String::deserialize(deserializer)?, Nanos::from_secs(1), "seconds");
-    number.and_then(|number| in_range(number, least, most)).map_err(D::Error::custom)
+    number.and_then(|number| in_range(number, min, max)).map_err(D::Error::custom)
 }
 
-/// Milliseconds from `least` to `most`: a number, or a duration such as `250ms` or `2s`.
+/// Milliseconds from `min` to `max`: a number, or a duration such as `250ms` or `2s`.
 ///
 /// # Errors
 /// What is wrong and what to write instead.
-pub fn millis<'de, D: Deserializer<'de>>(deserializer: D, least: u64, most: u64) -> Result<u64, D::Error> {
+pub fn millis<'de, D: Deserializer<'de>>(deserializer: D, min: u64, max: u64) -> Result<u64, D::Error> {
     let number = duration(&String::deserialize(deserializer)?, Nanos::from_millis(1), "milliseconds");
-    number.and_then(|number| in_range(number, least, most)).map_err(D::Error::custom)
+    number.and_then(|number| in_range(number, min, max)).map_err(D::Error::custom)
 }
 
 fn duration(text: &str, unit: Nanos, units: &str) -> Result<i128, String> {
@@ -241,7 +241,7 @@ where
                 "{attribute:?} is not an attribute name; use 1 to 128 bytes without blanks"
             )));
         }
-        if AUTHORIZE_OWN.contains(&attribute.as_str()) {
+        if BUILT_IN_ATTRIBUTES.contains(&attribute.as_str()) {
             return Err(D::Error::custom(format!(
                 "every request has an attribute {attribute} of its own; name that of header {header:?} differently"
             )));

@@ -1,4 +1,4 @@
-//! From YAML text to a configuration that is yet to be checked, or to the mistake with its place and its fix.
+//! Parses configuration YAML, and builds errors with a line, a field and a fix.
 
 mod variables;
 
@@ -11,12 +11,12 @@ use serde_saphyr::Spanned;
 
 use super::ConfigError;
 
-/// What is wrong only beside other fields.
+/// A validation error that involves several fields.
 #[derive(Debug)]
-pub struct Mistake {
+pub struct FieldError {
     /// Path of the field.
     pub field: &'static str,
-    /// Where it stands, if it does.
+    /// The field's location, if the file has it.
     pub place: Option<Location>,
     /// What is wrong.
     pub message: String,
@@ -24,24 +24,24 @@ pub struct Mistake {
     pub fix: String,
 }
 
-impl Mistake {
-    /// In this file.
+impl FieldError {
+    /// Adds the file name.
     #[must_use]
     pub fn in_file(self, file: &str) -> ConfigError {
         located(file, self.place, self.field, self.message, self.fix)
     }
 }
 
-/// Whether two doors would be one. Port 0 takes any.
+/// Whether two listeners would bind the same address. Port 0 never conflicts.
 #[must_use]
-pub fn same(one: SocketAddr, other: SocketAddr) -> bool {
+pub fn addresses_conflict(one: SocketAddr, other: SocketAddr) -> bool {
     one == other && one.port() != 0
 }
 
 /// Replaces `${NAME}` and `${NAME:-default}` with the values of environment variables. Line numbers stay the same.
 ///
 /// # Errors
-/// A variable is not set, or its value cannot stand in that place.
+/// A variable is not set, or its value would change the YAML structure.
 pub fn expand(file: &str, text: &str) -> Result<String, ConfigError> {
     variables::expand(text, |name| std::env::var(name).ok()).map_err(|error| ConfigError {
         line: error.line,
@@ -50,13 +50,14 @@ pub fn expand(file: &str, text: &str) -> Result<String, ConfigError> {
     })
 }
 
-/// Reads a file's fields, each checked by itself. An empty file is the default. `example` is a field that a file may have.
+/// Parses a file and validates each field on its own. An empty file is the default. `example` is a valid field, for error
+/// messages.
 ///
 /// # Errors
-/// The first mistake found.
+/// The first error found.
 pub fn parse<T: DeserializeOwned + Default>(file: &str, text: &str, example: &str) -> Result<T, ConfigError> {
     let mut field = String::new();
-    // A door isn't opened by a text that other programs take for a yes.
+    // YAML 1.1 booleans such as `yes` and `on` must not enable `plaintext`.
     let options = serde_saphyr::options! { strict_booleans: true };
     let read = serde_saphyr::with_deserializer_from_str_with_options(text, options, |deserializer| {
         serde_path_to_error::deserialize::<_, Option<T>>(deserializer).map_err(|error| {
@@ -80,7 +81,7 @@ pub fn parse<T: DeserializeOwned + Default>(file: &str, text: &str, example: &st
 fn from_yaml_error(file: &str, field: &str, error: &serde_saphyr::Error, example: &str) -> ConfigError {
     let error = error.without_snippet();
     let text = error.render();
-    // The place has fields of its own.
+    // Strip the location, which the error has in separate fields.
     let text = text.split(" at line ").next().unwrap_or(&text);
     let text = text.lines().next().unwrap_or(text).trim_end_matches(['.', ':']);
     let expected_fields = format!("expected fields, such as `{example}`");
@@ -101,21 +102,21 @@ fn from_yaml_error(file: &str, field: &str, error: &serde_saphyr::Error, example
     located(file, error.location(), field.trim_end_matches(".?"), message.to_owned(), fix)
 }
 
-/// A door that other machines reach is `encrypted`, or says that it isn't.
+/// Checks that a non-loopback listener has TLS or `plaintext: true`.
 ///
 /// # Errors
-/// It doesn't.
-pub fn check_door(
+/// It has neither.
+pub fn check_listener(
     field: &'static str,
     place: Option<Location>,
     listen: SocketAddr,
     plaintext: bool,
     encrypted: bool,
-) -> Result<(), Mistake> {
+) -> Result<(), FieldError> {
     if listen.ip().is_loopback() || plaintext || encrypted {
         return Ok(());
     }
-    Err(Mistake {
+    Err(FieldError {
         field,
         place,
         message: format!("{listen} is reached by other machines, unencrypted"),
@@ -129,32 +130,56 @@ fn located(file: &str, at: Option<Location>, field: &str, message: String, fix: 
     ConfigError { file: file.to_owned(), line, column, field: field.to_owned(), message, fix }
 }
 
-/// Fields of a file, for their places only: read as leniently as can be.
+/// Parses a file only to locate fields. Any error yields the default.
 #[must_use]
-pub fn places<T: DeserializeOwned + Default>(text: &str) -> T {
+pub fn locations<T: DeserializeOwned + Default>(text: &str) -> T {
     serde_saphyr::from_str::<Option<T>>(text).ok().flatten().unwrap_or_default()
 }
 
-/// A field's text with its place.
-pub type Placed = Spanned<String>;
+/// A field's text with its location.
+pub type Located = Spanned<String>;
 
-/// Where a door's address stands.
+/// Locates a listener's address in the file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct DoorPlace {
-    listen: Option<Placed>,
+pub struct ListenerLocation {
+    listen: Option<Located>,
 }
 
-impl DoorPlace {
-    /// Of its field `listen`.
+impl ListenerLocation {
+    /// The location of its `listen` field.
     #[must_use]
     pub fn listen(self) -> Option<Location> {
-        place(self.listen)
+        location(self.listen)
     }
 }
 
-/// Where a field stands.
+/// The location of a field, if it is present.
 #[must_use]
-pub fn place(text: Option<Placed>) -> Option<Location> {
+pub fn location(text: Option<Located>) -> Option<Location> {
     text.map(|text| text.referenced)
 }
+
+/// The former name of [`FieldError`].
+#[deprecated(note = "use `FieldError`")]
+pub type Mistake = FieldError;
+
+/// The former name of [`ListenerLocation`].
+#[deprecated(note = "use `ListenerLocation`")]
+pub type DoorPlace = ListenerLocation;
+
+/// The former name of [`Located`].
+#[deprecated(note = "use `Located`")]
+pub type Placed = Located;
+
+/// The former name of [`addresses_conflict`].
+pub use addresses_conflict as same;
+
+/// The former name of [`check_listener`].
+pub use check_listener as check_door;
+
+/// The former name of [`locations`].
+pub use locations as places;
+
+/// The former name of [`location`].
+pub use location as place;

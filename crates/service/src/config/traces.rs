@@ -3,10 +3,10 @@
 use serde::de::{Deserialize, Deserializer, Error};
 use serde::ser::{Serialize, Serializer};
 
-/// What [`Share`] counts parts of.
+/// A [`Share`] of 100 %.
 const WHOLE: u32 = leasehold_observe::trace::WHOLE;
 
-/// Spans that may wait to be sent: some 300 bytes each.
+/// The range of `queue_max`. A queued span takes about 300 bytes.
 const QUEUE: (u32, u32) = (64, 1 << 20);
 
 /// Traces of requests.
@@ -16,9 +16,9 @@ pub struct TracesConfig {
     /// Where spans are sent, over OTLP and gRPC. `None`: nothing is traced.
     #[serde(deserialize_with = "endpoint")]
     pub endpoint: Option<String>,
-    /// How many of the requests are traced whose callers say nothing of it.
+    /// The sampling ratio for requests that carry no sampling decision.
     pub sample: Share,
-    /// Spans that wait to be sent. Beyond: dropped.
+    /// The capacity of the export queue. Further spans are dropped.
     #[serde(deserialize_with = "queue_max")]
     pub queue_max: u32,
 }
@@ -29,7 +29,7 @@ impl Default for TracesConfig {
     }
 }
 
-/// A share of all, from 0 to 1, in millionths.
+/// A ratio from 0 to 1, in millionths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share(pub u32);
 
@@ -61,7 +61,7 @@ fn endpoint<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>
     let is_good = uri.is_some_and(|uri| uri.scheme_str() == Some("http") && uri.host().is_some());
     if !is_good {
         return Err(D::Error::custom(format!(
-            "{text:?} is not where a collector takes OTLP over gRPC; write for example http://127.0.0.1:4317"
+            "{text:?} is not the URL of an OTLP/gRPC collector; write for example http://127.0.0.1:4317"
         )));
     }
     Ok(Some(text))

@@ -1,4 +1,4 @@
-//! What is kept, and what who reads is told.
+//! Retention, reading and following of events.
 
 use super::*;
 
@@ -10,17 +10,17 @@ fn log() -> EventLog {
 }
 
 fn record(log: &EventLog, text: &str) {
-    log.record(WallTime(2_000 * MS), Happened::new(EventKind::Ready, text));
+    log.record(WallTime(2_000 * MS), NewEvent::new(EventKind::Ready, text));
 }
 
 #[track_caller]
 fn check(log: &EventLog, after: u64, most: u32, expected: &[u64]) {
-    let told: Vec<_> = log.after(after, most).events.iter().map(|event| event.seq).collect();
-    assert_eq!(told, expected);
+    let actual: Vec<_> = log.after(after, most).events.iter().map(|event| event.seq).collect();
+    assert_eq!(actual, expected);
 }
 
 #[test]
-fn events_are_told_in_order_after_a_number() {
+fn events_are_returned_in_order_after_a_sequence_number() {
     let log = log();
     check(&log, 0, 10, &[]);
     for text in ["a", "b", "c"] {
@@ -30,19 +30,19 @@ fn events_are_told_in_order_after_a_number() {
     check(&log, 1_001, 10, &[1_002, 1_003]);
     check(&log, 1_001, 1, &[1_002]);
     check(&log, 1_003, 10, &[]);
-    let told = log.after(0, 0);
-    assert_eq!((told.oldest, told.newest), (1_001, 1_003));
+    let actual = log.after(0, 0);
+    assert_eq!((actual.oldest, actual.newest), (1_001, 1_003));
 }
 
 #[test]
-fn a_number_that_was_never_given_begins_at_the_oldest() {
+fn an_unknown_sequence_number_starts_at_the_oldest_event() {
     let log = log();
     record(&log, "a");
     check(&log, 5_000, 10, &[1_001]);
 }
 
 #[test]
-fn a_restarted_process_goes_on_above_the_numbers_it_gave() {
+fn sequence_numbers_increase_across_restarts() {
     let before = log();
     record(&before, "a");
     let after = EventLog::new(WallTime(5_000 * MS));
@@ -56,15 +56,15 @@ fn the_ring_keeps_the_newest_and_says_which_is_the_oldest() {
     for _ in 0..EVENTS_KEPT + 5 {
         record(&log, "a");
     }
-    let told = log.after(0, 1);
-    assert_eq!((told.events[0].seq, told.oldest), (1_006, 1_006));
+    let actual = log.after(0, 1);
+    assert_eq!((actual.events[0].seq, actual.oldest), (1_006, 1_006));
     assert_eq!(log.after(0, u32::MAX).events.len(), EVENTS_KEPT);
 }
 
 #[test]
-fn what_an_event_is_about_is_in_it() {
+fn an_event_carries_its_subject() {
     let log = log();
-    let happened = Happened::new(EventKind::LeaderChanged, "shard 3 is led by b").node("b").shard(Some(3));
+    let happened = NewEvent::new(EventKind::LeaderChanged, "shard 3 is led by b").node("b").shard(Some(3));
     log.record(WallTime(7 * MS), happened.took(Nanos(5)));
     record(&log, "ready");
     let last = log.last(|event| event.kind == EventKind::LeaderChanged).expect("it is kept");
@@ -74,15 +74,15 @@ fn what_an_event_is_about_is_in_it() {
 }
 
 #[tokio::test]
-async fn who_follows_is_woken_by_each_event_and_let_go_at_the_end() {
+async fn subscribers_are_woken_by_each_event_and_released_on_close() {
     let log = log();
-    let mut news = log.news();
+    let mut subscribe = log.subscribe();
     record(&log, "a");
-    news.changed().await.expect("there is one");
-    assert_eq!(*news.borrow_and_update(), 1_001);
+    subscribe.changed().await.expect("there is one");
+    assert_eq!(*subscribe.borrow_and_update(), 1_001);
     log.close();
-    assert!(news.changed().await.is_err(), "no more will come");
+    assert!(subscribe.changed().await.is_err(), "no more will come");
     record(&log, "stopped");
     check(&log, 1_001, 10, &[1_002]);
-    assert!(log.news().changed().await.is_err());
+    assert!(log.subscribe().changed().await.is_err());
 }

@@ -11,16 +11,16 @@ use prometheus_client::registry::Registry;
 
 use super::{ReloadLabels, ReloadResult};
 
-/// See the module. Without certificates there are no series of their ends. Clones count alike.
+/// See the module. The expiry series exist only with certificates. Clones share their counters.
 #[derive(Clone, Debug)]
 pub struct CertificateMeters {
-    ends: Family<Labels, Gauge<u64, AtomicU64>>,
+    expiry: Family<Labels, Gauge<u64, AtomicU64>>,
     accepted: Counter,
     refused: Counter,
     handshake_failures: Family<FailureLabels, Counter>,
 }
 
-/// Whose certificate.
+/// The `certificate` label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 #[expect(
     non_camel_case_types,
@@ -29,7 +29,7 @@ pub struct CertificateMeters {
 pub enum Certificate {
     /// The process's.
     own,
-    /// The CA's; of several, the one that ends first.
+    /// The CA's; of several, the one that expires first.
     ca,
 }
 
@@ -44,11 +44,11 @@ struct FailureLabels {
 }
 
 impl CertificateMeters {
-    /// Registers them.
+    /// Adds the metrics to `registry`.
     pub fn register(registry: &mut Registry) -> Self {
-        let ends = Family::<Labels, Gauge<u64, AtomicU64>>::default();
+        let expiry = Family::<Labels, Gauge<u64, AtomicU64>>::default();
         let help = "Expiry time of a certificate in use, in seconds since the Unix epoch";
-        registry.register("leasehold_certificate_expiry_timestamp_seconds", help, ends.clone());
+        registry.register("leasehold_certificate_expiry_timestamp_seconds", help, expiry.clone());
         let reloads = Family::<ReloadLabels, Counter>::default();
         registry.register("leasehold_certificate_reloads", "Certificate reloads", reloads.clone());
         let handshake_failures = Family::<FailureLabels, Counter>::default();
@@ -59,19 +59,25 @@ impl CertificateMeters {
         let help = "Incoming TLS handshakes that failed";
         registry.register("leasehold_tls_handshake_failures", help, handshake_failures.clone());
         Self {
-            ends,
+            expiry,
             handshake_failures,
             accepted: reloads.get_or_create_owned(&ReloadLabels { result: ReloadResult::accepted }),
             refused: reloads.get_or_create_owned(&ReloadLabels { result: ReloadResult::refused }),
         }
     }
 
-    /// Notes when a certificate ends.
-    pub fn ends(&self, certificate: Certificate, not_after: u64) {
-        self.ends.get_or_create(&Labels { certificate }).set(not_after);
+    /// Sets a certificate's expiry, in Unix seconds.
+    pub fn set_expiry(&self, certificate: Certificate, not_after: u64) {
+        self.expiry.get_or_create(&Labels { certificate }).set(not_after);
     }
 
-    /// Counts a certificate that was read anew.
+    /// The former name of [`Self::set_expiry`].
+    #[deprecated(note = "use `set_expiry`")]
+    pub fn ends(&self, certificate: Certificate, not_after: u64) {
+        self.set_expiry(certificate, not_after);
+    }
+
+    /// Counts a certificate reload.
     pub fn reloaded(&self, accepted: bool) {
         if accepted { &self.accepted } else { &self.refused }.inc();
     }
@@ -80,7 +86,7 @@ impl CertificateMeters {
         self.handshake_failures.get_or_create(&FailureLabels { reason: cause.name() }).inc();
     }
 
-    /// Certificates that were not taken, since start.
+    /// Rejected reloads since startup.
     #[must_use]
     pub fn refused(&self) -> u64 {
         self.refused.get()

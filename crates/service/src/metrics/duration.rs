@@ -1,4 +1,4 @@
-//! How long things take, as a histogram on the page: the library's own takes a lock for each observation.
+//! Exports lock-free duration histograms. The library's own histogram takes a lock for each observation.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
 
-/// One histogram, read when the page is made.
+/// One histogram, read at scrape time.
 #[derive(Debug)]
 pub(super) struct DurationHistogram {
     /// Its name without the unit.
@@ -27,7 +27,7 @@ impl Collector for DurationHistogram {
 /// Writes a histogram of seconds. `name` is without the unit.
 ///
 /// # Errors
-/// As the encoder says.
+/// The encoder failed.
 pub fn encode_durations(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,

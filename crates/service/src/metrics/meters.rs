@@ -1,4 +1,4 @@
-//! Counters by rule: resolved once a rule set, so that a request finds them by its rule's address.
+//! Per-rule metrics. Their series are resolved once per rule set, and a request finds them by its rule's memory address.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -10,41 +10,41 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 
-/// The label under which numbers that came with a request are counted. No rule can be named so: names begin with a letter.
+/// The `rule` label of limits that come with a request. It cannot clash, because rule names begin with a letter.
 pub(super) const OVERRIDE_LABEL: &str = "(override)";
 
-/// Whoever decides by units, in the order of a rule's counters.
+/// The sources that decide by counting tokens, in the order of a [`RuleMeter`]'s arrays.
 const SOURCES: [SourceLabel; 4] =
     [SourceLabel::owner, SourceLabel::lease, SourceLabel::deny_cache, SourceLabel::fallback];
 
-/// The families that have a series a rule.
+/// The metric families with per-rule series.
 #[derive(Debug)]
 pub(super) struct RuleFamilies {
     decisions: Family<DecisionLabels, Counter>,
     degraded: Family<DegradedLabels, Counter>,
 }
 
-/// What a rule said so far.
+/// A rule's verdicts so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleTally {
     /// Its domain.
     pub domain: String,
-    /// Its name; that of what came with a request is `(override)`.
+    /// Its name, or `(override)` for limits that come with a request.
     pub rule: String,
-    /// Whether what it refuses passes all the same.
+    /// Whether its denials are only recorded, and not enforced.
     pub shadow: bool,
-    /// Requests that it let pass.
+    /// Requests that it allowed.
     pub allowed: u64,
-    /// Those that it refused, for whatever reason.
+    /// Requests that it denied, for any reason.
     pub denied: u64,
-    /// Of both, those for which something stood in for its counter.
+    /// How many of both its failure mode decided.
     pub degraded: u64,
 }
 
-/// The counters of the rules in force.
+/// The metric series of one rule set.
 #[derive(Debug, Default)]
 pub struct RuleMeters {
-    /// By the rule's address, ascending. The rule set that holds these also holds the rules: addresses stay theirs.
+    /// Sorted by the rule's address. Addresses are stable, because the owner of these meters also owns the rules.
     rules: Vec<(usize, RuleMeter)>,
     /// By domain, ascending: limits that came with a request have no rule in the set.
     overrides: Vec<(Arc<str>, RuleMeter)>,
@@ -52,7 +52,7 @@ pub struct RuleMeters {
 
 #[derive(Debug)]
 struct RuleMeter {
-    /// By who decided.
+    /// Indexed like [`SOURCES`].
     admitted: [Counter; SOURCES.len()],
     refused: [Counter; SOURCES.len()],
     unidentified: Counter,
@@ -75,7 +75,7 @@ struct DegradedLabels {
     mode: ModeLabel,
 }
 
-/// What a rule said.
+/// The `decision` label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 #[expect(
     non_camel_case_types,
@@ -86,28 +86,28 @@ enum DecisionLabel {
     over_limit,
     /// A shadow rule's refusal: recorded, not enforced.
     shadow_over_limit,
-    /// It could not be asked, and refuses for that.
+    /// The counter was unavailable, and the rule fails closed.
     unavailable,
-    /// An attribute that tells counters apart was absent.
+    /// The request lacked an attribute of the counter key.
     unidentified,
 }
 
-/// Who said it.
+/// The `source` label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 #[expect(
     non_camel_case_types,
     reason = "the derive writes variants as they are spelled, and these are label values"
 )]
 enum SourceLabel {
-    /// The counter.
+    /// The counter's owner.
     owner,
-    /// Tokens that were lent before.
+    /// Leased tokens.
     lease,
-    /// A refusal that is remembered until its time.
+    /// A cached denial.
     deny_cache,
-    /// What is set aside for when the counter can't be asked.
+    /// A local fallback counter, while the owner is unavailable.
     fallback,
-    /// The rule's own words for when there is no counter to ask.
+    /// The rule's configured answer, without any counter.
     declared,
 }
 
@@ -171,21 +171,23 @@ impl RuleFamilies {
 }
 
 impl RuleMeters {
-    /// Counts what one rule said.
+    /// Counts one rule's answer.
     pub(super) fn count(&self, answer: &RuleAnswer) {
         let Some(meter) = self.find(&answer.rule) else { return };
         if answer.degraded() {
             meter.degraded.inc();
         }
         match answer.outcome {
-            Outcome::Decided(decision) if decision.allowed => meter.admitted[place(answer.source)].inc(),
-            Outcome::Decided(_) => meter.refused[place(answer.source)].inc(),
+            Outcome::Decided(decision) if decision.allowed => {
+                meter.admitted[source_index(answer.source)].inc()
+            }
+            Outcome::Decided(_) => meter.refused[source_index(answer.source)].inc(),
             Outcome::Unidentified => meter.unidentified.inc(),
             Outcome::Unavailable => meter.declared.inc(),
         };
     }
 
-    /// What the rules of `book`, whose counters these are, said so far; by domain and in rule order.
+    /// The verdicts of each rule, by domain and in rule order. `book` must be the set that these meters were resolved for.
     pub fn tallies(&self, book: &RuleBook) -> Vec<RuleTally> {
         let mut tallies = Vec::new();
         for domain in book.domains.values() {
@@ -195,8 +197,8 @@ impl RuleMeters {
             }
             let labels = Labels::of_overrides(&domain.name);
             let overrides = self.overrides.iter().find(|(name, _)| *name == domain.name);
-            let asked = overrides.map(|(_, meter)| meter.tally(&labels));
-            tallies.extend(asked.filter(|tally| tally.allowed.saturating_add(tally.denied) > 0));
+            let overridden = overrides.map(|(_, meter)| meter.tally(&labels));
+            tallies.extend(overridden.filter(|tally| tally.allowed.saturating_add(tally.denied) > 0));
         }
         tallies
     }
@@ -206,7 +208,7 @@ impl RuleMeters {
         if let Ok(index) = self.rules.binary_search_by_key(&address, |(address, _)| *address) {
             return Some(&self.rules[index].1);
         }
-        // A rule of another set, or one shown as it was when a remembered reply was made: counted then.
+        // The rule belongs to another set, or to a cached reply that was counted when it was first given.
         if !rule.name.is_empty() {
             return None;
         }
@@ -219,15 +221,15 @@ impl RuleMeter {
     fn tally(&self, labels: &Labels) -> RuleTally {
         let sum = |counters: &[Counter]| counters.iter().map(Counter::get).fold(0, u64::saturating_add);
         let (allows, declared) = (labels.mode == ModeLabel::allow, self.declared.get());
-        let stood_in = |counts: bool| if counts { declared } else { 0 };
+        let declared_if = |counts: bool| if counts { declared } else { 0 };
         RuleTally {
             domain: labels.domain.to_string(),
             rule: labels.rule.to_string(),
             shadow: labels.shadow,
-            allowed: sum(&self.admitted).saturating_add(stood_in(allows)),
+            allowed: sum(&self.admitted).saturating_add(declared_if(allows)),
             denied: sum(&self.refused)
                 .saturating_add(self.unidentified.get())
-                .saturating_add(stood_in(!allows)),
+                .saturating_add(declared_if(!allows)),
             degraded: self.degraded.get(),
         }
     }
@@ -238,8 +240,8 @@ fn every_rule(book: &RuleBook) -> impl Iterator<Item = Labels> {
     rules.chain(book.domains.keys().map(Labels::of_overrides))
 }
 
-/// Of a source among [`SOURCES`].
-const fn place(source: Source) -> usize {
+/// The index in [`SOURCES`].
+const fn source_index(source: Source) -> usize {
     match source {
         Source::Owner => 0,
         Source::Lease => 1,
@@ -252,7 +254,7 @@ fn address(rule: &Arc<Rule>) -> usize {
     Arc::as_ptr(rule).addr()
 }
 
-/// What the label values of one rule follow from.
+/// The properties of a rule that determine its labels.
 struct Labels {
     domain: Arc<str>,
     rule: Arc<str>,
@@ -289,7 +291,7 @@ impl Labels {
         SOURCES.map(|source| self.decision(refused, source))
     }
 
-    /// What has no counter: unidentified, and what the rule declares.
+    /// The series of answers given without a counter.
     fn declared(&self) -> [DecisionLabels; 2] {
         let declared = match self.mode {
             ModeLabel::allow | ModeLabel::best_effort => DecisionLabel::allowed,

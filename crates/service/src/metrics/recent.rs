@@ -1,18 +1,18 @@
-//! What one counter rose by for each one that another did, of late: for people, who can't divide two rates in their head.
+//! The ratio of two counters' recent increases, as a gauge that is readable without a query.
 
 use std::collections::VecDeque;
 
 use leasehold_model::{BootTime, Nanos};
 use parking_lot::Mutex;
 
-/// What is looked at: as much, or the time since the last reading before that.
+/// The ratio covers this long, extended back to the previous reading.
 const WINDOW: Nanos = Nanos::from_secs(60);
-/// Readings nearer to each other than this are one.
-const APART: Nanos = Nanos::from_secs(1);
+/// A reading is not stored if it is closer than this to the last one.
+const SPACING_MIN: Nanos = Nanos::from_secs(1);
 
-/// See the module. It only knows what the counters were when somebody read them.
+/// See the module. It samples the counters only when it is read.
 #[derive(Debug, Default)]
-pub struct Recent(Mutex<VecDeque<Reading>>);
+pub struct RecentRatio(Mutex<VecDeque<Reading>>);
 
 /// Both counters at a moment.
 #[derive(Clone, Copy, Debug)]
@@ -22,13 +22,13 @@ struct Reading {
     whole: u64,
 }
 
-impl Recent {
-    /// Notes both counters, and tells how many of `part` there were for each of `whole` in the last minute or since
-    /// the reading before it; 0 where there was nothing, or a counter fell.
-    #[expect(clippy::cast_precision_loss, reason = "a figure for people")]
+impl RecentRatio {
+    /// Records both counters, and returns the increase of `part` divided by that of `whole` over about the last minute.
+    /// Returns 0 if `whole` has not risen.
+    #[expect(clippy::cast_precision_loss, reason = "an approximate gauge")]
     pub fn ratio(&self, now: BootTime, part: u64, whole: u64) -> f64 {
         let mut readings = self.0.lock();
-        // A counter that fell is another one: what it was before says nothing.
+        // A counter was reset, so the earlier readings are useless.
         if readings.back().is_some_and(|last| last.part > part || last.whole > whole) {
             readings.clear();
         }
@@ -36,7 +36,7 @@ impl Recent {
             readings.pop_front();
         }
         let first = readings.front().copied();
-        if readings.back().is_none_or(|last| now.since(last.at) >= APART) {
+        if readings.back().is_none_or(|last| now.since(last.at) >= SPACING_MIN) {
             readings.push_back(Reading { at: now, part, whole });
         }
         let Reading { part: part_then, whole: whole_then, .. } =
@@ -57,14 +57,14 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(recent: &Recent, second: u64, part: u64, whole: u64, expected: f64) {
-        let told = recent.ratio(at(second), part, whole);
-        assert!((told - expected).abs() < 1e-9, "{told}");
+    fn check(recent: &RecentRatio, second: u64, part: u64, whole: u64, expected: f64) {
+        let ratio = recent.ratio(at(second), part, whole);
+        assert!((ratio - expected).abs() < 1e-9, "{ratio}");
     }
 
     #[test]
-    fn it_is_of_the_last_minute() {
-        let recent = Recent::default();
+    fn the_ratio_covers_the_last_minute() {
+        let recent = RecentRatio::default();
         check(&recent, 0, 500, 1_000, 0.5);
         check(&recent, 30, 510, 2_000, 0.01);
         check(&recent, 60, 520, 3_000, 0.01);
@@ -73,16 +73,16 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_happened_or_a_counter_fell_there_is_nothing_to_tell() {
-        let recent = Recent::default();
+    fn idle_counters_give_zero_and_a_reset_restarts_the_window() {
+        let recent = RecentRatio::default();
         check(&recent, 0, 0, 0, 0.0);
         check(&recent, 1, 5, 10, 0.5);
         check(&recent, 2, 1, 4, 0.25);
     }
 
     #[test]
-    fn who_reads_all_the_time_fills_no_memory() {
-        let recent = Recent::default();
+    fn frequent_reads_use_bounded_memory() {
+        let recent = RecentRatio::default();
         for tick in 0..10_000 {
             let _ = recent.ratio(BootTime(tick * 50_000_000), tick, tick);
         }

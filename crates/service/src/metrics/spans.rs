@@ -1,4 +1,4 @@
-//! What became of spans, on the page of a process that traces.
+//! Metrics of the span exporter.
 
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,7 +10,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 
 use crate::traces;
 
-/// Reads the counts; writes nothing where nothing is traced.
+/// Writes nothing if tracing is off.
 #[derive(Debug)]
 pub(super) struct Spans;
 

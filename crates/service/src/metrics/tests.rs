@@ -46,7 +46,7 @@ fn every_rule_has_its_series_from_the_start() {
 }
 
 #[test]
-fn a_rule_that_is_gone_takes_its_series_along_and_others_keep_theirs() {
+fn removing_a_rule_removes_only_its_series() {
     let metrics = Metrics::new(Registry::default(), "Counters held");
     let old = book(1, "  - { name: a, limit: 1/s }\n  - { name: b, limit: 1/s }\n");
     let new = book(2, "  - { name: b, limit: 1/s, shadow: true }\n");
@@ -60,7 +60,7 @@ fn a_rule_that_is_gone_takes_its_series_along_and_others_keep_theirs() {
 }
 
 #[test]
-fn a_decision_counts_with_whoever_took_it_and_a_stand_in_is_degraded_as_well() {
+fn decisions_are_counted_by_source_and_fallbacks_also_as_degraded() {
     let metrics = Metrics::new(Registry::default(), "Counters held");
     let book = book(1, "  - { name: a, limit: 1/s }\n");
     let meters = metrics.meters(&book);
@@ -85,7 +85,7 @@ fn a_decision_counts_with_whoever_took_it_and_a_stand_in_is_degraded_as_well() {
 }
 
 #[test]
-fn the_page_tells_the_program_the_process_and_what_is_held() {
+fn the_page_has_build_process_and_key_metrics() {
     let metrics = Metrics::new(Registry::default(), "Counters held");
     metrics.rules_version(RulesVersion(3));
     metrics.reload_accepted();
@@ -127,7 +127,7 @@ fn a_domain_spelled_wrongly_is_counted() {
 }
 
 #[test]
-fn each_rule_tells_what_it_let_pass_and_what_it_refused() {
+fn each_rule_tallies_allowed_and_denied_requests() {
     let metrics = Metrics::new(Registry::default(), "Counters held");
     let rules =
         "  - { name: a, limit: 1/s }\n  - { name: b, limit: 1/s, on_unavailable: deny, shadow: true }\n";
@@ -141,7 +141,7 @@ fn each_rule_tells_what_it_let_pass_and_what_it_refused() {
             meters.count(&RuleAnswer { rule, limit, outcome, source: Source::Owner });
         }
     }
-    let told = meters.tallies(&book);
+    let actual = meters.tallies(&book);
     let tally = |rule: &str, shadow, allowed, denied| RuleTally {
         domain: "d".to_owned(),
         rule: rule.to_owned(),
@@ -150,6 +150,6 @@ fn each_rule_tells_what_it_let_pass_and_what_it_refused() {
         denied,
         degraded: 1,
     };
-    // Where nobody could be asked, the one allows and the other denies.
-    assert_eq!(told, [tally("a", false, 3, 2), tally("b", true, 2, 3)]);
+    // With the counter unavailable, one rule fails open and the other fails closed.
+    assert_eq!(actual, [tally("a", false, 3, 2), tally("b", true, 2, 3)]);
 }

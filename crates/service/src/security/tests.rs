@@ -62,7 +62,7 @@ impl Folder {
     }
 }
 
-fn drawn(name: &str) -> NewKey {
+fn generate_key(name: &str) -> NewKey {
     NewKey::draw(name, &Domains::of(["api"]).unwrap()).unwrap()
 }
 
@@ -136,7 +136,7 @@ async fn a_certificate_that_is_not_valid_yet_is_used_when_its_time_has_come() {
 #[test]
 fn keys_are_read_from_a_file_and_mistakes_are_named_without_hashes() {
     let folder = Folder::new();
-    let (one, two) = (drawn("one"), drawn("two"));
+    let (one, two) = (generate_key("one"), generate_key("two"));
     folder.write("keys.yaml", &format!("keys:\n{}{}", key_entry(&one.record), key_entry(&two.record)));
     let security = Security::load(None, &folder.keys()).unwrap();
     let known = security.keys.unwrap().load().find(two.key.as_bytes()).map(|key| key.name.clone());
@@ -149,15 +149,15 @@ fn keys_are_read_from_a_file_and_mistakes_are_named_without_hashes() {
 }
 
 #[tokio::test]
-async fn a_key_that_is_taken_out_of_the_file_lets_nobody_in_any_more() {
+async fn a_key_removed_from_the_file_is_rejected() {
     let folder = Folder::new();
-    let (one, two) = (drawn("one"), drawn("two"));
+    let (one, two) = (generate_key("one"), generate_key("two"));
     folder.write("keys.yaml", &format!("keys:\n{}{}", key_entry(&one.record), key_entry(&two.record)));
     let security = Security::load(None, &folder.keys()).unwrap();
     let keys = security.keys.clone().unwrap();
     let meters = CertificateMeters::register(&mut Registry::default());
     let stop = CancellationToken::new();
-    // While the process starts: before anybody looks.
+    // The file changes during startup, before the first poll.
     folder.write("keys.yaml", &format!("keys:\n{}", key_entry(&two.record)));
     let watching = tokio::spawn(Watch::new(security, meters, Arc::new(now)).run(stop.clone()));
     until("the key is gone", || keys.load().find(one.key.as_bytes()).is_none()).await;
@@ -167,13 +167,13 @@ async fn a_key_that_is_taken_out_of_the_file_lets_nobody_in_any_more() {
 }
 
 #[test]
-fn doors_ask_for_what_there_is() {
+fn listeners_require_the_configured_credentials() {
     let folder = Folder::new();
     let security = folder.load().unwrap();
     assert!(security.clients(false).tls.is_some() && !security.clients(false).anonymous);
     assert!(security.clients(true).tls.is_none() && security.clients(true).anonymous);
     assert!(security.operators(false).tls.is_some() && security.operators(true).tls.is_none());
-    folder.write("keys.yaml", &format!("keys:\n{}", key_entry(&drawn("one").record)));
+    folder.write("keys.yaml", &format!("keys:\n{}", key_entry(&generate_key("one").record)));
     let keyed = Security::load(None, &folder.keys()).unwrap();
     assert!(keyed.clients(true).keys.is_some() && !keyed.clients(true).anonymous);
     assert!(keyed.operators(true).keys.is_none());

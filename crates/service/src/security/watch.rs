@@ -1,7 +1,7 @@
-//! Looks at the files again and again, and puts in use what changed.
+//! Polls the certificate and API key files, and reloads them when they change.
 //!
-//! Invariant: what a file held at two looks in a row counts, so that a certificate is not taken without its key while both
-//! are being written. Each mistake is told once.
+//! Invariant: a change is used only after two equal reads in a row, so a certificate is not loaded while its key is still
+//! being written. Each error is logged once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +14,16 @@ use super::handshakes::FailureLog;
 use super::{Files, Security, api_keys, read_pem};
 use crate::metrics::{Certificate, CertificateMeters};
 
-/// Between two looks.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A change is in use after this at the latest, on a machine that isn't overwhelmed.
 pub const RELOADED_WITHIN: Duration = Duration::from_secs(4);
 
-/// So long before its end a certificate is warned of, at each start and each day.
+/// From this long before a certificate expires, a warning is logged at startup and daily.
 const WARN_BEFORE_SECONDS: u64 = 14 * DAY_SECONDS;
 const DAY_SECONDS: u64 = 86_400;
 
-/// The seconds of the wall clock.
+/// Returns the Unix time in seconds.
 type Epoch = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// See the module.
@@ -32,33 +31,33 @@ pub struct Watch {
     security: Security,
     meters: CertificateMeters,
     epoch: Epoch,
-    certificates: Seen<Pem>,
-    keys: Seen<String>,
-    /// Whether the certificate that was judged last isn't in use. It is tried at every look: its time may not have come yet.
+    certificates: Debounced<Pem>,
+    keys: Debounced<String>,
+    /// Whether the last new certificate was rejected. It is retried at each poll, because it may not be valid yet.
     refused: bool,
     warned_at: Option<u64>,
 }
 
-/// What a file held: when it was last put in use or refused, and at the last look.
-struct Seen<T> {
-    judged: Option<Result<T, String>>,
-    before: Option<Result<T, String>>,
+/// A file's content when it was last accepted or rejected, and at the previous poll.
+struct Debounced<T> {
+    handled: Option<Result<T, String>>,
+    previous: Option<Result<T, String>>,
 }
 
-impl<T: PartialEq + Clone> Seen<T> {
+impl<T: PartialEq + Clone> Debounced<T> {
     fn in_use(first: Option<T>) -> Self {
-        Self { judged: first.map(Ok), before: None }
+        Self { handled: first.map(Ok), previous: None }
     }
 
-    /// What is to be judged now, if anything: it changed, and is as it was at the look before.
-    fn look(&mut self, now: Result<T, String>) -> Option<Result<T, String>> {
-        let settled = self.before.as_ref() == Some(&now);
-        let news = self.judged.as_ref() != Some(&now);
-        self.before = Some(now.clone());
-        if !(settled && news) {
+    /// Returns the content if it is new, and equal to that of the previous poll.
+    fn poll(&mut self, now: Result<T, String>) -> Option<Result<T, String>> {
+        let is_stable = self.previous.as_ref() == Some(&now);
+        let changed = self.handled.as_ref() != Some(&now);
+        self.previous = Some(now.clone());
+        if !(is_stable && changed) {
             return None;
         }
-        self.judged = Some(now.clone());
+        self.handled = Some(now.clone());
         Some(now)
     }
 }
@@ -78,54 +77,54 @@ impl Watch {
             credentials.on_failed_handshake(move |failure| log.record(failure, epoch()));
         }
         let watch = Self {
-            certificates: Seen::in_use(security.first.pem.clone()),
-            keys: Seen::in_use(security.first.keys.clone()),
+            certificates: Debounced::in_use(security.first.pem.clone()),
+            keys: Debounced::in_use(security.first.keys.clone()),
             security,
             meters,
             epoch,
             refused: false,
             warned_at: None,
         };
-        watch.show();
+        watch.export_expiry();
         watch
     }
 
-    /// Looks until `stop`. Ends at once where there is nothing to look at.
+    /// Polls until `stop`. Returns at once if no files are configured.
     pub async fn run(mut self, stop: CancellationToken) {
         let Files { tls, keys } = self.security.files.clone();
         if tls.is_none() && keys.is_none() {
             return;
         }
-        let mut tick = interval(LOOK_EVERY);
+        let mut tick = interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while stop.run_until_cancelled(tick.tick()).await.is_some() {
             let (tls, keys) = (tls.clone(), keys.clone());
-            let look = move || {
+            let poll = move || {
                 let pem = tls.map(|tls| read_pem(&tls).map_err(|error| error.to_string()));
                 let keys =
                     keys.map(|path| api_keys(&path).map(|(text, _)| text).map_err(|error| error.to_string()));
                 (pem, keys)
             };
-            // The runtime ends.
-            let Ok((pem, keys)) = tokio::task::spawn_blocking(look).await else { return };
+            // The runtime is shutting down.
+            let Ok((pem, keys)) = tokio::task::spawn_blocking(poll).await else { return };
             if let Some(pem) = pem {
                 self.certificates(pem);
             }
-            if let Some(news) = keys.and_then(|keys| self.keys.look(keys)) {
-                self.api_keys(news);
+            if let Some(changed) = keys.and_then(|keys| self.keys.poll(keys)) {
+                self.api_keys(changed);
             }
-            self.warn_of_end();
+            self.warn_of_expiry();
         }
     }
 
-    fn certificates(&mut self, seen: Result<Pem, String>) {
+    fn certificates(&mut self, content: Result<Pem, String>) {
         let Some(credentials) = &self.security.credentials else { return };
-        let is_news = self.certificates.look(seen.clone()).is_some();
-        let again = self.refused && self.certificates.judged.as_ref() == Some(&seen);
-        if !is_news && !again {
+        let is_new = self.certificates.poll(content.clone()).is_some();
+        let again = self.refused && self.certificates.handled.as_ref() == Some(&content);
+        if !is_new && !again {
             return;
         }
-        let replaced = seen.and_then(|pem| {
+        let replaced = content.and_then(|pem| {
             credentials.replace(&pem, (self.epoch)()).map_err(|error| {
                 let files = self.security.files.tls.as_ref().map(|tls| tls.part(error.part));
                 let (field, path) =
@@ -134,7 +133,7 @@ impl Watch {
             })
         });
         self.refused = replaced.is_err();
-        if self.refused && !is_news {
+        if self.refused && !is_new {
             return;
         }
         self.meters.reloaded(replaced.is_ok());
@@ -143,7 +142,7 @@ impl Watch {
                 let name = credentials.name().map(|name| name.to_string()).unwrap_or_default();
                 tracing::info!(name, not_after = credentials.not_after(), "a new certificate is in use");
                 self.warned_at = None;
-                self.show();
+                self.export_expiry();
             }
             Err(reason) => {
                 tracing::warn!(reason, "the new certificate is not used; the old one stays in use")
@@ -151,9 +150,10 @@ impl Watch {
         }
     }
 
-    fn api_keys(&self, news: Result<String, String>) {
+    fn api_keys(&self, changed: Result<String, String>) {
         let (Some(keys), Some(path)) = (&self.security.keys, &self.security.files.keys) else { return };
-        let read = news.and_then(|_| api_keys(path).map(|(_, keys)| keys).map_err(|error| error.to_string()));
+        let read =
+            changed.and_then(|_| api_keys(path).map(|(_, keys)| keys).map_err(|error| error.to_string()));
         match read {
             Ok(next) => {
                 tracing::info!(keys = next.len(), "new API keys are in use");
@@ -163,17 +163,17 @@ impl Watch {
         }
     }
 
-    fn show(&self) {
+    fn export_expiry(&self) {
         if let Some(credentials) = &self.security.credentials {
-            self.meters.ends(Certificate::ca, credentials.ca_not_after());
+            self.meters.set_expiry(Certificate::ca, credentials.ca_not_after());
             if let Some(not_after) = credentials.not_after() {
-                self.meters.ends(Certificate::own, not_after);
+                self.meters.set_expiry(Certificate::own, not_after);
             }
         }
     }
 
-    /// Once a day, as long as nobody does anything about it.
-    fn warn_of_end(&mut self) {
+    /// Warns once a day until the certificate is replaced.
+    fn warn_of_expiry(&mut self) {
         let Some(credentials) = &self.security.credentials else { return };
         let now = (self.epoch)();
         let (own, ca) = (credentials.not_after().unwrap_or(u64::MAX), credentials.ca_not_after());
@@ -187,7 +187,7 @@ impl Watch {
         if left == 0 {
             tracing::warn!(which, "has expired and is no longer accepted; issue another");
         } else {
-            tracing::warn!(which, days = left / DAY_SECONDS, "ends soon; issue another");
+            tracing::warn!(which, days = left / DAY_SECONDS, "expires soon; issue another");
         }
     }
 }
@@ -197,12 +197,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_counts_when_it_is_seen_twice_and_a_mistake_is_told_once() {
-        let mut seen = Seen { judged: Some(Ok("a")), before: None };
-        let mut look = |now: Result<&'static str, &str>| seen.look(now.map_err(str::to_owned)).is_some();
-        assert!(!look(Ok("a")) && !look(Ok("a")));
-        assert!(!look(Ok("b")) && look(Ok("b")) && !look(Ok("b")));
-        assert!(!look(Err("bad")) && look(Err("bad")) && !look(Err("bad")));
-        assert!(!look(Ok("b")) && look(Ok("b")));
+    fn a_change_needs_two_equal_reads_and_an_error_is_reported_once() {
+        let mut content = Debounced { handled: Some(Ok("a")), previous: None };
+        let mut poll = |now: Result<&'static str, &str>| content.poll(now.map_err(str::to_owned)).is_some();
+        assert!(!poll(Ok("a")) && !poll(Ok("a")));
+        assert!(!poll(Ok("b")) && poll(Ok("b")) && !poll(Ok("b")));
+        assert!(!poll(Err("bad")) && poll(Err("bad")) && !poll(Err("bad")));
+        assert!(!poll(Ok("b")) && poll(Ok("b")));
     }
 }

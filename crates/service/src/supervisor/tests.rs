@@ -1,10 +1,10 @@
-//! A manager that listens.
+//! Notifications to a fake service manager.
 
 use super::*;
 
-fn heard(socket: &UnixDatagram) -> String {
+fn receive(socket: &UnixDatagram) -> String {
     let mut bytes = [0; 256];
-    let length = socket.recv(&mut bytes).expect("something was told");
+    let length = socket.recv(&mut bytes).expect("a notification");
     String::from_utf8_lossy(&bytes[..length]).into_owned()
 }
 
@@ -17,37 +17,37 @@ fn manager() -> (tempfile::TempDir, UnixDatagram, std::path::PathBuf) {
 }
 
 #[test]
-fn a_manager_hears_that_the_doors_are_open_and_that_they_close() {
+fn the_manager_is_notified_of_readiness_and_shutdown() {
     let (_folder, socket, path) = manager();
     let supervisor = Supervisor::at(path.as_os_str(), None).expect("a socket");
     supervisor.ready();
-    assert!(heard(&socket).starts_with("READY=1\n"));
+    assert!(receive(&socket).starts_with("READY=1\n"));
     supervisor.stopping();
-    assert!(heard(&socket).starts_with("STOPPING=1\n"));
+    assert!(receive(&socket).starts_with("STOPPING=1\n"));
 }
 
 #[tokio::test]
-async fn a_manager_that_wants_signs_of_life_gets_them_in_time() {
+async fn watchdog_pings_arrive_in_time() {
     let (_folder, socket, path) = manager();
     let supervisor = Supervisor::at(path.as_os_str(), Some(Duration::from_millis(30))).expect("a socket");
     let _ = tokio::time::timeout(Duration::from_millis(200), supervisor.keep_alive()).await;
     for _ in 0..3 {
-        assert_eq!(heard(&socket), "WATCHDOG=1");
+        assert_eq!(receive(&socket), "WATCHDOG=1");
     }
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_manager_in_the_abstract_namespace_hears_as_well() {
+fn an_abstract_socket_is_notified_too() {
     let name = format!("leasehold-test-{}", std::process::id());
     let addr = leasehold_platform::abstract_socket(name.as_bytes()).expect("a name");
     let socket = UnixDatagram::bind_addr(&addr).expect("it can be bound");
     Supervisor::at(OsStr::new(&format!("@{name}")), None).expect("a socket").ready();
-    assert!(heard(&socket).starts_with("READY=1\n"));
+    assert!(receive(&socket).starts_with("READY=1\n"));
 }
 
 #[test]
-fn a_manager_that_is_gone_costs_nothing() {
+fn a_missing_manager_is_ignored() {
     let (_folder, socket, path) = manager();
     let supervisor = Supervisor::at(path.as_os_str(), None).expect("a socket");
     drop(socket);
@@ -55,7 +55,7 @@ fn a_manager_that_is_gone_costs_nothing() {
 }
 
 #[test]
-fn signs_of_life_are_wanted_of_the_process_that_is_named() {
+fn the_watchdog_applies_only_to_the_named_process() {
     assert_eq!(watchdog(Some("20000000"), Some("7"), 7), Some(Duration::from_secs(20)));
     assert_eq!(watchdog(Some("20000000"), None, 7), Some(Duration::from_secs(20)));
     assert_eq!(watchdog(Some("20000000"), Some("8"), 7), None);

@@ -1,4 +1,4 @@
-//! From the numbers that travel between processes to OpenTelemetry's, and back.
+//! Converts between the trace ids in our messages and OpenTelemetry's span context.
 
 use leasehold_model::TraceContext;
 use leasehold_observe::trace::Bridge;
@@ -7,7 +7,7 @@ use opentelemetry::trace::{SpanContext, SpanId, TraceContextExt as _, TraceFlags
 use tracing::Span;
 use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 
-/// Records spans by the subscriber's layer.
+/// The bridge to the `tracing-opentelemetry` layer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OpenTelemetry;
 
@@ -20,15 +20,15 @@ impl Bridge for OpenTelemetry {
             true,
             TraceState::default(),
         );
-        // It fails where the span isn't recorded: then nothing begins under it.
+        // This fails only if the span is not recorded, and then it needs no parent.
         let _ = span.set_parent(Context::new().with_remote_span_context(parent));
     }
 
     fn context(&self, span: &Span) -> Option<TraceContext> {
         let context = span.context();
         let span = context.span();
-        let numbers = span.span_context();
-        let trace = u128::from_be_bytes(numbers.trace_id().to_bytes());
-        TraceContext::new(trace, u64::from_be_bytes(numbers.span_id().to_bytes()))
+        let ids = span.span_context();
+        let trace = u128::from_be_bytes(ids.trace_id().to_bytes());
+        TraceContext::new(trace, u64::from_be_bytes(ids.span_id().to_bytes()))
     }
 }

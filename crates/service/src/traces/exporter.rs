@@ -1,4 +1,4 @@
-//! What became of spans: counted on their way into the queue and out of it, and said when the collector goes or comes.
+//! Counts spans as they are queued and exported, and logs when exports start to fail or recover.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -9,7 +9,7 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{Span, SpanData, SpanExporter, SpanProcessor};
 
-/// Spans since the start. What ended and is neither sent nor failed waits, or was dropped since too many waited.
+/// Spans since startup. One that has ended but is neither sent nor failed is queued, or was dropped from a full queue.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) ended: AtomicU64,
@@ -17,7 +17,7 @@ pub(crate) struct Counts {
     pub(crate) failed: AtomicU64,
 }
 
-/// Counts what goes into the queue.
+/// Counts the spans offered to the queue.
 #[derive(Debug)]
 pub(super) struct Counting<Q> {
     queue: Q,
@@ -53,7 +53,7 @@ impl<Q: SpanProcessor> SpanProcessor for Counting<Q> {
     }
 }
 
-/// Counts what is sent, and says when that fails for the first time, and when it goes on.
+/// Counts exported spans, and logs the first failure and the recovery.
 #[derive(Debug)]
 pub(super) struct Exporter<E> {
     collector: E,
@@ -66,17 +66,17 @@ impl<E> Exporter<E> {
         Self { collector, counts, failing: AtomicBool::new(false) }
     }
 
-    fn note(&self, many: usize, sent: &OTelSdkResult) {
-        let many = u64::try_from(many).unwrap_or(u64::MAX);
+    fn record(&self, spans: usize, sent: &OTelSdkResult) {
+        let spans = u64::try_from(spans).unwrap_or(u64::MAX);
         match sent {
             Ok(()) => {
-                self.counts.sent.fetch_add(many, Relaxed);
+                self.counts.sent.fetch_add(spans, Relaxed);
                 if self.failing.swap(false, Relaxed) {
                     tracing::info!("the collector takes traces again");
                 }
             }
             Err(error) => {
-                self.counts.failed.fetch_add(many, Relaxed);
+                self.counts.failed.fetch_add(spans, Relaxed);
                 if !self.failing.swap(true, Relaxed) {
                     tracing::warn!(%error, "traces can't be sent; they are dropped until the collector takes them");
                 }
@@ -87,9 +87,9 @@ impl<E> Exporter<E> {
 
 impl<E: SpanExporter> SpanExporter for Exporter<E> {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        let many = batch.len();
+        let spans = batch.len();
         let sent = self.collector.export(batch).await;
-        self.note(many, &sent);
+        self.record(spans, &sent);
         sent
     }
 

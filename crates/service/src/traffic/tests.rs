@@ -1,4 +1,4 @@
-//! Counts that rise, as steps of time.
+//! Sampling monotonic counters into time series.
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn at(second: u64) -> BootTime {
 
 fn steps(log: &TrafficLog, rule: &str) -> Vec<(u32, u32)> {
     let (rules, _) = log.read(usize::MAX);
-    let rule = rules.iter().find(|told| told.rule == rule).expect("it is kept");
+    let rule = rules.iter().find(|actual| actual.rule == rule).expect("it is kept");
     rule.steps.iter().map(|step| (step.allowed, step.denied)).collect()
 }
 
@@ -24,8 +24,8 @@ fn a_step_holds_what_the_counters_rose_by() {
     log.note(at(5), || vec![tally("a", 10, 2)]);
     log.note(at(10), || vec![tally("a", 10, 2)]);
     assert_eq!(steps(&log, "a"), [(3, 0), (7, 2), (0, 0)]);
-    let told = &log.read(1).0[0];
-    assert_eq!((told.allowed, told.denied, told.recent()), (10, 2, 12));
+    let actual = &log.read(1).0[0];
+    assert_eq!((actual.allowed, actual.denied, actual.recent()), (10, 2, 12));
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_counter_that_fell_counts_from_zero() {
 }
 
 #[test]
-fn the_busiest_of_late_come_first_and_memory_is_bounded() {
+fn the_recently_busiest_rules_come_first_and_memory_is_bounded() {
     let log = TrafficLog::default();
     let many = || (0..RULES_KEPT + 3).map(|number| tally(&format!("r{number:05}"), 0, 0)).collect::<Vec<_>>();
     log.note(at(0), many);

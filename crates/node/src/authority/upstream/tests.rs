@@ -1,4 +1,4 @@
-//! One batch a shard, and one answer an ask.
+//! Batching of lease requests, and matching of their replies.
 
 use leasehold_lease::{LeaseAsk, Leased, MilliRate, SlotAsk};
 use leasehold_limit::rules::{Lease, OnUnavailable, Scope};
@@ -35,27 +35,27 @@ fn ask(seq: u64, burst: u64, need: u64) -> UpstreamAsk {
 }
 
 #[test]
-fn asks_of_one_shard_are_one_batch_with_each_limit_once() {
+fn requests_of_one_shard_form_one_batch_with_each_limit_once() {
     let batch = batch(vec![ask(3, 10, 1), ask(4, 20, 1), ask(5, 10, 0)], SETTLED);
     assert_eq!((batch.limits.len(), batch.settled), (2, vec![SETTLED]));
-    let told = batch.commands.iter().map(|command| match command {
+    let to_answers = batch.commands.iter().map(|command| match command {
         Command::Lease(lease) => (lease.limit, lease.id.map(|id| id.seq)),
         other @ (Command::Acquire(_) | Command::Refund(_) | Command::Reset(_)) => panic!("{other:?}"),
     });
-    // Word of what was spent alone is told without an id: nothing is remembered of it.
-    assert_eq!(told.collect::<Vec<_>>(), [(0, Some(3)), (1, Some(4)), (0, None)]);
+    // A pure usage report has no id, so its reply is not cached.
+    assert_eq!(to_answers.collect::<Vec<_>>(), [(0, Some(3)), (1, Some(4)), (0, None)]);
 }
 
-/// Checks what two asks are told.
+/// Asserts the outcomes of two requests.
 fn check(replies: Result<Vec<Reply>, ProposeError>, outcomes: [Result<Grant, NoGrant>; 2]) {
     let ids = [3, 4].map(|seq| RequestId { session: 7, seq });
-    let answers = told(&ids, replies);
+    let answers = to_answers(&ids, replies);
     assert_eq!(answers.iter().map(|answer| answer.id).collect::<Vec<_>>(), ids);
     assert_eq!(answers.iter().map(|answer| answer.outcome).collect::<Vec<_>>(), outcomes);
 }
 
 #[test]
-fn each_ask_is_told_its_own_reply() {
+fn each_request_gets_its_own_reply() {
     let leased = Leased {
         lease: None,
         granted: 0,
@@ -73,7 +73,7 @@ fn each_ask_is_told_its_own_reply() {
 }
 
 #[test]
-fn without_a_reply_no_ask_is_called_refused_or_granted() {
+fn without_a_reply_no_request_is_refused_or_granted() {
     check(Err(ProposeError::Unreachable), [Err(NoGrant::Unreachable); 2]);
     check(Err(ProposeError::Overloaded("")), [Err(NoGrant::Overloaded); 2]);
     check(Ok(Vec::new()), [Err(NoGrant::Unreachable); 2]);

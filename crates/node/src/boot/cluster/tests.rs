@@ -1,4 +1,4 @@
-//! What a node of a cluster needs before it takes part.
+//! Startup of a cluster node: gossip keys, addresses and initial rules.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ fn key(last: u8) -> GossipKey {
     GossipKey::from_bytes(bytes)
 }
 
-/// What a key file of this text is answered with: the last byte of each key.
+/// Asserts the result of reading a key file. Keys are compared by their last byte.
 fn check(text: &str, expected: Result<(u8, Option<u8>), &str>) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("gossip.key");
@@ -41,7 +41,7 @@ fn a_gossip_key_file_holds_one_key_or_two() {
 }
 
 #[test]
-fn what_a_node_is_started_with_can_be_logged_without_its_keys() {
+fn debug_output_of_the_configuration_has_no_gossip_keys() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("gossip.key");
     std::fs::write(&path, format!("{}\n{}\n", "a7".repeat(KEY_BYTES), "b9".repeat(KEY_BYTES)))
@@ -51,8 +51,8 @@ fn what_a_node_is_started_with_can_be_logged_without_its_keys() {
     cluster.gossip.key_file = Some(path);
     let config = Config::default();
     let prepared = prepare(&config, &cluster, StartOptions::default()).expect("prepared");
-    let shown =
-        format!("{:?}", part(&config, &cluster, &prepared, ([127, 0, 0, 1], 1).into())).to_lowercase();
+    let shown = format!("{:?}", member_config(&config, &cluster, &prepared, ([127, 0, 0, 1], 1).into()))
+        .to_lowercase();
     // As hexadecimal or decimal numbers, in a row.
     for secret in ["a7a7", "a7, a7", "167, 167", "b9b9", "b9, b9", "185, 185"] {
         assert!(!shown.contains(secret), "{secret} in {shown}");
@@ -75,7 +75,7 @@ fn advertised(listen: &str, peers: Option<&str>, clients: Option<&str>) -> Strin
 }
 
 #[test]
-fn others_are_told_an_address_of_clients_that_they_reach() {
+fn the_advertised_client_address_is_reachable() {
     assert_eq!(advertised("10.0.0.1:7600", None, None), "10.0.0.1:7600");
     assert_eq!(advertised("0.0.0.0:7600", None, None), "node-1:7600");
     assert_eq!(advertised("0.0.0.0:7600", Some("10.0.0.1:7601"), None), "10.0.0.1:7600");
@@ -84,7 +84,7 @@ fn others_are_told_an_address_of_clients_that_they_reach() {
 }
 
 #[test]
-fn first_rules_that_are_wrong_are_found_before_anything_is_opened() {
+fn invalid_initial_rules_fail_before_anything_is_opened() {
     let cluster = ClusterConfig { node: Some("a".to_owned()), ..ClusterConfig::new("c", "/d", Vec::new()) };
     let with = |rules: Option<PathBuf>| {
         prepare(&Config { rules, ..Config::default() }, &cluster, StartOptions::default())

@@ -32,9 +32,9 @@ pub(super) struct Section {
     gossip: GossipConfig,
     #[serde(default, deserialize_with = "fields::host_port")]
     clients_advertise: Option<String>,
-    #[serde(default, deserialize_with = "fields::place")]
+    #[serde(default, deserialize_with = "fields::zone_or_region")]
     zone: String,
-    #[serde(default, deserialize_with = "fields::place")]
+    #[serde(default, deserialize_with = "fields::zone_or_region")]
     region: String,
     #[serde(skip)]
     delays: BTreeMap<String, Duration>,

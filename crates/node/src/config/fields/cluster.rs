@@ -1,4 +1,4 @@
-//! Fields of the section `cluster:`.
+//! Validating deserializers for the fields of the `cluster:` section.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,31 +9,31 @@ use serde::de::{Deserialize, Deserializer, Error};
 
 use super::{millis, parse_listen, seconds, within};
 
-/// Bytes of a name of a cluster, a node, a zone or a region: it stands in every gossip message.
+/// The longest cluster, node, zone or region name. Every gossip message carries them.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Bytes of `host:port`, a DNS name of the greatest length included.
+/// The longest `host:port`, which fits any DNS name.
 const ADDRESS_BYTES_MAX: usize = 262;
 
-/// Nodes that found a cluster: each must hear of all others before it begins.
+/// Bootstrap waits until every seed has reached all the others.
 const SEEDS_MAX: usize = 64;
 
-/// Relative to other nodes, so that a hundred times the usual share is enough to tell any two apart.
+/// A hundred times the default weight.
 const WEIGHT_MAX: u32 = 10_000;
 
-/// Copies of a shard. Each more is a disk that every charge waits for.
+/// Each extra replica adds a disk write to every commit.
 const REPLICAS_MAX: u32 = 7;
 
-/// Shorter than a restart of a process, every restart would move its replicas.
+/// The minimum exceeds a process restart, which would otherwise move the node's replicas.
 const REPLACE_AFTER_SECONDS: (u64, u64) = (10, 604_800);
 
 /// Fewer would write snapshots all the time; more would make a restart replay for minutes.
 const SNAPSHOT_EVERY: (u64, u64) = (100, 10_000_000);
 
-/// Less is full already: the log reserves its segments ahead. More is a disk that is never filled.
+/// Below the minimum the disk is effectively full, because the log preallocates its segments.
 const DISK_FREE_MIN_MIB: (u64, u64) = (64, 1 << 24);
 
-/// Below what synchronised clocks keep, every node would warn all the time.
+/// The minimum is about the accuracy of synchronised clocks. Below it, every node would warn constantly.
 const CLOCK_OFFSET_MAX_MS: (u64, u64) = (10, 3_600_000);
 
 pub(in crate::config) fn cluster_name<'de, D: Deserializer<'de>>(
@@ -52,11 +52,11 @@ pub(in crate::config) fn node_name<'de, D: Deserializer<'de>>(
     Ok(name)
 }
 
-/// Whether people, logs and gossip can all carry the name.
+/// Checks that a name is safe to use in commands, logs and gossip.
 pub(in crate::config) fn check_name(name: &str) -> Result<(), String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     let begins = name.starts_with(|c: char| c.is_ascii_alphanumeric());
-    // An id is a number: a name that is one would leave in doubt which is meant.
+    // A numeric name could be confused with a node id.
     let is_number = name.bytes().all(|byte| byte.is_ascii_digit());
     if begins && !is_number && name.chars().all(plain) && name.len() <= NAME_BYTES_MAX {
         return Ok(());
@@ -68,7 +68,9 @@ pub(in crate::config) fn check_name(name: &str) -> Result<(), String> {
 }
 
 /// A zone or a region. May be empty.
-pub(in crate::config) fn place<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+pub(in crate::config) fn zone_or_region<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<String, D::Error> {
     let name = String::deserialize(deserializer)?;
     if name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
         return Err(D::Error::custom(format!(
@@ -87,7 +89,7 @@ pub(in crate::config) fn directory<'de, D: Deserializer<'de>>(deserializer: D) -
 }
 
 pub(in crate::config) fn seeds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    /// One seed, so that a mistake is found at its own line.
+    /// Validated one by one, so that an error points at the seed's own line.
     struct Seed(String);
     impl<'de> Deserialize<'de> for Seed {
         fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -99,14 +101,14 @@ pub(in crate::config) fn seeds<'de, D: Deserializer<'de>>(deserializer: D) -> Re
     let seeds: Vec<String> = Vec::<Seed>::deserialize(deserializer)?.into_iter().map(|seed| seed.0).collect();
     if seeds.is_empty() || seeds.len() > SEEDS_MAX {
         return Err(D::Error::custom(format!(
-            "{} seeds; name the peer addresses of the nodes that found the cluster, 1 to {SEEDS_MAX}, for example \
+            "{} seeds; name the peer addresses of the nodes that bootstrap the cluster, 1 to {SEEDS_MAX}, for example \
              [10.0.0.1:7601, 10.0.0.2:7601, 10.0.0.3:7601]",
             seeds.len()
         )));
     }
     let mut seen = BTreeSet::new();
-    if let Some(twice) = seeds.iter().find(|seed| !seen.insert(*seed)) {
-        return Err(D::Error::custom(format!("{twice:?} is listed twice; name each node once")));
+    if let Some(duplicate) = seeds.iter().find(|seed| !seen.insert(*seed)) {
+        return Err(D::Error::custom(format!("{duplicate:?} is listed twice; name each node once")));
     }
     Ok(seeds)
 }
@@ -132,14 +134,14 @@ pub(in crate::config) fn host_port<'de, D: Deserializer<'de>>(
     Ok(Some(text))
 }
 
-/// An address that others reach.
+/// Checks that peers could connect to this address: no wildcard host and no port 0.
 fn check_host_port(text: &str) -> Result<(), String> {
-    let reached = match (text.parse::<SocketAddr>(), text.rsplit_once(':')) {
+    let is_reachable = match (text.parse::<SocketAddr>(), text.rsplit_once(':')) {
         (Ok(address), _) => address.port() != 0 && !address.ip().is_unspecified(),
         (Err(_), Some((host, port))) => is_host(host) && port.parse::<u16>().is_ok_and(|port| port != 0),
         (Err(_), None) => false,
     };
-    if reached && text.len() <= ADDRESS_BYTES_MAX {
+    if is_reachable && text.len() <= ADDRESS_BYTES_MAX {
         return Ok(());
     }
     Err(format!(
@@ -152,7 +154,7 @@ fn is_host(host: &str) -> bool {
     !host.is_empty() && host.bytes().all(plain)
 }
 
-/// What stands before the port.
+/// The host of a `host:port`, without IPv6 brackets.
 pub(in crate::config) fn host(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')

@@ -3,7 +3,7 @@
 use super::super::*;
 use super::check;
 
-/// A cluster on one machine, with these lines more.
+/// A loopback cluster with these extra lines.
 fn with(more: &str) -> String {
     let more: String = more.lines().map(|line| format!("  {line}\n")).collect();
     format!("cluster:\n  name: c\n  data: /d\n  seeds: [127.0.0.1:7601]\n{more}")
@@ -13,7 +13,7 @@ fn read(more: &str) -> ClusterConfig {
     Config::from_yaml("node.yaml", &with(more)).expect("valid").cluster.expect("there")
 }
 
-/// The example of the printed default, as it reads once it is no comment any more.
+/// The commented-out example of the default configuration, uncommented.
 fn uncommented() -> String {
     let (_, block) = DEFAULT_CONFIG_YAML.split_once("\n#cluster:\n").expect("the section is shown");
     let lines = block.lines().map_while(|line| line.strip_prefix('#'));
@@ -41,7 +41,7 @@ fn the_example_of_three_machines_is_a_configuration() {
 }
 
 #[test]
-fn without_the_section_a_node_runs_alone() {
+fn without_the_section_a_node_is_standalone() {
     assert_eq!(Config::from_yaml("node.yaml", "cluster: null\n"), Ok(Config::default()));
 }
 
@@ -85,7 +85,7 @@ fn a_seed_is_found_in_its_list() {
     );
     check(
         "cluster: { name: c, data: /d, seeds: [] }\n",
-        ":1:38: cluster.seeds: 0 seeds; name the peer addresses of the nodes that found the cluster, 1 to 64, for example [10.0.0.1:7601, 10.0.0.2:7601, 10.0.0.3:7601]",
+        ":1:38: cluster.seeds: 0 seeds; name the peer addresses of the nodes that bootstrap the cluster, 1 to 64, for example [10.0.0.1:7601, 10.0.0.2:7601, 10.0.0.3:7601]",
     );
 }
 
@@ -109,7 +109,7 @@ fn numbers_of_a_cluster_keep_their_ranges() {
 }
 
 #[test]
-fn peers_on_other_machines_need_the_word_plaintext() {
+fn a_non_loopback_peer_listener_needs_tls_or_plaintext() {
     check(
         &with("peers:\n  listen: 0.0.0.0:7601\ngossip: { key_file: k }"),
         ":6:13: cluster.peers.listen: 0.0.0.0:7601 is reached by other machines, unencrypted; add a tls: section, listen on loopback, or set plaintext: true",
@@ -120,7 +120,7 @@ fn peers_on_other_machines_need_the_word_plaintext() {
 
 #[test]
 fn gossip_between_machines_needs_a_key() {
-    let fix = "gossip between machines is sealed with a key that only the nodes have; make one by openssl rand -hex 32 > gossip.key, copy it to every node and name it here";
+    let fix = "gossip between machines is encrypted with a key that only the nodes have; make one by openssl rand -hex 32 > gossip.key, copy it to every node and name it here";
     check(
         "cluster:\n  name: c\n  data: /d\n  seeds: [a:1]\n",
         &format!(":2:9: cluster.gossip.key_file: {fix}"),
@@ -140,7 +140,7 @@ fn peers_have_a_port_of_their_own() {
 }
 
 #[test]
-fn the_secret_of_a_cluster_is_its_own() {
+fn a_cluster_rejects_a_key_secret_file() {
     check(
         &("key_secret_file: secret\n".to_owned() + &with("")),
         ":1:18: key_secret_file: a cluster generates its own secret when it is created; leave it out",
@@ -148,7 +148,7 @@ fn the_secret_of_a_cluster_is_its_own() {
 }
 
 #[test]
-fn advertised_addresses_are_such_that_others_reach() {
+fn advertised_addresses_must_be_reachable() {
     check(
         &with("gossip: { advertise: '0.0.0.0:7603' }"),
         ":5:24: cluster.gossip.advertise: \"0.0.0.0:7603\" is not an address and port that peers can reach; write for example 10.0.0.1:7603",

@@ -8,14 +8,14 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::*;
 use crate::config::{ClusterConfig, Config};
 
-/// Whatever has not come by then never comes.
+/// The timeout for any awaited condition.
 const SOON: Duration = Duration::from_secs(30);
 
 /// One cluster at a time: more would starve each other on a small machine.
 static TURN: Semaphore = Semaphore::const_new(1);
 
-/// An address that stays free while its server is down: on an address of the loopback that is this process's alone, below
-/// the ports that the system hands out.
+/// An address that stays free while its server is down: a loopback IP unique to this process, and a port below the ephemeral
+/// range.
 fn own_address() -> SocketAddr {
     static NEXT: AtomicU16 = AtomicU16::new(10_000);
     let [_, high, middle, low] = std::process::id().to_be_bytes();
@@ -58,47 +58,47 @@ impl Three {
         Self::start_as(rules, |_, _| {}).await
     }
 
-    /// The same, each after a change to its configuration.
+    /// Like `start`, with a change to each node's configuration.
     pub(super) async fn start_as(rules: &str, change: impl Fn(usize, &mut ClusterConfig)) -> Self {
         let mut three = Self::configured(rules).await;
-        for place in 0..3 {
-            let cluster = three.configs[place].cluster.as_mut().expect("it is of one");
-            change(place, cluster);
-            three.start_node(place).await;
+        for index in 0..3 {
+            let cluster = three.configs[index].cluster.as_mut().expect("it is of one");
+            change(index, cluster);
+            three.start_node(index).await;
         }
         three.ready().await;
         three
     }
 
-    async fn start_node(&mut self, place: usize) {
-        let node = Node::start(self.configs[place].clone()).await.expect("it starts");
-        self.nodes[place] = Some(node);
+    async fn start_node(&mut self, index: usize) {
+        let node = Node::start(self.configs[index].clone()).await.expect("it starts");
+        self.nodes[index] = Some(node);
     }
 
     fn running(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().flatten()
     }
 
-    /// Waits until traffic may come to every node that runs.
+    /// Waits until every running node is ready.
     async fn ready(&self) {
         until(async || self.running().find_map(Node::not_ready)).await;
     }
 
-    pub(super) async fn operate(&self, place: usize, method: &str, path: &str, body: &str) -> (u16, String) {
-        let node = self.nodes[place].as_ref().expect("it runs");
+    pub(super) async fn operate(&self, index: usize, method: &str, path: &str, body: &str) -> (u16, String) {
+        let node = self.nodes[index].as_ref().expect("it runs");
         ask(node.admin_addr(), method, path, body).await
     }
 
-    async fn check(&self, place: usize, user: &str) -> u16 {
-        let node = self.nodes[place].as_ref().expect("it runs");
+    async fn check(&self, index: usize, user: &str) -> u16 {
+        let node = self.nodes[index].as_ref().expect("it runs");
         let body = format!(r#"{{"domain":"d","attributes":{{"user":"{user}"}}}}"#);
         ask(node.client_addr(), "POST", "/v1/check", &body).await.0
     }
 
-    /// Waits until the cluster is as `wanted` says, which tells what is still missing.
-    async fn report(&self, place: usize, wanted: impl Fn(&str) -> bool) {
+    /// Polls the cluster status until `wanted` reports nothing missing.
+    async fn report(&self, index: usize, wanted: impl Fn(&str) -> bool) {
         until(async || {
-            let (_, body) = self.operate(place, "GET", "/v1/cluster", "").await;
+            let (_, body) = self.operate(index, "GET", "/v1/cluster", "").await;
             (!wanted(&body)).then_some(body)
         })
         .await;
@@ -121,7 +121,7 @@ pub(super) async fn until(missing: impl AsyncFn() -> Option<String>) {
     }
 }
 
-/// Never leased: what is admitted is counted to the unit here, through all nodes in turn, and right after a reset.
+/// Leasing is off, so counts are exact through any node and immediately after a reset.
 fn ten_by_user(limit: u64) -> String {
     format!(
         "domain: d\nlimits:\n  - {{ name: a, per: [user], limit: {limit}/day, on_unavailable: deny, lease: never }}\n"
@@ -129,7 +129,7 @@ fn ten_by_user(limit: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_node_admits_all_count() {
+async fn all_nodes_share_one_counter() {
     let three = Three::start(&ten_by_user(10)).await;
     for user in ["u", "v", "w", "x"] {
         let mut statuses = Vec::new();
@@ -160,12 +160,12 @@ async fn what_one_node_admits_all_count() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rules_put_at_one_node_reach_all_in_order_and_whoever_is_late_is_told() {
+async fn rule_changes_reach_all_nodes_in_order_and_a_stale_version_conflicts() {
     let three = Three::start(&ten_by_user(1)).await;
-    for (place, n) in (0..3).zip(2_u64..) {
-        let (status, answer) = three.operate(place, "PUT", "/v1/rules/d", &ten_by_user(n)).await;
+    for (index, n) in (0..3).zip(2_u64..) {
+        let (status, answer) = three.operate(index, "PUT", "/v1/rules/d", &ten_by_user(n)).await;
         assert!(status == 200 && answer.contains(&format!("etag: \"{n}\"")), "{answer}");
-        let (_, here) = three.operate(place, "GET", "/v1/rules/d", "").await;
+        let (_, here) = three.operate(index, "GET", "/v1/rules/d", "").await;
         assert!(here.contains(&format!("limit: {n}/day")), "not in force where it was put: {here}");
     }
     until(async || {
@@ -203,7 +203,7 @@ async fn put_if(admin: SocketAddr, version: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_waits_for_others_says_for_whom_and_decides_nothing() {
+async fn a_bootstrapping_node_names_the_missing_seeds_and_decides_nothing() {
     let mut three = Three::configured(&ten_by_user(10)).await;
     three.start_node(0).await;
     let node = three.nodes[0].as_ref().expect("it runs");
@@ -219,12 +219,12 @@ async fn a_node_that_waits_for_others_says_for_whom_and_decides_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_names_rules_gives_them_to_a_cluster_that_was_made_without_any() {
+async fn a_node_proposes_its_rules_to_a_cluster_bootstrapped_without_any() {
     let mut three = Three::configured(&ten_by_user(1)).await;
     let named = three.configs[2].rules.clone();
-    for place in 0..3 {
-        three.configs[place].rules = None;
-        three.start_node(place).await;
+    for index in 0..3 {
+        three.configs[index].rules = None;
+        three.start_node(index).await;
     }
     three.ready().await;
     assert!(three.nodes[2].take().expect("it runs").drain().await);
@@ -241,17 +241,17 @@ async fn a_node_that_names_rules_gives_them_to_a_cluster_that_was_made_without_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_became_of_a_request_is_told_and_charges_nothing() {
+async fn looking_up_a_request_id_reports_its_outcome_and_charges_nothing() {
     let three = Three::start(&ten_by_user(1)).await;
     let client = three.nodes[0].as_ref().expect("it runs").client_addr();
     let check = async |id: &str| {
         let body = format!(r#"{{"domain":"d","attributes":{{"user":"u"}},"request_id":"{id}"}}"#);
         ask(client, "POST", "/v1/check", &body).await.0
     };
-    // Any node tells, whoever leads the shard; and looking for what never was takes nothing.
-    let told = async |place: usize, id: &str| {
+    // Any node can answer, whichever leads the shard. Looking up an unknown id charges nothing.
+    let look_up = async |index: usize, id: &str| {
         let found = async || {
-            let (_, answer) = three.operate(place, "GET", &format!("/v1/requests/{id}?domain=d"), "").await;
+            let (_, answer) = three.operate(index, "GET", &format!("/v1/requests/{id}?domain=d"), "").await;
             let (_, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
             let body: serde_json::Value = serde_json::from_str(body).expect("JSON");
             (body["shards_unanswered"] == 0).then(|| body["parts"].clone())
@@ -264,10 +264,10 @@ async fn what_became_of_a_request_is_told_and_charges_nothing() {
         }
         panic!("some shard has no leader");
     };
-    assert_eq!(told(1, "first").await, serde_json::json!([]));
+    assert_eq!(look_up(1, "first").await, serde_json::json!([]));
     assert_eq!([check("first").await, check("second").await], [200, 429]);
-    for place in 0..3 {
-        let (first, second) = (told(place, "first").await, told(place, "second").await);
+    for index in 0..3 {
+        let (first, second) = (look_up(index, "first").await, look_up(index, "second").await);
         assert_eq!((&first[0]["admitted"], &first[0]["counters"]), (&true.into(), &1.into()), "{first}");
         assert_eq!(second[0]["admitted"], false, "{second}");
     }
@@ -302,18 +302,18 @@ async fn post(three: &Three, path: &str, body: &str) -> (u16, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_drained_is_not_missed_and_comes_back_with_what_was_spent() {
+async fn a_drained_node_causes_no_outage_and_restarts_with_its_counters() {
     let mut three = Three::start(&ten_by_user(10)).await;
     for _ in 0..4 {
         assert_eq!(three.check(0, "u").await, 200);
     }
-    for place in 0..3 {
-        let node = three.nodes[place].take().expect("it runs");
+    for index in 0..3 {
+        let node = three.nodes[index].take().expect("it runs");
         assert!(node.drain().await);
-        let others: Vec<_> = (0..3).filter(|other| *other != place).collect();
-        let user = format!("v{place}");
+        let others: Vec<_> = (0..3).filter(|other| *other != index).collect();
+        let user = format!("v{index}");
         assert_eq!([three.check(others[0], &user).await, three.check(others[1], &user).await], [200, 200]);
-        three.start_node(place).await;
+        three.start_node(index).await;
         three.ready().await;
     }
     let mut statuses = Vec::new();

@@ -1,4 +1,4 @@
-//! Edges' streams to whole nodes: the client's own, and ones that say what no edge should.
+//! Sidecar streams to real nodes, from the client library and from a raw stream that can break the protocol.
 
 use std::sync::Arc;
 
@@ -27,18 +27,18 @@ use super::cluster::{Three, until};
 use super::*;
 
 /// Longer than anything here may take.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// The session of the asks here.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The session of all requests in these tests.
 const SESSION: u128 = 0xed6e;
 /// Two hundred a day, all at once.
 const RULES: &str = "{domain: d, limits: [{name: a, per: [user], limit: 200/day, on_unavailable: deny}]}";
 
 async fn within<T>(future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future).await.expect("it should not take so long")
+    timeout(TIMEOUT, future).await.expect("it should not take so long")
 }
 
-/// A node alone with these rules.
-pub(super) async fn alone(rules: &str) -> (Node, tempfile::TempDir) {
+/// A standalone node with these rules.
+pub(super) async fn standalone(rules: &str) -> (Node, tempfile::TempDir) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("rules.yaml");
     std::fs::write(&path, rules).expect("written");
@@ -53,7 +53,7 @@ pub(super) fn edge_of(nodes: &[&Node]) -> NodeStream {
     NodeStream::open(StreamConfig { addresses, region: None, name: "test".into(), credentials: None })
 }
 
-/// An edge's view of one user's counter.
+/// A sidecar's view of one user's counter.
 #[derive(Clone)]
 struct Counter {
     key: Key,
@@ -61,7 +61,7 @@ struct Counter {
     terms: Terms,
 }
 
-/// The counter of a user by the rules that the node hands out.
+/// A user's counter, under the rules that the node sends.
 async fn counter(stream: &NodeStream, user: &str) -> Counter {
     let mut rules = stream.rules();
     let known = within(rules.wait_for(Option::is_some)).await.expect("the stream is open").clone();
@@ -95,14 +95,14 @@ async fn lease(
     let settled = Settled { session: SESSION, below: seq };
     let began = Instant::now();
     loop {
-        stream.lease(vec![ask.clone()], settled, Instant::now() + PATIENCE, &answers);
+        stream.lease(vec![ask.clone()], settled, Instant::now() + TIMEOUT, &answers);
         match within(received.recv()).await.expect("an answer").outcome {
             Ok(Grant { leased, slot_parts }) => {
                 assert_eq!(slot_parts, 1);
                 return leased;
             }
-            // As a wallet does: the same ask again, while its owner can't be reached.
-            Err(NoGrant::Unreachable) if began.elapsed() < PATIENCE => {}
+            // Retry the same request while the owner is unreachable, as a wallet does.
+            Err(NoGrant::Unreachable) if began.elapsed() < TIMEOUT => {}
             Err(refused) => panic!("{refused:?}"),
         }
     }
@@ -115,11 +115,11 @@ pub(super) async fn hold(stream: &NodeStream, user: u64) -> Key {
     counter.key
 }
 
-/// Units that the counter has left, as its owner says.
+/// The counter's remaining tokens at its owner.
 async fn left(stream: &NodeStream, counter: &Counter) -> u64 {
     let acquire = acquire(counter.key, 0);
     let specs = [counter.spec.clone()];
-    let reply = stream.preview(&specs, &[counter.terms], &acquire, Instant::now() + PATIENCE).await;
+    let reply = stream.preview(&specs, &[counter.terms], &acquire, Instant::now() + TIMEOUT).await;
     let reply = reply.expect("looked");
     let Reply::Acquired(acquired) = reply else { panic!("{reply:?}") };
     acquired.decisions[0].remaining
@@ -145,20 +145,20 @@ fn proposal(counters: &[&Counter], cost: u64) -> Proposal {
 }
 
 async fn admitted(stream: &NodeStream, counters: &[&Counter], cost: u64) -> bool {
-    let reply = stream.propose(proposal(counters, cost), Instant::now() + PATIENCE).await.expect("answered");
+    let reply = stream.propose(proposal(counters, cost), Instant::now() + TIMEOUT).await.expect("answered");
     let Reply::Acquired(acquired) = reply else { panic!("{reply:?}") };
     acquired.admitted
 }
 
 /// The granting, spending and returning of a lease, with what is left at each step.
-async fn lend_spend_and_return(stream: &NodeStream) {
+async fn lease_spend_and_return(stream: &NodeStream) {
     let counter = counter(stream, "lend").await;
     let leased = lease(stream, &counter, 1, 1, 41, Vec::new()).await;
     assert_eq!((leased.sync, leased.granted), (1, 40));
     assert_eq!(left(stream, &counter).await, 159);
     let usage = Usage { lease: leased.lease.expect("one"), spent_total: 10, returned_total: 30 };
     for seq in [2, 3] {
-        // Told twice, it counts once.
+        // A repeated usage report counts once.
         lease(stream, &counter, seq, 0, 0, vec![usage]).await;
         assert_eq!(left(stream, &counter).await, 189);
     }
@@ -167,10 +167,10 @@ async fn lend_spend_and_return(stream: &NodeStream) {
 }
 
 #[tokio::test]
-async fn an_edges_lease_of_a_node_alone_is_granted_spent_and_returned() {
-    let (node, _folder) = alone(RULES).await;
+async fn a_lease_from_a_standalone_node_is_granted_spent_and_returned() {
+    let (node, _folder) = standalone(RULES).await;
     let stream = edge_of(&[&node]);
-    lend_spend_and_return(&stream).await;
+    lease_spend_and_return(&stream).await;
     let (_, page) = ask(node.admin_addr(), "GET", "/metrics", "").await;
     for line in [
         "leasehold_edge_streams 1",
@@ -182,11 +182,11 @@ async fn an_edges_lease_of_a_node_alone_is_granted_spent_and_returned() {
     ] {
         assert!(page.lines().any(|found| found == line), "{line} is not on\n{page}");
     }
-    assert!(stream.close(PATIENCE).await);
+    assert!(stream.close(TIMEOUT).await);
     assert!(node.drain().await);
 }
 
-/// A stream that says whatever the test wants.
+/// A stream that sends arbitrary messages.
 struct Raw {
     requests: mpsc::Sender<proto::LeaseRequest>,
     responses: Streaming<proto::LeaseResponse>,
@@ -201,33 +201,33 @@ impl Raw {
         Self { requests, responses }
     }
 
-    /// One that is greeted.
-    async fn greeted(node: &Node, edge: EdgeId) -> (Self, Welcome) {
+    /// Opens a stream and completes the handshake.
+    async fn handshaken(node: &Node, edge: EdgeId) -> (Self, Welcome) {
         let mut raw = Self::open(node).await;
-        raw.say(LeaseRequest::Hello(hello(edge, 1))).await;
-        let LeaseResponse::Welcome(welcome) = raw.hear().await.expect("a welcome") else { panic!("none") };
+        raw.send(LeaseRequest::Hello(hello(edge, 1))).await;
+        let LeaseResponse::Welcome(welcome) = raw.receive().await.expect("a welcome") else { panic!("none") };
         (raw, welcome)
     }
 
-    async fn say(&self, request: LeaseRequest) {
+    async fn send(&self, request: LeaseRequest) {
         self.requests.send(request.into()).await.expect("the stream is open");
     }
 
-    async fn hear(&mut self) -> Result<LeaseResponse, Status> {
-        let heard = within(self.responses.message()).await?;
-        Ok(heard.expect("the node goes on").try_into().expect("understood"))
+    async fn receive(&mut self) -> Result<LeaseResponse, Status> {
+        let received = within(self.responses.message()).await?;
+        Ok(received.expect("the stream is open").try_into().expect("understood"))
     }
 
-    /// The next answers, past the rules.
+    /// The next responses, skipping rule messages.
     async fn answers(&mut self) -> Vec<Answer> {
         loop {
-            if let LeaseResponse::Answers(answers) = self.hear().await.expect("it goes on") {
+            if let LeaseResponse::Answers(answers) = self.receive().await.expect("it goes on") {
                 return answers;
             }
         }
     }
 
-    /// What the stream ends with.
+    /// The stream's final status.
     async fn ends(&mut self) -> Option<Status> {
         loop {
             match within(self.responses.message()).await {
@@ -243,8 +243,8 @@ fn hello(edge: EdgeId, feature_level: u32) -> Hello {
     Hello { edge, feature_level, name: "raw".into(), version: "0".into() }
 }
 
-/// One ask for tokens of a counter, which it tells by the rules.
-fn one_ask(edge: EdgeId, counter: &Counter, tag: u64) -> Asks {
+/// One lease request for a counter.
+fn one_request(edge: EdgeId, counter: &Counter, tag: u64) -> Asks {
     let lease = AskedLease::new(&lease_ask(edge, counter.key, 1, 11, Vec::new()), 0);
     let id = RequestId { session: SESSION, seq: 1 };
     Asks {
@@ -254,16 +254,16 @@ fn one_ask(edge: EdgeId, counter: &Counter, tag: u64) -> Asks {
     }
 }
 
-/// An ask goes out over one node, whose answer never arrives, and again over another.
-async fn ask_twice(first: &Node, second: &Node, observer: &NodeStream) {
+/// Sends a request to one node, loses the response, and retries at another.
+async fn send_twice(first: &Node, second: &Node, observer: &NodeStream) {
     let counter = counter(observer, "twice").await;
     let edge = EdgeId(77);
-    let (mut raw, _) = Raw::greeted(first, edge).await;
-    raw.say(LeaseRequest::Asks(one_ask(edge, &counter, 5))).await;
+    let (mut raw, _) = Raw::handshaken(first, edge).await;
+    raw.send(LeaseRequest::Asks(one_request(edge, &counter, 5))).await;
     let answered = raw.answers().await;
     drop(raw);
-    let (mut raw, _) = Raw::greeted(second, edge).await;
-    raw.say(LeaseRequest::Asks(one_ask(edge, &counter, 9))).await;
+    let (mut raw, _) = Raw::handshaken(second, edge).await;
+    raw.send(LeaseRequest::Asks(one_request(edge, &counter, 9))).await;
     let again = raw.answers().await;
     assert_eq!((answered[0].tag, again[0].tag), (5, 9));
     assert_eq!(answered[0].outcome, again[0].outcome, "the same lease");
@@ -272,29 +272,29 @@ async fn ask_twice(first: &Node, second: &Node, observer: &NodeStream) {
 }
 
 #[tokio::test]
-async fn an_ask_that_is_sent_again_after_a_lost_connection_is_charged_once() {
-    let (node, _folder) = alone(RULES).await;
-    ask_twice(&node, &node, &edge_of(&[&node])).await;
+async fn a_request_retried_after_a_lost_connection_is_charged_once() {
+    let (node, _folder) = standalone(RULES).await;
+    send_twice(&node, &node, &edge_of(&[&node])).await;
     assert!(node.drain().await);
 }
 
 #[tokio::test]
-async fn an_edge_of_a_later_level_is_met_at_the_nodes_own() {
-    let (node, _folder) = alone(RULES).await;
+async fn a_newer_sidecar_negotiates_the_nodes_feature_level() {
+    let (node, _folder) = standalone(RULES).await;
     let mut raw = Raw::open(&node).await;
-    raw.say(LeaseRequest::Hello(hello(EdgeId(1), 7))).await;
-    let LeaseResponse::Welcome(welcome) = raw.hear().await.expect("a welcome") else { panic!("none") };
+    raw.send(LeaseRequest::Hello(hello(EdgeId(1), 7))).await;
+    let LeaseResponse::Welcome(welcome) = raw.receive().await.expect("a welcome") else { panic!("none") };
     assert_eq!(welcome.feature_level, 4);
     assert!(welcome.asks_max > 0);
-    // Something that this node doesn't know is passed over.
-    raw.say(LeaseRequest::Later).await;
-    raw.say(LeaseRequest::Bye).await;
+    // An unknown message is ignored.
+    raw.send(LeaseRequest::Later).await;
+    raw.send(LeaseRequest::Bye).await;
     assert!(raw.ends().await.is_none());
 }
 
-/// Checks how a stream ends on which this is said first.
-async fn check_ends(node: &Node, greeted: bool, request: proto::LeaseRequest, code: Code, says: &str) {
-    let mut raw = if greeted { Raw::greeted(node, EdgeId(1)).await.0 } else { Raw::open(node).await };
+/// Asserts the final status of a stream that begins with these messages.
+async fn check_ends(node: &Node, handshaken: bool, request: proto::LeaseRequest, code: Code, says: &str) {
+    let mut raw = if handshaken { Raw::handshaken(node, EdgeId(1)).await.0 } else { Raw::open(node).await };
     raw.requests.send(request).await.expect("the stream is open");
     let status = raw.ends().await.expect("it ends with a status");
     assert_eq!(status.code(), code, "{status:?}");
@@ -302,8 +302,8 @@ async fn check_ends(node: &Node, greeted: bool, request: proto::LeaseRequest, co
 }
 
 #[tokio::test]
-async fn what_no_edge_says_ends_its_own_stream_with_a_reason_and_nothing_else() {
-    let (node, _folder) = alone(RULES).await;
+async fn a_malformed_message_ends_only_its_own_stream_with_a_reason() {
+    let (node, _folder) = standalone(RULES).await;
     let bystander = edge_of(&[&node]);
     let counter = counter(&bystander, "bystander").await;
     let bye = || LeaseRequest::Bye.into();
@@ -312,7 +312,7 @@ async fn what_no_edge_says_ends_its_own_stream_with_a_reason_and_nothing_else() 
     check_ends(&node, false, levelless, Code::InvalidArgument, "hello.feature_level: it is 0").await;
     let again = || LeaseRequest::Hello(hello(EdgeId(1), 1)).into();
     check_ends(&node, true, again(), Code::InvalidArgument, "hello: already received").await;
-    let mut asks = one_ask(EdgeId(1), &counter, 1);
+    let mut asks = one_request(EdgeId(1), &counter, 1);
     asks.limits.clear();
     let nowhere = LeaseRequest::Asks(asks).into();
     check_ends(&node, true, nowhere, Code::InvalidArgument, "asks.asks[0].lease.limit: 0 is not a position")
@@ -328,8 +328,8 @@ async fn what_no_edge_says_ends_its_own_stream_with_a_reason_and_nothing_else() 
 }
 
 #[tokio::test]
-async fn edges_are_told_of_changed_rules() {
-    let (node, folder) = alone(RULES).await;
+async fn sidecars_receive_rule_changes() {
+    let (node, folder) = standalone(RULES).await;
     let stream = edge_of(&[&node]);
     let mut rules = stream.rules();
     let known = within(rules.wait_for(Option::is_some)).await.expect("open").clone().expect("there");
@@ -339,20 +339,20 @@ async fn edges_are_told_of_changed_rules() {
     node.reload_rules().await;
     let version = node.rules().version;
     assert!(version > known.book.version);
-    let told = |known: &Option<Arc<_>>| {
+    let reported = |known: &Option<Arc<_>>| {
         known
             .as_ref()
             .is_some_and(|known: &Arc<leasehold_client::stream::KnownRules>| known.book.version == version)
     };
-    within(rules.wait_for(told)).await.expect("open");
+    within(rules.wait_for(reported)).await.expect("open");
 }
 
 #[tokio::test]
-async fn a_node_that_drains_sends_its_edges_away_and_has_them_gone_in_time() {
-    let (node, _folder) = alone(RULES).await;
+async fn a_draining_node_disconnects_its_sidecars_in_time() {
+    let (node, _folder) = standalone(RULES).await;
     let stream = edge_of(&[&node]);
     counter(&stream, "u").await;
-    let (mut raw, _) = Raw::greeted(&node, EdgeId(3)).await;
+    let (mut raw, _) = Raw::handshaken(&node, EdgeId(3)).await;
     let draining = tokio::spawn(node.drain());
     until(async || stream.peer().map(|_| "the edge is still there".to_owned())).await;
     let status = raw.ends().await.expect("who stays is cut");
@@ -361,7 +361,7 @@ async fn a_node_that_drains_sends_its_edges_away_and_has_them_gone_in_time() {
 }
 
 #[tokio::test]
-async fn edges_make_counters_fresh_only_where_callers_may() {
+async fn sidecars_reset_counters_only_if_resets_are_enabled() {
     for allowed in [true, false] {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let mut config = Config::dev(DevOptions { rules: None, clients: Some(any), admin: Some(any) });
@@ -370,18 +370,18 @@ async fn edges_make_counters_fresh_only_where_callers_may() {
         let stream = edge_of(&[&node]);
         let commands = vec![Command::Reset(Reset { keys: vec![Key::MIN] })];
         let reset = Proposal { batch: Batch { commands, ..Batch::default() }, terms: Vec::new() };
-        let reply = stream.propose(reset, Instant::now() + PATIENCE).await.expect("answered");
+        let reply = stream.propose(reset, Instant::now() + TIMEOUT).await.expect("answered");
         assert_eq!(reply == Reply::Reset(0), allowed, "{reply:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_a_cluster_owners_decide_whichever_node_an_edge_asks() {
+async fn owners_decide_whichever_node_a_sidecar_connects_to() {
     let three = Three::start(RULES).await;
     let nodes: Vec<&Node> = three.nodes.iter().flatten().collect();
     let edges: Vec<NodeStream> = nodes.iter().map(|node| edge_of(&[node])).collect();
-    lend_spend_and_return(&edges[0]).await;
-    ask_twice(nodes[0], nodes[1], &edges[2]).await;
+    lease_spend_and_return(&edges[0]).await;
+    send_twice(nodes[0], nodes[1], &edges[2]).await;
 
     // The counters of users lie on different shards.
     let mut counters = Vec::new();
@@ -397,7 +397,7 @@ async fn in_a_cluster_owners_decide_whichever_node_an_edge_asks() {
         assert_eq!(leased.await.sync, 5);
     }
     for stream in &edges {
-        assert!(stream.close(PATIENCE).await);
+        assert!(stream.close(TIMEOUT).await);
     }
     drop(nodes);
     three.stop().await;
@@ -428,7 +428,7 @@ async fn a_busy_sidecar_checks_at_the_leaders_and_is_charged_once_when_one_is_lo
             assert!(admitted(&stream, &[counter], 10).await);
         }
     }));
-    // Dropped, it ends without a word, while the first checks are in flight.
+    // Dropping the node stops it abruptly, while the first checks are in flight.
     tokio::join!(charge_all, async { drop(three.nodes[other].take()) });
     assert_eq!(peek_all().await, [150; 100]);
     assert_eq!(stream.counts().connections, 1);
@@ -436,7 +436,7 @@ async fn a_busy_sidecar_checks_at_the_leaders_and_is_charged_once_when_one_is_lo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_edge_of_a_node_that_is_gone_goes_on_with_another_and_is_charged_once() {
+async fn a_sidecar_fails_over_to_another_node_and_is_charged_once() {
     let mut three = Three::start(RULES).await;
     let nodes: Vec<&Node> = three.nodes.iter().flatten().collect();
     let stream = edge_of(&nodes);
@@ -445,7 +445,7 @@ async fn an_edge_of_a_node_that_is_gone_goes_on_with_another_and_is_charged_once
     let address = stream.peer().expect("connected").address.to_string();
     let at = nodes.iter().position(|node| address.ends_with(&node.client_addr().to_string()));
     drop(nodes);
-    // Dropped, it ends without a word.
+    // Dropping the node stops it abruptly.
     drop(three.nodes[at.expect("one of them")].take());
     for _ in 0..9 {
         assert!(admitted(&stream, &[&counter], 10).await);
@@ -456,22 +456,22 @@ async fn an_edge_of_a_node_that_is_gone_goes_on_with_another_and_is_charged_once
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_lent_in_a_cluster_is_told_by_every_node_and_counts_once_over_all() {
+async fn every_node_lists_a_lease_and_metrics_count_it_once() {
     let three = Three::start(RULES).await;
     let nodes: Vec<&Node> = three.nodes.iter().flatten().collect();
     let stream = edge_of(&[nodes[0]]);
-    let mut lent = 0;
+    let mut leased_total = 0;
     for (seq, user) in (1..).zip(["a", "b", "c", "d"]) {
         let counter = counter(&stream, user).await;
-        lent += lease(&stream, &counter, seq, 0, 20, Vec::new()).await.granted;
+        leased_total += lease(&stream, &counter, seq, 0, 20, Vec::new()).await.granted;
     }
-    assert!(lent > 0);
-    let told = format!(r#""out":{lent},"#);
+    assert!(leased_total > 0);
+    let reported = format!(r#""out":{leased_total},"#);
     for node in &nodes {
         // A node may have no connection to another yet.
         until(async || {
             let (_, body) = ask(node.admin_addr(), "GET", "/v1/leases?domain=d", "").await;
-            (!body.contains(&told) || !body.contains(r#""shards_unanswered":0"#)).then_some(body)
+            (!body.contains(&reported) || !body.contains(r#""shards_unanswered":0"#)).then_some(body)
         })
         .await;
     }
@@ -481,14 +481,14 @@ async fn what_is_lent_in_a_cluster_is_told_by_every_node_and_counts_once_over_al
         let line = page.lines().find_map(|line| line.strip_prefix("leasehold_lease_out_units "));
         out += line.and_then(|units| units.parse::<u64>().ok()).expect("it is on the page");
     }
-    assert_eq!(out, lent, "each shard is told of by its leader only");
+    assert_eq!(out, leased_total, "each shard is reported by its leader only");
     drop(nodes);
     three.stop().await;
 }
 
 #[tokio::test]
-async fn a_key_that_only_an_edge_is_asked_for_is_among_the_nodes_hottest_and_counted_once() {
-    let (node, _folder) = alone(RULES).await;
+async fn a_hot_key_at_a_sidecar_is_listed_by_the_node_and_counted_once() {
+    let (node, _folder) = standalone(RULES).await;
     let address = Address::Tcp(node.client_addr().to_string());
     let edge = Client::connect(ClientConfig::new("test", [address])).await.expect("it connects");
     let hot = edge.handle("d", &[("user", "hot")]).expect("a user");
@@ -497,29 +497,29 @@ async fn a_key_that_only_an_edge_is_asked_for_is_among_the_nodes_hottest_and_cou
         hot.is_allowed(1).await.expect("decided");
     }
     let key = counter(&edge_of(&[&node]), "hot").await.key.to_string();
-    let mut told = String::new();
+    let mut reported = String::new();
     until(async || {
         let (_, page) = ask(node.admin_addr(), "GET", "/v1/keys/top", "").await;
         (!page.contains(&key)).then_some(page)
     })
     .await;
-    // What the edge tells comes in parts: until all of it is there.
+    // The sidecar reports in several messages, so wait for all of them.
     for _ in 0..40 {
-        told = ask(node.admin_addr(), "GET", "/v1/keys/top", "").await.1;
-        if requests(&told) > 3_000 {
+        reported = ask(node.admin_addr(), "GET", "/v1/keys/top", "").await.1;
+        if requests(&reported) > 3_000 {
             break;
         }
         tokio::time::sleep(Duration::from_millis(250)).await;
     }
-    assert!((3_000..9_000).contains(&requests(&told)), "6000 were asked, one of 64 was drawn: {told}");
-    assert!(!told.contains("\"hot\""), "whose it is stays at the edge: {told}");
-    assert!(edge.close(PATIENCE).await);
+    assert!((3_000..9_000).contains(&requests(&reported)), "6000 requests, sampled 1 in 64: {reported}");
+    assert!(!reported.contains("\"hot\""), "key values stay at the sidecar: {reported}");
+    assert!(edge.close(TIMEOUT).await);
     assert!(node.drain().await);
 }
 
 /// Requests of the first key that is listed.
-fn requests(told: &str) -> u64 {
-    let (_, rest) = told.split_once(r#""requests":"#).unwrap_or_else(|| panic!("no key: {told}"));
+fn requests(reported: &str) -> u64 {
+    let (_, rest) = reported.split_once(r#""requests":"#).unwrap_or_else(|| panic!("no key: {reported}"));
     let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
     digits.parse().expect("a number")
 }

@@ -1,4 +1,4 @@
-//! Nodes of a cluster that hold leases on what other nodes lead, and lend them to edges of their region.
+//! Cluster nodes as lease holders, and as brokers for their region's sidecars.
 
 use leasehold_client::stream::Address;
 use leasehold_client::{Client, Config as ClientConfig};
@@ -8,9 +8,9 @@ use tokio::time::Instant;
 use super::cluster::{Three, until};
 use super::*;
 
-/// What the limit here admits within a test: nothing comes back of it meanwhile.
+/// The limit's capacity. It does not refill noticeably during a test.
 const UNITS: usize = 3_000;
-/// Enough for all edges, so that it is leased.
+/// Large enough to be leased to every sidecar.
 const RULES: &str = "
 domain: d
 limits:
@@ -18,10 +18,10 @@ limits:
 ";
 /// From one region to the other, and back.
 const ROUND_TRIP: Duration = Duration::from_millis(160);
-/// Five seconds, and what clocks may differ.
+/// The lease duration of five seconds, plus the allowed clock drift.
 const LEASES_ARE_OVER: Duration = Duration::from_millis(5_500);
 /// Longer than anything here may take.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// One check through a node: whether it was admitted, and who decided.
 async fn check(addr: SocketAddr, user: &str) -> (bool, String) {
@@ -31,7 +31,7 @@ async fn check(addr: SocketAddr, user: &str) -> (bool, String) {
     (status == 200, source.split('"').next().expect("a word").to_owned())
 }
 
-/// Units that a counter has left, as its owner says when nobody holds any.
+/// The counter's remaining tokens at its owner, when none are leased.
 async fn left(three: &Three, place: usize, user: &str) -> usize {
     let node = three.nodes[place].as_ref().expect("it runs");
     let body = format!(r#"{{"domain":"d","attributes":{{"user":"{user}"}}}}"#);
@@ -82,12 +82,12 @@ async fn exhaust(
             if admitted + wasted >= UNITS && left(three, 1, user).await == 0 {
                 return;
             }
-            assert!(started.elapsed() < PATIENCE, "only {admitted} were admitted, and {wasted} wasted");
+            assert!(started.elapsed() < TIMEOUT, "only {admitted} were admitted, and {wasted} wasted");
         }
     }
 }
 
-/// A user whose counter the node at a place doesn't lead, with the units spent on the way there.
+/// Finds a user whose counter the given node does not lead. Also returns the tokens spent in the search.
 async fn of_another(three: &Three, place: usize) -> (String, usize) {
     let node = three.nodes[place].as_ref().expect("it runs").client_addr();
     for number in 0..32 {
@@ -115,7 +115,7 @@ async fn a_hot_counter_of_another_node_is_spent_from_leases_and_never_beyond_its
         leased += usize::from(source == "lease");
     }
     assert!(leased > 1_900, "{leased} of 2000 checks were decided by leases");
-    // All nodes at once take the rest. What one holds while another is refused comes back.
+    // All nodes spend the rest concurrently. Tokens that one holds while another is denied are returned.
     exhaust(&three, &[], &user, spent + 2_000, async || {
         let some = tokio::join!(check(nodes[0], &user), check(nodes[1], &user), check(nodes[2], &user));
         [some.0, some.1, some.2].iter().filter(|(admitted, _)| *admitted).count()
@@ -125,7 +125,7 @@ async fn a_hot_counter_of_another_node_is_spent_from_leases_and_never_beyond_its
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_holds_no_leases_by_its_configuration_asks_for_every_check() {
+async fn a_node_with_leases_disabled_forwards_every_check() {
     let three = Three::start_as(RULES, |_, cluster| cluster.leases = false).await;
     for node in three.nodes.iter().flatten() {
         for _ in 0..20 {
@@ -137,7 +137,7 @@ async fn a_node_that_holds_no_leases_by_its_configuration_asks_for_every_check()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_node_holds_goes_back_when_it_stops() {
+async fn a_node_returns_its_leases_at_shutdown() {
     let mut three = Three::start(RULES).await;
     let (user, mut spent) = of_another(&three, 0).await;
     let node = three.nodes[0].take().expect("it runs");
@@ -145,12 +145,12 @@ async fn what_a_node_holds_goes_back_when_it_stops() {
         spent += usize::from(check(node.client_addr(), &user).await.0);
     }
     assert!(node.drain().await);
-    // Leases last five seconds: it was handed back, or it would still be out.
+    // Leases last five seconds, so these tokens were returned rather than expired.
     assert_eq!(left(&three, 1, &user).await, UNITS - spent);
     three.stop().await;
 }
 
-/// Node `a` is in one region, `b` and `c`, which are most, in another.
+/// Node `a` is in one region, and the majority, `b` and `c`, in another.
 async fn far_apart() -> Three {
     Three::start_as(RULES, |place, cluster| {
         let (here, there) = if place == 0 { ("eu", "us") } else { ("us", "eu") };
@@ -160,7 +160,7 @@ async fn far_apart() -> Three {
     .await
 }
 
-/// An edge beside the node of the smaller region.
+/// A sidecar of the node in the smaller region.
 async fn edge(three: &Three) -> Client {
     let address = three.nodes[0].as_ref().expect("it runs").client_addr().to_string();
     Client::connect(ClientConfig::new("test", [Address::Tcp(address)])).await.expect("it connects")
@@ -175,7 +175,7 @@ async fn allowed(edge: &Client, user: &str) -> bool {
     verdict(edge, user).await == Verdict::Allowed
 }
 
-/// A user whose counter is led in the other region, with the units spent on the way there: the broker lends them.
+/// Finds a user whose counter is led in the other region, and so is brokered. Also returns the tokens spent in the search.
 async fn far_user(three: &Three, edge: &Client) -> (String, usize) {
     for number in 0..32 {
         let user = format!("f{number}");
@@ -192,11 +192,11 @@ async fn far_user(three: &Three, edge: &Client) -> (String, usize) {
             }
         }
     }
-    panic!("the broker lends nothing");
+    panic!("the broker grants no sub-lease");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edges_of_a_broker_wait_seldom_for_the_owner_and_never_exceed_its_limit_together() {
+async fn brokered_sidecars_seldom_wait_for_the_owner_and_never_exceed_the_limit() {
     let three = far_apart().await;
     let edges = [edge(&three).await, edge(&three).await];
     let (user, mut admitted) = far_user(&three, &edges[0]).await;
@@ -221,13 +221,13 @@ async fn edges_of_a_broker_wait_seldom_for_the_owner_and_never_exceed_its_limit_
     })
     .await;
     for edge in &edges {
-        assert!(edge.close(PATIENCE).await);
+        assert!(edge.close(TIMEOUT).await);
     }
     three.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_brokers_edges_and_then_the_broker_hand_back_is_all_there_again() {
+async fn tokens_returned_through_a_broker_reach_the_owner() {
     let mut three = far_apart().await;
     let edge = edge(&three).await;
     let (user, mut admitted) = far_user(&three, &edge).await;
@@ -235,7 +235,7 @@ async fn what_a_brokers_edges_and_then_the_broker_hand_back_is_all_there_again()
         admitted += usize::from(allowed(&edge, &user).await);
     }
     let wasted = wasted(&three, std::slice::from_ref(&edge)).await;
-    assert!(edge.close(PATIENCE).await);
+    assert!(edge.close(TIMEOUT).await);
     assert!(three.nodes[0].take().expect("it runs").drain().await);
     until(async || {
         let known = left(&three, 1, &user).await + admitted;
@@ -246,7 +246,7 @@ async fn what_a_brokers_edges_and_then_the_broker_hand_back_is_all_there_again()
     three.stop().await;
 }
 
-/// Waits until a counter has stood still for so long that nothing can be on its way to it, and returns what it has left.
+/// Waits until the counter is stable long enough that nothing is in flight, and returns its remaining tokens.
 async fn left_at_rest(three: &Three, place: usize, user: &str) -> usize {
     let (mut before, mut since) = (left(three, place, user).await, Instant::now());
     while since.elapsed() < 6 * ROUND_TRIP {
@@ -260,20 +260,20 @@ async fn left_at_rest(three: &Three, place: usize, user: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_broker_and_its_edge_held_when_it_ended_without_a_word_is_charged_once() {
+async fn tokens_held_by_a_crashed_broker_and_its_sidecar_are_charged_once() {
     let mut three = far_apart().await;
     let edge = edge(&three).await;
     let (user, mut admitted) = far_user(&three, &edge).await;
     for _ in 0..200 {
         admitted += usize::from(allowed(&edge, &user).await);
     }
-    // Dropped, it tells nobody; what its edge holds is spent to the end.
+    // Dropping the broker returns nothing. Its sidecar spends the rest of its sub-lease.
     drop(three.nodes[0].take());
     let mut since = 0;
     while allowed(&edge, &user).await {
         since += 1;
     }
-    // What it asked for last, or handed back, was on its way still: only now is it known what it was charged.
+    // The broker's last request or return may have been in flight, so its total charge is known only now.
     let left_by_then = left_at_rest(&three, 1, &user).await;
     assert!(left_by_then + admitted + since <= UNITS, "{left_by_then} left after {admitted} and {since}");
     assert!(left_by_then + admitted < UNITS, "it ended with nothing in hand");

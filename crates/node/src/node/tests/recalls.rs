@@ -5,7 +5,7 @@ use leasehold_client::{Client, Config as ClientConfig, RetryAfter, Upstream};
 use leasehold_lease::recall::Notice;
 
 use super::cluster::{Three, until};
-use super::edges::{alone, edge_of};
+use super::edges::{edge_of, standalone};
 use super::*;
 
 const RULES: &str = "{domain: d, limits: [{name: a, per: [user], limit: 100/8760h, on_unavailable: deny}]}";
@@ -90,7 +90,7 @@ async fn a_recall_reaches_a_holder(holder: &NodeStream, other: &Node) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standalone_node_with_a_sidecar_refuses_no_legal_caller() {
-    let (node, _rules) = alone(RULES).await;
+    let (node, _rules) = standalone(RULES).await;
     a_quota_is_exact_and_a_reset_reaches_everybody(&[&node]).await;
     a_recall_reaches_a_holder(&edge_of(&[&node]), &node).await;
 }

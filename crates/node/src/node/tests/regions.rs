@@ -1,4 +1,4 @@
-//! Limits with `scope: region`: counted in each region by itself, by its nodes and edges together, and never asked for beyond.
+//! Limits with `scope: region`: each region counts its own nodes and sidecars, without cross-region requests.
 
 use leasehold_client::stream::Address;
 use leasehold_client::{Client, Config as ClientConfig};
@@ -10,7 +10,7 @@ use super::*;
 
 /// From one region to the other.
 const ONE_WAY: Duration = Duration::from_millis(200);
-/// Each check is decided by its counter's leader: one in the other region would take both ways.
+/// The counter's leader decides each check, so a leader in the other region would cost a round trip.
 const RULES: &str = "
 domain: d
 limits:
@@ -28,7 +28,7 @@ async fn two_regions() -> Three {
     .await
 }
 
-/// How many of so many checks through a node were admitted. Notes how long each took.
+/// Sends checks through a node, records their latencies, and returns how many were admitted.
 async fn admitted(three: &Three, place: usize, checks: usize, took: &mut Vec<Duration>) -> usize {
     let node = three.nodes[place].as_ref().expect("it runs");
     let mut admitted = 0;
@@ -42,7 +42,7 @@ async fn admitted(three: &Three, place: usize, checks: usize, took: &mut Vec<Dur
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_region_counts_for_itself_its_nodes_and_edges_together_and_asks_no_other() {
+async fn each_region_counts_separately_without_cross_region_requests() {
     let three = two_regions().await;
     let addresses: Vec<_> =
         three.nodes.iter().flatten().map(|node| Address::Tcp(node.client_addr().to_string())).collect();
@@ -61,7 +61,7 @@ async fn each_region_counts_for_itself_its_nodes_and_edges_together_and_asks_no_
     assert_eq!(admitted(&three, 0, 1, &mut took).await, 0);
     assert_eq!(admitted(&three, 1, 6, &mut took).await, 6, "the other region has ten of its own");
     assert_eq!(admitted(&three, 2, 6, &mut took).await, 4);
-    // A busy machine may hold up some; the way would hold up all.
+    // A busy machine may delay some checks, but a cross-region hop would delay all.
     took.sort_unstable();
     let slow = took[took.len() * 3 / 4];
     assert!(slow < ONE_WAY, "a quarter of the checks took {slow:?} and more: {took:?}");

@@ -5,7 +5,7 @@ use leasehold_model::{ShardId, Stamp};
 use leasehold_placement::{Placement, ShardMap};
 
 use super::*;
-use crate::kept::Log;
+use crate::testing::Log;
 
 /// A control group without rules.
 fn control() -> Control {
@@ -37,7 +37,7 @@ fn in_force(rules: &ClusterRules) -> (u64, Option<u64>) {
 }
 
 #[test]
-fn nothing_is_in_force_before_the_control_group_is_known_and_none_is_a_set_too() {
+fn no_rules_are_active_before_the_control_state_is_known_and_an_empty_set_counts() {
     let rules = rules();
     assert!(rules.in_force().active().is_none());
     rules.follow(&Control::new());
@@ -82,11 +82,11 @@ fn a_node_decides_by_the_home_shards_of_its_region() {
 }
 
 #[test]
-fn what_is_not_understood_leaves_the_old_rules_in_force_and_is_an_error() {
+fn unparsable_rules_log_an_error_and_leave_the_old_ones_active() {
     let (rules, mut control) = (rules(), control());
     set(&mut control, "d", Some(&text("d", 1)));
     rules.follow(&control);
-    let log = Log::keep();
+    let log = Log::capture();
     set(&mut control, "d", Some("domain: d\nlimits:\n  - { name: a, limit: 1/fortnight }\n"));
     rules.follow(&control);
     assert_eq!((in_force(&rules), *rules.followed().borrow()), ((1, Some(1)), Some(RulesVersion(2))));
@@ -97,33 +97,33 @@ fn what_is_not_understood_leaves_the_old_rules_in_force_and_is_an_error() {
     assert_eq!((in_force(&rules), rules.in_force().status().errors), ((3, Some(3)), vec![]));
 }
 
-/// The first rules of domains `d` and `e`.
-fn first() -> FirstRules {
+/// Initial rules for domains `d` and `e`.
+fn first() -> InitialRules {
     let folder = tempfile::tempdir().expect("a temporary folder");
     for domain in ["e", "d"] {
         let path = folder.path().join(format!("{domain}.yaml"));
         std::fs::write(path, text(domain, 1)).expect("written");
     }
-    FirstRules::read(&Source::at(Some(folder.path())), &KeySecret::new([1; 16])).expect("valid")
+    InitialRules::read(&Source::at(Some(folder.path())), &KeySecret::new([1; 16])).expect("valid")
 }
 
 #[test]
-fn first_rules_are_awaited_until_all_are_there_or_others_are() {
+fn initial_rules_are_awaited_until_complete_or_superseded() {
     let (first, mut control) = (first(), control());
     let names: Vec<_> = first.texts().iter().map(|(domain, _)| &**domain).collect();
     assert_eq!(names, ["d", "e"]);
-    assert!(first.are_awaited(&control) && !first.are_those_of(&control));
+    assert!(first.are_awaited(&control) && !first.equals_rules_of(&control));
     set(&mut control, "e", Some(&text("e", 1)));
     assert!(first.are_awaited(&control));
     let mut other = control.clone();
     set(&mut control, "d", Some(&text("d", 1)));
-    assert!(!first.are_awaited(&control) && first.are_those_of(&control));
+    assert!(!first.are_awaited(&control) && first.equals_rules_of(&control));
     set(&mut other, "d", Some(&text("d", 2)));
-    assert!(!first.are_awaited(&other) && !first.are_those_of(&other));
+    assert!(!first.are_awaited(&other) && !first.equals_rules_of(&other));
 }
 
 #[test]
-fn what_is_missing_of_the_first_rules_completes_them_and_never_follows_a_change_of_somebody_else() {
+fn missing_initial_rules_are_added_unless_the_rules_were_changed() {
     let (first, mut control) = (first(), control());
     set(&mut control, "e", Some(&text("e", 1)));
     let mut other = control.clone();
@@ -135,28 +135,28 @@ fn what_is_missing_of_the_first_rules_completes_them_and_never_follows_a_change_
         let refused = other.apply(Command::Rules(change), Stamp(60));
         assert!(matches!(refused, Reply::Refused(Refusal::RulesConflict(_))), "{refused:?}");
     }
-    assert!(first.are_those_of(&control));
+    assert!(first.equals_rules_of(&control));
     assert!(first.missing(&control).is_empty());
 }
 
 #[test]
-fn nobody_waits_for_rules_that_there_are_none_of() {
-    assert!(!FirstRules::default().are_awaited(&control()));
+fn empty_initial_rules_are_not_awaited() {
+    assert!(!InitialRules::default().are_awaited(&control()));
 }
 
 #[test]
-fn two_files_of_one_domain_are_a_mistake_of_the_first_rules() {
+fn initial_rules_reject_two_files_for_one_domain() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     for name in ["a.yaml", "b.yaml"] {
         std::fs::write(folder.path().join(name), text("d", 1)).expect("written");
     }
-    let read = FirstRules::read(&Source::at(Some(folder.path())), &KeySecret::new([1; 16]));
+    let read = InitialRules::read(&Source::at(Some(folder.path())), &KeySecret::new([1; 16]));
     assert!(matches!(read, Err(LoadError::Mistakes(mistakes)) if mistakes.len() == 1));
 }
 
 #[test]
 fn first_rules_with_new_syntax_wait_for_feature_level_4() {
-    let first = FirstRules(vec![("d".into(), (text("d", 1) + "on_unavailable: best_effort\n").into())]);
+    let first = InitialRules(vec![("d".into(), (text("d", 1) + "on_unavailable: best_effort\n").into())]);
     let mut control = control();
     assert!(first.missing(&control).is_empty());
     assert!(first.unsupported_by(&control).expect("level 1").fix.contains("leasehold feature-level raise"));

@@ -1,4 +1,4 @@
-//! Numbers and dates the rule sets of a standalone node.
+//! Assigns versions and timestamps to the rule sets of a standalone node.
 //!
 //! Invariant: with stored counters, a version is on disk before it is used. A counter ignores limits of a version older
 //! than its own, so versions must keep rising across restarts.
@@ -9,16 +9,16 @@ use std::path::{Path, PathBuf};
 use leasehold_limit::rules::RuleError;
 use leasehold_model::{RulesVersion, Stamp};
 
-use crate::authority::Line;
+use crate::authority::ShardClock;
 use crate::clock;
+use crate::rules::atomic_file;
 use crate::rules::source::ReadError;
-use crate::rules::store;
 
 /// See the module.
 #[derive(Debug)]
 pub(super) enum Versions {
-    /// Counters end with the process. Rule sets are dated by their clock, if there is one.
-    InMemory(Option<Line>),
+    /// Counters are in memory only. Timestamps come from the shard's clock, if there is one.
+    InMemory(Option<ShardClock>),
     /// Counters are stored, and `file` has the last version used.
     Stored { file: PathBuf, first: RulesVersion },
 }
@@ -46,7 +46,7 @@ impl Versions {
     /// Records that a version is about to be used.
     pub(super) fn reserve(&self, version: RulesVersion) -> Result<(), Vec<RuleError>> {
         let Self::Stored { file, .. } = self else { return Ok(()) };
-        store::write(file, &format!("{}\n", version.0)).map_err(|error| {
+        atomic_file::write(file, &format!("{}\n", version.0)).map_err(|error| {
             vec![RuleError {
                 file: file.display().to_string(),
                 line: 0,
@@ -61,7 +61,7 @@ impl Versions {
     /// The time from which a new rule set applies.
     pub(super) fn now(&self) -> Stamp {
         match self {
-            Self::InMemory(line) => line.as_ref().map_or(Stamp::ZERO, Line::now),
+            Self::InMemory(clock) => clock.as_ref().map_or(Stamp::ZERO, ShardClock::now),
             // The shard's clock follows wall time.
             Self::Stored { .. } => Stamp(clock::wall().0),
         }

@@ -1,0 +1,281 @@
+//! Records changes of the node and its cluster in the event log for operators.
+//!
+//! Invariant: this only observes. Nothing waits for it, and a missed change affects only the event log.
+
+mod changes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_cluster::{Cluster, Happening, LeaderChange, Phase, Warning};
+use leasehold_control::Control;
+use leasehold_decide::{Decider, Readiness};
+use leasehold_front::events::EventKind;
+use leasehold_model::RulesVersion;
+use leasehold_service::{FallbackWatch, NewEvent};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{broadcast, watch};
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
+
+use crate::authority::NodeAuthority;
+use crate::clock;
+use crate::core::Core;
+use crate::rules::RuleStore;
+
+/// How often state without change notifications is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// See the module.
+pub(crate) struct EventRecorder<A> {
+    core: Arc<Core<A>>,
+    cluster: Option<ClusterWatch>,
+    rules: watch::Receiver<RulesVersion>,
+    last: LastState,
+}
+
+/// A cluster node's subscriptions, and the last control state that it saw.
+struct ClusterWatch {
+    cluster: Cluster,
+    events: broadcast::Receiver<Happening>,
+    phase: watch::Receiver<Phase>,
+    control: Option<Arc<Control>>,
+}
+
+/// The state at the previous poll. Each method updates one part, and returns the events for the change.
+#[derive(Default)]
+struct LastState {
+    ready: bool,
+    reason: String,
+    reloads_refused: u64,
+    disk_full: bool,
+    warnings: Vec<Warning>,
+    fallback: FallbackWatch,
+}
+
+impl<A: NodeAuthority> EventRecorder<A> {
+    /// Subscribes at once, so that no change before [`Self::run`] is missed.
+    pub(crate) fn new(core: &Arc<Core<A>>) -> Self {
+        let cluster = match &core.rule_store {
+            RuleStore::Files(_) => None,
+            RuleStore::Cluster { cluster, .. } => {
+                let (events, mut phase) = (cluster.happenings(), cluster.phase());
+                phase.mark_changed();
+                Some(ClusterWatch { cluster: cluster.clone(), events, phase, control: None })
+            }
+        };
+        let mut rules = core.rules.changes();
+        rules.mark_changed();
+        Self { core: Arc::clone(core), cluster, rules, last: LastState::default() }
+    }
+
+    /// Records until stopped.
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
+        let version = env!("CARGO_PKG_VERSION");
+        self.record(NewEvent::new(EventKind::Started, format!("leasehold {version} started")));
+        let mut tick = interval(POLL_INTERVAL);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                _ = tick.tick() => self.poll(),
+                changed = self.rules.changed() => if changed.is_ok() { self.rules_changed() } else { return },
+                update = next_update(&mut self.cluster) => self.take(update),
+            }
+        }
+    }
+
+    fn record(&self, event: NewEvent) {
+        self.core.events.record(clock::wall(), event);
+    }
+
+    fn rules_changed(&mut self) {
+        let version = *self.rules.borrow_and_update();
+        if version > RulesVersion(0) {
+            self.record(NewEvent::new(
+                EventKind::RulesApplied,
+                format!("rules of version {version} are in force here"),
+            ));
+        }
+    }
+
+    fn take(&mut self, update: Update) {
+        let events = match (update, &mut self.cluster) {
+            // At startup every peer is newly connected, and its name is not known yet.
+            (Update::Event(Happening::Reached(_)), Some(ClusterWatch { control: None, .. })) => Vec::new(),
+            (Update::Event(event), Some(cluster_watch)) => vec![cluster_watch.describe(event)],
+            (Update::Phase, Some(cluster_watch)) => cluster_watch.follow(),
+            (Update::Missed(missed), _) => {
+                tracing::debug!(missed, "events were missed");
+                Vec::new()
+            }
+            (Update::Event(_) | Update::Phase, None) => Vec::new(),
+        };
+        events.into_iter().for_each(|event| self.record(event));
+    }
+
+    /// Polls the state that has no change notifications.
+    fn poll(&mut self) {
+        if let Some(active) = self.core.rules.active() {
+            self.core.traffic.note(clock::boot(), || {
+                let own = active.meters.tallies(&active.book);
+                self.core.metrics.leases().decisions.lock().added_to(own)
+            });
+        }
+        let readiness = self.core.readiness();
+        let disk_full =
+            self.cluster.as_ref().is_some_and(|cluster_watch| cluster_watch.cluster.gauges().log_full);
+        let refused = self.core.metrics.reloads_refused();
+        let fallback = self.last.fallback.poll(self.core.metrics.degraded(), clock::boot());
+        let events =
+            [self.last.readiness(readiness), self.last.disk(disk_full), self.last.refused(refused), fallback];
+        let warnings =
+            self.cluster.as_ref().map(|cluster_watch| cluster_watch.cluster.warnings()).unwrap_or_default();
+        let new_warnings = self.last.new_warnings(warnings);
+        events.into_iter().flatten().chain(new_warnings).for_each(|event| self.record(event));
+    }
+}
+
+/// Identifies a warning across polls, while its measurements change.
+fn subject(warning: &Warning) -> Option<&str> {
+    match warning {
+        Warning::DiskLow { .. } => None,
+        Warning::ClockApart { name, .. } => Some(name),
+    }
+}
+
+fn kind(warning: &Warning) -> EventKind {
+    match warning {
+        Warning::DiskLow { .. } => EventKind::DiskLow,
+        Warning::ClockApart { .. } => EventKind::Clock,
+    }
+}
+
+impl LastState {
+    /// Returns an event for each new warning. The end of a warning is only logged.
+    fn new_warnings(&mut self, now: Vec<Warning>) -> Vec<NewEvent> {
+        let is_known = |warning: &&Warning| {
+            let same = |known: &Warning| kind(known) == kind(warning) && subject(known) == subject(warning);
+            self.warnings.iter().any(same)
+        };
+        let new = now.iter().filter(|warning| !is_known(warning));
+        let events = new.map(|warning| {
+            let event = NewEvent::new(kind(warning), warning.to_string());
+            match subject(warning) {
+                Some(node) => event.node(node),
+                None => event,
+            }
+        });
+        let events = events.collect();
+        self.warnings = now;
+        events
+    }
+
+    fn readiness(&mut self, readiness: Readiness) -> Option<NewEvent> {
+        let (ready, reason) = match readiness {
+            Readiness::Ready => (true, String::new()),
+            Readiness::NotReady(reason) => (false, reason),
+        };
+        if (ready, &reason) == (self.ready, &self.reason) {
+            return None;
+        }
+        let was_ready = std::mem::replace(&mut self.ready, ready);
+        self.reason.clone_from(&reason);
+        match (was_ready, ready) {
+            (_, true) => Some(NewEvent::new(EventKind::Ready, "this node is ready for clients")),
+            // Skip the changing reasons during startup.
+            (false, false) => None,
+            (true, false) => Some(NewEvent::new(
+                EventKind::NotReady,
+                format!("this node is not ready for clients: {reason}"),
+            )),
+        }
+    }
+
+    fn disk(&mut self, full: bool) -> Option<NewEvent> {
+        let was_full = std::mem::replace(&mut self.disk_full, full);
+        match (was_full, full) {
+            (false, true) => {
+                let text = "the disk of this node's log is full: it leads nothing until there is room";
+                Some(NewEvent::new(EventKind::DiskFull, text))
+            }
+            (true, false) => {
+                Some(NewEvent::new(EventKind::DiskRoom, "there is room for this node's log again"))
+            }
+            (true, true) | (false, false) => None,
+        }
+    }
+
+    fn refused(&mut self, refused: u64) -> Option<NewEvent> {
+        let before = std::mem::replace(&mut self.reloads_refused, refused);
+        (refused > before).then(|| {
+            let text = "rules were refused here; the old ones stay in force: GET /v1/rules says why";
+            NewEvent::new(EventKind::RulesRefused, text)
+        })
+    }
+}
+
+impl ClusterWatch {
+    fn describe(&self, event: Happening) -> NewEvent {
+        let name = |node| changes::name(self.control.as_deref(), node);
+        match event {
+            Happening::Led(LeaderChange { shard, before, now, leaderless }) => {
+                let group = shard
+                    .map_or_else(|| "the control group".to_owned(), |shard| format!("shard {}", shard.0));
+                let (before, now, without) = (name(before), name(now), leaderless.millis_ceil());
+                let text = match without {
+                    0 => format!("{group} is led by {now} after {before}"),
+                    _ => format!("{group} is led by {now} after {before}; it had no leader for {without} ms"),
+                };
+                let event = NewEvent::new(EventKind::LeaderChanged, text).node(now).took(leaderless);
+                event.shard(shard.map(|shard| shard.0))
+            }
+            Happening::Reached(node) => {
+                let node = name(node);
+                NewEvent::new(EventKind::NodeReached, format!("{node} is connected")).node(node)
+            }
+            Happening::Lost(node) => {
+                let node = name(node);
+                NewEvent::new(EventKind::NodeLost, format!("the connection with {node} is gone")).node(node)
+            }
+        }
+    }
+
+    /// Returns the events for the changes since the previous control state.
+    fn follow(&mut self) -> Vec<NewEvent> {
+        let after = match &*self.phase.borrow_and_update() {
+            Phase::Member(control) => Arc::clone(control),
+            Phase::Waiting(_) => return Vec::new(),
+        };
+        let before = self.control.replace(Arc::clone(&after));
+        before.map(|before| changes::between(&before, &after)).unwrap_or_default()
+    }
+}
+
+/// A notification from the cluster.
+enum Update {
+    Event(Happening),
+    /// The subscription lagged by this many events.
+    Missed(u64),
+    /// The control group's state may have changed.
+    Phase,
+}
+
+/// Waits for the next notification. Never completes on a standalone node.
+async fn next_update(cluster_watch: &mut Option<ClusterWatch>) -> Update {
+    let Some(cluster_watch) = cluster_watch else { return std::future::pending().await };
+    tokio::select! {
+        event = cluster_watch.events.recv() => match event {
+            Ok(event) => Update::Event(event),
+            Err(RecvError::Lagged(missed)) => Update::Missed(missed),
+            Err(RecvError::Closed) => std::future::pending().await,
+        },
+        changed = cluster_watch.phase.changed() => match changed {
+            Ok(()) => Update::Phase,
+            Err(_) => std::future::pending().await,
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,105 @@
+//! The opening and the end of one stream with a sidecar.
+//!
+//! Invariant: nothing but a hello is read before the welcome, and a stream that fails ends with a status that says why.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_wire::lease::{FEATURE_LEVEL, Hello, LeaseRequest, LeaseResponse, Welcome};
+use leasehold_wire::status;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::allowed_domains::AllowedDomains;
+use super::stream::{Requests, Responses, Role, SidecarStream, malformed};
+use super::{IN_FLIGHT_PER_STREAM_MAX, NodeInfo, Owners, Shared, SubLeaser};
+
+/// How long a sidecar may take to send its hello.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the final status of a stream may wait to be written.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// See the module.
+pub(super) struct Handshake<O, L> {
+    shared: Arc<Shared<O, L>>,
+    allowed_domains: AllowedDomains,
+    requests: Requests,
+    responses: Responses,
+}
+
+impl<O: Owners, L: SubLeaser> Handshake<O, L> {
+    pub(super) const fn new(
+        shared: Arc<Shared<O, L>>,
+        allowed_domains: AllowedDomains,
+        requests: Requests,
+        responses: Responses,
+    ) -> Self {
+        Self { shared, allowed_domains, requests, responses }
+    }
+
+    /// Serves the stream to its end. `permit` counts it against the node's bound on streams.
+    pub(super) async fn run(mut self, permit: OwnedSemaphorePermit) {
+        if let Err(status) = self.serve(permit).await {
+            if status.code() == tonic::Code::InvalidArgument {
+                self.shared.meters.malformed.inc();
+            }
+            tracing::debug!(code = ?status.code(), reason = status.message(), "sidecar stream ended");
+            // The sidecar may be gone, or not reading.
+            let _ = timeout(STATUS_TIMEOUT, self.responses.send(Err(status))).await;
+        }
+    }
+
+    async fn serve(&mut self, permit: OwnedSemaphorePermit) -> Result<(), Status> {
+        let first = timeout(HELLO_TIMEOUT, self.requests.message()).await;
+        let first = first.map_err(|_| Status::deadline_exceeded("hello: not received in time"))??;
+        let Some(first) = first else { return Ok(()) };
+        let shared = Arc::clone(&self.shared);
+        match LeaseRequest::try_from(first).map_err(malformed)? {
+            LeaseRequest::Hello(hello) => {
+                let _registration = shared.names.register(hello.edge, &hello.name);
+                shared.meters.streams.inc();
+                let ended = self.welcome_and_run(&hello, Role::Primary).await;
+                shared.meters.streams.dec();
+                ended
+            }
+            LeaseRequest::DirectHello(hello) => {
+                drop(permit);
+                let full = |_| Status::unavailable("the node is at its limit on direct streams");
+                let _permit = shared.direct_streams.try_acquire().map_err(full)?;
+                self.welcome_and_run(&hello, Role::Direct).await
+            }
+            LeaseRequest::Asks(_)
+            | LeaseRequest::Bye
+            | LeaseRequest::Asked(_)
+            | LeaseRequest::Decisions(_)
+            | LeaseRequest::Later => Err(status::invalid("hello", "must be the first message of a stream")),
+        }
+    }
+
+    async fn welcome_and_run(&mut self, hello: &Hello, role: Role) -> Result<(), Status> {
+        let Hello { name, version, feature_level: level, .. } = hello;
+        tracing::debug!(name, version, level, ?role, "sidecar connected");
+        let welcome = LeaseResponse::Welcome(welcome(&self.shared.node_info, hello));
+        if self.responses.send(Ok(welcome.into())).await.is_err() {
+            return Ok(());
+        }
+        let mut stream = SidecarStream::new(
+            Arc::clone(&self.shared),
+            std::mem::take(&mut self.allowed_domains),
+            hello,
+            role,
+        );
+        stream.run(&mut self.requests, &self.responses).await
+    }
+}
+
+fn welcome(node_info: &NodeInfo, hello: &Hello) -> Welcome {
+    Welcome {
+        feature_level: hello.feature_level.min(FEATURE_LEVEL),
+        node: node_info.id(),
+        node_name: node_info.name.clone(),
+        region: node_info.region.clone(),
+        asks_max: u32::try_from(IN_FLIGHT_PER_STREAM_MAX).unwrap_or(u32::MAX),
+    }
+}

@@ -1,0 +1,132 @@
+//! Redirects requests for a global counter to the regional copy or share that the cluster keeps it in.
+//!
+//! They come from older sidecars, or from those that have not received the map yet. Invariant: the region follows from
+//! the request alone, so a request that is sent again through another node is the same request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use leasehold_limit::rules::{Rule, RuleBook, Scope};
+use leasehold_limit::{CommitMode, Consistency, Limit, RegionCopy, RegionShare};
+use leasehold_model::{Key, RulesVersion, TenantId};
+use leasehold_placement::ShareMap;
+use leasehold_shard::LimitSpec;
+use leasehold_wire::lease::{AskedLimit, Asks, What};
+
+/// The number of limits whose rules one stream caches. A full cache is cleared.
+const CACHE_MAX: usize = 1 << 10;
+
+/// See the module. One for each stream.
+#[derive(Debug, Default)]
+pub(super) struct Redirector {
+    version: RulesVersion,
+    /// The global rules with each limit. A request carries the limit's parameters, but not its rule.
+    rules: BTreeMap<(TenantId, Limit), Vec<Arc<Rule>>>,
+}
+
+impl Redirector {
+    /// Rewrites the keys and limits of `asks`. A sidecar that `knows_map` names the right keys in its resets by itself.
+    pub(super) fn redirect(&mut self, asks: &mut Asks, book: &RuleBook, map: &ShareMap, knows_map: bool) {
+        let Asks { limits, asks, .. } = asks;
+        let (sent, mut positions) = (limits.len(), BTreeMap::new());
+        let mut redirect = |key: &mut Key, position: &mut u32| {
+            let index = usize::try_from(*position).ok().filter(|&index| index < sent)?;
+            let AskedLimit { spec, scope: Scope::Global } = &limits[index] else { return None };
+            let (region, limit) = if map.is_replicated() {
+                self.copy(*key, spec, book, map)?
+            } else {
+                self.share(*key, spec, book, map)?
+            };
+            let (spec, next) = (LimitSpec { limit, ..*spec }, u32::try_from(limits.len()).ok()?);
+            *position = *positions.entry((index, region)).or_insert_with(|| {
+                limits.push(AskedLimit { spec, scope: Scope::Global });
+                next
+            });
+            *key = map.key(*key, region);
+            Some(())
+        };
+        for ask in asks {
+            match &mut ask.what {
+                What::Lease(lease) => drop(redirect(&mut lease.key, &mut lease.limit)),
+                What::Acquire(demands) | What::Preview(demands) => {
+                    for demand in demands {
+                        redirect(&mut demand.key, &mut demand.limit);
+                    }
+                }
+                What::Reset(keys) if !knows_map && map.is_replicated() => {
+                    let copies: BTreeSet<_> = keys.iter().map(|&key| map.key(key, map.home(key))).collect();
+                    keys.extend(copies);
+                }
+                What::Reset(keys) if !knows_map => {
+                    *keys = keys.iter().flat_map(|&key| map.keys(key).chain([key])).collect();
+                }
+                What::Reset(_) | What::Refund(_) | What::Later => {}
+            }
+        }
+    }
+
+    /// The region and limit of the copy to charge. `None`: the request names it already.
+    fn copy(&mut self, key: Key, spec: &LimitSpec, book: &RuleBook, map: &ShareMap) -> Option<(u8, Limit)> {
+        let limit = &spec.limit;
+        let consistency = match limit.region_copy() {
+            Some(_) if map.holds(key) => return None,
+            Some(copy) => copy.consistency(),
+            // Strict is safe for any rule. Unknown parameters belong to earlier rules, or came with the request.
+            None => self
+                .rules(spec, book)
+                .iter()
+                .filter_map(|rule| rule.consistency(limit))
+                .max_by_key(|&one| (one == Consistency::Strict, one == Consistency::Eventual))
+                .unwrap_or(if spec.version == book.version {
+                    Consistency::Eventual
+                } else {
+                    Consistency::Strict
+                }),
+        };
+        let share = limit.region_share().filter(|share| share.regions() == map.regions());
+        let region = share.map_or_else(|| map.home(key), RegionShare::region);
+        Some((region, limit.clone().with_region_copy(RegionCopy::new(region, map.regions(), consistency)?)))
+    }
+
+    /// The region and limit of the share to charge. `None`: the request names it already, or the limit is not divided.
+    fn share(&mut self, key: Key, spec: &LimitSpec, book: &RuleBook, map: &ShareMap) -> Option<(u8, Limit)> {
+        let limit = &spec.limit;
+        if limit.region_share().is_some()
+            || limit.region_copy().is_some()
+            || limit.commit_mode() == CommitMode::WriteThrough
+        {
+            return None;
+        }
+        let share = limit.clone().with_region_share(RegionShare::new(map.home(key), map.regions())?)?;
+        let has_shares = self.rules(spec, book).iter().map(|rule| rule.has_region_shares()).min();
+        has_shares.unwrap_or(spec.version != book.version).then(|| (map.home(key), share))
+    }
+
+    fn rules(&mut self, LimitSpec { tenant, limit, .. }: &LimitSpec, book: &RuleBook) -> &[Arc<Rule>] {
+        if self.version != book.version || self.rules.len() >= CACHE_MAX {
+            *self = Self { version: book.version, rules: BTreeMap::new() };
+        }
+        self.rules.entry((*tenant, limit.stored())).or_insert_with(|| {
+            let rules = book.domains.values().flat_map(|domain| &domain.rules);
+            rules
+                .filter(|rule| {
+                    rule.tenant == *tenant && rule.scope == Scope::Global && has_parameters(rule, limit)
+                })
+                .cloned()
+                .collect()
+        })
+    }
+}
+
+fn has_parameters(rule: &Rule, limit: &Limit) -> bool {
+    let overrides = rule.overrides.values().map(|other| (&other.limit, &other.escrow));
+    let mut all = [(&rule.limit, &rule.escrow)].into_iter().chain(overrides);
+    let is_like = |own: &Limit| match limit.region_share() {
+        Some(share) => own.clone().with_region_share(share).is_some_and(|own| own.counts_like(limit)),
+        None => own.counts_like(limit),
+    };
+    all.any(|(whole, escrow)| is_like(escrow.as_ref().map_or(whole, |escrow| &escrow.owner)))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,95 @@
+//! Which requests are redirected to a share.
+
+use leasehold_limit::rules::parse;
+use leasehold_limit::{Ask as Units, KeySecret};
+use leasehold_model::{Nanos, RequestId, Stamp};
+use leasehold_shard::Demand;
+use leasehold_wire::lease::Ask;
+
+use super::*;
+
+const RULES: &str = "
+domain: api
+limits:
+  - { name: plain, per: [user], limit: 100/min }
+  - { name: exact, per: [user], limit: 50/min, lease: never }
+  - { name: reserved, per: [user], limit: 9000/min, on_unavailable: local }
+  - { name: regional, per: [user], limit: 100/min, scope: region }
+  - { name: tiny, per: [user], limit: 1/min }
+overrides:
+  - { limit: exact, values: [vip], set: { limit: 70/min } }
+";
+const KEY: Key = Key { high: 7, low: 0x0001_0002_0000_0003 };
+
+fn map() -> ShareMap {
+    ShareMap::new(&[0, 1, 0, 1]).unwrap()
+}
+
+fn redirected(limits: impl Fn(&RuleBook) -> Vec<AskedLimit>, what: What, knows_shares: bool) -> Asks {
+    let domain = parse("rules", RULES, &KeySecret::new([1; 16])).unwrap();
+    let book = RuleBook::new(RulesVersion(1), vec![("rules".to_owned(), domain)]).unwrap();
+    let ask = Ask { tag: 1, id: RequestId { session: 1, seq: 1 }, budget: None, trace: None, what };
+    let mut asks = Asks { limits: limits(&book), asks: vec![ask], settled: Vec::new() };
+    Redirector::default().redirect(&mut asks, &book, &map(), knows_shares);
+    asks
+}
+
+fn check(rule: &str, user: &str) -> (Key, Option<RegionShare>) {
+    let limits = |book: &RuleBook| {
+        let attributes = [leasehold_limit::check::Attribute { name: "user", value: user.as_bytes() }];
+        let matched = book
+            .matching("api", &attributes)
+            .unwrap()
+            .into_iter()
+            .find(|one| *one.rule.name == *rule)
+            .unwrap();
+        let limit = Limit::clone(matched.owner());
+        let spec =
+            LimitSpec { tenant: matched.rule.tenant, version: book.version, since: Stamp::ZERO, limit };
+        vec![AskedLimit { spec, scope: matched.rule.scope }]
+    };
+    let demand = Demand { key: KEY, limit: 0, ask: Units::exactly(1), shadow: false };
+    let asks = redirected(limits, What::Acquire(vec![demand]), false);
+    let What::Acquire(demands) = &asks.asks[0].what else { panic!("{asks:?}") };
+    (demands[0].key, asks.limits[demands[0].limit as usize].spec.limit.region_share())
+}
+
+#[test]
+fn a_divided_limit_is_charged_to_its_home_share() {
+    assert_eq!(check("plain", "a"), (map().key(KEY, 1), RegionShare::new(1, 2)));
+}
+
+#[test]
+fn limits_with_one_owner_keep_their_counter() {
+    for (rule, user) in
+        [("exact", "a"), ("exact", "vip"), ("reserved", "a"), ("regional", "a"), ("tiny", "a")]
+    {
+        assert_eq!(check(rule, user), (KEY, None), "{rule} of {user}");
+    }
+}
+
+#[test]
+fn a_limit_that_came_with_the_request_keeps_its_counter() {
+    let limits = |book: &RuleBook| {
+        let limit =
+            Limit::new(leasehold_limit::Algorithm::TokenBucket { burst: 77 }, 77, Nanos::from_secs(60))
+                .unwrap();
+        let spec = LimitSpec {
+            tenant: book.domains["api"].rules[0].tenant,
+            version: book.version,
+            since: Stamp::ZERO,
+            limit,
+        };
+        vec![AskedLimit { spec, scope: Scope::Global }]
+    };
+    let what = What::Acquire(vec![Demand { key: KEY, limit: 0, ask: Units::exactly(1), shadow: false }]);
+    assert_eq!(redirected(limits, what.clone(), false).asks[0].what, what);
+}
+
+#[test]
+fn a_reset_by_an_older_sidecar_reaches_every_share() {
+    let reset =
+        |knows_shares| redirected(|_| Vec::new(), What::Reset(vec![KEY]), knows_shares).asks.remove(0).what;
+    assert_eq!(reset(false), What::Reset(vec![map().key(KEY, 0), map().key(KEY, 1), KEY]));
+    assert_eq!(reset(true), What::Reset(vec![KEY]));
+}

@@ -1,0 +1,435 @@
+//! The event loop of one sidecar stream, after the handshake.
+//!
+//! Invariants: a sidecar that exceeds the announced limit on in-flight requests is disconnected. Responses are written as
+//! they complete, batched into one message. The end of the stream undoes no request: the owner applies it and caches the
+//! reply for a retry.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use leasehold_decide::{ProposeError, Region, top_keys};
+use leasehold_lease::EdgeId;
+use leasehold_lease::recall::Notice;
+use leasehold_model::NodeId;
+use leasehold_shard::Reply;
+use leasehold_wire::lease::{
+    Answer, AskedKey, Asks, COPIES_LEVEL, DIRECT_LEVEL, Hello, LeaseProtoError, LeaseRequest, LeaseResponse,
+    Outcome, SHARES_LEVEL, Unanswered, What,
+};
+use leasehold_wire::proto::leasehold::v1 as proto;
+use leasehold_wire::status;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::time::{Instant, sleep_until};
+use tonic::{Status, Streaming};
+use tracing::Instrument as _;
+
+use crate::clock;
+
+use super::allowed_domains::AllowedDomains;
+use super::plan::{Context, Sessions, Work, plan, single_check};
+use super::redirector::Redirector;
+use super::relay::NOTICES_MAX;
+use super::rule_messages::RuleMessages;
+use super::traces::Traces;
+use super::{IN_FLIGHT_PER_STREAM_MAX, Owners, Shared, SubLeaser, TIMEOUT_MAX};
+
+/// How long a stream stays open after shutdown begins, so that its requests are answered.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The total [`weight`] of one message of responses, far below a sidecar's limit on message size.
+const MESSAGE_WEIGHT_MAX: usize = 8 << 10;
+
+/// Caps a key's sample count in one report: more than any sidecar can serve, and low enough that sums do not overflow.
+const SAMPLES_MAX: u64 = 1 << 32;
+
+pub(super) type Requests = Streaming<proto::LeaseRequest>;
+pub(super) type Responses = mpsc::Sender<Result<proto::LeaseResponse, Status>>;
+type WorkFuture = Pin<Box<dyn Future<Output = Done> + Send>>;
+
+/// The responses of a finished work item, with the permits of its requests.
+struct Done {
+    answers: Vec<Answer>,
+    _permits: Arc<OwnedSemaphorePermit>,
+}
+
+/// What a stream is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// Everything: rules, leases, notices and checks. A sidecar has one.
+    Primary,
+    /// Only the checks of the shards that this node leads.
+    Direct,
+}
+
+pub(super) fn malformed(error: LeaseProtoError) -> Status {
+    let (field, problem) = error.parts();
+    status::invalid(&field, &problem)
+}
+
+/// See the module.
+pub(super) struct SidecarStream<O, L> {
+    shared: Arc<Shared<O, L>>,
+    allowed_domains: AllowedDomains,
+    edge: EdgeId,
+    sessions: Sessions,
+    redirector: Redirector,
+    level: u32,
+    role: Role,
+    in_flight: FuturesUnordered<WorkFuture>,
+    /// The number of requests whose response has not been written.
+    pending: usize,
+    /// Responses waiting to be written.
+    answers: VecDeque<Answer>,
+    /// Notices waiting to be written.
+    notices: Vec<Notice>,
+    /// Shard leaders waiting to be written.
+    leaders: Option<Vec<Option<NodeId>>>,
+    /// The unsent remainder of a rule set.
+    rules: Option<RuleMessages>,
+    /// There are newer rules than those written, or being written.
+    rules_due: bool,
+    /// A `GoAway` is waiting to be written.
+    go_away: bool,
+    /// The sidecar will send no more requests.
+    requests_ended: bool,
+    /// During shutdown, when the stream is closed at the latest.
+    drain_deadline: Option<Instant>,
+}
+
+impl<O: Owners, L: SubLeaser> SidecarStream<O, L> {
+    pub(super) fn new(
+        shared: Arc<Shared<O, L>>,
+        mut allowed_domains: AllowedDomains,
+        hello: &Hello,
+        role: Role,
+    ) -> Self {
+        allowed_domains.derive_tenants(&shared.rules.secret());
+        Self {
+            shared,
+            allowed_domains,
+            edge: hello.edge,
+            sessions: Sessions::default(),
+            redirector: Redirector::default(),
+            level: hello.feature_level,
+            role,
+            in_flight: FuturesUnordered::new(),
+            pending: 0,
+            answers: VecDeque::new(),
+            notices: Vec::new(),
+            leaders: None,
+            rules: None,
+            rules_due: false,
+            go_away: false,
+            requests_ended: false,
+            drain_deadline: None,
+        }
+    }
+
+    /// Serves the stream to its end. An error is its status.
+    pub(super) async fn run(&mut self, requests: &mut Requests, responses: &Responses) -> Result<(), Status> {
+        let (draining, is_primary) = (self.shared.draining.clone(), self.role == Role::Primary);
+        let (mut rules, mut leaders) = (self.shared.rules.changes(), self.shared.leaders.subscribe());
+        let mut became_slow = self.shared.became_slow.subscribe();
+        rules.mark_changed();
+        if !leaders.borrow().is_empty() {
+            leaders.mark_changed();
+        }
+        let takes_leaders = is_primary && self.level >= DIRECT_LEVEL;
+        // A subscription replaces the sidecar's earlier one, so a direct stream gets a closed channel.
+        let mut notices =
+            if is_primary { self.shared.relay.subscribe(self.edge) } else { mpsc::channel(1).1 };
+        while !self.is_finished() {
+            let takes_notices = self.notices.is_empty();
+            let writes = self.has_output();
+            let drain_deadline = self.drain_deadline;
+            let drain_expired = async {
+                match drain_deadline {
+                    Some(until) => sleep_until(until).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                request = requests.message(), if !self.requests_ended => match request? {
+                    Some(request) => self.handle_message(request.try_into().map_err(malformed)?)?,
+                    None => self.requests_ended = true,
+                },
+                Some(done) = self.in_flight.next(), if !self.in_flight.is_empty() => self.finish(done),
+                permit = responses.reserve(), if writes => match (permit, self.next_message()) {
+                    (Ok(permit), Some(message)) => permit.send(Ok(message.into())),
+                    (Ok(_), None) => {}
+                    // The sidecar has disconnected.
+                    (Err(_), _) => return Ok(()),
+                },
+                1.. = notices.recv_many(&mut self.notices, NOTICES_MAX), if takes_notices => {}
+                Ok(()) = rules.changed() => {
+                    rules.mark_unchanged();
+                    self.allowed_domains.derive_tenants(&self.shared.rules.secret());
+                    self.rules_due = is_primary;
+                }
+                Ok(()) = leaders.changed(), if takes_leaders => self.leaders = Some(leaders.borrow().clone()),
+                Ok(()) = became_slow.changed(), if is_primary => self.go_away = true,
+                () = draining.cancelled(), if drain_deadline.is_none() => {
+                    self.go_away = true;
+                    self.drain_deadline = Some(Instant::now() + DRAIN_TIMEOUT);
+                }
+                () = drain_expired => return Err(Status::unavailable("the node is shutting down; try another one")),
+                // The sidecar may disconnect while there is nothing to write.
+                () = responses.closed() => return Ok(()),
+            }
+        }
+        Ok(())
+    }
+
+    fn is_finished(&self) -> bool {
+        self.requests_ended && self.in_flight.is_empty() && self.answers.is_empty()
+    }
+
+    fn handle_message(&mut self, request: LeaseRequest) -> Result<(), Status> {
+        match request {
+            LeaseRequest::Asks(asks) => self.handle_requests(asks),
+            LeaseRequest::Bye => {
+                self.requests_ended = true;
+                Ok(())
+            }
+            LeaseRequest::Hello(_) | LeaseRequest::DirectHello(_) => {
+                Err(status::invalid("hello", "already received on this stream"))
+            }
+            LeaseRequest::Asked(keys) => {
+                self.record_hot_keys(keys);
+                Ok(())
+            }
+            LeaseRequest::Decisions(mut report) => {
+                report.rules.retain(|((domain, _), _)| self.allowed_domains.has(domain));
+                self.shared.meters.decisions.lock().add(report);
+                Ok(())
+            }
+            LeaseRequest::Later => Ok(()),
+        }
+    }
+
+    /// Records the sidecar's sample of hot keys. Ignores unknown rules and domains that it may not use.
+    fn record_hot_keys(&self, keys: Vec<AskedKey>) {
+        let Some(active) = self.shared.rules.active() else { return };
+        for AskedKey { domain, rule, key, drawn, refused } in keys {
+            let rules = active.book.domains.get(&*domain).filter(|_| self.allowed_domains.has(&domain));
+            let named = rules.and_then(|domain| domain.rules.iter().find(|known| *known.name == *rule));
+            let Some(named) = named else { continue };
+            let (domain, rule) = (Arc::clone(&named.domain), Arc::clone(&named.name));
+            let (drawn, refused) = (drawn.min(SAMPLES_MAX), refused.min(SAMPLES_MAX));
+            self.shared
+                .top_keys
+                .hear(clock::boot(), &top_keys::AskedKey { domain, rule, key, drawn, refused });
+        }
+    }
+
+    fn handle_requests(&mut self, mut asks: Asks) -> Result<(), Status> {
+        let active = self.shared.rules.active();
+        self.allowed_domains.check(&asks, active.as_ref())?;
+        if let Some(active) = &active
+            && let Some(map) = active.region.as_ref().and_then(Region::share_map)
+        {
+            self.redirector.redirect(
+                &mut asks,
+                &active.book,
+                map,
+                self.level >= if map.is_replicated() { COPIES_LEVEL } else { SHARES_LEVEL },
+            );
+        }
+        for settled in &asks.settled {
+            self.sessions.note(*settled);
+            self.shared.sub_leaser.settled(*settled);
+        }
+        let count = asks.asks.len();
+        if self.pending + count > IN_FLIGHT_PER_STREAM_MAX {
+            let text = format!(
+                "asks: more than {IN_FLIGHT_PER_STREAM_MAX} requests are in flight; wait for responses"
+            );
+            return Err(Status::resource_exhausted(text));
+        }
+        self.pending += count;
+        self.count(&asks);
+        self.answer_locally(&mut asks);
+        if asks.asks.is_empty() {
+            return Ok(());
+        }
+        let permits = u32::try_from(asks.asks.len()).unwrap_or(u32::MAX);
+        let Ok(permits) = Arc::clone(&self.shared.request_permits).try_acquire_many_owned(permits) else {
+            let overloaded = |tag| unanswered(tag, Unanswered::Overloaded);
+            self.answer(asks.asks.iter().map(|ask| overloaded(ask.tag)).collect());
+            return Ok(());
+        };
+        self.start_work(asks, Arc::new(permits));
+        Ok(())
+    }
+
+    /// Answers and removes the checks that need no waiting.
+    fn answer_locally(&mut self, Asks { limits, asks, .. }: &mut Asks) {
+        asks.retain(|ask| {
+            let reply = single_check(ask, limits, &self.sessions)
+                .and_then(|(spec, demand)| self.shared.owners.check_locally(spec, demand, ask.id));
+            let Some(reply) = reply else { return true };
+            self.answers.push_back(Answer { tag: ask.tag, outcome: outcome(reply) });
+            false
+        });
+    }
+
+    fn start_work(&mut self, asks: Asks, permits: Arc<OwnedSemaphorePermit>) {
+        let shared = Arc::clone(&self.shared);
+        let context = Context {
+            edge: self.edge,
+            shards: shared.owners.shards(),
+            reset: shared.node_info.reset,
+            timeout_max: TIMEOUT_MAX,
+            serves: &|key, scope| shared.sub_leaser.serves(key, scope),
+        };
+        let traces = Traces::of(&asks);
+        let (work, answers) = plan(asks, &self.sessions, &context);
+        self.answer(answers);
+        for item in work {
+            let (shared, permits) = (Arc::clone(&self.shared), Arc::clone(&permits));
+            let mut spans = traces.spans(item.tags());
+            self.in_flight.push(Box::pin(async move {
+                let answers = execute(&shared, item).instrument(spans.take_first()).await;
+                Done { answers, _permits: permits }
+            }));
+        }
+    }
+
+    /// Queues the responses of every finished work item, so that they share one message.
+    fn finish(&mut self, done: Done) {
+        self.answer(done.answers);
+        while let Some(Some(done)) = self.in_flight.next().now_or_never() {
+            self.answer(done.answers);
+        }
+    }
+
+    fn answer(&mut self, answers: Vec<Answer>) {
+        let meters = &self.shared.meters;
+        for answer in answers {
+            match &answer.outcome {
+                Outcome::Leased { leased, .. } => {
+                    meters.grants.inc_by(leased.lease.is_some().into());
+                    meters.granted_units.inc_by(leased.granted);
+                    meters.sync_units.inc_by(leased.sync);
+                }
+                Outcome::Unanswered(_) => drop(meters.unanswered.inc()),
+                Outcome::Acquired(_) | Outcome::Refunded(_) | Outcome::Reset(_) | Outcome::Refused(_) => {}
+            }
+            self.answers.push_back(answer);
+        }
+    }
+
+    fn count(&self, asks: &Asks) {
+        let leases = asks.asks.iter().filter(|ask| matches!(ask.what, What::Lease(_))).count();
+        let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
+        self.shared.meters.lease_requests.inc_by(count(leases));
+        self.shared.meters.exact.inc_by(count(asks.asks.len() - leases));
+    }
+
+    fn has_output(&self) -> bool {
+        !self.notices.is_empty()
+            || !self.answers.is_empty()
+            || self.go_away
+            || self.leaders.is_some()
+            || self.rules_due
+            || self.rules.is_some()
+    }
+
+    /// Notices and answers first: requests wait for both.
+    fn next_message(&mut self) -> Option<LeaseResponse> {
+        if !self.notices.is_empty() {
+            return Some(LeaseResponse::Notices(std::mem::take(&mut self.notices)));
+        }
+        if !self.answers.is_empty() {
+            return Some(LeaseResponse::Answers(self.next_answers()));
+        }
+        if std::mem::take(&mut self.go_away) {
+            return Some(LeaseResponse::GoAway);
+        }
+        if let Some(leaders) = self.leaders.take() {
+            return Some(LeaseResponse::ShardLeaders(leaders));
+        }
+        if self.rules.is_none() && std::mem::take(&mut self.rules_due) {
+            let home = self.shared.owners.home();
+            let active = self.shared.rules.active();
+            let secret = self.shared.rules.secret();
+            self.rules = active.map(|active| {
+                RuleMessages::new(active, &secret, home, self.allowed_domains.clone()).at_level(self.level)
+            });
+        }
+        let message = self.rules.as_mut().map(RuleMessages::next);
+        self.rules.take_if(|rule_messages| rule_messages.is_finished());
+        message
+    }
+
+    /// Removes as many responses as fit into one message.
+    fn next_answers(&mut self) -> Vec<Answer> {
+        let (mut parts, mut count) = (0, 0);
+        for answer in &self.answers {
+            parts += weight(&answer.outcome);
+            if count > 0 && parts > MESSAGE_WEIGHT_MAX {
+                break;
+            }
+            count += 1;
+        }
+        self.pending -= count;
+        self.answers.drain(..count).collect()
+    }
+}
+
+fn weight(outcome: &Outcome) -> usize {
+    1 + match outcome {
+        Outcome::Acquired(acquired) => acquired.decisions.len(),
+        Outcome::Refunded(units) => units.len(),
+        Outcome::Leased { .. } | Outcome::Reset(_) | Outcome::Refused(_) | Outcome::Unanswered(_) => 0,
+    }
+}
+
+async fn execute<O: Owners, L: SubLeaser>(shared: &Shared<O, L>, work: Work) -> Vec<Answer> {
+    let now = Instant::now();
+    match work {
+        Work::Apply { tags, batch, timeout } => {
+            let replies = shared.owners.apply(batch, now + timeout).await;
+            answers(&tags, replies)
+        }
+        Work::Preview { tag, limits, acquire, timeout } => {
+            let reply = shared.owners.peek(limits, acquire, now + timeout).await;
+            answers(&[tag], reply.map(|reply| vec![reply]))
+        }
+        Work::SubLease { tag, ask, timeout } => {
+            vec![Answer { tag, outcome: shared.sub_leaser.sub_lease(ask, now + timeout).await }]
+        }
+    }
+}
+
+fn answers(tags: &[u64], replies: Result<Vec<Reply>, ProposeError>) -> Vec<Answer> {
+    match replies {
+        Ok(replies) if replies.len() == tags.len() => {
+            let tagged = tags.iter().zip(replies);
+            tagged.map(|(&tag, reply)| Answer { tag, outcome: outcome(reply) }).collect()
+        }
+        Ok(_) | Err(ProposeError::Unreachable) => {
+            tags.iter().map(|&tag| unanswered(tag, Unanswered::Unreachable)).collect()
+        }
+        Err(ProposeError::Overloaded(_)) => {
+            tags.iter().map(|&tag| unanswered(tag, Unanswered::Overloaded)).collect()
+        }
+    }
+}
+
+fn outcome(reply: Reply) -> Outcome {
+    match reply {
+        Reply::Leased(leased) => Outcome::Leased { leased, slot_parts: 1 },
+        Reply::Acquired(acquired) => Outcome::Acquired(acquired),
+        Reply::Refunded(units) => Outcome::Refunded(units),
+        Reply::Reset(held) => Outcome::Reset(held),
+        Reply::Refused(refusal) => Outcome::Refused(refusal),
+    }
+}
+
+const fn unanswered(tag: u64, why: Unanswered) -> Answer {
+    Answer { tag, outcome: Outcome::Unanswered(why) }
+}

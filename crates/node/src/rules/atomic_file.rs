@@ -1,0 +1,65 @@
+//! Writes and removes files atomically: a reader sees the old text or the new, even after a crash.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use leasehold_front::AdminError;
+
+/// Writes and syncs a temporary file, renames it to `path`, and syncs the folder.
+pub(super) fn write(path: &Path, text: &str) -> Result<(), AdminError> {
+    let temp_path = temp_path(path);
+    replace(path, &temp_path, text).map_err(|error| {
+        // Best effort: a hidden file that stays behind is never read.
+        drop(fs::remove_file(&temp_path));
+        admin_error("writing", path, &error)
+    })
+}
+
+/// Removes the file at `path`, and syncs the folder.
+pub(super) fn remove(path: &Path) -> Result<(), AdminError> {
+    let removed = check_writable(path)
+        .and_then(|()| fs::remove_file(path))
+        .and_then(|()| File::open(folder(path))?.sync_all());
+    removed.map_err(|error| admin_error("removing", path, &error))
+}
+
+fn admin_error(action: &str, path: &Path, error: &io::Error) -> AdminError {
+    let message = format!("{action} {}: {error}", path.display());
+    let forbidden = [io::ErrorKind::PermissionDenied, io::ErrorKind::ReadOnlyFilesystem];
+    if forbidden.contains(&error.kind()) {
+        AdminError::ReadOnly(message)
+    } else {
+        AdminError::Failed(message)
+    }
+}
+
+/// A read-only file is neither replaced nor removed, even if the folder's permissions allow it.
+fn check_writable(path: &Path) -> io::Result<()> {
+    if fs::metadata(path)?.permissions().readonly() {
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the file is read-only"));
+    }
+    Ok(())
+}
+
+fn replace(path: &Path, temp_path: &Path, text: &str) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(temp_path)?;
+    if let Ok(old) = fs::metadata(path) {
+        check_writable(path)?;
+        file.set_permissions(old.permissions())?;
+    }
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(temp_path, path)?;
+    File::open(folder(path))?.sync_all()
+}
+
+/// The name is hidden, so the watcher skips it. It can be fixed, because there is one writer at a time.
+fn temp_path(path: &Path) -> PathBuf {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    folder(path).join(format!(".{name}.leasehold-tmp"))
+}
+
+fn folder(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}

@@ -1,0 +1,152 @@
+//! Sends rule changes to where the rules are stored: a standalone node's files, or the control group.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_cluster::{Cluster, Phase};
+use leasehold_control::{Command, Refusal, Reply, RulesChange};
+use leasehold_front::AdminError;
+use leasehold_limit::rules::Domain;
+use leasehold_model::RulesVersion;
+use tokio::time::{Instant, timeout};
+
+use super::{ClusterRules, FileRules, RulesInForce, Source};
+use crate::admin::commands;
+
+/// The timeout for committing a rule change. After it, the operator is told that the outcome is unknown.
+pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a response waits for this node to activate committed rules; other nodes take about as long. After it, the change
+/// is reported as successful anyway.
+const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Where a node's rules are stored.
+#[derive(Clone, Debug)]
+pub(crate) enum RuleStore {
+    /// Files that this node reads and writes.
+    Files(Arc<FileRules>),
+    /// The cluster, whose rules this node follows.
+    Cluster { rules: Arc<ClusterRules>, cluster: Cluster },
+}
+
+impl RuleStore {
+    pub(crate) fn in_force(&self) -> &Arc<RulesInForce> {
+        match self {
+            Self::Files(files) => files.in_force(),
+            Self::Cluster { rules, .. } => rules.in_force(),
+        }
+    }
+
+    /// Validates and activates one domain's rules. With `expected`, only if that is the active version.
+    pub(crate) async fn put(
+        &self,
+        text: &str,
+        expected: Option<RulesVersion>,
+        by: &str,
+    ) -> Result<RulesVersion, AdminError> {
+        match self {
+            Self::Files(files) => {
+                let text = text.to_owned();
+                change_files(Arc::clone(files), move |files| files.put(&text, expected)).await
+            }
+            Self::Cluster { rules, cluster } => {
+                let (in_force, text) = (Arc::clone(rules.in_force()), text.to_owned());
+                // The largest file takes far longer to parse than a check may wait for this thread.
+                let parsed = blocking(move || in_force.parse(&text).map_err(AdminError::Invalid)).await?;
+                if let Some(mistake) = parsed.unsupported_at(feature_level(cluster)?) {
+                    return Err(AdminError::Invalid(vec![mistake.clone()]));
+                }
+                let Domain { name, source, .. } = parsed;
+                let change = RulesChange { domain: name, text: Some(source), expected, by: by.into() };
+                change_cluster(rules, cluster, change).await
+            }
+        }
+    }
+
+    /// Replaces all rules of a standalone node whose rules are pushed.
+    pub(crate) async fn replace(&self, texts: Vec<(String, String)>) -> Result<(), AdminError> {
+        match self.clone() {
+            Self::Files(files) if *files.source() == Source::Pushed => {
+                blocking(move || files.replace(texts)).await
+            }
+            Self::Files(_) | Self::Cluster { .. } => Err(AdminError::ReadOnly(
+                "only a standalone node that was started for it takes pushed rules".to_owned(),
+            )),
+        }
+    }
+
+    /// Removes one domain's rules. With `expected`, only if that is the active version.
+    pub(crate) async fn remove(
+        &self,
+        domain: &str,
+        expected: Option<RulesVersion>,
+        by: &str,
+    ) -> Result<RulesVersion, AdminError> {
+        match self {
+            Self::Files(files) => {
+                let domain = domain.to_owned();
+                change_files(Arc::clone(files), move |files| files.remove(&domain, expected)).await
+            }
+            Self::Cluster { rules, cluster } => {
+                rules.in_force().require_domain(domain)?;
+                let change = RulesChange { domain: domain.into(), text: None, expected, by: by.into() };
+                change_cluster(rules, cluster, change).await
+            }
+        }
+    }
+}
+
+async fn change_files(
+    files: Arc<FileRules>,
+    change: impl FnOnce(&FileRules) -> Result<RulesVersion, AdminError> + Send + 'static,
+) -> Result<RulesVersion, AdminError> {
+    blocking(move || change(&files)).await
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, AdminError> + Send + 'static,
+) -> Result<T, AdminError> {
+    let changed = leasehold_task::spawn_blocking(work).await;
+    let interrupted = |_| Err(AdminError::Failed("the write was interrupted; read the rules".to_owned()));
+    changed.unwrap_or_else(interrupted)
+}
+
+/// The level only rises, so a stale reading can refuse a text but never admit one too early.
+fn feature_level(cluster: &Cluster) -> Result<u32, AdminError> {
+    match &*cluster.phase().borrow() {
+        Phase::Member(control) => Ok(control.feature_level()),
+        Phase::Waiting(why) => Err(AdminError::Unavailable(format!("{why}; nothing was changed"))),
+    }
+}
+
+async fn change_cluster(
+    rules: &ClusterRules,
+    cluster: &Cluster,
+    change: RulesChange,
+) -> Result<RulesVersion, AdminError> {
+    if rules.follower.get().is_some() {
+        let why = "this node runs with --follow-rules; edit the rule files of a majority of the nodes";
+        return Err(AdminError::ReadOnly(why.to_owned()));
+    }
+    let expected = change.expected;
+    let accepted = cluster.command(Command::Rules(change), Instant::now() + COMMIT_TIMEOUT).await;
+    match accepted.map_err(commands::unanswered)? {
+        Reply::Rules(version) => {
+            follow(rules, version).await;
+            Ok(version)
+        }
+        Reply::Refused(Refusal::RulesConflict(current)) => {
+            Err(AdminError::Conflict { expected: expected.unwrap_or(current), current })
+        }
+        reply @ (Reply::Done | Reply::Map(_) | Reply::Refused(_)) => Err(commands::reply_error(reply)),
+    }
+}
+
+/// Waits until this node has processed `version` or a later one.
+async fn follow(rules: &ClusterRules, version: RulesVersion) {
+    let mut followed = rules.followed();
+    let arrived = followed.wait_for(|followed| followed.is_some_and(|followed| followed >= version));
+    if timeout(ACTIVATION_TIMEOUT, arrived).await.is_err() {
+        tracing::warn!(%version, "this node does not follow the cluster's rules yet");
+    }
+}
