@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::framing::{Framing, Response};
 use crate::protocol::{Tally, Template};
 use crate::rows::{Load, Pace};
+use crate::rules::Kind;
 
 /// An open loop wakes a connection at most this often; faster requests leave together.
 const TICK_MIN: Duration = Duration::from_millis(1);
@@ -43,13 +44,13 @@ struct Connection {
     index: u32,
     stream: TcpStream,
     framing: Framing,
-    template: Template,
+    templates: Vec<Template>,
     rng: SmallRng,
     input: Vec<u8>,
     output: Vec<u8>,
     next_request: u32,
-    /// When each request in flight was due, by its number.
-    in_flight: BTreeMap<u32, Instant>,
+    /// When each request in flight was due, by its number. `None` for a report.
+    in_flight: BTreeMap<u32, Option<Instant>>,
 }
 
 impl Generator {
@@ -66,7 +67,7 @@ impl Generator {
                 index,
                 stream,
                 framing: load.protocol.framing(&mut output),
-                template: Template::new(&load),
+                templates: Template::all(&load),
                 rng: SmallRng::seed_from_u64(index.into()),
                 input: Vec::with_capacity(READ_BYTES),
                 output,
@@ -132,7 +133,10 @@ impl Connection {
                 if is_over || due > now || self.in_flight.len() >= window || !self.framing.has_room() {
                     break is_over;
                 }
-                let request = self.template.fill(|| match pace {
+                let turn = self.next_request as usize % self.templates.len();
+                let due = (!self.templates[turn].is_report).then_some(due);
+                let request = self.templates[turn].fill(|| match pace {
+                    _ if self.load.rule.kind == Kind::Given => zipf(keys, self.rng.random()),
                     Pace::Fill => fill_keys.next().unwrap_or_else(|| self.rng.random_range(0..keys)),
                     Pace::Closed | Pace::Open(_) => self.rng.random_range(0..keys),
                 });
@@ -165,7 +169,7 @@ impl Connection {
             };
             // A stream may be reset after its response.
             let Some(due) = due else { return Ok(()) };
-            run.latencies.push(now - due);
+            run.latencies.extend(due.map(|due| now - due));
             self.load.protocol.count(body, self.load.batch, &mut run.tally)
         };
         let mut consumed = 0;
@@ -175,6 +179,12 @@ impl Connection {
         self.input.drain(..consumed);
         Ok(())
     }
+}
+
+/// A key whose probability is about inverse to its rank, from a `uniform` number below 1.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "between 1 and `keys`")]
+fn zipf(keys: u32, uniform: f64) -> u32 {
+    f64::from(keys).powf(uniform) as u32
 }
 
 /// A periodic kernel timer. Tokio's timers are up to a millisecond late, which would count as the server's latency.

@@ -4,7 +4,8 @@ use crate::report::Figure::{
     self, BytesPerKey, Cores, CpuUs, FloodRate, LogEntries, P50Ms, P99Ms, Rate, StallMs,
 };
 use crate::report::Results;
-use crate::rows::FLOOD_RATE;
+use crate::rows::{FLOOD_RATE, name};
+use crate::rules::{COMPARED, Kind};
 
 #[derive(Clone, Copy, Debug)]
 enum Relation {
@@ -73,6 +74,16 @@ fn goals() -> Vec<Goal> {
             (StallMs, AtMost, 5.0, None),
         ],
     );
+    for rule in COMPARED {
+        let factor = if matches!(rule.kind, Kind::Plan(_) | Kind::Given) { 2.0 } else { 1.25 };
+        add(&[name("rules", rule)], &[(CpuUs, AtMost, factor, Some("tail/nodes"))]);
+        add(&[name("steady", rule), name("via", rule)], &[(P99Ms, Under, 5.0, None)]);
+    }
+    add(&["hot/ratelimit-file"], &[(CpuUs, AtMost, 1.25, Some("hot/nodes"))]);
+    add(&["rules/ratelimit"], &[(Rate, AtLeast, 2.0, Some("peers/ratelimit"))]);
+    add(&["tail/nodes"], &[(Rate, AtLeast, 1.0, Some("peers/gubernator"))]);
+    add(&["rules/plan"], &[(Rate, AtLeast, 1.0, Some("peers/gubernator-plan"))]);
+    add(&["commit/nodes"], &[(Cores, AtMost, 0.5, Some("commit/old"))]);
     goals
 }
 

@@ -11,6 +11,7 @@ mod measure;
 mod protocol;
 mod report;
 mod rows;
+mod rules;
 mod servers;
 
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ use clap::Parser;
 use report::{Results, RowResult};
 use rows::Row;
 
-/// Measures Leasehold beside Redis, throttlecrab and empty services.
+/// Measures Leasehold beside Redis, envoyproxy/ratelimit, Gubernator, throttlecrab and empty services.
 #[derive(Debug, Parser)]
 #[command(name = "just bench")]
 struct Options {
@@ -42,12 +43,21 @@ struct Options {
     /// The folder with the `leasehold` binary. Default: the build that this program is part of.
     #[arg(long, env = "PROGRAMS")]
     programs: Option<PathBuf>,
-    /// The `leasehold` binary of release 0.1.0 (commit 196f4fa), for the row `exact/old`.
+    /// The `leasehold` binary of an older release: commit 196f4fa for the row `exact/old`, 5b55da0 for `commit/old`.
     #[arg(long, env = "OLD")]
     old: Option<PathBuf>,
-    /// A folder to look in for redis-server and throttlecrab-server before PATH.
+    /// A folder to look in for redis-server, ratelimit, gubernator and throttlecrab-server before PATH.
     #[arg(long, env = "PEERS_BIN")]
     peers: Option<PathBuf>,
+    /// A rule file over the attributes `user` and `path`, for the rows called `given`.
+    #[arg(long)]
+    rules: Option<PathBuf>,
+    /// Use mTLS between nodes, and from the sidecar to them.
+    #[arg(long)]
+    mtls: bool,
+    /// Make each disk sync of the nodes take this much longer.
+    #[arg(long)]
+    sync_delay_ms: Option<u32>,
     /// Where servers keep their data; its disk decides what a sync costs. Default: beside this program.
     #[arg(long, env = "BENCH_DIR")]
     dir: Option<PathBuf>,
@@ -72,7 +82,7 @@ fn main() -> Result<()> {
     // Rows take turns, so that a machine that slows down affects all of them alike.
     for round in 1..=options.rounds {
         for row in &rows {
-            let result = match servers::missing(row.server, &options) {
+            let result = match servers::missing(row, &options) {
                 Some(program) => RowResult::Skipped(program),
                 None => match runtime.block_on(measure::run(row, &options)) {
                     Ok(sample) => RowResult::Measured(vec![sample]),

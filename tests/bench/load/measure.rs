@@ -11,6 +11,7 @@ use crate::generator::{Generator, Run};
 use crate::protocol::Protocol;
 use crate::report::{Figure, Sample};
 use crate::rows::{Load, Pace, Row, Scenario};
+use crate::rules::Kind;
 use crate::servers::Servers;
 
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -58,7 +59,11 @@ async fn plain(row: &Row, servers: &Servers, options: &Options) -> Result<Sample
         ensure!(attached.wait()?.success(), "the command of --attach failed");
     }
     let run = run?;
-    ensure!(run.tally.denied == 0, "{} checks were denied; use fewer --seconds", run.tally.denied);
+    ensure!(
+        run.tally.denied == 0 || row.load.rule.kind == Kind::Given,
+        "{} checks were denied; use fewer --seconds",
+        run.tally.denied
+    );
     Ok(Sample::from([
         (Figure::Rate, run.decisions_per_s()),
         (Figure::CpuUs, cpu_s * 1e6 / run.tally.decided() as f64),

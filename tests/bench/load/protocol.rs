@@ -10,7 +10,8 @@ use leasehold_wire::proto::leasehold::v1;
 use leasehold_wire::rls::DEGRADED_HEADER;
 
 use crate::framing::{Framing, Http2};
-use crate::rows::{Load, Rule};
+use crate::rows::Load;
+use crate::rules::{DAILY, Kind, OVERALL, Rule};
 
 /// Every key has this length. Its digits are overwritten for each request.
 const KEY: &str = "caller-00000000";
@@ -41,6 +42,7 @@ pub(crate) enum Protocol {
     /// `POST /v1/check`.
     Http,
     Redis,
+    Gubernator,
     ThrottlecrabGrpc,
     ThrottlecrabHttp,
 }
@@ -60,20 +62,58 @@ pub(crate) struct Template {
     bytes: Vec<u8>,
     /// Where each key ends.
     key_ends: Vec<usize>,
+    /// Whether each of those is another key.
+    is_batch: bool,
+    /// Nobody waits for a report, so its latency does not count.
+    pub(crate) is_report: bool,
+}
+
+/// What tells the requests of one load apart, besides their keys.
+#[derive(Clone, Copy, Debug)]
+enum Call {
+    Check,
+    Path(&'static str),
+    Peek,
+    Report,
 }
 
 impl Template {
-    pub(crate) fn new(load: &Load) -> Self {
-        let bytes = encode(load);
+    /// The requests of a load, which take turns.
+    pub(crate) fn all(load: &Load) -> Vec<Self> {
+        let path = |nth| {
+            if nth == 1 {
+                "/login"
+            } else if nth % 20 == 0 {
+                "/chat"
+            } else {
+                "/"
+            }
+        };
+        let calls = match load.rule.kind {
+            Kind::PostPaid => vec![Call::Peek, Call::Report],
+            Kind::Given => (0..200).map(|nth| Call::Path(path(nth))).collect(),
+            Kind::Single(_) | Kind::RatelimitFile | Kind::Plan(_) => vec![Call::Check],
+        };
+        calls.into_iter().map(|call| Self::new(load, call)).collect()
+    }
+
+    fn new(load: &Load, call: Call) -> Self {
+        let bytes = encode(load, call);
         let windows = bytes.windows(KEY.len()).enumerate();
         let key_ends = windows.filter(|(_, text)| *text == KEY.as_bytes()).map(|(at, _)| at + KEY.len());
-        Self { key_ends: key_ends.collect(), bytes }
+        Self {
+            key_ends: key_ends.collect(),
+            bytes,
+            is_batch: load.batch > 1,
+            is_report: matches!(call, Call::Report),
+        }
     }
 
     /// The request with the next keys.
     pub(crate) fn fill(&mut self, mut next_key: impl FnMut() -> u32) -> &[u8] {
+        let only = (!self.is_batch).then(&mut next_key);
         for &end in &self.key_ends {
-            let mut key = next_key();
+            let mut key = only.unwrap_or_else(&mut next_key);
             for digit in self.bytes[end - KEY_DIGITS..end].iter_mut().rev() {
                 *digit = b'0' + (key % 10) as u8;
                 key /= 10;
@@ -83,21 +123,29 @@ impl Template {
     }
 }
 
-fn encode(load: &Load) -> Vec<u8> {
+fn encode(load: &Load, call: Call) -> Vec<u8> {
     let Rule { domain, count, period_s, .. } = load.rule;
     match load.protocol {
         Protocol::Rls => {
-            let entries = vec![Entry { key: "key".to_owned(), value: KEY.to_owned() }];
-            let descriptors = vec![RateLimitDescriptor { entries, ..RateLimitDescriptor::default() }];
+            let entry = |key: &str, value: &str| Entry { key: key.to_owned(), value: value.to_owned() };
+            let mut descriptor =
+                RateLimitDescriptor { entries: vec![entry("user", KEY)], ..Default::default() };
+            match call {
+                Call::Check => {}
+                Call::Path(path) => descriptor.entries.push(entry("path", path)),
+                Call::Peek => descriptor.hits_addend = Some(0),
+                Call::Report => descriptor.hits_addend = Some(2_000),
+            }
+            let descriptors = vec![descriptor];
             RateLimitRequest { domain: domain.to_owned(), descriptors, hits_addend: 1 }.encode_to_vec()
         }
         Protocol::Batch => {
-            let attributes = vec![v1::Attribute { name: "key".to_owned(), value: KEY.as_bytes().into() }];
+            let attributes = vec![v1::Attribute { name: "user".to_owned(), value: KEY.as_bytes().into() }];
             let check = v1::CheckRequest { domain: domain.to_owned(), attributes, ..Default::default() };
             v1::CheckBatchRequest { checks: vec![check; load.batch] }.encode_to_vec()
         }
         Protocol::Http => {
-            post("/v1/check", &format!(r#"{{"domain":"{domain}","attributes":{{"key":"{KEY}"}}}}"#))
+            post("/v1/check", &format!(r#"{{"domain":"{domain}","attributes":{{"user":"{KEY}"}}}}"#))
         }
         Protocol::Redis => {
             let script = redis::Script::new(TOKEN_BUCKET);
@@ -110,6 +158,12 @@ fn encode(load: &Load) -> Vec<u8> {
                 .arg(period_s)
                 .arg(1)
                 .get_packed_command()
+        }
+        Protocol::Gubernator => {
+            let limits =
+                [("own", KEY, (count, period_s)), ("daily", KEY, DAILY), ("overall", "all", OVERALL)];
+            let used = if matches!(load.rule.kind, Kind::Plan(_)) { limits.len() } else { 1 };
+            limits.into_iter().take(used).flat_map(gubernator_limit).collect()
         }
         Protocol::ThrottlecrabGrpc => {
             // Field 1 is the key; 2 to 5 are burst, count, period and quantity.
@@ -131,6 +185,18 @@ fn encode(load: &Load) -> Vec<u8> {
     }
 }
 
+/// One element of field 1. Its fields 1 to 5 are name, key, hits, limit and period in milliseconds.
+fn gubernator_limit((name, key, (count, period_s)): (&str, &str, (u32, u32))) -> Vec<u8> {
+    let delimited =
+        |tag, bytes: &[u8]| [&[tag, u8::try_from(bytes.len()).expect("a short field")], bytes].concat();
+    let mut message = [delimited(0x0a, name.as_bytes()), delimited(0x12, key.as_bytes())].concat();
+    for (tag, value) in [(0x18, 1), (0x20, count), (0x28, period_s * 1000)] {
+        message.push(tag);
+        varint(value.into(), &mut message);
+    }
+    delimited(0x0a, &message)
+}
+
 fn post(path: &str, body: &str) -> Vec<u8> {
     let head = "host: localhost\r\ncontent-type: application/json";
     format!("POST {path} HTTP/1.1\r\n{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into_bytes()
@@ -149,6 +215,7 @@ impl Protocol {
         let path = match self {
             Self::Rls => "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit",
             Self::Batch => "/leasehold.v1.Limiter/CheckBatch",
+            Self::Gubernator => "/pb.gubernator.V1/GetRateLimits",
             Self::ThrottlecrabGrpc => "/throttlecrab.RateLimiter/Throttle",
             Self::Http | Self::ThrottlecrabHttp => return Framing::Http1,
             Self::Redis => return Framing::Resp,
@@ -168,7 +235,8 @@ impl Protocol {
                 let response = RateLimitResponse::decode(body)?;
                 let degraded =
                     response.response_headers_to_add.iter().any(|header| header.key == DEGRADED_HEADER);
-                tally.add(!degraded && response.statuses.len() == 1, response.overall_code() == Code::Ok);
+                let is_limited = matches!(&response.statuses[..], [status] if status.current_limit.is_some());
+                tally.add(!degraded && is_limited, response.overall_code() == Code::Ok);
             }
             Self::Batch => {
                 for result in v1::CheckBatchResponse::decode(body)?.results {
@@ -182,6 +250,10 @@ impl Protocol {
             }
             Self::Http => tally.add(has("per-key") && !has(r#""degraded":true"#), has(r#""allowed":true"#)),
             Self::ThrottlecrabHttp => tally.add(has(r#""allowed":"#), has(r#""allowed":true"#)),
+            // The first result starts with its limit if it is allowed, and with its status if it is denied.
+            Self::Gubernator => {
+                tally.add(matches!(body.get(2), Some(0x08 | 0x10)), body.get(2) == Some(&0x10))
+            }
             // Its first field is `allowed`.
             Self::ThrottlecrabGrpc => tally.add(true, body.starts_with(&[0x08, 1])),
             Self::Redis => match body {

@@ -1,26 +1,7 @@
 //! The rows of the benchmark: which server gets which load.
 
 use crate::protocol::Protocol;
-
-/// One rule with one counter per key. Leasehold has each in a domain of its own; peers get the numbers with each request.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Rule {
-    pub(crate) domain: &'static str,
-    pub(crate) count: u32,
-    pub(crate) period_s: u32,
-    pub(crate) leased: bool,
-}
-
-const TAIL: Rule = Rule { domain: "tail", count: 100, period_s: 60, leased: true };
-const HOT: Rule = Rule { domain: "hot", count: 1_000_000, period_s: 1, leased: true };
-const EXACT: Rule = Rule { domain: "exact", leased: false, ..TAIL };
-/// No token returns during a run, so every request after the warm-up is denied.
-const FLOOD: Rule = Rule { domain: "flood", count: 10, period_s: 3600, leased: true };
-const FLOOD_EXACT: Rule = Rule { domain: "flood-exact", leased: false, ..FLOOD };
-/// A token takes hours to return, so no counter is evicted before memory is measured.
-const RESIDENT: Rule = Rule { domain: "resident", count: 1000, period_s: 365 * 24 * 3600, leased: true };
-
-pub(crate) const RULES: [Rule; 6] = [TAIL, HOT, EXACT, FLOOD, FLOOD_EXACT, RESIDENT];
+use crate::rules::{COMPARED, EXACT, FILE, FLOOD, FLOOD_EXACT, HOT, HOT_FILE, PLAN, RESIDENT, Rule, TAIL};
 
 /// Requests per second of the open-loop rows.
 pub(crate) const OPEN_RATE: u32 = 3000;
@@ -36,6 +17,10 @@ pub(crate) enum Server {
     /// A sidecar in front of three nodes.
     Sidecar,
     Redis,
+    /// envoyproxy/ratelimit and a Redis without persistence.
+    Ratelimit,
+    /// Three nodes, which share the connections.
+    Gubernator,
     Throttlecrab,
     EmptyTonic,
     EmptyAxum,
@@ -94,7 +79,9 @@ impl Row {
 }
 
 pub(crate) fn all() -> Vec<Row> {
-    use Server::{EmptyAxum, EmptyTonic, Nodes, OldNodes, Redis, Sidecar, Throttlecrab};
+    use Server::{
+        EmptyAxum, EmptyTonic, Gubernator, Nodes, OldNodes, Ratelimit, Redis, Sidecar, Throttlecrab,
+    };
     let tail = Load {
         protocol: Protocol::Rls,
         rule: TAIL,
@@ -120,7 +107,7 @@ pub(crate) fn all() -> Vec<Row> {
         scenario: Scenario::Resident(open),
         ..row(name, Nodes, Load { rule: RESIDENT, keys, ..tail })
     };
-    vec![
+    let mut rows = vec![
         row("tail/sidecar", Sidecar, tail),
         row("tail/nodes", Nodes, tail),
         row("tail/redis", Redis, over(Protocol::Redis, tail)),
@@ -130,6 +117,7 @@ pub(crate) fn all() -> Vec<Row> {
         row("open/redis", Redis, over(Protocol::Redis, open)),
         row("hot/sidecar", Sidecar, hot),
         row("hot/nodes", Nodes, hot),
+        row("hot/ratelimit-file", Nodes, Load { rule: HOT_FILE, ..hot }),
         row("hot/throttlecrab", Throttlecrab, over(Protocol::ThrottlecrabGrpc, hot)),
         row("hot/tonic", EmptyTonic, hot),
         row("http/sidecar", Sidecar, http),
@@ -148,5 +136,19 @@ pub(crate) fn all() -> Vec<Row> {
         resident("keys/100k", 100_000),
         resident("keys/1m", 1_000_000),
         resident("keys/10m", 10_000_000),
-    ]
+        row("commit/nodes", Nodes, Load { pace: Pace::Open(300), ..exact }),
+        row("commit/old", OldNodes, Load { pace: Pace::Open(300), ..exact }),
+        row("peers/ratelimit", Ratelimit, Load { rule: FILE, ..tail }),
+        row("peers/gubernator", Gubernator, over(Protocol::Gubernator, tail)),
+        row("peers/gubernator-plan", Gubernator, over(Protocol::Gubernator, Load { rule: PLAN, ..tail })),
+    ];
+    for (group, server, load) in [("rules", Nodes, tail), ("steady", Nodes, open), ("via", Sidecar, open)] {
+        rows.extend(COMPARED.map(|rule| row(name(group, rule), server, Load { rule, ..load })));
+    }
+    rows
+}
+
+/// The row of one of the [`COMPARED`] rules.
+pub(crate) fn name(group: &str, rule: Rule) -> &'static str {
+    format!("{group}/{}", rule.domain).leak()
 }

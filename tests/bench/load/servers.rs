@@ -1,8 +1,11 @@
 //! Starts the servers of one row on loopback, and reads what they use. Dropping them ends them and removes their data.
 
+mod conditions;
+mod peers;
+
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
@@ -12,8 +15,8 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::Options;
-use crate::protocol::{Protocol, TOKEN_BUCKET};
-use crate::rows::{RULES, Row, Rule, Server};
+use crate::rows::{Row, Scenario, Server};
+use crate::rules::Kind;
 
 /// Long enough to load the snapshots of ten million keys.
 const READY_WITHIN: Duration = Duration::from_secs(120);
@@ -31,6 +34,9 @@ pub(crate) struct Servers {
     leasehold: PathBuf,
     work: TempDir,
     is_graceful: bool,
+    has_mtls: bool,
+    has_sidecar: bool,
+    node_variables: Vec<(&'static str, PathBuf)>,
 }
 
 impl Drop for Servers {
@@ -48,9 +54,12 @@ impl Drop for Servers {
 }
 
 /// What has to be installed or named before this server can be measured.
-pub(crate) fn missing(server: Server, options: &Options) -> Option<&'static str> {
+pub(crate) fn missing(row: &Row, options: &Options) -> Option<&'static str> {
     let absent = |program| peer(program, options).is_none().then_some(program);
-    match server {
+    match row.server {
+        _ if row.load.rule.kind == Kind::Given => options.rules.is_none().then_some("--rules"),
+        Server::Ratelimit => absent("ratelimit").or_else(|| absent("redis-server")),
+        Server::Gubernator => absent("gubernator"),
         Server::Redis => absent("redis-server"),
         Server::Throttlecrab => absent("throttlecrab-server"),
         Server::OldNodes => options.old.is_none().then_some("--old"),
@@ -72,6 +81,7 @@ impl Servers {
             (Server::OldNodes, Some(old)) => fs::canonicalize(old).context("find the program of --old")?,
             _ => options.programs.clone().unwrap_or_else(|| examples.join("..")).join("leasehold"),
         };
+        let leasehold = std::path::absolute(leasehold)?;
         let work = TempDir::with_prefix_in("bench.", options.dir.as_deref().unwrap_or(examples))?;
         let mut servers = Self {
             processes: Vec::new(),
@@ -80,7 +90,17 @@ impl Servers {
             leasehold,
             work,
             is_graceful: options.graceful,
+            has_mtls: options.mtls,
+            has_sidecar: row.server == Server::Sidecar,
+            node_variables: Vec::new(),
         };
+        servers.write_rules(row, options)?;
+        if let Some(delay_ms) = options.sync_delay_ms {
+            servers.slow_disks(delay_ms)?;
+        }
+        if options.mtls {
+            servers.issue_certificates()?;
+        }
         // The load must not reach another program.
         for port in options.port..options.port + (NODES + 1) * PORTS_EACH {
             TcpListener::bind((Ipv4Addr::LOCALHOST, port))
@@ -90,6 +110,10 @@ impl Servers {
         match row.server {
             Server::Nodes | Server::OldNodes => servers.start_nodes(None)?,
             Server::Sidecar => servers.start_sidecar()?,
+            Server::Ratelimit => {
+                servers.start_ratelimit(&installed("ratelimit")?, &installed("redis-server")?)
+            }
+            Server::Gubernator => servers.start_gubernator(&installed("gubernator")?)?,
             Server::Redis => servers.start_redis(&installed("redis-server")?)?,
             Server::Throttlecrab => {
                 servers.start_throttlecrab(&installed("throttlecrab-server")?, row.load.protocol);
@@ -100,19 +124,30 @@ impl Servers {
         Ok(servers)
     }
 
+    fn write_rules(&self, row: &Row, options: &Options) -> Result<()> {
+        let given = options
+            .rules
+            .as_ref()
+            .map(fs::read_to_string)
+            .transpose()
+            .context("read --rules")?
+            .unwrap_or_default();
+        let folder = self.work.path().join("rules");
+        fs::create_dir_all(&folder)?;
+        let second = match row.scenario {
+            Scenario::Flood(load) | Scenario::Resident(load) => Some(load.rule),
+            Scenario::Plain | Scenario::RollingRestart => None,
+        };
+        for rule in second.into_iter().chain([row.load.rule]) {
+            fs::write(folder.join(format!("{}.yaml", rule.domain)), rule.file(&given))?;
+        }
+        Ok(())
+    }
+
     /// Starts the nodes, or restarts them on their data. `snapshot_every` replaces that default.
     pub(crate) fn start_nodes(&mut self, snapshot_every: Option<u32>) -> Result<()> {
         self.processes.clear();
         let work = fs::canonicalize(self.work.path())?;
-        fs::create_dir_all(work.join("rules"))?;
-        for Rule { domain, count, period_s, leased } in RULES {
-            let lease = if leased { "" } else { ", lease: never" };
-            let rule = format!("{{ name: per-key, per: [key], limit: {count}/{period_s}s{lease} }}");
-            fs::write(
-                work.join(format!("rules/{domain}.yaml")),
-                format!("domain: {domain}\nlimits: [{rule}]\n"),
-            )?;
-        }
         for node in 0..NODES {
             let listen = |offset| serde_json::json!({ "listen": self.address(node, offset) });
             let mut config = serde_json::json!({
@@ -129,6 +164,12 @@ impl Servers {
                     "gossip": listen(3),
                 },
             });
+            if self.has_mtls {
+                let own = |extension| work.join(format!("certs/node-node{node}.{extension}"));
+                config["tls"] = serde_json::json!({ "ca": work.join("certs/ca.pem"), "certificate": own("pem"), "key": own("key") });
+                config["admin"]["plaintext"] = true.into();
+                config["clients"]["plaintext"] = (!self.has_sidecar).into();
+            }
             if let Some(entries) = snapshot_every {
                 config["cluster"]["snapshot_every"] = entries.into();
             }
@@ -136,8 +177,9 @@ impl Servers {
             self.processes.push(self.spawn_node(node));
         }
         self.addresses = (0..NODES).map(|node| self.address(node, 0)).collect();
-        for (node, address) in self.processes.iter_mut().zip(&self.addresses) {
-            node.wait_until_ready(*address, READY_WITHIN);
+        for node in 0..NODES {
+            let admin = self.address(node, ADMIN);
+            self.processes[usize::from(node)].wait_until_ready(admin, READY_WITHIN);
         }
         Ok(())
     }
@@ -149,7 +191,7 @@ impl Servers {
             stopping.signal(Signal::TERM);
             ensure!(stopping.wait(READY_WITHIN).success(), "a node failed to stop: {}", stopping.printed());
             let mut started = self.spawn_node(node);
-            started.wait_until_ready(self.address(node, 0), READY_WITHIN);
+            started.wait_until_ready(self.address(node, ADMIN), READY_WITHIN);
             self.processes[usize::from(node)] = started;
         }
         Ok(())
@@ -161,6 +203,7 @@ impl Servers {
 
     fn spawn_node(&self, node: u16) -> Process {
         let mut command = Command::new(&self.leasehold);
+        command.envs(self.node_variables.clone());
         Process::spawn("a node", command.args(["node", "--config"]).arg(self.config(node)))
     }
 
@@ -168,9 +211,16 @@ impl Servers {
         self.start_nodes(None)?;
         let (address, admin) = (self.address(NODES, 0), self.address(NODES, ADMIN));
         let mut command = Command::new(&self.leasehold);
-        command.arg("edge");
+        command.arg("edge").current_dir(self.work.path());
+        if self.has_mtls {
+            command.args(
+                "--plaintext --ca certs/ca.pem --cert certs/edge-sidecar.pem --key certs/edge-sidecar.key"
+                    .split(' '),
+            );
+        }
+        let scheme = if self.has_mtls { "https" } else { "http" };
         for node in 0..NODES {
-            command.args(["--upstream", &format!("http://{}", self.address(node, 0))]);
+            command.args(["--upstream", &format!("{scheme}://{}", self.address(node, 0))]);
         }
         command.args(["--http", &address.to_string(), "--admin", &admin.to_string()]);
         let mut sidecar = Process::spawn("the sidecar", &mut command);
@@ -178,44 +228,6 @@ impl Servers {
         self.processes.push(sidecar);
         self.addresses = vec![address];
         Ok(())
-    }
-
-    fn start_redis(&mut self, program: &Path) -> Result<()> {
-        let mut command = Command::new(program);
-        command.args(["--bind", "127.0.0.1", "--port", &self.port.to_string(), "--save", ""]);
-        command.args(["--appendonly", "yes", "--appendfsync", "always", "--dir"]).arg(self.work.path());
-        self.start_one("Redis", &mut command);
-        let mut connection =
-            redis::Client::open(format!("redis://{}", self.address(0, 0)))?.get_connection()?;
-        redis::Script::new(TOKEN_BUCKET).load(&mut connection).context("load the script")?;
-        Ok(())
-    }
-
-    fn start_throttlecrab(&mut self, program: &Path, protocol: Protocol) {
-        let api = if protocol == Protocol::ThrottlecrabHttp { "--http" } else { "--grpc" };
-        let mut command = Command::new(program);
-        command.args([
-            api,
-            &format!("{api}-host"),
-            "127.0.0.1",
-            &format!("{api}-port"),
-            &self.port.to_string(),
-        ]);
-        self.start_one("throttlecrab", command.args(["--log-level", "error"]));
-    }
-
-    /// With one thread, at which an empty service uses the least CPU per call.
-    fn start_empty(&mut self, program: &Path, api: &str) {
-        let mut command = Command::new(program);
-        command.args([api, &self.address(0, 0).to_string()]).env("TOKIO_WORKER_THREADS", "1");
-        self.start_one("the empty service", &mut command);
-    }
-
-    fn start_one(&mut self, name: &str, command: &mut Command) {
-        let mut process = Process::spawn(name, command);
-        process.wait_for_port(self.address(0, 0), READY_WITHIN);
-        self.processes.push(process);
-        self.addresses = vec![self.address(0, 0)];
     }
 
     fn address(&self, process: u16, offset: u16) -> SocketAddr {
