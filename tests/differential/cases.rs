@@ -291,3 +291,31 @@ fn a_cached_denial_follows_usage_that_is_reported_elsewhere() {
         assert!(retry > Some(RetryAfter::In(Nanos::from_secs(7_000))), "{retry:?}");
     });
 }
+
+#[test]
+fn a_busy_plan_is_charged_exactly_for_what_it_admits() {
+    for (regions, burst) in [(1, ""), (1, ", shard_with: r0"), (3, ""), (3, ", block_for: 1s")] {
+        simulate(async {
+            let burst = format!("limit: 10/s{burst}");
+            let world =
+                World::new(regions, 1, &rules(&[MONTHLY, "limit: 5000/day, post_paid: true", &burst]));
+            let client = async |user: usize| {
+                let mut admitted = 0;
+                for nth in 0..20 {
+                    pause(2 * user as u64).await;
+                    let call = Call::check(&user.to_string(), 1);
+                    admitted += u64::from(
+                        world.send((user + nth / 5) % world.processes.len(), &call).await.is_allowed(),
+                    );
+                }
+                pause(10_000).await;
+                assert_eq!(
+                    world.remaining(&user.to_string()).await,
+                    [1_000 - admitted],
+                    "{regions} {burst} {user}"
+                );
+            };
+            join_all((0..100).map(client)).await;
+        });
+    }
+}

@@ -77,6 +77,9 @@ impl Shape {
             let mut fields = vec![format!("name: r{index}"), numbers(algorithm, seconds, rng)];
             fields.extend((index < 2).then(|| "per: [user]".into()));
             fields.extend((index == 0 && self.is_regional).then(|| "scope: region".into()));
+            fields.extend(
+                (index == 1 && algorithm % 2 == 0 && !self.is_regional).then(|| "shard_with: r0".into()),
+            );
             for &(field, values) in OPTIONS {
                 if rng.one_in(if field == "on_unavailable" { 2 } else { 6 }) {
                     fields.push(format!("{field}: {}", rng.pick(values)));
@@ -89,7 +92,7 @@ impl Shape {
 }
 
 fn numbers(algorithm: u64, seconds: u64, rng: &mut Rng) -> String {
-    let n = rng.pick(&[1, 2, 3, 5, 20, 100, 900]);
+    let n = rng.pick(&[1, 2, 3, 5, 20, 100, 900, 2_000]);
     let rate = format!("limit: {n}/{}s", n * seconds);
     match algorithm {
         0 => rate,

@@ -44,6 +44,8 @@ impl FeatureLevels {
     pub const LARGE_DOMAINS: u32 = 10;
     /// The first level at which regions replicate the usage of global limits, in place of shares and refill leases.
     pub const REPLICATED_USAGE: u32 = 10;
+    /// The first level at which long limits, lockout rules and post-paid checks are answered from memory.
+    pub const LONG_WRITE_BEHIND: u32 = 10;
 
     /// Whether a cluster at `level` can have a node with such a program.
     #[must_use]

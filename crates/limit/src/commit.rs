@@ -1,8 +1,8 @@
 //! When a charge is committed: before its answer, or in the background.
 //!
 //! A leader may admit a few units of each counter before they are in the log. After a crash its successor does not know
-//! which counters those were, so it charges that many to all of them. The allowance is therefore small, and zero wherever
-//! the loss would last.
+//! which counters those were, so it charges that many to all of them. The allowance is therefore small, and smaller
+//! still where the loss lasts.
 
 use leasehold_model::Nanos;
 
@@ -14,10 +14,16 @@ const CAPACITY_DIVISOR: u64 = 10;
 const REFILL_MAX: Nanos = Nanos::from_secs(3);
 /// and at most this many units. Busier counters are served from leases.
 const UNITS_MAX: u64 = 1_000;
-/// A window keeps a loss until it ends, so longer ones always commit first.
+/// A window keeps a loss until it ends, so longer ones have the allowance of a long limit.
 const WINDOW_MAX: Nanos = Nanos::from_secs(60);
 /// Deciding from memory copies a counter's state, which for a sliding log grows with its limit.
 const LOG_UNITS_MAX: u64 = 1_000;
+/// A crash costs a long limit at most one part in this many,
+const LONG_DIVISOR: u64 = 1_000;
+/// and at most this many units, which serve any key that is too quiet for a lease.
+const LONG_UNITS_MAX: u64 = 5;
+/// Limits over more than a month always commit first.
+const LONG_PERIOD_MAX: Nanos = Nanos::from_secs(31 * 86_400);
 
 /// After this long, the units that a crash cost have left every counter. A sliding counter remembers two windows.
 pub const UNCOMMITTED_LOSS_MAX: Nanos = Nanos(2 * WINDOW_MAX.0);
@@ -37,6 +43,36 @@ pub enum CommitMode {
 impl Limit {
     /// The units of one counter that a leader may have admitted and not yet committed.
     #[must_use]
+    pub fn allowance(&self) -> u64 {
+        let short = self.uncommitted_max();
+        let commits_first = matches!(self.algorithm(), Algorithm::SlidingLog | Algorithm::Shaper { .. })
+            || self.period() > LONG_PERIOD_MAX
+            || self.commit_mode() == CommitMode::WriteThrough
+            || self.is_strict()
+            || self.region_share().is_some();
+        if short > 0 || commits_first {
+            short
+        } else {
+            (self.n().min(self.cap()) / LONG_DIVISOR).min(LONG_UNITS_MAX)
+        }
+    }
+
+    /// Whether a check of `cost` units under this limit may be answered before it is committed.
+    #[must_use]
+    pub fn fits_allowance(&self, cost: u64) -> bool {
+        self.commit_mode() == CommitMode::WriteBehind
+            && matches!(self.operation(), Operation::Check | Operation::Overdraw | Operation::Count)
+            && cost.max(1) <= self.allowance()
+    }
+
+    /// Whether the units that a crash costs could start a lockout long afterwards, so that the limit must commit first.
+    #[must_use]
+    pub fn has_slow_lockout(&self) -> bool {
+        self.block_for().is_some() && (self.period() > WINDOW_MAX || self.cap() > self.n())
+    }
+
+    /// The [allowance](Self::allowance) if its loss is over within [`UNCOMMITTED_LOSS_MAX`], else 0.
+    #[must_use]
     pub fn uncommitted_max(&self) -> u64 {
         let is_short = match self.algorithm() {
             Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } => true,
@@ -52,7 +88,8 @@ impl Limit {
         refill.min(self.cap() / CAPACITY_DIVISOR).min(UNITS_MAX)
     }
 
-    /// Whether a check of `cost` units under this limit may be answered before it is committed.
+    /// Whether a check [fits the allowance](Self::fits_allowance) and needs no request id, because charging a retry again does
+    /// no lasting harm.
     #[must_use]
     pub fn writes_behind(&self, cost: u64) -> bool {
         self.commit_mode() == CommitMode::WriteBehind
@@ -95,6 +132,20 @@ mod tests {
         ] {
             assert_eq!(limit.uncommitted_max(), expected, "{limit:?}");
         }
+    }
+
+    #[test]
+    fn a_long_limit_risks_at_most_a_thousandth() {
+        let window = |n, days: u64| limit(Algorithm::FixedWindow(Window::Epoch), n, days * 86_400);
+        let limits = [
+            bucket(999, 3_600),
+            bucket(1_000, 3_600),
+            window(2_500, 1),
+            window(100_000, 31),
+            window(100_000, 32),
+        ];
+        assert_eq!(limits.each_ref().map(Limit::allowance), [0, 1, 2, 5, 0]);
+        assert_eq!(limits.map(|limit| limit.with_commit_mode(CommitMode::WriteThrough).allowance()), [0; 5]);
     }
 
     #[test]

@@ -133,6 +133,8 @@ pub fn region_bits(name: &str) -> u128 {
 pub struct RuleKeys {
     key0: u64,
     key1: u64,
+    /// Tells its keys from those of the rule that it [shares shards with](Self::sharded_with).
+    salt: u64,
 }
 
 impl fmt::Debug for RuleKeys {
@@ -148,14 +150,19 @@ impl RuleKeys {
         let mut hasher = secret.hasher(Purpose::Rule);
         write_bytes(&mut hasher, rule.as_bytes());
         let hash = hasher.finish128();
-        Self { key0: hash.h1, key1: hash.h2 }
+        Self { key0: hash.h1, key1: hash.h2, salt: 0 }
+    }
+
+    /// Keys that differ from `other`'s for the same values only in the high half, which does not select the shard.
+    pub(crate) const fn sharded_with(self, other: Self) -> Self {
+        Self { salt: self.key0, ..other }
     }
 
     /// Begins one key.
     #[inline]
     #[must_use]
     pub fn start(&self) -> KeyBuilder {
-        KeyBuilder { hasher: SipHasher13::new_with_keys(self.key0, self.key1), count: 0 }
+        KeyBuilder { hasher: SipHasher13::new_with_keys(self.key0, self.key1), count: 0, salt: self.salt }
     }
 
     /// The key for `values`, in the order of the rule's `per`. `None` is an absent attribute and differs from an empty one.
@@ -174,6 +181,7 @@ impl RuleKeys {
 pub struct KeyBuilder {
     hasher: SipHasher13,
     count: u64,
+    salt: u64,
 }
 
 impl KeyBuilder {
@@ -192,7 +200,8 @@ impl KeyBuilder {
     #[must_use]
     pub fn finish(mut self) -> Key {
         self.hasher.write_u64((self.count << 2) | TAG_END);
-        Key::from_u128(self.hasher.finish128().into())
+        let key = Key::from_u128(self.hasher.finish128().into());
+        Key { high: key.high ^ self.salt, ..key }
     }
 }
 

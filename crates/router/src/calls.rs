@@ -2,6 +2,7 @@
 //!
 //! Invariant: every call is finished once, by its deadline. It is reported as not carried out only if no attempt left
 //! that open. Batching is by back-pressure: what arrives while a group's message is in flight forms the next one.
+//! Commands that need a commit have their own queue, so that no check waits for a disk because it shares their message.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use futures_channel::oneshot;
 use leasehold_control as control;
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{NodeId, TraceContext};
-use leasehold_shard::{Acquire, Batch, Command, Reply};
+use leasehold_shard::{Batch, Command, Reply};
 
 use crate::merge::{COMMANDS_MAX, COMMANDS_WAITING_MAX, Merger, Size};
 use crate::route::{Asked, Route};
@@ -27,7 +28,7 @@ const HOLD_MAX: Duration = Duration::from_millis(10);
 const HOLD_MIN: Duration = Duration::from_millis(1);
 /// This many commands are worth a message of their own, and do not wait at all.
 const COMMANDS_UNHELD: usize = 256;
-/// Messages of commands in flight per group.
+/// Messages in flight per queue.
 const IN_FLIGHT_MAX: usize = 16;
 /// The pause before a retry is between these, times the attempts so far up to [`PAUSE_FACTOR_MAX`]. That is short beside an
 /// election, yet thousands of waiting calls do not take the CPU that it needs.
@@ -59,9 +60,9 @@ pub(crate) struct Calls {
     calls: BTreeMap<CallId, Call>,
     /// Each call once: at its deadline, or at the end of its pause.
     timers: BTreeSet<(Time, CallId)>,
-    queues: BTreeMap<Group, Queue>,
-    /// The groups with queued commands.
-    backlog: BTreeSet<Group>,
+    groups: BTreeMap<Group, GroupState>,
+    /// The queues that have commands.
+    backlog: BTreeSet<(Group, Kind)>,
     /// Queued previews and control commands, which are not batched.
     singles: VecDeque<CallId>,
     flights: BTreeMap<MessageId, Flight>,
@@ -73,6 +74,7 @@ pub(crate) struct Calls {
 #[derive(Debug)]
 struct Call {
     group: Group,
+    kind: Kind,
     request: Request,
     deadline: Time,
     trace: Option<TraceContext>,
@@ -89,10 +91,23 @@ enum State {
     Paused(Time),
 }
 
+/// How the leader is expected to answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    FromMemory,
+    AfterCommit,
+}
+
 #[derive(Debug)]
-struct Queue {
+struct GroupState {
     route: Route,
     session: Arc<Session>,
+    /// By [`Kind`].
+    queues: [Queue; 2],
+}
+
+#[derive(Debug, Default)]
+struct Queue {
     /// May name calls that have finished since.
     calls: VecDeque<CallId>,
     /// Commands that are queued, and that are in flight.
@@ -106,6 +121,7 @@ struct Queue {
 #[derive(Debug)]
 struct Flight {
     group: Group,
+    kind: Kind,
     to: NodeId,
     sent_at: Time,
     /// Its callers' deadlines made its timeout shorter than the route's.
@@ -152,7 +168,7 @@ impl Queue {
 impl Calls {
     /// `seed` is random: no other process's sessions, and no caller's, may follow from it.
     pub(crate) fn new(node: NodeId, seed: u128, meters: Arc<Meters>) -> Self {
-        let (calls, timers, queues, backlog, singles, flights) = Default::default();
+        let (calls, timers, groups, backlog, singles, flights) = Default::default();
         let (next_id, polled_by, stopped) = (0, None, false);
         Self {
             node,
@@ -161,7 +177,7 @@ impl Calls {
             next_id,
             calls,
             timers,
-            queues,
+            groups,
             backlog,
             singles,
             flights,
@@ -172,12 +188,12 @@ impl Calls {
 
     /// The session of this node's own request ids for a group.
     pub(crate) fn session(&mut self, group: Group) -> Arc<Session> {
-        Arc::clone(&self.queue(group).session)
+        Arc::clone(&self.group(group).session)
     }
 
     /// The node that led a group according to the last response.
     pub(crate) fn last_leader(&self, group: Group) -> Option<NodeId> {
-        self.queues.get(&group)?.route.last()
+        self.groups.get(&group)?.route.last()
     }
 
     /// Queues a call. Also returns whether the host must be woken to poll.
@@ -189,12 +205,22 @@ impl Calls {
         trace: Option<TraceContext>,
     ) -> (Pending, bool) {
         let (done, pending) = oneshot::channel();
-        let call =
-            Call { group, request, deadline, trace, state: State::Queued, attempts: 0, unknown: false, done };
+        let kind = Kind::of(&request);
+        let call = Call {
+            group,
+            kind,
+            request,
+            deadline,
+            trace,
+            state: State::Queued,
+            attempts: 0,
+            unknown: false,
+            done,
+        };
         let is_batch = matches!(call.request, Request::Commands(_));
         self.next_id += 1;
         self.enqueue(self.next_id, call);
-        let leaves_at = if is_batch { self.queue(group).leaves_at() } else { Some(Time(0)) };
+        let leaves_at = if is_batch { self.queue(group, kind).leaves_at() } else { Some(Time(0)) };
         let due = leaves_at.map_or(deadline, |at| at.min(deadline));
         let wake = self.polled_by.is_none_or(|at| due < at);
         if wake {
@@ -221,19 +247,31 @@ impl Calls {
         while let Some(id) = self.singles.pop_front() {
             if let Some((group, request)) = self.calls.get(&id).map(|call| (call.group, call.request.clone()))
             {
-                messages.extend(self.send(group, vec![id], request, &leaders(group), now));
+                messages.extend(self.send(
+                    (group, Kind::of(&request)),
+                    vec![id],
+                    request,
+                    &leaders(group),
+                    now,
+                ));
             }
         }
         let mut held = None;
-        for group in std::mem::take(&mut self.backlog) {
-            while self.queue(group).leaves_at().is_some_and(|at| at <= now)
-                && let Some((ids, batch)) = self.gather(group)
+        for (group, kind) in std::mem::take(&mut self.backlog) {
+            while self.queue(group, kind).leaves_at().is_some_and(|at| at <= now)
+                && let Some((ids, batch)) = self.gather(group, kind)
             {
-                messages.extend(self.send(group, ids, Request::Commands(batch), &leaders(group), now));
+                messages.extend(self.send(
+                    (group, kind),
+                    ids,
+                    Request::Commands(batch),
+                    &leaders(group),
+                    now,
+                ));
             }
-            if !self.queue(group).calls.is_empty() {
-                self.backlog.insert(group);
-                held = held.into_iter().chain(self.queue(group).leaves_at()).min();
+            if !self.queue(group, kind).calls.is_empty() {
+                self.backlog.insert((group, kind));
+                held = held.into_iter().chain(self.queue(group, kind).leaves_at()).min();
             }
         }
         self.polled_by = held.into_iter().chain(self.timers.first().map(|&(due, _)| due)).min();
@@ -256,10 +294,9 @@ impl Calls {
         };
         let (asked, failed) = judge(&response, &flight, now);
         let is_remote = flight.to != self.node;
-        let queue = self.queue(flight.group);
-        queue.messages -= usize::from(flight.is_batch);
+        self.queue(flight.group, flight.kind).messages -= usize::from(flight.is_batch);
         if let Some(asked) = asked.filter(|_| is_remote) {
-            queue.route.note(flight.to, asked, now);
+            self.group(flight.group).route.note(flight.to, asked, now);
         }
         let (mut replies, control) = match response {
             Response::Replies(replies) => (replies.into_iter(), None),
@@ -295,14 +332,14 @@ impl Calls {
             return call.fail(Unanswered::Stopping);
         }
         if matches!(call.request, Request::Commands(_)) {
-            let queue = self.queue(call.group);
+            let queue = self.queue(call.group, call.kind);
             if queue.queued + queue.sent + call.commands() > COMMANDS_WAITING_MAX {
                 self.meters.count(Count::Overloaded);
                 return call.fail(Unanswered::Overloaded);
             }
             queue.queued += call.commands();
             queue.calls.push_back(id);
-            self.backlog.insert(call.group);
+            self.backlog.insert((call.group, call.kind));
         } else {
             self.singles.push_back(id);
         }
@@ -317,7 +354,7 @@ impl Calls {
     fn remove(&mut self, id: CallId) -> Option<Call> {
         let call = self.calls.remove(&id)?;
         self.timers.remove(&(call.due(), id));
-        let queue = self.queue(call.group);
+        let queue = self.queue(call.group, call.kind);
         match call.state {
             State::Queued => queue.queued -= call.commands(),
             State::Sent => queue.sent -= call.commands(),
@@ -327,8 +364,9 @@ impl Calls {
     }
 
     /// The oldest queued calls of a group that fit into one message, and their commands.
-    fn gather(&mut self, group: Group) -> Option<(Vec<CallId>, Arc<Batch>)> {
-        let queue = self.queues.get_mut(&group)?;
+    fn gather(&mut self, group: Group, kind: Kind) -> Option<(Vec<CallId>, Arc<Batch>)> {
+        let GroupState { session, queues, .. } = self.groups.get_mut(&group)?;
+        let queue = &mut queues[kind as usize];
         let mut ids = Vec::with_capacity(queue.calls.len().min(COMMANDS_MAX));
         let (mut size, mut merger) = (Size::default(), Merger::with_capacity(queue.queued.min(COMMANDS_MAX)));
         while let Some(&id) = queue.calls.front() {
@@ -341,20 +379,20 @@ impl Calls {
             }
             queue.calls.pop_front();
         }
-        merger.settle(queue.session.settled());
+        merger.settle(session.settled());
         (!ids.is_empty()).then(|| (ids, Arc::new(merger.finish())))
     }
 
     fn send(
         &mut self,
-        group: Group,
+        (group, kind): (Group, Kind),
         ids: Vec<CallId>,
         request: Request,
         leaders: &Leaders,
         now: Time,
     ) -> Option<Message> {
         let node = self.node;
-        let route = &mut self.queue(group).route;
+        let route = &mut self.group(group).route;
         let picked = match leaders {
             Leaders::Here => Some((node, Duration::MAX)),
             Leaders::Elsewhere { followed, others } => {
@@ -381,10 +419,10 @@ impl Calls {
             (deadline, commands) = (deadline.max(call.deadline), commands + call.commands());
         }
         let is_batch = matches!(request, Request::Commands(_));
-        if let Request::Commands(batch) = &request {
-            let queue = self.queue(group);
+        if is_batch {
+            let queue = self.queue(group, kind);
             (queue.queued, queue.sent) = (queue.queued - commands, queue.sent + commands);
-            (queue.messages, queue.held_until) = (queue.messages + 1, now + hold(batch, queue.messages));
+            (queue.messages, queue.held_until) = (queue.messages + 1, now + kind.hold(queue.messages));
         }
         if is_batch && to != node {
             self.meters.count(Count::Forwards);
@@ -392,8 +430,10 @@ impl Calls {
         }
         self.next_id += 1;
         let (id, timeout) = (MessageId(self.next_id), patience.min(deadline.since(now)));
-        self.flights
-            .insert(id, Flight { group, to, sent_at: now, hurried: timeout < patience, calls, is_batch });
+        self.flights.insert(
+            id,
+            Flight { group, kind, to, sent_at: now, hurried: timeout < patience, calls, is_batch },
+        );
         Some(Message { id, to, group, request, timeout, traces })
     }
 
@@ -446,7 +486,7 @@ impl Calls {
     /// The planted bug of retrying under new ids.
     fn rename(&mut self, call: &mut Call) {
         let Request::Commands(batch) = &mut call.request else { return };
-        let mut ids = self.queue(call.group).session.open();
+        let mut ids = self.group(call.group).session.open();
         for command in &mut Arc::make_mut(batch).commands {
             if let Command::Acquire(acquire) = command {
                 acquire.id = Some(ids.draw());
@@ -454,28 +494,37 @@ impl Calls {
         }
     }
 
-    fn queue(&mut self, group: Group) -> &mut Queue {
+    fn queue(&mut self, group: Group, kind: Kind) -> &mut Queue {
+        &mut self.group(group).queues[kind as usize]
+    }
+
+    fn group(&mut self, group: Group) -> &mut GroupState {
         let offset = match group {
             Group::Control => 0,
             Group::Shard(shard) => u128::from(shard.0) + 1,
         };
-        self.queues.entry(group).or_insert_with(|| Queue {
+        self.groups.entry(group).or_insert_with(|| GroupState {
             route: Route::default(),
             session: Session::new(self.seed.wrapping_add(offset)),
-            calls: VecDeque::new(),
-            queued: 0,
-            sent: 0,
-            messages: 0,
-            held_until: Time(0),
+            queues: Default::default(),
         })
     }
 }
 
-/// How long commands wait behind `batch`, which is sent while `earlier` messages are in flight.
-fn hold(batch: &Batch, earlier: usize) -> Duration {
-    // Only a check that may be answered from memory has no id.
-    let is_quick = |command: &Command| matches!(command, Command::Acquire(Acquire { id: None, .. }));
-    if batch.commands.iter().all(is_quick) { HOLD_MAX } else { HOLD_MAX.min(HOLD_MIN * (1 << earlier)) }
+impl Kind {
+    fn of(request: &Request) -> Self {
+        let Request::Commands(batch) = request else { return Self::FromMemory };
+        let is_quick = |command: &Command| matches!(command, Command::Acquire(acquire) if acquire.id.is_none() || acquire.fits_allowances(&batch.limits));
+        if batch.commands.iter().all(is_quick) { Self::FromMemory } else { Self::AfterCommit }
+    }
+
+    /// How long commands wait behind a message that is sent while `earlier` ones are in flight.
+    fn hold(self, earlier: usize) -> Duration {
+        match self {
+            Self::FromMemory => HOLD_MAX,
+            Self::AfterCommit => HOLD_MAX.min(HOLD_MIN * (1 << earlier)),
+        }
+    }
 }
 
 /// What a response says about the node that it came from, and why the attempt failed if it did.

@@ -187,11 +187,15 @@ impl<T> Leader<T> {
             batch.commands.iter().any(|command| matches!(command, Command::Refund(_) | Command::Reset(_)));
         let mut replies = Vec::with_capacity(batch.commands.len());
         for command in &batch.commands {
-            let reply = if is_ordered { None } else { self.answer(replica, &batch.limits, command) };
-            if reply.is_none()
-                && matches!(command, Command::Acquire(acquire) if acquire.writes_behind(&batch.limits))
-            {
-                self.note_demand(replica.at);
+            let mut reply = if is_ordered { None } else { self.answer(replica, &batch.limits, command) };
+            if let (None, Command::Acquire(acquire)) = (&reply, command) {
+                reply = self.uncommitted.enqueue(&batch.limits, acquire, replica.at);
+                let is_current = replica.level >= FeatureLevels::LONG_WRITE_BEHIND;
+                if acquire.writes_behind(&batch.limits)
+                    || (is_current && acquire.may_use_standing_lease(&batch.limits))
+                {
+                    self.note_demand(replica.at);
+                }
             }
             replies.push(reply);
         }

@@ -19,8 +19,10 @@ impl<H: Host> Router<H> {
         let (shards, level) = self.layout().ok()?;
         let (limit, cost) = (&spec.limit, demand.ask.max);
         // The others may have to be rewritten for older nodes, or divided among regions.
-        if level < FeatureLevels::SHARE_FORMATS || limit.operation() != Operation::Check || cost > limit.cap()
-        {
+        let is_plain = level >= FeatureLevels::SHARE_FORMATS && limit.lends();
+        let is_check = level >= FeatureLevels::LONG_WRITE_BEHIND
+            && matches!(limit.operation(), Operation::Check | Operation::Overdraw | Operation::Count);
+        if !(is_plain || is_check) || cost > limit.cap() {
             return None;
         }
         let (id, demands) = (id.filter(|_| !limit.writes_behind(cost)), vec![Demand { limit: 0, ..demand }]);

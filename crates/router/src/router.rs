@@ -7,7 +7,7 @@ use futures_channel::oneshot;
 use leasehold_control as control;
 use leasehold_model::{NodeId, ShardId, TraceContext};
 use leasehold_placement::Shards;
-use leasehold_shard::{Acquire, LimitSpec, Reply};
+use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Reply};
 use parking_lot::Mutex;
 
 use crate::calls::{Calls, Finished};
@@ -133,7 +133,21 @@ impl<H: Host> Router<H> {
         acquire: &Acquire,
         deadline: Time,
     ) -> Result<Reply, Unanswered> {
-        let request = Request::Preview(Arc::new((limits.to_vec(), acquire.clone())));
+        // A peek changes nothing, so it can be batched with checks.
+        let is_peek = acquire.id.is_none() && matches!(acquire.demands[..], [demand] if demand.ask.is_peek());
+        let request = if is_peek && self.layout()?.1 >= control::FeatureLevels::LONG_WRITE_BEHIND {
+            let command = Command::Acquire(acquire.clone());
+            if let Some(reply) = self.host().answer_locally(shard, limits, &command) {
+                return Ok(reply);
+            }
+            Request::Commands(Arc::new(Batch {
+                limits: limits.to_vec(),
+                commands: vec![command],
+                ..Batch::default()
+            }))
+        } else {
+            Request::Preview(Arc::new((limits.to_vec(), acquire.clone())))
+        };
         self.call(Group::Shard(shard), request, deadline, None)
             .await?
             .replies

@@ -72,7 +72,12 @@ impl<H: Host> Router<H> {
         }
         match only_shard(&batch, shards) {
             Some(shard) => self.shard_call(shard, batch).replies(deadline).await,
-            None => self.detach_spread(batch, shards, deadline, self.spread_permit()?).await,
+            None => {
+                if level >= FeatureLevels::LONG_WRITE_BEHIND {
+                    request_id::leave_to_parts(&mut batch);
+                }
+                self.detach_spread(batch, shards, deadline, self.spread_permit()?).await
+            }
         }
     }
 
@@ -234,6 +239,12 @@ fn fit_to_level(limits: &mut [LimitSpec], level: u32) -> bool {
         && limits.iter().any(|spec| spec.limit.region_share().is_some() || spec.limit.region_copy().is_some())
     {
         return false;
+    }
+    if level < FeatureLevels::LONG_WRITE_BEHIND {
+        // On older replicas, a takeover's charge could start a lockout.
+        for LimitSpec { limit, .. } in limits.iter_mut().filter(|spec| spec.limit.block_for().is_some()) {
+            *limit = limit.clone().with_commit_mode(CommitMode::WriteThrough);
+        }
     }
     if level >= FeatureLevels::WRITE_BEHIND {
         return true;

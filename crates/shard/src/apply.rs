@@ -112,8 +112,7 @@ impl Shard {
             self.commit(limits, touched, at);
         }
         for (key, asked) in lockouts {
-            self.lock_out(key, &limits[asked], at);
-            self.export_lockout(key, &limits[asked], at);
+            self.record_refusal(key, &limits[asked], at);
         }
         let reply = Reply::Acquired(acquired);
         if let Some((id, fingerprint, tenant)) = open.remember {

@@ -24,7 +24,7 @@ pub(crate) struct Evaluation {
     pub(crate) acquired: Acquired,
     /// What to store, one for each distinct counter. Of a refused request, only what its unconditional demands changed.
     pub(crate) touched: PerCounter<Touched>,
-    /// Counters whose lockout starts now, each with the index of its limit.
+    /// Counters that refused under `block_for`, each with the index of its limit.
     pub(crate) lockouts: Vec<(Key, usize)>,
 }
 
@@ -136,7 +136,7 @@ impl Shard {
     /// The counter as a command finds it at `at`, under the numbers that hold for it. Leases that have ended by then are
     /// spent in it.
     pub(crate) fn load(&self, key: Key, asked: usize, spec: &LimitSpec, at: Stamp) -> Touched {
-        let fresh = |stored| Touched::new(key, asked, self.standing.absent(&spec.limit, at), stored);
+        let fresh = |stored| Touched::new(key, asked, self.absent(spec, at), stored);
         let Some(counter) = self.table.get(key) else { return fresh(false) };
         let Under { spec: under, carried } = self.limits.get(counter.limit);
         let held = self.beside(key, &under.limit, counter.state, at);
@@ -220,7 +220,7 @@ impl<'a> Evaluator<'a> {
             return Ok(decision);
         }
         self.lockouts.push((demand.key, asked));
-        Ok(locked(decision, block_for))
+        Ok(if self.shard.excuses(demand.key, spec, self.at) { decision } else { locked(decision, block_for) })
     }
 
     fn perform(&mut self, i: usize, demand: &Demand, operation: Operation) -> Decision {

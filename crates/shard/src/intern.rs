@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leasehold_limit::Limit;
 use leasehold_model::{Stamp, TenantId};
 
 use crate::LimitSpec;
@@ -106,10 +105,10 @@ impl Interned {
     }
 
     /// The live limits for which `is_selected` holds.
-    pub(crate) fn select(&self, is_selected: impl Fn(&Limit) -> bool) -> Selection {
+    pub(crate) fn select(&self, is_selected: impl Fn(&LimitSpec) -> bool) -> Selection {
         self.slots
             .iter()
-            .map(|slot| slot.as_ref().is_some_and(|slot| is_selected(&slot.under.spec.limit)))
+            .map(|slot| slot.as_ref().is_some_and(|slot| is_selected(&slot.under.spec)))
             .collect()
     }
 

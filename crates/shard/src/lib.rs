@@ -15,6 +15,7 @@ mod intern;
 mod lease;
 mod lent;
 mod lockout;
+mod long_limits;
 mod pack;
 mod pages;
 mod refill;
@@ -166,6 +167,7 @@ impl Shard {
             || self.standing.lease.is_some()
             || !self.standing.takeovers.is_empty()
             || !self.replication.is_idle()
+            || !self.replication.long_limits.is_empty()
     }
 
     /// A counter as it is stored, and the numbers it was last charged under. For operators and tests.

@@ -2,14 +2,19 @@
 //!
 //! A lockout is an ordinary counter beside the locked one: a sliding log of one unit per `block_for`. It is therefore
 //! snapshotted, hashed, bounded and swept like any other. Invariant: requests during a lockout do not extend it.
+//!
+//! After a takeover, a key may be refused only for the units that it was charged on suspicion. As many refusals are
+//! therefore excused, and counted in a second such log.
 
-use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter};
+use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::{Key, Nanos, Stamp};
 
 use crate::{LimitSpec, Shard, Under};
 
 /// Derives a lockout's key from its counter's. The low half selects the shard and stays.
 const KEY_SALT: u64 = u64::from_be_bytes(*b"lockouts");
+/// The same for the count of its excused refusals.
+const EXCUSED_SALT: u64 = u64::from_be_bytes(*b"excusals");
 
 impl Shard {
     /// How long `key` stays locked out. Lowering `block_for` shortens running lockouts; raising it does not extend them.
@@ -21,17 +26,51 @@ impl Shard {
         (at < end).then(|| end.since(at))
     }
 
+    /// Whether a refusal of `key` now starts no lockout.
+    pub(crate) fn excuses(&self, key: Key, spec: &LimitSpec, at: Stamp) -> bool {
+        let excused = self.table.get(excused_key(key)).map_or(0, |counter| {
+            self.limits.get(counter.limit).spec.limit.charged(counter.state.get(), at, 0)
+        });
+        excused < self.excused_max(spec, at)
+    }
+
+    fn excused_max(&self, spec: &LimitSpec, at: Stamp) -> u64 {
+        // Older replicas excuse nothing, and must reach the same state.
+        let is_recent =
+            |&&takeover: &&Stamp| self.replication.is_enabled() && at.since(takeover) <= UNCOMMITTED_LOSS_MAX;
+        self.standing.takeovers.iter().filter(is_recent).map(|_| spec.limit.uncommitted_max()).sum()
+    }
+
+    /// Starts a lockout, or counts the refusal as excused.
+    pub(crate) fn record_refusal(&mut self, key: Key, spec: &LimitSpec, at: Stamp) {
+        if self.excuses(key, spec, at) {
+            self.charge_log(excused_key(key), spec, (self.excused_max(spec, at), UNCOMMITTED_LOSS_MAX), at);
+        } else {
+            self.lock_out(key, spec, at);
+            self.export_lockout(key, spec, at);
+        }
+    }
+
     /// Starts a lockout. A tenant at its key bound gets none; the limit itself still holds.
     pub(crate) fn lock_out(&mut self, key: Key, spec: &LimitSpec, at: Stamp) {
         self.unlock(key);
-        let limit =
-            spec.limit.block_for().and_then(|length| Limit::new(Algorithm::SlidingLog, 1, length).ok());
+        if let Some(length) = spec.limit.block_for() {
+            self.charge_log(lockout_key(key), spec, (1, length), at);
+        }
+    }
+
+    /// Adds a unit to the sliding log at `key`, which belongs to a counter under `spec`.
+    fn charge_log(&mut self, key: Key, spec: &LimitSpec, (n, period): (u64, Nanos), at: Stamp) {
+        let limit = Limit::new(Algorithm::SlidingLog, n, period).ok();
         let Some(limit) = limit.filter(|_| self.has_room(spec.tenant, &[])) else { return };
         let limit = spec.limit.region_copy().into_iter().fold(limit, Limit::with_region_copy);
-        let mut state = limit.fresh();
+        let stored =
+            self.table.get(key).filter(|_| !self.ledger.holds(key)).map(|counter| counter.state.into_owned());
+        let mut state =
+            stored.filter(|state| matches!(state, State::Log(_))).unwrap_or_else(|| limit.fresh());
         limit.charge(&mut state, at, 1);
         let id = self.limits.take(&Under { spec: LimitSpec { limit, ..*spec }, carried: Stamp::ZERO });
-        if let Some(before) = self.table.put(lockout_key(key), id, state) {
+        if let Some(before) = self.table.put(key, id, state) {
             self.limits.release(before);
         }
     }
@@ -62,4 +101,8 @@ pub(crate) fn locked(decision: Decision, left: Nanos) -> Decision {
 
 pub(crate) const fn lockout_key(key: Key) -> Key {
     Key { high: key.high ^ KEY_SALT, low: key.low }
+}
+
+const fn excused_key(key: Key) -> Key {
+    Key { high: key.high ^ EXCUSED_SALT, low: key.low }
 }

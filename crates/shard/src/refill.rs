@@ -111,7 +111,7 @@ impl Shard {
 
     /// Refills every share of a bucket up to `at`.
     fn settle_shares(&mut self, at: Stamp) {
-        let (shares, mut fresh) = (self.limits.select(Limit::is_shared_bucket), Vec::new());
+        let (shares, mut fresh) = (self.limits.select(|spec| spec.limit.is_shared_bucket()), Vec::new());
         self.table.update(&shares, |key, id, state| {
             let limit = &self.limits.get(id).spec.limit;
             if self.ledger.holds(key) {

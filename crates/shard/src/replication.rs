@@ -7,7 +7,7 @@
 //! Invariant: everything here but [`Streams`] is replicated state, so a crash or a lost message loses no usage.
 
 mod claim;
-mod codec;
+pub(crate) mod codec;
 mod credit;
 mod event;
 mod export;
@@ -33,6 +33,7 @@ pub use self::streams::Streams;
 use self::strict::PENDING_RETRY;
 pub use self::strict::{is_pending, pending_retry};
 pub(crate) use self::strict::{pending, tested_units};
+use crate::long_limits::LongLimits;
 use crate::{Bounds, Shard};
 
 /// Guards, credits and backlog entries that one log entry without commands examines for expiry.
@@ -65,10 +66,23 @@ pub struct Replication {
     /// The events of the entry that is being applied. Empty between entries, as is `changed`.
     staged: Vec<Event>,
     changed: BTreeSet<Key>,
+    /// Unrelated to peers, but stored with them because it came with the same feature level.
+    pub(crate) long_limits: LongLimits,
 }
 
 codec!(Topology { epoch, region, regions, key_mask, key_mark });
-codec!(Replication { topology, links, guards, active, credits, resets, cursor, staged, changed });
+codec!(Replication {
+    topology,
+    links,
+    guards,
+    active,
+    credits,
+    resets,
+    cursor,
+    staged,
+    changed,
+    long_limits
+});
 
 impl Topology {
     /// The most regions that can replicate a counter: a set of them is one word.

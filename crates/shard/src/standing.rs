@@ -4,13 +4,13 @@
 //! every counter is charged the most that it may have been: stored counters at once, absent ones when they are next read.
 //!
 //! Invariant: after a takeover no counter has more left than it would have with the lost usage. See
-//! [`Limit::uncommitted_max`] for the amount, and [`crate::Uncommitted`] for the leader's side.
+//! [`Limit::allowance`] for the amount, and [`crate::Uncommitted`] for the leader's side.
 
-use leasehold_limit::{Ask, Limit, State, UNCOMMITTED_LOSS_MAX};
+use leasehold_limit::{Ask, Limit, Operation, State, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::planted::write_behind::{self as planted, Bug};
 use leasehold_model::{Key, Nanos, RefillRate, Stamp};
 
-use crate::{Batch, Exchange, LimitSpec, RefillLease, Reply, Shard};
+use crate::{Batch, Command, Exchange, LimitSpec, RefillLease, Reply, Shard};
 
 /// How long a standing lease lasts from the entry that renews it. A successor waits for its end, so it is no longer than
 /// an election takes anyway.
@@ -79,16 +79,20 @@ pub struct Charge {
     pub at: Stamp,
 }
 
-impl Standing {
+impl Shard {
     /// The state of a counter that is not stored, or equals a fresh one.
-    pub(crate) fn absent(&self, limit: &Limit, at: Stamp) -> State {
-        let mut state = limit.fresh();
-        if self.takeovers.is_empty() || planted::is(Bug::AbsentKeysNotCharged) {
+    pub(crate) fn absent(&self, spec: &LimitSpec, at: Stamp) -> State {
+        let (limit, mut state) = (&spec.limit, spec.limit.fresh());
+        let takeovers = match limit.uncommitted_max() {
+            0 => self.replication.long_limits.takeovers(spec),
+            _ => &self.standing.takeovers,
+        };
+        if takeovers.is_empty() || planted::is(Bug::AbsentKeysNotCharged) {
             return state;
         }
         // Before its rate last rose, a share may have refilled at the floor.
-        let raised = if limit.is_shared_bucket() { self.refill_raised } else { Stamp::ZERO };
-        let (before, after) = self.takeovers.split_at(self.takeovers.partition_point(|&at| at < raised));
+        let raised = if limit.is_shared_bucket() { self.standing.refill_raised } else { Stamp::ZERO };
+        let (before, after) = takeovers.split_at(takeovers.partition_point(|&at| at < raised));
         if !before.is_empty() {
             let slow = limit.clone().with_refill_rate(RefillRate::FLOOR);
             before.iter().for_each(|&takeover| charge_lost(&slow, &mut state, takeover));
@@ -97,9 +101,12 @@ impl Standing {
         after.iter().for_each(|&takeover| charge_lost(limit, &mut state, takeover));
         if limit.fresh_at(&state) <= at { limit.fresh() } else { state }
     }
-}
 
-impl Shard {
+    /// Whether a takeover would charge the counters under `spec` for what a leader admits from memory at `at`.
+    pub(crate) fn covers(&self, spec: &LimitSpec, at: Stamp) -> bool {
+        spec.limit.uncommitted_max() > 0 || self.replication.long_limits.covers(spec, at)
+    }
+
     /// Applies one log entry; one reply a command, in order.
     pub fn apply_entry(&mut self, entry: &Entry) -> Vec<Reply> {
         self.apply_entry_with(entry, &Exchange::default())
@@ -120,7 +127,9 @@ impl Shard {
         let replies = self.apply(&entry.batch, entry.at);
         let at = self.last();
         self.standing.takeovers.retain(|&takeover| at.since(takeover) <= UNCOMMITTED_LOSS_MAX);
+        self.replication.long_limits.expire(at);
         if entry.renew && self.standing.takeovers.len() < TAKEOVERS_MAX {
+            self.cover_long_limits(entry, at);
             let until = at.after(STANDING_LEASE);
             // The leader's counters assume one rate.
             let expiring = self.standing.refill.filter(|refill| refill.has_expired(until));
@@ -144,13 +153,28 @@ impl Shard {
         shard
     }
 
+    /// Covers the limits of the entry's checks that were answered from memory, or could have been.
+    fn cover_long_limits(&mut self, Entry { usage, batch, .. }: &Entry, at: Stamp) {
+        if !self.replication.is_enabled() {
+            return;
+        }
+        let demands = batch.commands.iter().flat_map(|command| match command {
+            Command::Acquire(acquire) if acquire.fits_allowances(&batch.limits) => &acquire.demands[..],
+            Command::Acquire(_) | Command::Lease(_) | Command::Refund(_) | Command::Reset(_) => &[],
+        });
+        for spec in demands.filter_map(|demand| demand.spec(&batch.limits)).chain(&usage.limits) {
+            self.replication.long_limits.cover(spec, at);
+        }
+    }
+
     fn take_over(&mut self, at: Stamp) {
-        let at = self.time.advance(at);
+        let (last_entry, at) = (self.last(), self.time.advance(at));
         if planted::is(Bug::NoTakeoverCharge) {
             return;
         }
         self.standing.takeovers.push(at);
-        let with_allowance = self.limits.select(|limit| limit.uncommitted_max() > 0);
+        let with_allowance = self.limits.select(|spec| self.covers(spec, last_entry));
+        self.replication.long_limits.take_over(last_entry, at);
         self.table.update(&with_allowance, |key, id, state| {
             let limit = &self.limits.get(id).spec.limit;
             // A leased counter is never decided from memory, and a fresh one counts as absent.
@@ -167,19 +191,26 @@ impl Shard {
         };
         let at = self.time.advance(charge.at);
         let mut touched = self.load(charge.key, index, &limits[index], at);
+        let limit = self.limit_of(touched.numbers, limits);
+        let was_refused = limits[index].limit.operation() == Operation::Count
+            && touched
+                .state
+                .as_ref()
+                .is_some_and(|state| !limit.decide(state, at, Ask::exactly(charge.units)).allowed);
         match &mut touched.state {
-            Some(state) => self.limit_of(touched.numbers, limits).charge(state, at, charge.units),
+            Some(state) => limit.charge(state, at, charge.units),
             None => touched.taken = charge.units,
         }
         self.commit(limits, touched, at);
-        self.export_admitted(charge.key, &limits[index], charge.units, at);
+        let export = if was_refused { Self::export_refused } else { Self::export_admitted };
+        export(self, charge.key, &limits[index], charge.units, at);
         self.sweep_after_charge(at);
     }
 }
 
 /// The lost usage cannot have been more than the counter has left.
 fn charge_lost(limit: &Limit, state: &mut State, at: Stamp) {
-    let units = limit.uncommitted_max();
+    let units = limit.allowance();
     if units > 0 {
         limit.acquire(state, at, Ask { min: 1, max: units });
     }

@@ -1,19 +1,22 @@
 //! What a leader has admitted from memory and not yet committed: a layer of counters over its applied shard.
 //!
 //! Invariant: a counter here equals what every replica will have once the usage is applied, and is at most
-//! [`Limit::uncommitted_max`] units ahead of the log. One entry is in flight at a time, and it carries all usage before its
+//! [`Limit::allowance`] admitted units ahead of the log. One entry is in flight at a time, and it carries all usage before its
 //! commands. Counters that those commands name are not decided from memory until it is applied.
+
+mod replies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use leasehold_lease::recall::Recalls;
-use leasehold_limit::{Limit, State};
+use leasehold_limit::{Algorithm, CommitMode, Decision, Limit, Operation, State};
 use leasehold_model::planted::write_behind::{self as planted, Bug};
-use leasehold_model::{Key, Stamp};
+use leasehold_model::{Key, RequestId, Stamp};
 
+use self::replies::{Handled, RecentReplies};
 use crate::apply::{Open, unless_full};
-use crate::evaluate::Touched;
+use crate::evaluate::{Evaluation, Touched};
 use crate::{Acquire, Batch, Charge, Command, Demand, LimitSpec, Reply, Shard, Usage};
 
 /// Charges that wait for an entry. At the bound, checks commit first.
@@ -29,6 +32,7 @@ pub struct Uncommitted {
     limit_indexes: BTreeMap<LimitSpec, u32>,
     /// The counters that the commands in flight name.
     in_flight: BTreeSet<Key>,
+    replies: RecentReplies,
 }
 
 #[derive(Clone, Debug)]
@@ -42,7 +46,32 @@ struct Counter {
 }
 
 impl Acquire {
-    /// Whether a leader may answer this before it commits it. Nothing remembers such an answer, so it can have no id.
+    /// Whether a leader may answer this before it commits it. A caller's own id has to outlive a crash, so it rules that out.
+    #[must_use]
+    pub fn fits_allowances(&self, limits: &[LimitSpec]) -> bool {
+        let fits = |demand: &Demand| {
+            demand.spec(limits).is_some_and(|spec| spec.limit.fits_allowance(demand.ask.max))
+        };
+        self.id == self.session_id() && !self.demands.is_empty() && self.demands.iter().all(fits)
+    }
+
+    /// Whether it [fits the allowances](Self::fits_allowances), or would need none if it were refused.
+    #[must_use]
+    pub fn may_use_standing_lease(&self, limits: &[LimitSpec]) -> bool {
+        self.fits_allowances(limits)
+            || self
+                .demands
+                .iter()
+                .filter_map(|demand| demand.spec(limits))
+                .any(|spec| counts_refusals(&spec.limit))
+    }
+
+    /// Its id, if a node or a sidecar drew it.
+    fn session_id(&self) -> Option<RequestId> {
+        self.id.filter(|_| !self.remember_denial)
+    }
+
+    /// Whether it [fits the allowances](Self::fits_allowances) and [goes without an id](Limit::writes_behind).
     #[must_use]
     pub fn writes_behind(&self, limits: &[LimitSpec]) -> bool {
         let allowed = |demand: &Demand| {
@@ -75,6 +104,10 @@ impl Uncommitted {
             Command::Lease(lease) => return shard.settled_lease(limits, lease, at),
             Command::Refund(_) | Command::Reset(_) => return None,
         };
+        let handled = acquire.session_id().and_then(|id| self.replies.get(id));
+        if let Some(Handled::Answered(reply)) = handled {
+            return Some(reply.clone());
+        }
         let open = match shard.consider(limits, acquire, at, Some(self)) {
             Err(reply) => return unless_full(reply),
             Ok(open) if open.changes_nothing() => return Some(open.into_reply()),
@@ -83,20 +116,36 @@ impl Uncommitted {
         let is_covered = shard.standing.lease.is_some_and(|lease| {
             Some(lease.holder) == holder && (at < lease.until || planted::is(Bug::StandingLeaseOverrun))
         });
-        // Usage carries only what was granted, and a ratelimit file counts refused requests too.
-        let mut decided = acquire.demands.iter().zip(&open.evaluation.acquired.decisions);
-        let admits = is_covered
-            && decided.all(|(demand, decision)| {
-                decision.granted == demand.ask.max || !demand.operation(limits).is_unconditional()
-            })
-            && acquire.writes_behind(limits)
+        let Evaluation { acquired, touched, lockouts } = &open.evaluation;
+        let may_charge = |(demand, decision): (&Demand, &Decision)| {
+            let Some(spec) = demand.spec(limits) else { return false };
+            let is_charged = touched.iter().any(|touched| touched.key == demand.key);
+            replays_exactly(&spec.limit, demand, decision)
+                && (!is_charged || self.may_charge(shard, spec, acquire, (demand, decision), at))
+        };
+        let may_answer = is_covered
+            && (shard.replication.is_enabled() || acquire.writes_behind(limits))
+            && acquire.id == acquire.session_id()
+            && acquire.demands.len() == acquired.decisions.len()
+            && handled.is_none()
+            && lockouts.is_empty()
             && self.queued().len() < CHARGES_MAX
-            && open
-                .evaluation
-                .touched
-                .iter()
-                .all(|touched| self.may_charge(shard, limits, acquire, touched.key, at));
-        admits.then(|| self.charge(shard, limits, acquire, open, at))
+            && acquire.demands.iter().zip(&acquired.decisions).all(may_charge);
+        let reply = may_answer.then(|| self.charge(shard, limits, acquire, open, at))?;
+        if let Some(id) = acquire.id {
+            self.replies.insert(id, Handled::Answered(reply.clone()), at);
+        }
+        Some(reply)
+    }
+
+    /// Notes that `acquire` is to go into an entry. Returns its reply instead if it was answered from memory before.
+    pub fn enqueue(&mut self, limits: &[LimitSpec], acquire: &Acquire, at: Stamp) -> Option<Reply> {
+        let id = acquire.session_id().filter(|_| acquire.may_use_standing_lease(limits))?;
+        if let Some(Handled::Answered(reply)) = self.replies.get(id) {
+            return Some(reply.clone());
+        }
+        self.replies.insert(id, Handled::Queued, at);
+        None
     }
 
     /// What `acquire` would be answered at `at`.
@@ -155,30 +204,38 @@ impl Uncommitted {
     fn may_charge(
         &self,
         shard: &Shard,
-        limits: &[LimitSpec],
+        spec: &LimitSpec,
         acquire: &Acquire,
-        key: Key,
+        (&Demand { key, ask, .. }, decision): (&Demand, &Decision),
         at: Stamp,
     ) -> bool {
-        let mut demands = acquire.demands.iter().filter(|demand| demand.key == key);
-        let (Some(demand), None) = (demands.next(), demands.next()) else { return false };
-        let Some(spec) = demand.spec(limits) else { return false };
-        if shard.ledger.holds(key) || (self.in_flight.contains(&key) && !planted::is(Bug::InFlightIgnored)) {
+        // Losing the count of a refused request over-admits nothing.
+        let is_covered = |spec| !decision.allowed || shard.covers(spec, at);
+        if acquire.demands.iter().filter(|demand| demand.key == key).count() > 1
+            || !is_covered(spec)
+            || shard.ledger.holds(key)
+            || (self.in_flight.contains(&key) && !planted::is(Bug::InFlightIgnored))
+        {
+            return false;
+        }
+        let stored = shard.table.get(key).map(|stored| (&shard.limits.get(stored.limit).spec, stored.state));
+        let stored = stored.filter(|(stored, state)| stored.limit.fresh_at(state.get()) > at);
+        if stored
+            .as_ref()
+            .is_some_and(|&(stored, _)| !stored.limit.counts_like(&spec.limit) || !is_covered(stored))
+        {
             return false;
         }
         if let Some(counter) = self.counters.get(&key) {
-            let ahead = counter.queued + counter.in_flight + demand.ask.max;
-            let fits = ahead <= spec.limit.uncommitted_max() || planted::is(Bug::UncommittedUnbounded);
+            let ahead = counter.queued.saturating_add(counter.in_flight).saturating_add(ask.max);
+            let fits = !decision.allowed
+                || ahead <= spec.limit.allowance()
+                || planted::is(Bug::UncommittedUnbounded);
             return fits && counter.limit.counts_like(&spec.limit);
         }
         // Replicas may have swept a fresh counter by the time they replay this, so it needs room like a new one.
         let unlogged = self.counters.len() + self.in_flight.len() + acquire.demands.len();
-        match shard.table.get(key).map(|stored| (&shard.limits.get(stored.limit).spec.limit, stored.state)) {
-            Some((stored, state)) if stored.fresh_at(state.get()) > at => {
-                stored.counts_like(&spec.limit) && stored.uncommitted_max() > 0
-            }
-            Some(_) | None => shard.has_room_after(spec.tenant, unlogged, unlogged),
-        }
+        stored.is_some() || shard.has_room_after(spec.tenant, unlogged, unlogged)
     }
 
     fn charge(
@@ -201,8 +258,10 @@ impl Uncommitted {
             });
             let (queued, in_flight) =
                 self.counters.get(&demand.key).map_or((0, 0), |counter| (counter.queued, counter.in_flight));
-            let (limit, units) = (spec.limit.clone(), decision.granted);
-            self.counters.insert(demand.key, Counter { limit, state, queued: queued + units, in_flight });
+            let units =
+                if spec.limit.operation().is_unconditional() { demand.ask.max } else { decision.granted };
+            let (limit, queued) = (spec.limit.clone(), queued.saturating_add(units));
+            self.counters.insert(demand.key, Counter { limit, state, queued, in_flight });
             let limit = self.limit_index(spec);
             self.usage.charges.push(Charge { key: demand.key, limit, units, at });
         }
@@ -218,4 +277,22 @@ impl Uncommitted {
         self.limit_indexes.insert(spec.clone(), index);
         index
     }
+}
+
+/// Whether a replica that charges the demand's units reaches the state that `decision` describes.
+fn replays_exactly(limit: &Limit, demand: &Demand, decision: &Decision) -> bool {
+    if limit.operation() == Operation::Count && !decision.allowed {
+        return counts_refusals(limit);
+    }
+    let may_be_debt =
+        limit.operation() == Operation::Overdraw && decision.granted > 1 && decision.remaining == 0;
+    limit.fits_allowance(demand.ask.max) && !may_be_debt
+}
+
+/// Whether refused requests count, as under a ratelimit file, and may be counted from memory.
+fn counts_refusals(limit: &Limit) -> bool {
+    limit.operation() == Operation::Count
+        && limit.commit_mode() == CommitMode::WriteBehind
+        && matches!(limit.algorithm(), Algorithm::FixedWindow(_))
+        && !limit.is_strict()
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
-use leasehold_limit::rules::{Lease, Matched, Rule, RuleBook, drop_replaced};
+use leasehold_limit::rules::{Matched, Rule, RuleBook, drop_replaced};
 use leasehold_limit::{Algorithm, Ask, CommitMode, Limit, Operation, RuleKeys};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Demand, LimitSpec};
@@ -154,9 +154,7 @@ impl Planner<'_> {
 impl Plan {
     /// The index in the batch of the limit that the owner decides by. A batch carries equal limits once.
     fn limit(&mut self, matched: &Matched, limit: Limit) -> u32 {
-        // A lockout would turn the few units that a crash costs into a long refusal.
-        let is_exact = (matched.rule.lease == Lease::Never && matched.rule.ratelimit().is_none())
-            || matched.limit.block_for().is_some();
+        let is_exact = matched.rule.is_exact() || limit.has_slow_lockout();
         let commit_mode = if is_exact { CommitMode::WriteThrough } else { CommitMode::WriteBehind };
         let limit = limit.with_commit_mode(commit_mode);
         let terms = Terms { edges: limit.own_slots(matched.rule.edges), ..Terms::of(matched) };

@@ -70,7 +70,12 @@ pub fn parse_all(file: &str, text: &str, secret: &KeySecret) -> Result<Vec<Domai
         match parse(file, document, secret) {
             Ok(mut domain) => {
                 let options = &mut domain.options;
-                options.warnings.iter_mut().chain(&mut options.level_4_syntax).for_each(shift);
+                options
+                    .warnings
+                    .iter_mut()
+                    .chain(&mut options.level_4_syntax)
+                    .chain(&mut options.level_10_syntax)
+                    .for_each(shift);
                 domains.push((file.to_owned(), domain));
             }
             Err(mut found) => {

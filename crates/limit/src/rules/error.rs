@@ -63,11 +63,12 @@ pub(super) struct Report<'f> {
     errors: Vec<RuleError>,
     pub(super) warnings: Vec<RuleError>,
     pub(super) level_4_syntax: Option<RuleError>,
+    pub(super) level_10_syntax: Option<RuleError>,
 }
 
 impl<'f> Report<'f> {
     pub(super) fn new(file: &'f str) -> Self {
-        Self { file, errors: Vec::new(), warnings: Vec::new(), level_4_syntax: None }
+        Self { file, errors: Vec::new(), warnings: Vec::new(), level_4_syntax: None, level_10_syntax: None }
     }
 
     /// Notes a mistake. Past [`ERRORS_MAX`] it is dropped; [`Report::into_errors`] says so.
@@ -88,6 +89,12 @@ impl<'f> Report<'f> {
     pub(super) fn needs_level_4(&mut self, at: Place, field: &str, what: &str) {
         if self.level_4_syntax.is_none() {
             self.level_4_syntax = Some(self.level_error(4, at, field, what));
+        }
+    }
+
+    pub(super) fn needs_level_10(&mut self, at: Place, field: &str, what: &str) {
+        if self.level_10_syntax.is_none() {
+            self.level_10_syntax = Some(self.level_error(10, at, field, what));
         }
     }
 

@@ -17,8 +17,8 @@ use super::overrides::{self, Exact, OverrideTable, Target};
 use super::ratelimit::{self, is_ratelimit};
 use super::rule::{Context, Declared, Draft, FAILURE_MODES, FailureMode};
 use super::yaml::{self, Document, Node, Value};
-use super::{Domain, DomainOptions, Rule, RuleError, RuleOptions};
-use crate::{DomainSecret, KeySecret, RuleKeys};
+use super::{Domain, DomainOptions, Rule, RuleError, RuleOptions, shard_with};
+use crate::{DomainSecret, KeySecret};
 
 /// Most rules that may match one descriptor: as many counters as one request may use. A file that allows more is
 /// refused, because such a request could not be decided.
@@ -67,6 +67,7 @@ fn parse_by(
         Some(mut domain) if report.is_empty() => {
             domain.options.warnings = report.warnings;
             domain.options.level_4_syntax = report.level_4_syntax;
+            domain.options.level_10_syntax = report.level_10_syntax;
             Ok(domain)
         }
         Some(_) | None => Err(report.into_errors()),
@@ -121,12 +122,14 @@ fn read_native(
     // A domain without a good name is refused anyway; its rules are still checked.
     let domain = domain.unwrap_or_default();
     let secret = secret(domain);
-    let mut targets: Vec<Target> = limits
+    let drafts: Vec<Draft> = limits
         .iter()
         .enumerate()
         .filter_map(|(index, node)| Draft::read(node, &format!("limits[{index}]"), &context, report))
-        .map(|draft| Target::new(RuleKeys::new(&secret, &draft.name), draft))
         .collect();
+    let keys = shard_with::keys(&drafts, &names, &secret, report);
+    let mut targets: Vec<Target> =
+        keys.into_iter().zip(drafts).map(|(keys, draft)| Target::new(keys, draft)).collect();
     let normalizers = context.normalizers;
     let read = |node| overrides::read(node, &mut targets, &names, &normalizers, report);
     let exact = Arc::new(root.get("overrides").map(read).unwrap_or_default());

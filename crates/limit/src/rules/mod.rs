@@ -26,6 +26,7 @@ pub mod rate;
 mod ratelimit;
 mod route;
 mod rule;
+mod shard_with;
 mod table;
 mod warnings;
 mod yaml;

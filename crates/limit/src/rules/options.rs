@@ -37,6 +37,7 @@ pub struct DomainOptions {
     pub(super) on_unavailable: OnUnavailable,
     pub(super) warnings: Vec<RuleError>,
     pub(super) level_4_syntax: Option<RuleError>,
+    pub(super) level_10_syntax: Option<RuleError>,
 }
 
 /// How a domain finds the rules of a descriptor.
@@ -64,6 +65,16 @@ impl Rule {
         } else {
             Some(Consistency::Strict)
         }
+    }
+
+    /// Whether it says `lease: never`, which lockouts, post-paid usage and ratelimit files only imply.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        self.options.single_owner
+            || (self.lease == super::Lease::Never
+                && !self.post_paid()
+                && self.limit.block_for().is_none()
+                && self.ratelimit().is_none())
     }
 
     /// Whether each process enforces the limit on its own traffic while the owner is unreachable.
@@ -138,6 +149,7 @@ impl Domain {
     #[must_use]
     pub fn unsupported_at(&self, feature_level: u32) -> Option<&RuleError> {
         let syntax = self.options.level_4_syntax.as_ref().filter(|_| feature_level < SYNTAX_LEVEL);
+        let syntax = syntax.or(self.options.level_10_syntax.as_ref().filter(|_| feature_level < 10));
         let Lookup::Tree(tree) = &self.options.lookup else { return syntax };
         syntax.or_else(|| tree.unsupported_at(feature_level))
     }

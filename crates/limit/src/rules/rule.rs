@@ -12,6 +12,7 @@ use super::escrow::Away;
 use super::fields::{BOOL, Fields, choice, is_attribute_name, list, name, text};
 use super::normalize::Normalizers;
 use super::numbers::Spec;
+use super::shard_with::ShardWith;
 use super::yaml::{Node, Value};
 use super::{Absent, Dimension, Lease, OnUnavailable, Predicate, Scope};
 use crate::Limit;
@@ -19,7 +20,7 @@ use crate::Limit;
 /// Most attributes that tell one rule's counters apart.
 pub(super) const PER_MAX: usize = 8;
 
-pub(super) const FIELDS: [&str; 20] = [
+pub(super) const FIELDS: [&str; 21] = [
     "name",
     "when",
     "per",
@@ -40,6 +41,7 @@ pub(super) const FIELDS: [&str; 20] = [
     "post_paid",
     "block_for",
     "billing_day",
+    "shard_with",
 ];
 
 const ABSENT: [(&str, Absent); 3] =
@@ -85,6 +87,7 @@ pub(super) struct Draft {
     /// The file says `lease: never`, which other fields only imply.
     pub(super) single_owner: bool,
     pub(super) shadow: bool,
+    pub(super) shard_with: Option<ShardWith>,
 }
 
 /// The attributes that a file declares; `None` when it declares none and every name is good.
@@ -136,6 +139,7 @@ impl Draft {
             .map_or(Some(false), |_| pick(&rule, "post_paid", &BOOL, report));
         let shadow = pick(&rule, "shadow", &BOOL, report);
         let away = Away::read(&rule, failure_mode.map(|mode| mode.declared), report);
+        let shard_with = ShardWith::read(&rule, report);
         let mut draft = Self {
             name: name?.into(),
             spec: spec?,
@@ -149,6 +153,7 @@ impl Draft {
             post_paid: post_paid?,
             single_owner: lease == Some(Lease::Never),
             shadow: shadow?,
+            shard_with,
         };
         if let Some(field) =
             rule.get("block_for").map(|_| "block_for").or(draft.post_paid.then_some("post_paid"))

@@ -1,7 +1,7 @@
 //! Batching, retries and deadlines, with time as an argument.
 
 use leasehold_model::{Key, ShardId};
-use leasehold_shard::Reset;
+use leasehold_shard::{Acquire, Reset};
 
 use super::*;
 use crate::merge::COMMANDS_MAX;
@@ -111,13 +111,14 @@ fn commands_follow_a_commit_soon_and_later_the_more_messages_are_in_flight() {
 }
 
 #[test]
-fn commands_wait_longest_for_checks_that_need_no_commit() {
+fn checks_from_memory_wait_for_each_other_and_never_for_a_commit() {
     let mut node = Node::new();
     let check = Command::Acquire(Acquire { id: None, remember_denial: false, demands: Vec::new() });
     let request = Request::Commands(Arc::new(Batch { commands: vec![check], ..Batch::default() }));
-    let _first = node.calls.start(SHARD, request, node.now + SECOND, None);
-    node.poll();
-    let _second = node.start(1);
+    let _commit = node.start(2);
+    let _first = node.calls.start(SHARD, request.clone(), node.now + SECOND, None);
+    assert_eq!(sizes(&node.poll()), [1, 2]);
+    let _second = node.calls.start(SHARD, request, node.now + SECOND, None);
     assert_eq!(node.calls.poll(node.now, |_| Leaders::Here).1, Some(node.now + HOLD_MAX));
 }
 

@@ -1,5 +1,7 @@
 //! One leader over one shard, with the log and the clock in the test's hands.
 
+mod long_limits;
+
 use leasehold_limit::{Algorithm, Ask, CommitMode, Limit, Window};
 use leasehold_model::{Key, RequestId, RulesVersion, TenantId};
 use leasehold_shard::{Demand, Reset, STANDING_LEASE};

@@ -44,7 +44,7 @@ impl IdOrigin {
 ///
 /// Only a caller's denial is remembered, so the others need no log entry. A refund gets an id that is never settled: a
 /// delayed copy of a settled request is applied again, which for a refund would over-admit. A sidecar's check that
-/// may be answered from memory loses its id.
+/// [needs no id](Acquire::writes_behind) loses it.
 pub(super) fn prepare(batch: &mut Batch, random: impl Fn() -> u128) {
     for command in &mut batch.commands {
         let Command::Acquire(acquire) = command else { continue };
@@ -56,6 +56,18 @@ pub(super) fn prepare(batch: &mut Batch, random: impl Fn() -> u128) {
         let id = acquire.id.take();
         if acquire.remember_denial || !acquire.writes_behind(&batch.limits) {
             acquire.id = id;
+        }
+    }
+}
+
+/// Drops a sidecar's id from a check over several shards that may be answered from memory, so that each part gets its own.
+/// One id for all would have to be revoked by a rollback, which only the log can do.
+pub(super) fn leave_to_parts(batch: &mut Batch) {
+    for command in &mut batch.commands {
+        if let Command::Acquire(acquire) = command
+            && acquire.fits_allowances(&batch.limits)
+        {
+            acquire.id = None;
         }
     }
 }

@@ -26,18 +26,18 @@ pub struct Encoded {
 }
 
 #[derive(Default)]
-pub(super) struct Writer {
+pub(crate) struct Writer {
     encoded: Encoded,
     positions: BTreeMap<Arc<LimitSpec>, usize>,
 }
 
-pub(super) struct Reader {
+pub(crate) struct Reader {
     words: std::vec::IntoIter<u64>,
     limits: Vec<Arc<LimitSpec>>,
     replies: std::vec::IntoIter<Remembered>,
 }
 
-pub(super) trait Codec: Sized {
+pub(crate) trait Codec: Sized {
     fn write(&self, to: &mut Writer);
     fn read(from: &mut Reader) -> Option<Self>;
 }
@@ -81,7 +81,7 @@ macro_rules! codec {
         };
     };
 }
-pub(super) use codec;
+pub(crate) use codec;
 
 /// Implements [`Codec`] for a type by converting it to another.
 macro_rules! codec_as {

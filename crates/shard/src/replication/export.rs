@@ -87,6 +87,13 @@ impl Shard {
         }
     }
 
+    /// Exports units that a leader refused from memory, and that count all the same.
+    pub(crate) fn export_refused(&mut self, key: Key, spec: &LimitSpec, units: u64, at: Stamp) {
+        if self.is_exported(key, spec) {
+            self.export_charge(key, &Arc::new(spec.clone()), at, Charge::new(units, 0, at));
+        }
+    }
+
     /// Exports leased units that were reported as spent, of leases granted at `since` or later.
     pub(crate) fn export_spent(&mut self, key: Key, spec: &LimitSpec, units: u64, since: Stamp, at: Stamp) {
         if units > 0 && (self.is_exported(key, spec) || self.replication.credits.contains_key(&key)) {

@@ -23,7 +23,8 @@ const REPLIES_DIVISOR: u32 = 2;
 impl Shard {
     pub(crate) fn set_topology(&mut self, exchange: &Exchange) {
         if let Some(topology) = exchange.topology.filter(|&topology| self.replication.accepts(topology)) {
-            self.replication = Replication::new(topology);
+            let long_limits = std::mem::take(&mut self.replication.long_limits);
+            self.replication = Replication { long_limits, ..Replication::new(topology) };
         }
     }
 

@@ -1,0 +1,92 @@
+//! Which long limits the standing lease covers, and what takeovers have charged them.
+//!
+//! A takeover's charge stays in an hourly or monthly counter for a long time. Such a limit is therefore covered only while
+//! it is in use, and only until it has been charged [`TAKEOVERS_MAX`] times.
+//!
+//! Invariant: a leader admits from memory only before a limit's `until`, and each entry carries all earlier usage. A limit
+//! whose `until` is not after the last entry has therefore lost nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leasehold_model::{Nanos, RulesVersion, Stamp};
+
+use crate::LimitSpec;
+use crate::replication::codec::codec;
+
+/// A limit stays covered this long after its last use on the shard.
+const COVERED_FOR: Nanos = Nanos::from_secs(10);
+/// Each costs at most 0.1 % of the limit. At the bound its checks commit first, until the oldest charge has expired.
+const TAKEOVERS_MAX: usize = 10;
+/// Distinct limits of one shard. Checks under further ones commit first.
+const LIMITS_MAX: usize = 256;
+
+/// By tenant and numbers, whatever the rule version.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LongLimits(BTreeMap<Arc<LimitSpec>, Coverage>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Coverage {
+    until: Stamp,
+    /// Ascending.
+    takeovers: Vec<Stamp>,
+}
+
+codec!(LongLimits { 0 });
+codec!(Coverage { until, takeovers });
+
+impl LongLimits {
+    pub(crate) fn covers(&self, spec: &LimitSpec, at: Stamp) -> bool {
+        self.get(spec).is_some_and(|coverage| at < coverage.until)
+    }
+
+    /// When takeovers charged every counter under `spec`.
+    pub(crate) fn takeovers(&self, spec: &LimitSpec) -> &[Stamp] {
+        self.get(spec).map_or(&[], |coverage| &coverage.takeovers)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Starts or extends the coverage of `spec`, if it is a long limit within the bounds.
+    pub(crate) fn cover(&mut self, spec: &LimitSpec, at: Stamp) {
+        let Some(spec) = unversioned(spec) else { return };
+        if self.0.len() < LIMITS_MAX || self.0.contains_key(&spec) {
+            let coverage = self.0.entry(Arc::new(spec)).or_default();
+            if coverage.takeovers.len() < TAKEOVERS_MAX {
+                coverage.until = at.after(COVERED_FOR);
+            }
+        }
+    }
+
+    /// Records a takeover at `at` for the limits that were covered after the `last_entry`.
+    pub(crate) fn take_over(&mut self, last_entry: Stamp, at: Stamp) {
+        for coverage in self.0.values_mut().filter(|coverage| last_entry < coverage.until) {
+            coverage.until = Stamp::ZERO;
+            coverage.takeovers.push(at);
+        }
+    }
+
+    /// Forgets the takeovers whose charge has left every counter. A sliding counter remembers two periods.
+    pub(crate) fn expire(&mut self, at: Stamp) {
+        self.0.retain(|spec, coverage| {
+            coverage.takeovers.retain(|&takeover| at.since(takeover).0 / 2 <= spec.limit.period().0);
+            at < coverage.until || !coverage.takeovers.is_empty()
+        });
+    }
+
+    fn get(&self, spec: &LimitSpec) -> Option<&Coverage> {
+        if self.is_empty() { None } else { self.0.get(&unversioned(spec)?) }
+    }
+}
+
+/// `None` unless it is a long limit.
+fn unversioned(spec: &LimitSpec) -> Option<LimitSpec> {
+    (spec.limit.uncommitted_max() == 0 && spec.limit.allowance() > 0).then(|| LimitSpec {
+        tenant: spec.tenant,
+        version: RulesVersion(0),
+        since: Stamp::ZERO,
+        limit: spec.limit.stored(),
+    })
+}
