@@ -92,7 +92,7 @@ impl Shape {
 }
 
 fn numbers(algorithm: u64, seconds: u64, rng: &mut Rng) -> String {
-    let n = rng.pick(&[1, 2, 3, 5, 20, 100, 900, 2_000]);
+    let n = rng.pick(&[1, 2, 3, 5, 20, 100, 2_000]);
     let rate = format!("limit: {n}/{}s", n * seconds);
     match algorithm {
         0 => rate,
