@@ -1,4 +1,4 @@
-# A cluster of three in a namespace of its own. `kubectl apply -k deploy/kubernetes`, once the secrets are there: README.md.
+# A cluster of three in a namespace of its own. `kubectl apply -k deploy/kubernetes`, after the steps in docs/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: leasehold

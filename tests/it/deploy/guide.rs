@@ -4,15 +4,13 @@ use leasehold_tests::example::example;
 
 use super::program::{check_command, commands};
 
-const GUIDES: [&str; 12] = [
+const GUIDES: [&str; 10] = [
     "README.md",
-    "cluster/README.md",
     "edge/README.md",
     "envoy/README.md",
-    "nginx/README.md",
-    "caddy/README.md",
-    "haproxy/README.md",
-    "traefik/README.md",
+    "../docs/proxies.md",
+    "../docs/kubernetes.md",
+    "../docs/upgrade.md",
     "../README.md",
     "../docs/cli.md",
     "../docs/configuration.md",

@@ -1,7 +1,7 @@
 //! Global limits in three regions, measured at the application behind an Envoy in each.
 //!
 //! By default one short case is asserted. `LEASEHOLD_TRACE=/path/to/trace.csv` selects the measuring mode: three nodes in
-//! each region, Envoy's default timeout, and the table of `docs/regions.md`. With `LEASEHOLD_RULES=/path/to/rules.yaml`
+//! each region, Envoy's default timeout, and a table of results. With `LEASEHOLD_RULES=/path/to/rules.yaml`
 //! it compares the regions with a standalone node under those rules instead.
 
 #![expect(clippy::print_stdout, reason = "the table is the result")]
