@@ -1,4 +1,4 @@
-//! What the control group is told and what it answers.
+//! The commands and replies of the control group.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::{Cluster, FeatureLevels, NodeRecord};
 /// One command of the control group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Makes the cluster: once, by the nodes that agreed to found it.
+    /// Creates the cluster. The bootstrap nodes propose it once.
     Create {
         /// Its constants.
         cluster: Cluster,
@@ -19,55 +19,55 @@ pub enum Command {
         /// Its first shard map.
         map: ShardMap,
     },
-    /// A node registers itself, or changes what it registered. Its standing is kept if it is known.
+    /// Adds a node, or updates its record. A known node keeps its lifecycle state.
     Register(NodeRecord),
     /// Like [`Self::Register`], and a dead node becomes active again. For a node that returns with its data directory.
     Reinstate(NodeRecord),
-    /// A node is drained, brought back, decommissioned, or declared dead.
+    /// Sets a node's lifecycle state: active, draining, leaving or dead.
     SetStanding {
-        /// Which.
+        /// The node.
         node: NodeId,
-        /// Its new standing.
+        /// Its new state.
         standing: Standing,
-        /// Who asked.
+        /// The caller, for the audit log.
         by: Arc<str>,
     },
-    /// A node that holds nothing any more is forgotten.
+    /// Removes a node without replicas from the member list.
     Forget {
-        /// Which.
+        /// The node.
         node: NodeId,
-        /// Who asked.
+        /// The caller, for the audit log.
         by: Arc<str>,
     },
     /// Every node of a region is dead for good: none can be reinstated or forgotten.
     Retire {
-        /// Which.
+        /// The region.
         region: Arc<str>,
-        /// Who asked.
+        /// The caller, for the audit log.
         by: Arc<str>,
     },
     /// One domain's rules change.
     Rules(RulesChange),
-    /// A replica starts to move, or comes one phase further.
+    /// Starts a replica move, or advances it by one phase.
     Moving {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
         /// The move.
         moving: Move,
     },
-    /// A move is over, arrived or given up.
+    /// Ends a replica move, whether it completed or was abandoned.
     Moved {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
     },
-    /// The cluster runs at a higher feature level from now on. Refused while a node that isn't dead doesn't support it.
+    /// Raises the cluster's feature level. Refused unless every node that is not dead supports it.
     RaiseLevel {
         /// The level.
         level: u32,
-        /// Who asked.
+        /// The caller, for the audit log.
         by: Arc<str>,
     },
-    /// The shard map changes. Refused unless it continues the map in force.
+    /// Replaces the shard map. Refused unless the new map is the direct successor of the current one.
     SetMap {
         /// The new map; its epoch is that of the one in force plus one.
         map: ShardMap,
@@ -75,7 +75,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// The first feature level at which every program understands the command.
+    /// The first feature level at which every node understands the command.
     #[must_use]
     pub const fn level(&self) -> u32 {
         match self {
@@ -95,7 +95,7 @@ impl Command {
     }
 }
 
-/// One domain's rules change: put in force, or taken out of it.
+/// Sets or removes one domain's rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RulesChange {
     /// The domain.
@@ -104,24 +104,24 @@ pub struct RulesChange {
     pub text: Option<Arc<str>>,
     /// Only if this version is in force.
     pub expected: Option<RulesVersion>,
-    /// Who asked.
+    /// The caller, for the audit log.
     pub by: Arc<str>,
 }
 
 /// The answer to one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// Carried out, or already so.
+    /// Applied, or already in effect.
     Done,
-    /// The version of the rules that now hold.
+    /// The resulting version of the rules.
     Rules(RulesVersion),
-    /// The epoch of the map that now holds.
+    /// The resulting epoch of the shard map.
     Map(Epoch),
-    /// Not carried out, and nothing changed.
+    /// Rejected without any change.
     Refused(Refusal),
 }
 
-/// Why a command was not carried out.
+/// Why a command was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// There is a cluster already.
@@ -147,26 +147,26 @@ pub enum Refusal {
     /// Another version is in force.
     #[error("another version of the rules is in force: {0}")]
     RulesConflict(RulesVersion),
-    /// The map doesn't continue the one in force.
+    /// The map is not the direct successor of the current one.
     #[error("the map doesn't continue the one in force, of epoch {0}")]
     MapConflict(Epoch),
-    /// A node's program doesn't support the level that is asked for.
+    /// A node does not support the requested level.
     #[error(
         "node {0} runs a program that doesn't support that level: upgrade it, or declare it dead if it is gone"
     )]
     MemberBehind(NodeId),
-    /// The level isn't raised so.
+    /// The cluster is already at a higher level.
     #[error("the cluster runs at feature level {0}, and a level is never lowered")]
     LevelHigher(u32),
     /// The cluster's level isn't one of those that the node supports.
     #[error("the cluster runs at feature level {0}, which this node's program doesn't support")]
     OtherLevel(u32),
-    /// Older programs wouldn't understand the command.
+    /// The command needs a higher feature level.
     #[error(
         "that takes feature level {0}: when every node runs a program that supports it, raise it with `leasehold feature-level raise`"
     )]
     NeedsLevel(u32),
-    /// More than the bound.
+    /// The limit on nodes or domains is reached.
     #[error("too many: at most {0}")]
     TooMany(usize),
 }

@@ -1,9 +1,8 @@
-//! The machine of the control group: who is in the cluster, which rules hold, where shards live.
+//! The control group's state machine: members, rules and the shard map.
 //!
-//! Invariant: `apply` is pure, deterministic and total, and a version only ever counts up: rules by one at each accepted
-//! change, the shard map's epoch likewise. Whether a command is wise was decided before it was proposed (rules were
-//! validated, a map was planned); here it is checked only against what it may not contradict. Nothing here plans moves,
-//! parses rules, or knows who is alive.
+//! Invariants: `apply` is pure, deterministic and total, and the rules' version and the map's epoch only increase. The
+//! proposer validates rules and plans maps; this crate only checks a command against the current state. It does not parse
+//! rules or plan moves.
 
 mod command;
 mod levels;

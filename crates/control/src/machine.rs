@@ -1,4 +1,4 @@
-//! `apply`, and what can be read of the outcome.
+//! Applies commands to the control group's state, and provides read access to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::{
 /// The control group's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Control {
-    pub(crate) line: TimeLine,
+    pub(crate) clock: TimeLine,
     pub(crate) cluster: Option<Cluster>,
     pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
     pub(crate) rules: BTreeMap<Arc<str>, RulesText>,
@@ -37,7 +37,7 @@ impl Control {
     /// Domains with rules; a further one is refused.
     pub const DOMAINS_MAX: usize = 1_000;
 
-    /// Nothing yet: the cluster is made by [`Command::Create`].
+    /// The empty state, before [`Command::Create`].
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -45,7 +45,7 @@ impl Control {
 
     /// Applies one command at `max(at, last)`.
     pub fn apply(&mut self, command: Command, at: Stamp) -> Reply {
-        let at = self.line.advance(at);
+        let at = self.clock.advance(at);
         let outcome = match command {
             Command::Create { cluster, nodes, map } => self.create(cluster, nodes, map, at),
             _ if self.cluster.is_none() => Err(Refusal::NotCreated),
@@ -259,7 +259,7 @@ impl Control {
         self.cluster.as_ref()
     }
 
-    /// The shape of its map, once it was created.
+    /// The shard and replica counts, once the cluster was created.
     #[must_use]
     pub fn layout(&self) -> Option<Layout> {
         let cluster = self.cluster.as_ref()?;
@@ -293,7 +293,7 @@ impl Control {
         self.rules_version
     }
 
-    /// When that version came into force, on this machine's line.
+    /// When that version became active, on the control group's clock.
     #[must_use]
     pub const fn rules_since(&self) -> Stamp {
         self.rules_since
@@ -324,13 +324,13 @@ impl Control {
         )
     }
 
-    /// Its epoch.
+    /// The epoch of the shard map.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.map.epoch
     }
 
-    /// Replicas on their way.
+    /// Replica moves in progress.
     #[must_use]
     pub const fn moves(&self) -> &BTreeMap<ShardId, Move> {
         &self.moves
@@ -372,10 +372,10 @@ impl Control {
         self.audit.iter().rfind(|entry| *entry.what == what).map(|entry| &*entry.by)
     }
 
-    /// The latest stamp applied.
+    /// The latest timestamp applied.
     #[must_use]
     pub const fn last(&self) -> Stamp {
-        self.line.last()
+        self.clock.last()
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the control group remembers.
+//! The records in the control group's state.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use leasehold_placement::{Member, Standing};
 
 use crate::FeatureLevels;
 
-/// Tells clusters apart: drawn at creation, carried by every data directory and every peer connection.
+/// A random id from the cluster's creation. Every data directory and peer connection carries it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
@@ -17,12 +17,12 @@ impl std::fmt::Display for ClusterId {
     }
 }
 
-/// What a cluster is created with and keeps for ever.
+/// The constants that are fixed when a cluster is created.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Cluster {
     /// Its id.
     pub id: ClusterId,
-    /// Keys the hash that names counters. Never shown.
+    /// The secret that counter keys are hashed with. `Debug` omits it.
     pub secret: [u8; 16],
     /// How many shards.
     pub shards: u32,
@@ -43,9 +43,9 @@ impl std::fmt::Debug for Cluster {
 /// One node, as it registered itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
-    /// Its id, drawn when its data directory was made; never reused.
+    /// A random id from the creation of its data directory. It is never reused.
     pub id: NodeId,
-    /// What a person calls it; unique among nodes that are not gone.
+    /// Its name, unique among the nodes that are not dead.
     pub name: Arc<str>,
     /// Where peers reach it: `host:port`.
     pub peer_address: Arc<str>,
@@ -53,20 +53,20 @@ pub struct NodeRecord {
     pub gossip_address: Arc<str>,
     /// Where clients reach it.
     pub client_address: Arc<str>,
-    /// What fails together.
+    /// Its failure domain.
     pub zone: Arc<str>,
-    /// What is near each other.
+    /// Its region.
     pub region: Arc<str>,
     /// Share of the work; 100 is usual.
     pub weight: u32,
-    /// Whether it may hold replicas.
+    /// Its lifecycle state.
     pub standing: Standing,
     /// The feature levels that its program supports.
     pub levels: FeatureLevels,
 }
 
 impl NodeRecord {
-    /// Stands for the peer address of a node whose region was retired.
+    /// Replaces the peer address of a node whose region was retired.
     pub(crate) const RETIRED: &str = "retired";
 
     /// Whether its region was [retired](crate::Command::Retire).
@@ -93,7 +93,7 @@ impl NodeRecord {
 pub struct RulesText {
     /// The YAML text, validated before it was proposed.
     pub text: Arc<str>,
-    /// The version that brought it.
+    /// The version at which this text was set.
     pub version: RulesVersion,
 }
 
@@ -102,7 +102,7 @@ pub struct RulesText {
 pub struct AuditEntry {
     /// When it was applied.
     pub at: Stamp,
-    /// Who asked for it, as the door knew them.
+    /// The caller, as the admin listener identified them.
     pub by: Arc<str>,
     /// What changed, in words, without any key or value.
     pub what: Arc<str>,

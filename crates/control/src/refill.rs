@@ -116,7 +116,7 @@ impl Control {
 
     /// Applies a change at `max(at, last)`. Returns whether it was current.
     pub fn change_refill(&mut self, change: Change, at: Stamp) -> bool {
-        let at = self.line.advance(at);
+        let at = self.clock.advance(at);
         let name = self.region_name(change.region).filter(|_| change.version == self.refills.version);
         let Some(name) = name.filter(|_| self.leased_shares().is_some()) else { return false };
         self.refills.version = self.refills.version.saturating_add(1);

@@ -12,7 +12,7 @@ use crate::{AuditEntry, Cluster, ClusterId, Control, NodeRecord, RulesText};
 /// Everything a [`Control`] holds, except for its [refills](Control::refills).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The latest stamp applied.
+    /// The latest timestamp applied.
     pub last: Stamp,
     /// The cluster's constants.
     pub cluster: Option<Cluster>,
@@ -26,7 +26,7 @@ pub struct Snapshot {
     pub rules_since: Stamp,
     /// The shard map.
     pub map: ShardMap,
-    /// Replicas on their way, ascending by shard.
+    /// Replica moves in progress, ascending by shard.
     pub moves: Vec<(ShardId, Move)>,
     /// The feature level; 0 before the cluster is created.
     pub level: u32,
@@ -34,7 +34,7 @@ pub struct Snapshot {
     pub audit: Vec<AuditEntry>,
 }
 
-/// Why values are no control state: somebody else wrote them, or they were damaged.
+/// Why a snapshot is inconsistent. It is damaged, or was written by another program.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
     /// A shard count that no cluster can have.
@@ -48,7 +48,7 @@ pub enum RestoreError {
         /// Shards of the cluster.
         cluster: u32,
     },
-    /// An id stands twice.
+    /// A node id appears twice.
     #[error("node {0} is listed twice")]
     Twice(NodeId),
     /// A domain's version is newer than the whole set's.
@@ -57,8 +57,8 @@ pub enum RestoreError {
 }
 
 impl Snapshot {
-    /// Makes it the beginning of another cluster, which consists of `node` alone, at `at` or where it stood if that is later.
-    /// Rules, the secret that names counters, and where shards are at home stay; the audit says `what` happened.
+    /// Turns a backup into the initial state of a new cluster with only `node`, and advances its clock to at least `at`. The
+    /// rules, the key secret and the shards' home regions stay. `what` goes into the audit log.
     pub fn begin_anew(&mut self, id: ClusterId, node: NodeRecord, at: Stamp, what: &str) {
         self.last = self.last.max(at);
         if let Some(cluster) = &mut self.cluster {
@@ -119,7 +119,7 @@ impl Control {
             return Err(RestoreError::Newer(domain.clone()));
         }
         Ok(Self {
-            line: TimeLine::from(snapshot.last),
+            clock: TimeLine::from(snapshot.last),
             cluster: snapshot.cluster,
             nodes: snapshot.nodes.into_iter().map(|node| (node.id, node)).collect(),
             rules: snapshot.rules.into_iter().collect(),

@@ -1,7 +1,7 @@
-//! What stands in an archive, the file that a whole cluster is kept in, beside the states themselves.
+//! The metadata messages of a backup archive.
 //!
-//! Invariant: decoding never panics, whatever the bytes. How these messages and the states lie in the file, and the hashes
-//! over them, are the business of whoever writes files; the states are snapshots as everywhere else.
+//! Invariant: decoding never panics. The `cluster` crate defines the file layout and checksums, and the groups' states are
+//! ordinary snapshots.
 
 use bytes::Buf;
 use leasehold_control::ClusterId;
@@ -13,7 +13,7 @@ use crate::proto::leasehold::storage::v1 as storage;
 /// The format that is written, and the newest that is read.
 pub const ARCHIVE_FORMAT: u32 = 1;
 
-/// What an archive is of.
+/// The header of an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveHead {
     /// Format of the file.
@@ -22,7 +22,7 @@ pub struct ArchiveHead {
     pub cluster: ClusterId,
     /// Its name.
     pub name: String,
-    /// When it was put together, by the clock of the node that did.
+    /// When the archive was written, by the writing node's clock.
     pub saved_at: WallTime,
     /// How many shards the cluster has.
     pub shards: u32,
@@ -32,7 +32,7 @@ pub struct ArchiveHead {
     pub program: String,
 }
 
-/// What one part of an archive is of: a group's state.
+/// The header of one Raft group's state in an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchivePart {
     /// The group: 0 is the control group, shard `s` is group `s + 1`.
@@ -46,7 +46,7 @@ pub struct ArchivePart {
 }
 
 impl ArchiveHead {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let Key { high, low } = Key::from_u128(self.cluster.0);
@@ -63,10 +63,10 @@ impl ArchiveHead {
         head.encode_to_vec()
     }
 
-    /// The head that `from` holds. Whether its format is known is for the reader to say, who can name the file.
+    /// Decodes a header. The caller checks `format`, because it can name the file in the error.
     ///
     /// # Errors
-    /// The bytes are no head.
+    /// The bytes are malformed.
     pub fn decode(from: impl Buf) -> Result<Self, DecodeError> {
         let head = storage::ArchiveHead::decode(from)?;
         Ok(Self {
@@ -82,17 +82,17 @@ impl ArchiveHead {
 }
 
 impl ArchivePart {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let Self { group, node, applied, bytes } = *self;
         storage::ArchivePart { group, node: node.0, applied, bytes }.encode_to_vec()
     }
 
-    /// The part that `from` holds.
+    /// Decodes a part's header.
     ///
     /// # Errors
-    /// The bytes are none.
+    /// The bytes are malformed.
     pub fn decode(from: impl Buf) -> Result<Self, DecodeError> {
         let storage::ArchivePart { group, node, applied, bytes } = storage::ArchivePart::decode(from)?;
         Ok(Self { group, node: NodeId(node), applied, bytes })
@@ -108,7 +108,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_head_survives_the_way_through_bytes(
+        fn a_head_survives_a_round_trip(
             (format, shards, feature_level) in any::<(u32, u32, u32)>(),
             cluster in any::<u128>(),
             saved_at in any::<u64>(),
@@ -121,7 +121,7 @@ mod tests {
         }
 
         #[test]
-        fn a_part_survives_the_way_through_bytes(
+        fn a_part_survives_a_round_trip(
             (group, node, applied, bytes) in any::<(u32, u64, Option<u64>, u64)>(),
         ) {
             let part = ArchivePart { group, node: NodeId(node), applied, bytes };

@@ -8,7 +8,7 @@ use leasehold_model::Nanos;
 use crate::duration::to_proto;
 use crate::proto::leasehold::v1;
 
-/// Units of a check that doesn't say its cost.
+/// The cost of a check that specifies none.
 const COST_DEFAULT: u64 = 1;
 
 /// Attributes that borrow from the message.

@@ -1,4 +1,4 @@
-//! What the control group is told, answers and remembers, as bytes.
+//! Encodes the control group's commands, replies and snapshots.
 //!
 //! Invariant: decoding never panics, whatever the bytes, and allocates in proportion to them. Whether a command may be
 //! carried out is decided by `Control::apply`, and whether a snapshot contradicts itself by `Control::restore`.
@@ -23,13 +23,13 @@ pub use snapshot::{SnapshotError, decode_snapshot, decode_state, encode_snapshot
 pub(crate) use command::{from_proto as command_from_proto, to_proto as command_to_proto};
 pub(crate) use record::{cluster_from_proto, cluster_to_proto, node_from_proto, node_to_proto};
 
-/// Bytes that are no command of the control group, or no reply. Nobody of this version wrote them.
+/// A control group command or reply cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ControlError {
-    /// Not even a message.
+    /// The protobuf encoding is malformed.
     #[error("not a message of the control group: {0}")]
     Malformed(#[from] DecodeError),
-    /// A part that can't be used.
+    /// An invalid field.
     #[error("{0}")]
     Part(#[from] PartError),
 }
@@ -43,7 +43,7 @@ pub enum LogEntry {
     Refill(Change),
 }
 
-/// The bytes of an entry with a change of refills.
+/// Encodes an entry with a change of refills.
 #[must_use]
 pub fn encode_refill_change(at: Stamp, change: Change) -> Bytes {
     let refill = Some(refill::to_proto(change.region, change.phase));
@@ -51,10 +51,10 @@ pub fn encode_refill_change(at: Stamp, change: Change) -> Bytes {
     storage::ControlEntry { at: Some(at.0), command: None, refill_change }.encode_to_vec().into()
 }
 
-/// The entry that `from` holds, of either kind.
+/// Decodes the entry, of either kind.
 ///
 /// # Errors
-/// [`ControlError`] names what is wrong about it.
+/// [`ControlError`] if the bytes are malformed or a field is invalid.
 pub fn decode_log_entry(from: impl Buf) -> Result<(Stamp, LogEntry), ControlError> {
     let proto = storage::ControlEntry::decode(from)?;
     let at = Stamp(required(proto.at, "at")?);
@@ -65,7 +65,7 @@ pub fn decode_log_entry(from: impl Buf) -> Result<(Stamp, LogEntry), ControlErro
     Ok((at, LogEntry::Refill(Change { version: change.version, region, phase })))
 }
 
-/// The bytes of an entry: a command under its leader's stamp.
+/// Encodes a log entry: a command with its leader's timestamp.
 #[must_use]
 pub fn encode_command(at: Stamp, command: &Command) -> Bytes {
     storage::ControlEntry { at: Some(at.0), command: Some(command_to_proto(command)), refill_change: None }
@@ -73,10 +73,10 @@ pub fn encode_command(at: Stamp, command: &Command) -> Bytes {
         .into()
 }
 
-/// The entry with a command that `from` holds.
+/// Decodes the entry with a command.
 ///
 /// # Errors
-/// [`ControlError`] names what is wrong about it.
+/// [`ControlError`] if the bytes are malformed or a field is invalid.
 pub fn decode_command(from: impl Buf) -> Result<(Stamp, Command), ControlError> {
     match decode_log_entry(from)? {
         (at, LogEntry::Command(command)) => Ok((at, command)),
@@ -84,16 +84,16 @@ pub fn decode_command(from: impl Buf) -> Result<(Stamp, Command), ControlError> 
     }
 }
 
-/// The bytes of a reply.
+/// Encodes a reply.
 #[must_use]
 pub fn encode_reply(reply: Reply) -> Bytes {
     reply::to_proto(reply).encode_to_vec().into()
 }
 
-/// The reply that `from` holds.
+/// Decodes the reply.
 ///
 /// # Errors
-/// [`ControlError`] names what is wrong about it.
+/// [`ControlError`] if the bytes are malformed or a field is invalid.
 pub fn decode_reply(from: impl Buf) -> Result<Reply, ControlError> {
     Ok(reply::from_proto(&storage::ControlReply::decode(from)?)?)
 }

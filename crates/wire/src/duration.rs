@@ -1,12 +1,12 @@
 //! Lengths of time between `google.protobuf.Duration` and [`Nanos`].
 
 use leasehold_model::Nanos;
-/// The message, under a name that doesn't need its crate.
+/// Re-exported, so that callers need not depend on `prost-types`.
 pub use prost_types::Duration;
 
 const NANOS_PER_SEC: u64 = 1_000_000_000;
 
-/// Why a duration is none of ours.
+/// Why a duration is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
     /// Seconds or nanoseconds below zero.
@@ -15,7 +15,7 @@ pub enum DurationError {
     /// A second or more in the part below one second.
     #[error("nanos is beyond 999999999; carry whole seconds over to seconds")]
     Nanos,
-    /// Past the end of the time line.
+    /// It overflows 64 bits of nanoseconds.
     #[error("the duration is longer than 584 years; send less")]
     TooLong,
 }

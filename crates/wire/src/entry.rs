@@ -1,4 +1,4 @@
-//! What a shard is told and what it answers, as bytes: entries of its log, and asks on their way to its leader.
+//! Encodes a shard's log entries, the batches forwarded to its leader, and its replies.
 //!
 //! Invariant: decoding never panics, whatever the bytes, and allocates in proportion to them; every replica decodes the same
 //! bytes to the same value or to the same error. What a command may refer to is checked by `Shard::apply`, not here.
@@ -21,16 +21,16 @@ use crate::trace::{self, TRACES_MAX};
 
 pub(crate) use command::{acquire_from_proto, acquire_to_proto};
 
-/// Bytes that are no entry, or no commands on their way to a leader. Nobody of this version wrote them.
+/// A log entry or batch cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
-    /// Not even a message.
+    /// The protobuf encoding is malformed.
     #[error("not an entry: {0}")]
     Malformed(#[from] DecodeError),
-    /// An entry without its leader's stamp.
+    /// An entry without its leader's timestamp.
     #[error("at: it is absent; an entry carries its leader's timestamp")]
     NoStamp,
-    /// A limit that is none.
+    /// An invalid limit.
     #[error("limits[{index}].limit: {error}")]
     Limit {
         /// Its position.
@@ -38,14 +38,14 @@ pub enum EntryError {
         /// What is wrong.
         error: LimitProtoError,
     },
-    /// A part that must be there is absent.
+    /// A required field is missing.
     #[error("{list}[{index}].{field}: it is absent")]
     Absent {
         /// Which list.
         list: &'static str,
         /// Position in the list.
         index: usize,
-        /// Which part.
+        /// The missing field.
         field: &'static str,
     },
     /// A reset whose columns differ in length.
@@ -60,10 +60,10 @@ pub enum EntryError {
     },
 }
 
-/// Bytes that are no replies.
+/// A shard's replies cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RepliesError {
-    /// Not even a message.
+    /// The protobuf encoding is malformed.
     #[error("not replies: {0}")]
     Malformed(#[from] DecodeError),
     /// A reply of no kind that this version knows.
@@ -72,7 +72,7 @@ pub enum RepliesError {
         /// Its position.
         index: usize,
     },
-    /// A refusal that is none.
+    /// An unknown kind of refusal.
     #[error("replies[{index}].refused.refusal: {number} is unknown")]
     Refusal {
         /// Its position.
@@ -80,7 +80,7 @@ pub enum RepliesError {
         /// The number.
         number: i32,
     },
-    /// A slot beyond all that there are.
+    /// A fallback slot that is out of range.
     #[error("replies[{index}].leased.slot: {max} is the largest", max = u16::MAX)]
     Slot {
         /// Its position.
@@ -88,13 +88,13 @@ pub enum RepliesError {
     },
 }
 
-/// The bytes of an entry: commands under their leader's stamp.
+/// Encodes a log entry: a batch with its leader's timestamp.
 #[must_use]
 pub fn encode_entry(at: Stamp, batch: &Batch) -> Bytes {
     encode(Some(at), batch, &[])
 }
 
-/// The bytes of an entry with its standing lease and usage.
+/// Encodes an entry with its standing lease and usage.
 #[must_use]
 pub fn encode_log_entry(entry: &Entry) -> Bytes {
     let (write_behind, refill_lease) =
@@ -104,10 +104,10 @@ pub fn encode_log_entry(entry: &Entry) -> Bytes {
         .into()
 }
 
-/// The entry that `from` holds, with its standing lease and usage.
+/// Decodes the entry, with its standing lease and usage.
 ///
 /// # Errors
-/// [`EntryError`] names what is wrong about it.
+/// [`EntryError`] if the bytes are malformed or a field is invalid.
 pub fn decode_log_entry(from: impl Buf) -> Result<Entry, EntryError> {
     let mut proto = storage::Batch::decode(from)?;
     let at = Stamp(proto.at.ok_or(EntryError::NoStamp)?);
@@ -118,52 +118,52 @@ pub fn decode_log_entry(from: impl Buf) -> Result<Entry, EntryError> {
     Ok(Entry { usage, holder: Some(behind.holder), renew: behind.renew, ..entry })
 }
 
-/// The stamp and the commands of the entry that `from` holds.
+/// Decodes only an entry's timestamp and batch.
 ///
 /// # Errors
-/// [`EntryError`] names what is wrong about it.
+/// [`EntryError`] if the bytes are malformed or a field is invalid.
 pub fn decode_entry(from: impl Buf) -> Result<(Stamp, Batch), EntryError> {
     decode_log_entry(from).map(|entry| (entry.at, entry.batch))
 }
 
-/// The bytes of commands that have no stamp yet.
+/// Encodes a batch that has no timestamp yet.
 #[must_use]
 pub fn encode_batch(batch: &Batch) -> Bytes {
     encode(None, batch, &[])
 }
 
-/// The same, with the first [`TRACES_MAX`] of the traces that they belong to.
+/// Like [`encode_batch`], with up to [`TRACES_MAX`] trace contexts.
 #[must_use]
 pub fn encode_traced(batch: &Batch, traces: &[TraceContext]) -> Bytes {
     encode(None, batch, traces)
 }
 
-/// The commands that `from` holds, with or without a stamp.
+/// Decodes a batch, and ignores any timestamp.
 ///
 /// # Errors
-/// [`EntryError`] names what is wrong about them.
+/// [`EntryError`] if the bytes are malformed or a field is invalid.
 pub fn decode_batch(from: impl Buf) -> Result<Batch, EntryError> {
     batch_from_proto(storage::Batch::decode(from)?)
 }
 
-/// The same, with traces that they belong to, at most [`TRACES_MAX`].
+/// Like [`decode_batch`], with up to [`TRACES_MAX`] trace contexts.
 pub(crate) fn decode_traced(from: impl Buf) -> Result<(Batch, Vec<TraceContext>), EntryError> {
     let proto = storage::Batch::decode(from)?;
     let traces = proto.traces.iter().take(TRACES_MAX).filter_map(trace::from_proto).collect();
     Ok((batch_from_proto(proto)?, traces))
 }
 
-/// The bytes of replies, one a command.
+/// Encodes a batch's replies, one per command.
 #[must_use]
 pub fn encode_replies(replies: &[Reply]) -> Bytes {
     let replies = replies.iter().map(reply_to_proto).collect();
     storage::Replies { replies }.encode_to_vec().into()
 }
 
-/// The replies that `from` holds.
+/// Decodes the replies.
 ///
 /// # Errors
-/// [`RepliesError`] names what is wrong about them.
+/// [`RepliesError`] if the bytes are malformed or a field is invalid.
 pub fn decode_replies(from: impl Buf) -> Result<Vec<Reply>, RepliesError> {
     let replies = storage::Replies::decode(from)?.replies.into_iter().enumerate();
     try_collect(replies.map(|(index, proto)| reply_from_proto(index, proto)))

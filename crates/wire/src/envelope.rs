@@ -1,4 +1,4 @@
-//! The envelope around every snapshot: what any version can read, to tell whether it may read the rest.
+//! The envelope of every snapshot: a format number and a checksum, which every version can read.
 
 use bytes::Bytes;
 use leasehold_shard::checksum;
@@ -11,10 +11,10 @@ pub const SNAPSHOT_FORMAT: u32 = 2;
 /// The oldest format that is read.
 const SNAPSHOT_FORMAT_MIN: u32 = 1;
 
-/// Bytes that are no snapshot this version can read. Fetch another copy; for [`EnvelopeError::Format`] upgrade first.
+/// This version cannot read the snapshot. Fetch another copy; for [`EnvelopeError::Format`] upgrade first.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnvelopeError {
-    /// Not even an envelope.
+    /// The envelope is malformed.
     #[error("not a snapshot: {0}")]
     Malformed(#[from] DecodeError),
     /// Written by a newer version, or not by this program.
@@ -25,23 +25,23 @@ pub enum EnvelopeError {
         /// The format it says it has.
         found: u32,
     },
-    /// The body isn't what was written.
+    /// The body is corrupt.
     #[error("the snapshot is damaged: its checksum is {found:016x}, it was written with {expected:016x}")]
     Checksum {
-        /// Of the body that is there.
+        /// The computed checksum.
         found: u64,
-        /// Of the body that was written.
+        /// The stored checksum.
         expected: u64,
     },
 }
 
-/// The bytes of an envelope around `body`.
+/// Encodes an envelope around `body`.
 pub(crate) fn seal(body: Vec<u8>) -> Vec<u8> {
     let checksum = checksum(&body);
     storage::SnapshotEnvelope { format: SNAPSHOT_FORMAT, checksum, body: body.into() }.encode_to_vec()
 }
 
-/// The body that was sealed.
+/// Verifies an envelope, and returns its body.
 pub(crate) fn open(bytes: &[u8]) -> Result<Bytes, EnvelopeError> {
     let envelope = storage::SnapshotEnvelope::decode(bytes)?;
     verify(&envelope, checksum(&envelope.body))?;

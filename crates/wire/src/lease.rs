@@ -1,15 +1,16 @@
-//! The stream between an edge and a node: what is said both ways, checked.
+//! The validated messages of the stream between a sidecar and a node. The types are named after the protobuf messages, in
+//! which an *ask* is one request and an *edge* is a lease holder.
 //!
-//! Invariant: what a message may hold is bounded here, before anything is done for it; reading one never panics and
-//! allocates in proportion to its bytes. Skipped: fields that this version doesn't know, and kinds of messages, asks and
-//! answers that it doesn't know, which become the variant `Later`. Whether an ask may be asked is not checked here.
+//! Invariant: every message is bounded here, before any work is done for it. Decoding never panics, and allocates in
+//! proportion to the input. Unknown fields are skipped, and unknown kinds of message or request become the variant `Later`.
+//! Authorization happens elsewhere.
 
-mod answer;
-mod ask;
-mod asked;
 mod decisions;
-mod greeting;
+mod handshake;
 mod notice;
+mod request;
+mod response;
+mod sampled_keys;
 
 use leasehold_lease::recall::Notice;
 use leasehold_limit::Limit;
@@ -20,14 +21,14 @@ use crate::limit::LimitProtoError;
 use crate::part::{PartError, Problem};
 use crate::proto::leasehold::v1 as proto;
 
-pub use answer::{Answer, Outcome, Unanswered};
-pub use ask::{Ask, AskedLease, AskedLimit, Asks, What};
-pub use asked::AskedKey;
 pub use decisions::{Decisions, RuleCounts, Verdicts};
-pub use greeting::{DomainRules, Hello, RuleSet, Welcome};
+pub use handshake::{DomainRules, Hello, RuleSet, Welcome};
 pub use notice::{decode_notices, encode_notices};
+pub use request::{Ask, AskedLease, AskedLimit, Asks, What};
+pub use response::{Answer, Outcome, Unanswered};
+pub use sampled_keys::AskedKey;
 
-/// The highest feature level that this version speaks. Both sides use what the lower one of theirs has.
+/// The highest stream feature level of this version. A stream uses the lower level of its two ends.
 pub const FEATURE_LEVEL: u32 = 4;
 /// The first level of a stream at which a sidecar names regional shares by itself.
 pub const SHARES_LEVEL: u32 = 2;
@@ -38,14 +39,15 @@ pub const COPIES_LEVEL: u32 = 4;
 /// Ends the bytes of a replicated [`ShareMap`]. No region has this index.
 const REPLICATED: u8 = u8::MAX;
 
-/// Asks in one message, and limits that they refer to. An edge with more to ask sends another message; a node refuses more
-/// as malformed. As many as one entry of a shard's log may carry.
+/// The most requests, and the most limits, in one message: as many as fit into one log entry. More are rejected as
+/// malformed.
 pub const ASKS_MAX: usize = 1 << 10;
-/// Leases that one ask tells of: all that an edge may hold of one counter. More are refused as malformed.
+/// The most usage reports in one request, which covers all of a holder's leases on a counter. More are rejected as
+/// malformed.
 pub const USAGE_MAX: usize = 256;
-/// Demands, items or keys in one ask: the owner refuses more anyway.
+/// The most demands, refund items or keys in one request. The owner would refuse more anyway.
 pub const ITEMS_MAX: usize = 256;
-/// Bytes of a message with asks, at which a node stops reading. A full one of the usual asks has a tenth of it.
+/// The largest message from a sidecar. A full batch of typical requests takes a tenth of it.
 pub const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Bytes of a message from a node: a rule file of the largest size, with the rest of its message.
 pub const RESPONSE_BYTES_MAX: usize = leasehold_limit::rules::FILE_BYTES_MAX + (256 << 10);
@@ -54,21 +56,21 @@ pub const RESPONSE_BYTES_MAX: usize = leasehold_limit::rules::FILE_BYTES_MAX + (
 pub const RULES_PER_MESSAGE_BYTES_MAX: usize = 256 << 10;
 /// Rule files of one set, in however many messages: as many as a cluster has domains. More are refused as malformed.
 pub const DOMAINS_MAX: usize = 1_000;
-/// Shards that a node names as those at home. More are refused as malformed.
+/// The longest list of shards. More are rejected as malformed.
 pub const SHARDS_MAX: usize = 1 << 16;
 /// Bytes of a name or version. Longer ones are refused as malformed.
 pub const NAME_BYTES_MAX: usize = 128;
 
-/// What an edge says.
+/// A message from a sidecar.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseRequest {
-    /// Who it is.
+    /// Opens the primary stream.
     Hello(Hello),
-    /// What it asks.
+    /// A batch of requests.
     Asks(Asks),
-    /// It is about to end.
+    /// The sidecar will send no more requests.
     Bye,
-    /// What it was asked for itself.
+    /// A sample of the keys that it has served, for the list of hottest keys.
     Asked(Vec<AskedKey>),
     /// What a sidecar has decided, for operators.
     Decisions(Decisions),
@@ -78,16 +80,16 @@ pub enum LeaseRequest {
     Later,
 }
 
-/// What a node says.
+/// A message from a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseResponse {
-    /// Who it is.
+    /// Completes the handshake.
     Welcome(Welcome),
-    /// By which rules to decide.
+    /// A rule set, or a part of one.
     Rules(RuleSet),
-    /// What it was asked.
+    /// A batch of responses.
     Answers(Vec<Answer>),
-    /// It stops: connect to another.
+    /// The sidecar should move to another node.
     GoAway,
     /// Recalls of leases, and counters whose cached denials are void.
     Notices(Vec<Notice>),
@@ -99,13 +101,13 @@ pub enum LeaseResponse {
     Later,
 }
 
-/// A message that isn't understood. Who sent it is broken, or an attacker: end the stream.
+/// An invalid message. The sender is faulty or hostile, so end the stream.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseProtoError {
-    /// A part of it can't be.
+    /// An invalid field.
     #[error("{0}")]
     Part(#[from] PartError),
-    /// A limit that is none.
+    /// An invalid limit.
     #[error("asks.limits[{index}].limit.{error}")]
     Limit {
         /// Its position.
@@ -227,7 +229,7 @@ impl TryFrom<proto::LeaseResponse> for LeaseResponse {
     }
 }
 
-/// A list within its bound.
+/// Rejects a list longer than `max`.
 fn bounded<T>(list: &[T], max: usize, path: &str) -> Result<(), PartError> {
     if list.len() <= max {
         return Ok(());
@@ -235,7 +237,7 @@ fn bounded<T>(list: &[T], max: usize, path: &str) -> Result<(), PartError> {
     Err(PartError { path: path.to_owned(), problem: Problem::TooMany { found: list.len(), max } })
 }
 
-/// A text within its bound.
+/// Rejects a text longer than [`NAME_BYTES_MAX`].
 fn short(text: String, path: &str) -> Result<String, PartError> {
     if text.len() <= NAME_BYTES_MAX {
         return Ok(text);
@@ -244,7 +246,7 @@ fn short(text: String, path: &str) -> Result<String, PartError> {
     Err(PartError { path: path.to_owned(), problem })
 }
 
-/// A number that may not be 0.
+/// Rejects 0.
 fn positive(number: u32, path: &str) -> Result<u32, PartError> {
     if number > 0 {
         return Ok(number);

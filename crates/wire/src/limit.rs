@@ -1,4 +1,4 @@
-//! A limit's numbers between `leasehold.v1.Limit` and [`Limit`].
+//! Converts between `leasehold.v1.Limit` and [`Limit`].
 
 pub(crate) mod options;
 
@@ -8,7 +8,7 @@ use leasehold_model::Nanos;
 use crate::duration::{self, DurationError};
 use crate::proto::leasehold::v1;
 
-/// Why a message is no limit. Names the field and the fix.
+/// Why a limit is invalid. The message names the field and the fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LimitProtoError {
     /// No algorithm, or one that this version doesn't know.
@@ -20,19 +20,19 @@ pub enum LimitProtoError {
     /// The period is absent.
     #[error("period: it is absent; send the length that n counts over, for example 60s")]
     NoPeriod,
-    /// The period is no length.
+    /// The period is invalid.
     #[error("period: {0}")]
     Period(#[from] DurationError),
-    /// The numbers don't make a limit.
+    /// The parameters are invalid.
     #[error("{0}")]
     Limit(#[from] LimitError),
     /// An operation that this version doesn't know.
     #[error("options.operation: {0} is unknown; upgrade this node")]
     Operation(i32),
-    /// A billing day that is no day, or on a limit that is no calendar month.
+    /// The billing day is out of range, or the limit is not a calendar month.
     #[error("options.billing_day: {0} is invalid; use 1 to 31, on a fixed window of one calendar month")]
     BillingDay(u32),
-    /// A share that is none, or of a limit that cannot be divided.
+    /// The regional share is out of range, or the limit cannot be divided.
     #[error("options.region: this limit has no share {region} of {regions}; send 0 regions")]
     RegionShare {
         /// Which share.

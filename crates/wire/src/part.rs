@@ -1,38 +1,38 @@
-//! A part of a message that can't be used: where it stands, and what is wrong with it.
+//! Errors about one field (a *part*) of a message, with the path to it.
 
 use std::fmt::Display;
 
-/// A part of a message that can't be used.
+/// An invalid field of a message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path}: {problem}")]
 pub struct PartError {
-    /// Where it stands, as `nodes[3].standing`.
+    /// The field's path, such as `nodes[3].standing`.
     pub path: String,
     /// What is wrong with it.
     pub problem: Problem,
 }
 
-/// What is wrong with a part.
+/// What is wrong with a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
-    /// It must be there.
+    /// A required field is missing.
     #[error("it is absent, or of a kind that a later version added")]
     Absent,
-    /// A number without a meaning.
+    /// An unknown enum value.
     #[error("{0} is unknown to this version")]
     Unknown(i32),
-    /// Bytes of a fixed length that have another.
+    /// A fixed-length field has the wrong length.
     #[error("it has {found} bytes, not {expected}")]
     Length {
-        /// As it came.
+        /// The value received.
         found: usize,
-        /// As it has to be.
+        /// The required length.
         expected: usize,
     },
-    /// A longer text than the bound.
+    /// A text is too long.
     #[error("it has {found} bytes, {max} are the most")]
     TooLong {
-        /// As it came.
+        /// The value received.
         found: usize,
         /// The bound.
         max: usize,
@@ -40,18 +40,18 @@ pub enum Problem {
     /// More elements than the bound.
     #[error("{found} are too many, {max} are the most")]
     TooMany {
-        /// As it came.
+        /// The value received.
         found: usize,
         /// The bound.
         max: usize,
     },
-    /// No elements where there has to be one.
+    /// A list must not be empty.
     #[error("it is empty")]
     Empty,
-    /// 0 where there has to be more.
+    /// A number must be positive.
     #[error("it is 0, or absent")]
     Zero,
-    /// A larger number than there can be.
+    /// A number is out of range.
     #[error("{max} is the largest")]
     TooLarge {
         /// The largest.
@@ -60,17 +60,17 @@ pub enum Problem {
     /// A position beyond the end of its list.
     #[error("{position} is not a position in a list of {length}")]
     NoPosition {
-        /// As it came.
+        /// The value received.
         position: u32,
-        /// Of the list.
+        /// The list's length.
         length: usize,
     },
-    /// A column of another length than the one beside it.
+    /// Two parallel lists differ in length.
     #[error("it has {found} elements, the column beside it has {expected}")]
     Columns {
-        /// As it came.
+        /// The value received.
         found: usize,
-        /// Of the other.
+        /// The other list's length.
         expected: usize,
     },
 }
@@ -84,18 +84,18 @@ impl PartError {
         Self { path: path.to_owned(), problem: Problem::Unknown(number) }
     }
 
-    /// The same part, seen from the message around `whole`.
+    /// Prefixes the path with the enclosing field.
     pub(crate) fn within(self, whole: impl Display) -> Self {
         Self { path: format!("{whole}.{}", self.path), ..self }
     }
 }
 
-/// A part that has to be there.
+/// Unwraps a required field.
 pub(crate) fn required<T>(part: Option<T>, path: &str) -> Result<T, PartError> {
     part.ok_or_else(|| PartError::absent(path))
 }
 
-/// Every element by `convert`; an error says which one it is about.
+/// Converts each element. An error's path includes the element's index.
 pub(crate) fn each<P, T>(
     list: impl IntoIterator<Item = P>,
     path: &str,

@@ -1,19 +1,19 @@
-//! What nodes ask of each other beside Raft's own messages: checked types, each with its bytes.
+//! The validated requests and replies between nodes, other than Raft's.
 //!
-//! Invariant: decoding never panics, whatever the bytes, and allocates in proportion to them; what a stranger may send is
-//! bounded here as well. Which call a message belongs to stands in the frame around it, which is the transport's.
+//! Invariant: decoding never panics, and allocates in proportion to the input. Messages from non-members are bounded here.
+//! The transport's frame identifies the call that a message belongs to.
 
-mod answer;
+mod bootstrap;
 mod change;
 mod clock;
 mod export;
-mod figures;
-mod form;
+mod leader;
 mod leases;
 mod names;
-mod recall;
 mod refill;
+mod request_lookup;
 mod rule_files;
+mod stats;
 mod status;
 
 use leasehold_control::ClusterId;
@@ -25,37 +25,37 @@ use crate::entry::{EntryError, RepliesError};
 use crate::part::PartError;
 use crate::proto::leasehold::peer::v1 as proto;
 
-pub use answer::{Answered, AskRequest, CommandRequest, Payload, PreviewRequest};
+pub use bootstrap::{
+    FORM_NODES_MAX, FORM_TEXT_BYTES_MAX, FormReply, FormRequest, FoundReply, Founding, JoinReply, JoinRequest,
+};
 pub use change::{Change, ChangeReply, ChangeRequest};
 pub use clock::ClockReply;
 pub use export::{ExportPiece, ExportRequest};
-pub use figures::{FiguresReply, FiguresRequest, LeaseFlow, RuleTraffic, Step};
-pub use form::{
-    FORM_NODES_MAX, FORM_TEXT_BYTES_MAX, FormReply, FormRequest, FoundReply, Founding, JoinReply, JoinRequest,
-};
+pub use leader::{Answered, AskRequest, CommandRequest, Payload, PreviewRequest};
 pub use leases::{LeasesReply, LeasesRequest};
 pub use names::{EdgeNamesReply, EdgeNamesRequest};
-pub use recall::{RecallReply, RecallRequest, RecalledPart};
 pub use refill::RefillVersion;
+pub use request_lookup::{RecallReply, RecallRequest, RecalledPart};
 pub use rule_files::RuleFilesDigest;
+pub use stats::{FiguresReply, FiguresRequest, LeaseFlow, RuleTraffic, Step};
 pub use status::{ReplicaStatus, Role, StateHash, StatusReply, StatusRequest};
 
-/// A message of a peer that can't be used: it is answered as malformed, nothing else happens.
+/// An invalid message from a peer. It is answered as malformed, and has no other effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// The bytes are no message of this type.
+    /// The protobuf encoding is malformed.
     #[error("not a message of this type: {0}")]
     Malformed(#[from] DecodeError),
-    /// A part that can't be used.
+    /// An invalid field.
     #[error("{0}")]
     Part(#[from] PartError),
-    /// Commands for a shard that are none.
+    /// An invalid batch for a shard.
     #[error("{0}")]
     Entry(#[from] EntryError),
-    /// A shard's replies that are none.
+    /// Invalid replies from a shard.
     #[error("{0}")]
     Replies(#[from] RepliesError),
-    /// A control group's command or reply that is none.
+    /// An invalid command or reply of the control group.
     #[error("{0}")]
     Control(#[from] ControlError),
 }

@@ -11,13 +11,13 @@ pub use crate::proto::leasehold::peer::v1::{
     SnapshotReply, Vote, VoteReply, VoteRequest, append_reply,
 };
 
-/// A message of a peer that can't be used: it is answered as malformed, nothing else happens.
+/// An invalid message from a peer. It is answered as malformed, and has no other effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RaftMessageError {
-    /// The bytes are no protobuf message of this type.
+    /// The protobuf encoding is malformed.
     #[error("not a message of this type")]
     Malformed,
-    /// A part that the message can't do without.
+    /// A required field is missing.
     #[error("`{0}` is missing")]
     Missing(&'static str),
 }
@@ -31,15 +31,15 @@ pub fn encode(message: &impl Message) -> Bytes {
 /// The message that [`encode`] was given. Byte fields share the memory of `from`.
 ///
 /// # Errors
-/// When the bytes aren't one.
+/// The bytes are malformed.
 pub fn decode<M: Message + Default>(from: Bytes) -> Result<M, RaftMessageError> {
     M::decode(from).map_err(|_| RaftMessageError::Malformed)
 }
 
-/// A part that has to be there.
+/// Unwraps a required field.
 ///
 /// # Errors
-/// When it isn't, by its name.
+/// The field is missing.
 pub fn required<T>(part: Option<T>, name: &'static str) -> Result<T, RaftMessageError> {
     part.ok_or(RaftMessageError::Missing(name))
 }

@@ -13,7 +13,7 @@ pub(crate) fn to_proto(lease: RefillLease) -> storage::RefillLease {
     }
 }
 
-/// Numbers that no leader writes give a lease for no limit, or for the floor.
+/// Out-of-range values, which no leader writes, yield a lease that matches no limit or has the minimum rate.
 pub(crate) fn from_proto(proto: storage::RefillLease) -> RefillLease {
     RefillLease {
         regions: u8::try_from(proto.regions).unwrap_or(0),

@@ -14,7 +14,7 @@ use crate::snapshot::reply;
 #[non_exhaustive]
 pub struct Malformed;
 
-/// The bytes of a log entry with its exchange. Without one they are those of [`encode_log_entry`].
+/// Encodes a log entry with its exchange. Without one they are those of [`encode_log_entry`].
 #[must_use]
 pub fn encode_entry(entry: &Entry, exchange: &Exchange) -> Bytes {
     let bytes = encode_log_entry(entry);
@@ -29,13 +29,13 @@ pub fn decode_exchange(entry: &[u8]) -> Result<Exchange, Malformed> {
     decode(entry, Exchange::decode).map(Option::unwrap_or_default)
 }
 
-/// The bytes of a frame.
+/// Encodes a frame.
 #[must_use]
 pub fn encode_frame(frame: &Frame) -> Bytes {
     encode(Some(frame.encode())).into()
 }
 
-/// The frame that `bytes` hold.
+/// Decodes the frame.
 ///
 /// # Errors
 /// It is malformed.

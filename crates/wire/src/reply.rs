@@ -1,4 +1,4 @@
-//! A shard's replies as messages, for edges, other nodes and snapshots alike.
+//! Converts a shard's replies, for sidecars, peers and snapshots alike.
 
 use leasehold_lease::{LeaseId, Leased};
 use leasehold_limit::{Decision, RetryAfter};
@@ -23,7 +23,7 @@ pub(crate) fn acquired_from_proto(proto: &proto::ExactDecisions) -> Acquired {
     }
 }
 
-/// Without the parts of the share, which a shard doesn't know.
+/// Leaves `slot_parts` at 0, because a shard does not know it.
 pub(crate) fn leased_to_proto(leased: &Leased) -> proto::Granted {
     use proto::granted::Retry;
     proto::Granted {
@@ -44,7 +44,7 @@ pub(crate) fn leased_to_proto(leased: &Leased) -> proto::Granted {
     }
 }
 
-/// `None` for a slot that is no slot's number.
+/// `None` if the fallback slot is out of range.
 pub(crate) fn leased_from_proto(proto: &proto::Granted) -> Option<Leased> {
     use proto::granted::Retry;
     Some(Leased {

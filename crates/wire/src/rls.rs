@@ -23,13 +23,13 @@ pub use prost_types::{Struct, value::Kind as ValueKind};
 pub use ratelimit::ResponseOptions;
 pub use unit::{UnitCount, unit_of};
 
-/// Response header that marks an answer in which a limit's declared failure behaviour stands in.
+/// The response header that marks an answer decided by a failure mode.
 pub const DEGRADED_HEADER: &str = "x-leasehold-degraded";
 
 /// Why a request is refused as invalid. The message names the field and the fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RlsRequestError {
-    /// Nothing to ask about.
+    /// The request has no descriptor.
     #[error("it is empty; send at least one descriptor")]
     NoDescriptors,
     /// A descriptor without attributes.
@@ -52,15 +52,15 @@ pub enum RlsRequestError {
         /// Position of the descriptor.
         descriptor: usize,
     },
-    /// The numbers of an override don't make a limit.
+    /// The parameters of an override are invalid.
     #[error("{error}")]
     OverrideLimit {
         /// Position of the descriptor.
         descriptor: usize,
-        /// Why not.
+        /// The cause.
         error: LimitError,
     },
-    /// Units to give back.
+    /// The descriptor is a refund.
     #[error("a refund is not a check; send hits_addend with is_negative_hits unset")]
     NegativeHits {
         /// Position of the descriptor.
@@ -128,7 +128,7 @@ fn descriptor(
     })
 }
 
-/// Numbers sent along count as envoyproxy/ratelimit counts them: a fixed window of that length, 0 blocks everything.
+/// As in envoyproxy/ratelimit, an override is a fixed window, and a limit of 0 denies everything.
 fn limit_override(descriptor: usize, message: &RateLimitOverride) -> Result<Limit, RlsRequestError> {
     let unit = message.unit;
     let length = unit::override_length(unit).ok_or(RlsRequestError::OverrideUnit { descriptor, unit })?;
@@ -142,7 +142,7 @@ fn limit_override(descriptor: usize, message: &RateLimitOverride) -> Result<Limi
 }
 
 impl From<&Answer> for RateLimitResponse {
-    /// What a whole refusal doesn't hide: each status says what its own limits said, so one that would have passed is OK.
+    /// Each status reflects only its own descriptor's limits, so it can be OK in a denied request.
     fn from(answer: &Answer) -> Self {
         let overall = match answer.verdict {
             Verdict::Allowed => Code::Ok,

@@ -1,4 +1,4 @@
-//! Every call of every service of ours: for whoever must know them all, such as a table of who may ask what.
+//! Lists every gRPC method, for example to check that the access table covers them all.
 
 use prost::Message as _;
 use prost_types::FileDescriptorSet;

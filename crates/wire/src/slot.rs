@@ -1,4 +1,4 @@
-//! What an edge asks about its number, as the two fields that its stream and the log both carry.
+//! Converts a request for a fallback slot to the two fields that both the stream and the log use.
 //!
 //! Invariant: without either field it is [`SlotAsk::ANY`], which is all that programs before feature level 3 know.
 

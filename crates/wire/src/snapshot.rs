@@ -1,7 +1,7 @@
 //! A shard's snapshot as bytes: an envelope that every version can read, and a body of a numbered format.
 //!
-//! Invariant: decoding never panics, whatever the bytes, and allocates in proportion to them. What a decoded snapshot says
-//! is checked by the shard crate; here only that it says something.
+//! Invariant: decoding never panics, whatever the bytes, and allocates in proportion to them. Only the structure is checked
+//! here; the `shard` crate checks consistency.
 //!
 //! [`write_shard`] and [`read_shard`] stream the same bytes that [`encode_snapshot`] and [`decode_snapshot`] hold whole.
 //! Everything but counters and replies is converted in `head`.
@@ -36,16 +36,16 @@ const BODY_KEY: u8 = 3 << 3 | 2;
 /// Bytes that are buffered while a snapshot is written or read.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Bytes that are no snapshot this version can read. Fetch another copy; for [`EnvelopeError::Format`] upgrade first.
+/// This version cannot read the snapshot. Fetch another copy; for [`EnvelopeError::Format`] upgrade first.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// Not even an envelope that this version can open.
+    /// The envelope is malformed, corrupt or of an unknown format.
     #[error("{0}")]
     Envelope(#[from] EnvelopeError),
-    /// The body is no message of its format.
+    /// The body is malformed.
     #[error("the snapshot's body can't be decoded: {0}")]
     Body(DecodeError),
-    /// A limit that is none.
+    /// An invalid limit.
     #[error("limits[{index}]: {error}")]
     Limit {
         /// Its position.
@@ -53,14 +53,14 @@ pub enum SnapshotError {
         /// What is wrong.
         error: LimitProtoError,
     },
-    /// A part that must be there is absent.
+    /// A required field is missing.
     #[error("{list}[{index}]: {field} is absent")]
     Absent {
         /// Which list.
         list: &'static str,
         /// Position in the list.
         index: usize,
-        /// Which part.
+        /// The missing field.
         field: &'static str,
     },
     /// A log whose columns differ in length.
@@ -73,7 +73,7 @@ pub enum SnapshotError {
         /// Length of the other.
         units: usize,
     },
-    /// A refusal that is none.
+    /// An unknown kind of refusal.
     #[error("replies[{index}]: refusal {number} is unknown")]
     Refusal {
         /// Its position.
@@ -81,7 +81,7 @@ pub enum SnapshotError {
         /// The number.
         number: i32,
     },
-    /// A slot beyond all that there are.
+    /// A fallback slot that is out of range.
     #[error("{list}[{index}]: {max} is the largest slot", max = u16::MAX)]
     Slot {
         /// Which list.
@@ -91,10 +91,10 @@ pub enum SnapshotError {
     },
 }
 
-/// The snapshot that `bytes` hold.
+/// Decodes the snapshot.
 ///
 /// # Errors
-/// [`SnapshotError`] says what about them is wrong.
+/// [`SnapshotError`] if the bytes are malformed or a field is invalid.
 pub fn decode_snapshot(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
     decode_body(storage::Snapshot::decode(envelope::open(bytes)?).map_err(SnapshotError::Body)?)
 }
@@ -109,8 +109,8 @@ fn decode_body(body: storage::Snapshot) -> Result<Snapshot, SnapshotError> {
     Ok(at_normal_refill(&snapshot, standing).unwrap_or(snapshot))
 }
 
-/// A [`Snapshot`] has no refill lease, so its shares must read correctly without one. `None`: they do, or the snapshot
-/// contradicts itself, which whoever restores it is told.
+/// A [`Snapshot`] has no refill lease, so its shares must read correctly without one. `None`: they do, or the snapshot is
+/// inconsistent, which restoring it will report.
 fn at_normal_refill(snapshot: &Snapshot, standing: Standing) -> Option<Snapshot> {
     standing.refill.filter(|lease| lease.rate != RefillRate::NORMAL)?;
     let mut shard = Shard::restore(snapshot.clone(), Bounds::default()).ok()?.with_standing(standing);

@@ -14,7 +14,7 @@ use crate::proto::leasehold::v1;
 
 const RULE_ERRORS: &str = "type.googleapis.com/leasehold.v1.RuleErrors";
 
-/// A status that says when to come back.
+/// A status with a retry delay.
 #[must_use]
 pub fn with_retry(code: Code, message: &str, retry_after: Nanos) -> Status {
     let details = ErrorDetails::with_retry_info(Some(Duration::from_nanos(retry_after.0)));
@@ -38,7 +38,7 @@ pub fn invalid_rules(errors: &[RuleError]) -> Status {
     Status::with_details(Code::InvalidArgument, message, proto.encode_to_vec().into())
 }
 
-/// The status as a message, for an answer that stands inside another.
+/// The status as a message, for embedding in a response.
 #[must_use]
 pub fn to_proto(status: &Status) -> rpc::Status {
     // Details that we wrote ourselves are the whole status already.

@@ -1,4 +1,4 @@
-//! Answers to convert, made by hand: what rules and counters would say.
+//! Fixtures: answers for the conversion tests.
 
 pub(crate) mod arbitrary;
 pub(crate) mod arbitrary_control;
@@ -22,12 +22,12 @@ pub(crate) fn rule(name: &str) -> Rule {
     Rule::clone(&domain.rules[0])
 }
 
-/// What a rule said.
-pub(crate) fn said(rule: Rule, outcome: Outcome) -> RuleAnswer {
+/// A rule's answer with this outcome.
+pub(crate) fn rule_answer(rule: Rule, outcome: Outcome) -> RuleAnswer {
     RuleAnswer { limit: Arc::clone(&rule.limit), rule: Arc::new(rule), outcome, source: Source::Owner }
 }
 
-/// Admitted, so many left.
+/// An allowed decision.
 pub(crate) fn passed(remaining: u64) -> Outcome {
     Outcome::Decided(Decision {
         allowed: true,
@@ -40,7 +40,7 @@ pub(crate) fn passed(remaining: u64) -> Outcome {
     })
 }
 
-/// Refused until then.
+/// A denied decision.
 pub(crate) fn refused(retry_after: RetryAfter) -> Outcome {
     Outcome::Decided(Decision {
         allowed: false,
@@ -53,16 +53,16 @@ pub(crate) fn refused(retry_after: RetryAfter) -> Outcome {
     })
 }
 
-/// An answer whose descriptors' rules said this; the verdict follows from it.
+/// An answer with these rule answers per descriptor, and the verdict that follows from them.
 pub(crate) fn answer(descriptors: Vec<Vec<RuleAnswer>>) -> Answer {
     let descriptors: Vec<_> = descriptors.into_iter().map(|matched| DescriptorAnswer { matched }).collect();
     let all = || descriptors.iter().flat_map(|descriptor| &descriptor.matched);
-    let away = |matched: &RuleAnswer| matched.outcome == Outcome::Unavailable;
+    let is_unavailable = |matched: &RuleAnswer| matched.outcome == Outcome::Unavailable;
     let verdict = match all().find(|matched| matched.violated()) {
-        Some(matched) if away(matched) => Verdict::Unavailable,
+        Some(matched) if is_unavailable(matched) => Verdict::Unavailable,
         Some(_) => Verdict::OverLimit,
         None => Verdict::Allowed,
     };
-    let degraded = all().any(away);
+    let degraded = all().any(is_unavailable);
     Answer { verdict, descriptors, degraded, rules_version: RulesVersion(7) }
 }

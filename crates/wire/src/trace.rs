@@ -1,10 +1,10 @@
-//! Where requests stand in their traces, as bytes. What is none counts as absent: a trace is no reason to refuse an ask.
+//! Converts trace contexts. An invalid one is treated as absent, so that tracing never fails a request.
 
 use leasehold_model::{Key, TraceContext};
 
 use crate::proto::leasehold::v1 as proto;
 
-/// Traces of one message; of requests beyond them only the trace ends there.
+/// The most trace contexts in one message. Further requests are still served, but their traces end here.
 pub const TRACES_MAX: usize = 16;
 
 pub(crate) fn to_proto(context: TraceContext) -> proto::TraceContext {

@@ -46,7 +46,7 @@ fn rules(domain: &str, text: Option<&str>, expected: Option<u64>) -> Command {
 }
 
 fn check(control: &mut Control, command: Command, expected: Reply) {
-    control.line.advance(NOW);
+    control.clock.advance(NOW);
     let before = control.clone();
     let reply = control.apply(command, NOW);
     assert_eq!(reply, expected);
@@ -136,12 +136,12 @@ fn registering_or_activating_does_not_revive_a_dead_node() {
     check(&mut control, Command::Register(node(2)), Reply::Refused(Refusal::Replaced(NodeId(2))));
     let heir = NodeRecord { name: "n2".into(), ..node(9) };
     check(&mut control, Command::Register(heir), Reply::Done);
-    // Nor is it told that the name is its successor's.
+    // The refusal says that it is dead, not that its successor has the name.
     check(&mut control, Command::Register(node(2)), Reply::Refused(Refusal::Replaced(NodeId(2))));
 }
 
 #[test]
-fn registering_again_changes_addresses_and_keeps_the_standing() {
+fn registering_again_changes_addresses_and_keeps_the_state() {
     let mut control = created();
     let drain = Command::SetStanding { node: NodeId(1), standing: Standing::Draining, by: "me".into() };
     check(&mut control, drain, Reply::Done);
@@ -168,7 +168,7 @@ fn a_node_that_holds_replicas_is_not_forgotten() {
 }
 
 #[test]
-fn a_map_only_ever_continues_the_one_in_force() {
+fn a_map_must_succeed_the_current_one() {
     let mut control = created();
     let mut next = control.map().clone();
     next.epoch = Epoch(2);
@@ -201,7 +201,7 @@ fn created_by(max: u32) -> Control {
 }
 
 #[test]
-fn a_cluster_begins_at_the_highest_level_that_all_its_founders_support() {
+fn a_cluster_starts_at_the_highest_level_common_to_its_initial_nodes() {
     assert_eq!(created_by(1).feature_level(), 1);
     assert_eq!(created_by(7).feature_level(), 7);
     assert_eq!(created().feature_level(), FeatureLevels::THIS.max);

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::*;
-use crate::testing::{answer, passed, refused, rule, said};
+use crate::testing::{answer, passed, refused, rule, rule_answer};
 
 #[test]
 fn an_absent_cost_is_one_and_zero_is_a_peek() {
@@ -26,11 +26,11 @@ fn attributes_keep_their_order_and_their_bytes() {
 #[test]
 fn an_answer_names_every_rule_with_its_numbers() {
     let answer = answer(vec![vec![
-        said(rule("first"), passed(0)),
-        said(rule("second"), refused(RetryAfter::In(Nanos::from_millis(1_500)))),
-        said(rule("third"), refused(RetryAfter::Never)),
-        said(rule("fourth"), Outcome::Unavailable),
-        said(rule("fifth"), Outcome::Unidentified),
+        rule_answer(rule("first"), passed(0)),
+        rule_answer(rule("second"), refused(RetryAfter::In(Nanos::from_millis(1_500)))),
+        rule_answer(rule("third"), refused(RetryAfter::Never)),
+        rule_answer(rule("fourth"), Outcome::Unavailable),
+        rule_answer(rule("fifth"), Outcome::Unidentified),
     ]]);
     let response = v1::CheckResponse::from(&answer);
     assert_eq!(response.verdict(), v1::Verdict::OverLimit);

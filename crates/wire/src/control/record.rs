@@ -1,4 +1,4 @@
-//! What the control group remembers, part by part.
+//! Converts the records of the control group's state.
 
 use leasehold_control::{Cluster, ClusterId, FeatureLevels, NodeRecord};
 use leasehold_model::{Epoch, Key, NodeId, ShardId};

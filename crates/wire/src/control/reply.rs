@@ -66,7 +66,7 @@ fn refusal_from_proto(proto: storage::ControlRefused) -> Result<Refusal, PartErr
     })
 }
 
-/// Levels are small.
+/// Saturates, because no real level is that large.
 fn level(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -14,28 +14,28 @@ use crate::envelope::{self, EnvelopeError};
 use crate::part::{PartError, each, required};
 use crate::proto::leasehold::storage::v1 as storage;
 
-/// Bytes that are no state of a control group this version can read. Fetch another copy; for
+/// This version cannot read the snapshot. Fetch another copy; for
 /// [`EnvelopeError::Format`] upgrade first.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// Not even an envelope that this version can open.
+    /// The envelope is malformed, corrupt or of an unknown format.
     #[error("{0}")]
     Envelope(#[from] EnvelopeError),
-    /// The body is no message of its format.
+    /// The body is malformed.
     #[error("the snapshot's body can't be decoded: {0}")]
     Body(#[from] DecodeError),
-    /// A part that can't be used.
+    /// An invalid field.
     #[error("{0}")]
     Part(#[from] PartError),
 }
 
-/// The bytes of a snapshot in which every region has its refill.
+/// Encodes a snapshot in which every region has its refill.
 #[must_use]
 pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
     encode_state(snapshot, &Refills::default())
 }
 
-/// The bytes of a snapshot and its refills.
+/// Encodes a snapshot and its refills.
 #[must_use]
 pub fn encode_state(snapshot: &Snapshot, refills: &Refills) -> Vec<u8> {
     let rules = snapshot.rules.iter().map(|(domain, rules)| storage::DomainRules {
@@ -65,10 +65,10 @@ pub fn encode_state(snapshot: &Snapshot, refills: &Refills) -> Vec<u8> {
     envelope::seal(body.encode_to_vec())
 }
 
-/// The snapshot that `bytes` hold.
+/// Decodes the snapshot.
 ///
 /// # Errors
-/// [`SnapshotError`] says what about them is wrong.
+/// [`SnapshotError`] if the bytes are malformed or a field is invalid.
 pub fn decode_snapshot(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
     decode_state(bytes).map(|(snapshot, _)| snapshot)
 }
@@ -76,7 +76,7 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
 /// The same, with its refills.
 ///
 /// # Errors
-/// [`SnapshotError`] names what is wrong about it.
+/// [`SnapshotError`] if the bytes are malformed or a field is invalid.
 pub fn decode_state(bytes: &[u8]) -> Result<(Snapshot, Refills), SnapshotError> {
     let body = storage::ControlSnapshot::decode(envelope::open(bytes)?)?;
     let phases = each(body.refills, "refills", refill::from_proto)?;

@@ -1,4 +1,4 @@
-//! Commands, replies and snapshots of the control group as bytes, there and back, and bytes that are none.
+//! Round trips and invalid input for the control group's commands, replies and snapshots.
 
 use std::sync::Arc;
 
@@ -77,7 +77,7 @@ fn parts_that_are_absent_or_unknown_are_named() {
 }
 
 #[test]
-fn an_entry_needs_a_stamp_and_a_command() {
+fn an_entry_needs_a_timestamp_and_a_command() {
     let error =
         |entry: storage::ControlEntry| decode_command(&*entry.encode_to_vec()).unwrap_err().to_string();
     assert!(error(storage::ControlEntry::default()).starts_with("at: it is absent"));
@@ -126,17 +126,17 @@ fn the_rules_age_survives_a_snapshot() {
 
 proptest! {
     #[test]
-    fn a_command_survives_the_way_through_bytes(at in any::<u64>(), command in arbitrary::command()) {
+    fn a_command_survives_a_round_trip(at in any::<u64>(), command in arbitrary::command()) {
         prop_assert_eq!(decode_command(encode_command(Stamp(at), &command)), Ok((Stamp(at), command)));
     }
 
     #[test]
-    fn a_reply_survives_the_way_through_bytes(reply in arbitrary::reply()) {
+    fn a_reply_survives_a_round_trip(reply in arbitrary::reply()) {
         prop_assert_eq!(decode_reply(encode_reply(reply)), Ok(reply));
     }
 
     #[test]
-    fn a_snapshot_survives_the_way_through_bytes(snapshot in snapshot()) {
+    fn a_snapshot_survives_a_round_trip(snapshot in snapshot()) {
         prop_assert_eq!(decode_snapshot(&encode_snapshot(&snapshot)), Ok(snapshot));
     }
 
@@ -161,7 +161,7 @@ proptest! {
 }
 
 #[test]
-fn refills_and_their_changes_survive_the_way_through_bytes() {
+fn refills_and_their_changes_survive_a_round_trip() {
     use leasehold_control::refill::{Phase, Refills};
 
     let phases = (0..).zip([Phase::Held, Phase::Expiring, Phase::Reassigned, Phase::Returning]);

@@ -1,4 +1,4 @@
-//! Lengths of time there and back, and durations that are none.
+//! Round trips and invalid input for durations.
 
 use proptest::prelude::*;
 
@@ -6,7 +6,7 @@ use super::*;
 
 proptest! {
     #[test]
-    fn every_length_survives_the_way_there_and_back(length: u64) {
+    fn every_length_survives_a_round_trip(length: u64) {
         prop_assert_eq!(from_proto(to_proto(Nanos(length))), Ok(Nanos(length)));
     }
 

@@ -1,4 +1,4 @@
-//! Entries and replies as bytes, there and back, and bytes that are none.
+//! Round trips and invalid input for entries and replies.
 
 use leasehold_limit::{Algorithm, Ask};
 use leasehold_model::{Key, Nanos, RequestId};
@@ -21,7 +21,7 @@ fn one(command: storage::command::Command) -> storage::Batch {
 }
 
 #[test]
-fn an_entry_has_a_stamp_and_an_ask_has_none() {
+fn an_entry_has_a_timestamp_and_a_forwarded_batch_has_none() {
     let batch = Batch::default();
     assert_eq!(decode_entry(encode_entry(Stamp(0), &batch)), Ok((Stamp(0), Batch::default())));
     assert_eq!(decode_entry(encode_batch(&batch)), Err(EntryError::NoStamp));
@@ -68,7 +68,7 @@ fn wrong_enums_are_refused() {
 }
 
 #[test]
-fn an_ask_of_one_counter_takes_few_bytes() {
+fn a_request_for_one_counter_takes_few_bytes() {
     let limit = Limit::new(Algorithm::TokenBucket { burst: 10 }, 10, Nanos::from_secs(1)).unwrap();
     let spec =
         LimitSpec { tenant: TenantId(u64::MAX), version: RulesVersion(9), since: Stamp(1 << 60), limit };
@@ -91,13 +91,13 @@ fn an_ask_of_one_counter_takes_few_bytes() {
 
 proptest! {
     #[test]
-    fn an_entry_survives_the_way_through_bytes(at in any::<u64>(), batch in arbitrary::batch()) {
+    fn an_entry_survives_a_round_trip(at in any::<u64>(), batch in arbitrary::batch()) {
         prop_assert_eq!(decode_batch(encode_batch(&batch)), Ok(batch.clone()));
         prop_assert_eq!(decode_entry(encode_entry(Stamp(at), &batch)), Ok((Stamp(at), batch)));
     }
 
     #[test]
-    fn replies_survive_the_way_through_bytes(replies in vec(arbitrary::reply(), 0..6)) {
+    fn replies_survive_a_round_trip(replies in vec(arbitrary::reply(), 0..6)) {
         prop_assert_eq!(decode_replies(encode_replies(&replies)), Ok(replies));
     }
 

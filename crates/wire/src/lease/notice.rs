@@ -1,4 +1,4 @@
-//! Notices from owners to lease holders. Nodes relay them to each other in the message that edges receive.
+//! Notices from owners to lease holders. Nodes relay them to each other in the message that sidecars receive.
 
 use bytes::{Buf, Bytes};
 use leasehold_lease::EdgeId;

@@ -1,4 +1,4 @@
-//! The stream's messages there and back, ones that a later version sends, and ones that nobody should.
+//! Round trips, forward compatibility and invalid input for the stream's messages.
 
 use leasehold_lease::{EdgeId, LeaseId, Leased, MilliRate, SlotAsk, Usage};
 use leasehold_limit::rules::Scope;
@@ -59,7 +59,7 @@ fn what(limits: u32) -> impl Strategy<Value = What> {
 fn asks() -> impl Strategy<Value = Asks> {
     let limit = (arbitrary::spec(), select(vec![Scope::Global, Scope::Region]))
         .prop_map(|(spec, scope)| AskedLimit { spec, scope });
-    // Few sessions, so that asks share them.
+    // Few sessions, so that requests share them.
     let id = (0..3u128, any::<u64>()).prop_map(|(session, seq)| RequestId { session, seq });
     let parts = (any::<u64>(), id, option::of(1..u64::MAX), option::of(arbitrary::trace()), what(3));
     let ask = parts.prop_map(|(tag, id, budget, trace, what)| Ask {
@@ -235,7 +235,7 @@ fn check_refused(asks: proto::Asks, expected: &str) {
 }
 
 #[test]
-fn an_ask_under_a_limit_that_isnt_there_is_refused() {
+fn a_limit_index_out_of_range_is_refused() {
     let lease = proto::LeaseAsk { limit: 1, ..proto::LeaseAsk::default() };
     check_refused(
         asking(proto::ask::Ask::Lease(lease)),
@@ -250,7 +250,7 @@ fn an_ask_under_a_limit_that_isnt_there_is_refused() {
 }
 
 #[test]
-fn an_ask_of_a_session_that_isnt_there_is_refused() {
+fn a_session_index_out_of_range_is_refused() {
     let asks = vec![proto::Ask { session: 2, ..proto::Ask::default() }];
     let asks = proto::Asks { sessions: vec![proto::Session::default()], asks, ..proto::Asks::default() };
     check_refused(asks, "asks.asks[0].session: 2 is not a position in a list of 1");
@@ -279,7 +279,7 @@ fn more_than_the_bounds_is_refused() {
 }
 
 #[test]
-fn what_names_nothing_is_refused() {
+fn empty_requests_are_refused() {
     let preview = proto::ExactDemands::default();
     check_refused(asking(proto::ask::Ask::Preview(preview)), "asks.asks[0].preview.demands: it is empty");
     let reset = proto::CounterKeys { key_high: vec![1, 2], key_low: vec![1] };
@@ -299,7 +299,7 @@ fn check_hello(hello: proto::Hello, expected: &str) {
 }
 
 #[test]
-fn a_greeting_names_a_level_and_no_long_names() {
+fn a_hello_needs_a_level_and_short_names() {
     check_hello(proto::Hello::default(), "hello.feature_level: it is 0, or absent");
     let name = "x".repeat(NAME_BYTES_MAX + 1);
     check_hello(
@@ -371,7 +371,7 @@ struct LaterAsks {
 struct LaterAsk {
     #[prost(uint64, tag = "1")]
     tag: u64,
-    /// In place of the kinds of asks of this version.
+    /// A kind of request that this version does not know.
     #[prost(message, optional, tag = "55")]
     forecast: Option<LaterHello>,
 }
@@ -424,7 +424,7 @@ fn messages_of_a_later_version_are_skipped() {
 }
 
 #[test]
-fn asks_and_answers_of_a_later_version_leave_the_others_alone() {
+fn unknown_requests_and_responses_do_not_affect_the_others() {
     let later = LaterAsk { tag: 8, forecast: Some(LaterHello::default()) };
     let asks = LaterAsks {
         sessions: vec![LaterHello::default()],
@@ -460,7 +460,7 @@ fn reasons_of_a_later_version_are_no_answer() {
 }
 
 #[test]
-fn a_message_of_a_thousand_usual_asks_has_a_tenth_of_the_bytes_it_may() {
+fn a_thousand_typical_requests_take_a_tenth_of_the_size_limit() {
     let key = leasehold_model::Key::from_u128(u128::MAX);
     let usage = |lease| Usage { lease: LeaseId(lease), spent_total: 1_000, returned_total: 0 };
     let lease = AskedLease {
@@ -495,7 +495,7 @@ fn a_message_of_a_thousand_usual_asks_has_a_tenth_of_the_bytes_it_may() {
 }
 
 #[test]
-fn an_ask_of_its_edge_is_the_ask_it_was() {
+fn a_lease_request_is_restored_with_its_holder_id() {
     let ask = AskedLease {
         key: leasehold_model::Key::MIN,
         limit: 3,

@@ -1,4 +1,4 @@
-//! Limits there and back, and messages that are none.
+//! Round trips and invalid input for limits.
 
 use proptest::prelude::*;
 
@@ -15,7 +15,7 @@ fn check_refused(proto: v1::Limit, expected: &str) {
 }
 
 #[test]
-fn every_kind_of_limit_survives_the_way_there_and_back() {
+fn every_kind_of_limit_survives_a_round_trip() {
     let minute = Nanos::from_secs(60);
     check_round_trip(Algorithm::TokenBucket { burst: 7 }, 5, minute);
     check_round_trip(Algorithm::LeakyBucket { burst: 7 }, 5, Nanos(1));
@@ -37,7 +37,7 @@ fn every_kind_of_limit_survives_the_way_there_and_back() {
 }
 
 #[test]
-fn what_is_no_limit_is_refused_with_its_field() {
+fn an_invalid_limit_is_refused_with_its_field() {
     let minute = Some(prost_types::Duration { seconds: 60, nanos: 0 });
     let window = v1::Limit { algorithm: 4, n: 5, period: minute, ..v1::Limit::default() };
     check_refused(v1::Limit::default(), "algorithm: 0 is not valid");

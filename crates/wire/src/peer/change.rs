@@ -14,43 +14,43 @@ use crate::proto::leasehold::peer::v1 as proto;
 /// Asks a group's leader for a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeRequest {
-    /// Of which group.
+    /// The Raft group.
     pub group: u32,
-    /// Which.
+    /// The change.
     pub change: Change,
 }
 
-/// A change of a group. Each may be asked for again: what is so already is done.
+/// An idempotent change of a Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The node gets the log.
+    /// Adds a non-voting replica.
     AddLearner(NodeId),
-    /// A learner doesn't get it any more.
+    /// Removes a non-voting replica.
     RemoveLearner(NodeId),
-    /// These vote from now on, and no others.
+    /// Replaces the set of voters.
     Voters(BTreeSet<NodeId>),
-    /// The node shall lead.
+    /// Transfers leadership to this node.
     Transfer(NodeId),
 }
 
-/// What became of it.
+/// The result of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeReply {
-    /// It is so now.
+    /// The change is in effect.
     Done,
-    /// Nothing was done: ask the other.
+    /// Nothing was done, because this node is not the leader.
     NotLeader {
-        /// Who leads, as far as the answerer knows.
+        /// The leader, if the responding node knows it.
         hint: Option<NodeId>,
     },
-    /// Nothing was done: the reason.
+    /// Rejected, with the reason.
     Refused(String),
-    /// It may have been done, or may still be.
+    /// The outcome is unknown.
     Unknown,
 }
 
 impl ChangeRequest {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         use proto::change_request::Change as Proto;
@@ -63,10 +63,10 @@ impl ChangeRequest {
         proto::ChangeRequest { group: self.group, change: Some(change) }.encode_to_vec().into()
     }
 
-    /// The request that `from` holds.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         use proto::change_request::Change as Proto;
         let proto = proto::ChangeRequest::decode(from)?;
@@ -81,7 +81,7 @@ impl ChangeRequest {
 }
 
 impl ChangeReply {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         use proto::change_reply::Answer;
@@ -94,10 +94,10 @@ impl ChangeReply {
         proto::ChangeReply { answer: Some(answer) }.encode_to_vec().into()
     }
 
-    /// The reply that `from` holds.
+    /// Decodes the reply.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         use proto::change_reply::Answer;
         Ok(match required(proto::ChangeReply::decode(from)?.answer, "answer")? {

@@ -1,4 +1,4 @@
-//! What time it is at another node.
+//! Reads a peer's wall clock, to measure its offset.
 
 use bytes::{Buf, Bytes};
 use leasehold_model::WallTime;
@@ -10,21 +10,21 @@ use crate::proto::leasehold::peer::v1 as proto;
 /// A node's wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockReply {
-    /// What it shows.
+    /// Its current time.
     pub wall: WallTime,
 }
 
 impl ClockReply {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         proto::ClockReply { wall: self.wall.0 }.encode_to_vec().into()
     }
 
-    /// The reply that `from` holds.
+    /// Decodes the reply.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         Ok(Self { wall: WallTime(proto::ClockReply::decode(from)?.wall) })
     }

@@ -1,4 +1,4 @@
-//! A group's state on its way out of its leader, piece by piece.
+//! Fetches a group's state from its leader in chunks, for a backup.
 
 use bytes::{Buf, Bytes};
 use leasehold_model::NodeId;
@@ -7,21 +7,21 @@ use prost::Message as _;
 use super::{Payload, PeerError};
 use crate::proto::leasehold::peer::v1 as proto;
 
-/// Asks for a piece of the state of a group that the receiver leads; which one stands in the frame.
+/// Requests one chunk. The frame names the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExportRequest {
-    /// Which export goes on; `None`: a new one begins.
+    /// The export to continue, or `None` to start one.
     pub export: Option<u64>,
     /// Where the piece begins.
     pub offset: u64,
 }
 
-/// A piece of it.
+/// One chunk of the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportPiece {
-    /// Of which export.
+    /// The export's id.
     pub export: u64,
-    /// Who tells: the following pieces are asked of it.
+    /// The exporting node, which must also serve the following chunks.
     pub node: NodeId,
     /// The last entry that is in the state.
     pub applied: Option<u64>,
@@ -32,16 +32,16 @@ pub struct ExportPiece {
 }
 
 impl ExportRequest {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         proto::ExportRequest { export: self.export, offset: self.offset }.encode_to_vec().into()
     }
 
-    /// The request that `from` holds.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto::ExportRequest { export, offset } = proto::ExportRequest::decode(from)?;
         Ok(Self { export, offset })

@@ -1,4 +1,4 @@
-//! What is out on leases of the shards that a node leads, for operators.
+//! Lists the outstanding leases of the shards that a node leads, for the admin API.
 
 use bytes::{Buf, Bytes};
 use leasehold_lease::EdgeId;
@@ -12,35 +12,35 @@ use crate::proto::leasehold::peer::v1 as proto;
 /// Asks for leases of the shards that the receiver leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeasesRequest {
-    /// Those with the most units out; at most so many.
+    /// The most leases to return.
     pub most: u32,
     /// Only of this tenant's counters.
     pub tenant: Option<TenantId>,
 }
 
-/// What is out.
+/// A node's outstanding leases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeasesReply {
-    /// One a shard that the receiver leads.
+    /// The statistics of each shard that it leads.
     pub shards: Vec<(ShardId, LeaseNumbers)>,
-    /// Of all of them, those with the most units out first, each with its shard.
+    /// The leases with the most outstanding tokens first, each with its shard.
     pub leases: Vec<(ShardId, LentLease)>,
     /// Whether there are more.
     pub more: bool,
 }
 
 impl LeasesRequest {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let tenant = self.tenant.map(|tenant| tenant.0);
         proto::LeasesRequest { most: self.most, tenant }.encode_to_vec().into()
     }
 
-    /// The request that `from` holds.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto::LeasesRequest { most, tenant } = proto::LeasesRequest::decode(from)?;
         Ok(Self { most, tenant: tenant.map(TenantId) })
@@ -48,7 +48,7 @@ impl LeasesRequest {
 }
 
 impl LeasesReply {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let shards = self.shards.into_iter().map(shard_to_proto).collect();
@@ -56,10 +56,10 @@ impl LeasesReply {
         proto::LeasesReply { shards, leases, more: self.more }.encode_to_vec().into()
     }
 
-    /// The reply that `from` holds.
+    /// Decodes the reply.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto::LeasesReply { shards, leases, more } = proto::LeasesReply::decode(from)?;
         let shards = shards.into_iter().map(shard_from_proto).collect();

@@ -1,4 +1,4 @@
-//! Who edges are, for operators: what they called themselves when they greeted a node.
+//! Looks up the display names of sidecars, for the admin API.
 
 use bytes::{Buf, Bytes};
 use leasehold_lease::EdgeId;
@@ -8,26 +8,26 @@ use prost::Message as _;
 use super::PeerError;
 use crate::proto::leasehold::peer::v1 as proto;
 
-/// Asks for the names of edges that are connected to the receiver.
+/// Requests the names of these sidecars.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EdgeNamesRequest(pub Vec<EdgeId>);
 
-/// Those of them that are, with their names.
+/// The names of those that are connected to the responding node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EdgeNamesReply(pub Vec<(EdgeId, String)>);
 
 impl EdgeNamesRequest {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let edges = self.0.into_iter().map(|edge| to_proto(edge, String::new())).collect();
         proto::EdgeNamesRequest { edges }.encode_to_vec().into()
     }
 
-    /// The request that `from` holds.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto::EdgeNamesRequest { edges } = proto::EdgeNamesRequest::decode(from)?;
         Ok(Self(edges.iter().map(edge).collect()))
@@ -35,17 +35,17 @@ impl EdgeNamesRequest {
 }
 
 impl EdgeNamesReply {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let edges = self.0.into_iter().map(|(edge, name)| to_proto(edge, name)).collect();
         proto::EdgeNamesReply { edges }.encode_to_vec().into()
     }
 
-    /// The reply that `from` holds.
+    /// Decodes the reply.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto::EdgeNamesReply { edges } = proto::EdgeNamesReply::decode(from)?;
         Ok(Self(edges.into_iter().map(|named| (edge(&named), named.name)).collect()))

@@ -11,16 +11,16 @@ use crate::proto::leasehold::peer::v1 as proto;
 pub struct RefillVersion(pub u64);
 
 impl RefillVersion {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         proto::RefillVersion { version: self.0 }.encode_to_vec().into()
     }
 
-    /// The message that `from` holds.
+    /// Decodes the message.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         Ok(Self(proto::RefillVersion::decode(from)?.version))
     }

@@ -1,4 +1,4 @@
-//! How a node's replicas stand, for operators and for the planner of moves.
+//! The status of a node's replicas, for operators and for rebalancing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,25 +10,25 @@ use super::PeerError;
 use crate::part::{PartError, each};
 use crate::proto::leasehold::peer::v1 as proto;
 
-/// Asks how the receiver's replicas stand.
+/// Requests the status of the receiver's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StatusRequest {
-    /// Of which groups; empty: of all that it has.
+    /// The groups to report, or empty for all.
     pub groups: Vec<u32>,
     /// Whether to hash their states, which takes time.
     pub hash: bool,
 }
 
-/// How they stand. A group that the receiver has no replica of is absent.
+/// The status of a node's replicas. Groups without a replica there are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StatusReply {
-    /// One a group.
+    /// One per group.
     pub replicas: Vec<ReplicaStatus>,
-    /// What is worth an operator's look at the receiver, in words.
+    /// The node's current warnings.
     pub warnings: Vec<String>,
 }
 
-/// What a replica is to its group.
+/// A replica's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// It gets the log and doesn't vote.
@@ -41,18 +41,18 @@ pub enum Role {
     Leader,
 }
 
-/// A replica at a moment. Places are indexes in the group's log.
+/// The status of one replica. Entries are identified by their log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
     /// The group.
     pub group: u32,
-    /// What this replica is to it.
+    /// Its Raft role.
     pub role: Role,
     /// The newest term it knows.
     pub term: u64,
     /// Who leads, as far as it knows.
     pub leader: Option<NodeId>,
-    /// Whether this replica answers for the group.
+    /// Whether it leads the group and serves requests.
     pub serving: bool,
     /// The last entry in its log.
     pub last_log: Option<u64>,
@@ -62,13 +62,13 @@ pub struct ReplicaStatus {
     pub applied: Option<u64>,
     /// The last entry in its newest snapshot.
     pub snapshot: Option<u64>,
-    /// The last entry that its log has no more.
+    /// The last entry purged from its log.
     pub purged: Option<u64>,
     /// The voters, as committed; two sets while they change.
     pub voters: Vec<BTreeSet<NodeId>>,
     /// The nodes that have a replica and don't vote.
     pub learners: BTreeSet<NodeId>,
-    /// At a leader: the last entry that each other replica has for sure.
+    /// On a leader: the last entry that each other replica has acknowledged.
     pub matched: BTreeMap<NodeId, Option<u64>>,
     /// The hash of its state, if it was asked for.
     pub hash: Option<StateHash>,
@@ -86,7 +86,7 @@ pub struct StateHash {
 }
 
 impl Role {
-    /// The word for it.
+    /// The role's name in lower case.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -99,16 +99,16 @@ impl Role {
 }
 
 impl StatusRequest {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         proto::StatusRequest { groups: self.groups, hash: self.hash }.encode_to_vec().into()
     }
 
-    /// The request that `from` holds.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto = proto::StatusRequest::decode(from)?;
         Ok(Self { groups: proto.groups, hash: proto.hash })
@@ -116,17 +116,17 @@ impl StatusRequest {
 }
 
 impl StatusReply {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let replicas = self.replicas.into_iter().map(to_proto).collect();
         proto::StatusReply { replicas, warnings: self.warnings }.encode_to_vec().into()
     }
 
-    /// The reply that `from` holds.
+    /// Decodes the reply.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto = proto::StatusReply::decode(from)?;
         let replicas = each(proto.replicas, "replicas", from_proto)?;

@@ -1,4 +1,4 @@
-//! Messages between nodes as bytes, there and back, and bytes that are none.
+//! Round trips and invalid input for the messages between nodes.
 
 use std::fmt::Debug;
 
@@ -96,7 +96,7 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// A value goes through its bytes and comes back.
+/// Asserts that a value survives encoding and decoding.
 macro_rules! survives {
     ($($name:ident: $type:ty = $strategy:expr;)*) => {
         proptest! {
@@ -313,7 +313,7 @@ fn wrong_enums_are_refused() {
 }
 
 #[test]
-fn a_strangers_lists_and_texts_are_bounded() {
+fn lists_and_texts_from_non_members_are_bounded() {
     let seeds = |count: usize| (0..count).map(|seed| seed.to_string()).collect::<Vec<_>>();
     assert!(form(|form| form.seeds = seeds(FORM_NODES_MAX)).is_ok());
     check_refused(
@@ -334,7 +334,7 @@ fn a_strangers_lists_and_texts_are_bounded() {
 }
 
 #[test]
-fn a_founding_is_kept_as_it_was_offered() {
+fn a_bootstrap_plan_is_stored_as_it_was_proposed() {
     let founder = NodeRecord {
         id: NodeId(1),
         name: "n1".into(),

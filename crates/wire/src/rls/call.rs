@@ -21,7 +21,7 @@ impl Call {
     /// Decodes a `RateLimitRequest` whose entries may hold any bytes.
     ///
     /// # Errors
-    /// The bytes are no such message.
+    /// The protobuf encoding is malformed.
     pub fn decode(bytes: impl Buf) -> Result<Self, DecodeError> {
         let RawRequest { domain, descriptors, hits_addend } = RawRequest::decode(bytes)?;
         let mut binary = Vec::new();

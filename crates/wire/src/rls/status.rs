@@ -1,4 +1,4 @@
-//! One descriptor's status: the limit that binds, what is left of it and when it has something to give again.
+//! One descriptor's status: its most restrictive limit, the remaining tokens and the reset time.
 
 use leasehold_limit::RetryAfter;
 use leasehold_limit::check::{DescriptorAnswer, RuleAnswer};
@@ -8,10 +8,10 @@ use super::unit::unit_of;
 use crate::duration::to_proto_secs;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::{Code, DescriptorStatus, RateLimit};
 
-/// The status of one descriptor. Shadow rules are not shown: nothing of them may reach a client.
+/// The status of one descriptor. Shadow rules are omitted, because they must not affect clients.
 ///
-/// A descriptor that no enforced rule matches is OK without a limit, as is one whose limits could not be asked and say
-/// `allow` for that. A refusal that no counter decided has no limit either: Envoy would show 0 as remaining.
+/// A descriptor is OK without a limit if no enforced rule matches it, or if its counters are unavailable and fail open. A
+/// denial without a counter has no limit either, or Envoy would show 0 as remaining.
 pub(super) fn of(answer: &DescriptorAnswer) -> DescriptorStatus {
     let Some(binding) = answer.binding() else {
         return DescriptorStatus { code: Code::Ok.into(), ..DescriptorStatus::default() };
@@ -26,7 +26,7 @@ pub(super) fn of(answer: &DescriptorAnswer) -> DescriptorStatus {
     }
 }
 
-/// Refused: when it would be admitted. Nothing left: when there is one unit again. Otherwise: when it is as fresh.
+/// If denied, the time until it would be admitted. If exhausted, until the next token. Otherwise, until the counter is full.
 fn until_reset(matched: &RuleAnswer) -> Option<Nanos> {
     let decision = matched.decision()?;
     let time = match decision.retry_after {

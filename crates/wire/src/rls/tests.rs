@@ -1,4 +1,4 @@
-//! The mapping between Envoy's messages and ours, a line a case.
+//! The mapping between Envoy's messages and ours, one case per line.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::*;
 use crate::proto::envoy::extensions::common::ratelimit::v3::rate_limit_descriptor::Entry;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::DescriptorStatus;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::rate_limit::Unit;
-use crate::testing::{answer, passed, refused, rule, said, window};
+use crate::testing::{answer, passed, refused, rule, rule_answer, window};
 
 fn message(descriptors: Vec<RateLimitDescriptor>) -> RateLimitRequest {
     RateLimitRequest { domain: "api".into(), descriptors, hits_addend: 0 }
@@ -101,7 +101,7 @@ fn a_field_at_fault_is_named_with_its_fix() {
 }
 
 #[test]
-fn a_period_is_told_in_the_largest_unit_that_divides_it() {
+fn a_period_uses_the_largest_unit_that_divides_it() {
     check_unit(Nanos::from_secs(1), Unit::Second, 1);
     check_unit(Nanos::from_secs(90), Unit::Second, 90);
     check_unit(Nanos::from_secs(120), Unit::Minute, 2);
@@ -129,46 +129,57 @@ fn a_descriptor_that_nothing_matches_is_ok_without_a_limit() {
 
 #[test]
 fn the_limit_with_the_least_left_binds() {
-    let matched = vec![said(rule("a"), passed(5)), said(rule("b"), passed(2)), said(rule("c"), passed(2))];
+    let matched = vec![
+        rule_answer(rule("a"), passed(5)),
+        rule_answer(rule("b"), passed(2)),
+        rule_answer(rule("c"), passed(2)),
+    ];
     check_status(matched, (Code::Ok, Some("b"), 2, Some(42)));
 }
 
 #[test]
 fn a_limit_with_nothing_left_resets_when_it_has_a_unit_again() {
-    check_status(vec![said(rule("a"), passed(0))], (Code::Ok, Some("a"), 0, Some(6)));
+    check_status(vec![rule_answer(rule("a"), passed(0))], (Code::Ok, Some("a"), 0, Some(6)));
 }
 
 #[test]
 fn a_violated_limit_binds_and_of_several_the_slowest() {
     let secs = |secs| refused(RetryAfter::In(Nanos::from_secs(secs)));
-    let matched = vec![said(rule("a"), passed(0)), said(rule("b"), secs(3)), said(rule("c"), secs(9))];
+    let matched = vec![
+        rule_answer(rule("a"), passed(0)),
+        rule_answer(rule("b"), secs(3)),
+        rule_answer(rule("c"), secs(9)),
+    ];
     check_status(matched, (Code::OverLimit, Some("c"), 0, Some(9)));
-    let matched = vec![said(rule("a"), secs(9)), said(rule("b"), refused(RetryAfter::Never))];
+    let matched = vec![rule_answer(rule("a"), secs(9)), rule_answer(rule("b"), refused(RetryAfter::Never))];
     check_status(matched, (Code::OverLimit, Some("b"), 0, Some(3)));
 }
 
 #[test]
 fn a_shadow_rule_is_never_shown() {
     let shadow = Rule { shadow: true, ..rule("shadow") };
-    check_status(vec![said(shadow, refused(RetryAfter::Never))], (Code::Ok, None, 0, None));
+    check_status(vec![rule_answer(shadow, refused(RetryAfter::Never))], (Code::Ok, None, 0, None));
 }
 
 #[test]
-fn what_could_not_be_asked_follows_its_declaration() {
+fn an_unavailable_counter_follows_its_failure_mode() {
     let deny = Rule { on_unavailable: OnUnavailable::Deny, ..rule("deny") };
-    check_status(vec![said(rule("allow"), Outcome::Unavailable)], (Code::Ok, None, 0, None));
-    check_status(vec![said(deny.clone(), Outcome::Unavailable)], (Code::OverLimit, None, 0, None));
-    check_status(vec![said(rule("a"), Outcome::Unidentified)], (Code::OverLimit, None, 0, None));
-    let response = RateLimitResponse::from(&answer(vec![vec![said(deny, Outcome::Unavailable)]]));
+    check_status(vec![rule_answer(rule("allow"), Outcome::Unavailable)], (Code::Ok, None, 0, None));
+    check_status(vec![rule_answer(deny.clone(), Outcome::Unavailable)], (Code::OverLimit, None, 0, None));
+    check_status(vec![rule_answer(rule("a"), Outcome::Unidentified)], (Code::OverLimit, None, 0, None));
+    let response = RateLimitResponse::from(&answer(vec![vec![rule_answer(deny, Outcome::Unavailable)]]));
     assert_eq!(response.overall_code(), Code::OverLimit);
     assert_eq!(response.response_headers_to_add[0].key, DEGRADED_HEADER);
 }
 
 #[test]
-fn a_whole_refusal_leaves_each_status_its_own_code() {
-    let over = said(rule("over"), refused(RetryAfter::In(Nanos(1))));
-    let response =
-        RateLimitResponse::from(&answer(vec![vec![said(rule("fits"), passed(3))], vec![over], vec![]]));
+fn a_denied_request_keeps_each_descriptors_own_code() {
+    let over = rule_answer(rule("over"), refused(RetryAfter::In(Nanos(1))));
+    let response = RateLimitResponse::from(&answer(vec![
+        vec![rule_answer(rule("fits"), passed(3))],
+        vec![over],
+        vec![],
+    ]));
     let codes: Vec<_> = response.statuses.iter().map(DescriptorStatus::code).collect();
     assert_eq!(response.overall_code(), Code::OverLimit);
     assert_eq!(codes, [Code::Ok, Code::OverLimit, Code::Ok]);
@@ -180,7 +191,7 @@ fn a_whole_refusal_leaves_each_status_its_own_code() {
 #[test]
 fn what_remains_of_a_burst_never_exceeds_the_limit_shown() {
     let limit = Limit::new(Algorithm::TokenBucket { burst: 10 }, 2, Nanos::from_secs(1)).unwrap();
-    let status = status(vec![said(Rule { limit: Arc::new(limit), ..rule("a") }, passed(9))]);
+    let status = status(vec![rule_answer(Rule { limit: Arc::new(limit), ..rule("a") }, passed(9))]);
     let shown = status.current_limit.unwrap();
     assert_eq!((status.limit_remaining, shown.requests_per_unit), (9, 10));
     assert_eq!((shown.unit(), shown.unit_multiplier), (Unit::Second, Some(5)));
@@ -189,13 +200,13 @@ fn what_remains_of_a_burst_never_exceeds_the_limit_shown() {
 #[test]
 fn a_limit_that_was_not_asked_shows_no_numbers() {
     let unseen = Outcome::Decided(leasehold_limit::Decision::UNSEEN);
-    check_status(vec![said(rule("a"), unseen)], (Code::Ok, None, 0, None));
+    check_status(vec![rule_answer(rule("a"), unseen)], (Code::Ok, None, 0, None));
 }
 
 #[test]
 fn numbers_past_32_bits_saturate() {
     let wide = Rule { limit: Arc::new(window(u64::MAX, Nanos::from_secs(90))), ..rule("wide") };
-    let status = status(vec![said(wide, passed(u64::MAX - 1))]);
+    let status = status(vec![rule_answer(wide, passed(u64::MAX - 1))]);
     let limit = status.current_limit.unwrap();
     assert_eq!((status.limit_remaining, limit.requests_per_unit), (u32::MAX, u32::MAX));
     assert_eq!((limit.unit(), limit.unit_multiplier), (Unit::Second, Some(90)));

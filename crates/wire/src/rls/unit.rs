@@ -5,7 +5,7 @@ use leasehold_model::Nanos;
 use crate::proto::envoy::service::ratelimit::v3::rate_limit_response::rate_limit::Unit;
 use crate::proto::envoy::r#type::v3::RateLimitUnit;
 
-/// A period as so many units.
+/// A period as a multiple of a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnitCount {
     /// [`Unit::Unknown`] when the period is no whole number of any unit.
@@ -26,8 +26,8 @@ const LONGEST_FIRST: [(Unit, Nanos); 7] = [
 
 /// The largest unit that divides `period`, and how often it does: 90 s is 90 × SECOND, 2 h is 2 × HOUR.
 ///
-/// A period below one second, with a fraction of one, or of more than 2³² − 1 of its unit is [`Unit::Unknown`]: the
-/// number is still true, its period can't be said.
+/// A period below one second, with a fraction of one, or of more than 2³² − 1 of its unit is [`Unit::Unknown`]: the protocol
+/// cannot express it.
 #[must_use]
 pub fn unit_of(period: Nanos) -> UnitCount {
     let fitting = LONGEST_FIRST.iter().find(|(_, length)| period.0 > 0 && period.0.is_multiple_of(length.0));

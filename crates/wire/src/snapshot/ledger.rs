@@ -1,4 +1,4 @@
-//! What is out on leases, in a snapshot.
+//! The lease ledger of a snapshot.
 
 use leasehold_lease::ledger::{HolderRecord, LeaseRecord, SlotRecord, Totals};
 use leasehold_lease::{EdgeId, LeaseId, MilliRate};

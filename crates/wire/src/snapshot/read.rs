@@ -17,13 +17,13 @@ const COUNTER_BYTES: u64 = 40;
 /// The longest varint.
 const VARINT_BYTES_MAX: u32 = 10;
 
-/// Why a stream gave no shard. Fetch another copy; for [`EnvelopeError::Format`] upgrade first.
+/// Why a snapshot could not be loaded. Fetch another copy; for [`EnvelopeError::Format`] upgrade first.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The stream failed, ended early or is no protobuf.
+    /// The stream failed, ended early or is not protobuf.
     #[error("not a snapshot: {0}")]
     Io(#[from] io::Error),
-    /// It is no snapshot that this version can read.
+    /// This version cannot read the snapshot.
     #[error("{0}")]
     Snapshot(#[from] SnapshotError),
     /// It contradicts itself.
@@ -34,7 +34,7 @@ pub enum ReadError {
 /// The shard whose snapshot is the next `len` bytes of `from`, within `bounds` from now on.
 ///
 /// # Errors
-/// [`ReadError`] says what about the bytes is wrong.
+/// [`ReadError`] if the bytes are malformed or a field is invalid.
 pub fn read_shard(from: &mut dyn Read, len: u64, bounds: Bounds) -> Result<Shard, ReadError> {
     let mut from = from.take(len);
     let mut loader = Loader::new(usize::try_from(len / COUNTER_BYTES).unwrap_or(0));

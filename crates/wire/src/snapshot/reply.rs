@@ -1,4 +1,4 @@
-//! Remembered replies of a snapshot.
+//! The reply cache of a snapshot.
 
 use leasehold_model::{Key, RequestId, Stamp, TenantId};
 use leasehold_shard::{Remembered, Reply};

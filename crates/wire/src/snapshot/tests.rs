@@ -1,4 +1,4 @@
-//! Snapshots as bytes, there and back, and bytes that are none.
+//! Round trips and invalid input for snapshots.
 
 use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, LeaseId, MilliRate, SlotAsk, Usage};
 use leasehold_limit::{
@@ -31,7 +31,7 @@ fn command(seq: u64, limit: u32, cost: u64) -> Command {
     })
 }
 
-/// An edge asks for a part of a counter that nobody else does, and tells that it spent one of its first lease.
+/// A holder leases tokens of a counter of its own, and reports one token of its first lease as spent.
 fn lease(seq: u64, limit: u32) -> Command {
     let usage = vec![Usage { lease: LeaseId(0), spent_total: 1, returned_total: 0 }];
     let key = Key { high: u64::from(limit) << 60, low: 0 };
@@ -41,7 +41,7 @@ fn lease(seq: u64, limit: u32) -> Command {
     Command::Lease(LeaseCommand { id: Some(RequestId { session: 3, seq }), limit, ask })
 }
 
-/// A shard that counted by every algorithm, admitted, refused for a while and for good, lent, and took back.
+/// A shard with every algorithm, allowed and denied requests, leases and refunds.
 fn busy() -> Shard {
     let zone = Zone::new("America/New_York").unwrap();
     let limits: Vec<LimitSpec> = [
@@ -73,7 +73,7 @@ fn busy() -> Shard {
     shard
 }
 
-/// An envelope around a body as it should not be.
+/// A valid envelope around an arbitrary body.
 fn sealed(body: &storage::Snapshot) -> Vec<u8> {
     let body = body.encode_to_vec();
     storage::SnapshotEnvelope { format: SNAPSHOT_FORMAT, checksum: checksum(&body), body: body.into() }
@@ -94,7 +94,7 @@ fn check_refused(bytes: &[u8], expected: &str) {
 }
 
 #[test]
-fn a_shard_survives_the_way_through_bytes_with_equal_hash_and_equal_answers() {
+fn a_shard_survives_a_round_trip_with_equal_hash_and_equal_answers() {
     let mut shard = busy();
     let snapshot = shard.snapshot();
     assert!(snapshot.counters.len() >= 14 && snapshot.replies.len() >= 20, "there is something to lose");
@@ -307,7 +307,7 @@ proptest! {
         let _ = (decode_snapshot(&bytes), streamed(&bytes));
     }
 
-    /// Past the checksum, where only a peer's mistake gets: what decodes is also restored or refused without a panic.
+    /// With a valid checksum, as from a faulty peer. Whatever decodes is also restored or refused without a panic.
     #[test]
     fn arbitrary_bodies_never_panic(
         at in 0usize..2_000,

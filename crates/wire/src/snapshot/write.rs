@@ -54,7 +54,7 @@ pub fn write_shard_paced(view: &View, out: &mut dyn Write, pause: fn()) -> io::R
     out.write_all(&replication)
 }
 
-/// The bytes of a snapshot.
+/// Encodes a snapshot.
 #[must_use]
 pub fn encode_snapshot(snapshot: &Snapshot) -> Vec<u8> {
     let Snapshot { last, cursor, limits, counters, replies, ledger } = snapshot;

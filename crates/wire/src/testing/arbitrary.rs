@@ -117,7 +117,7 @@ pub(crate) fn batch() -> impl Strategy<Value = Batch> {
     let settled = any::<(u128, u64)>().prop_map(|(session, below)| Settled { session, below });
     (vec(spec(), 0..4), vec(command(), 0..6), vec(settled, 0..3)).prop_map(|(limits, commands, settled)| {
         Batch {
-            // Any of them may have come with the batch.
+            // Some batches carry bounds.
             bounds: (settled.len() % 2 == 1).then(Bounds::default),
             limits,
             commands,

@@ -36,7 +36,7 @@ fn standing() -> impl Strategy<Value = Standing> {
 
 pub(crate) fn record() -> impl Strategy<Value = NodeRecord> {
     let texts = [text(), text(), text(), text(), text(), text()];
-    // A node that supports no level says nothing of them.
+    // Levels start at 1, because 0 means absent on the wire.
     let levels = (1..9_u32, any::<u32>()).prop_map(|(min, max)| FeatureLevels { min, max });
     (node(), texts, any::<u32>(), standing(), levels).prop_map(|(id, texts, weight, standing, levels)| {
         let [name, peer_address, gossip_address, client_address, zone, region] = texts;

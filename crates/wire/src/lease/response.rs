@@ -1,4 +1,4 @@
-//! What a node answers an edge.
+//! A node's responses to a sidecar's requests.
 
 use leasehold_lease::Leased;
 use leasehold_shard::{Acquired, Refusal};
@@ -8,44 +8,44 @@ use crate::proto::leasehold::v1 as proto;
 use crate::reply;
 use proto::lease_answer::Answer as Proto;
 
-/// The answer to one ask.
+/// The response to one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// The ask's.
+    /// The request's tag.
     pub tag: u64,
-    /// What became of it.
+    /// The result.
     pub outcome: Outcome,
 }
 
-/// What became of an ask.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Of one for tokens.
+    /// The result of a lease request.
     Leased {
-        /// What is lent, or why nothing is.
+        /// The grant, or the reason that there is none.
         leased: Leased,
-        /// Into how many parts the share of [`Leased::slot`] is divided, the edge having one; at least 1.
+        /// The holder gets one of this many parts of the fallback share of [`Leased::slot`]. At least 1.
         slot_parts: u32,
     },
-    /// Of an acquire, or a look at one.
+    /// The result of an acquire or a preview.
     Acquired(Acquired),
-    /// Of a refund: units that came back, an item each.
+    /// The tokens refunded for each item.
     Refunded(Vec<u64>),
-    /// Of a reset: how many counters held anything.
+    /// The number of counters that a reset cleared.
     Reset(u32),
     /// The owner refuses it.
     Refused(Refusal),
-    /// Nobody could answer.
+    /// No owner decided the request.
     Unanswered(Unanswered),
 }
 
-/// Why nobody could answer.
+/// Why no owner decided a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unanswered {
-    /// Nobody could be reached, or nobody knows what became of it.
+    /// No owner was reachable, or the outcome is unknown.
     #[error("no owner was reachable, or the outcome is unknown")]
     Unreachable,
-    /// Nothing was done.
+    /// The node is overloaded, and nothing was charged.
     #[error("too much is going on")]
     Overloaded,
 }
@@ -74,18 +74,18 @@ impl TryFrom<proto::LeaseAnswer> for Answer {
 
     fn try_from(proto: proto::LeaseAnswer) -> Result<Self, PartError> {
         let outcome = match proto.answer {
-            // Of a kind that a later version added: what became of the ask isn't understood here.
+            // A kind from a later version, so the outcome is unknown here.
             None => Outcome::Unanswered(Unanswered::Unreachable),
             Some(Proto::Granted(granted)) => granted_from_proto(&granted)?,
             Some(Proto::Decided(decided)) => Outcome::Acquired(reply::acquired_from_proto(&decided)),
             Some(Proto::Refunded(refunded)) => Outcome::Refunded(refunded.units),
             Some(Proto::Reset(held)) => Outcome::Reset(held),
-            // A refusal of a kind that a later version added: it is certain only that the same isn't worth asking again.
+            // A refusal from a later version is also treated as an unknown outcome.
             Some(Proto::Refused(refused)) => reply::refusal_from_proto(&refused)
                 .map_or(Outcome::Unanswered(Unanswered::Unreachable), Outcome::Refused),
             Some(Proto::Unanswered(number)) => Outcome::Unanswered(match number.try_into() {
                 Ok(proto::Unanswered::Overloaded) => Unanswered::Overloaded,
-                // A later version may know better why.
+                // A later version may add more specific reasons.
                 Ok(proto::Unanswered::Unspecified | proto::Unanswered::Unreachable) | Err(_) => {
                     Unanswered::Unreachable
                 }

@@ -1,4 +1,4 @@
-//! Who is at either end, and the rules that a node hands to its edges.
+//! The stream's handshake, and the rule sets that a node sends to its sidecars.
 
 use std::fmt;
 
@@ -10,51 +10,51 @@ use super::{DOMAINS_MAX, SHARDS_MAX, bounded, positive, short};
 use crate::part::{PartError, Problem};
 use crate::proto::leasehold::v1 as proto;
 
-/// Bytes of a secret that keys counters' names, and of what tells such secrets apart.
+/// The length of a domain's key secret, and of [`RuleSet::origin`].
 const SECRET_BYTES: usize = 16;
 
-/// An edge says who it is.
+/// A sidecar's first message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// This life of it.
+    /// The holder id, which is random for each process.
     pub edge: EdgeId,
     /// The highest feature level that it speaks.
     pub feature_level: u32,
-    /// For people.
+    /// Its display name.
     pub name: String,
-    /// Of its program.
+    /// Its software version.
     pub version: String,
 }
 
-/// A node says who it is.
+/// A node's reply to [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcome {
     /// The highest feature level that both speak.
     pub feature_level: u32,
     /// The node.
     pub node: NodeId,
-    /// For people.
+    /// Its display name.
     pub node_name: String,
-    /// Where it is; empty where regions aren't named.
+    /// Its region, or empty if none is configured.
     pub region: String,
-    /// Asks that may be unanswered at a time.
+    /// The limit on the stream's in-flight requests.
     pub asks_max: u32,
 }
 
-/// Rules to decide by, or a part of them. `Debug` shows none of them.
+/// A rule set, or a part of one. `Debug` omits the rules and secrets.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RuleSet {
     /// Their version.
     pub version: RulesVersion,
-    /// When they came into force, on the counters' time line.
+    /// When the rules became active, on the shards' clock.
     pub since: Stamp,
-    /// Other where counters of the same rules have other names.
+    /// Identifies the root secret. If it changes, the same rules have different counter keys.
     pub origin: [u8; SECRET_BYTES],
     /// One for each domain.
     pub domains: Vec<DomainRules>,
     /// Whether the next message goes on with this set.
     pub more: bool,
-    /// Shards in all; 0: there is only one.
+    /// The total number of shards, or 0 if counters are not sharded.
     pub shards: u32,
     /// Those whose home is the node's region.
     pub home_shards: Vec<ShardId>,
@@ -63,7 +63,7 @@ pub struct RuleSet {
 /// One domain's rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DomainRules {
-    /// Keys the names of its counters.
+    /// The secret that the domain's counter keys are hashed with.
     pub secret: DomainSecret,
     /// The rule file.
     pub text: String,

@@ -1,4 +1,5 @@
-//! Forming a cluster and joining one. Strangers send these: every list and text is bounded before it is taken over.
+//! The messages for bootstrapping (*founding* in the protocol) and joining a cluster. Non-members send them, so every list
+//! and text is bounded.
 
 use std::collections::BTreeSet;
 
@@ -13,40 +14,40 @@ use crate::part::{PartError, Problem, each, required};
 use crate::proto::leasehold::peer::v1 as proto;
 use crate::proto::leasehold::storage::v1 as storage;
 
-/// Seeds or founders in one message. A cluster is founded by a handful of nodes; beyond this the message is malformed.
+/// The most seeds or bootstrap nodes in one message. More are rejected as malformed.
 pub const FORM_NODES_MAX: usize = 64;
 /// Bytes of one name, address, zone or region. A host name has 253 at most; beyond this the message is malformed.
 pub const FORM_TEXT_BYTES_MAX: usize = 300;
 
-/// A node without a cluster asks a seed what it knows.
+/// A node without a cluster asks a seed for its bootstrap state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormRequest {
     /// The cluster's name.
     pub cluster: String,
-    /// Peer addresses of the founders.
+    /// Peer addresses of the bootstrap nodes.
     pub seeds: BTreeSet<String>,
-    /// How many shards it shall have.
+    /// The configured number of shards.
     pub shards: u32,
     /// Replicas of each.
     pub replicas: u32,
-    /// The asker, under the id that it will have.
+    /// The sender's future member record.
     pub record: NodeRecord,
-    /// Drawn by the asking process, so that it knows itself at another address.
+    /// Random for each process, so that a node recognises itself under another address.
     pub nonce: u128,
 }
 
-/// What a seed knows.
+/// A seed's bootstrap state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FormReply {
     /// It belongs to this cluster: join through it.
     Formed(ClusterId),
-    /// It has stored this founding, and waits for the others.
+    /// It has stored this bootstrap plan, and waits for the other nodes to do so.
     Founding(Founding),
-    /// It knows no more than the asker: this is what it would ask.
+    /// It has no cluster or plan either. This is its own request.
     Forming(FormRequest),
 }
 
-/// What founders agree on before there is a cluster. Its bytes are also what they keep on disk.
+/// The bootstrap plan that the initial nodes agree on. They store it on disk in the same encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founding {
     /// The cluster's constants.
@@ -57,14 +58,14 @@ pub struct Founding {
     pub founders: Vec<NodeRecord>,
 }
 
-/// What a founder answers when it is offered a founding.
+/// A node's reply to a proposed bootstrap plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FoundReply {
-    /// It is on its disk, and it takes no other.
+    /// It has stored the plan, and accepts no other.
     Stored,
-    /// It has another one, or is a member already, of this cluster.
+    /// It already has a plan for, or is a member of, the cluster with this id.
     Other(ClusterId),
-    /// It isn't among the founders.
+    /// The plan does not list it.
     NotMe,
 }
 
@@ -73,11 +74,11 @@ pub enum FoundReply {
 pub struct JoinRequest {
     /// The cluster's name.
     pub name: String,
-    /// The asker, under the id that it will have.
+    /// The sender's future member record.
     pub record: NodeRecord,
 }
 
-/// Whether it may.
+/// The reply to a [`JoinRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinReply {
     /// It is registered.
@@ -87,23 +88,23 @@ pub enum JoinReply {
         /// Peer addresses of the nodes.
         peers: Vec<(NodeId, String)>,
     },
-    /// Never so: the reason.
+    /// Rejected permanently, with the reason.
     Refused(String),
-    /// Not now: the reason.
+    /// Retry later, for this reason.
     Later(String),
 }
 
 impl FormRequest {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         self.into_proto().encode_to_vec().into()
     }
 
-    /// The request that `from` holds.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         Ok(Self::from_proto(proto::FormRequest::decode(from)?)?)
     }
@@ -136,7 +137,7 @@ impl FormRequest {
 }
 
 impl FormReply {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         use proto::form_reply::Answer;
@@ -148,10 +149,10 @@ impl FormReply {
         proto::FormReply { answer: Some(answer) }.encode_to_vec().into()
     }
 
-    /// The reply that `from` holds.
+    /// Decodes the reply.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         use proto::form_reply::Answer;
         let answer = required(proto::FormReply::decode(from)?.answer, "answer")?;
@@ -168,16 +169,16 @@ impl FormReply {
 }
 
 impl Founding {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         self.into_proto().encode_to_vec().into()
     }
 
-    /// The founding that `from` holds.
+    /// Decodes the plan.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         Ok(Self::from_proto(proto::Founding::decode(from)?)?)
     }
@@ -202,7 +203,7 @@ impl Founding {
 }
 
 impl FoundReply {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         use proto::found_reply::Answer;
@@ -214,10 +215,10 @@ impl FoundReply {
         proto::FoundReply { answer: Some(answer) }.encode_to_vec().into()
     }
 
-    /// The reply that `from` holds.
+    /// Decodes the reply.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         use proto::found_reply::Answer;
         Ok(match required(proto::FoundReply::decode(from)?.answer, "answer")? {
@@ -229,7 +230,7 @@ impl FoundReply {
 }
 
 impl JoinRequest {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         proto::JoinRequest { name: self.name, record: Some(node_to_proto(&self.record)) }
@@ -237,10 +238,10 @@ impl JoinRequest {
             .into()
     }
 
-    /// The request that `from` holds.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto = proto::JoinRequest::decode(from)?;
         let record = required(proto.record, "record")?;
@@ -252,7 +253,7 @@ impl JoinRequest {
 }
 
 impl JoinReply {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         use proto::join_reply::Answer;
@@ -270,10 +271,10 @@ impl JoinReply {
         proto::JoinReply { answer: Some(answer) }.encode_to_vec().into()
     }
 
-    /// The reply that `from` holds.
+    /// Decodes the reply.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         use proto::join_reply::Answer;
         Ok(match required(proto::JoinReply::decode(from)?.answer, "answer")? {

@@ -1,4 +1,4 @@
-//! Asks that only a leader can answer, and its answers.
+//! Requests that only a group's leader can handle, and its responses.
 
 use bytes::{Buf, Bytes};
 use leasehold_control::Command;
@@ -17,52 +17,52 @@ use crate::proto::leasehold::storage::v1 as storage;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandRequest(pub Command);
 
-/// Commands for one shard; which one stands in the frame.
+/// A batch forwarded to a shard's leader. The frame names the shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AskRequest {
     /// The commands.
     pub batch: Batch,
-    /// Traces of requests that it is asked for: the first [`TRACES_MAX`](crate::trace::TRACES_MAX) go along.
+    /// The trace contexts of its requests. Up to [`TRACES_MAX`](crate::trace::TRACES_MAX) are sent.
     pub traces: Vec<TraceContext>,
 }
 
-/// An acquire that is only to be looked at.
+/// Evaluates an acquire without charging it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreviewRequest {
     /// What its demands refer to.
     pub limits: Vec<LimitSpec>,
-    /// What would be asked.
+    /// The acquire.
     pub acquire: Acquire,
 }
 
-/// What became of an ask that only a leader can answer.
+/// The response to a request for a leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answered<T> {
-    /// It was carried out, or decided.
+    /// The leader's reply.
     Reply(T),
-    /// Nothing was done: ask the other.
+    /// Nothing was done, because this node is not the leader.
     NotLeader {
-        /// Who leads, as far as the answerer knows.
+        /// The leader, if the responding node knows it.
         hint: Option<NodeId>,
     },
-    /// Nothing was done: too much waits here.
+    /// Nothing was done, because the queue is full.
     Overloaded,
-    /// It may have been done, or may still be: ask again under the same id.
+    /// The outcome is unknown. Retry with the same id.
     Unknown {
-        /// Who leads, as far as the answerer knows.
+        /// The leader, if the responding node knows it.
         hint: Option<NodeId>,
     },
 }
 
 /// A reply that an [`Answered`] carries.
 pub trait Payload: Sized {
-    /// Its bytes.
+    /// Encodes the message.
     fn encode(&self) -> Bytes;
 
-    /// The reply that `from` holds.
+    /// Decodes the reply.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     fn decode(from: Bytes) -> Result<Self, PeerError>;
 }
 
@@ -97,7 +97,7 @@ impl Payload for leasehold_control::Reply {
 }
 
 impl<T: Payload> Answered<T> {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         use proto::answer::Answer;
@@ -110,10 +110,10 @@ impl<T: Payload> Answered<T> {
         proto::Answer { answer: Some(answer) }.encode_to_vec().into()
     }
 
-    /// The answer that `from` holds.
+    /// Decodes the answer.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         use proto::answer::Answer;
         Ok(match required(proto::Answer::decode(from)?.answer, "answer")? {
@@ -126,16 +126,16 @@ impl<T: Payload> Answered<T> {
 }
 
 impl CommandRequest {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         command_to_proto(&self.0).encode_to_vec().into()
     }
 
-    /// The request that `from` holds.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let command = storage::ControlCommand::decode(from)?;
         Ok(Self(command_from_proto(command).map_err(ControlError::from)?))
@@ -143,16 +143,16 @@ impl CommandRequest {
 }
 
 impl AskRequest {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         entry::encode_traced(&self.batch, &self.traces)
     }
 
-    /// The request that `from` holds.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let (batch, traces) = entry::decode_traced(from)?;
         Ok(Self { batch, traces })
@@ -160,17 +160,17 @@ impl AskRequest {
 }
 
 impl PreviewRequest {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let acquire = Some(acquire_to_proto(&self.acquire));
         proto::PreviewRequest { limits: limits_to_proto(&self.limits), acquire }.encode_to_vec().into()
     }
 
-    /// The request that `from` holds.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto = proto::PreviewRequest::decode(from)?;
         let limits = limits_from_proto(&proto.limits)?;

@@ -1,4 +1,4 @@
-//! What an edge asks: leases, and what only owners can decide.
+//! A sidecar's requests (*asks* in the protocol): for leases, and for operations that only a counter's owner can decide.
 
 use std::collections::BTreeMap;
 
@@ -15,59 +15,59 @@ use crate::proto::leasehold::v1 as proto;
 use crate::trace;
 use proto::ask::Ask as Proto;
 
-/// All that an edge has to ask at one moment.
+/// A batch of requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Asks {
-    /// What the asks refer to.
+    /// The limits that the requests refer to.
     pub limits: Vec<AskedLimit>,
-    /// Every position of a limit in them is one in `limits`.
+    /// The requests. Each limit index in them is valid for `limits`.
     pub asks: Vec<Ask>,
-    /// What is asked no more.
+    /// For each session, the sequence number below which nothing will be retried.
     pub settled: Vec<Settled>,
 }
 
-/// A limit that something is asked under.
+/// A limit that requests refer to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AskedLimit {
     /// The limit.
     pub spec: LimitSpec,
-    /// Who counts together.
+    /// Whether it is global or per region.
     pub scope: Scope,
 }
 
-/// One ask.
+/// One request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ask {
-    /// Names the answer; unique among the unanswered asks of a stream.
+    /// Matches the response to the request. Unique among a stream's in-flight requests.
     pub tag: u64,
-    /// Sent again, it is the same ask.
+    /// The idempotency key, which a retry repeats.
     pub id: RequestId,
-    /// How long the answer is worth waiting for; `None`: as long as the node waits at most.
+    /// The timeout. `None`: the node's maximum.
     pub budget: Option<Nanos>,
-    /// Of the request that it is asked for, where that is traced.
+    /// The trace context of the client's request, if that is traced.
     pub trace: Option<TraceContext>,
-    /// What is asked.
+    /// The operation.
     pub what: What,
 }
 
-/// What is asked.
+/// The operation of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
-    /// Tokens to hold.
+    /// Lease tokens.
     Lease(AskedLease),
-    /// To take from all counters or none.
+    /// Charge all counters or none.
     Acquire(Vec<Demand>),
-    /// What an acquire would be answered.
+    /// Evaluate an acquire without charging it.
     Preview(Vec<Demand>),
-    /// To give back what was taken.
+    /// Refund earlier charges.
     Refund(Vec<RefundItem>),
-    /// To forget what counters hold.
+    /// Reset counters.
     Reset(Vec<Key>),
     /// Something that a later version added: refused as malformed.
     Later,
 }
 
-/// A lease's ask without its edge, which the stream's greeting names.
+/// A lease request without the holder's id, which the stream's hello carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AskedLease {
     /// The counter.
@@ -89,7 +89,7 @@ pub struct AskedLease {
 }
 
 impl AskedLease {
-    /// This, under the limit at that position.
+    /// `limit` is the limit's index in the batch.
     #[must_use]
     pub fn new(ask: &LeaseAsk, limit: u32) -> Self {
         let LeaseAsk { edge: _, key, need, want, rate, lifetime, usage, slot } = ask;
@@ -105,7 +105,7 @@ impl AskedLease {
         }
     }
 
-    /// As that edge asks it.
+    /// Adds the holder's id.
     #[must_use]
     pub fn by(self, edge: EdgeId) -> LeaseAsk {
         let Self { key, limit: _, need, want, rate, lifetime, usage, slot } = self;
@@ -118,7 +118,7 @@ impl From<Asks> for proto::Asks {
         let mut sessions = Sessions::default();
         let list = asks.asks.into_iter().map(|ask| ask_to_proto(ask, &asks.limits, &mut sessions)).collect();
         for Settled { session, below } in asks.settled {
-            let at = sessions.place(session);
+            let at = sessions.index_of(session);
             sessions.list[at].settled_below = below;
         }
         let limits = asks.limits.iter().map(proto::AskedLimit::from).collect();
@@ -137,11 +137,11 @@ impl TryFrom<proto::Asks> for Asks {
             .zip(&proto.limits)
             .map(|(index, limit)| asked_limit(index, limit))
             .collect::<Result<_, _>>()?;
-        let positions = limits.len();
+        let limit_count = limits.len();
         let sessions: Vec<u128> = proto.sessions.iter().map(session).collect();
-        let asks = each(proto.asks, "asks.asks", |ask| ask_from_proto(ask, &sessions, positions))?;
-        let told = proto.sessions.iter().filter(|proto| proto.settled_below > 0);
-        let settled = told.map(|proto| Settled { session: session(proto), below: proto.settled_below });
+        let asks = each(proto.asks, "asks.asks", |ask| ask_from_proto(ask, &sessions, limit_count))?;
+        let reported = proto.sessions.iter().filter(|proto| proto.settled_below > 0);
+        let settled = reported.map(|proto| Settled { session: session(proto), below: proto.settled_below });
         Ok(Self { limits, asks, settled: settled.collect() })
     }
 }
@@ -150,12 +150,12 @@ impl TryFrom<proto::Asks> for Asks {
 #[derive(Default)]
 struct Sessions {
     list: Vec<proto::Session>,
-    places: BTreeMap<u128, usize>,
+    indices: BTreeMap<u128, usize>,
 }
 
 impl Sessions {
-    fn place(&mut self, session: u128) -> usize {
-        *self.places.entry(session).or_insert_with(|| {
+    fn index_of(&mut self, session: u128) -> usize {
+        *self.indices.entry(session).or_insert_with(|| {
             let Key { high, low } = Key::from_u128(session);
             self.list.push(proto::Session { high, low, settled_below: 0 });
             self.list.len() - 1
@@ -222,26 +222,28 @@ fn ask_to_proto(
     };
     proto::Ask {
         tag,
-        session: u32::try_from(sessions.place(id.session)).expect("a message has few sessions"),
+        session: u32::try_from(sessions.index_of(id.session)).expect("a message has few sessions"),
         seq: id.seq,
-        // 0 stands for no budget; whoever has none left doesn't ask.
+        // 0 means no timeout, so an exhausted one is sent as 1 ns.
         budget: budget.map_or(0, |budget| budget.0.max(1)),
         ask,
         trace: trace.map(trace::to_proto),
     }
 }
 
-fn ask_from_proto(proto: proto::Ask, sessions: &[u128], positions: usize) -> Result<Ask, PartError> {
+fn ask_from_proto(proto: proto::Ask, sessions: &[u128], limit_count: usize) -> Result<Ask, PartError> {
     let session = at(proto.session, sessions, "session")?;
     let what = match proto.ask {
         None => What::Later,
-        Some(Proto::Lease(lease)) => What::Lease(lease_from_proto(&lease, positions)?),
+        Some(Proto::Lease(lease)) => What::Lease(lease_from_proto(&lease, limit_count)?),
         Some(Proto::Acquire(exact) | Proto::AcquireWithOptions(exact)) => {
-            What::Acquire(demands(&exact.demands, positions, "acquire.demands")?)
+            What::Acquire(demands(&exact.demands, limit_count, "acquire.demands")?)
         }
-        Some(Proto::Preview(exact)) => What::Preview(demands(&exact.demands, positions, "preview.demands")?),
+        Some(Proto::Preview(exact)) => {
+            What::Preview(demands(&exact.demands, limit_count, "preview.demands")?)
+        }
         Some(Proto::Refund(refund)) => {
-            filled(&refund.items, "refund.items")?;
+            check_items(&refund.items, "refund.items")?;
             What::Refund(refund.items.iter().map(item_from_proto).collect())
         }
         Some(Proto::Reset(reset)) => What::Reset(keys(&reset)?),
@@ -272,7 +274,7 @@ fn lease_to_proto(lease: &AskedLease) -> proto::LeaseAsk {
     }
 }
 
-fn lease_from_proto(proto: &proto::LeaseAsk, positions: usize) -> Result<AskedLease, PartError> {
+fn lease_from_proto(proto: &proto::LeaseAsk, limit_count: usize) -> Result<AskedLease, PartError> {
     bounded(&proto.usage, USAGE_MAX, "lease.usage")?;
     let usage = |usage: &proto::LeaseUsage| Usage {
         lease: LeaseId(usage.lease),
@@ -281,7 +283,7 @@ fn lease_from_proto(proto: &proto::LeaseAsk, positions: usize) -> Result<AskedLe
     };
     Ok(AskedLease {
         key: Key { high: proto.key_high, low: proto.key_low },
-        limit: position(proto.limit, positions, "lease.limit")?,
+        limit: position(proto.limit, limit_count, "lease.limit")?,
         need: proto.need,
         want: proto.want,
         rate: MilliRate(proto.rate_milli),
@@ -291,12 +293,12 @@ fn lease_from_proto(proto: &proto::LeaseAsk, positions: usize) -> Result<AskedLe
     })
 }
 
-fn demands(list: &[proto::ExactDemand], positions: usize, path: &str) -> Result<Vec<Demand>, PartError> {
-    filled(list, path)?;
+fn demands(list: &[proto::ExactDemand], limit_count: usize, path: &str) -> Result<Vec<Demand>, PartError> {
+    check_items(list, path)?;
     each(list, path, |demand| {
         Ok(Demand {
             key: Key { high: demand.key_high, low: demand.key_low },
-            limit: position(demand.limit, positions, "limit")?,
+            limit: position(demand.limit, limit_count, "limit")?,
             ask: Units { min: demand.min, max: demand.max },
             shadow: demand.shadow,
         })
@@ -323,7 +325,7 @@ fn item_from_proto(proto: &proto::RefundedCharge) -> RefundItem {
 }
 
 fn keys(proto: &proto::CounterKeys) -> Result<Vec<Key>, PartError> {
-    filled(&proto.key_high, "reset.key_high")?;
+    check_items(&proto.key_high, "reset.key_high")?;
     let (found, expected) = (proto.key_low.len(), proto.key_high.len());
     if found != expected {
         let problem = Problem::Columns { found, expected };
@@ -332,15 +334,15 @@ fn keys(proto: &proto::CounterKeys) -> Result<Vec<Key>, PartError> {
     Ok(proto.key_high.iter().zip(&proto.key_low).map(|(&high, &low)| Key { high, low }).collect())
 }
 
-/// A list with something in it, within its bound.
-fn filled<T>(list: &[T], path: &str) -> Result<(), PartError> {
+/// Rejects an empty list, and one longer than [`ITEMS_MAX`].
+fn check_items<T>(list: &[T], path: &str) -> Result<(), PartError> {
     if list.is_empty() {
         return Err(PartError { path: path.to_owned(), problem: Problem::Empty });
     }
     bounded(list, ITEMS_MAX, path)
 }
 
-/// A position in a list of that length.
+/// Rejects an index that is out of range.
 fn position(position: u32, length: usize, path: &str) -> Result<u32, PartError> {
     if usize::try_from(position).is_ok_and(|position| position < length) {
         return Ok(position);
@@ -348,7 +350,7 @@ fn position(position: u32, length: usize, path: &str) -> Result<u32, PartError> 
     Err(PartError { path: path.to_owned(), problem: Problem::NoPosition { position, length } })
 }
 
-/// What stands at a position.
+/// The element at a checked index.
 fn at<T: Copy>(at: u32, list: &[T], path: &str) -> Result<T, PartError> {
     let found = usize::try_from(position(at, list.len(), path)?).ok().and_then(|at| list.get(at));
     found.copied().ok_or_else(|| PartError::absent(path))

@@ -1,10 +1,10 @@
-//! What edges were asked for at their own doors, as they tell a node for its operators.
+//! The sampled keys that a sidecar reports to its node, for the list of hottest keys.
 
 use leasehold_model::Key;
 
 use crate::proto::leasehold::v1 as proto;
 
-/// A key that requests were drawn for, one of so many. Its rule may be none that the node knows.
+/// One key of the sample. The node may not know its rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AskedKey {
     /// The rule's domain.
@@ -13,9 +13,9 @@ pub struct AskedKey {
     pub rule: String,
     /// The counter.
     pub key: Key,
-    /// Requests that were drawn.
+    /// The number of sampled requests.
     pub drawn: u64,
-    /// Of those, the ones that the rule refused.
+    /// How many of those the rule denied.
     pub refused: u64,
 }
 

@@ -1,4 +1,4 @@
-//! What a node counts, for the operators' page of any node.
+//! A node's statistics (*figures* in the protocol), which any peer can gather for the status page.
 
 use bytes::{Buf, Bytes};
 use leasehold_model::RulesVersion;
@@ -8,17 +8,17 @@ use super::PeerError;
 use crate::lease::Verdicts;
 use crate::proto::leasehold::peer::v1 as proto;
 
-/// Asks what the receiver counts.
+/// Requests the receiver's statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FiguresRequest {
-    /// Rules with counts over time, those with the most decisions of late first.
+    /// The most rules to return, busiest first.
     pub rules_max: u32,
 }
 
-/// What it counts.
+/// A node's statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FiguresReply {
-    /// The rules by which it decides.
+    /// The version of its active rules.
     pub rules_version: RulesVersion,
     /// Leases that it holds.
     pub flow: LeaseFlow,
@@ -32,57 +32,57 @@ pub struct FiguresReply {
     pub far_checks: u64,
 }
 
-/// What a node, or several together, hold of counters that others lead, and what they lend of it: counts since they started.
+/// Statistics of one or more nodes as lease holders and brokers, since they started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseFlow {
     /// Decisions taken.
     pub decisions: u64,
-    /// Counters that units are held of now.
+    /// Counters with a lease now.
     pub held_keys: u64,
-    /// Units lent by their leaders.
+    /// Tokens leased from owners.
     pub granted: u64,
-    /// Units handed back to them.
+    /// Tokens returned to owners.
     pub returned: u64,
-    /// Units lent to edges.
+    /// Tokens sub-leased to sidecars.
     pub lent: u64,
-    /// Of those, units that edges never said a word of.
+    /// Sub-leased tokens that expired unreported.
     pub stranded: u64,
-    /// Asks of counters' leaders.
+    /// Requests sent to owners.
     pub asks: u64,
-    /// Messages with asks to leaders in other regions.
+    /// Request messages sent to leaders in other regions.
     pub far_messages: u64,
 }
 
-/// What a rule said of requests, at one node or at several together.
+/// A rule's verdicts, at one node or summed over several.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleTraffic {
     /// Its domain.
     pub domain: String,
     /// Its name.
     pub rule: String,
-    /// Whether what it refuses passes all the same.
+    /// Whether its denials are only recorded, and not enforced.
     pub shadow: bool,
-    /// Requests that it let pass since each node started, peeks aside.
+    /// Requests that it allowed since each node started, excluding peeks.
     pub allowed: u64,
-    /// Those that it refused.
+    /// Requests that it denied.
     pub denied: u64,
-    /// Of both, those for which something stood in for its counter.
+    /// How many of both its failure mode decided.
     pub degraded: u64,
-    /// By steps of time, oldest first.
+    /// The recent time series, oldest first.
     pub steps: Vec<Step>,
 }
 
-/// What a rule said within one step.
+/// A rule's verdicts in one time step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Step {
-    /// Requests that it let pass.
+    /// Requests that it allowed.
     pub allowed: u32,
-    /// Requests that it refused.
+    /// Requests that it denied.
     pub denied: u32,
 }
 
 impl LeaseFlow {
-    /// Both together.
+    /// The sum, field by field.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self {
@@ -107,16 +107,16 @@ impl RuleTraffic {
 }
 
 impl FiguresRequest {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         proto::FiguresRequest { rules_max: self.rules_max }.encode_to_vec().into()
     }
 
-    /// The request that `from` holds.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto::FiguresRequest { rules_max } = proto::FiguresRequest::decode(from)?;
         Ok(Self { rules_max })
@@ -124,7 +124,7 @@ impl FiguresRequest {
 }
 
 impl FiguresReply {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let reply = proto::FiguresReply {
@@ -140,10 +140,10 @@ impl FiguresReply {
         reply.encode_to_vec().into()
     }
 
-    /// The reply that `from` holds.
+    /// Decodes the reply.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto = proto::FiguresReply::decode(from)?;
         Ok(Self {

@@ -1,4 +1,5 @@
-//! What became of a request, for operators: what the shards that a node leads remember under its id.
+//! Looks up a request id in the reply caches of the shards that a node leads, for the admin API. This is unrelated to lease
+//! recalls.
 
 use bytes::{Buf, Bytes};
 use leasehold_model::{Key, Nanos, RequestId, ShardId};
@@ -9,14 +10,14 @@ use crate::part::required;
 use crate::proto::leasehold::peer::v1 as proto;
 use crate::proto::leasehold::storage::v1 as storage;
 
-/// Asks what the receiver's shards remember under an id.
+/// The request id to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecallRequest(pub RequestId);
 
-/// What they do.
+/// The cached outcomes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecallReply {
-    /// The shards that the receiver leads: what isn't in `parts` of these isn't remembered.
+    /// The shards that were searched. One that is missing from `parts` has no cached reply.
     pub shards: Vec<ShardId>,
     /// The parts of the request that were answered there.
     pub parts: Vec<(ShardId, RecalledPart)>,
@@ -27,14 +28,14 @@ pub struct RecallReply {
 pub struct RecalledPart {
     /// Whether its counters were charged.
     pub admitted: bool,
-    /// How many of the request's counters lie there.
+    /// The number of the request's counters on that shard.
     pub counters: u32,
     /// How long ago that was, by the shard's time.
     pub ago: Nanos,
 }
 
 impl RecallRequest {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let Key { high, low } = Key::from_u128(self.0.session);
@@ -42,10 +43,10 @@ impl RecallRequest {
         proto::RecallRequest { id: Some(id) }.encode_to_vec().into()
     }
 
-    /// The request that `from` holds.
+    /// Decodes the request.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let id = required(proto::RecallRequest::decode(from)?.id, "id")?;
         let session = Key { high: id.session_high, low: id.session_low }.to_u128();
@@ -54,7 +55,7 @@ impl RecallRequest {
 }
 
 impl RecallReply {
-    /// Its bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let part = |(shard, part): (ShardId, RecalledPart)| proto::RecalledPart {
@@ -69,10 +70,10 @@ impl RecallReply {
             .into()
     }
 
-    /// The reply that `from` holds.
+    /// Decodes the reply.
     ///
     /// # Errors
-    /// [`PeerError`] names what is wrong about it.
+    /// [`PeerError`] if the bytes are malformed or a field is invalid.
     pub fn decode(from: impl Buf) -> Result<Self, PeerError> {
         let proto::RecallReply { shards, parts } = proto::RecallReply::decode(from)?;
         let part = |part: proto::RecalledPart| {
