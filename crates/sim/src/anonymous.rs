@@ -5,7 +5,7 @@
 
 use crate::clocks::MILLI;
 use crate::ctx::{Ctx, Event, Message};
-use crate::net::Place;
+use crate::net::Endpoint;
 use crate::plan::WRITE_BEHIND_KEYS;
 
 /// Sends one check, and schedules the next.
@@ -13,19 +13,19 @@ pub(crate) fn send(key: usize, ctx: &mut Ctx) {
     if ctx.now >= ctx.plan.quiet_at {
         return;
     }
-    let next = if ctx.chance.per_mille(300) { ctx.chance.place(WRITE_BEHIND_KEYS) } else { key };
-    let pause = ctx.chance.below(40 * MILLI);
+    let next = if ctx.rng.per_mille(300) { ctx.rng.index(WRITE_BEHIND_KEYS) } else { key };
+    let pause = ctx.rng.below(40 * MILLI);
     ctx.at(ctx.now + pause, Event::Anonymous { key: next });
     let planned = &ctx.plan.keys[key];
-    let is_large = ctx.chance.per_mille(150);
+    let is_large = ctx.rng.per_mille(150);
     let cap = planned.limits[0].cap();
-    let cost = if is_large { cap - ctx.chance.below(cap.min(8)) } else { ctx.chance.within(1, 3) };
+    let cost = if is_large { cap - ctx.rng.below(cap.min(8)) } else { ctx.rng.within(1, 3) };
     let mut costs = vec![(key, cost)];
-    if next != key && ctx.chance.per_mille(200) {
+    if next != key && ctx.rng.per_mille(200) {
         costs.push((next, 1));
     }
-    let node = Place::Node(ctx.chance.place(ctx.plan.nodes));
+    let node = Endpoint::Node(ctx.rng.index(ctx.plan.nodes));
     let region = Some(ctx.net.region(node));
-    let costs = costs.into_iter().map(|(place, cost)| (ctx.plan.counter(place, region), cost)).collect();
-    ctx.send(Place::Client(0), node, Message::Check { id: None, costs });
+    let costs = costs.into_iter().map(|(index, cost)| (ctx.plan.counter(index, region), cost)).collect();
+    ctx.send(Endpoint::Client(0), node, Message::Check { id: None, costs });
 }

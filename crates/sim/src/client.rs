@@ -1,5 +1,5 @@
-//! A client: asks any node for units of one or several counters, and asks again under the same id, wherever, until it is
-//! answered or its time is up. Now and then its own caller asks again although it was answered.
+//! A simulated client. It sends a check of one or more counters to a random node, and retries with the same id until it has
+//! an answer or its deadline passes. Sometimes it repeats a request that was already answered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -8,137 +8,138 @@ use leasehold_model::{Key, RequestId};
 
 use crate::clocks::{MILLI, SECOND, Time};
 use crate::ctx::{Ctx, Event, Message, Verdict};
-use crate::net::Place;
+use crate::net::Endpoint;
 use crate::node::group_of;
-use crate::plan::Class;
+use crate::plan::FaultKind;
 
-/// A try has an answer within this, or somebody else is asked: most callers' patience, and some's.
-const PATIENCE: [Time; 4] = [900 * MILLI, 900 * MILLI, 900 * MILLI, 4 * SECOND];
-/// While it is calm an answer comes within this.
-const CALM_BUDGET: Time = 4 * SECOND;
+/// Timeouts of one attempt, of which one is picked at random.
+const ATTEMPT_TIMEOUTS: [Time; 4] = [900 * MILLI, 900 * MILLI, 900 * MILLI, 4 * SECOND];
+/// The deadline of a request once the cluster has recovered from its faults.
+const RECOVERED_BUDGET: Time = 4 * SECOND;
 
 #[derive(Debug)]
-struct Open {
+struct Pending {
     costs: Rc<[(Key, u64)]>,
     deadline: Time,
     attempt: u32,
     probe: bool,
     begun: Time,
-    /// Answered before: asked again all the same.
-    again: bool,
+    /// This repeats a request that was already answered.
+    is_repeat: bool,
 }
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Which.
     pub(crate) id: usize,
     session: u128,
     next: u64,
-    open: BTreeMap<RequestId, Open>,
+    pending: BTreeMap<RequestId, Pending>,
 }
 
 impl Client {
-    /// A client that hasn't asked for anything yet.
     #[must_use]
     pub(crate) fn new(id: usize, session: u128) -> Self {
-        Self { id, session, next: 0, open: BTreeMap::new() }
+        Self { id, session, next: 0, pending: BTreeMap::new() }
     }
 
-    /// Thinks of a request, and when it will think of the next.
-    pub(crate) fn think(&mut self, ctx: &mut Ctx) {
-        let pause = ctx.chance.within(40, 400) * MILLI;
-        ctx.at(ctx.now + pause, Event::Think { client: self.id });
-        let flood = ctx.plan.has(Class::Flood) && ctx.now < ctx.plan.heal_at && ctx.chance.per_mille(600);
+    /// Sends a random request, and schedules the next.
+    pub(crate) fn new_request(&mut self, ctx: &mut Ctx) {
+        let pause = ctx.rng.within(40, 400) * MILLI;
+        ctx.at(ctx.now + pause, Event::NewRequest { client: self.id });
+        let flood = ctx.plan.has(FaultKind::Flood) && ctx.now < ctx.plan.heal_at && ctx.rng.per_mille(600);
         if flood {
-            for _ in 0..ctx.chance.within(1, 8) {
-                let key = Key { high: ctx.chance.below(u64::MAX), low: ctx.chance.below(u64::MAX) };
-                self.ask(vec![(key, 1)], false, ctx);
+            for _ in 0..ctx.rng.within(1, 8) {
+                let key = Key { high: ctx.rng.below(u64::MAX), low: ctx.rng.below(u64::MAX) };
+                self.start_request(vec![(key, 1)], false, ctx);
             }
             return;
         }
-        let keys = ctx.plan.legal_place();
-        let wanted: BTreeSet<usize> = (0..ctx.chance.within(1, 3)).map(|_| ctx.chance.place(keys)).collect();
+        let keys = ctx.plan.legal_index();
+        let wanted: BTreeSet<usize> = (0..ctx.rng.within(1, 3)).map(|_| ctx.rng.index(keys)).collect();
         let costs =
-            wanted.into_iter().map(|key| (ctx.plan.counter(key, None), ctx.chance.within(1, 3))).collect();
-        self.ask(costs, false, ctx);
+            wanted.into_iter().map(|key| (ctx.plan.counter(key, None), ctx.rng.within(1, 3))).collect();
+        self.start_request(costs, false, ctx);
     }
 
-    /// Asks for a unit of the counter that is probed.
+    /// Requests one token of the probe counter, whose throughput the `heals` invariant measures.
     pub(crate) fn probe(&mut self, ctx: &mut Ctx) {
         let Some(key) = ctx.plan.keys.last().map(|key| key.key) else { return };
-        self.ask(vec![(key, 1)], true, ctx);
+        self.start_request(vec![(key, 1)], true, ctx);
     }
 
-    fn ask(&mut self, costs: Vec<(Key, u64)>, probe: bool, ctx: &mut Ctx) {
+    fn start_request(&mut self, costs: Vec<(Key, u64)>, probe: bool, ctx: &mut Ctx) {
         let id = RequestId { session: self.session, seq: self.next };
         self.next += 1;
-        let budget = if ctx.is_calm() { CALM_BUDGET } else { ctx.chance.within(1_000, 14_000) * MILLI };
+        let budget =
+            if ctx.is_recovered() { RECOVERED_BUDGET } else { ctx.rng.within(1_000, 14_000) * MILLI };
         let deadline = ctx.now + budget;
-        let open = Open { costs: costs.into(), deadline, attempt: 0, probe, begun: ctx.now, again: false };
-        self.open.insert(id, open);
+        let pending =
+            Pending { costs: costs.into(), deadline, attempt: 0, probe, begun: ctx.now, is_repeat: false };
+        self.pending.insert(id, pending);
         self.attempt(id, ctx);
     }
 
     fn attempt(&mut self, id: RequestId, ctx: &mut Ctx) {
-        let Some(open) = self.open.get_mut(&id) else { return };
-        open.attempt += 1;
-        let node = ctx.chance.place(ctx.plan.nodes);
-        let message = Message::Check { id: Some(id), costs: Rc::clone(&open.costs) };
-        ctx.send(Place::Client(self.id), Place::Node(node), message);
-        let patience = if ctx.is_calm() { PATIENCE[0] } else { *ctx.chance.pick(&PATIENCE) };
-        ctx.at(ctx.now + patience, Event::Patience { client: self.id, id, attempt: open.attempt });
+        let Some(pending) = self.pending.get_mut(&id) else { return };
+        pending.attempt += 1;
+        let node = ctx.rng.index(ctx.plan.nodes);
+        let message = Message::Check { id: Some(id), costs: Rc::clone(&pending.costs) };
+        ctx.send(Endpoint::Client(self.id), Endpoint::Node(node), message);
+        let timeout = if ctx.is_recovered() { ATTEMPT_TIMEOUTS[0] } else { *ctx.rng.pick(&ATTEMPT_TIMEOUTS) };
+        ctx.at(ctx.now + timeout, Event::AttemptTimeout { client: self.id, id, attempt: pending.attempt });
     }
 
-    /// A try has waited long enough.
-    pub(crate) fn patience(&mut self, id: RequestId, attempt: u32, ctx: &mut Ctx) {
-        let Some(open) = self.open.get(&id).filter(|open| open.attempt == attempt) else { return };
-        if ctx.now < open.deadline {
+    /// Retries an attempt that timed out, or gives up at the deadline.
+    pub(crate) fn handle_timeout(&mut self, id: RequestId, attempt: u32, ctx: &mut Ctx) {
+        let Some(pending) = self.pending.get(&id).filter(|pending| pending.attempt == attempt) else {
+            return;
+        };
+        if ctx.now < pending.deadline {
             return self.attempt(id, ctx);
         }
-        let Some(open) = self.open.remove(&id) else { return };
-        if !open.again {
-            ctx.watch.gave_up(id, groups(&open.costs, ctx));
-            ctx.tell(|| format!("client {} gives {} up", self.id, id.seq));
-            self.note(&open, false, ctx);
+        let Some(pending) = self.pending.remove(&id) else { return };
+        if !pending.is_repeat {
+            ctx.checker.gave_up(id, groups(&pending.costs, ctx));
+            ctx.trace(|| format!("client {} gives {} up", self.id, id.seq));
+            self.note(&pending, false, ctx);
         }
     }
 
-    /// An answer comes.
     pub(crate) fn answered(&mut self, id: RequestId, verdict: Verdict, ctx: &mut Ctx) {
-        let Some(open) = self.open.get(&id) else { return };
+        let Some(pending) = self.pending.get(&id) else { return };
         match verdict {
             Verdict::Allowed | Verdict::OverLimit => {}
-            // It asks again when its patience is over.
+            // The attempt's timeout triggers the retry.
             Verdict::Unknown => return,
             Verdict::Full => {
-                self.open.remove(&id);
+                self.pending.remove(&id);
                 return;
             }
         }
-        let groups = groups(&open.costs, ctx);
-        ctx.watch.answered(id, verdict, groups, ctx.now);
-        let Some(open) = self.open.remove(&id) else { return };
-        if open.again {
+        let groups = groups(&pending.costs, ctx);
+        ctx.checker.answered(id, verdict, groups, ctx.now);
+        let Some(pending) = self.pending.remove(&id) else { return };
+        if pending.is_repeat {
             return;
         }
-        if open.probe && ctx.is_calm() {
-            ctx.watch.heals.probed(verdict == Verdict::Allowed, open.begun);
+        if pending.probe && ctx.is_recovered() {
+            ctx.checker.heals.probed(verdict == Verdict::Allowed, pending.begun);
         }
-        self.note(&open, true, ctx);
-        if ctx.chance.per_mille(100) && ctx.now < ctx.plan.quiet_at {
+        self.note(&pending, true, ctx);
+        if ctx.rng.per_mille(100) && ctx.now < ctx.plan.quiet_at {
             let deadline = ctx.now + 4 * SECOND;
-            let again = Open { deadline, attempt: open.attempt + 1, again: true, ..open };
-            let attempt = again.attempt;
-            self.open.insert(id, again);
-            let pause = ctx.chance.within(1, 3_000) * MILLI;
-            ctx.at(ctx.now + pause, Event::Patience { client: self.id, id, attempt });
+            let repeat = Pending { deadline, attempt: pending.attempt + 1, is_repeat: true, ..pending };
+            let attempt = repeat.attempt;
+            self.pending.insert(id, repeat);
+            let pause = ctx.rng.within(1, 3_000) * MILLI;
+            ctx.at(ctx.now + pause, Event::AttemptTimeout { client: self.id, id, attempt });
         }
     }
 
-    fn note(&self, open: &Open, decided: bool, ctx: &mut Ctx) {
-        if open.begun >= ctx.plan.calm_at {
-            ctx.watch.heals.answered(decided);
+    fn note(&self, pending: &Pending, decided: bool, ctx: &mut Ctx) {
+        if pending.begun >= ctx.plan.recovered_at {
+            ctx.checker.heals.answered(decided);
         }
     }
 }

@@ -1,6 +1,7 @@
-//! A machine's three clocks as functions of true time: boot-time goes on in suspend, monotonic doesn't, wall steps.
+//! A machine's three clocks, as functions of true time. Boot time counts suspend, monotonic time does not, and wall time can
+//! step.
 //!
-//! Invariant: boot-time and monotonic never run backwards, whatever becomes of wall time.
+//! Invariant: boot time and monotonic time never run backwards.
 
 use leasehold_model::{BootTime, WallTime};
 
@@ -11,7 +12,7 @@ pub(crate) type Time = u64;
 pub(crate) const MILLI: Time = 1_000_000;
 /// One second.
 pub(crate) const SECOND: Time = 1_000_000_000;
-/// Where wall clocks that are right stand when a world begins.
+/// The correct wall time at the start of a simulation.
 const EPOCH: u64 = 1_800_000_000 * SECOND;
 
 /// See the module.
@@ -20,7 +21,7 @@ pub(crate) struct Clocks {
     /// When the rate last changed, and what boot-time showed then.
     since: Time,
     boot: u64,
-    /// Parts in a million that all three run too fast; negative: too slow.
+    /// The drift of all three clocks. Positive is fast.
     rate_ppm: i64,
     /// How far wall time is ahead of boot-time.
     wall_ahead: i128,
@@ -58,7 +59,7 @@ impl Clocks {
         WallTime(u64::try_from(wall).unwrap_or(0))
     }
 
-    /// Somebody sets wall time.
+    /// Steps the wall clock.
     pub(crate) fn step(&mut self, by: i64) {
         self.wall_ahead += i128::from(by);
     }
@@ -75,7 +76,7 @@ impl Clocks {
         self.asleep_since.get_or_insert(self.boot(now).0);
     }
 
-    /// It goes on.
+    /// The machine resumes.
     pub(crate) fn wake(&mut self, now: Time) {
         if let Some(since) = self.asleep_since.take() {
             self.slept += self.boot(now).0 - since;

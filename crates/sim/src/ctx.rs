@@ -1,6 +1,7 @@
-//! What every actor of a world has to do with: its time, its chance, its network, who watches, and the story that is told.
+//! The context that all simulated actors share: time, the event queue, the RNG, the network, the invariant checker and the
+//! trace.
 //!
-//! Invariant: what happens next is the earliest event, and of those of one moment the one that was put in first.
+//! Invariant: events run in time order, and in insertion order at equal times.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -13,72 +14,55 @@ use leasehold_model::{BootTime, Key, RequestId, RulesVersion, Stamp};
 use leasehold_router::{MessageId, Request, Response};
 use leasehold_shard::{LimitSpec, Settled, Transfer};
 
-use crate::chance::Chance;
 use crate::clocks::Time;
-use crate::invariants::Watch;
-use crate::log::Speech;
-use crate::net::{Net, Place};
+use crate::invariants::Checker;
+use crate::log::RaftMessage;
+use crate::net::{Endpoint, Net};
 use crate::plan::Plan;
+use crate::rng::Rng;
 use crate::traffic::Traffic;
 
-/// What is sent.
+/// A message on the simulated network.
 #[derive(Clone, Debug)]
 pub(crate) enum Message {
     /// Between replicas.
-    Log {
-        /// Of which group.
-        group: usize,
-        /// What is said.
-        speech: Speech,
-    },
-    /// A node asks the one that it takes for a group's leader.
+    Log { group: usize, raft_message: RaftMessage },
+    /// A router's request to a group's presumed leader.
     Route {
-        /// The message, and the life of its sender.
+        /// The message id, and the sender's incarnation.
         call: (MessageId, u64),
-        /// Which group.
         group: usize,
-        /// What is asked.
         request: Request,
         /// How long the sender waits.
         timeout: Duration,
     },
     /// The answer.
     Routed {
-        /// As it came.
+        /// Echoed from the request.
         call: (MessageId, u64),
-        /// What came of it.
         response: Response,
     },
     /// A client's request: units of several counters, all or none.
     Check {
-        /// Its id. Without one it gets no answer.
+        /// Without an id, no response is sent.
         id: Option<RequestId>,
-        /// What of which.
+        /// The cost per counter.
         costs: Rc<[(Key, u64)]>,
     },
     /// The answer.
-    Checked {
-        /// Its id.
-        id: RequestId,
-        /// What it is.
-        verdict: Verdict,
-    },
-    /// An edge asks for units.
+    Checked { id: RequestId, verdict: Verdict },
+    /// A sidecar's lease request.
     Ask {
-        /// Under which id.
         id: RequestId,
-        /// For what.
         ask: Rc<LeaseAsk>,
-        /// Under which numbers.
         spec: Rc<LimitSpec>,
-        /// What it won't ask again.
+        /// The requests that it will not retry.
         settled: Settled,
     },
     /// The answer.
     Leased {
-        /// Under which id.
         id: RequestId,
-        /// None: it won't be carried out.
+        /// `None`: the request was refused.
         leased: Option<Leased>,
     },
     /// From a leader to every node, and from a node to a holder.
@@ -87,19 +71,19 @@ pub(crate) enum Message {
     Confirm {
         /// What the node has applied.
         version: u64,
-        /// Its life and its boot time.
+        /// The sender's incarnation and boot time.
         sent: (u64, BootTime),
     },
     /// The answer.
     Confirmed {
         /// What the leader has applied.
         version: u64,
-        /// As it came.
+        /// Echoed from the request.
         sent: (u64, BootTime),
     },
-    /// An edge wants to know the rules.
+    /// A sidecar requests the rules.
     WantRules,
-    /// They are these.
+    /// The response.
     Rules(Rules),
 }
 
@@ -110,150 +94,92 @@ pub(crate) enum Verdict {
     Allowed,
     /// Charged to none.
     OverLimit,
-    /// Nobody could say; nothing or something may have been charged.
+    /// The outcome is unknown, and may include a charge.
     Unknown,
-    /// A bound refused it.
+    /// Refused at a limit on stored keys or replies.
     Full,
 }
 
-/// The rules in force, as somebody knows them.
+/// The active rules of one node or sidecar.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rules {
-    /// Their version.
     pub(crate) version: RulesVersion,
-    /// Since when.
+    /// When they became active.
     pub(crate) since: Stamp,
-    /// Which set they are.
+    /// The index of the rule set in the plan.
     pub(crate) set: usize,
 }
 
-/// Something that happens.
+/// A scheduled event. One with an `incarnation` is ignored if its process has restarted since.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
-    /// A message comes.
-    Deliver {
-        /// From whom.
-        from: Place,
-        /// To whom.
-        to: Place,
-        /// What.
-        message: Message,
-    },
+    /// A message arrives.
+    Deliver { from: Endpoint, to: Endpoint, message: Message },
     /// Time passes for a node's replicas.
-    Tick {
-        /// Which.
-        node: usize,
-        /// In which of its lives.
-        life: u64,
-    },
+    Tick { node: usize, incarnation: u64 },
     /// A sync is done.
-    Synced {
-        /// Whose.
-        node: usize,
-        /// In which of its lives.
-        life: u64,
-    },
+    Synced { node: usize, incarnation: u64 },
     /// A router's timer fires.
-    Router {
-        /// Whose.
-        node: usize,
-        /// In which of its lives.
-        life: u64,
-    },
-    /// A router's message has had its time.
-    Timeout {
-        /// Whose.
-        node: usize,
-        /// In which of its lives.
-        life: u64,
-        /// Which.
-        id: MessageId,
-    },
+    Router { node: usize, incarnation: u64 },
+    /// A router's message times out.
+    Timeout { node: usize, incarnation: u64, id: MessageId },
     /// A leader has started a transfer to another region's share.
-    Transfer {
-        /// Whose.
-        node: usize,
-        /// In which of its lives.
-        life: u64,
-        /// Of which group.
-        group: usize,
-        /// The transfer.
-        transfer: Box<Transfer>,
-    },
-    /// A wallet wanted to be called.
-    Wake {
-        /// Whose.
-        place: Place,
-        /// In which of its lives.
-        life: u64,
-    },
-    /// Requests come to an edge.
+    Transfer { node: usize, incarnation: u64, group: usize, transfer: Box<Transfer> },
+    /// A wallet's timer fires.
+    Wake { endpoint: Endpoint, incarnation: u64 },
+    /// A request arrives at a sidecar.
     Arrive {
-        /// Which.
         edge: usize,
         /// For which counter.
         key: usize,
     },
-    /// An edge asks for the rules.
-    Poll {
-        /// Which.
-        edge: usize,
-    },
-    /// A client thinks of a new request.
-    Think {
-        /// Which.
-        client: usize,
-    },
+    /// A sidecar asks for the rules.
+    Poll { edge: usize },
+    /// A client sends a new request.
+    NewRequest { client: usize },
     /// The caller without request ids sends a check.
     Anonymous {
         /// The counter that it is busy with.
         key: usize,
     },
-    /// The client that probes asks once more.
+    /// The next request for the probe counter.
     Probe,
     /// The caller that stays within its limit sends a request.
     Legal {
-        /// To which edge.
+        /// To which sidecar.
         edge: usize,
         /// Requests that it has yet to send, with this one.
         left: u64,
     },
-    /// A client's request has waited.
-    Patience {
-        /// Which.
-        client: usize,
-        /// Which request.
-        id: RequestId,
-        /// Which try.
-        attempt: u32,
-    },
+    /// A client's attempt times out.
+    AttemptTimeout { client: usize, id: RequestId, attempt: u32 },
     /// A fault happens.
     Fault,
-    /// One ends.
-    Mend(Mend),
-    /// All end.
+    /// A fault ends, or takes its next step.
+    Recovery(Recovery),
+    /// All faults end.
     Heal,
-    /// Sizes and states are looked at.
-    Look,
+    /// Creates the cluster, unless it exists.
+    CreateCluster,
 }
 
 /// The end of a fault.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Mend {
+pub(crate) enum Recovery {
     /// A node starts.
     Start(usize),
-    /// A machine goes on.
-    Resume(Place),
-    /// A disk has room, and is as fast as ever.
+    /// A suspended machine resumes.
+    Resume(Endpoint),
+    /// A disk is no longer full or slow.
     Disk(usize),
-    /// Messages come as ever.
+    /// Loss, duplication and reordering end.
     Net,
-    /// An edge starts.
+    /// A sidecar starts.
     Edge(usize),
-    /// A leader (first) hands a group over to a node (second) once its standing lease is closed, in so many tries.
+    /// Group, old and new leader, and attempts left. Leadership moves once the standing lease is closed.
     HandOver(usize, (usize, usize), u64),
-    /// An election in a group that one node led is looked at, and so often again.
-    Doubt(usize, usize, u64),
+    /// Group, old leader, and polls left. Continues a disrupted election once it has a winner.
+    DisruptElection(usize, usize, u64),
 }
 
 #[derive(Debug)]
@@ -289,56 +215,52 @@ impl Ord for Queued {
 pub(crate) struct Ctx {
     /// True time.
     pub(crate) now: Time,
-    /// What the seed decided.
+    /// The parameters derived from the seed.
     pub(crate) plan: Rc<Plan>,
-    /// All chance.
-    pub(crate) chance: Chance,
-    /// The network.
+    pub(crate) rng: Rng,
     pub(crate) net: Net,
-    /// Who watches.
-    pub(crate) watch: Watch,
+    pub(crate) checker: Checker,
     /// What was sent and decided.
     pub(crate) traffic: Traffic,
     queue: BinaryHeap<Reverse<Queued>>,
     nth: u64,
     hash: u64,
-    story: Option<Vec<(Time, String)>>,
+    trace_lines: Option<Vec<(Time, String)>>,
 }
 
 impl Ctx {
-    /// Of a plan. With a story, what happens is told.
+    /// With `trace_lines`, a readable trace is recorded.
     #[must_use]
-    pub(crate) fn new(plan: Rc<Plan>, story: bool) -> Self {
+    pub(crate) fn new(plan: Rc<Plan>, trace_lines: bool) -> Self {
         Self {
             now: 0,
-            chance: Chance::new(plan.seed),
+            rng: Rng::new(plan.seed),
             net: Net::new(plan.regions, plan.far),
-            watch: Watch::new(Rc::clone(&plan)),
+            checker: Checker::new(Rc::clone(&plan)),
             traffic: Traffic::default(),
             plan,
             queue: BinaryHeap::new(),
             nth: 0,
             hash: 0xcbf2_9ce4_8422_2325,
-            story: story.then(Vec::new),
+            trace_lines: trace_lines.then(Vec::new),
         }
     }
 
-    /// Has something happen.
+    /// Schedules an event.
     pub(crate) fn at(&mut self, at: Time, event: Event) {
         self.nth += 1;
         self.queue.push(Reverse(Queued { at: at.max(self.now), nth: self.nth, event: Box::new(event) }));
     }
 
-    /// Sends something.
-    pub(crate) fn send(&mut self, from: Place, to: Place, message: Message) {
+    pub(crate) fn send(&mut self, from: Endpoint, to: Endpoint, message: Message) {
         self.traffic.count(&message, self.net.region(from) != self.net.region(to));
-        let arrivals = self.net.arrivals(from, to, self.now, &mut self.chance);
+        let arrivals = self.net.arrivals(from, to, self.now, &mut self.rng);
         for at in arrivals.into_iter().flatten() {
             self.at(at, Event::Deliver { from, to, message: message.clone() });
         }
     }
 
-    /// What happens next, before `end`.
+    /// Pops the next event before `end`, and advances time to it.
     pub(crate) fn next(&mut self, end: Time) -> Option<Event> {
         let Reverse(first) = self.queue.peek()?;
         if first.at >= end {
@@ -350,7 +272,7 @@ impl Ctx {
         Some(*event)
     }
 
-    /// Takes something into the hash of all that happened.
+    /// Mixes a value into the hash of the run.
     pub(crate) fn mark(&mut self, word: u64) {
         self.hash = (self.hash ^ word).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23);
     }
@@ -367,21 +289,20 @@ impl Ctx {
         self.nth
     }
 
-    /// Tells it, if anybody listens.
-    pub(crate) fn tell(&mut self, what: impl FnOnce() -> String) {
-        if let Some(story) = &mut self.story {
-            story.push((self.now, what()));
+    /// Adds a line to the trace, if one is recorded.
+    pub(crate) fn trace(&mut self, what: impl FnOnce() -> String) {
+        if let Some(trace_lines) = &mut self.trace_lines {
+            trace_lines.push((self.now, what()));
         }
     }
 
-    /// The story so far.
-    pub(crate) fn take_story(&mut self) -> Vec<(Time, String)> {
-        self.story.take().unwrap_or_default()
+    pub(crate) fn take_trace(&mut self) -> Vec<(Time, String)> {
+        self.trace_lines.take().unwrap_or_default()
     }
 
-    /// Whether faults may happen.
+    /// Whether the faults and the recovery time are over, so that every request must be served.
     #[must_use]
-    pub(crate) fn is_calm(&self) -> bool {
-        self.now >= self.plan.calm_at
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.now >= self.plan.recovered_at
     }
 }

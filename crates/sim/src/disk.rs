@@ -1,13 +1,13 @@
-//! A node's disk: what is written is there after a sync, and after a crash only what was synced is sure to be.
+//! A simulated disk. Only synced writes are certain to survive a crash.
 //!
-//! Invariant: a crash keeps a prefix of what wasn't synced, cut anywhere, inside a write too: a torn one loses its tail. One
-//! sync is under way at a time and takes all that was written by its begin; who waits for a write is told after it.
+//! Invariant: a crash keeps a random prefix of the unsynced writes, and may tear the last one. One sync runs at a time, and
+//! covers all writes queued before it began.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use crate::chance::Chance;
-use crate::log::{Durable, Entry, Snap, Speech};
+use crate::log::{Durable, Entry, RaftMessage, Snap};
+use crate::rng::Rng;
 
 /// One write of a group.
 #[derive(Clone, Debug)]
@@ -19,9 +19,9 @@ pub(crate) enum Write {
         /// Whom this node voted for in it.
         voted: Option<usize>,
     },
-    /// Entries, in place of whatever stood from the first of them on.
+    /// Entries, which replace the log from their first index on.
     Append(Vec<Rc<Entry>>),
-    /// A snapshot; entries up to an index go.
+    /// A snapshot, which purges the entries up to an index.
     Snapshot {
         /// What to start from.
         snap: Rc<Snap>,
@@ -30,14 +30,14 @@ pub(crate) enum Write {
     },
 }
 
-/// Something to say to a node once a write is on disk.
-pub(crate) type Then = Vec<(usize, Speech)>;
+/// Messages to send once a write is durable.
+pub(crate) type AfterSync = Vec<(usize, RaftMessage)>;
 
 #[derive(Clone, Debug)]
 struct Pending {
     group: usize,
     write: Write,
-    then: Then,
+    then: AfterSync,
 }
 
 /// See the module.
@@ -45,23 +45,23 @@ struct Pending {
 pub(crate) struct Disk {
     groups: BTreeMap<usize, Durable>,
     pending: VecDeque<Pending>,
-    /// How many of the pending the sync under way takes.
+    /// The number of pending writes that the running sync covers.
     syncing: Option<usize>,
     /// No room for entries; votes have a reserve.
     pub(crate) full: bool,
-    /// Each sync takes so much longer.
+    /// Extra latency of each sync, in nanoseconds.
     pub(crate) slow: u64,
 }
 
 impl Disk {
-    /// What is on it of a group.
+    /// A group's durable state.
     #[must_use]
     pub(crate) fn read(&self, group: usize) -> Durable {
         self.groups.get(&group).cloned().unwrap_or_default()
     }
 
     /// Queues a write.
-    pub(crate) fn write(&mut self, group: usize, write: Write, then: Then) {
+    pub(crate) fn write(&mut self, group: usize, write: Write, then: AfterSync) {
         self.pending.push_back(Pending { group, write, then });
     }
 
@@ -74,8 +74,8 @@ impl Disk {
         true
     }
 
-    /// The sync is done: what is to be said now, by group.
-    pub(crate) fn synced(&mut self) -> Vec<(usize, Then)> {
+    /// Completes the sync, and returns the messages that waited for it, by group.
+    pub(crate) fn synced(&mut self) -> Vec<(usize, AfterSync)> {
         let count = self.syncing.take().unwrap_or(0);
         let done: Vec<Pending> = self.pending.drain(..count).collect();
         done.into_iter()
@@ -87,9 +87,9 @@ impl Disk {
     }
 
     /// Power fails. Says whether a write was torn.
-    pub(crate) fn crash(&mut self, torn: bool, chance: &mut Chance) -> bool {
+    pub(crate) fn crash(&mut self, torn: bool, rng: &mut Rng) -> bool {
         self.syncing = None;
-        let keep = chance.place(self.pending.len() + 1);
+        let keep = rng.index(self.pending.len() + 1);
         let mut pending = std::mem::take(&mut self.pending).into_iter();
         for Pending { group, write, .. } in pending.by_ref().take(keep) {
             self.groups.entry(group).or_default().take(write);
@@ -98,7 +98,7 @@ impl Disk {
         else {
             return false;
         };
-        entries.truncate(chance.place(entries.len() + 1));
+        entries.truncate(rng.index(entries.len() + 1));
         if !entries.is_empty() {
             self.groups.entry(group).or_default().take(Write::Append(entries));
         }

@@ -11,8 +11,8 @@ use leasehold_limit::{Algorithm, Limit, Share, Window};
 use leasehold_model::{BootTime, Key, Nanos, RulesVersion, Stamp, TenantId};
 use leasehold_shard::{Batch, Bounds, Command, Entry, LeaseCommand, LimitSpec, Reply, Shard};
 
-use crate::chance::Chance;
 use crate::clocks::SECOND;
+use crate::rng::Rng;
 use crate::shares::{Admitted, overshoot};
 
 const HOUR_NS: u64 = 3_600 * SECOND;
@@ -48,7 +48,7 @@ struct Sidecar {
 }
 
 struct World {
-    chance: Chance,
+    rng: Rng,
     now_ns: u64,
     limit: Limit,
     shard: Shard,
@@ -63,8 +63,8 @@ struct World {
 /// If the shard refuses a request for a slot.
 #[must_use]
 pub fn run(seed: u64) -> Measured {
-    let mut chance = Chance::new(seed);
-    let (period, is_bucket) = (Nanos::from_secs(*chance.pick(&[60, 600, 3_600])), chance.per_mille(500));
+    let mut rng = Rng::new(seed);
+    let (period, is_bucket) = (Nanos::from_secs(*rng.pick(&[60, 600, 3_600])), rng.per_mille(500));
     let limit_of = |n| {
         let algorithm = if is_bucket {
             Algorithm::TokenBucket { burst: n }
@@ -74,11 +74,11 @@ pub fn run(seed: u64) -> Measured {
         Limit::new(algorithm, n, period).expect("a valid limit")
     };
     let (shard, used, measured) = (Shard::new(Bounds::default()), BTreeMap::new(), Measured::default());
-    let mut world = World { chance, now_ns: HOUR_NS, limit: limit_of(LIMIT), shard, used, measured };
+    let mut world = World { rng, now_ns: HOUR_NS, limit: limit_of(LIMIT), shard, used, measured };
     let mut sidecars: Vec<Sidecar> = (0..SIDECARS).map(|_| world.start()).collect();
     while world.now_ns < 25 * HOUR_NS {
-        world.now_ns += world.chance.within(1, 20 * SECOND);
-        let index = world.chance.place(SIDECARS);
+        world.now_ns += world.rng.within(1, 20 * SECOND);
+        let index = world.rng.index(SIDECARS);
         world.step(&mut sidecars[index]);
     }
     let beyond = |(&slot, (_, admitted)): (&u16, &mut (EdgeId, Vec<Admitted>))| match slot < EDGES {
@@ -91,10 +91,10 @@ pub fn run(seed: u64) -> Measured {
 impl World {
     fn start(&mut self) -> Sidecar {
         Sidecar {
-            id: EdgeId(self.chance.session()),
+            id: EdgeId(self.rng.session()),
             allowances: Allowances::new(1),
             started_ns: self.now_ns,
-            slow_ppm: self.chance.below(1_000),
+            slow_ppm: self.rng.below(1_000),
             cut_off_until_ns: 0,
             replies: Vec::new(),
         }
@@ -107,7 +107,7 @@ impl World {
         }
         self.spend(sidecar, now);
         let is_connected = self.now_ns >= sidecar.cut_off_until_ns;
-        match self.chance.below(1_000) {
+        match self.rng.below(1_000) {
             // Killed.
             0..2 => *sidecar = self.start(),
             // Stopped gracefully.
@@ -115,11 +115,11 @@ impl World {
                 self.request(sidecar.id, SlotAsk::Release);
                 *sidecar = self.start();
             }
-            12..16 => sidecar.cut_off_until_ns = self.now_ns + self.chance.below(4 * HOUR_NS),
+            12..16 => sidecar.cut_off_until_ns = self.now_ns + self.rng.below(4 * HOUR_NS),
             16..500 if is_connected => {
                 let slot = self.request(sidecar.id, SlotAsk::Below(EDGES));
                 // Some replies are later than a slot lasts.
-                let late_ns = if self.chance.per_mille(50) { self.chance.below(3 * HOUR_NS) } else { 0 };
+                let late_ns = if self.rng.per_mille(50) { self.rng.below(3 * HOUR_NS) } else { 0 };
                 sidecar.replies.extend(slot.map(|slot| (self.now_ns + late_ns, now, slot)));
             }
             _ => {}

@@ -1,131 +1,132 @@
-//! What goes wrong, of the kinds that a world has: one thing after the other, each for a while.
+//! Fault injection: starts random faults of the plan's kinds, each for a random time.
 //!
-//! Invariant: nothing begins once the world heals, and everything that began has ended then. More than a minority of disks
-//! never loses what it synced; whole clusters go down, and come back with their disks.
+//! Invariant: no fault starts or continues after `heal_at`. Synced data is never lost on more than a minority of disks; a
+//! whole cluster can crash, but restarts with its disks.
 
 use crate::clocks::{MILLI, SECOND, Time};
-use crate::ctx::{Ctx, Event, Mend};
-use crate::net::Place;
-use crate::plan::Class;
+use crate::ctx::{Ctx, Event, Recovery};
+use crate::net::Endpoint;
+use crate::plan::FaultKind;
 use crate::world::World;
 
 impl World {
-    /// Something goes wrong, and something else later.
+    /// Starts a fault, and schedules the next.
     pub(crate) fn fault(&mut self) {
         if self.ctx.now >= self.ctx.plan.heal_at {
             return;
         }
-        let next = self.ctx.now + self.ctx.chance.within(150, 2_500) * MILLI;
+        let next = self.ctx.now + self.ctx.rng.within(150, 2_500) * MILLI;
         self.ctx.at(next, Event::Fault);
-        let classes: Vec<Class> = self.ctx.plan.classes.iter().copied().collect();
-        if classes.is_empty() {
+        let fault_kinds: Vec<FaultKind> = self.ctx.plan.fault_kinds.iter().copied().collect();
+        if fault_kinds.is_empty() {
             return;
         }
-        let class = *self.ctx.chance.pick(&classes);
-        self.begin(class);
+        let fault_kind = *self.ctx.rng.pick(&fault_kinds);
+        self.begin(fault_kind);
     }
 
-    fn begin(&mut self, class: Class) {
+    fn begin(&mut self, fault_kind: FaultKind) {
         let left = self.ctx.plan.heal_at - self.ctx.now;
-        let lasts = (self.ctx.chance.within(50, 8_000) * MILLI).min(left);
+        let lasts = (self.ctx.rng.within(50, 8_000) * MILLI).min(left);
         let until = self.ctx.now + lasts;
         let nodes = self.nodes.len();
-        let node = self.ctx.chance.place(nodes);
-        let edge = self.ctx.chance.place(self.edges.len());
-        match class {
-            Class::Loss => {
-                self.ctx.net.lost = self.ctx.chance.within(5, 300);
-                self.ctx.at(until, Event::Mend(Mend::Net));
+        let node = self.ctx.rng.index(nodes);
+        let edge = self.ctx.rng.index(self.edges.len());
+        match fault_kind {
+            FaultKind::Loss => {
+                self.ctx.net.lost = self.ctx.rng.within(5, 300);
+                self.ctx.at(until, Event::Recovery(Recovery::Net));
             }
-            Class::Duplication => {
-                self.ctx.net.doubled = self.ctx.chance.within(5, 300);
-                self.ctx.at(until, Event::Mend(Mend::Net));
+            FaultKind::Duplication => {
+                self.ctx.net.doubled = self.ctx.rng.within(5, 300);
+                self.ctx.at(until, Event::Recovery(Recovery::Net));
             }
-            Class::Reordering => {
-                self.ctx.net.reordered = self.ctx.chance.within(1, 300) * MILLI;
-                self.ctx.at(until, Event::Mend(Mend::Net));
+            FaultKind::Reordering => {
+                self.ctx.net.reordered = self.ctx.rng.within(1, 300) * MILLI;
+                self.ctx.at(until, Event::Recovery(Recovery::Net));
             }
-            Class::Cuts | Class::Outages
-                if self.ctx.plan.shares.is_some() && self.ctx.chance.per_mille(100) =>
+            FaultKind::Cuts | FaultKind::Outages
+                if self.ctx.plan.shares.is_some() && self.ctx.rng.per_mille(100) =>
             {
-                let lasts = (self.ctx.chance.within(10, 60) * SECOND).min(left);
-                self.lose_region(node, class == Class::Outages, self.ctx.now + lasts);
+                let lasts = (self.ctx.rng.within(10, 60) * SECOND).min(left);
+                self.lose_region(node, fault_kind == FaultKind::Outages, self.ctx.now + lasts);
             }
-            Class::Cuts => self.cut(node, edge, until),
-            Class::Clogs => {
-                let place =
-                    if self.ctx.chance.per_mille(600) { Place::Node(node) } else { Place::Edge(edge) };
-                self.ctx.tell(|| format!("what goes to {place} waits"));
-                self.ctx.net.clog(place, until.min(self.ctx.now + 4 * SECOND));
+            FaultKind::Cuts => self.cut(node, edge, until),
+            FaultKind::Clogs => {
+                let endpoint =
+                    if self.ctx.rng.per_mille(600) { Endpoint::Node(node) } else { Endpoint::Edge(edge) };
+                self.ctx.trace(|| format!("what goes to {endpoint} waits"));
+                self.ctx.net.clog(endpoint, until.min(self.ctx.now + 4 * SECOND));
             }
-            Class::Crashes if self.ctx.plan.has(Class::Cuts) && self.ctx.chance.per_mille(400) => {
-                self.doubt();
+            FaultKind::Crashes if self.ctx.plan.has(FaultKind::Cuts) && self.ctx.rng.per_mille(400) => {
+                self.disrupt_election();
             }
-            Class::Crashes => self.crash(node, until),
-            Class::Outages => {
-                if self.ctx.chance.per_mille(250) {
+            FaultKind::Crashes => self.crash(node, until),
+            FaultKind::Outages => {
+                if self.ctx.rng.per_mille(250) {
                     for node in 0..nodes {
-                        let until = until.max(self.ctx.now + 1) + self.ctx.chance.below(SECOND);
+                        let until = until.max(self.ctx.now + 1) + self.ctx.rng.below(SECOND);
                         self.crash(node, until);
                     }
                 }
             }
-            // A property of crashes.
-            Class::TornWrites | Class::Flood => {}
-            Class::FullDisks => {
-                self.ctx.tell(|| format!("the disk of node {node} is full"));
+            // Crashes and clients apply these two.
+            FaultKind::TornWrites | FaultKind::Flood => {}
+            FaultKind::FullDisks => {
+                self.ctx.trace(|| format!("the disk of node {node} is full"));
                 self.nodes[node].fill(true);
-                self.ctx.at(until, Event::Mend(Mend::Disk(node)));
+                self.ctx.at(until, Event::Recovery(Recovery::Disk(node)));
             }
-            Class::SlowDisks => {
-                self.nodes[node].disk.slow = self.ctx.chance.within(5, 400) * MILLI;
-                self.ctx.at(until, Event::Mend(Mend::Disk(node)));
+            FaultKind::SlowDisks => {
+                self.nodes[node].disk.slow = self.ctx.rng.within(5, 400) * MILLI;
+                self.ctx.at(until, Event::Recovery(Recovery::Disk(node)));
             }
-            Class::EdgeDeaths => {
+            FaultKind::EdgeDeaths => {
                 if self.edges[edge].up {
                     self.edges[edge].die(&mut self.ctx);
-                    self.ctx.at(until, Event::Mend(Mend::Edge(edge)));
+                    self.ctx.at(until, Event::Recovery(Recovery::Edge(edge)));
                 }
             }
-            Class::Suspends => {
-                let place =
-                    if self.ctx.chance.per_mille(400) { Place::Node(node) } else { Place::Edge(edge) };
-                self.suspend(place, until);
+            FaultKind::Suspends => {
+                let endpoint =
+                    if self.ctx.rng.per_mille(400) { Endpoint::Node(node) } else { Endpoint::Edge(edge) };
+                self.suspend(endpoint, until);
             }
-            Class::WallSteps => self.step(node),
-            Class::Drift => self.drift(node, edge, 1_000),
-            Class::BrokenClocks => {
-                let slow = i64::try_from(self.ctx.chance.within(10_000, 400_000)).unwrap_or(0);
+            FaultKind::WallSteps => self.step(node),
+            FaultKind::Drift => self.drift(node, edge, 1_000),
+            FaultKind::BrokenClocks => {
+                let slow = i64::try_from(self.ctx.rng.within(10_000, 400_000)).unwrap_or(0);
                 self.edges[edge].clocks.drift(self.ctx.now, -slow);
-                self.ctx.tell(|| format!("the clocks of edge {edge} run {slow} ppm too slow"));
+                self.ctx.trace(|| format!("the clocks of edge {edge} run {slow} ppm too slow"));
             }
-            Class::Rules => {
-                let set = self.ctx.chance.place(self.ctx.plan.rule_sets);
+            FaultKind::Rules => {
+                let set = self.ctx.rng.index(self.ctx.plan.rule_sets);
                 self.change_rules(set);
             }
-            Class::Moves => self.move_leader(node),
+            FaultKind::Moves => self.move_leader(node),
         }
     }
 
-    /// The region of `node` is killed, or cut off with its edges, for long enough to lose its refill.
+    /// The region of `node` is killed, or cut off with its sidecars, for long enough to lose its refill.
     fn lose_region(&mut self, node: usize, is_killed: bool, until: Time) {
-        let region = self.ctx.net.region(Place::Node(node));
-        self.ctx.tell(|| format!("region {region} is lost"));
+        let region = self.ctx.net.region(Endpoint::Node(node));
+        self.ctx.trace(|| format!("region {region} is lost"));
         for (group, replicas) in self.groups.iter().enumerate().skip(1) {
-            if replicas.iter().all(|&node| self.ctx.net.region(Place::Node(node)) == region) {
-                self.ctx.watch.lost(group, until);
+            if replicas.iter().all(|&node| self.ctx.net.region(Endpoint::Node(node)) == region) {
+                self.ctx.checker.lost(group, until);
             }
         }
-        let places = (0..self.nodes.len()).map(Place::Node).chain((0..self.edges.len()).map(Place::Edge));
+        let endpoints =
+            (0..self.nodes.len()).map(Endpoint::Node).chain((0..self.edges.len()).map(Endpoint::Edge));
         let (inside, outside): (Vec<_>, Vec<_>) =
-            places.partition(|&place| self.ctx.net.region(place) == region);
-        for place in inside {
-            match place {
-                Place::Node(node) if is_killed => self.crash(node, until),
-                Place::Node(_) | Place::Edge(_) | Place::Client(_) => {
+            endpoints.partition(|&endpoint| self.ctx.net.region(endpoint) == region);
+        for endpoint in inside {
+            match endpoint {
+                Endpoint::Node(node) if is_killed => self.crash(node, until),
+                Endpoint::Node(_) | Endpoint::Edge(_) | Endpoint::Client(_) => {
                     for &other in outside.iter().filter(|_| !is_killed) {
-                        self.ctx.net.cut(place, other, until);
-                        self.ctx.net.cut(other, place, until);
+                        self.ctx.net.cut(endpoint, other, until);
+                        self.ctx.net.cut(other, endpoint, until);
                     }
                 }
             }
@@ -136,17 +137,18 @@ impl World {
         if !self.nodes[node].up {
             return;
         }
-        let torn = self.ctx.plan.has(Class::TornWrites);
-        self.forget_sleep(Place::Node(node));
+        let torn = self.ctx.plan.has(FaultKind::TornWrites);
+        self.forget_sleep(Endpoint::Node(node));
         self.nodes[node].crash(torn, &mut self.ctx);
-        self.ctx.at(until, Event::Mend(Mend::Start(node)));
+        self.ctx.at(until, Event::Recovery(Recovery::Start(node)));
     }
 
-    /// A group's leader is killed and cut off, so that another stands; its voter has a slow disk.
-    fn doubt(&mut self) {
-        let group = self.ctx.chance.place(self.groups.len());
-        let leads =
-            |node: &crate::node::Node| node.seats.get(&group).is_some_and(|seat| seat.replica.is_leader());
+    /// Provokes a double vote. It kills and isolates a group's leader, so that the other two hold an election on slow disks.
+    fn disrupt_election(&mut self) {
+        let group = self.ctx.rng.index(self.groups.len());
+        let leads = |node: &crate::node::Node| {
+            node.hosted_groups.get(&group).is_some_and(|hosted| hosted.replica.is_leader())
+        };
         let Some(old) = self.nodes.iter().position(leads).filter(|_| self.groups[group].len() == 3) else {
             return;
         };
@@ -156,84 +158,84 @@ impl World {
         }
         for &other in self.groups[group].iter().filter(|other| **other != old) {
             self.nodes[other].disk.slow = 400 * MILLI;
-            self.ctx.at(now + 4 * SECOND, Event::Mend(Mend::Disk(other)));
-            self.ctx.net.cut(Place::Node(other), Place::Node(old), now + 4 * SECOND);
-            self.ctx.net.cut(Place::Node(old), Place::Node(other), now + 4 * SECOND);
+            self.ctx.at(now + 4 * SECOND, Event::Recovery(Recovery::Disk(other)));
+            self.ctx.net.cut(Endpoint::Node(other), Endpoint::Node(old), now + 4 * SECOND);
+            self.ctx.net.cut(Endpoint::Node(old), Endpoint::Node(other), now + 4 * SECOND);
         }
         self.crash(old, now + 50 * MILLI);
-        self.ctx.at(now + 20 * MILLI, Event::Mend(Mend::Doubt(group, old, 200)));
+        self.ctx.at(now + 20 * MILLI, Event::Recovery(Recovery::DisruptElection(group, old, 200)));
     }
 
-    /// As soon as the other leads, its voter is killed and it is cut off itself, and the old one is heard again.
-    pub(crate) fn doubt_again(&mut self, group: usize, old: usize, rounds: u64) {
+    /// Once there is a new leader, isolates it, restarts its voter, and reconnects that voter to the old leader.
+    pub(crate) fn continue_disruption(&mut self, group: usize, old: usize, rounds: u64) {
         let now = self.ctx.now;
         let (leads, voters): (Vec<usize>, Vec<usize>) =
             self.groups[group].iter().filter(|node| **node != old).partition(|node| {
-                self.nodes[**node].seats.get(&group).is_some_and(|seat| seat.replica.is_leader())
+                self.nodes[**node].hosted_groups.get(&group).is_some_and(|hosted| hosted.replica.is_leader())
             });
         let (&[new], &[voter]) = (&leads[..], &voters[..]) else {
             if rounds > 0 && now + 4 * SECOND < self.ctx.plan.heal_at {
-                let next = Event::Mend(Mend::Doubt(group, old, rounds - 1));
+                let next = Event::Recovery(Recovery::DisruptElection(group, old, rounds - 1));
                 self.ctx.at(now + 10 * MILLI, next);
             }
             return;
         };
         self.crash(voter, now + 5 * MILLI);
-        self.ctx.net.join(Place::Node(old), Place::Node(voter));
+        self.ctx.net.join(Endpoint::Node(old), Endpoint::Node(voter));
         for other in [old, voter] {
-            self.ctx.net.cut(Place::Node(new), Place::Node(other), now + 3 * SECOND);
-            self.ctx.net.cut(Place::Node(other), Place::Node(new), now + 3 * SECOND);
+            self.ctx.net.cut(Endpoint::Node(new), Endpoint::Node(other), now + 3 * SECOND);
+            self.ctx.net.cut(Endpoint::Node(other), Endpoint::Node(new), now + 3 * SECOND);
         }
     }
 
     fn cut(&mut self, node: usize, edge: usize, until: Time) {
-        let (one_way, inwards) = (self.ctx.chance.per_mille(400), self.ctx.chance.per_mille(500));
-        let nodes = (0..self.nodes.len()).filter(|other| *other != node).map(Place::Node);
-        let mut others: Vec<Place> = nodes.collect();
-        let mut place = Place::Node(node);
-        match self.ctx.chance.below(3) {
+        let (one_way, inwards) = (self.ctx.rng.per_mille(400), self.ctx.rng.per_mille(500));
+        let nodes = (0..self.nodes.len()).filter(|other| *other != node).map(Endpoint::Node);
+        let mut others: Vec<Endpoint> = nodes.collect();
+        let mut endpoint = Endpoint::Node(node);
+        match self.ctx.rng.below(3) {
             0 => {
-                place = Place::Edge(edge);
-                others.push(Place::Node(node));
+                endpoint = Endpoint::Edge(edge);
+                others.push(Endpoint::Node(node));
             }
             1 => others.truncate(1),
-            _ => others.extend((0..self.edges.len()).map(Place::Edge)),
+            _ => others.extend((0..self.edges.len()).map(Endpoint::Edge)),
         }
-        self.ctx.tell(|| format!("{place} is cut off{}", if one_way { " one way" } else { "" }));
+        self.ctx.trace(|| format!("{endpoint} is cut off{}", if one_way { " one way" } else { "" }));
         for other in others {
             if !one_way || inwards {
-                self.ctx.net.cut(other, place, until);
+                self.ctx.net.cut(other, endpoint, until);
             }
             if !one_way || !inwards {
-                self.ctx.net.cut(place, other, until);
+                self.ctx.net.cut(endpoint, other, until);
             }
         }
     }
 
     fn step(&mut self, node: usize) {
-        let by = i64::try_from(self.ctx.chance.within(1, 7_200) * SECOND).unwrap_or(0);
-        let by = if self.ctx.chance.per_mille(500) { -by } else { by };
+        let by = i64::try_from(self.ctx.rng.within(1, 7_200) * SECOND).unwrap_or(0);
+        let by = if self.ctx.rng.per_mille(500) { -by } else { by };
         self.nodes[node].clocks.step(by);
-        self.ctx.tell(|| format!("the wall clock of node {node} steps by {} s", by / 1_000_000_000));
+        self.ctx.trace(|| format!("the wall clock of node {node} steps by {} s", by / 1_000_000_000));
     }
 
     fn drift(&mut self, node: usize, edge: usize, most_ppm: u64) {
         let now = self.ctx.now;
         let rate = |ctx: &mut Ctx| {
             let most = i64::try_from(most_ppm).unwrap_or(0);
-            i64::try_from(ctx.chance.below(2 * most_ppm + 1)).unwrap_or(0) - most
+            i64::try_from(ctx.rng.below(2 * most_ppm + 1)).unwrap_or(0) - most
         };
         let of_node = rate(&mut self.ctx);
         self.nodes[node].clocks.drift(now, of_node);
-        if !self.ctx.plan.has(Class::BrokenClocks) {
+        if !self.ctx.plan.has(FaultKind::BrokenClocks) {
             let of_edge = rate(&mut self.ctx);
             self.edges[edge].clocks.drift(now, of_edge);
         }
     }
 
-    /// Somebody pushes a rule set through a node.
+    /// Pushes a rule set through a random node.
     pub(crate) fn change_rules(&mut self, set: usize) {
-        self.ctx.tell(|| format!("rule set {set} is pushed"));
+        self.ctx.trace(|| format!("rule set {set} is pushed"));
         let change = leasehold_control::RulesChange {
             domain: "sim".into(),
             text: Some(set.to_string().into()),
@@ -244,44 +246,45 @@ impl World {
     }
 
     fn move_leader(&mut self, node: usize) {
-        let group = self.ctx.chance.place(self.groups.len());
-        let Some(leader) = self
-            .nodes
-            .iter()
-            .position(|node| node.up && node.seats.get(&group).is_some_and(|seat| seat.replica.is_leader()))
-        else {
+        let group = self.ctx.rng.index(self.groups.len());
+        let Some(leader) = self.nodes.iter().position(|node| {
+            node.up && node.hosted_groups.get(&group).is_some_and(|hosted| hosted.replica.is_leader())
+        }) else {
             return;
         };
-        if self.ctx.chance.per_mille(500) && group > 0 {
-            let control = self.nodes[leader].seats.get(&0).and_then(|seat| seat.machine.control());
+        if self.ctx.rng.per_mille(500) && group > 0 {
+            let control =
+                self.nodes[leader].hosted_groups.get(&0).and_then(|hosted| hosted.machine.control());
             let Some(mut map) = control.map(|control| control.map().clone()) else { return };
             let Some(placement) = map.shards.get_mut(group - 1) else { return };
             let ids = &placement.replicas;
-            placement.leader = Some(*self.ctx.chance.pick(ids));
+            placement.leader = Some(*self.ctx.rng.pick(ids));
             map.epoch.0 += 1;
             return self.operate(leasehold_control::Command::SetMap { map });
         }
-        let tries = *self.ctx.chance.pick(&[0, 50]);
+        let tries = *self.ctx.rng.pick(&[0, 50]);
         self.hand_over(group, (leader, node), tries);
     }
 
     /// Without tries left, the leader hands over with its standing lease open.
     pub(crate) fn hand_over(&mut self, group: usize, (from, to): (usize, usize), tries: u64) {
-        if tries == 0 || self.is_asleep(Place::Node(from)) || self.nodes[from].close(group, &mut self.ctx) {
+        if tries == 0 || self.is_asleep(Endpoint::Node(from)) || self.nodes[from].close(group, &mut self.ctx)
+        {
             return self.nodes[from].hand_over(group, to, &mut self.ctx);
         }
-        self.ctx.at(self.ctx.now + 10 * MILLI, Event::Mend(Mend::HandOver(group, (from, to), tries - 1)));
+        self.ctx
+            .at(self.ctx.now + 10 * MILLI, Event::Recovery(Recovery::HandOver(group, (from, to), tries - 1)));
     }
 
-    /// An operator wants something of the control group.
+    /// Submits a control command through a random running node.
     pub(crate) fn operate(&mut self, command: leasehold_control::Command) {
         let running: Vec<usize> = (0..self.nodes.len())
-            .filter(|node| self.nodes[*node].up && !self.is_asleep(Place::Node(*node)))
+            .filter(|node| self.nodes[*node].up && !self.is_asleep(Endpoint::Node(*node)))
             .collect();
         if running.is_empty() {
             return;
         }
-        let node = *self.ctx.chance.pick(&running);
+        let node = *self.ctx.rng.pick(&running);
         self.nodes[node].operate(command, &mut self.ctx);
     }
 }

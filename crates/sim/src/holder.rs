@@ -1,7 +1,7 @@
-//! Somebody with a wallet: an edge, or a node that is its region's broker. Does what the shell of a wallet does.
+//! Drives the product's wallet for a simulated sidecar or broker, in place of the I/O code in `client`.
 //!
-//! Invariant: every unit is reported once to who watches, when it is consumed: out of a lease here, or for a child. What the
-//! owner consumed for those who wait is known from the owner's log.
+//! Invariant: each token spent from a lease, here or for a sub-lease holder (a *child*), is reported to the checker once.
+//! Tokens that the owner charges for waiting requests are known from its log.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -18,10 +18,10 @@ use leasehold_shard::{LimitSpec, Settled};
 use crate::clocks::Time;
 use crate::ctx::Ctx;
 
-/// A request waits for its owner no longer than this: where all replicas are 120 ms from each other and units are short, it may
-/// take three asks of some 300 ms each.
+/// How long a request waits for its owner. With replicas 120 ms apart and scarce tokens, it can take three attempts of 300
+/// ms.
 const BUDGET: Nanos = Nanos::from_secs(4);
-/// And a child's ask no longer than this, which it sends again.
+/// How long a child's lease request waits. The child then retries.
 const CHILD_BUDGET: Nanos = Nanos::from_secs(1);
 
 /// See the module.
@@ -31,44 +31,43 @@ pub(crate) struct Holder {
     waiting: BTreeMap<Ticket, (Key, u64)>,
     children: BTreeMap<RequestId, (Key, usize)>,
     given: BTreeMap<RequestId, Leased>,
-    /// Keys by the asks under way, as far back as an answer may come.
+    /// The key of each recent request, for late responses.
     asked: BTreeMap<RequestId, Key>,
-    /// Units that requests which waited were given.
+    /// Tokens granted to requests that waited.
     passed: u64,
-    /// The node that lends on by it, if it does.
+    /// The node, if this is a broker's wallet.
     broker_of: Option<usize>,
-    /// When the shell's alarm rings, in true time.
+    /// When the wallet's timer fires, in true time.
     pub(crate) wake_at: Option<Time>,
 }
 
 /// What became of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum CheckResult {
     /// It passed.
     Passed,
     /// It was refused.
     Refused(RetryAfter),
-    /// Nobody could say.
+    /// No owner answered in time.
     Undecided,
     /// It waits.
     Waits,
-    /// It has to ask the owner itself, which is what clients do here.
+    /// The wallet is full. The request would go to the owner directly, which the simulated clients cover.
     Elsewhere,
 }
 
-/// What a holder wants from its shell.
+/// The output of one step, for the caller to act on.
 #[derive(Debug, Default)]
-pub(crate) struct Wants {
-    /// Asks to send.
+pub(crate) struct Output {
+    /// Lease requests to send.
     pub(crate) asks: Vec<Outgoing<Rc<LimitSpec>>>,
-    /// Answers to children, by edge.
+    /// Answers to children, by sidecar.
     pub(crate) answers: Vec<(usize, RequestId, Leased)>,
-    /// Requests that waited.
-    pub(crate) fates: Vec<(Key, Fate)>,
+    /// The results of requests that waited.
+    pub(crate) results: Vec<(Key, CheckResult)>,
 }
 
 impl Holder {
-    /// A wallet of a new life.
     #[must_use]
     pub(crate) fn new(session: u128, settings: Settings, broker_of: Option<usize>) -> Self {
         Self {
@@ -84,14 +83,14 @@ impl Holder {
         }
     }
 
-    /// What it won't ask again.
+    /// The requests that it will not retry.
     #[must_use]
     pub(crate) fn settled(&self) -> Settled {
         let (session, below) = self.wallet.settled();
         Settled { session, below }
     }
 
-    /// Units held of a key whose leases end by `then`, of those that it could spend at `now`.
+    /// Whether a lease with unspent tokens expires between `now` and `then`.
     #[must_use]
     pub(crate) fn ending(&self, keys: &[Key], now: BootTime, then: BootTime) -> bool {
         let ends = |holding: Holding| holding.deadline > now && holding.deadline <= then;
@@ -107,23 +106,23 @@ impl Holder {
         cost: u64,
         now: BootTime,
         ctx: &mut Ctx,
-    ) -> Fate {
+    ) -> CheckResult {
         let before = self.holdings(key);
-        let fate = self.decide(spec, key, cost, now);
+        let result = self.decide(spec, key, cost, now);
         self.report(key, &before, ctx);
-        fate
+        result
     }
 
-    fn decide(&mut self, spec: &Rc<LimitSpec>, key: Key, cost: u64, now: BootTime) -> Fate {
+    fn decide(&mut self, spec: &Rc<LimitSpec>, key: Key, cost: u64, now: BootTime) -> CheckResult {
         if let Some(cell) = self.wallet.cell(key) {
             if let Spend::Taken { low, .. } = cell.spend(cost, now) {
                 if low {
                     self.wallet.handle_low(key, now);
                 }
-                return Fate::Passed;
+                return CheckResult::Passed;
             }
             if let Some(denial) = cell.refuse(cost, now) {
-                return Fate::Refused(RetryAfter::In(denial.retry_after));
+                return CheckResult::Refused(RetryAfter::In(denial.retry_after));
             }
         }
         let deadline = BootTime(now.0 + BUDGET.0);
@@ -131,20 +130,20 @@ impl Holder {
             Checked::Answered(answer) => self.settle(cost, &answer),
             Checked::Waiting(ticket) => {
                 self.waiting.insert(ticket, (key, cost));
-                Fate::Waits
+                CheckResult::Waits
             }
-            Checked::NoRoom => Fate::Elsewhere,
+            Checked::NoRoom => CheckResult::Elsewhere,
         }
     }
 
-    fn settle(&mut self, cost: u64, answer: &Answer) -> Fate {
+    fn settle(&mut self, cost: u64, answer: &Answer) -> CheckResult {
         match answer {
             Answer::Taken { .. } => {
                 self.passed += cost;
-                Fate::Passed
+                CheckResult::Passed
             }
-            Answer::Denied { retry_after, .. } => Fate::Refused(*retry_after),
-            Answer::Undecided => Fate::Undecided,
+            Answer::Denied { retry_after, .. } => CheckResult::Refused(*retry_after),
+            Answer::Undecided => CheckResult::Undecided,
         }
     }
 
@@ -154,7 +153,7 @@ impl Holder {
         id: RequestId,
         leased: Option<&Leased>,
         now: BootTime,
-        wants: &mut Wants,
+        output: &mut Output,
         ctx: &mut Ctx,
     ) {
         let Some(key) = self.asked.get(&id).copied() else { return };
@@ -163,34 +162,34 @@ impl Holder {
         let lost = self.wallet.totals().sync_lost;
         let passed = self.passed;
         let heeded = self.wallet.handle_leased(id, leased, now);
-        let consumed = self.act(wants, ctx);
+        let consumed = self.act(output, ctx);
         let lost = self.wallet.totals().sync_lost - lost;
         let from_owner = if heeded { leased.sync - lost.min(leased.sync) } else { 0 };
         if self.broker_of.is_some() {
             // What the owner consumed for children is known from its log; the rest came out of what is held here.
-            ctx.watch.spent_by_broker(key, consumed.saturating_sub(from_owner), ctx.now);
+            ctx.checker.spent_by_broker(key, consumed.saturating_sub(from_owner), ctx.now);
         } else {
             let spent = self.report(key, &before, ctx);
-            ctx.watch.delivered(key, from_owner, spent, self.passed - passed, ctx.now);
+            ctx.checker.delivered(key, from_owner, spent, self.passed - passed, ctx.now);
         }
     }
 
-    /// What a child asks.
+    /// Handles a child's lease request.
     pub(crate) fn child_ask(
         &mut self,
         (edge, id): (usize, RequestId),
         ask: &LeaseAsk,
         spec: &Rc<LimitSpec>,
         now: BootTime,
-        wants: &mut Wants,
+        output: &mut Output,
         ctx: &mut Ctx,
     ) {
         let deadline = BootTime(now.0 + CHILD_BUDGET.0);
         match self.wallet.handle_child_ask(id, ask, spec, deadline, now) {
             Lent::Answered(leased) => {
                 let consumed = self.lent(ask.key, id, leased, ctx);
-                ctx.watch.spent_by_broker(ask.key, consumed, ctx.now);
-                wants.answers.push((edge, id, leased));
+                ctx.checker.spent_by_broker(ask.key, consumed, ctx.now);
+                output.answers.push((edge, id, leased));
             }
             Lent::Waiting => {
                 self.children.insert(id, (ask.key, edge));
@@ -199,7 +198,7 @@ impl Holder {
         }
     }
 
-    /// A child has its answers.
+    /// Forgets the responses that a child has acknowledged.
     pub(crate) fn child_settled(&mut self, settled: Settled) {
         self.wallet.handle_child_settled(settled.session, settled.below);
         let of = |seq| RequestId { session: settled.session, seq };
@@ -209,14 +208,14 @@ impl Holder {
         }
     }
 
-    /// What was consumed for a child by an answer; nothing for one that it has already.
+    /// Records a response to a child, and returns the tokens charged for its waiting requests. A duplicate counts 0.
     fn lent(&mut self, key: Key, id: RequestId, leased: Leased, ctx: &mut Ctx) -> u64 {
         if self.given.insert(id, leased) == Some(leased) {
             return 0;
         }
         if let Some(sub_lease) = leased.lease {
             let parent = self.wallet.parent(key, sub_lease);
-            ctx.watch.sub_lent(key, (sub_lease, parent), leased.granted, self.broker_of.unwrap_or(0));
+            ctx.checker.sub_leased(key, (sub_lease, parent), leased.granted, self.broker_of.unwrap_or(0));
         }
         leased.sync
     }
@@ -226,12 +225,11 @@ impl Holder {
         self.wallet.handle_notice(notice, now)
     }
 
-    /// Other rules hold.
     pub(crate) fn rules_changed(&mut self, spec_of: impl Fn(Key) -> Rc<LimitSpec>, now: BootTime) {
         self.wallet.handle_rules_changed(|key, _| Some(spec_of(key)), now);
     }
 
-    /// All that is under way has to go another way.
+    /// The connection was lost, so every in-flight request must be resent.
     pub(crate) fn all_lost(&mut self, now: BootTime) {
         self.wallet.handle_all_lost(now);
     }
@@ -241,13 +239,13 @@ impl Holder {
         self.wallet.handle_timeout(now);
     }
 
-    /// What is to be done now. Call it after anything else.
-    pub(crate) fn poll(&mut self, now: BootTime, wants: &mut Wants, ctx: &mut Ctx) {
-        let consumed = self.act(wants, ctx);
+    /// Collects the wallet's output. Call it after every other method.
+    pub(crate) fn poll(&mut self, now: BootTime, output: &mut Output, ctx: &mut Ctx) {
+        let consumed = self.act(output, ctx);
         debug_assert_eq!(consumed, 0, "children are answered by answers");
         while let Some(outgoing) = self.wallet.poll_ask(now) {
             self.asked.insert(outgoing.id, outgoing.ask.key);
-            wants.asks.push(outgoing);
+            output.asks.push(outgoing);
         }
         while self.asked.len() > 4_096 {
             self.asked.pop_first();
@@ -266,21 +264,21 @@ impl Holder {
         (self.wallet.keys(), Settings::default().keys_max)
     }
 
-    fn act(&mut self, wants: &mut Wants, ctx: &mut Ctx) -> u64 {
+    fn act(&mut self, output: &mut Output, ctx: &mut Ctx) -> u64 {
         let mut consumed = 0;
         while let Some(event) = self.wallet.poll_event() {
             match event {
                 Event::Answered { ticket, answer } => {
                     if let Some((key, cost)) = self.waiting.remove(&ticket) {
-                        let fate = self.settle(cost, &answer);
-                        wants.fates.push((key, fate));
+                        let result = self.settle(cost, &answer);
+                        output.results.push((key, result));
                     }
                 }
                 Event::Lent { id, leased } => {
                     let child = self.children.remove(&id);
                     if let (Some((key, edge)), Some(leased)) = (child, leased) {
                         consumed += self.lent(key, id, leased, ctx);
-                        wants.answers.push((edge, id, leased));
+                        output.answers.push((edge, id, leased));
                     }
                 }
                 Event::Slot { .. } => {}
@@ -293,13 +291,13 @@ impl Holder {
         self.wallet.holdings(key).collect()
     }
 
-    /// Tells what was spent of which lease since.
+    /// Reports the tokens spent from each lease since `before` to the checker, and returns their sum.
     fn report(&self, key: Key, before: &[Holding], ctx: &mut Ctx) -> u64 {
         let mut sum = 0;
         for after in self.wallet.holdings(key) {
             let spent = before.iter().find(|before| before.id == after.id).map_or(0, |before| before.spent);
             if after.spent > spent {
-                ctx.watch.spent(key, after.id, after.spent - spent, ctx.now);
+                ctx.checker.spent(key, after.id, after.spent - spent, ctx.now);
                 sum += after.spent - spent;
             }
         }

@@ -1,11 +1,11 @@
-//! Whole clusters of the pure crates in one thread, from a seed: virtual time, three clocks a machine, a network that loses,
-//! repeats, reorders and cuts, disks that forget what wasn't synced, and an ordered log that stands in for Raft.
+//! Deterministic simulation of whole clusters in one thread. A *world* is one run from one seed: virtual time, three clocks
+//! per machine, a network that drops, duplicates, reorders and partitions, disks that lose unsynced writes, and a model of
+//! Raft.
 //!
-//! Invariant: a seed decides everything: one generator, ordered maps and no thread inside a world. The code that decides,
-//! leases, routes and rolls back is the product's. The log and the listeners are not; the chaos harness breaks those for real.
+//! Invariant: the seed determines everything, because a world has one RNG, ordered maps and no threads. Decisions, leases,
+//! routing and rollback run the product's code. Raft and the listeners do not; the chaos harness tests those.
 
 mod anonymous;
-mod chance;
 mod client;
 mod clocks;
 mod ctx;
@@ -21,6 +21,7 @@ mod net;
 mod node;
 mod plan;
 pub mod reached;
+mod rng;
 pub mod shares;
 pub mod standing_model;
 pub mod sweep;
@@ -34,13 +35,13 @@ pub use world::Outcome;
 use plan::Plan;
 use world::World;
 
-/// Runs the world of a seed for so many simulated seconds. A panic in it is what it found.
+/// Runs the world of a seed for `seconds` of simulated time. A panic becomes a finding.
 #[must_use]
 pub fn run(seed: u64, seconds: u64) -> Outcome {
     World::new(Plan::new(seed, seconds), false).run().0
 }
 
-/// The same, and tells what happens.
+/// Like [`run`], and records a trace.
 #[must_use]
 pub fn replay(seed: u64, seconds: u64) -> Outcome {
     World::new(Plan::new(seed, seconds), true).run().0

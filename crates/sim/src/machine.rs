@@ -1,6 +1,6 @@
-//! What a replica applies entries to, and the time line that a leader stamps them by.
+//! A replica's state machine, and the clock with which its leader timestamps entries.
 //!
-//! Invariant: where a leader's line begins and how it goes on is the product's own code.
+//! Invariant: the product's own code starts and advances that clock.
 
 use std::collections::BTreeMap;
 
@@ -20,12 +20,12 @@ pub(crate) enum State {
     Control(Box<Control>),
 }
 
-/// What an entry was answered.
+/// The replies to one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Replies {
-    /// Nothing was asked.
+    /// The entry has no command.
     None,
-    /// One a command.
+    /// One per command.
     Shard(Vec<leasehold_shard::Reply>),
     /// To the command.
     Control(leasehold_control::Reply),
@@ -34,13 +34,12 @@ pub(crate) enum Replies {
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Machine {
-    /// The machine itself.
     pub(crate) state: State,
     bounds: Bounds,
     anchor: Option<Anchor>,
     receipts: BTreeMap<u64, (u64, BootTime)>,
     line: Option<(u64, SteeredClock)>,
-    /// The entry that a snapshot it started from was taken after; 0: none.
+    /// The index of the snapshot that it was restored from, or 0.
     pub(crate) restored_at: u64,
 }
 
@@ -87,7 +86,7 @@ impl Machine {
         Anchor::note(&mut self.anchor, last, received);
     }
 
-    /// The latest stamp applied.
+    /// The latest timestamp applied.
     #[must_use]
     pub(crate) fn last(&self) -> Stamp {
         match &self.state {
@@ -96,7 +95,7 @@ impl Machine {
         }
     }
 
-    /// The stamp of what is proposed or read now, by a leader in `term`.
+    /// The timestamp of what is proposed or read now, by a leader in `term`.
     pub(crate) fn stamp(&mut self, term: u64, clocks: &Clocks, now: Time) -> Stamp {
         let ground = self.ground();
         let line = match &mut self.line {
@@ -124,7 +123,7 @@ impl Machine {
         Snap { index, term, content }
     }
 
-    /// Starts from a state. A state that no machine can have made is a finding, so the world ends on it.
+    /// Restores a snapshot. The panic for an inconsistent one becomes a finding.
     ///
     /// # Panics
     /// If the snapshot contradicts itself.

@@ -1,4 +1,4 @@
-//! `leasehold-sim`: runs worlds from seeds, and tells what they found.
+//! `leasehold-sim`: runs worlds from seeds, and prints the findings.
 //!
 //! What it prints for a seed is the same on every machine. It ends with an error when something was found, when a sweep
 //! missed a state that it must have visited, or when a planted bug wasn't caught.
@@ -17,18 +17,18 @@ use leasehold_sim::standing_model::{Explored, explore};
 use leasehold_sim::sweep::{Swept, sweep};
 use leasehold_sim::{Outcome, replay, run, run_fleet};
 
-/// The system's takes a seventh of a sweep's time.
+/// The system allocator takes a seventh of a sweep's time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Findings of a sweep that are told in full.
-const TOLD_MAX: usize = 10;
+/// The most failed worlds that a sweep prints in full.
+const PRINTED_MAX: usize = 10;
 
 #[derive(Debug, Parser)]
 #[command(name = "leasehold-sim", about = "Whole clusters in virtual time, from seeds")]
 struct Cli {
     #[command(subcommand)]
-    command: What,
+    command: Mode,
 }
 
 #[derive(Debug, Args)]
@@ -39,10 +39,10 @@ struct Length {
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Mode {
     /// Run one world.
     Run {
-        /// Which.
+        /// The seed.
         #[arg(long)]
         seed: u64,
         #[command(flatten)]
@@ -53,18 +53,18 @@ enum What {
         /// How many.
         #[arg(long)]
         seeds: u64,
-        /// The first.
+        /// The first seed.
         #[arg(long, default_value_t = 0)]
         from: u64,
-        /// Worlds at a time; as many as there are cores if not said.
+        /// Worlds to run in parallel. The default is the number of cores.
         #[arg(long)]
         threads: Option<usize>,
         #[command(flatten)]
         length: Length,
     },
-    /// Run one world and tell its story.
+    /// Run one world and print its trace.
     Replay {
-        /// Which.
+        /// The seed.
         #[arg(long)]
         seed: u64,
         #[command(flatten)]
@@ -72,7 +72,7 @@ enum What {
     },
     /// Run one world in two processes: the same must happen.
     Twice {
-        /// Which.
+        /// The seed.
         #[arg(long)]
         seed: u64,
         #[command(flatten)]
@@ -103,7 +103,7 @@ enum What {
         /// Seeds for each bug.
         #[arg(long, default_value_t = 100)]
         seeds: u64,
-        /// The first.
+        /// The first seed.
         #[arg(long, default_value_t = 0)]
         from: u64,
         /// Only this one; may be given more than once.
@@ -118,36 +118,33 @@ enum What {
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    // A world that panics is a finding, and its message is told with it.
+    // A panic is reported as a finding, with its message.
     std::panic::set_hook(Box::new(|_| {}));
     match Cli::parse().command {
-        What::Run { seed, length } => {
+        Mode::Run { seed, length } => {
             let outcome = run(seed, length.seconds);
-            println!("{}", line(&outcome));
-            tell_findings(&outcome);
+            println!("{}", summary(&outcome));
+            print_findings(&outcome);
             Ok(code(outcome.findings.is_empty()))
         }
-        What::Sweep { seeds, from, threads, length } => {
+        Mode::Sweep { seeds, from, threads, length } => {
             let threads = threads.unwrap_or_else(cores);
-            #[expect(
-                clippy::disallowed_methods,
-                reason = "how long it took is told beside, and decides nothing"
-            )]
+            #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
             let begun = Instant::now();
             let swept = sweep(from, seeds, length.seconds, threads, false);
             Ok(report(&swept, length.seconds, begun.elapsed().as_secs_f64()))
         }
-        What::Replay { seed, length } => {
+        Mode::Replay { seed, length } => {
             let outcome = replay(seed, length.seconds);
             for (at, what) in &outcome.story {
                 println!("{:>4}.{:03} {what}", at / 1_000_000_000, at / 1_000_000 % 1_000);
             }
-            println!("{}", line(&outcome));
-            tell_findings(&outcome);
+            println!("{}", summary(&outcome));
+            print_findings(&outcome);
             Ok(code(outcome.findings.is_empty()))
         }
-        What::Twice { seed, length } => twice(seed, length.seconds),
-        What::Model { depth } => {
+        Mode::Twice { seed, length } => twice(seed, length.seconds),
+        Mode::Model { depth } => {
             let Explored { sequences, counterexample } = explore(depth);
             println!(
                 "{sequences} sequences of up to {depth} steps: {}",
@@ -155,7 +152,7 @@ fn main() -> anyhow::Result<ExitCode> {
             );
             Ok(code(counterexample.is_none()))
         }
-        What::Shares { depth, seeds } => {
+        Mode::Shares { depth, seeds } => {
             let Explored { sequences, counterexample } = shares::explore(depth);
             let failed: Vec<_> = overshooting(0..seeds).collect();
             println!(
@@ -165,8 +162,8 @@ fn main() -> anyhow::Result<ExitCode> {
             println!("{seeds} scenarios; seeds that overshoot: {failed:?}");
             Ok(code(counterexample.is_none() && failed.is_empty()))
         }
-        What::Scale { length } => Ok(scale(length.seconds)),
-        What::Planted { seeds, from, bug, first, length } => {
+        Mode::Scale { length } => Ok(scale(length.seconds)),
+        Mode::Planted { seeds, from, bug, first, length } => {
             planted(seeds, from, &bug, first, length.seconds)
         }
     }
@@ -177,7 +174,7 @@ fn scale(seconds: u64) -> ExitCode {
         "| regions | nodes | sidecars | decisions | refused | from sidecars | within regions | between regions |"
     );
     println!("|--:|--:|--:|--:|--:|--:|--:|--:|");
-    let mut is_well = true;
+    let mut passed = true;
     for (regions, nodes, sidecars) in [(3, 9, 180), (5, 15, 300), (5, 25, 500), (5, 50, 1_000)] {
         let (Outcome { findings, .. }, traffic) = run_fleet(regions, nodes, sidecars, seconds);
         let (decisions, refused, [asked, within, between]) =
@@ -186,9 +183,9 @@ fn scale(seconds: u64) -> ExitCode {
             "| {regions} | {nodes} | {sidecars} | {decisions} | {refused} | {asked} | {within} | {between} |"
         );
         findings.iter().for_each(|finding| println!("{}: {}", finding.invariant, finding.what));
-        is_well &= findings.is_empty();
+        passed &= findings.is_empty();
     }
-    code(is_well)
+    code(passed)
 }
 
 fn overshooting(seeds: std::ops::Range<u64>) -> impl Iterator<Item = u64> {
@@ -200,22 +197,22 @@ fn overshooting(seeds: std::ops::Range<u64>) -> impl Iterator<Item = u64> {
     })
 }
 
-fn code(well: bool) -> ExitCode {
-    if well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+fn code(passed: bool) -> ExitCode {
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
-fn line(outcome: &Outcome) -> String {
+fn summary(outcome: &Outcome) -> String {
     let Outcome { seed, hash, events, units, overshoot_per_mille, .. } = outcome;
     format!(
         "seed {seed}: hash {hash:016x}, {events} events, {units} units, overshoot {overshoot_per_mille} per mille"
     )
 }
 
-fn tell_findings(outcome: &Outcome) {
+fn print_findings(outcome: &Outcome) {
     for finding in &outcome.findings {
         let promise =
             ALL.iter().find(|(name, _)| *name == finding.invariant).map_or("", |(_, promise)| promise);
@@ -230,9 +227,9 @@ fn report(swept: &Swept, seconds: u64, took: f64) -> ExitCode {
         "{worlds} worlds of {seconds} s, {} events, {} units admitted, hash {:016x}",
         swept.events, swept.units, swept.hash
     );
-    for failed in swept.failed.iter().take(TOLD_MAX) {
-        println!("{}", line(failed));
-        tell_findings(failed);
+    for failed in swept.failed.iter().take(PRINTED_MAX) {
+        println!("{}", summary(failed));
+        print_findings(failed);
         println!("  again: leasehold-sim replay --seed {} --seconds {seconds}", failed.seed);
     }
     println!("failed: {} of {worlds}", swept.failed.len());

@@ -1,24 +1,24 @@
-//! Ways between places: how long a message takes, whether it comes, whether it comes twice.
+//! The simulated network: latency, loss, duplication, reordering and partitions.
 //!
-//! Invariant: a cut holds for what arrives while it lasts, one way; a clog holds back and loses nothing.
+//! Invariant: a cut drops the messages of one direction while it lasts. A clog delays messages and drops none.
 
 use std::collections::BTreeMap;
 
-use crate::chance::Chance;
 use crate::clocks::{MILLI, Time};
+use crate::rng::Rng;
 
-/// Somebody.
+/// A network endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Place {
+pub(crate) enum Endpoint {
     /// A node.
     Node(usize),
-    /// An edge.
+    /// A sidecar.
     Edge(usize),
     /// A client.
     Client(usize),
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for Endpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Node(node) => write!(f, "node {node}"),
@@ -33,22 +33,22 @@ impl std::fmt::Display for Place {
 pub(crate) struct Net {
     regions: usize,
     far: Time,
-    /// So many of a thousand messages get lost.
+    /// The loss rate, in thousandths.
     pub(crate) lost: u64,
-    /// So many of a thousand come twice.
+    /// The duplication rate, in thousandths.
     pub(crate) doubled: u64,
-    /// A message may take up to so much longer than one that was sent after it.
+    /// The largest random extra delay, which reorders messages.
     pub(crate) reordered: Time,
-    /// Until when a way is cut.
-    cuts: BTreeMap<(Place, Place), Time>,
-    /// Until when what goes to a place waits.
-    clogs: BTreeMap<Place, Time>,
-    /// When the last message on a way arrives: without reordering none overtakes it.
-    last: BTreeMap<(Place, Place), Time>,
+    /// When the cut of each link ends.
+    cuts: BTreeMap<(Endpoint, Endpoint), Time>,
+    /// Until when messages to each endpoint are delayed.
+    clogs: BTreeMap<Endpoint, Time>,
+    /// The last arrival on each link. Without reordering, no message overtakes it.
+    last: BTreeMap<(Endpoint, Endpoint), Time>,
 }
 
 impl Net {
-    /// Regions, so far from each other.
+    /// `far` is the one-way latency between regions.
     #[must_use]
     pub(crate) fn new(regions: usize, far: Time) -> Self {
         Self { regions, far, ..Self::default() }
@@ -57,28 +57,28 @@ impl Net {
     /// When copies of a message sent now arrive; none: it gets lost.
     pub(crate) fn arrivals(
         &mut self,
-        from: Place,
-        to: Place,
+        from: Endpoint,
+        to: Endpoint,
         now: Time,
-        chance: &mut Chance,
+        rng: &mut Rng,
     ) -> [Option<Time>; 2] {
-        if chance.per_mille(self.lost) {
+        if rng.per_mille(self.lost) {
             return [None, None];
         }
-        let first = self.arrival(from, to, now, chance);
-        let second = if chance.per_mille(self.doubled) { self.arrival(from, to, now, chance) } else { None };
+        let first = self.arrival(from, to, now, rng);
+        let second = if rng.per_mille(self.doubled) { self.arrival(from, to, now, rng) } else { None };
         [first, second]
     }
 
-    fn arrival(&mut self, from: Place, to: Place, now: Time, chance: &mut Chance) -> Option<Time> {
+    fn arrival(&mut self, from: Endpoint, to: Endpoint, now: Time, rng: &mut Rng) -> Option<Time> {
         let near = self.region(from) == self.region(to);
-        let way = if near { MILLI / 5 } else { self.far } + chance.below(MILLI / 2);
-        let mut at = now + way;
+        let latency = if near { MILLI / 5 } else { self.far } + rng.below(MILLI / 2);
+        let mut at = now + latency;
         if let Some(&until) = self.clogs.get(&to) {
             at = at.max(until);
         }
         if self.reordered > 0 {
-            at += chance.below(self.reordered);
+            at += rng.below(self.reordered);
         } else {
             let last = self.last.entry((from, to)).or_default();
             at = at.max(*last + 1);
@@ -88,31 +88,30 @@ impl Net {
         (!cut).then_some(at)
     }
 
-    /// Where somebody is.
     #[must_use]
-    pub(crate) fn region(&self, place: Place) -> usize {
-        let (Place::Node(place) | Place::Edge(place) | Place::Client(place)) = place;
-        place % self.regions.max(1)
+    pub(crate) fn region(&self, endpoint: Endpoint) -> usize {
+        let (Endpoint::Node(endpoint) | Endpoint::Edge(endpoint) | Endpoint::Client(endpoint)) = endpoint;
+        endpoint % self.regions.max(1)
     }
 
-    /// Cuts a way, this way.
-    pub(crate) fn cut(&mut self, from: Place, to: Place, until: Time) {
+    /// Cuts a link in one direction.
+    pub(crate) fn cut(&mut self, from: Endpoint, to: Endpoint, until: Time) {
         let end = self.cuts.entry((from, to)).or_default();
         *end = (*end).max(until);
     }
 
     /// Ends a cut, both ways.
-    pub(crate) fn join(&mut self, one: Place, other: Place) {
+    pub(crate) fn join(&mut self, one: Endpoint, other: Endpoint) {
         self.cuts.remove(&(one, other));
         self.cuts.remove(&(other, one));
     }
 
-    /// Holds back what goes to a place.
-    pub(crate) fn clog(&mut self, to: Place, until: Time) {
+    /// Delays all messages to an endpoint.
+    pub(crate) fn clog(&mut self, to: Endpoint, until: Time) {
         self.clogs.insert(to, until);
     }
 
-    /// All is well from here on.
+    /// Ends all network faults.
     pub(crate) fn heal(&mut self) {
         (self.lost, self.doubled, self.reordered) = (0, 0, 0);
         self.cuts.clear();

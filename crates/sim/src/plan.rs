@@ -1,6 +1,6 @@
-//! What a seed decides before anything happens: how large the world is, its limits, and which kinds of faults it has.
+//! The parameters that a seed determines: the cluster's size, its limits, and the kinds of faults.
 //!
-//! Invariant: a world without faults is as likely as one with all of them, so that what goes wrong by itself shows too.
+//! Invariant: a world without faults is as likely as one with all of them, so bugs that need no fault are found too.
 
 mod regional;
 
@@ -11,25 +11,25 @@ use leasehold_model::{Key, Nanos, TenantId};
 use leasehold_placement::{Shards, ShareMap};
 use leasehold_shard::Bounds;
 
-use crate::chance::Chance;
 use crate::clocks::{MILLI, SECOND, Time};
+use crate::rng::Rng;
 
 /// A kind of fault that a world has or doesn't have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Class {
+pub(crate) enum FaultKind {
     /// Messages get lost.
     Loss,
     /// Messages come twice.
     Duplication,
     /// Messages overtake each other.
     Reordering,
-    /// Ways are cut, both ways or one.
+    /// Links are cut, in one direction or both.
     Cuts,
-    /// What is sent waits, and comes all at once.
+    /// Messages are delayed, and then arrive all at once.
     Clogs,
     /// A node's process is killed, with what its disk hasn't synced.
     Crashes,
-    /// All nodes' at once.
+    /// All nodes crash at once.
     Outages,
     /// Writes are torn by crashes.
     TornWrites,
@@ -37,7 +37,7 @@ pub(crate) enum Class {
     FullDisks,
     /// Disks are slow for a while.
     SlowDisks,
-    /// Edges are killed.
+    /// Sidecars are killed.
     EdgeDeaths,
     /// Machines are suspended: boot-time goes on, nothing else does.
     Suspends,
@@ -45,17 +45,17 @@ pub(crate) enum Class {
     WallSteps,
     /// Clocks run up to one part in a thousand too fast or too slow.
     Drift,
-    /// An edge's clocks run slower than is allowed for.
+    /// A sidecar's clocks run slower than is allowed for.
     BrokenClocks,
     /// Rules change.
     Rules,
     /// The shard map changes, and leaders hand over.
     Moves,
-    /// Somebody asks for ever new keys.
+    /// Clients request a flood of new keys.
     Flood,
 }
 
-impl Class {
+impl FaultKind {
     const ALL: [Self; 18] = [
         Self::Loss,
         Self::Duplication,
@@ -78,23 +78,22 @@ impl Class {
     ];
 }
 
-/// A counter that is asked for.
+/// A counter and its traffic.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyPlan {
-    /// Its name.
     pub(crate) key: Key,
-    /// Its numbers by rule set.
+    /// Its limit in each rule set.
     pub(crate) limits: Vec<Limit>,
-    /// Requests a second for it at each edge, in thousandths.
+    /// Requests a second for it at each sidecar, in thousandths.
     pub(crate) milli_rate: u64,
-    /// The only edge that it is requested at, if not all.
+    /// The only sidecar that it is requested at, if not all.
     pub(crate) edge: Option<usize>,
     /// Whether each region counts a share of it.
     pub(crate) is_shared: bool,
 }
 
 impl KeyPlan {
-    /// A counter with one owner, which every edge requests.
+    /// A counter with one owner, which every sidecar requests.
     const fn new(key: Key, limits: Vec<Limit>, milli_rate: u64) -> Self {
         Self { key, limits, milli_rate, edge: None, is_shared: false }
     }
@@ -103,30 +102,26 @@ impl KeyPlan {
 /// See the module.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// What it was made from.
     pub(crate) seed: u64,
-    /// Nodes.
     pub(crate) nodes: usize,
-    /// Regions; node `n` and edge `n` are in region `n % regions`.
+    /// Regions; node `n` and sidecar `n` are in region `n % regions`.
     pub(crate) regions: usize,
-    /// Way between regions, one way.
+    /// The one-way latency between regions.
     pub(crate) far: Time,
-    /// Shards.
     pub(crate) shards: Shards,
-    /// Edges.
     pub(crate) edges: usize,
     /// Clients that ask nodes.
     pub(crate) clients: usize,
-    /// Counters. The last one is asked for by clients only: what it admits shows whether refilling is whole.
+    /// The last one is the probe counter, which only clients use. Its throughput shows whether any refill is lost.
     pub(crate) keys: Vec<KeyPlan>,
     /// Positions in `keys`, by the half of the key that all its shares have in common.
-    places: BTreeMap<u64, usize>,
+    indices: BTreeMap<u64, usize>,
     /// Where shares are, if every region holds shards.
     pub(crate) shares: Option<ShareMap>,
-    /// Rule sets there are.
+    /// The number of rule sets.
     pub(crate) rule_sets: usize,
     /// Kinds of faults.
-    pub(crate) classes: BTreeSet<Class>,
+    pub(crate) fault_kinds: BTreeSet<FaultKind>,
     /// A snapshot is taken every so many entries.
     pub(crate) snapshot_every: u64,
     /// What a shard may hold.
@@ -134,8 +129,8 @@ pub(crate) struct Plan {
     /// From here on there are no faults.
     pub(crate) heal_at: Time,
     /// From here on everything must be served.
-    pub(crate) calm_at: Time,
-    /// From here on nobody asks for anything.
+    pub(crate) recovered_at: Time,
+    /// From here on there are no new requests.
     pub(crate) quiet_at: Time,
     /// The end.
     pub(crate) end_at: Time,
@@ -145,7 +140,7 @@ pub(crate) struct Plan {
 pub(crate) const WRITE_BEHIND_KEYS: usize = 16;
 /// One seed in this many is a [regional](Plan::regional) world.
 const REGIONAL_EVERY: u64 = 8;
-/// The tenant of the keys that are asked for.
+/// The tenant of the planned keys.
 pub(crate) const TENANT: TenantId = TenantId(1);
 /// The tenant whose keys a flood makes up.
 pub(crate) const FLOODED: TenantId = TenantId(2);
@@ -160,41 +155,40 @@ impl Plan {
 
     /// Three or five nodes, and counters with one owner.
     fn small(seed: u64, seconds: u64) -> Self {
-        let mut chance = Chance::new(seed ^ 0x706c_616e);
-        let shards =
-            Shards::new(*chance.pick(&[1, 2, 2, 4])).unwrap_or_else(|_| unreachable!("powers of two"));
+        let mut rng = Rng::new(seed ^ 0x706c_616e);
+        let shards = Shards::new(*rng.pick(&[1, 2, 2, 4])).unwrap_or_else(|_| unreachable!("powers of two"));
         let rule_sets = 6;
-        let count = chance.within(4, 8);
-        let keys = (0..count).map(|place| key_plan(place, place + 1 == count, rule_sets, &mut chance));
+        let count = rng.within(4, 8);
+        let keys = (0..count).map(|index| key_plan(index, index + 1 == count, rule_sets, &mut rng));
         let mut keys: Vec<_> = keys.collect();
-        keys.splice(..0, (0..WRITE_BEHIND_KEYS).map(|_| write_behind_key_plan(rule_sets, &mut chance)));
-        keys.insert(keys.len() - 1, legal_key_plan(rule_sets, &mut Chance::new(!seed)));
+        keys.splice(..0, (0..WRITE_BEHIND_KEYS).map(|_| write_behind_key_plan(rule_sets, &mut rng)));
+        keys.insert(keys.len() - 1, legal_key_plan(rule_sets, &mut Rng::new(!seed)));
         let end_at = seconds * SECOND;
         let calm = (seconds / 6).max(8) * SECOND;
         Self {
             seed,
-            nodes: if chance.per_mille(200) { 5 } else { 3 },
-            regions: chance.place(3) + 1,
-            far: chance.within(5, 60) * MILLI,
+            nodes: if rng.per_mille(200) { 5 } else { 3 },
+            regions: rng.index(3) + 1,
+            far: rng.within(5, 60) * MILLI,
             shards,
-            edges: chance.place(4) + 2,
-            clients: chance.place(3) + 1,
-            places: places(&keys),
+            edges: rng.index(4) + 2,
+            clients: rng.index(3) + 1,
+            indices: indices(&keys),
             shares: None,
             keys,
             rule_sets,
-            classes: classes(&mut chance),
-            snapshot_every: *chance.pick(&[8, 30, 100, 300]),
+            fault_kinds: fault_kinds(&mut rng),
+            snapshot_every: *rng.pick(&[8, 30, 100, 300]),
             bounds: Bounds {
                 keys_per_tenant_max: 60,
                 keys_max: 100,
                 replies_per_tenant_max: 4_000,
                 retry_window: Nanos::from_secs(20),
                 items_max: 16,
-                leases_max: *chance.pick(&[40, 1_000]),
+                leases_max: *rng.pick(&[40, 1_000]),
             },
             heal_at: end_at.saturating_sub(calm + 12 * SECOND),
-            calm_at: end_at.saturating_sub(calm + 3 * SECOND),
+            recovered_at: end_at.saturating_sub(calm + 3 * SECOND),
             quiet_at: end_at.saturating_sub(3 * SECOND),
             end_at,
         }
@@ -202,51 +196,51 @@ impl Plan {
 
     /// Whether it has a kind of fault.
     #[must_use]
-    pub(crate) fn has(&self, class: Class) -> bool {
-        self.classes.contains(&class)
+    pub(crate) fn has(&self, fault_kind: FaultKind) -> bool {
+        self.fault_kinds.contains(&fault_kind)
     }
 
-    /// The place of the counter whose caller stays within its limit. Those before it get random traffic.
+    /// The index of the counter whose caller stays within its limit. Those before it get random traffic.
     #[must_use]
-    pub(crate) fn legal_place(&self) -> usize {
+    pub(crate) fn legal_index(&self) -> usize {
         self.keys.len() - 2
     }
 
     /// That counter.
     #[must_use]
     pub(crate) fn legal(&self) -> &KeyPlan {
-        &self.keys[self.legal_place()]
+        &self.keys[self.legal_index()]
     }
 
-    /// The place in [`Plan::keys`] of a key or one of its shares.
+    /// The index in [`Plan::keys`] of a key or one of its shares.
     #[must_use]
-    pub(crate) fn place_of(&self, key: Key) -> Option<usize> {
-        self.places.get(&key.high).copied()
+    pub(crate) fn index_of(&self, key: Key) -> Option<usize> {
+        self.indices.get(&key.high).copied()
     }
 }
 
-fn places(keys: &[KeyPlan]) -> BTreeMap<u64, usize> {
+fn indices(keys: &[KeyPlan]) -> BTreeMap<u64, usize> {
     keys.iter().map(|planned| planned.key.high).zip(0..).collect()
 }
 
-fn classes(chance: &mut Chance) -> BTreeSet<Class> {
-    let often = match chance.below(16) {
+fn fault_kinds(rng: &mut Rng) -> BTreeSet<FaultKind> {
+    let often = match rng.below(16) {
         0 => 0,
         1 => 1_000,
-        _ => chance.within(200, 700),
+        _ => rng.within(200, 700),
     };
-    Class::ALL.into_iter().filter(|_| chance.per_mille(often)).collect()
+    FaultKind::ALL.into_iter().filter(|_| rng.per_mille(often)).collect()
 }
 
-fn key_plan(place: u64, probe: bool, rule_sets: usize, chance: &mut Chance) -> KeyPlan {
-    let key = Key { high: chance.below(u64::MAX), low: chance.below(u64::MAX) & !0xff | place };
-    let kind = if probe { 0 } else { chance.below(10) };
+fn key_plan(index: u64, probe: bool, rule_sets: usize, rng: &mut Rng) -> KeyPlan {
+    let key = Key { high: rng.below(u64::MAX), low: rng.below(u64::MAX) & !0xff | index };
+    let kind = if probe { 0 } else { rng.below(10) };
     let mut limits: Vec<Limit> = Vec::new();
     for _ in 0..rule_sets {
-        let n = chance.within(8, 40);
+        let n = rng.within(8, 40);
         let limit = match kind {
             0..=6 => Limit::new(
-                Algorithm::TokenBucket { burst: if probe { n } else { chance.within(n / 2, 3 * n) } },
+                Algorithm::TokenBucket { burst: if probe { n } else { rng.within(n / 2, 3 * n) } },
                 n,
                 Nanos::from_secs(1),
             ),
@@ -255,26 +249,26 @@ fn key_plan(place: u64, probe: bool, rule_sets: usize, chance: &mut Chance) -> K
         };
         limits.push(limit.unwrap_or_else(|_| unreachable!("numbers that limits can have")));
     }
-    let milli_rate = if probe { 0 } else { chance.within(1_000, 16_000) };
+    let milli_rate = if probe { 0 } else { rng.within(1_000, 16_000) };
     KeyPlan::new(key, limits, milli_rate)
 }
 
-/// A limit that no rule set changes, slow enough for lost usage to show after a failover. Edges lease some of them.
-fn write_behind_key_plan(rule_sets: usize, chance: &mut Chance) -> KeyPlan {
-    let key = Key { high: chance.below(u64::MAX), low: chance.below(u64::MAX) };
+/// A limit that no rule set changes, slow enough for lost usage to show after a failover. Sidecars lease some of them.
+fn write_behind_key_plan(rule_sets: usize, rng: &mut Rng) -> KeyPlan {
+    let key = Key { high: rng.below(u64::MAX), low: rng.below(u64::MAX) };
     let algorithms =
         [Algorithm::TokenBucket { burst: 30 }, Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog];
-    let limit = Limit::new(chance.pick(&algorithms).clone(), 30, Nanos::from_secs(chance.within(2, 6)));
-    let milli_rate = *chance.pick(&[0, 0, 0, 1_000]);
+    let limit = Limit::new(rng.pick(&algorithms).clone(), 30, Nanos::from_secs(rng.within(2, 6)));
+    let milli_rate = *rng.pick(&[0, 0, 0, 1_000]);
     KeyPlan::new(key, vec![limit.expect("a valid limit"); rule_sets], milli_rate)
 }
 
 /// A fast or slow limit that no rule set changes.
-fn legal_key_plan(rule_sets: usize, chance: &mut Chance) -> KeyPlan {
-    let key = Key { high: chance.below(u64::MAX), low: chance.below(u64::MAX) | 0xff };
-    let n = *chance.pick(&[5, 40, 100, 200]);
+fn legal_key_plan(rule_sets: usize, rng: &mut Rng) -> KeyPlan {
+    let key = Key { high: rng.below(u64::MAX), low: rng.below(u64::MAX) | 0xff };
+    let n = *rng.pick(&[5, 40, 100, 200]);
     let algorithms =
         [Algorithm::TokenBucket { burst: n }, Algorithm::FixedWindow(Window::Epoch), Algorithm::SlidingLog];
-    let limit = Limit::new(chance.pick(&algorithms).clone(), n, Nanos::from_secs(*chance.pick(&[4, 900])));
+    let limit = Limit::new(rng.pick(&algorithms).clone(), n, Nanos::from_secs(*rng.pick(&[4, 900])));
     KeyPlan::new(key, vec![limit.expect("a valid limit"); rule_sets], 0)
 }

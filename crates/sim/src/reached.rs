@@ -1,4 +1,4 @@
-//! States that a sweep must have visited: where it hasn't been, it has no result.
+//! Coverage: rare states that a sweep must reach, or it fails.
 
 use std::fmt;
 
@@ -10,21 +10,21 @@ pub enum State {
     KilledBeforeReply,
     /// The same, by a replica that had the reply from a snapshot.
     KilledBeforeReplyThenSnapshot,
-    /// An edge went on after a suspend, holding units whose time had passed meanwhile.
+    /// A sidecar resumed from suspend with leases that had expired meanwhile.
     ResumedPastExpiry,
-    /// A leader that was deposed without knowing it was asked.
+    /// A request reached a leader that did not know that it was deposed.
     DeposedAsked,
     /// A limit was lowered below what was used of it.
     LoweredBelowUsage,
-    /// What nobody had been told of turned out to be committed.
+    /// A request with an unknown outcome had been committed.
     UnknownCommitted,
-    /// And turned out not to be.
+    /// A request with an unknown outcome had not been committed.
     UnknownAbsent,
     /// A write was torn, and the log cut there.
     TornTail,
     /// A replica that lagged started from another's snapshot.
     SnapshotInstalled,
-    /// A request over several shards was refused by a later one, and what it took came back.
+    /// A multi-shard request was denied by a later shard, and rolled back.
     ReturnedAcrossShards,
     /// A tenant had as many counters as it may.
     TenantFull,
@@ -92,18 +92,18 @@ impl fmt::Display for State {
 pub struct Reached([u64; State::ALL.len()]);
 
 impl Reached {
-    /// Once more.
+    /// Counts a visit.
     pub const fn note(&mut self, state: State) {
         self.0[state as usize] += 1;
     }
 
-    /// How often.
+    /// The number of visits.
     #[must_use]
     pub const fn times(&self, state: State) -> u64 {
         self.0[state as usize]
     }
 
-    /// Worlds in which each was visited, one more world counted in.
+    /// Adds one to each state that `world` visited.
     pub fn add_world(&mut self, world: &Self) {
         for (sum, times) in self.0.iter_mut().zip(world.0) {
             *sum += u64::from(times > 0);

@@ -1,6 +1,6 @@
-//! Many worlds, each by itself, on all cores; what they found, in the order of their seeds.
+//! Runs many independent worlds in parallel, and sorts their findings by seed.
 //!
-//! Invariant: how many threads there are changes nothing but how long it takes. A world that panics is a finding.
+//! Invariant: the number of threads does not change the result. A panic in a world is a finding.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +17,7 @@ pub struct Swept {
     pub failed: Vec<Outcome>,
     /// In how many worlds each state was visited.
     pub reached: Reached,
-    /// Things that happened.
+    /// Events processed.
     pub events: u64,
     /// Units admitted.
     pub units: u64,

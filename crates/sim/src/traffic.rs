@@ -3,7 +3,7 @@
 use leasehold_router::Request;
 
 use crate::ctx::Message;
-use crate::log::Speech;
+use crate::log::RaftMessage;
 
 /// Requests only: each has one reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Traffic {
         let is_between_nodes = match message {
             Message::Ask { .. } => return self.from_sidecars += 1,
             Message::Route { request, .. } => !matches!(request, Request::Control(_)),
-            Message::Log { group, speech: Speech::Append { entries, .. } } => {
+            Message::Log { group, raft_message: RaftMessage::Append { entries, .. } } => {
                 *group > 0 && !entries.is_empty()
             }
             Message::Notice(_) => true,

@@ -1,6 +1,6 @@
-//! A whole cluster in one thread: its machines, who sleeps and who is down, and what happens to whom.
+//! One simulation: its nodes, sidecars and clients, and the loop that dispatches events to them.
 //!
-//! Invariant: what happens is a function of the seed. A suspended machine does nothing; what came for it meanwhile waits.
+//! Invariant: the run is a function of the seed. Events for a suspended machine wait until it resumes.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,17 +15,17 @@ use leasehold_router::Response;
 use crate::anonymous;
 use crate::client::Client;
 use crate::clocks::{Clocks, MILLI, SECOND, Time};
-use crate::ctx::{Ctx, Event, Mend, Message};
+use crate::ctx::{Ctx, Event, Message, Recovery};
 use crate::edge::Edge;
 use crate::invariants::Finding;
-use crate::net::Place;
+use crate::net::Endpoint;
 use crate::node::{Node, node_id};
-use crate::plan::{Class, Plan};
+use crate::plan::{FaultKind, Plan};
 use crate::reached::{Reached, State};
 use crate::traffic::Traffic;
 
-/// For each node: many times what a busy world has, so something is scheduling itself for ever.
-const EVENTS_A_SECOND_MAX: u64 = 16_000;
+/// Per node. It is many times a busy world's rate, so exceeding it means an endless loop.
+const EVENTS_PER_SECOND_MAX: u64 = 16_000;
 
 /// See the module.
 #[derive(Debug)]
@@ -36,29 +36,29 @@ pub(crate) struct World {
     clients: Vec<Client>,
     /// Replicas of each group.
     pub(crate) groups: Rc<Vec<Vec<usize>>>,
-    /// What came for machines that are suspended.
-    asleep: BTreeMap<Place, Vec<Event>>,
+    /// The deferred events of suspended machines.
+    asleep: BTreeMap<Endpoint, Vec<Event>>,
     map: ShardMap,
 }
 
-/// What came of a world.
+/// The result of a simulation.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     /// Its seed.
     pub seed: u64,
-    /// What doesn't hold.
+    /// The violated invariants.
     pub findings: Vec<Finding>,
     /// States visited.
     pub reached: Reached,
     /// A hash of all that happened.
     pub hash: u64,
-    /// How many things happened.
+    /// The number of events.
     pub events: u64,
     /// Units admitted.
     pub units: u64,
     /// The largest overshoot, in thousandths of a limit.
     pub overshoot_per_mille: u64,
-    /// What happened, if it was to be told.
+    /// The trace, if one was recorded.
     pub story: Vec<(Time, String)>,
 }
 
@@ -72,44 +72,44 @@ impl World {
         let groups = Rc::new(groups(&plan, &map));
         let nodes = (0..plan.nodes).map(|id| Node::new(id, Rc::clone(&groups), clocks(&mut ctx))).collect();
         let edges = (0..plan.edges).map(|id| Edge::new(id, clocks(&mut ctx))).collect();
-        let clients = (0..plan.clients).map(|id| Client::new(id, ctx.chance.session())).collect();
+        let clients = (0..plan.clients).map(|id| Client::new(id, ctx.rng.session())).collect();
         Self { ctx, nodes, edges, clients, groups, asleep: BTreeMap::new(), map }
     }
 
     /// Runs it to its end.
     #[must_use]
     pub(crate) fn run(mut self) -> (Outcome, Traffic) {
-        (self.outcome_of(Self::live), self.ctx.traffic)
+        (self.outcome_of(Self::run_events), self.ctx.traffic)
     }
 
-    /// A panic is a finding like any other: it has its time, and the story that led to it.
-    fn outcome_of(&mut self, life: impl FnOnce(&mut Self)) -> Outcome {
-        let assertion = catch_unwind(AssertUnwindSafe(|| life(self))).err().map(|panic| {
+    /// A panic becomes a finding, with its time and the trace up to it.
+    fn outcome_of(&mut self, body: impl FnOnce(&mut Self)) -> Outcome {
+        let assertion = catch_unwind(AssertUnwindSafe(|| body(self))).err().map(|panic| {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
             Finding { invariant: "assertion", at: self.ctx.now, what: text.unwrap_or_default().to_owned() }
         });
-        let watch = &self.ctx.watch;
+        let checker = &self.ctx.checker;
         Outcome {
             seed: self.ctx.plan.seed,
-            findings: watch.findings().iter().cloned().chain(assertion).collect(),
-            reached: watch.reached,
+            findings: checker.findings().iter().cloned().chain(assertion).collect(),
+            reached: checker.reached,
             hash: self.ctx.hash(),
             events: self.ctx.events(),
-            units: watch.units,
-            overshoot_per_mille: watch.overshoot_per_mille(),
-            story: self.ctx.take_story(),
+            units: checker.units,
+            overshoot_per_mille: checker.overshoot_per_mille(),
+            story: self.ctx.take_trace(),
         }
     }
 
-    fn live(&mut self) {
+    fn run_events(&mut self) {
         self.begin_all();
         let end = self.ctx.plan.end_at;
-        let events_max = EVENTS_A_SECOND_MAX * self.nodes.len() as u64 * end / SECOND;
+        let events_max = EVENTS_PER_SECOND_MAX * self.nodes.len() as u64 * end / SECOND;
         while let Some(event) = self.ctx.next(end) {
-            self.happen(event);
+            self.dispatch(event);
             if self.ctx.events() > events_max {
-                self.ctx.watch.found_endless(self.ctx.now);
+                self.ctx.checker.found_endless(self.ctx.now);
                 break;
             }
         }
@@ -117,18 +117,18 @@ impl World {
     }
 
     fn begin_all(&mut self) {
-        let classes: Vec<Class> = self.ctx.plan.classes.iter().copied().collect();
-        self.ctx.tell(|| format!("a world with {classes:?}"));
+        let fault_kinds: Vec<FaultKind> = self.ctx.plan.fault_kinds.iter().copied().collect();
+        self.ctx.trace(|| format!("a world with {fault_kinds:?}"));
         for node in 0..self.nodes.len() {
             self.nodes[node].start(&mut self.ctx);
         }
         for edge in 0..self.edges.len() {
             self.edges[edge].start(&mut self.ctx);
-            self.ctx.at(SECOND + self.ctx.chance.clone().below(SECOND), Event::Poll { edge });
+            self.ctx.at(SECOND + self.ctx.rng.clone().below(SECOND), Event::Poll { edge });
             let plan = Rc::clone(&self.ctx.plan);
             for key in (0..plan.keys.len()).filter(|&key| plan.keys[key].edge.is_none_or(|only| only == edge))
             {
-                let first = SECOND + self.ctx.chance.below(SECOND);
+                let first = SECOND + self.ctx.rng.below(SECOND);
                 self.ctx.at(first, Event::Arrive { edge, key });
             }
         }
@@ -136,45 +136,49 @@ impl World {
         // A fleet measures what its sidecars cause.
         let has_callers = plan.keys.iter().all(|planned| planned.edge.is_none());
         for client in (0..self.clients.len()).filter(|_| has_callers) {
-            let first = SECOND + self.ctx.chance.below(SECOND);
-            self.ctx.at(first, Event::Think { client });
+            let first = SECOND + self.ctx.rng.below(SECOND);
+            self.ctx.at(first, Event::NewRequest { client });
         }
-        self.ctx.at(SECOND, Event::Look);
+        self.ctx.at(SECOND, Event::CreateCluster);
         if has_callers {
             self.ctx.at(2 * SECOND, Event::Anonymous { key: 0 });
         }
         self.ctx.at(5 * SECOND, Event::Fault);
         self.ctx.at(plan.heal_at, Event::Heal);
-        self.ctx.at(plan.calm_at, Event::Probe);
-        self.ctx.at(plan.calm_at, Event::Legal { edge: 0, left: plan.legal().limits[0].cap() });
+        self.ctx.at(plan.recovered_at, Event::Probe);
+        self.ctx.at(plan.recovered_at, Event::Legal { edge: 0, left: plan.legal().limits[0].cap() });
     }
 
-    fn happen(&mut self, event: Event) {
-        if let Some(asleep) = whose(&event).and_then(|place| self.asleep.get_mut(&place)) {
+    fn dispatch(&mut self, event: Event) {
+        if let Some(asleep) = machine_of(&event).and_then(|endpoint| self.asleep.get_mut(&endpoint)) {
             return asleep.push(event);
         }
         let (nodes, edges, ctx) = (&mut self.nodes, &mut self.edges, &mut self.ctx);
         match event {
             Event::Deliver { from, to, message } => self.deliver(from, to, message),
-            Event::Tick { node, life } => alive(nodes, node, life, |node| node.tick(ctx)),
-            Event::Synced { node, life } => alive(nodes, node, life, |node| node.synced(ctx)),
-            Event::Router { node, life } => alive(nodes, node, life, |node| node.wake_router(ctx)),
-            Event::Timeout { node, life, id } => {
-                alive(nodes, node, life, |node| node.respond(id, Response::TimedOut, ctx));
+            Event::Tick { node, incarnation } => if_running(nodes, node, incarnation, |node| node.tick(ctx)),
+            Event::Synced { node, incarnation } => {
+                if_running(nodes, node, incarnation, |node| node.synced(ctx))
             }
-            Event::Transfer { node, life, group, transfer } => {
-                alive(nodes, node, life, |node| node.transfer(group, *transfer, ctx));
+            Event::Router { node, incarnation } => {
+                if_running(nodes, node, incarnation, |node| node.wake_router(ctx))
+            }
+            Event::Timeout { node, incarnation, id } => {
+                if_running(nodes, node, incarnation, |node| node.respond(id, Response::TimedOut, ctx));
+            }
+            Event::Transfer { node, incarnation, group, transfer } => {
+                if_running(nodes, node, incarnation, |node| node.transfer(group, *transfer, ctx));
             }
             Event::Anonymous { key } => anonymous::send(key, ctx),
-            Event::Wake { place: Place::Node(node), life } => {
-                alive(nodes, node, life, |node| node.wake_broker(ctx));
+            Event::Wake { endpoint: Endpoint::Node(node), incarnation } => {
+                if_running(nodes, node, incarnation, |node| node.wake_broker(ctx));
             }
-            Event::Wake { place: Place::Edge(edge), life } => {
-                if edges[edge].up && edges[edge].life == life {
+            Event::Wake { endpoint: Endpoint::Edge(edge), incarnation } => {
+                if edges[edge].up && edges[edge].incarnation == incarnation {
                     edges[edge].wake(ctx);
                 }
             }
-            Event::Wake { place: Place::Client(_), .. } => {}
+            Event::Wake { endpoint: Endpoint::Client(_), .. } => {}
             Event::Arrive { edge, key } => self.arrive(edge, key),
             Event::Poll { edge } => {
                 ctx.at(ctx.now + SECOND / 2, Event::Poll { edge });
@@ -182,55 +186,61 @@ impl World {
                     edges[edge].poll(ctx);
                 }
             }
-            Event::Think { client } => {
+            Event::NewRequest { client } => {
                 if ctx.now < ctx.plan.quiet_at {
-                    self.clients[client].think(ctx);
+                    self.clients[client].new_request(ctx);
                 }
             }
             Event::Probe => self.probe(),
             Event::Legal { edge, left } => self.legal_request(edge, left),
-            Event::Patience { client, id, attempt } => self.clients[client].patience(id, attempt, ctx),
+            Event::AttemptTimeout { client, id, attempt } => {
+                self.clients[client].handle_timeout(id, attempt, ctx)
+            }
             Event::Fault => self.fault(),
-            Event::Mend(mend) => self.mend(mend),
+            Event::Recovery(recovery) => self.recover(recovery),
             Event::Heal => self.heal(),
-            Event::Look => self.create(),
+            Event::CreateCluster => self.create(),
         }
     }
 
-    fn deliver(&mut self, from: Place, to: Place, message: Message) {
+    fn deliver(&mut self, from: Endpoint, to: Endpoint, message: Message) {
         let ctx = &mut self.ctx;
         match (to, from, message) {
-            (Place::Node(to), from, message) => {
+            (Endpoint::Node(to), from, message) => {
                 let Some(node) = self.nodes.get_mut(to).filter(|node| node.up) else { return };
                 match (from, message) {
-                    (Place::Node(from), Message::Log { group, speech }) => node.log(group, from, speech, ctx),
-                    (Place::Node(from), Message::Route { call, group, request, timeout }) => {
+                    (Endpoint::Node(from), Message::Log { group, raft_message }) => {
+                        node.log(group, from, raft_message, ctx)
+                    }
+                    (Endpoint::Node(from), Message::Route { call, group, request, timeout }) => {
                         node.serve(group, request, timeout, (from, call), ctx);
                     }
-                    (Place::Node(_), Message::Routed { call: (id, life), response }) => {
-                        if life == node.life {
+                    (Endpoint::Node(_), Message::Routed { call: (id, incarnation), response }) => {
+                        if incarnation == node.incarnation {
                             node.respond(id, response, ctx);
                         }
                     }
-                    (Place::Client(client), Message::Check { id, costs }) => {
+                    (Endpoint::Client(client), Message::Check { id, costs }) => {
                         node.check(client, id, &costs, ctx)
                     }
-                    (Place::Edge(edge), Message::Ask { id, ask, spec, settled }) => {
+                    (Endpoint::Edge(edge), Message::Ask { id, ask, spec, settled }) => {
                         node.asked(edge, id, &ask, &spec, settled, ctx);
                     }
-                    (Place::Node(_), Message::Notice(notice)) => node.relay(notice, ctx),
-                    (Place::Node(from), Message::Confirm { version, sent }) => {
+                    (Endpoint::Node(_), Message::Notice(notice)) => node.relay(notice, ctx),
+                    (Endpoint::Node(from), Message::Confirm { version, sent }) => {
                         node.confirm(from, version, sent, ctx)
                     }
-                    (Place::Node(_), Message::Confirmed { version, sent }) => node.confirmed(version, sent),
-                    (Place::Edge(_), Message::WantRules) => {
+                    (Endpoint::Node(_), Message::Confirmed { version, sent }) => {
+                        node.confirmed(version, sent)
+                    }
+                    (Endpoint::Edge(_), Message::WantRules) => {
                         let message = Message::Rules(node.rules);
-                        ctx.send(Place::Node(to), from, message);
+                        ctx.send(Endpoint::Node(to), from, message);
                     }
                     _ => unreachable!("nobody sends that to a node"),
                 }
             }
-            (Place::Edge(to), Place::Node(from), message) => {
+            (Endpoint::Edge(to), Endpoint::Node(from), message) => {
                 let Some(edge) = self.edges.get_mut(to).filter(|edge| edge.up) else { return };
                 match message {
                     Message::Leased { id, leased } => edge.leased(from, id, leased.as_ref(), ctx),
@@ -247,7 +257,7 @@ impl World {
                     | Message::WantRules => unreachable!("nobody sends that to an edge"),
                 }
             }
-            (Place::Client(to), _, Message::Checked { id, verdict }) => {
+            (Endpoint::Client(to), _, Message::Checked { id, verdict }) => {
                 self.clients[to].answered(id, verdict, ctx);
             }
             _ => unreachable!("nobody sends that"),
@@ -263,21 +273,21 @@ impl World {
         // Bursts of half a second, now and then.
         let hot = (ctx.now / (SECOND / 2) + u64::try_from(key).unwrap_or(0)) % 7 < 2;
         let mean = SECOND * 1_000 / (rate * if hot { 3 } else { 1 });
-        let wait = ctx.chance.within(mean / 5, mean * 9 / 5);
+        let wait = ctx.rng.within(mean / 5, mean * 9 / 5);
         ctx.at(ctx.now + wait, Event::Arrive { edge, key });
-        let cost = if ctx.chance.per_mille(100) { ctx.chance.within(2, 3) } else { 1 };
+        let cost = if ctx.rng.per_mille(100) { ctx.rng.within(2, 3) } else { 1 };
         if self.edges[edge].up {
             self.edges[edge].arrive(key, cost, ctx);
         }
     }
 
-    /// The caller changes edges now and then, which leaves leased tokens behind.
+    /// The caller changes sidecars now and then, which leaves leased tokens behind.
     fn legal_request(&mut self, edge: usize, left: u64) {
         let ctx = &mut self.ctx;
-        self.edges[edge].arrive(ctx.plan.legal_place(), 1, ctx);
+        self.edges[edge].arrive(ctx.plan.legal_index(), 1, ctx);
         if left > 1 {
-            let edge = if ctx.chance.per_mille(200) { ctx.chance.place(ctx.plan.edges) } else { edge };
-            let next = ctx.now + ctx.chance.below(10 * MILLI);
+            let edge = if ctx.rng.per_mille(200) { ctx.rng.index(ctx.plan.edges) } else { edge };
+            let next = ctx.now + ctx.rng.below(10 * MILLI);
             ctx.at(next, Event::Legal { edge, left: left - 1 });
         }
     }
@@ -293,25 +303,25 @@ impl World {
         self.clients[0].probe(ctx);
     }
 
-    fn mend(&mut self, mend: Mend) {
-        match mend {
-            Mend::Start(node) => {
+    fn recover(&mut self, recovery: Recovery) {
+        match recovery {
+            Recovery::Start(node) => {
                 if !self.nodes[node].up {
                     self.nodes[node].start(&mut self.ctx);
                 }
             }
-            Mend::Resume(place) => self.resume(place),
-            Mend::Disk(node) => {
+            Recovery::Resume(endpoint) => self.resume(endpoint),
+            Recovery::Disk(node) => {
                 self.nodes[node].fill(false);
                 self.nodes[node].disk.slow = 0;
             }
-            Mend::Doubt(group, old, rounds) => self.doubt_again(group, old, rounds),
-            Mend::HandOver(group, nodes, tries) => self.hand_over(group, nodes, tries),
-            Mend::Net => {
+            Recovery::DisruptElection(group, old, rounds) => self.continue_disruption(group, old, rounds),
+            Recovery::HandOver(group, nodes, tries) => self.hand_over(group, nodes, tries),
+            Recovery::Net => {
                 let net = &mut self.ctx.net;
                 (net.lost, net.doubled, net.reordered) = (0, 0, 0);
             }
-            Mend::Edge(edge) => {
+            Recovery::Edge(edge) => {
                 if !self.edges[edge].up {
                     self.edges[edge].start(&mut self.ctx);
                 }
@@ -320,28 +330,31 @@ impl World {
     }
 
     fn heal(&mut self) {
-        self.ctx.tell(|| "all heals".to_owned());
+        self.ctx.trace(|| "all heals".to_owned());
         self.ctx.net.heal();
-        let asleep: Vec<Place> = self.asleep.keys().copied().collect();
-        asleep.into_iter().for_each(|place| self.resume(place));
+        let asleep: Vec<Endpoint> = self.asleep.keys().copied().collect();
+        asleep.into_iter().for_each(|endpoint| self.resume(endpoint));
         for node in 0..self.nodes.len() {
-            self.mend(Mend::Disk(node));
-            self.mend(Mend::Start(node));
+            self.recover(Recovery::Disk(node));
+            self.recover(Recovery::Start(node));
         }
         for edge in 0..self.edges.len() {
-            self.mend(Mend::Edge(edge));
+            self.recover(Recovery::Edge(edge));
         }
     }
 
-    /// The cluster is created, until it is; a majority lives at the latest when all heals.
+    /// Retries creating the cluster until it exists. A majority is up by `heal_at` at the latest.
     fn create(&mut self) {
         let created = self.nodes.iter().any(|node| {
-            node.seats.get(&0).and_then(|seat| seat.machine.control()).is_some_and(|c| c.cluster().is_some())
+            node.hosted_groups
+                .get(&0)
+                .and_then(|hosted| hosted.machine.control())
+                .is_some_and(|c| c.cluster().is_some())
         });
         if created {
             return;
         }
-        self.ctx.at(self.ctx.now + SECOND, Event::Look);
+        self.ctx.at(self.ctx.now + SECOND, Event::CreateCluster);
         let plan = &self.ctx.plan;
         let cluster = Cluster { id: ClusterId(1), secret: [7; 16], shards: plan.shards.count(), replicas: 3 };
         let nodes = (0..plan.nodes).map(|node| record(node, plan)).collect();
@@ -349,54 +362,54 @@ impl World {
         self.operate(leasehold_control::Command::Create { cluster, nodes, map });
     }
 
-    pub(crate) fn suspend(&mut self, place: Place, until: Time) {
-        let up = match place {
-            Place::Node(node) => self.nodes[node].up,
-            Place::Edge(edge) => self.edges[edge].up,
-            Place::Client(_) => false,
+    pub(crate) fn suspend(&mut self, endpoint: Endpoint, until: Time) {
+        let up = match endpoint {
+            Endpoint::Node(node) => self.nodes[node].up,
+            Endpoint::Edge(edge) => self.edges[edge].up,
+            Endpoint::Client(_) => false,
         };
-        if !up || self.asleep.contains_key(&place) {
+        if !up || self.asleep.contains_key(&endpoint) {
             return;
         }
-        self.ctx.tell(|| format!("{place} is suspended"));
-        self.asleep.insert(place, Vec::new());
+        self.ctx.trace(|| format!("{endpoint} is suspended"));
+        self.asleep.insert(endpoint, Vec::new());
         let now = self.ctx.now;
-        self.clocks(place, |clocks| clocks.sleep(now));
+        self.clocks(endpoint, |clocks| clocks.sleep(now));
         let keys: Vec<_> = self.ctx.plan.keys.iter().map(|key| key.key).collect();
-        if let Place::Edge(edge) = place {
+        if let Endpoint::Edge(edge) = endpoint {
             let edge = &self.edges[edge];
             if edge.holds_past(&keys, edge.boot(now), edge.boot(until)) {
-                self.ctx.watch.reached.note(State::ResumedPastExpiry);
+                self.ctx.checker.reached.note(State::ResumedPastExpiry);
             }
         }
-        self.ctx.at(until, Event::Mend(Mend::Resume(place)));
+        self.ctx.at(until, Event::Recovery(Recovery::Resume(endpoint)));
     }
 
-    fn resume(&mut self, place: Place) {
-        let Some(waiting) = self.asleep.remove(&place) else { return };
+    fn resume(&mut self, endpoint: Endpoint) {
+        let Some(waiting) = self.asleep.remove(&endpoint) else { return };
         let now = self.ctx.now;
-        self.clocks(place, |clocks| clocks.wake(now));
-        self.ctx.tell(|| format!("{place} goes on"));
+        self.clocks(endpoint, |clocks| clocks.wake(now));
+        self.ctx.trace(|| format!("{endpoint} goes on"));
         for event in waiting {
-            // Applications sleep with their edge; of what would have come, the first comes now.
+            // Applications are suspended with their sidecar, so only their first request was deferred.
             self.ctx.at(now, event);
         }
     }
 
-    pub(crate) fn is_asleep(&self, place: Place) -> bool {
-        self.asleep.contains_key(&place)
+    pub(crate) fn is_asleep(&self, endpoint: Endpoint) -> bool {
+        self.asleep.contains_key(&endpoint)
     }
 
-    /// A machine that is down doesn't sleep.
-    pub(crate) fn forget_sleep(&mut self, place: Place) {
-        self.resume(place);
+    /// A crash ends a suspend.
+    pub(crate) fn forget_sleep(&mut self, endpoint: Endpoint) {
+        self.resume(endpoint);
     }
 
-    fn clocks(&mut self, place: Place, change: impl FnOnce(&mut Clocks)) {
-        match place {
-            Place::Node(node) => change(&mut self.nodes[node].clocks),
-            Place::Edge(edge) => change(&mut self.edges[edge].clocks),
-            Place::Client(_) => {}
+    fn clocks(&mut self, endpoint: Endpoint, change: impl FnOnce(&mut Clocks)) {
+        match endpoint {
+            Endpoint::Node(node) => change(&mut self.nodes[node].clocks),
+            Endpoint::Edge(edge) => change(&mut self.edges[edge].clocks),
+            Endpoint::Client(_) => {}
         }
     }
 
@@ -404,49 +417,49 @@ impl World {
         let end = self.ctx.plan.end_at;
         let set = self.nodes[0].rules.set;
         let replicas = self.nodes.iter().flat_map(|node| {
-            node.seats.iter().map(|(group, seat)| {
-                let replica = &seat.replica;
-                (*group, node.id, replica.applied(), replica.serves(), &seat.machine)
+            node.hosted_groups.iter().map(|(group, hosted)| {
+                let replica = &hosted.replica;
+                (*group, node.id, replica.applied(), replica.serves(), &hosted.machine)
             })
         });
-        self.ctx.watch.finish(replicas, set, end);
+        self.ctx.checker.finish(replicas, set, end);
     }
 }
 
-fn alive(nodes: &mut [Node], node: usize, life: u64, act: impl FnOnce(&mut Node)) {
+fn if_running(nodes: &mut [Node], node: usize, incarnation: u64, act: impl FnOnce(&mut Node)) {
     let node = &mut nodes[node];
-    if node.up && node.life == life {
+    if node.up && node.incarnation == incarnation {
         act(node);
     }
 }
 
-/// Whose machine has to run for something to happen.
-fn whose(event: &Event) -> Option<Place> {
+/// The machine that must be running for an event.
+fn machine_of(event: &Event) -> Option<Endpoint> {
     match event {
         Event::Deliver { to, .. } => Some(*to),
         Event::Tick { node, .. }
         | Event::Synced { node, .. }
         | Event::Router { node, .. }
         | Event::Transfer { node, .. }
-        | Event::Timeout { node, .. } => Some(Place::Node(*node)),
-        Event::Wake { place, .. } => Some(*place),
-        Event::Arrive { edge, .. } | Event::Poll { edge } => Some(Place::Edge(*edge)),
-        Event::Think { .. }
+        | Event::Timeout { node, .. } => Some(Endpoint::Node(*node)),
+        Event::Wake { endpoint, .. } => Some(*endpoint),
+        Event::Arrive { edge, .. } | Event::Poll { edge } => Some(Endpoint::Edge(*edge)),
+        Event::NewRequest { .. }
         | Event::Anonymous { .. }
         | Event::Probe
         | Event::Legal { .. }
-        | Event::Patience { .. }
+        | Event::AttemptTimeout { .. }
         | Event::Fault
-        | Event::Mend(_)
+        | Event::Recovery(_)
         | Event::Heal
-        | Event::Look => None,
+        | Event::CreateCluster => None,
     }
 }
 
 fn clocks(ctx: &mut Ctx) -> Clocks {
-    let boot = ctx.chance.within(1, 1_000_000) * SECOND;
-    let (rate, off) = if ctx.plan.has(Class::Drift) {
-        (i64::try_from(ctx.chance.below(2_001)).unwrap_or(0) - 1_000, ctx.chance.below(200 * MILLI))
+    let boot = ctx.rng.within(1, 1_000_000) * SECOND;
+    let (rate, off) = if ctx.plan.has(FaultKind::Drift) {
+        (i64::try_from(ctx.rng.below(2_001)).unwrap_or(0) - 1_000, ctx.rng.below(200 * MILLI))
     } else {
         (0, 0)
     };
@@ -489,8 +502,8 @@ fn first_map_of(plan: &Plan) -> ShardMap {
 
 /// Replicas of each group: all nodes have the control state, shards are where the map says.
 fn groups(plan: &Plan, map: &ShardMap) -> Vec<Vec<usize>> {
-    let place = |id: &NodeId| usize::try_from(id.0 - 1).unwrap_or(0);
-    let shards = map.shards.iter().map(|placement| placement.replicas.iter().map(place).collect());
+    let index = |id: &NodeId| usize::try_from(id.0 - 1).unwrap_or(0);
+    let shards = map.shards.iter().map(|placement| placement.replicas.iter().map(index).collect());
     std::iter::once((0..plan.nodes).collect()).chain(shards).collect()
 }
 
@@ -499,7 +512,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_world_that_panics_still_tells_its_story() {
+    fn a_world_that_panics_keeps_its_trace() {
         let outcome = World::new(Plan::new(0, 40), true).outcome_of(|world| {
             world.begin_all();
             panic!("units are missing");

@@ -1,14 +1,14 @@
-//! A few dozen worlds, and what makes them worth running: a seed is a bug report, on any machine, as often as one likes.
+//! A short sweep, regression seeds, and checks that a seed reproduces its run exactly.
 
 use std::process::Command;
 
 use leasehold_sim::sweep::sweep;
 use leasehold_sim::{Outcome, replay, run};
 
-/// Long enough for faults, healing, and a calm time after it.
+/// Long enough for faults, recovery, and a healthy period after it.
 const SECONDS: u64 = 40;
 
-fn told(outcome: &Outcome) -> String {
+fn describe(outcome: &Outcome) -> String {
     let again = format!("leasehold-sim replay --seed {} --seconds {SECONDS}", outcome.seed);
     format!("{:?}; again: {again}", outcome.findings)
 }
@@ -16,7 +16,7 @@ fn told(outcome: &Outcome) -> String {
 #[test]
 fn every_promise_holds_in_a_few_dozen_worlds() {
     let swept = sweep(0, 32, SECONDS, 2, false);
-    let failed: Vec<String> = swept.failed.iter().map(told).collect();
+    let failed: Vec<String> = swept.failed.iter().map(describe).collect();
     assert!(failed.is_empty(), "{failed:#?}");
     assert_eq!(swept.worlds, 32);
     assert!(swept.units > 10_000, "{} units admitted: that tries nothing", swept.units);
@@ -40,18 +40,20 @@ fn the_same_happens_in_two_processes() {
         .args(["twice", "--seed", "11", "--seconds", "40"])
         .output()
         .expect("the simulator runs");
-    let told = String::from_utf8_lossy(&twice.stdout).into_owned() + &String::from_utf8_lossy(&twice.stderr);
-    assert!(twice.status.success() && told.contains("twice the same"), "{told}");
+    let output =
+        String::from_utf8_lossy(&twice.stdout).into_owned() + &String::from_utf8_lossy(&twice.stderr);
+    assert!(twice.status.success() && output.contains("twice the same"), "{output}");
 }
 
 #[test]
-fn a_story_is_told_of_the_world_that_was_run() {
-    let (silent, told) = (run(3, SECONDS), replay(3, SECONDS));
-    assert_eq!(silent.hash, told.hash);
-    assert!(silent.story.is_empty() && told.story.iter().any(|(_, what)| what.contains("leads group 0")));
+fn recording_a_trace_does_not_change_the_run() {
+    let (silent, traced) = (run(3, SECONDS), replay(3, SECONDS));
+    assert_eq!(silent.hash, traced.hash);
+    assert!(silent.story.is_empty() && traced.story.iter().any(|(_, what)| what.contains("leads group 0")));
 }
 
-/// Worlds that found something once, the last two in the judge: with seconds, since a seed is another world at another length.
+/// Seeds that once found a bug, the last two in the checker. A seed gives another world at another length, so each has its
+/// own.
 #[test]
 fn worlds_that_found_something_once_find_nothing_now() {
     for (seed, seconds) in [(0, 120), (6, 120), (9, 120), (11, 120), (39, 60), (1239, 120), (1240, 120)] {

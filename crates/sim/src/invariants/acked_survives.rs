@@ -1,4 +1,4 @@
-//! P4: what somebody was told of stays in the log, whatever is killed and whatever a minority of disks loses.
+//! P4, durability: an acknowledged entry stays in the log through any crash, and any data loss on a minority of disks.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use crate::clocks::Time;
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct AckedSurvives {
-    /// Entries that somebody was told of, with their terms.
+    /// The term of each acknowledged entry, by group and index.
     acked: BTreeMap<(usize, u64), u64>,
 }
 
 impl AckedSurvives {
-    /// Somebody is told what an entry was answered.
+    /// An entry's replies were sent.
     pub(crate) fn acked(&mut self, group: usize, index: u64, term: u64) {
         self.acked.entry((group, index)).or_insert(term);
     }
@@ -27,7 +27,7 @@ impl AckedSurvives {
         }
     }
 
-    /// At the end a group has come so far.
+    /// Checks that a group's final applied index covers every acknowledged entry.
     pub(crate) fn finish(&self, group: usize, applied: u64, now: Time, findings: &mut Findings) {
         let last = self.acked.range((group, 0)..(group + 1, 0)).next_back();
         if let Some(((_, index), _)) = last.filter(|((_, index), _)| *index > applied) {

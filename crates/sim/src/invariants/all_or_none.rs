@@ -1,6 +1,6 @@
-//! P7, all or none: a request under several limits that was admitted is charged to all of them and nothing came back; one that
-//! was refused is charged to none in the end, unless the node that was to return what it took died over it, or the
-//! shard was lost with its region for longer than it remembers the charge.
+//! P7, all or none: an admitted request is charged to all its limits, and a denied one is eventually charged to none. The
+//! exceptions are a node that crashes during the rollback, and a shard that is down with its region for longer than the
+//! retry window.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,16 +15,16 @@ use crate::ctx::Verdict;
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct AllOrNone {
-    told: BTreeMap<RequestId, (Verdict, BTreeSet<usize>)>,
-    /// Requests whose returns may have got lost with a node.
+    replied: BTreeMap<RequestId, (Verdict, BTreeSet<usize>)>,
+    /// Requests whose rollback may have been lost.
     excused: BTreeSet<RequestId>,
     /// Until when a group is lost with its region.
     lost_until: BTreeMap<usize, Time>,
 }
 
 impl AllOrNone {
-    /// A client was told, of a request over these groups.
-    pub(crate) fn told(
+    /// A client got its verdict for a request that spans these groups.
+    pub(crate) fn replied(
         &mut self,
         id: RequestId,
         verdict: Verdict,
@@ -37,7 +37,7 @@ impl AllOrNone {
             self.excused.insert(id);
         }
         if !matches!(verdict, Verdict::Unknown | Verdict::Full) {
-            self.told.insert(id, (verdict, groups));
+            self.replied.insert(id, (verdict, groups));
         }
     }
 
@@ -46,14 +46,14 @@ impl AllOrNone {
         self.lost_until.entry(group).and_modify(|known| *known = until.max(*known)).or_insert(until);
     }
 
-    /// Whoever was to return what a request took no longer does.
-    pub(crate) fn lost_return(&mut self, id: RequestId) {
+    /// A request's rollback was abandoned.
+    pub(crate) fn lost_rollback(&mut self, id: RequestId) {
         self.excused.insert(id);
     }
 
-    /// At the end.
+    /// Runs the final check.
     pub(crate) fn finish(&self, records: &LeaseOnce, now: Time, findings: &mut Findings) {
-        for (id, (verdict, groups)) in &self.told {
+        for (id, (verdict, groups)) in &self.replied {
             let charged = |group: &usize| {
                 let record = records.record(*group, *id);
                 record.is_some_and(

@@ -1,10 +1,9 @@
-//! P1, bound: of no key, over no interval, more is admitted than its limit says, to the unit; leases, retries, failovers and
-//! changed rules and all.
+//! P1, no overshoot: no key admits more than its limit over any interval, despite leases, retries, failovers and rule
+//! changes.
 //!
-//! A bucket stands beside each counter and is charged with what was consumed, when it was: exact checks and units for
-//! requests that wait when their entry was proposed, units of leases when they were spent. It refills as fast as clocks may
-//! run: its own rate, a thousandth for their drift, a thousandth for the lean toward wall time. All intervals are so looked at
-//! at once: it goes below zero exactly if there is one of too much. Windows and logs are summed up as they are defined.
+//! A reference bucket per counter is charged in true time: when the entry was proposed for tokens charged by the owner, and
+//! when they were spent for leased tokens. It refills as fast as a shard's clock may run, and overflows exactly if some
+//! interval admitted too much. Windows and logs are summed by their definitions.
 
 use std::collections::BTreeMap;
 
@@ -14,30 +13,30 @@ use leasehold_model::{RequestId, Stamp};
 use super::Findings;
 use crate::clocks::{SECOND, Time};
 
-/// How much faster than true time a shard's line may run, in 1/10,000: drift and lean, both a thousandth, multiplied.
+/// The fastest rate of a shard's clock, in 1/10,000: 0.1 % drift times 0.1 % slew towards wall time.
 const FASTEST: i128 = 10_021;
-/// Leases that were granted under other numbers are over after so long.
+/// Leases granted under a previous limit have expired after this long.
 pub(super) const GRACE: Time = 6 * SECOND;
 
-/// What a unit was consumed by.
+/// One use of tokens.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Consumed {
     /// When, in true time.
     pub(crate) at: Time,
     /// How many.
     pub(crate) units: u64,
-    /// When it was charged, on the shard's line.
-    pub(crate) line: Stamp,
-    /// The part of a request that it was for: it doesn't count if it came back.
+    /// When it was charged, on the shard's clock.
+    pub(crate) shard_time: Stamp,
+    /// The group and request that it belongs to. It does not count if that was rolled back.
     pub(crate) of: Option<(usize, RequestId)>,
 }
 
-/// Numbers take hold of a counter.
+/// A counter changes to another limit.
 #[derive(Clone, Debug)]
 struct Switch {
-    line: Stamp,
+    shard_time: Stamp,
     limit: Limit,
-    out: u64,
+    outstanding: u64,
     /// When the counter was touched last before.
     touched: Time,
 }
@@ -47,19 +46,19 @@ struct Switch {
 struct Record {
     at: Time,
     seq: u64,
-    what: What,
+    kind: RecordKind,
 }
 
 #[derive(Debug)]
-enum What {
+enum RecordKind {
     Consumed(Consumed),
     Switched(Switch),
-    /// The counter itself had so much in use: it was clipped when rules were lowered.
+    /// The counter's own usage, which is clipped when its limit is lowered.
     Used(u64),
 }
 
 #[derive(Debug)]
-struct Brought {
+struct CarriedLimit {
     seq: u64,
     limit: Limit,
     own: u64,
@@ -71,12 +70,12 @@ struct Metered {
     touched: Time,
     switched: Time,
     records: Vec<Record>,
-    /// Where the records of the entry at hand begin, if it charged the counter.
+    /// The first record of the current entry, if that charged the counter.
     begun: Option<u64>,
     /// Units that it charged so far.
     own: u64,
-    /// Other numbers that commands of it came with: where in the records, and what it had charged before.
-    brought: Vec<Brought>,
+    /// The other limits that its commands carried, each with its position and the entry's charges before it.
+    carried: Vec<CarriedLimit>,
 }
 
 /// See the module.
@@ -85,14 +84,14 @@ pub(crate) struct BoundedOvershoot {
     keys: Vec<Metered>,
     /// How much was recorded.
     recorded: u64,
-    /// Units beyond a limit that are allowed, in quarters of it: 3 where an edge's clock is broken, as the most that is lent.
+    /// The tolerated overshoot, in quarters of the limit. With a broken sidecar clock it is 3, the most that can be leased.
     quarters: u64,
     /// Largest overshoot of any counter, in thousandths of its capacity.
     pub(crate) per_mille: u64,
 }
 
 impl BoundedOvershoot {
-    /// Of counters that begin under these limits.
+    /// `limits` are the counters' initial limits.
     #[must_use]
     pub(crate) fn new(limits: Vec<Limit>, broken_clocks: bool) -> Self {
         let metered = |limit| Metered {
@@ -102,35 +101,35 @@ impl BoundedOvershoot {
             records: Vec::new(),
             begun: None,
             own: 0,
-            brought: Vec::new(),
+            carried: Vec::new(),
         };
         let keys = limits.into_iter().map(metered).collect();
         Self { keys, recorded: 0, quarters: if broken_clocks { 3 } else { 0 }, per_mille: 0 }
     }
 
-    /// Units are consumed of what was charged before.
+    /// Records the use of tokens that were charged earlier.
     pub(crate) fn spent(&mut self, key: usize, consumed: Consumed) {
         let seq = self.next();
-        self.keys[key].record(consumed.at, seq, What::Consumed(consumed));
+        self.keys[key].record(consumed.at, seq, RecordKind::Consumed(consumed));
     }
 
-    /// Units that a check without an id consumed at `line` were rolled back.
-    pub(crate) fn returned(&mut self, key: usize, line: Stamp, units: u64) {
+    /// Units that a check without an id consumed at `shard_time` were rolled back.
+    pub(crate) fn returned(&mut self, key: usize, shard_time: Stamp, units: u64) {
         let records = &mut self.keys[key].records;
-        let is_charge = |record: &Record| matches!(record.what, What::Consumed(consumed) if (consumed.line, consumed.units, consumed.of) == (line, units, None));
+        let is_charge = |record: &Record| matches!(record.kind, RecordKind::Consumed(consumed) if (consumed.shard_time, consumed.units, consumed.of) == (shard_time, units, None));
         if let Some(position) = records.iter().rposition(is_charge) {
             records.remove(position);
         }
     }
 
-    /// A command of an entry came with these numbers and took units: so many, which may be none, are consumed at once.
-    /// [`Self::touched`] follows when the entry is through.
+    /// Records a command's charge under `limit`, of which `consumed` was used at once. Call [`Self::touched`] after the
+    /// entry.
     pub(crate) fn charged(&mut self, key: usize, consumed: Consumed, limit: Option<&Limit>) {
         let seq = self.next();
         let metered = &mut self.keys[key];
         metered.begun.get_or_insert(seq);
         if let Some(limit) = limit.filter(|limit| **limit != metered.limit) {
-            metered.brought.push(Brought { seq, limit: limit.clone(), own: metered.own });
+            metered.carried.push(CarriedLimit { seq, limit: limit.clone(), own: metered.own });
         }
         metered.own += consumed.units;
         if consumed.units > 0 {
@@ -138,46 +137,46 @@ impl BoundedOvershoot {
         }
     }
 
-    /// A command of an entry came with these numbers and only told of leases. Whether they took hold by it isn't known, so what
-    /// the entry charges after it is held to the larger of the two.
+    /// Records a pure usage report under `limit`. It may or may not have changed the counter's limit, so the rest of the
+    /// entry is checked against the larger one.
     pub(crate) fn reported(&mut self, key: usize, limit: &Limit) {
         let seq = self.next();
         let metered = &mut self.keys[key];
         if limit.cap() > metered.limit.cap() {
-            metered.brought.push(Brought { seq, limit: limit.clone(), own: metered.own });
+            metered.carried.push(CarriedLimit { seq, limit: limit.clone(), own: metered.own });
         }
     }
 
-    /// An entry of a moment touched a counter, which has since these numbers, so many units out and so many used besides, the
-    /// entry's own among them. Says whether a limit was lowered to what is used or below.
+    /// Records a counter's limit, outstanding tokens and other usage after an entry. Returns whether the limit was lowered
+    /// to the usage or below.
     pub(crate) fn touched(
         &mut self,
         key: usize,
         at: (Time, Stamp),
         limit: &Limit,
-        out: u64,
+        outstanding: u64,
         used: u64,
     ) -> bool {
         let (next, last) = (self.next(), self.next());
         let metered = &mut self.keys[key];
-        let (own, brought) = (std::mem::take(&mut metered.own), std::mem::take(&mut metered.brought));
-        // What was in use before the entry, or when other numbers took hold.
+        let (own, carried) = (std::mem::take(&mut metered.own), std::mem::take(&mut metered.carried));
+        // The usage before the entry, or when the limit changed.
         let mut held = (metered.begun.take().unwrap_or(last), used.saturating_sub(own));
         let mut lowered = false;
         if metered.limit != *limit {
-            lowered = limit.cap() < metered.limit.cap() && held.1 + out >= limit.cap();
+            lowered = limit.cap() < metered.limit.cap() && held.1 + outstanding >= limit.cap();
             let touched = metered.touched;
-            // They hold from the first command on that came with them; what the entry charged before went by the old ones.
-            let first = brought.iter().find(|brought| brought.limit == *limit);
+            // The new limit applies from the first command that carried it.
+            let first = carried.iter().find(|carried| carried.limit == *limit);
             let (seq, before) = first.map_or((next, own), |first| (first.seq, first.own));
-            let switch = Switch { line: at.1, limit: limit.clone(), out, touched };
-            metered.record(at.0, seq, What::Switched(switch));
+            let switch = Switch { shard_time: at.1, limit: limit.clone(), outstanding, touched };
+            metered.record(at.0, seq, RecordKind::Switched(switch));
             held = (seq, used.saturating_sub(own - before));
             metered.limit = limit.clone();
             metered.switched = at.0;
         }
         if at.0 < metered.switched + GRACE && metered.switched > 0 {
-            metered.record(at.0, held.0, What::Used(held.1));
+            metered.record(at.0, held.0, RecordKind::Used(held.1));
         }
         metered.touched = metered.touched.max(at.0);
         lowered
@@ -188,124 +187,129 @@ impl BoundedOvershoot {
         self.recorded
     }
 
-    /// At the end. `came_back` says which parts of requests were returned.
+    /// Checks every counter. `was_rolled_back` says whether a request was rolled back on a group.
     pub(crate) fn finish(
         &mut self,
         first: &[Limit],
-        came_back: impl Fn(usize, RequestId) -> bool,
+        was_rolled_back: impl Fn(usize, RequestId) -> bool,
         findings: &mut Findings,
     ) {
         for (key, metered) in self.keys.iter_mut().enumerate() {
-            metered.settle(&came_back);
-            let deepest = match first[key].algorithm() {
+            metered.settle(&was_rolled_back);
+            let worst = match first[key].algorithm() {
                 Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {
                     metered.bucket(&first[key])
                 }
                 Algorithm::FixedWindow(_) | Algorithm::SlidingCounter => metered.windows(&first[key]),
                 Algorithm::SlidingLog => metered.log(&first[key]),
             };
-            let Some((at, beyond, cap)) = deepest else { continue };
-            self.per_mille = self.per_mille.max(beyond * 1_000 / cap.max(1));
-            if beyond > cap * self.quarters / 4 {
+            let Some((at, excess, cap)) = worst else { continue };
+            self.per_mille = self.per_mille.max(excess * 1_000 / cap.max(1));
+            if excess > cap * self.quarters / 4 {
                 findings.add("bounded_overshoot", at, || {
-                    format!("key {key} is {beyond} units over its limit of {cap}")
+                    format!("key {key} is {excess} units over its limit of {cap}")
                 });
             }
         }
     }
 }
 
-/// Where a counter was furthest over its limit, by how much, of how much.
-type Deepest = Option<(Time, u64, u64)>;
+/// The time and size of a counter's worst overshoot, and its capacity then.
+type Worst = Option<(Time, u64, u64)>;
 
-fn deeper(deepest: &mut Deepest, at: Time, beyond: u64, cap: u64) {
-    if beyond > deepest.map_or(0, |(_, known, _)| known) {
-        *deepest = Some((at, beyond, cap));
+fn keep_worst(worst: &mut Worst, at: Time, excess: u64, cap: u64) {
+    if excess > worst.map_or(0, |(_, known, _)| known) {
+        *worst = Some((at, excess, cap));
     }
 }
 
 impl Metered {
-    fn record(&mut self, at: Time, seq: u64, what: What) {
-        self.records.push(Record { at, seq, what });
+    fn record(&mut self, at: Time, seq: u64, kind: RecordKind) {
+        self.records.push(Record { at, seq, kind });
     }
 
-    /// Puts all in order, without what was returned.
-    fn settle(&mut self, came_back: impl Fn(usize, RequestId) -> bool) {
-        self.records.retain(|record| match &record.what {
-            What::Consumed(consumed) => !consumed.of.is_some_and(|(group, id)| came_back(group, id)),
-            What::Switched(_) | What::Used(_) => true,
+    /// Sorts the records, and drops those that were rolled back.
+    fn settle(&mut self, was_rolled_back: impl Fn(usize, RequestId) -> bool) {
+        self.records.retain(|record| match &record.kind {
+            RecordKind::Consumed(consumed) => {
+                !consumed.of.is_some_and(|(group, id)| was_rolled_back(group, id))
+            }
+            RecordKind::Switched(_) | RecordKind::Used(_) => true,
         });
         self.records.sort_by_key(|record| (record.at, record.seq));
     }
 
     fn consumed(&self) -> impl Iterator<Item = &Consumed> {
-        self.records.iter().filter_map(|record| match &record.what {
-            What::Consumed(consumed) => Some(consumed),
-            What::Switched(_) | What::Used(_) => None,
+        self.records.iter().filter_map(|record| match &record.kind {
+            RecordKind::Consumed(consumed) => Some(consumed),
+            RecordKind::Switched(_) | RecordKind::Used(_) => None,
         })
     }
 
     fn switches(&self) -> impl DoubleEndedIterator<Item = (Time, &Switch)> {
-        self.records.iter().filter_map(|record| match &record.what {
-            What::Switched(switch) => Some((record.at, switch)),
-            What::Consumed(_) | What::Used(_) => None,
+        self.records.iter().filter_map(|record| match &record.kind {
+            RecordKind::Switched(switch) => Some((record.at, switch)),
+            RecordKind::Consumed(_) | RecordKind::Used(_) => None,
         })
     }
 
-    fn bucket(&self, first: &Limit) -> Deepest {
+    fn bucket(&self, first: &Limit) -> Worst {
         let unit = i128::from(first.period().0) * 10_000;
         let (mut limit, mut used, mut now) = (first, 0_i128, 0);
         let (mut cap_until, mut cap_then) = (0, 0);
-        let mut deepest = None;
-        for Record { at, what, .. } in &self.records {
+        let mut worst = None;
+        for Record { at, kind, .. } in &self.records {
             let drained = i128::from(at.saturating_sub(now)) * i128::from(limit.n()) * FASTEST;
             (used, now) = ((used - drained).max(0), *at);
-            match what {
-                What::Consumed(consumed) => {
+            match kind {
+                RecordKind::Consumed(consumed) => {
                     used += i128::from(consumed.units) * unit;
                     let cap = if *at < cap_until { limit.cap().max(cap_then) } else { limit.cap() };
-                    let beyond = used - i128::from(cap) * unit;
-                    if beyond > 0 {
-                        let units = u64::try_from((beyond + unit - 1) / unit).unwrap_or(u64::MAX);
-                        deeper(&mut deepest, *at, units, cap);
+                    let excess = used - i128::from(cap) * unit;
+                    if excess > 0 {
+                        let units = u64::try_from((excess + unit - 1) / unit).unwrap_or(u64::MAX);
+                        keep_worst(&mut worst, *at, units, cap);
                     }
                 }
-                What::Switched(switch) => {
-                    // The counter went by the new numbers from when it was touched last, at the earliest.
+                RecordKind::Switched(switch) => {
+                    // The new rate applied from the counter's previous update at the earliest.
                     let faster = i128::from(switch.limit.n()) - i128::from(limit.n());
                     let more = i128::from(at.saturating_sub(switch.touched)) * faster.max(0) * FASTEST;
                     limit = &switch.limit;
-                    (cap_until, cap_then) = (at + GRACE, switch.out);
-                    // What was in use beyond them was clipped to them.
+                    (cap_until, cap_then) = (at + GRACE, switch.outstanding);
+                    // Usage above the new capacity was clipped.
                     used = (used - more).max(0).min(i128::from(limit.cap().max(cap_then)) * unit);
                 }
-                What::Used(held) => used = used.min(i128::from(*held) * unit),
+                RecordKind::Used(held) => used = used.min(i128::from(*held) * unit),
             }
         }
-        deepest
+        worst
     }
 
-    fn windows(&self, first: &Limit) -> Deepest {
+    fn windows(&self, first: &Limit) -> Worst {
         let period = first.period().0;
         let mut sums: BTreeMap<u64, (u64, Time)> = BTreeMap::new();
         for consumed in self.consumed() {
-            let (sum, at) = sums.entry(consumed.line.0 / period).or_default();
+            let (sum, at) = sums.entry(consumed.shard_time.0 / period).or_default();
             (*sum, *at) = (*sum + consumed.units, consumed.at);
         }
-        let mut deepest = None;
+        let mut worst = None;
         for (window, (sum, at)) in sums {
             let (begin, end) = (window * period, (window + 1) * period);
-            let cap =
-                self.cap_between(first, |_, switch| switch.line.0 < begin, |_, switch| switch.line.0 < end);
-            deeper(&mut deepest, at, sum.saturating_sub(cap), cap);
+            let cap = self.cap_between(
+                first,
+                |_, switch| switch.shard_time.0 < begin,
+                |_, switch| switch.shard_time.0 < end,
+            );
+            keep_worst(&mut worst, at, sum.saturating_sub(cap), cap);
         }
-        deepest.filter(|(_, beyond, _)| *beyond > 0)
+        worst.filter(|(_, excess, _)| *excess > 0)
     }
 
-    fn log(&self, first: &Limit) -> Deepest {
+    fn log(&self, first: &Limit) -> Worst {
         let span = first.period().0 - first.period().0 / 1_000 * 3;
         let (mut sum, mut oldest) = (0, self.consumed().peekable());
-        let mut deepest = None;
+        let mut worst = None;
         for consumed in self.consumed() {
             sum += consumed.units;
             while let Some(gone) = oldest.next_if(|oldest| oldest.at + span <= consumed.at) {
@@ -313,12 +317,12 @@ impl Metered {
             }
             let begin = consumed.at.saturating_sub(span + GRACE);
             let cap = self.cap_between(first, |at, _| at < begin, |at, _| at <= consumed.at);
-            deeper(&mut deepest, consumed.at, u64::saturating_sub(sum, cap), cap);
+            keep_worst(&mut worst, consumed.at, u64::saturating_sub(sum, cap), cap);
         }
-        deepest
+        worst
     }
 
-    /// The largest limit that held at the end of what is `before`, or took hold within.
+    /// The largest capacity in an interval: the one at its start, or any that took effect within it.
     fn cap_between(
         &self,
         first: &Limit,
@@ -343,12 +347,12 @@ mod tests {
         Limit::new(bucket, 1, Nanos::from_secs(1)).expect("numbers that make a limit")
     }
 
-    /// Units of a bucket of 80 that becomes one of 28 by the entry of second 5, and how many of them were too many.
-    fn beyond(consumed: &[(Time, u64)]) -> Option<u64> {
+    /// The overshoot of a bucket whose capacity drops from 80 to 28 with the entry of second 5.
+    fn excess(consumed: &[(Time, u64)]) -> Option<u64> {
         let mut meter = BoundedOvershoot::new(vec![bucket(80)], false);
         for (second, units) in consumed {
             let consumed =
-                Consumed { at: second * SECOND, units: *units, line: Stamp(second * SECOND), of: None };
+                Consumed { at: second * SECOND, units: *units, shard_time: Stamp(second * SECOND), of: None };
             meter.charged(0, consumed, None);
         }
         let used: u64 = consumed.iter().filter(|(second, _)| *second == 5).map(|(_, units)| units).sum();
@@ -357,51 +361,51 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_charges_by_the_numbers_that_it_then_replaces() {
-        assert_eq!(beyond(&[(5, 40)]), None);
-        assert_eq!(beyond(&[(5, 81)]), Some(1));
+    fn an_entry_is_checked_against_the_limit_that_it_replaces() {
+        assert_eq!(excess(&[(5, 40)]), None);
+        assert_eq!(excess(&[(5, 81)]), Some(1));
     }
 
     #[test]
-    fn after_that_entry_the_new_numbers_hold() {
-        assert_eq!(beyond(&[(6, 28)]), None);
-        assert_eq!(beyond(&[(6, 29)]), Some(1));
+    fn the_new_limit_applies_after_that_entry() {
+        assert_eq!(excess(&[(6, 28)]), None);
+        assert_eq!(excess(&[(6, 29)]), Some(1));
         // One comes back in a second.
-        assert_eq!(beyond(&[(5, 40), (6, 1)]), None);
-        assert_eq!(beyond(&[(5, 40), (6, 2)]), Some(1));
+        assert_eq!(excess(&[(5, 40), (6, 1)]), None);
+        assert_eq!(excess(&[(5, 40), (6, 2)]), Some(1));
     }
 
     fn units(units: u64) -> Consumed {
-        Consumed { at: SECOND, units, line: Stamp(SECOND), of: None }
+        Consumed { at: SECOND, units, shard_time: Stamp(SECOND), of: None }
     }
 
     fn judged(mut meter: BoundedOvershoot, first: u64) -> Option<u64> {
         let metered = &mut meter.keys[0];
         metered.settle(|_, _| false);
-        metered.bucket(&bucket(first)).map(|(_, beyond, _)| beyond)
+        metered.bucket(&bucket(first)).map(|(_, excess, _)| excess)
     }
 
     /// Seed 1239.
     #[test]
-    fn numbers_that_a_mere_report_raised_hold_for_the_rest_of_its_entry() {
-        for (taken, beyond) in [(36, None), (37, Some(1))] {
+    fn a_limit_raised_by_a_usage_report_applies_to_the_rest_of_its_entry() {
+        for (taken, excess) in [(36, None), (37, Some(1))] {
             let mut meter = BoundedOvershoot::new(vec![bucket(10)], false);
             meter.reported(0, &bucket(36));
             meter.charged(0, units(taken), Some(&bucket(10)));
             meter.touched(0, (SECOND, Stamp(SECOND)), &bucket(36), 0, taken);
-            assert_eq!(judged(meter, 10), beyond);
+            assert_eq!(judged(meter, 10), excess);
         }
     }
 
     /// Seed 1240.
     #[test]
-    fn what_is_out_may_be_spent_when_an_entry_charged_more_than_the_burst_that_it_then_brought() {
-        for (spent, beyond) in [(9, None), (10, Some(1))] {
+    fn outstanding_tokens_stay_spendable_after_an_entry_lowers_the_burst() {
+        for (spent, excess) in [(9, None), (10, Some(1))] {
             let mut meter = BoundedOvershoot::new(vec![bucket(94)], false);
             meter.charged(0, units(18), Some(&bucket(94)));
             meter.touched(0, (SECOND, Stamp(SECOND)), &bucket(17), 9, 8);
             meter.spent(0, units(spent));
-            assert_eq!(judged(meter, 94), beyond);
+            assert_eq!(judged(meter, 94), excess);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! P9, bounded: nothing that is held passes its bound, and a flood of keys is refused to its own tenant alone.
+//! P9, bounded resources: no table exceeds its limit, and a flood of keys affects only its own tenant.
 
 use leasehold_model::TenantId;
 use leasehold_shard::{Bounds, Refusal, Shard};
@@ -7,7 +7,7 @@ use super::Findings;
 use crate::clocks::Time;
 use crate::plan::TENANT;
 
-/// Entries of a log beside its snapshot: as many as are written between two, and what followers may lack.
+/// The longest log: the entries between two snapshots, plus those kept for lagging followers.
 const ENTRIES_MAX: usize = 2_000;
 
 /// See the module.
@@ -16,7 +16,7 @@ pub(crate) struct BoundedResources;
 
 impl BoundedResources {
     /// Looks at a replica: its shard, and the entries of its log.
-    pub(crate) fn look(
+    pub(crate) fn check_replica(
         &self,
         shard: &Shard,
         entries: usize,
@@ -31,14 +31,14 @@ impl BoundedResources {
         self.bounded("entries of a log", entries, ENTRIES_MAX, now, findings);
     }
 
-    /// Something is held, and so much may be.
+    /// Checks a size against its limit.
     pub(crate) fn bounded(&self, what: &str, held: usize, most: usize, now: Time, findings: &mut Findings) {
         if held > most {
             findings.add("bounded_resources", now, || format!("{held} {what} are held, of {most}"));
         }
     }
 
-    /// An ask was refused. `TENANT`'s few counters have room, whatever others do.
+    /// Checks a refusal. The few counters of `TENANT` must always fit.
     pub(crate) fn refused(&self, refusal: Refusal, asker: TenantId, now: Time, findings: &mut Findings) {
         if asker == TENANT && matches!(refusal, Refusal::KeysFull(_)) {
             findings.add("bounded_resources", now, || {

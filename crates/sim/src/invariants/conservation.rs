@@ -1,7 +1,7 @@
-//! P2, debit first: nobody spends a unit that wasn't charged before, and every unit lent is spent, returned, lapsed or live.
+//! P2, conservation: every token is charged before it is spent, and every leased token is spent, returned, expired or live.
 //!
-//! Counted from outside: of each lease no more is spent than was granted, to requests that waited no more is delivered than
-//! their owner consumed for them. The ledger's own count, which runs in production too, is looked at beside it.
+//! This is checked from outside: no lease is overspent, and waiting requests get no more than the owner charged for them.
+//! The ledger's own check, which also runs in production, is read too.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::clocks::Time;
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Conservation {
-    /// Units consumed at the owner for requests that wait, and those that came to any.
+    /// Per key, the tokens charged for waiting requests, and those delivered to them.
     consumed: BTreeMap<Key, (u64, u64)>,
     leases: BTreeMap<(Key, LeaseId), (u64, u64)>,
 }
@@ -48,14 +48,14 @@ impl Conservation {
     }
 
     /// Looks at a replica.
-    pub(crate) fn look(&self, shard: &Shard, now: Time, findings: &mut Findings) {
+    pub(crate) fn check_replica(&self, shard: &Shard, now: Time, findings: &mut Findings) {
         if shard.lease_violations() > 0 || !shard.lease_totals().conserved() {
             findings
                 .add("conservation", now, || format!("a ledger doesn't add up: {:?}", shard.lease_totals()));
         }
     }
 
-    /// At the end.
+    /// Runs the final check.
     pub(crate) fn finish(&self, now: Time, findings: &mut Findings) {
         for (key, (consumed, delivered)) in &self.consumed {
             if delivered > consumed {

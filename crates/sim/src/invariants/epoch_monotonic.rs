@@ -1,4 +1,4 @@
-//! P5 rests on it: the shard map's epoch only counts up, on every node, and one epoch is one map.
+//! Supports P5: the shard map's epoch only increases on every node, and each epoch has exactly one map.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +17,10 @@ pub(crate) struct EpochMonotonic {
 }
 
 impl EpochMonotonic {
-    /// A node's replica, in one of its lives, has applied something.
+    /// Checks a node's control state after it applied an entry.
     pub(crate) fn seen(
         &mut self,
-        (node, life): (usize, u64),
+        (node, incarnation): (usize, u64),
         control: &Control,
         now: Time,
         findings: &mut Findings,
@@ -30,7 +30,7 @@ impl EpochMonotonic {
         if known != map {
             findings.add("epoch_monotonic", now, || format!("two maps of epoch {}", map.epoch));
         }
-        let before = self.seen.insert((node, life), map.epoch).unwrap_or_default();
+        let before = self.seen.insert((node, incarnation), map.epoch).unwrap_or_default();
         if before > map.epoch {
             findings.add("epoch_monotonic", now, || {
                 format!("node {node} went from epoch {before} to {}", map.epoch)

@@ -1,14 +1,14 @@
-//! P5, heals: after faults end everything is served again with no operator, replicas come to the same, and what limits let
-//! through is what they say: a counter that is asked for twice its rate admits its rate.
+//! P5, recovery: after faults end, every request is served without an operator, replicas converge, and a counter with twice
+//! its rate in demand admits its full rate.
 
 use super::Findings;
 use crate::clocks::Time;
 
-/// Of what a limit lets through while it is calm, in thousandths, so much must be admitted of the counter that only clients
-/// ask for: nothing of it is ever lent. It begins full, and its burst is a second's worth.
+/// The fraction of its limit, in thousandths, that the probe counter must admit after recovery. That counter is never
+/// leased, starts full, and has a burst of one second.
 const ADMITTED_LEAST: u64 = 960;
 
-/// Entries that a follower may lack when the world ends: wallets still tell what they spent.
+/// How far a follower may lag at the end, because wallets are still reporting usage.
 const LAG_MAX: u64 = 8;
 
 /// See the module.
@@ -21,19 +21,19 @@ pub(crate) struct Heals {
 }
 
 impl Heals {
-    /// A request was answered while it is calm, by anybody.
+    /// Counts a request that finished after recovery.
     pub(crate) fn answered(&mut self, decided: bool) {
         self.decided += u64::from(decided);
         self.undecided += u64::from(!decided);
     }
 
-    /// A unit of the counter that is probed was asked for, and given or not.
+    /// Counts a request for the probe counter.
     pub(crate) fn probed(&mut self, admitted: bool, now: Time) {
         self.first.get_or_insert(now);
         self.admitted += u64::from(admitted);
     }
 
-    /// At the end: what the probed limit lets through a second, and where each replica of each group has come to.
+    /// `n` is the probe's limit per second. Each replica is (group, node, applied index, whether it serves).
     pub(crate) fn finish(
         &self,
         n: u64,
@@ -43,12 +43,12 @@ impl Heals {
         findings: &mut Findings,
     ) {
         if self.decided == 0 {
-            findings.add("heals", now, || "nobody was answered although it was calm".to_owned());
+            findings.add("heals", now, || "nobody was answered after recovery".to_owned());
         }
         if self.undecided > 0 {
             findings.add("heals", now, || {
                 format!(
-                    "{} of {} requests had no answer although it was calm",
+                    "{} of {} requests had no answer after recovery",
                     self.undecided,
                     self.undecided + self.decided
                 )

@@ -1,6 +1,7 @@
-//! P3, once: under one id an ask is carried out once and answered the same, on any leader, after any snapshot.
+//! P3, idempotency: a request with an id is applied once and always gets the same reply, on any leader and after any
+//! snapshot.
 //!
-//! As long as replies are remembered, and until the asker says that it has its answers.
+//! This holds within the retry window, until the sender acknowledges the reply.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +18,11 @@ use crate::ctx::Verdict;
 pub(crate) struct Record {
     /// At which entry.
     pub(crate) index: u64,
-    /// When, on the shard's line.
+    /// When, on the shard's clock.
     pub(crate) at: Stamp,
     /// What was answered.
     pub(crate) reply: Reply,
-    /// Who led, in which of its lives.
+    /// The leader and its incarnation.
     pub(crate) by: (usize, u64),
 }
 
@@ -29,7 +30,7 @@ pub(crate) struct Record {
 #[derive(Debug, Default)]
 pub(crate) struct LeaseOnce {
     records: BTreeMap<(usize, RequestId), Record>,
-    /// Answers before the last, of asks that were settled or forgotten and came once more.
+    /// Earlier replies to requests that arrived again after they were acknowledged or had expired.
     earlier: BTreeMap<(usize, RequestId), Vec<Reply>>,
     settled: BTreeMap<(usize, u128), u64>,
     verdicts: BTreeMap<RequestId, Verdict>,
@@ -42,13 +43,13 @@ impl LeaseOnce {
         self.records.get(&(group, id))
     }
 
-    /// A session has its answers.
+    /// A session has acknowledged its replies.
     pub(crate) fn settled(&mut self, group: usize, settled: &Settled) {
         let below = self.settled.entry((group, settled.session)).or_default();
         *below = (*below).max(settled.below);
     }
 
-    /// An entry answered an ask. True: for the first time.
+    /// Records an entry's reply to a request. Returns whether the request was newly applied.
     pub(crate) fn answered(
         &mut self,
         (group, id): (usize, RequestId),
@@ -88,7 +89,7 @@ impl LeaseOnce {
         true
     }
 
-    /// Whether an entry ever answered an ask so.
+    /// Whether any committed entry gave this reply.
     pub(crate) fn is_in_log(&self, group: usize, id: RequestId, reply: &Reply) -> bool {
         let last = self.records.get(&(group, id)).is_some_and(|record| grants_alike(&record.reply, reply));
         last || self
@@ -98,7 +99,7 @@ impl LeaseOnce {
     }
 
     /// A client was answered.
-    pub(crate) fn told(&mut self, id: RequestId, verdict: Verdict, now: Time, findings: &mut Findings) {
+    pub(crate) fn replied(&mut self, id: RequestId, verdict: Verdict, now: Time, findings: &mut Findings) {
         if matches!(verdict, Verdict::Unknown | Verdict::Full) {
             return;
         }
@@ -110,17 +111,17 @@ impl LeaseOnce {
 }
 
 /// A leader may change the retry times of a reply and the `remaining` of a share, but not what it grants.
-fn grants_alike(logged: &Reply, told: &Reply) -> bool {
-    match (logged, told) {
-        (Reply::Leased(logged), Reply::Leased(told)) => {
+fn grants_alike(logged: &Reply, replied: &Reply) -> bool {
+    match (logged, replied) {
+        (Reply::Leased(logged), Reply::Leased(replied)) => {
             (logged.at, logged.lease, logged.granted, logged.sync)
-                == (told.at, told.lease, told.granted, told.sync)
+                == (replied.at, replied.lease, replied.granted, replied.sync)
         }
-        (Reply::Acquired(logged), Reply::Acquired(told)) => {
+        (Reply::Acquired(logged), Reply::Acquired(replied)) => {
             let grant = |decision: &Decision| (decision.allowed, decision.granted);
-            (logged.at, logged.admitted) == (told.at, told.admitted)
-                && logged.decisions.iter().map(grant).eq(told.decisions.iter().map(grant))
+            (logged.at, logged.admitted) == (replied.at, replied.admitted)
+                && logged.decisions.iter().map(grant).eq(replied.decisions.iter().map(grant))
         }
-        _ => logged == told,
+        _ => logged == replied,
     }
 }

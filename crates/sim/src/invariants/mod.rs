@@ -1,12 +1,14 @@
-//! What must hold in every world, each in a file of its own, and the watch that tells them what really happened.
+//! The invariants of every simulation, one per file, and the checker that feeds them. P1 to P10 are the labels of the
+//! guarantees that they check, which the chaos harness shares.
 //!
-//! Invariant: nothing here influences a world. What is known here nobody in the world knows: true time, what was committed,
-//! what was spent of which lease when.
+//! Invariant: checking never influences a simulation. It sees what no actor can: true time, every commit and every spent
+//! token.
 
 mod acked_survives;
 mod all_or_none;
 mod bounded_overshoot;
 mod bounded_resources;
+mod checker;
 mod conservation;
 mod epoch_monotonic;
 mod equal_prefix_equal_hash;
@@ -16,13 +18,12 @@ mod no_false_denials;
 mod one_granter;
 mod rules_monotonic;
 mod stops_first;
-mod watch;
 
-pub(crate) use watch::{Applied, Watch};
+pub(crate) use checker::{Applied, Checker};
 
 use crate::clocks::Time;
 
-/// All invariants, with the promises that they defend.
+/// Each invariant, with the label of its guarantee.
 pub const ALL: [(&str, &str); 13] = [
     ("conservation", "P2"),
     ("bounded_overshoot", "P1"),
@@ -39,10 +40,10 @@ pub const ALL: [(&str, &str); 13] = [
     ("no_false_denials", "P10"),
 ];
 
-/// Findings of one world that are kept: one tells as much as a thousand.
+/// The most findings kept per simulation.
 const FINDINGS_MAX: usize = 20;
 
-/// Something that doesn't hold.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// Which invariant.
@@ -58,14 +59,12 @@ pub struct Finding {
 pub(crate) struct Findings(Vec<Finding>);
 
 impl Findings {
-    /// One more.
     pub(crate) fn add(&mut self, invariant: &'static str, at: Time, what: impl FnOnce() -> String) {
         if self.0.len() < FINDINGS_MAX {
             self.0.push(Finding { invariant, at, what: what() });
         }
     }
 
-    /// All of them.
     #[must_use]
     pub(crate) fn all(&self) -> &[Finding] {
         &self.0

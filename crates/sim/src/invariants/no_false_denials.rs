@@ -1,5 +1,5 @@
 //! P10, no false denials: once faults are over, a caller that sends no more than its counter's capacity is admitted,
-//! however it spreads its requests over edges.
+//! however it spreads its requests over sidecars.
 //!
 //! Between regions a recall can take longer than requests wait. A denial is accepted there if it says to retry at once.
 
@@ -8,7 +8,7 @@ use leasehold_model::Nanos;
 
 use super::Findings;
 use crate::clocks::Time;
-use crate::holder::Fate;
+use crate::holder::CheckResult;
 use crate::plan::Plan;
 
 /// The longest retry time of a denial that only leased tokens cause.
@@ -22,9 +22,9 @@ pub(crate) struct NoFalseDenials {
 
 impl NoFalseDenials {
     /// What became of a request of the legal caller.
-    pub(crate) fn observe(&mut self, fate: Fate, plan: &Plan, now: Time, findings: &mut Findings) {
-        self.answered += u64::from(fate != Fate::Waits);
-        if let Fate::Refused(retry) = fate
+    pub(crate) fn observe(&mut self, result: CheckResult, plan: &Plan, now: Time, findings: &mut Findings) {
+        self.answered += u64::from(result != CheckResult::Waits);
+        if let CheckResult::Refused(retry) = result
             && (plan.regions == 1 || retry > RETRY_MAX)
         {
             findings.add("no_false_denials", now, || {

@@ -1,5 +1,5 @@
-//! P2: one replica grants at a time. A term has one leader; whoever was deposed answers nothing from its own state once its
-//! successor does; and no grant is told to anybody that isn't in the log.
+//! P2: one replica grants at a time. A term has one leader, a deposed leader serves nothing once its successor does, and
+//! every grant that is sent is in the log.
 
 use std::collections::BTreeMap;
 
@@ -49,8 +49,8 @@ impl OneGranter {
         }
     }
 
-    /// A grant was told to somebody.
-    pub(crate) fn told(
+    /// A grant was sent.
+    pub(crate) fn replied(
         &mut self,
         in_log: bool,
         group: usize,

@@ -1,4 +1,4 @@
-//! P1 rests on it: who knows rules never goes back to older ones, and neither does a counter that is held.
+//! Supports P1: no process and no stored counter goes back to an older version of the rules.
 
 use std::collections::BTreeMap;
 
@@ -6,33 +6,34 @@ use leasehold_model::{Key, RulesVersion, Stamp};
 
 use super::Findings;
 use crate::clocks::Time;
-use crate::net::Place;
+use crate::net::Endpoint;
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct RulesMonotonic {
-    known: BTreeMap<(Place, u64), RulesVersion>,
-    /// Versions of counters, and until when they surely hold something, on their shard's line.
+    known: BTreeMap<(Endpoint, u64), RulesVersion>,
+    /// Each counter's version, and the shard time until which it cannot be evicted.
     counters: BTreeMap<Key, (RulesVersion, Stamp)>,
 }
 
 impl RulesMonotonic {
-    /// Somebody, in one of its lives, goes by a version from now on.
+    /// A process has activated a version.
     pub(crate) fn adopted(
         &mut self,
-        place: Place,
-        life: u64,
+        endpoint: Endpoint,
+        incarnation: u64,
         version: RulesVersion,
         now: Time,
         findings: &mut Findings,
     ) {
-        let before = self.known.insert((place, life), version).unwrap_or_default();
+        let before = self.known.insert((endpoint, incarnation), version).unwrap_or_default();
         if before > version {
-            findings.add("rules_monotonic", now, || format!("{place} went from rules {before} to {version}"));
+            findings
+                .add("rules_monotonic", now, || format!("{endpoint} went from rules {before} to {version}"));
         }
     }
 
-    /// At a stamp a counter is held under a version, and not fresh before `fresh_at`; `None`: it isn't held.
+    /// Checks a counter at `at`. `held` is its version and when it equals a fresh counter, or `None` if it is not stored.
     pub(crate) fn counter(
         &mut self,
         key: Key,
@@ -46,7 +47,7 @@ impl RulesMonotonic {
             return;
         };
         let (before, fresh) = self.counters.insert(key, (version, fresh_at)).unwrap_or_default();
-        // One that is fresh is forgotten, and with it what it was counted under.
+        // A fresh counter is evicted, and its version with it.
         if before > version && at < fresh {
             findings.add("rules_monotonic", now, || format!("{key} went from rules {before} to {version}"));
         }

@@ -1,7 +1,7 @@
-//! P6, stops first: an edge has stopped spending a lease when its owner first counts it as over, whatever either's clocks show.
+//! P6: a holder stops spending a lease before its owner expires it, whatever their clocks show.
 //!
-//! An owner counts a lease as over from the first committed entry with a stamp at or past its end. Sub-leases end with the
-//! lease that they are of.
+//! The owner expires a lease with the first committed entry whose timestamp reaches its end. A sub-lease ends with its
+//! parent.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::Findings;
 use crate::clocks::Time;
 
 #[derive(Clone, Copy, Debug)]
-struct Life {
+struct LeaseState {
     group: usize,
     expires: Stamp,
     last_spend: Option<Time>,
@@ -21,51 +21,51 @@ struct Life {
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct StopsFirst {
-    leases: BTreeMap<(Key, LeaseId), Life>,
-    /// Sub-leases, and what they are of.
+    leases: BTreeMap<(Key, LeaseId), LeaseState>,
+    /// The parent of each sub-lease.
     parents: BTreeMap<(Key, LeaseId), LeaseId>,
-    /// Of each group: stamps of its entries, and when they were taken.
-    lines: BTreeMap<usize, Vec<(Stamp, Time)>>,
+    /// Each group's entry timestamps, with the true time at which they were taken.
+    timelines: BTreeMap<usize, Vec<(Stamp, Time)>>,
 }
 
 impl StopsFirst {
-    /// An entry moved a group's line.
-    pub(crate) fn line(&mut self, group: usize, last: Stamp, proposed: Time) {
-        self.lines.entry(group).or_default().push((last, proposed));
+    /// An entry advanced a group's clock.
+    pub(crate) fn advanced(&mut self, group: usize, last: Stamp, proposed: Time) {
+        self.timelines.entry(group).or_default().push((last, proposed));
     }
 
     /// A lease was granted.
     pub(crate) fn granted(&mut self, group: usize, key: Key, lease: LeaseId, expires: Stamp) {
-        self.leases.insert((key, lease), Life { group, expires, last_spend: None });
+        self.leases.insert((key, lease), LeaseState { group, expires, last_spend: None });
     }
 
-    /// A part of one was lent on.
-    pub(crate) fn sub_lent(&mut self, key: Key, sub_lease: LeaseId, parent: LeaseId) {
+    /// A sub-lease was granted.
+    pub(crate) fn sub_leased(&mut self, key: Key, sub_lease: LeaseId, parent: LeaseId) {
         self.parents.insert((key, sub_lease), parent);
     }
 
-    /// Units of it were spent. Of which lease they are in the end.
+    /// Records a spend, and returns the owner's lease that the tokens came from.
     pub(crate) fn spent(&mut self, key: Key, lease: LeaseId, now: Time) -> Option<LeaseId> {
         let root = self.parents.get(&(key, lease)).copied().unwrap_or(lease);
         self.leases.get_mut(&(key, root))?.last_spend = Some(now);
         Some(root)
     }
 
-    /// At the end.
+    /// Runs the final check.
     pub(crate) fn finish(&mut self, findings: &mut Findings) {
-        for line in self.lines.values_mut() {
+        for timeline in self.timelines.values_mut() {
             // An entry of a deposed leader may have been proposed after a later one.
             let mut first = Time::MAX;
-            for (_, proposed) in line.iter_mut().rev() {
+            for (_, proposed) in timeline.iter_mut().rev() {
                 first = first.min(*proposed);
                 *proposed = first;
             }
         }
-        for ((key, lease), life) in &self.leases {
-            let Some(spent) = life.last_spend else { continue };
-            let Some(line) = self.lines.get(&life.group) else { continue };
-            let over = line.partition_point(|(stamp, _)| *stamp < life.expires);
-            let Some(&(_, over)) = line.get(over) else { continue };
+        for ((key, lease), state) in &self.leases {
+            let Some(spent) = state.last_spend else { continue };
+            let Some(timeline) = self.timelines.get(&state.group) else { continue };
+            let over = timeline.partition_point(|(stamp, _)| *stamp < state.expires);
+            let Some(&(_, over)) = timeline.get(over) else { continue };
             if spent >= over {
                 findings.add("stops_first", spent, || {
                     format!(

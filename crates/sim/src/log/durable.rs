@@ -11,7 +11,7 @@ use crate::disk::Write;
 pub(crate) struct Durable {
     pub(super) term: u64,
     pub(super) voted: Option<usize>,
-    /// Place and term of the entry before the first.
+    /// Index and term of the entry before the first.
     pub(super) base: (u64, u64),
     pub(super) entries: VecDeque<Rc<Entry>>,
     /// The newest snapshot.
@@ -19,19 +19,19 @@ pub(crate) struct Durable {
 }
 
 impl Durable {
-    /// A write is done.
+    /// Applies a write.
     pub(crate) fn take(&mut self, write: Write) {
         match write {
             Write::Vote { term, voted } => (self.term, self.voted) = (term, voted),
             Write::Append(entries) => self.append(&entries),
             Write::Snapshot { snap, purged } => {
-                self.rest_on(&snap, purged);
+                self.compact(&snap, purged);
                 self.snap = Some(snap);
             }
         }
     }
 
-    /// Place and term of the last entry.
+    /// Index and term of the last entry.
     pub(super) fn last(&self) -> (u64, u64) {
         self.entries.back().map_or(self.base, |entry| (entry.index, entry.term))
     }
@@ -44,11 +44,11 @@ impl Durable {
     }
 
     pub(super) fn at(&self, index: u64) -> Option<&Rc<Entry>> {
-        let place = index.checked_sub(self.base.0 + 1)?;
-        self.entries.get(usize::try_from(place).ok()?)
+        let offset = index.checked_sub(self.base.0 + 1)?;
+        self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Puts entries in, in place of whatever stood from the first of them on.
+    /// Appends entries, replacing the log from their first index on.
     pub(super) fn append(&mut self, entries: &[Rc<Entry>]) {
         let Some(first) = entries.first() else { return };
         while self.entries.back().is_some_and(|entry| entry.index >= first.index) {
@@ -59,8 +59,8 @@ impl Durable {
         }
     }
 
-    /// Goes on from a snapshot: entries up to `purged` go, and all of them where they don't go on from it.
-    pub(super) fn rest_on(&mut self, snap: &Snap, purged: u64) {
+    /// Purges the entries up to `purged`, or all of them if the log conflicts with the snapshot.
+    pub(super) fn compact(&mut self, snap: &Snap, purged: u64) {
         if self.term_at(snap.index) != Some(snap.term) {
             self.entries.clear();
             self.base = (snap.index, snap.term);

@@ -1,92 +1,93 @@
-//! Elections: first the question whether anybody hears a leader, then votes, each on disk before it is told.
+//! Elections with pre-vote. A vote is durable before it is sent.
 //!
-//! Invariant: a replica votes once a term, and for nobody within a lease of hearing a leader, of leading, or of its own start,
-//! unless the leader itself handed over.
+//! Invariant: a replica votes once per term. It grants no vote within a leader lease of its last leader contact, its own
+//! leadership or its start, unless the leader requested the transfer.
 
 use std::collections::BTreeSet;
 
 use leasehold_model::{BootTime, Nanos};
 
-use super::replica::{Leading, Out, Replica, Role};
-use super::{BEAT, LEASE, Speech};
-use crate::chance::Chance;
+use super::replica::{Effects, Leading, Replica, Role};
+use super::{HEARTBEAT, LEASE, RaftMessage};
 use crate::disk::Write;
+use crate::rng::Rng;
 
-/// Who hears no leader for so long, and up to twice as long, stands.
-const PATIENCE: Nanos = Nanos::from_millis(400);
+/// The actual timeout is random, between this and twice this.
+const ELECTION_TIMEOUT: Nanos = Nanos::from_millis(400);
 
 impl Replica {
     /// Time passes.
-    pub(crate) fn tick(&mut self, now: BootTime, chance: &mut Chance) -> Out {
-        let mut out = Out::default();
+    pub(crate) fn tick(&mut self, now: BootTime, rng: &mut Rng) -> Effects {
+        let mut out = Effects::default();
         if let Role::Leader(leading) = &mut self.role {
-            if leading.beat_at <= now {
-                leading.beat_at = BootTime(now.0 + BEAT.0);
-                self.tell_all(now, &mut out);
+            if leading.heartbeat_at <= now {
+                leading.heartbeat_at = BootTime(now.0 + HEARTBEAT.0);
+                self.replicate(now, &mut out);
             }
-        } else if self.stands_at <= now {
-            self.stand(true, false, now, chance, &mut out);
+        } else if self.election_at <= now {
+            self.campaign(true, false, now, rng, &mut out);
         }
         out
     }
 
-    /// Lets `to` lead, if it has all entries: steps down and says so.
-    pub(crate) fn hand_over(&mut self, to: usize) -> Out {
-        let mut out = Out::default();
+    /// Transfers leadership to `to`, if that replica has all entries.
+    pub(crate) fn hand_over(&mut self, to: usize) -> Effects {
+        let mut out = Effects::default();
         let Role::Leader(leading) = &self.role else { return out };
         if to != self.me && leading.matched.get(&to) == Some(&self.log.last().0) {
-            out.said.push((to, Speech::HandOver { term: self.log.term }));
+            out.messages.push((to, RaftMessage::HandOver { term: self.log.term }));
             self.role = Role::Follower { leader: None };
         }
         out
     }
 
-    pub(super) fn put_off(&mut self, now: BootTime, chance: &mut Chance) {
-        self.stands_at = BootTime(now.0 + chance.within(PATIENCE.0, 2 * PATIENCE.0));
+    pub(super) fn reset_election_timer(&mut self, now: BootTime, rng: &mut Rng) {
+        self.election_at = BootTime(now.0 + rng.within(ELECTION_TIMEOUT.0, 2 * ELECTION_TIMEOUT.0));
     }
 
-    pub(super) fn stand(
+    pub(super) fn campaign(
         &mut self,
         pre: bool,
-        handed: bool,
+        is_transfer: bool,
         now: BootTime,
-        chance: &mut Chance,
-        out: &mut Out,
+        rng: &mut Rng,
+        out: &mut Effects,
     ) {
-        self.put_off(now, chance);
+        self.reset_election_timer(now, rng);
         let last = self.log.last();
         let term = self.log.term + 1;
         self.role = Role::Candidate { pre, votes: BTreeSet::from([self.me]) };
-        let asks = self.others().into_iter();
-        let asks: Vec<_> = asks.map(|peer| (peer, Speech::AskVote { term, last, pre, handed })).collect();
+        let requests = self.others().into_iter();
+        let requests: Vec<_> =
+            requests.map(|peer| (peer, RaftMessage::RequestVote { term, last, pre, is_transfer })).collect();
         if pre {
-            out.said.extend(asks);
+            out.messages.extend(requests);
             return;
         }
         (self.log.term, self.log.voted) = (term, Some(self.me));
-        Self::write(Write::Vote { term, voted: Some(self.me) }, asks, out);
+        Self::write(Write::Vote { term, voted: Some(self.me) }, requests, out);
     }
 
-    pub(super) fn asked_for_vote(
+    pub(super) fn handle_vote_request(
         &mut self,
         from: usize,
-        (term, pre, handed): (u64, bool, bool),
+        (term, pre, is_transfer): (u64, bool, bool),
         last: (u64, u64),
         now: BootTime,
-        chance: &mut Chance,
-        out: &mut Out,
+        rng: &mut Rng,
+        out: &mut Effects,
     ) {
-        let promised = self.heard.is_some_and(|heard| now.since(heard) < LEASE)
-            || now.since(self.born) < LEASE
+        let promised = self.last_contact.is_some_and(|last_contact| now.since(last_contact) < LEASE)
+            || now.since(self.started) < LEASE
             || self.holds_lease(now);
         let (own_index, own_term) = self.log.last();
         let is_behind = (last.1, last.0) < (own_term, own_index);
-        if (promised && !handed) || term < self.log.term || (pre && term == self.log.term) {
+        if (promised && !is_transfer) || term < self.log.term || (pre && term == self.log.term) {
             return;
         }
         if pre {
             if !is_behind {
-                out.said.push((from, Speech::Vote { term, pre }));
+                out.messages.push((from, RaftMessage::Vote { term, pre }));
             }
             return;
         }
@@ -97,11 +98,22 @@ impl Replica {
             return;
         }
         self.log.voted = Some(from);
-        self.put_off(now, chance);
-        Self::write(Write::Vote { term, voted: Some(from) }, vec![(from, Speech::Vote { term, pre })], out);
+        self.reset_election_timer(now, rng);
+        Self::write(
+            Write::Vote { term, voted: Some(from) },
+            vec![(from, RaftMessage::Vote { term, pre })],
+            out,
+        );
     }
 
-    pub(super) fn got_vote(&mut self, from: usize, term: u64, pre: bool, now: BootTime, out: &mut Out) {
+    pub(super) fn handle_vote(
+        &mut self,
+        from: usize,
+        term: u64,
+        pre: bool,
+        now: BootTime,
+        out: &mut Effects,
+    ) {
         let (majority, own) = (self.majority(), self.log.term);
         let Role::Candidate { pre: asking, votes } = &mut self.role else { return };
         if *asking != pre || term != own + u64::from(pre) {
@@ -112,33 +124,34 @@ impl Replica {
             return;
         }
         if pre {
-            // Its own clock said long ago that nobody is heard.
-            self.stand_for_real(now, out);
+            // The pre-vote succeeded.
+            self.request_votes(now, out);
         } else {
             self.lead(now, out);
         }
     }
 
-    fn stand_for_real(&mut self, now: BootTime, out: &mut Out) {
+    fn request_votes(&mut self, now: BootTime, out: &mut Effects) {
         let (term, last) = (self.log.term + 1, self.log.last());
-        self.stands_at = BootTime(self.stands_at.0.max(now.0 + PATIENCE.0));
+        self.election_at = BootTime(self.election_at.0.max(now.0 + ELECTION_TIMEOUT.0));
         self.role = Role::Candidate { pre: false, votes: BTreeSet::from([self.me]) };
         (self.log.term, self.log.voted) = (term, Some(self.me));
-        let asks = self.others().into_iter();
-        let asks = asks.map(|peer| (peer, Speech::AskVote { term, last, pre: false, handed: false }));
-        Self::write(Write::Vote { term, voted: Some(self.me) }, asks.collect(), out);
+        let requests = self.others().into_iter();
+        let requests = requests
+            .map(|peer| (peer, RaftMessage::RequestVote { term, last, pre: false, is_transfer: false }));
+        Self::write(Write::Vote { term, voted: Some(self.me) }, requests.collect(), out);
     }
 
-    fn lead(&mut self, now: BootTime, out: &mut Out) {
+    fn lead(&mut self, now: BootTime, out: &mut Effects) {
         let next = self.log.last().0 + 1;
         let others = self.others();
         self.role = Role::Leader(Leading {
             begin: next,
             next: others.iter().map(|&peer| (peer, next)).collect(),
             matched: others.iter().map(|&peer| (peer, 0)).collect(),
-            heard: std::collections::BTreeMap::new(),
+            last_contact: std::collections::BTreeMap::new(),
             installing: std::collections::BTreeMap::new(),
-            beat_at: BootTime(now.0 + BEAT.0),
+            heartbeat_at: BootTime(now.0 + HEARTBEAT.0),
         });
         self.begin_term(now, out);
     }

@@ -1,8 +1,8 @@
-//! An ordered log for a group of replicas: terms, elections, leader leases, snapshots. It stands in for Raft, whose part in
-//! the product it plays: what is committed stays, in one order, and whoever proposed may never hear of it.
+//! A model of Raft, with terms, elections, leader leases and snapshots. As in the product, committed entries are durable and
+//! ordered, and a proposer may never learn the outcome.
 //!
-//! Invariant: an entry counts as committed when a majority has it on disk, in the leader's own term. A leader answers from
-//! its own state only while a majority has promised not to elect another, by their clocks and its own.
+//! Invariant: an entry of the leader's term is committed when a majority has it on disk. A leader serves reads only under
+//! its lease.
 
 mod durable;
 mod election;
@@ -14,34 +14,32 @@ use std::rc::Rc;
 use leasehold_model::{BootTime, Nanos, Stamp};
 
 pub(crate) use durable::Durable;
-pub(crate) use replica::{Out, Replica};
+pub(crate) use replica::{Effects, Replica};
 
 use crate::clocks::Time;
 
-/// How long whoever heard a leader elects no other; a leader counts it shorter.
+/// How long after leader contact a replica refuses to vote. The leader assumes slightly less.
 pub(crate) const LEASE: Nanos = Nanos::from_millis(300);
-/// A leader is heard so often.
-pub(crate) const BEAT: Nanos = Nanos::from_millis(100);
+pub(crate) const HEARTBEAT: Nanos = Nanos::from_millis(100);
 
 /// One entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
-    /// Its place.
     pub(crate) index: u64,
     /// In which term it was proposed.
     pub(crate) term: u64,
-    /// The leader's stamp.
+    /// The leader's timestamp.
     pub(crate) stamp: Stamp,
     /// What is applied.
     pub(crate) body: Body,
-    /// When it was proposed, in true time, by which node, in which of its lives: for meters, and nobody else.
+    /// The true time, node and incarnation of the proposal. Only the checker and latency measurements use it.
     pub(crate) proposed: (Time, usize, u64),
 }
 
 /// What an entry carries.
 #[derive(Clone, Debug)]
 pub(crate) enum Body {
-    /// A leader begins.
+    /// The no-op entry that starts a term.
     Begin,
     /// For a shard.
     Shard(std::sync::Arc<leasehold_shard::Entry>),
@@ -71,32 +69,32 @@ pub(crate) enum Content {
     Control(leasehold_control::Snapshot, leasehold_control::refill::Refills),
 }
 
-/// What replicas of a group say to each other.
+/// A message between the replicas of a group.
 #[derive(Clone, Debug)]
-pub(crate) enum Speech {
+pub(crate) enum RaftMessage {
     /// Asks for a vote, or whether it would be given (`pre`).
-    AskVote {
+    RequestVote {
         /// The term that the vote is for.
         term: u64,
-        /// Place and term of the asker's last entry.
+        /// Index and term of the candidate's last entry.
         last: (u64, u64),
-        /// Only a question.
+        /// Whether this is a pre-vote.
         pre: bool,
-        /// The leader itself wants the asker to follow it.
-        handed: bool,
+        /// Whether the leader requested this election.
+        is_transfer: bool,
     },
     /// A vote given.
     Vote {
         /// For which term.
         term: u64,
-        /// Only an answer to a question.
+        /// Whether this is a pre-vote.
         pre: bool,
     },
-    /// Entries, or only a beat.
+    /// Entries, or a heartbeat if there are none.
     Append {
         /// The leader's term.
         term: u64,
-        /// Place and term of the entry before.
+        /// Index and term of the entry before.
         before: (u64, u64),
         /// What follows.
         entries: Vec<Rc<Entry>>,
@@ -109,11 +107,11 @@ pub(crate) enum Speech {
     Appended {
         /// The follower's term.
         term: u64,
-        /// Whether it fitted; if not, what to go back to.
-        fits: bool,
+        /// Whether the previous entry matched. If not, `matched` is where to retry from.
+        success: bool,
         /// Up to where the follower has the leader's entries on disk.
         matched: u64,
-        /// As it came.
+        /// Echoed from the request.
         sent: BootTime,
     },
     /// A snapshot, for one that lags too far behind.

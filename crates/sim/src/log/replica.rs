@@ -6,18 +6,18 @@ use std::rc::Rc;
 use leasehold_model::BootTime;
 use leasehold_model::planted::{self, Bug};
 
-use super::{Durable, Entry, LEASE, Snap, Speech};
-use crate::chance::Chance;
-use crate::disk::{Then, Write};
+use super::{Durable, Entry, LEASE, RaftMessage, Snap};
+use crate::disk::{AfterSync, Write};
+use crate::rng::Rng;
 
-/// What a replica wants done. The order of what is said is kept.
+/// The effects of one step. Messages keep their order.
 #[derive(Debug, Default)]
-pub(crate) struct Out {
-    /// To be said at once.
-    pub(crate) said: Vec<(usize, Speech)>,
-    /// To be written, each with what is said after it.
-    pub(crate) writes: Vec<(Write, Then)>,
-    /// A snapshot came: the machine starts from it.
+pub(crate) struct Effects {
+    /// Messages to send at once.
+    pub(crate) messages: Vec<(usize, RaftMessage)>,
+    /// Writes, each with the messages to send once it is durable.
+    pub(crate) writes: Vec<(Write, AfterSync)>,
+    /// A received snapshot, from which to restore the state machine.
     pub(crate) restored: Option<Rc<Snap>>,
 }
 
@@ -35,10 +35,10 @@ pub(super) struct Leading {
     pub(super) begin: u64,
     pub(super) next: BTreeMap<usize, u64>,
     pub(super) matched: BTreeMap<usize, u64>,
-    /// When the last append that was answered left.
-    pub(super) heard: BTreeMap<usize, BootTime>,
+    /// When the last acknowledged append was sent.
+    pub(super) last_contact: BTreeMap<usize, BootTime>,
     pub(super) installing: BTreeMap<usize, BootTime>,
-    pub(super) beat_at: BootTime,
+    pub(super) heartbeat_at: BootTime,
 }
 
 /// See the module.
@@ -52,9 +52,9 @@ pub(crate) struct Replica {
     pub(super) commit: u64,
     pub(super) applied: u64,
     pub(super) role: Role,
-    pub(super) heard: Option<BootTime>,
-    pub(super) stands_at: BootTime,
-    pub(super) born: BootTime,
+    pub(super) last_contact: Option<BootTime>,
+    pub(super) election_at: BootTime,
+    pub(super) started: BootTime,
     /// No room on disk.
     pub(crate) full: bool,
 }
@@ -62,13 +62,7 @@ pub(crate) struct Replica {
 impl Replica {
     /// Starts from what is on disk. `peers` are all replicas, this one among them.
     #[must_use]
-    pub(crate) fn new(
-        me: usize,
-        peers: Vec<usize>,
-        log: Durable,
-        now: BootTime,
-        chance: &mut Chance,
-    ) -> Self {
+    pub(crate) fn new(me: usize, peers: Vec<usize>, log: Durable, now: BootTime, rng: &mut Rng) -> Self {
         let start = log.snap.as_ref().map_or(0, |snap| snap.index);
         let mut replica = Self {
             me,
@@ -78,12 +72,12 @@ impl Replica {
             commit: start,
             applied: start,
             role: Role::Follower { leader: None },
-            heard: None,
-            stands_at: now,
-            born: now,
+            last_contact: None,
+            election_at: now,
+            started: now,
             full: false,
         };
-        replica.put_off(now, chance);
+        replica.reset_election_timer(now, rng);
         replica
     }
 
@@ -105,7 +99,7 @@ impl Replica {
         self.log.entries.len()
     }
 
-    /// Whom it takes for the leader.
+    /// The leader, if it knows one.
     #[must_use]
     pub(crate) const fn leader(&self) -> Option<usize> {
         match self.role {
@@ -131,9 +125,9 @@ impl Replica {
     #[must_use]
     pub(crate) fn holds_lease(&self, now: BootTime) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
-        let mut heard: Vec<BootTime> = leading.heard.values().copied().chain([now]).collect();
-        heard.sort_unstable();
-        let Some(&since) = heard.iter().rev().nth(self.majority() - 1) else { return false };
+        let mut last_contact: Vec<BootTime> = leading.last_contact.values().copied().chain([now]).collect();
+        last_contact.sort_unstable();
+        let Some(&since) = last_contact.iter().rev().nth(self.majority() - 1) else { return false };
         let shorter = LEASE.0 - LEASE.0 / 1_000 * 4;
         self.serves() && now.since(since).0 < shorter
     }
@@ -145,56 +139,63 @@ impl Replica {
         Some(Rc::clone(entry))
     }
 
-    /// The machine's state as of what is applied was taken: it and the entries that followers may lack go on from it.
-    pub(crate) fn rest_on(&mut self, snap: Rc<Snap>, kept: u64) -> Out {
+    /// Stores a snapshot, and purges all but `kept` of the entries that it covers.
+    pub(crate) fn compact(&mut self, snap: Rc<Snap>, kept: u64) -> Effects {
         let purged = snap.index.saturating_sub(kept);
-        self.log.rest_on(&snap, purged);
+        self.log.compact(&snap, purged);
         self.log.snap = Some(Rc::clone(&snap));
-        let mut out = Out::default();
+        let mut out = Effects::default();
         out.writes.push((Write::Snapshot { snap, purged }, Vec::new()));
         out
     }
 
-    /// Term of the entry that would be applied next, for snapshots.
+    /// The term of the last applied entry.
     #[must_use]
     pub(crate) fn applied_term(&self) -> u64 {
         self.log.term_at(self.applied).unwrap_or(0)
     }
 
-    /// Something is said by a replica, this one too.
-    pub(crate) fn handle(&mut self, from: usize, speech: Speech, now: BootTime, chance: &mut Chance) -> Out {
-        let mut out = Out::default();
-        match speech {
-            Speech::AskVote { term, last, pre, handed } => {
-                self.asked_for_vote(from, (term, pre, handed), last, now, chance, &mut out);
+    /// Handles a message from any replica, including this one.
+    pub(crate) fn handle(
+        &mut self,
+        from: usize,
+        raft_message: RaftMessage,
+        now: BootTime,
+        rng: &mut Rng,
+    ) -> Effects {
+        let mut out = Effects::default();
+        match raft_message {
+            RaftMessage::RequestVote { term, last, pre, is_transfer } => {
+                self.handle_vote_request(from, (term, pre, is_transfer), last, now, rng, &mut out);
             }
-            Speech::Vote { term, pre } => self.got_vote(from, term, pre, now, &mut out),
-            Speech::Append { term, before, entries, commit, sent } => {
-                if self.follow(from, term, now, chance, &mut out) {
+            RaftMessage::Vote { term, pre } => self.handle_vote(from, term, pre, now, &mut out),
+            RaftMessage::Append { term, before, entries, commit, sent } => {
+                if self.follow(from, term, now, rng, &mut out) {
                     self.append(from, before, entries, commit, sent, &mut out);
                 } else {
-                    let refusal = Speech::Appended { term: self.log.term, fits: false, matched: 0, sent };
-                    out.said.push((from, refusal));
+                    let refusal =
+                        RaftMessage::Appended { term: self.log.term, success: false, matched: 0, sent };
+                    out.messages.push((from, refusal));
                 }
             }
-            Speech::Appended { term, fits, matched, sent } => {
+            RaftMessage::Appended { term, success, matched, sent } => {
                 if term > self.log.term {
                     self.step_down(term, &mut out);
                 } else if term == self.log.term {
-                    self.appended(from, fits, matched, sent, now, &mut out);
+                    self.appended(from, success, matched, sent, now, &mut out);
                 }
             }
-            Speech::Install { term, snap, sent } => {
-                if self.follow(from, term, now, chance, &mut out) {
+            RaftMessage::Install { term, snap, sent } => {
+                if self.follow(from, term, now, rng, &mut out) {
                     self.install(from, snap, sent, &mut out);
                 }
             }
-            Speech::HandOver { term } => {
+            RaftMessage::HandOver { term } => {
                 if term == self.log.term && !self.is_leader() {
-                    self.stand(false, true, now, chance, &mut out);
+                    self.campaign(false, true, now, rng, &mut out);
                 }
             }
-            Speech::Synced { index, term } => {
+            RaftMessage::Synced { index, term } => {
                 if self.log.term_at(index) == Some(term) {
                     self.synced = self.synced.max(index);
                     self.advance(&mut out, now);
@@ -212,21 +213,21 @@ impl Replica {
         self.peers.iter().copied().filter(|&peer| peer != self.me).collect()
     }
 
-    /// Writes, and says something once that is on disk.
-    pub(super) fn write(write: Write, then: Then, out: &mut Out) {
+    /// Queues a write, with the messages to send once it is durable.
+    pub(super) fn write(write: Write, then: AfterSync, out: &mut Effects) {
         let bug = match write {
             Write::Vote { .. } => Bug::VoteNotSynced,
             Write::Append(_) | Write::Snapshot { .. } => Bug::AckBeforeSync,
         };
         if planted::is(bug) {
-            out.said.extend(then);
+            out.messages.extend(then);
             out.writes.push((write, Vec::new()));
         } else {
             out.writes.push((write, then));
         }
     }
 
-    pub(super) fn step_down(&mut self, term: u64, out: &mut Out) {
+    pub(super) fn step_down(&mut self, term: u64, out: &mut Effects) {
         self.role = Role::Follower { leader: None };
         if term > self.log.term {
             (self.log.term, self.log.voted) = (term, None);

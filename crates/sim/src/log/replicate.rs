@@ -1,16 +1,16 @@
-//! Entries from a leader to its followers, and what that makes of them: on a majority's disks they are committed.
+//! Log replication: appends, snapshot installs and the commit index.
 
 use std::rc::Rc;
 
 use leasehold_model::{BootTime, Stamp};
 
-use super::replica::{Out, Replica, Role};
-use super::{BEAT, Body, Entry, Snap, Speech};
-use crate::chance::Chance;
+use super::replica::{Effects, Replica, Role};
+use super::{Body, Entry, HEARTBEAT, RaftMessage, Snap};
 use crate::clocks::Time;
 use crate::disk::Write;
+use crate::rng::Rng;
 
-/// Entries of one message; what is beyond goes with the next.
+/// The most entries in one message.
 const ENTRIES_MAX: usize = 64;
 
 impl Replica {
@@ -21,7 +21,7 @@ impl Replica {
         stamp: Stamp,
         proposed: (Time, usize, u64),
         now: BootTime,
-        out: &mut Out,
+        out: &mut Effects,
     ) -> Option<u64> {
         if !self.is_leader() || self.full {
             return None;
@@ -29,35 +29,35 @@ impl Replica {
         let (index, term) = (self.log.last().0 + 1, self.log.term);
         let entry = Rc::new(Entry { index, term, stamp, body, proposed });
         self.log.append(std::slice::from_ref(&entry));
-        let synced = Speech::Synced { index, term };
+        let synced = RaftMessage::Synced { index, term };
         Self::write(Write::Append(vec![entry]), vec![(self.me, synced)], out);
-        self.tell_all(now, out);
+        self.replicate(now, out);
         Some(index)
     }
 
-    pub(super) fn begin_term(&mut self, now: BootTime, out: &mut Out) {
-        // Moves no time: who stamps it knows no line yet.
+    pub(super) fn begin_term(&mut self, now: BootTime, out: &mut Effects) {
+        // The timestamp is zero, because the new leader has no shard clock yet.
         let full = std::mem::take(&mut self.full);
         self.propose(Body::Begin, Stamp::ZERO, (0, self.me, 0), now, out);
         self.full = full;
     }
 
-    pub(super) fn tell_all(&mut self, now: BootTime, out: &mut Out) {
+    pub(super) fn replicate(&mut self, now: BootTime, out: &mut Effects) {
         for peer in self.others() {
-            self.tell(peer, now, out);
+            self.replicate_to(peer, now, out);
         }
     }
 
-    fn tell(&mut self, peer: usize, now: BootTime, out: &mut Out) {
+    fn replicate_to(&mut self, peer: usize, now: BootTime, out: &mut Effects) {
         let (term, commit) = (self.log.term, self.commit);
         let Role::Leader(leading) = &mut self.role else { return };
         let next = leading.next.get(&peer).copied().unwrap_or(1);
         let before = next - 1;
         let Some(before_term) = self.log.term_at(before) else {
-            let due = leading.installing.get(&peer).is_none_or(|sent| now.since(*sent).0 >= 3 * BEAT.0);
+            let due = leading.installing.get(&peer).is_none_or(|sent| now.since(*sent).0 >= 3 * HEARTBEAT.0);
             if let Some(snap) = self.log.snap.clone().filter(|_| due) {
                 leading.installing.insert(peer, now);
-                out.said.push((peer, Speech::Install { term, snap, sent: now }));
+                out.messages.push((peer, RaftMessage::Install { term, snap, sent: now }));
             }
             return;
         };
@@ -67,7 +67,7 @@ impl Replica {
             leading.next.insert(peer, last.index + 1);
         }
         let before = (before, before_term);
-        out.said.push((peer, Speech::Append { term, before, entries, commit, sent: now }));
+        out.messages.push((peer, RaftMessage::Append { term, before, entries, commit, sent: now }));
     }
 
     /// Whether `from` leads this replica now.
@@ -76,8 +76,8 @@ impl Replica {
         from: usize,
         term: u64,
         now: BootTime,
-        chance: &mut Chance,
-        out: &mut Out,
+        rng: &mut Rng,
+        out: &mut Effects,
     ) -> bool {
         if term < self.log.term {
             return false;
@@ -86,8 +86,8 @@ impl Replica {
             self.step_down(term, out);
         }
         self.role = Role::Follower { leader: Some(from) };
-        self.heard = Some(now);
-        self.put_off(now, chance);
+        self.last_contact = Some(now);
+        self.reset_election_timer(now, rng);
         true
     }
 
@@ -98,14 +98,14 @@ impl Replica {
         mut entries: Vec<Rc<Entry>>,
         commit: u64,
         sent: BootTime,
-        out: &mut Out,
+        out: &mut Effects,
     ) {
         let term = self.log.term;
         let (base, _) = self.log.base;
         let known = before.0 < base || self.log.term_at(before.0) == Some(before.1);
         if !known {
             let matched = self.log.last().0.min(before.0.saturating_sub(1));
-            out.said.push((from, Speech::Appended { term, fits: false, matched, sent }));
+            out.messages.push((from, RaftMessage::Appended { term, success: false, matched, sent }));
             return;
         }
         let end = entries.last().map_or(before.0, |entry| entry.index);
@@ -118,31 +118,31 @@ impl Replica {
             self.log.append(&entries);
             let last = (end, self.log.term_at(end).unwrap_or(term));
             let then = vec![
-                (self.me, Speech::Synced { index: last.0, term: last.1 }),
-                (from, Speech::Appended { term, fits: true, matched: end, sent }),
+                (self.me, RaftMessage::Synced { index: last.0, term: last.1 }),
+                (from, RaftMessage::Appended { term, success: true, matched: end, sent }),
             ];
             Self::write(Write::Append(entries), then, out);
         }
         self.commit = self.commit.max(commit.min(end));
         let matched = end.min(self.synced);
-        out.said.push((from, Speech::Appended { term, fits: true, matched, sent }));
+        out.messages.push((from, RaftMessage::Appended { term, success: true, matched, sent }));
     }
 
     pub(super) fn appended(
         &mut self,
         from: usize,
-        fits: bool,
+        success: bool,
         matched: u64,
         sent: BootTime,
         now: BootTime,
-        out: &mut Out,
+        out: &mut Effects,
     ) {
         let Role::Leader(leading) = &mut self.role else { return };
-        let heard = leading.heard.entry(from).or_insert(sent);
-        *heard = (*heard).max(sent);
-        if !fits {
+        let last_contact = leading.last_contact.entry(from).or_insert(sent);
+        *last_contact = (*last_contact).max(sent);
+        if !success {
             leading.next.insert(from, matched + 1);
-            self.tell(from, now, out);
+            self.replicate_to(from, now, out);
             return;
         }
         let known = leading.matched.entry(from).or_default();
@@ -152,34 +152,34 @@ impl Replica {
         self.advance(out, now);
     }
 
-    /// Counts again what is committed; tells the others at once, so that they apply soon.
-    pub(super) fn advance(&mut self, out: &mut Out, now: BootTime) {
+    /// Advances the commit index, and sends it to the followers at once.
+    pub(super) fn advance(&mut self, out: &mut Effects, now: BootTime) {
         let Role::Leader(leading) = &self.role else { return };
-        let mut places: Vec<u64> = leading.matched.values().copied().chain([self.synced]).collect();
-        places.sort_unstable();
-        let place = places[places.len() - self.majority()];
-        if place > self.commit && self.log.term_at(place) == Some(self.log.term) {
-            self.commit = place;
-            self.tell_all(now, out);
+        let mut indices: Vec<u64> = leading.matched.values().copied().chain([self.synced]).collect();
+        indices.sort_unstable();
+        let index = indices[indices.len() - self.majority()];
+        if index > self.commit && self.log.term_at(index) == Some(self.log.term) {
+            self.commit = index;
+            self.replicate(now, out);
         }
     }
 
-    pub(super) fn install(&mut self, from: usize, snap: Rc<Snap>, sent: BootTime, out: &mut Out) {
+    pub(super) fn install(&mut self, from: usize, snap: Rc<Snap>, sent: BootTime, out: &mut Effects) {
         let (term, matched) = (self.log.term, snap.index);
         if snap.index <= self.commit {
             let matched = matched.min(self.synced);
-            out.said.push((from, Speech::Appended { term, fits: true, matched, sent }));
+            out.messages.push((from, RaftMessage::Appended { term, success: true, matched, sent }));
             return;
         }
-        self.log.rest_on(&snap, snap.index);
+        self.log.compact(&snap, snap.index);
         self.log.snap = Some(Rc::clone(&snap));
         (self.commit, self.applied) = (snap.index, snap.index);
         if self.log.entries.is_empty() {
             self.synced = 0;
         }
         let then = vec![
-            (self.me, Speech::Synced { index: snap.index, term: snap.term }),
-            (from, Speech::Appended { term, fits: true, matched, sent }),
+            (self.me, RaftMessage::Synced { index: snap.index, term: snap.term }),
+            (from, RaftMessage::Appended { term, success: true, matched, sent }),
         ];
         Self::write(Write::Snapshot { snap: Rc::clone(&snap), purged: matched }, then, out);
         out.restored = Some(snap);

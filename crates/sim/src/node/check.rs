@@ -8,7 +8,7 @@ use super::Node;
 use super::route::Purpose;
 use crate::clocks::{MILLI, Time};
 use crate::ctx::{Ctx, Message, Verdict};
-use crate::net::Place;
+use crate::net::Endpoint;
 
 /// A check is tried for so long.
 const CHECK_BUDGET: Time = 1_500 * MILLI;
@@ -43,6 +43,6 @@ impl Node {
             Some(Reply::Refused(_)) => Verdict::Full,
             Some(_) | None => Verdict::Unknown,
         };
-        ctx.send(Place::Node(self.id), Place::Client(client), Message::Checked { id, verdict });
+        ctx.send(Endpoint::Node(self.id), Endpoint::Client(client), Message::Checked { id, verdict });
     }
 }

@@ -17,7 +17,7 @@ use leasehold_shard::{Command, LimitSpec, Reply, Transfer};
 
 use super::route::{Purpose, group_index};
 
-/// What a request that was routed came to.
+/// The result of a routed request.
 pub(super) type Finished = (Purpose, Result<Vec<Reply>, Unanswered>);
 
 /// What the node and the router's tasks share.
@@ -179,7 +179,7 @@ impl Host for SimHost {
         self.shared().leaders[group_index(group)].clone()
     }
 
-    /// The node's own leaders are reached by message here, so that the watch sees every answer in one place.
+    /// The node's own leaders are reached by message here, so that the checker sees every answer in one place.
     fn answer_locally(&self, _: ShardId, _: &[LimitSpec], _: &Command) -> Option<Reply> {
         None
     }

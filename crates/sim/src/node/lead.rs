@@ -11,15 +11,14 @@ use leasehold_shard::{Batch, Command, Reply};
 use super::{Node, node_id};
 use crate::clocks::SECOND;
 use crate::ctx::{Ctx, Event, Message};
-use crate::log::{Body, Entry, Out, Replica};
+use crate::log::{Body, Effects, Entry, Replica};
 use crate::machine::{Machine, Replies};
-use crate::net::Place;
+use crate::net::Endpoint;
 use crate::reached::State;
 
 /// One replica and its machine.
 #[derive(Debug)]
-pub(crate) struct Seat {
-    /// The replica.
+pub(crate) struct HostedGroup {
     pub(crate) replica: Replica,
     /// What it applies to.
     pub(crate) machine: Machine,
@@ -38,17 +37,17 @@ struct InFlight {
     caller: Option<Caller>,
 }
 
-/// A node, its message, and the life in which it sent it.
+/// The sending node, with its message id and incarnation.
 pub(crate) type Caller = (usize, (MessageId, u64));
 
-impl Seat {
+impl HostedGroup {
     pub(super) fn new(replica: Replica, machine: Machine, leader: Leader<(Caller, Arc<Batch>)>) -> Self {
         Self { replica, machine, leader, commands: VecDeque::new(), in_flight: None, since_snapshot: 0 }
     }
 }
 
 impl Node {
-    /// Somebody takes this node for a group's leader.
+    /// Handles a request addressed to a group's leader.
     pub(crate) fn serve(
         &mut self,
         group: usize,
@@ -58,17 +57,17 @@ impl Node {
         ctx: &mut Ctx,
     ) {
         let (now, hinted) = (self.boot(ctx), self.hints.get(&group) == Some(&self.id));
-        let Some(seat) = self.seats.get_mut(&group) else {
+        let Some(hosted) = self.hosted_groups.get_mut(&group) else {
             return self.reply(caller, Response::Failed(AttemptError::NotLeader, None), ctx);
         };
-        let term = seat.replica.term();
-        if seat.replica.serves() && ctx.watch.is_deposed(group, term) {
-            ctx.watch.reached.note(State::DeposedAsked);
+        let term = hosted.replica.term();
+        if hosted.replica.serves() && ctx.checker.is_deposed(group, term) {
+            ctx.checker.reached.note(State::DeposedAsked);
         }
-        if !seat.replica.holds_lease(now) {
+        if !hosted.replica.holds_lease(now) {
             let is_planted =
                 planted::is(Bug::FollowerGrants) || (planted::is(Bug::GossipPicksOwner) && hinted);
-            return match (&request, is_planted.then(|| granted_alone(seat, &request)).flatten()) {
+            return match (&request, is_planted.then(|| granted_alone(hosted, &request)).flatten()) {
                 (Request::Commands(batch), Some(replies)) => {
                     self.finish(group, (caller, Arc::clone(batch)), Ok(replies), ctx)
                 }
@@ -76,11 +75,11 @@ impl Node {
             };
         }
         match request {
-            Request::Control(command) => seat.commands.push_back((caller, command)),
+            Request::Control(command) => hosted.commands.push_back((caller, command)),
             Request::Preview(preview) => {
                 let reply =
                     self.lead(group, ctx, |leader, replica| leader.preview(replica, &preview.0, &preview.1));
-                ctx.watch.served(group, term, self.id, ctx.now);
+                ctx.checker.served(group, term, self.id, ctx.now);
                 self.reply(caller, Response::Replies(reply.into_iter().collect()), ctx);
             }
             Request::Commands(batch) => {
@@ -91,9 +90,9 @@ impl Node {
                     (submitted, leader.uncommitted().get(before..).unwrap_or_default().to_vec())
                 };
                 let Some((submitted, charges)) = self.lead(group, ctx, submit) else { return };
-                charges.iter().for_each(|charge| ctx.watch.admitted_from_memory(charge, ctx.now));
+                charges.iter().for_each(|charge| ctx.checker.admitted_from_memory(charge, ctx.now));
                 if let Submitted::Done(replies) = submitted {
-                    ctx.watch.served(group, term, self.id, ctx.now);
+                    ctx.checker.served(group, term, self.id, ctx.now);
                     self.finish(group, ticket, replies, ctx);
                 }
             }
@@ -109,29 +108,29 @@ impl Node {
         work: impl FnOnce(&mut Leader<(Caller, Arc<Batch>)>, router::Replica<'_>) -> R,
     ) -> Option<R> {
         let (now, level) = (self.boot(ctx), self.runtime.shared().control.feature_level());
-        let seat = self.seats.get_mut(&group).filter(|seat| seat.replica.holds_lease(now))?;
-        let (term, spans_regions) = (seat.replica.term(), ctx.plan.regions > 1);
-        let at = seat.machine.stamp(term, &self.clocks, ctx.now);
+        let hosted = self.hosted_groups.get_mut(&group).filter(|hosted| hosted.replica.holds_lease(now))?;
+        let (term, spans_regions) = (hosted.replica.term(), ctx.plan.regions > 1);
+        let at = hosted.machine.stamp(term, &self.clocks, ctx.now);
         Some(work(
-            &mut seat.leader,
-            router::Replica { shard: seat.machine.shard()?, term, at, level, spans_regions },
+            &mut hosted.leader,
+            router::Replica { shard: hosted.machine.shard()?, term, at, level, spans_regions },
         ))
     }
 
     /// Proposes the next entry if one is due, and passes on what the leader has produced.
     pub(super) fn pump(&mut self, group: usize, ctx: &mut Ctx) {
         let now = self.boot(ctx);
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        if !seat.replica.holds_lease(now) {
+        let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
+        if !hosted.replica.holds_lease(now) {
             // What is in flight may still be committed.
-            let unknown = seat.in_flight.take().and_then(|in_flight| in_flight.caller);
-            let unsent: Vec<_> = seat.commands.drain(..).collect();
-            seat.leader.failed(AttemptError::Unknown);
-            seat.leader.step_down();
+            let unknown = hosted.in_flight.take().and_then(|in_flight| in_flight.caller);
+            let unsent: Vec<_> = hosted.commands.drain(..).collect();
+            hosted.leader.failed(AttemptError::Unknown);
+            hosted.leader.step_down();
             unknown.into_iter().for_each(|caller| self.fail(group, caller, AttemptError::Unknown, ctx));
             unsent.into_iter().for_each(|(caller, _)| self.fail(group, caller, AttemptError::NotLeader, ctx));
-        } else if seat.in_flight.is_none() && !seat.replica.full {
-            if let Some((caller, command)) = seat.commands.pop_front() {
+        } else if hosted.in_flight.is_none() && !hosted.replica.full {
+            if let Some((caller, command)) = hosted.commands.pop_front() {
                 return self.propose(group, Body::Control((*command).clone()), Some(caller), ctx);
             }
             if let Some(change) = self.refill.due.take_if(|_| group == 0) {
@@ -146,28 +145,34 @@ impl Node {
                 return self.propose(group, Body::Shard(entry), None, ctx);
             }
         }
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        let (finished, notices) = (seat.leader.take_finished(), seat.leader.take_notices());
-        for transfer in seat.leader.take_transfers() {
+        let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
+        let (finished, notices) = (hosted.leader.take_finished(), hosted.leader.take_notices());
+        for transfer in hosted.leader.take_transfers() {
             ctx.at(
                 ctx.now,
-                Event::Transfer { node: self.id, life: self.life, group, transfer: Box::new(transfer) },
+                Event::Transfer {
+                    node: self.id,
+                    incarnation: self.incarnation,
+                    group,
+                    transfer: Box::new(transfer),
+                },
             );
         }
         for notice in notices {
-            (0..ctx.plan.nodes)
-                .for_each(|node| ctx.send(Place::Node(self.id), Place::Node(node), Message::Notice(notice)));
+            (0..ctx.plan.nodes).for_each(|node| {
+                ctx.send(Endpoint::Node(self.id), Endpoint::Node(node), Message::Notice(notice))
+            });
         }
         finished.into_iter().for_each(|(ticket, replies)| self.finish(group, ticket, replies, ctx));
     }
 
-    /// An idle shard forgets.
+    /// Lets an idle shard evict its expired state.
     pub(super) fn tick_shard(&mut self, group: usize, ctx: &mut Ctx) {
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        ctx.watch.look(&seat.machine, seat.replica.entries(), ctx.now);
-        // At the end all replicas come to the same.
+        let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
+        ctx.checker.check_replica(&hosted.machine, hosted.replica.entries(), ctx.now);
+        // Stop before the end, so that the replicas converge.
         if ctx.now + SECOND < ctx.plan.end_at && group > 0 {
-            seat.leader.tick();
+            hosted.leader.tick();
             self.pump(group, ctx);
         }
     }
@@ -182,17 +187,17 @@ impl Node {
     /// An entry was applied here.
     pub(super) fn applied(&mut self, group: usize, entry: &Entry, replies: Replies, ctx: &mut Ctx) {
         let level = self.runtime.shared().control.feature_level();
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        let Some(in_flight) = seat.in_flight.take_if(|in_flight| in_flight.index <= entry.index) else {
+        let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
+        let Some(in_flight) = hosted.in_flight.take_if(|in_flight| in_flight.index <= entry.index) else {
             return;
         };
         if (in_flight.index, in_flight.term) != (entry.index, entry.term) {
-            return seat.leader.failed(AttemptError::Unknown);
+            return hosted.leader.failed(AttemptError::Unknown);
         }
-        ctx.watch.acked(group, entry.index, entry.term);
-        match (replies, seat.machine.shard(), in_flight.caller) {
+        ctx.checker.acked(group, entry.index, entry.term);
+        match (replies, hosted.machine.shard(), in_flight.caller) {
             (Replies::Shard(replies), Some(shard), _) => {
-                seat.leader.applied(
+                hosted.leader.applied(
                     shard,
                     level,
                     replies,
@@ -206,15 +211,15 @@ impl Node {
 
     fn propose(&mut self, group: usize, body: Body, caller: Option<Caller>, ctx: &mut Ctx) {
         let now = self.boot(ctx);
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        let term = seat.replica.term();
-        let stamp = seat.machine.stamp(term, &self.clocks, ctx.now);
-        let mut out = Out::default();
-        match seat.replica.propose(body, stamp, (ctx.now, self.id, self.life), now, &mut out) {
-            Some(index) => seat.in_flight = Some(InFlight { index, term, caller }),
-            None => seat.leader.failed(AttemptError::NotLeader),
+        let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
+        let term = hosted.replica.term();
+        let stamp = hosted.machine.stamp(term, &self.clocks, ctx.now);
+        let mut out = Effects::default();
+        match hosted.replica.propose(body, stamp, (ctx.now, self.id, self.incarnation), now, &mut out) {
+            Some(index) => hosted.in_flight = Some(InFlight { index, term, caller }),
+            None => hosted.leader.failed(AttemptError::NotLeader),
         }
-        self.absorb(group, out, ctx);
+        self.apply_effects(group, out, ctx);
     }
 
     fn finish(
@@ -228,7 +233,7 @@ impl Node {
             Ok(replies) => replies,
             Err(error) => return self.fail(group, caller, error, ctx),
         };
-        let restored = self.seats.get(&group).map_or(0, |seat| seat.machine.restored_at);
+        let restored = self.hosted_groups.get(&group).map_or(0, |hosted| hosted.machine.restored_at);
         for (command, reply) in batch.commands.iter().zip(&replies) {
             let id = match command {
                 Command::Acquire(acquire) => acquire.id,
@@ -236,14 +241,18 @@ impl Node {
                 Command::Refund(refund) => Some(refund.id),
                 Command::Reset(_) => None,
             };
-            id.into_iter().for_each(|id| ctx.watch.telling((group, self.id), id, reply, restored, ctx.now));
+            id.into_iter()
+                .for_each(|id| ctx.checker.replying((group, self.id), id, reply, restored, ctx.now));
         }
         self.reply(caller, Response::Replies(replies), ctx);
     }
 
     fn fail(&self, group: usize, caller: Caller, error: AttemptError, ctx: &mut Ctx) {
-        let leader =
-            self.seats.get(&group).and_then(|seat| seat.replica.leader()).filter(|leader| *leader != self.id);
+        let leader = self
+            .hosted_groups
+            .get(&group)
+            .and_then(|hosted| hosted.replica.leader())
+            .filter(|leader| *leader != self.id);
         self.reply(caller, Response::Failed(error, leader.map(node_id)), ctx);
     }
 
@@ -252,9 +261,9 @@ impl Node {
     }
 }
 
-/// What a replica would say that asks nobody: the bug, where it is planted.
-fn granted_alone(seat: &Seat, request: &Request) -> Option<Vec<Reply>> {
-    let (Request::Commands(batch), shard) = (request, seat.machine.shard()?) else { return None };
+/// Planted bug: answers from the local state without being the leader.
+fn granted_alone(hosted: &HostedGroup, request: &Request) -> Option<Vec<Reply>> {
+    let (Request::Commands(batch), shard) = (request, hosted.machine.shard()?) else { return None };
     let preview = |command: &Command| {
         let Command::Acquire(acquire) = command else { return None };
         Some(shard.preview(&batch.limits, acquire, shard.last()))

@@ -1,11 +1,11 @@
-//! A node: its replicas, what it asks of leaders for others, and what it lends to edges of its region.
+//! A simulated node: its replicas, its router, and its broker for the region's sidecars.
 //!
-//! Invariant: a life ends with everything that wasn't on disk. What comes for an earlier life finds nobody.
+//! Invariant: a crash loses everything that is not on disk. Events for an earlier incarnation are ignored.
 
-mod ask;
 mod check;
 mod host;
 mod lead;
+mod lease;
 mod notice;
 mod refill;
 mod route;
@@ -20,7 +20,7 @@ use leasehold_router::{Leader, MessageId};
 use leasehold_shard::LimitSpec;
 
 use host::Runtime;
-pub(crate) use lead::Seat;
+pub(crate) use lead::HostedGroup;
 use refill::Refill;
 use route::Purpose;
 pub(crate) use route::node_id;
@@ -28,37 +28,34 @@ pub(crate) use route::node_id;
 use crate::clocks::{Clocks, MILLI, Time};
 use crate::ctx::{Ctx, Event, Message, Rules};
 use crate::disk::Disk;
-use crate::holder::{Holder, Wants};
+use crate::holder::{Holder, Output};
 use crate::invariants::Applied;
-use crate::log::{BEAT, Content, Out, Replica};
+use crate::log::{Content, Effects, HEARTBEAT, Replica};
 use crate::machine::Machine;
-use crate::net::Place;
+use crate::net::Endpoint;
 use crate::plan::{FLOODED, Plan, TENANT};
 use crate::reached::State;
 
-/// A node's replicas look at their clocks so often.
 const TICK: Time = 25 * MILLI;
-/// A sync takes so long at least.
+/// The minimum duration of a sync.
 const SYNC: Time = MILLI;
 /// Entries that followers may lack without needing a snapshot.
-const KEPT: u64 = 20;
+const KEPT_ENTRIES: u64 = 20;
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Node {
-    /// Which.
     pub(crate) id: usize,
-    /// Counted up at each start.
-    pub(crate) life: u64,
+    /// Incremented at each start.
+    pub(crate) incarnation: u64,
     /// Whether its process runs.
     pub(crate) up: bool,
     /// Its machine's clocks.
     pub(crate) clocks: Clocks,
-    /// Its disk.
     pub(crate) disk: Disk,
     /// Its replicas, by group.
-    pub(crate) seats: BTreeMap<usize, Seat>,
-    /// Who holds which group.
+    pub(crate) hosted_groups: BTreeMap<usize, HostedGroup>,
+    /// The nodes that replicate each group.
     groups: Rc<Vec<Vec<usize>>>,
     runtime: Runtime,
     /// When the router's timer fires.
@@ -68,27 +65,27 @@ pub(crate) struct Node {
     /// Lease requests in progress.
     leasing: BTreeSet<Purpose>,
     broker: Holder,
-    /// The edges that have sent it lease requests.
+    /// The sidecars that have sent it lease requests.
     edges: BTreeMap<EdgeId, usize>,
-    /// The rules that it goes by.
+    /// Its active rules.
     pub(crate) rules: Rules,
-    /// Whom it heard to lead each group: hints.
+    /// The last known leader of each group.
     hints: BTreeMap<usize, usize>,
     refill: Refill,
     ticks: u64,
 }
 
 impl Node {
-    /// A node of groups; it runs once it is started.
+    /// The node is down until [`Self::start`].
     #[must_use]
     pub(crate) fn new(id: usize, groups: Rc<Vec<Vec<usize>>>, clocks: Clocks) -> Self {
         Self {
             id,
-            life: 0,
+            incarnation: 0,
             up: false,
             clocks,
             disk: Disk::default(),
-            seats: BTreeMap::new(),
+            hosted_groups: BTreeMap::new(),
             groups,
             runtime: Runtime::new(node_id(id), Nanos::ZERO, 0),
             router_due: None,
@@ -105,13 +102,13 @@ impl Node {
 
     /// Starts from what is on its disk.
     pub(crate) fn start(&mut self, ctx: &mut Ctx) {
-        self.life += 1;
+        self.incarnation += 1;
         self.up = true;
         let now = self.boot(ctx);
-        self.broker = Holder::new(ctx.chance.session(), Settings::default(), Some(self.id));
+        self.broker = Holder::new(ctx.rng.session(), Settings::default(), Some(self.id));
         self.rules = Rules::default();
-        self.runtime = Runtime::new(node_id(self.id), ctx.plan.bounds.retry_window, ctx.chance.session());
-        ctx.watch.born(self.id, self.life);
+        self.runtime = Runtime::new(node_id(self.id), ctx.plan.bounds.retry_window, ctx.rng.session());
+        ctx.checker.started(self.id, self.incarnation);
         for (group, peers) in self.groups.iter().enumerate() {
             if !peers.contains(&self.id) {
                 continue;
@@ -121,34 +118,34 @@ impl Node {
             if let Some(snap) = &log.snap {
                 machine.restore(snap, now);
             }
-            let mut replica = Replica::new(self.id, peers.clone(), log, now, &mut ctx.chance);
+            let mut replica = Replica::new(self.id, peers.clone(), log, now, &mut ctx.rng);
             replica.full = self.disk.full;
             let leader =
-                Leader::new(ctx.plan.bounds, ctx.chance.below(u64::MAX), Arc::clone(&self.runtime.meters));
-            self.seats.insert(group, Seat::new(replica, machine, leader));
+                Leader::new(ctx.plan.bounds, ctx.rng.below(u64::MAX), Arc::clone(&self.runtime.meters));
+            self.hosted_groups.insert(group, HostedGroup::new(replica, machine, leader));
         }
         self.adopt(ctx);
-        ctx.tell(|| format!("node {} starts, life {}", self.id, self.life));
-        let first = ctx.now + ctx.chance.below(TICK);
-        ctx.at(first, Event::Tick { node: self.id, life: self.life });
+        ctx.trace(|| format!("node {} starts, life {}", self.id, self.incarnation));
+        let first = ctx.now + ctx.rng.below(TICK);
+        ctx.at(first, Event::Tick { node: self.id, incarnation: self.incarnation });
     }
 
     /// Its process is killed, and with it what wasn't on disk.
     pub(crate) fn crash(&mut self, torn: bool, ctx: &mut Ctx) {
         self.up = false;
-        self.seats.clear();
-        self.runtime.running().into_iter().for_each(|id| ctx.watch.lost_return(id));
+        self.hosted_groups.clear();
+        self.runtime.running().into_iter().for_each(|id| ctx.checker.lost_rollback(id));
         self.router_due = None;
         self.awaited.clear();
         self.leasing.clear();
         self.hints.clear();
         self.refill = Refill::default();
         self.edges.clear();
-        if self.disk.crash(torn, &mut ctx.chance) {
-            ctx.watch.reached.note(State::TornTail);
+        if self.disk.crash(torn, &mut ctx.rng) {
+            ctx.checker.reached.note(State::TornTail);
         }
-        ctx.watch.born(self.id, self.life + 1);
-        ctx.tell(|| format!("node {} is killed", self.id));
+        ctx.checker.started(self.id, self.incarnation + 1);
+        ctx.trace(|| format!("node {} is killed", self.id));
     }
 
     /// Its boot-time.
@@ -157,7 +154,7 @@ impl Node {
         self.clocks.boot(ctx.now)
     }
 
-    /// The numbers that a key has by the rules it knows.
+    /// A key's limit under this node's rules.
     #[must_use]
     pub(crate) fn spec(&self, key: Key, plan: &Plan) -> LimitSpec {
         spec(key, &self.rules, plan)
@@ -165,14 +162,14 @@ impl Node {
 
     /// Time passes.
     pub(crate) fn tick(&mut self, ctx: &mut Ctx) {
-        ctx.at(ctx.now + TICK, Event::Tick { node: self.id, life: self.life });
+        ctx.at(ctx.now + TICK, Event::Tick { node: self.id, incarnation: self.incarnation });
         self.ticks += 1;
         let now = self.boot(ctx);
-        let groups: Vec<usize> = self.seats.keys().copied().collect();
+        let groups: Vec<usize> = self.hosted_groups.keys().copied().collect();
         for group in groups {
-            let Some(seat) = self.seats.get_mut(&group) else { continue };
-            let out = seat.replica.tick(now, &mut ctx.chance);
-            self.absorb(group, out, ctx);
+            let Some(hosted) = self.hosted_groups.get_mut(&group) else { continue };
+            let out = hosted.replica.tick(now, &mut ctx.rng);
+            self.apply_effects(group, out, ctx);
             if self.ticks.is_multiple_of(40) {
                 self.tick_shard(group, ctx);
             }
@@ -183,57 +180,63 @@ impl Node {
     }
 
     /// A message of a replica comes.
-    pub(crate) fn log(&mut self, group: usize, from: usize, speech: crate::log::Speech, ctx: &mut Ctx) {
+    pub(crate) fn log(
+        &mut self,
+        group: usize,
+        from: usize,
+        raft_message: crate::log::RaftMessage,
+        ctx: &mut Ctx,
+    ) {
         let now = self.boot(ctx);
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        if let crate::log::Speech::Append { entries, .. } = &speech {
-            entries.iter().for_each(|entry| seat.machine.received(entry, now));
+        let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
+        if let crate::log::RaftMessage::Append { entries, .. } = &raft_message {
+            entries.iter().for_each(|entry| hosted.machine.received(entry, now));
         }
-        let led = seat.replica.is_leader();
-        let out = seat.replica.handle(from, speech, now, &mut ctx.chance);
-        if let Some(leader) = seat.replica.leader() {
+        let led = hosted.replica.is_leader();
+        let out = hosted.replica.handle(from, raft_message, now, &mut ctx.rng);
+        if let Some(leader) = hosted.replica.leader() {
             self.hints.insert(group, leader);
         }
-        if seat.replica.is_leader() && !led {
-            let term = seat.replica.term();
-            ctx.watch.leads(group, term, self.id, ctx.now);
-            ctx.tell(|| format!("node {} leads group {group} in term {term}", self.id));
+        if hosted.replica.is_leader() && !led {
+            let term = hosted.replica.term();
+            ctx.checker.leads(group, term, self.id, ctx.now);
+            ctx.trace(|| format!("node {} leads group {group} in term {term}", self.id));
         }
-        self.absorb(group, out, ctx);
+        self.apply_effects(group, out, ctx);
     }
 
     /// A sync is done.
     pub(crate) fn synced(&mut self, ctx: &mut Ctx) {
         for (group, then) in self.disk.synced() {
-            self.say(group, then, ctx);
+            self.send_raft(group, then, ctx);
         }
         self.sync(ctx);
     }
 
     fn sync(&mut self, ctx: &mut Ctx) {
         if self.disk.begin_sync() {
-            let at = ctx.now + SYNC + ctx.chance.below(SYNC) + self.disk.slow;
-            ctx.at(at, Event::Synced { node: self.id, life: self.life });
+            let at = ctx.now + SYNC + ctx.rng.below(SYNC) + self.disk.slow;
+            ctx.at(at, Event::Synced { node: self.id, incarnation: self.incarnation });
         }
     }
 
-    fn say(&mut self, group: usize, said: Vec<(usize, crate::log::Speech)>, ctx: &mut Ctx) {
-        for (to, speech) in said {
+    fn send_raft(&mut self, group: usize, messages: Vec<(usize, crate::log::RaftMessage)>, ctx: &mut Ctx) {
+        for (to, raft_message) in messages {
             if to == self.id {
-                self.log(group, to, speech, ctx);
+                self.log(group, to, raft_message, ctx);
             } else {
-                ctx.send(Place::Node(self.id), Place::Node(to), Message::Log { group, speech });
+                ctx.send(Endpoint::Node(self.id), Endpoint::Node(to), Message::Log { group, raft_message });
             }
         }
     }
 
-    /// Does what a replica wants done, and applies what is committed.
-    pub(super) fn absorb(&mut self, group: usize, out: Out, ctx: &mut Ctx) {
+    /// Carries out a replica's effects, and applies its committed entries.
+    pub(super) fn apply_effects(&mut self, group: usize, out: Effects, ctx: &mut Ctx) {
         let now = self.boot(ctx);
-        if let (Some(snap), Some(seat)) = (&out.restored, self.seats.get_mut(&group)) {
-            seat.machine.restore(snap, now);
-            ctx.watch.reached.note(State::SnapshotInstalled);
-            ctx.tell(|| {
+        if let (Some(snap), Some(hosted)) = (&out.restored, self.hosted_groups.get_mut(&group)) {
+            hosted.machine.restore(snap, now);
+            ctx.checker.reached.note(State::SnapshotInstalled);
+            ctx.trace(|| {
                 format!("node {} starts group {group} from a snapshot at entry {}", self.id, snap.index)
             });
             if let Content::Control(..) = snap.content {
@@ -244,7 +247,7 @@ impl Node {
             self.disk.write(group, write, then);
         }
         self.sync(ctx);
-        self.say(group, out.said, ctx);
+        self.send_raft(group, out.messages, ctx);
         self.apply(group, ctx);
         self.pump(group, ctx);
     }
@@ -252,46 +255,48 @@ impl Node {
     fn apply(&mut self, group: usize, ctx: &mut Ctx) {
         let boot = self.boot(ctx);
         loop {
-            let Some(seat) = self.seats.get_mut(&group) else { return };
-            let Some(entry) = seat.replica.next_to_apply() else { return };
-            let replies = seat.machine.apply(&entry, boot);
+            let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
+            let Some(entry) = hosted.replica.next_to_apply() else { return };
+            let replies = hosted.machine.apply(&entry, boot);
             let applied = Applied {
                 group,
                 entry: &entry,
                 replies: &replies,
-                machine: &seat.machine,
+                machine: &hosted.machine,
                 node: self.id,
-                life: self.life,
+                incarnation: self.incarnation,
             };
-            ctx.watch.applied(&applied, ctx.now);
+            ctx.checker.applied(&applied, ctx.now);
             ctx.mark(entry.index ^ entry.term.rotate_left(20) ^ entry.stamp.0.rotate_left(7));
             self.applied(group, &entry, replies, ctx);
             if group == 0 {
                 self.adopt(ctx);
             }
-            self.rest(group, ctx);
+            self.snapshot_if_due(group, ctx);
         }
     }
 
     /// Takes a snapshot when it is time.
-    fn rest(&mut self, group: usize, ctx: &mut Ctx) {
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        seat.since_snapshot += 1;
-        if seat.since_snapshot < ctx.plan.snapshot_every || self.disk.full {
+    fn snapshot_if_due(&mut self, group: usize, ctx: &mut Ctx) {
+        let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
+        hosted.since_snapshot += 1;
+        if hosted.since_snapshot < ctx.plan.snapshot_every || self.disk.full {
             return;
         }
-        seat.since_snapshot = 0;
-        let snap = seat.machine.snapshot(seat.replica.applied(), seat.replica.applied_term());
-        let out = seat.replica.rest_on(Rc::new(snap), KEPT);
+        hosted.since_snapshot = 0;
+        let snap = hosted.machine.snapshot(hosted.replica.applied(), hosted.replica.applied_term());
+        let out = hosted.replica.compact(Rc::new(snap), KEPT_ENTRIES);
         for (write, then) in out.writes {
             self.disk.write(group, write, then);
         }
         self.sync(ctx);
     }
 
-    /// Goes by the rules that its replica of the control state has.
+    /// Activates the rules in its control state.
     fn adopt(&mut self, ctx: &mut Ctx) {
-        let Some(control) = self.seats.get(&0).and_then(|seat| seat.machine.control()) else { return };
+        let Some(control) = self.hosted_groups.get(&0).and_then(|hosted| hosted.machine.control()) else {
+            return;
+        };
         self.runtime.shared().control = Arc::new(control.clone());
         let text = control.rules().values().next().and_then(|rules| rules.text.parse().ok());
         let rules =
@@ -300,34 +305,34 @@ impl Node {
             return;
         }
         self.rules = rules;
-        ctx.watch.adopted(Place::Node(self.id), self.life, rules.version, ctx.now);
+        ctx.checker.adopted(Endpoint::Node(self.id), self.incarnation, rules.version, ctx.now);
         let now = self.boot(ctx);
         let plan = Rc::clone(&ctx.plan);
         self.broker.rules_changed(|key| Rc::new(spec(key, &rules, &plan)), now);
-        self.poll_broker(Wants::default(), ctx);
+        self.poll_broker(Output::default(), ctx);
     }
 
     /// Lets another replica lead.
     pub(crate) fn hand_over(&mut self, group: usize, to: usize, ctx: &mut Ctx) {
-        let Some(seat) = self.seats.get_mut(&group) else { return };
-        let out = seat.replica.hand_over(to);
-        self.absorb(group, out, ctx);
+        let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
+        let out = hosted.replica.hand_over(to);
+        self.apply_effects(group, out, ctx);
     }
 
     /// Its disk is full, or has room again.
     pub(crate) fn fill(&mut self, full: bool) {
         self.disk.full = full;
-        self.seats.values_mut().for_each(|seat| seat.replica.full = full);
+        self.hosted_groups.values_mut().for_each(|hosted| hosted.replica.full = full);
     }
 
     /// The node's own idea of who leads a group.
     fn leader(&self, group: usize) -> Option<usize> {
-        let own = self.seats.get(&group).and_then(|seat| seat.replica.leader());
+        let own = self.hosted_groups.get(&group).and_then(|hosted| hosted.replica.leader());
         own.or_else(|| self.hints.get(&group).copied())
     }
 }
 
-/// The numbers of a key by some rules. Keys that nobody planned are a flood's.
+/// A key's limit under `rules`. A key that is not in the plan belongs to a flood.
 #[must_use]
 pub(crate) fn spec(key: Key, rules: &Rules, plan: &Plan) -> LimitSpec {
     let (tenant, limit) = match plan.limit(key, rules.set) {
@@ -343,4 +348,4 @@ pub(crate) fn group_of(key: Key, plan: &Plan) -> usize {
     usize::try_from(plan.shards.of(key).0).unwrap_or(0) + 1
 }
 
-const _: () = assert!(TICK < BEAT.0, "leaders beat in time");
+const _: () = assert!(TICK < HEARTBEAT.0, "leaders beat in time");

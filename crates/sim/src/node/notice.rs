@@ -4,8 +4,8 @@ use leasehold_lease::recall::Notice;
 
 use super::Node;
 use crate::ctx::{Ctx, Message};
-use crate::holder::Wants;
-use crate::net::Place;
+use crate::holder::Output;
+use crate::net::Endpoint;
 
 impl Node {
     /// A notice arrives from a leader.
@@ -13,7 +13,7 @@ impl Node {
         if let Notice::Credit { key_high } = notice
             && ctx.plan.shares.is_some()
         {
-            for group in self.seats.keys().copied().collect::<Vec<_>>() {
+            for group in self.hosted_groups.keys().copied().collect::<Vec<_>>() {
                 self.lead(group, ctx, |leader, replica| leader.credited(replica, key_high));
             }
         }
@@ -21,9 +21,9 @@ impl Node {
             if let Notice::Recall { holder, .. } = notice
                 && let Some(&edge) = self.edges.get(&holder)
             {
-                ctx.send(Place::Node(self.id), Place::Edge(edge), Message::Notice(notice));
+                ctx.send(Endpoint::Node(self.id), Endpoint::Edge(edge), Message::Notice(notice));
             }
         }
-        self.poll_broker(Wants::default(), ctx);
+        self.poll_broker(Output::default(), ctx);
     }
 }

@@ -26,7 +26,7 @@ impl Node {
         if control.leased_shares().is_none() {
             return;
         }
-        let (version, sent) = (control.refills().version, (self.life, self.boot(ctx)));
+        let (version, sent) = (control.refills().version, (self.incarnation, self.boot(ctx)));
         if let Some(leader) = self.leader(0) {
             self.post(leader, Message::Confirm { version, sent }, ctx);
         }
@@ -46,8 +46,8 @@ impl Node {
     }
 
     /// The control leader's reply arrives.
-    pub(crate) fn confirmed(&mut self, version: u64, (life, requested): (u64, BootTime)) {
-        if life == self.life && self.runtime.shared().control.refills().version >= version {
+    pub(crate) fn confirmed(&mut self, version: u64, (incarnation, requested): (u64, BootTime)) {
+        if incarnation == self.incarnation && self.runtime.shared().control.refills().version >= version {
             self.refill.confirmed = self.refill.confirmed.max(Some(requested));
         }
     }
@@ -76,10 +76,10 @@ impl Node {
         work: impl FnOnce(&mut Planner, &Control, BootTime) -> R,
     ) -> Option<R> {
         let now = self.boot(ctx);
-        let seat = self.seats.get(&0).filter(|seat| seat.replica.holds_lease(now))?;
-        let term = seat.replica.term();
+        let hosted = self.hosted_groups.get(&0).filter(|hosted| hosted.replica.holds_lease(now))?;
+        let term = hosted.replica.term();
         self.refill.planner.take_if(|(served, _)| *served != term);
         let (_, planner) = self.refill.planner.get_or_insert_with(|| (term, Planner::new(now)));
-        Some(work(planner, seat.machine.control()?, now))
+        Some(work(planner, hosted.machine.control()?, now))
     }
 }

@@ -9,7 +9,7 @@ use leasehold_shard::{Batch, Command, Transfer};
 use super::Node;
 use crate::clocks::{SECOND, Time};
 use crate::ctx::{Ctx, Event, Message};
-use crate::net::Place;
+use crate::net::Endpoint;
 
 /// How long an operator's command is tried.
 const OPERATOR_BUDGET: Time = 3 * SECOND;
@@ -19,9 +19,9 @@ const OPERATOR_BUDGET: Time = 3 * SECOND;
 pub(super) enum Purpose {
     /// A client's check under its own id.
     Check(usize, RequestId),
-    /// A check without an id. Only the watch cares about its answer.
+    /// A check without an id. Only the checker cares about its answer.
     Anonymous,
-    /// An edge's lease request.
+    /// A sidecar's lease request.
     Lease(usize, RequestId),
     /// This node's own lease request, as a broker.
     Own(RequestId),
@@ -67,7 +67,7 @@ impl Node {
         self.drive(ctx);
     }
 
-    /// An operator wants something of the control group.
+    /// Submits an operator's command to the control group.
     pub(crate) fn operate(&mut self, command: leasehold_control::Command, ctx: &mut Ctx) {
         let (router, deadline) = (self.runtime.router.clone(), self.deadline(OPERATOR_BUDGET, ctx));
         self.runtime.spawn(None, Box::pin(async move { _ = router.command(command, deadline).await }));
@@ -112,14 +112,14 @@ impl Node {
             let at = after(ctx.now, due.since(now));
             if self.router_due.is_none_or(|known| at < known) {
                 self.router_due = Some(at);
-                ctx.at(at, Event::Router { node: self.id, life: self.life });
+                ctx.at(at, Event::Router { node: self.id, incarnation: self.incarnation });
             }
         }
         let (finished, stranded) = {
             let mut shared = self.runtime.shared();
             (std::mem::take(&mut shared.finished), std::mem::take(&mut shared.stranded))
         };
-        stranded.into_iter().for_each(|id| ctx.watch.lost_return(id));
+        stranded.into_iter().for_each(|id| ctx.checker.lost_rollback(id));
         let transferred = std::mem::take(&mut self.runtime.shared().transferred);
         for (group, transfer, reply) in transferred {
             self.lead(group, ctx, |leader, replica| leader.transferred(replica, &transfer, reply.as_ref()));
@@ -138,7 +138,7 @@ impl Node {
     }
 
     fn leaders(&self, group: usize, ctx: &Ctx) -> Leaders {
-        if self.seats.get(&group).is_some_and(|seat| seat.replica.holds_lease(self.boot(ctx))) {
+        if self.hosted_groups.get(&group).is_some_and(|hosted| hosted.replica.holds_lease(self.boot(ctx))) {
             return Leaders::Here;
         }
         let followed = self.leader(group).filter(|leader| *leader != self.id).map(node_id);
@@ -151,18 +151,18 @@ impl Node {
         ctx: &mut Ctx,
     ) {
         self.awaited.insert(id);
-        ctx.at(after(ctx.now, timeout), Event::Timeout { node: self.id, life: self.life, id });
+        ctx.at(after(ctx.now, timeout), Event::Timeout { node: self.id, incarnation: self.incarnation, id });
         let to = usize::try_from(to.0 - 1).unwrap_or(0);
         self.post(
             to,
-            Message::Route { call: (id, self.life), group: group_index(group), request, timeout },
+            Message::Route { call: (id, self.incarnation), group: group_index(group), request, timeout },
             ctx,
         );
     }
 
     /// A message to this node itself bypasses the network.
     pub(super) fn post(&self, to: usize, message: Message, ctx: &mut Ctx) {
-        let (from, to) = (Place::Node(self.id), Place::Node(to));
+        let (from, to) = (Endpoint::Node(self.id), Endpoint::Node(to));
         if from == to {
             ctx.at(ctx.now, Event::Deliver { from, to, message });
         } else {

@@ -7,9 +7,9 @@ use leasehold_model::{Key, Nanos};
 use leasehold_placement::{Shards, ShareMap};
 use leasehold_shard::Bounds;
 
-use super::{KeyPlan, Plan, WRITE_BEHIND_KEYS, places};
-use crate::chance::Chance;
+use super::{KeyPlan, Plan, WRITE_BEHIND_KEYS, indices};
 use crate::clocks::MILLI;
+use crate::rng::Rng;
 
 /// Requests a second of a sidecar's own users at `100/min`, in thousandths. Bursts add half as much again.
 const USER_MILLI_RATES: [u64; 3] = [900, 100, 100];
@@ -20,16 +20,16 @@ impl Plan {
     /// The same world in two or three regions of three nodes. The counters that no rule set changes are shared, if their
     /// algorithm allows it.
     pub(super) fn regional(mut self) -> Self {
-        let regions = Chance::new(self.seed).pick(&[2, 3, 3]).to_owned();
-        for (place, planned) in self.keys[..WRITE_BEHIND_KEYS].iter_mut().enumerate() {
-            if place % 8 == 1 {
+        let regions = Rng::new(self.seed).pick(&[2, 3, 3]).to_owned();
+        for (index, planned) in self.keys[..WRITE_BEHIND_KEYS].iter_mut().enumerate() {
+            if index % 8 == 1 {
                 // Shares of one or two tokens, which keep a surplus.
                 let limit = Limit::new(Algorithm::TokenBucket { burst: 4 }, 4, Nanos::from_secs(8));
                 planned.limits.fill(limit.expect("a valid limit"));
                 planned.milli_rate = 200;
             }
             planned.is_shared = planned.limits[0].divides_among(regions);
-            if planned.is_shared && place % 4 == 0 {
+            if planned.is_shared && index % 4 == 0 {
                 planned.milli_rate = 4_000;
             }
         }
@@ -39,10 +39,10 @@ impl Plan {
     /// A world without faults. Each sidecar has a few users of its own, and all share one tenant.
     #[must_use]
     pub(crate) fn fleet(regions: u8, nodes: usize, edges: usize, seconds: u64) -> Self {
-        let (mut plan, mut chance) = (Self::small(0, seconds), Chance::new(0));
+        let (mut plan, mut rng) = (Self::small(0, seconds), Rng::new(0));
         let rule_sets = plan.rule_sets;
         let mut shared = |n: u64, seconds: u64, milli_rate: u64, edge: Option<usize>| {
-            let key = Key { high: chance.below(u64::MAX), low: chance.below(u64::MAX) };
+            let key = Key { high: rng.below(u64::MAX), low: rng.below(u64::MAX) };
             let limit = Limit::new(Algorithm::TokenBucket { burst: n }, n, Nanos::from_secs(seconds));
             let limits = vec![limit.expect("a valid limit"); rule_sets];
             KeyPlan { edge, is_shared: true, ..KeyPlan::new(key, limits, milli_rate) }
@@ -52,9 +52,17 @@ impl Plan {
             keys.extend(USER_MILLI_RATES.map(|milli_rate| shared(100, 60, milli_rate, Some(edge))));
         }
         plan.keys.iter_mut().for_each(|planned| planned.milli_rate = 0);
-        plan.keys.splice(WRITE_BEHIND_KEYS..plan.legal_place(), keys);
-        let (classes, bounds, far) = (BTreeSet::new(), Bounds::default(), 50 * MILLI);
-        Self { edges, clients: 1, classes, bounds, far, snapshot_every: 300, ..plan.spread(regions, nodes) }
+        plan.keys.splice(WRITE_BEHIND_KEYS..plan.legal_index(), keys);
+        let (fault_kinds, bounds, far) = (BTreeSet::new(), Bounds::default(), 50 * MILLI);
+        Self {
+            edges,
+            clients: 1,
+            fault_kinds,
+            bounds,
+            far,
+            snapshot_every: 300,
+            ..plan.spread(regions, nodes)
+        }
     }
 
     /// Shards are at home in the regions by turns, as in a new cluster.
@@ -67,15 +75,15 @@ impl Plan {
             nodes,
             shards: shards.expect("a small power of two"),
             shares: ShareMap::new(&by_shard),
-            places: places(&self.keys),
+            indices: indices(&self.keys),
             ..self
         }
     }
 
     /// The counter that a request from `region` is charged to. With an id it has no region, and goes to the key's home.
     #[must_use]
-    pub(crate) fn counter(&self, place: usize, region: Option<usize>) -> Key {
-        let KeyPlan { key, is_shared, .. } = self.keys[place];
+    pub(crate) fn counter(&self, index: usize, region: Option<usize>) -> Key {
+        let KeyPlan { key, is_shared, .. } = self.keys[index];
         let region = region.and_then(|region| u8::try_from(region).ok());
         let shares = self.shares.as_ref().filter(|_| is_shared);
         shares.map_or(key, |shares| shares.key(key, region.unwrap_or_else(|| shares.home(key))))
@@ -97,7 +105,7 @@ impl Plan {
     /// The limit of a planned counter, or of the share that `key` is.
     #[must_use]
     pub(crate) fn limit(&self, key: Key, rule_set: usize) -> Option<Limit> {
-        let planned = &self.keys[self.place_of(key)?];
+        let planned = &self.keys[self.index_of(key)?];
         let limit = planned.limits[rule_set].clone();
         let Some(shares) = self.shares.as_ref().filter(|_| planned.is_shared) else { return Some(limit) };
         limit.with_region_share(RegionShare::new(shares.region_of(self.shards.of(key))?, shares.regions())?)

@@ -8,7 +8,7 @@ use leasehold_model::Nanos;
 
 use super::world::{MILLI, START_NS, World};
 use super::{Admitted, Exact};
-use crate::chance::Chance;
+use crate::rng::Rng;
 
 /// One request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +24,7 @@ pub struct Arrival {
 /// A time in which a region exchanges no message with the others or the control group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outage {
-    /// Which.
+    /// The region.
     pub region: u8,
     /// Since the start.
     pub during_ms: Range<u64>,
@@ -33,11 +33,11 @@ pub struct Outage {
 }
 
 impl Outage {
-    fn random(chance: &mut Chance, regions: u8, starts_ms: Range<u64>) -> Self {
-        let start_ms = chance.within(starts_ms.start, starts_ms.end);
-        let during_ms = start_ms..start_ms + chance.within(1_000, 80_000);
-        let region = u8::try_from(chance.below(regions.into())).unwrap_or_default();
-        Self { region, during_ms, is_stopped: chance.per_mille(500) }
+    fn random(rng: &mut Rng, regions: u8, starts_ms: Range<u64>) -> Self {
+        let start_ms = rng.within(starts_ms.start, starts_ms.end);
+        let during_ms = start_ms..start_ms + rng.within(1_000, 80_000);
+        let region = u8::try_from(rng.below(regions.into())).unwrap_or_default();
+        Self { region, during_ms, is_stopped: rng.per_mille(500) }
     }
 }
 
@@ -87,20 +87,19 @@ impl Scenario {
     /// Bursts of a few users in random regions, under a random limit and faults.
     #[must_use]
     pub fn random(seed: u64) -> Self {
-        let mut chance = Chance::new(seed);
-        let regions = *chance.pick(&[2, 3, 5]);
-        let (n, seconds) = (*chance.pick(&[5, 7, 20, 100]), *chance.pick(&[1, 3, 10]));
-        let algorithm = chance
-            .pick(&[Algorithm::TokenBucket { burst: n }, Algorithm::FixedWindow(Window::Epoch)])
-            .clone();
+        let mut rng = Rng::new(seed);
+        let regions = *rng.pick(&[2, 3, 5]);
+        let (n, seconds) = (*rng.pick(&[5, 7, 20, 100]), *rng.pick(&[1, 3, 10]));
+        let algorithm =
+            rng.pick(&[Algorithm::TokenBucket { burst: n }, Algorithm::FixedWindow(Window::Epoch)]).clone();
         let mut arrivals = Vec::new();
         for _ in 0..60 {
-            let (start_ms, user) = (chance.below(20_000 * seconds), chance.below(2));
-            let (length_ms, first) = (chance.within(1, 1_500), chance.below(regions));
-            let spread = chance.within(1, regions);
-            for _ in 0..chance.within(1, 2 * n) {
-                let region = u8::try_from((first + chance.below(spread)) % regions).unwrap_or_default();
-                arrivals.push(Arrival { at_ms: start_ms + chance.below(length_ms), region, user });
+            let (start_ms, user) = (rng.below(20_000 * seconds), rng.below(2));
+            let (length_ms, first) = (rng.within(1, 1_500), rng.below(regions));
+            let spread = rng.within(1, regions);
+            for _ in 0..rng.within(1, 2 * n) {
+                let region = u8::try_from((first + rng.below(spread)) % regions).unwrap_or_default();
+                arrivals.push(Arrival { at_ms: start_ms + rng.below(length_ms), region, user });
             }
         }
         let limit = Limit::new(algorithm, n, Nanos::from_secs(seconds)).expect("a valid limit");
@@ -116,11 +115,11 @@ impl Scenario {
     /// One user who is over the limit in every region for four minutes, while regions are cut off, stop and return.
     #[must_use]
     pub fn random_outages(seed: u64) -> Self {
-        let mut chance = Chance::new(seed);
-        let (regions, burst) = (*chance.pick(&[3_u8, 4]), *chance.pick(&[30, 200, 1_000]));
+        let mut rng = Rng::new(seed);
+        let (regions, burst) = (*rng.pick(&[3_u8, 4]), *rng.pick(&[30, 200, 1_000]));
         let limit =
             Limit::new(Algorithm::TokenBucket { burst }, 10, Nanos::from_secs(1)).expect("a valid limit");
-        let outages = (0..4).map(|_| Outage::random(&mut chance, regions, 5_000..150_000)).collect();
+        let outages = (0..4).map(|_| Outage::random(&mut rng, regions, 5_000..150_000)).collect();
         let arrivals = (0..240_000).step_by(50).zip((0..regions).cycle());
         let arrivals = arrivals.map(|(at_ms, region)| Arrival { at_ms, region, user: 0 }).collect();
         Self { limit, regions, arrivals, outages, faults: Some(seed) }
@@ -129,24 +128,23 @@ impl Scenario {
     /// One user of a small limit, who alternates between a steady pace in one region and bursts in all, during outages.
     #[must_use]
     pub fn random_small(seed: u64) -> Self {
-        let mut chance = Chance::new(seed);
-        let regions = *chance.pick(&[2_u8, 3, 3, 5]);
-        let (n, seconds) =
-            (chance.within(regions.into(), 3 * u64::from(regions)), *chance.pick(&[2, 10, 30]));
+        let mut rng = Rng::new(seed);
+        let regions = *rng.pick(&[2_u8, 3, 3, 5]);
+        let (n, seconds) = (rng.within(regions.into(), 3 * u64::from(regions)), *rng.pick(&[2, 10, 30]));
         let (token_ms, mut at_ms, mut arrivals) = (seconds * 1_000 / n, 0, Vec::new());
         for _ in 0..20 {
-            let (region, step_ms) = (chance.below(regions.into()), chance.within(token_ms / 2, 2 * token_ms));
-            for _ in 0..chance.within(1, 3 * n) {
+            let (region, step_ms) = (rng.below(regions.into()), rng.within(token_ms / 2, 2 * token_ms));
+            for _ in 0..rng.within(1, 3 * n) {
                 at_ms += step_ms;
                 arrivals.push(Arrival { at_ms, region: u8::try_from(region).unwrap_or_default(), user: 0 });
             }
-            at_ms += chance.below(2 * seconds * 1_000);
+            at_ms += rng.below(2 * seconds * 1_000);
             for region in (0..regions).cycle().take(10 * usize::from(regions)) {
                 at_ms += 3;
                 arrivals.push(Arrival { at_ms, region, user: 0 });
             }
         }
-        let outages = (0..seed % 4).map(|_| Outage::random(&mut chance, regions, 0..at_ms)).collect();
+        let outages = (0..seed % 4).map(|_| Outage::random(&mut rng, regions, 0..at_ms)).collect();
         let limit = Limit::new(Algorithm::TokenBucket { burst: n }, n, Nanos::from_secs(seconds));
         Self { limit: limit.expect("a valid limit"), regions, arrivals, outages, faults: Some(seed) }
     }

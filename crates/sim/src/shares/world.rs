@@ -12,7 +12,7 @@ use leasehold_shard::{Reply, Transfer};
 use super::control::ControlGroup;
 use super::region::{Region, Ticket, acquire};
 use super::{Admitted, Arrival, Measured, Outage, Scenario, overshoot};
-use crate::chance::Chance;
+use crate::rng::Rng;
 
 pub(super) const MILLI: u64 = 1_000_000;
 pub(super) const START_NS: u64 = 3_600_000 * MILLI;
@@ -31,7 +31,7 @@ enum Event {
 
 pub(super) struct World<'a> {
     scenario: &'a Scenario,
-    chance: Option<Chance>,
+    rng: Option<Rng>,
     regions: Vec<Region>,
     control: ControlGroup,
     /// The last arrival.
@@ -47,16 +47,15 @@ pub(super) struct World<'a> {
 
 impl<'a> World<'a> {
     pub(super) fn new(scenario: &'a Scenario) -> Self {
-        let mut chance = scenario.faults.map(Chance::new);
+        let mut rng = scenario.faults.map(Rng::new);
         let shares = RegionShare::new(0, scenario.regions).expect("two regions or more").all();
-        let region = |share| {
-            Region::new(&scenario.limit, share, chance.as_mut().map_or(0, |chance| chance.below(300 * MILLI)))
-        };
+        let region =
+            |share| Region::new(&scenario.limit, share, rng.as_mut().map_or(0, |rng| rng.below(300 * MILLI)));
         let regions: Vec<_> = shares.map(region).collect();
         let (polls, events, admitted) = (vec![None; regions.len()], BTreeMap::new(), BTreeMap::new());
         let mut world = Self {
             scenario,
-            chance,
+            rng,
             regions,
             control: ControlGroup::new(scenario.regions, START_NS),
             end_ns: START_NS
@@ -224,12 +223,12 @@ impl<'a> World<'a> {
     fn delay(&mut self, from: usize, to: usize) -> Option<u64> {
         let is_cut = self.outages(from).chain(self.outages(to)).next().is_some();
         let round_trip_ms = [100, 60, 150][(from + to) % 3];
-        let late_ms = if self.happens(100) { self.chance.as_mut()?.below(3_000) } else { 0 };
+        let late_ms = if self.happens(100) { self.rng.as_mut()?.below(3_000) } else { 0 };
         (!is_cut && !self.happens(10)).then_some((round_trip_ms / 2 + late_ms) * MILLI)
     }
 
     fn happens(&mut self, per_mille: u64) -> bool {
-        self.chance.as_mut().is_some_and(|chance| chance.per_mille(per_mille))
+        self.rng.as_mut().is_some_and(|rng| rng.per_mille(per_mille))
     }
 
     fn schedule(&mut self, after_ns: u64, event: Event) {

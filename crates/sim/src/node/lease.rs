@@ -1,4 +1,5 @@
-//! Edges' asks for units: passed on to the owner, or, where that is in another region, answered out of what this node holds.
+//! Sidecars' lease requests. The node forwards them to the owner, or sub-leases as a broker if the owner is in another
+//! region.
 
 use std::rc::Rc;
 
@@ -10,14 +11,13 @@ use super::route::Purpose;
 use super::{Node, group_of};
 use crate::clocks::{SECOND, Time};
 use crate::ctx::{Ctx, Event, Message};
-use crate::holder::Wants;
-use crate::net::Place;
+use crate::holder::Output;
+use crate::net::Endpoint;
 
-/// An ask is tried for so long: the edge asks again by itself.
-const ASK_BUDGET: Time = SECOND;
+/// How long the node tries a request. The sidecar then retries.
+const LEASE_TIMEOUT: Time = SECOND;
 
 impl Node {
-    /// An edge asks.
     pub(crate) fn asked(
         &mut self,
         edge: usize,
@@ -28,18 +28,23 @@ impl Node {
         ctx: &mut Ctx,
     ) {
         let group = group_of(ask.key, &ctx.plan);
-        let here = ctx.net.region(Place::Node(self.id));
+        let here = ctx.net.region(Endpoint::Node(self.id));
         let leader = self.leader(group);
-        let far = leader.is_some_and(|leader| ctx.net.region(Place::Node(leader)) != here);
+        let far = leader.is_some_and(|leader| ctx.net.region(Endpoint::Node(leader)) != here);
         self.edges.insert(ask.edge, edge);
         self.broker.child_settled(settled);
         if far {
             let now = self.boot(ctx);
-            let mut wants = Wants::default();
-            self.broker.child_ask((edge, id), ask, spec, now, &mut wants, ctx);
-            self.poll_broker(wants, ctx);
+            let mut output = Output::default();
+            self.broker.child_ask((edge, id), ask, spec, now, &mut output, ctx);
+            self.poll_broker(output, ctx);
         } else {
-            self.route(batch(id, (**ask).clone(), spec, settled), ASK_BUDGET, Purpose::Lease(edge, id), ctx);
+            self.route(
+                batch(id, (**ask).clone(), spec, settled),
+                LEASE_TIMEOUT,
+                Purpose::Lease(edge, id),
+                ctx,
+            );
         }
     }
 
@@ -47,10 +52,10 @@ impl Node {
         let leased = match answer {
             Some(Reply::Leased(leased)) => Some(leased),
             Some(Reply::Refused(_)) => None,
-            // Nobody could say: the edge asks again.
+            // The outcome is unknown, and the sidecar will retry.
             Some(_) | None => return,
         };
-        ctx.send(Place::Node(self.id), Place::Edge(edge), Message::Leased { id, leased });
+        ctx.send(Endpoint::Node(self.id), Endpoint::Edge(edge), Message::Leased { id, leased });
     }
 
     pub(super) fn own_done(&mut self, id: RequestId, answer: Option<Reply>, ctx: &mut Ctx) {
@@ -60,12 +65,12 @@ impl Node {
             Some(_) | None => return,
         };
         let now = self.boot(ctx);
-        let mut wants = Wants::default();
-        self.broker.leased(id, leased.as_ref(), now, &mut wants, ctx);
-        self.poll_broker(wants, ctx);
+        let mut output = Output::default();
+        self.broker.leased(id, leased.as_ref(), now, &mut output, ctx);
+        self.poll_broker(output, ctx);
     }
 
-    /// The wallet wanted to be called.
+    /// The wallet's timer fires.
     pub(crate) fn wake_broker(&mut self, ctx: &mut Ctx) {
         if self.broker.wake_at.is_none_or(|at| at > ctx.now) {
             return;
@@ -73,33 +78,33 @@ impl Node {
         let now = self.boot(ctx);
         self.broker.wake_at = None;
         self.broker.timeout(now);
-        self.poll_broker(Wants::default(), ctx);
+        self.poll_broker(Output::default(), ctx);
     }
 
-    pub(super) fn poll_broker(&mut self, mut wants: Wants, ctx: &mut Ctx) {
+    pub(super) fn poll_broker(&mut self, mut output: Output, ctx: &mut Ctx) {
         let now = self.boot(ctx);
-        self.broker.poll(now, &mut wants, ctx);
-        for (edge, id, leased) in wants.answers {
+        self.broker.poll(now, &mut output, ctx);
+        for (edge, id, leased) in output.answers {
             let message = Message::Leased { id, leased: Some(leased) };
-            ctx.send(Place::Node(self.id), Place::Edge(edge), message);
+            ctx.send(Endpoint::Node(self.id), Endpoint::Edge(edge), message);
         }
-        for outgoing in wants.asks {
+        for outgoing in output.asks {
             let batch = batch(outgoing.id, outgoing.ask, &outgoing.limit, self.broker.settled());
-            self.route(batch, ASK_BUDGET, Purpose::Own(outgoing.id), ctx);
+            self.route(batch, LEASE_TIMEOUT, Purpose::Own(outgoing.id), ctx);
         }
-        self.set_alarm(ctx);
+        self.set_timer(ctx);
     }
 
-    fn set_alarm(&mut self, ctx: &mut Ctx) {
+    fn set_timer(&mut self, ctx: &mut Ctx) {
         let Some(due) = self.broker.next_deadline() else { return };
         let wait = due.0.saturating_sub(self.boot(ctx).0) + 1;
-        // Its clock may be slow: a little later is early enough.
+        // Allow for a slow clock.
         let at = ctx.now + wait + wait / 900;
         if self.broker.wake_at.is_some_and(|known| known <= at) {
             return;
         }
         self.broker.wake_at = Some(at);
-        ctx.at(at, Event::Wake { place: Place::Node(self.id), life: self.life });
+        ctx.at(at, Event::Wake { endpoint: Endpoint::Node(self.id), incarnation: self.incarnation });
     }
 }
 

@@ -1,4 +1,4 @@
-//! Hears what really happens, and tells each invariant what it needs.
+//! The checker: receives every relevant event of a simulation, and passes it to the invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -24,16 +24,15 @@ use super::stops_first::StopsFirst;
 use super::{Finding, Findings};
 use crate::clocks::Time;
 use crate::ctx::Verdict;
-use crate::holder::Fate;
+use crate::holder::CheckResult;
 use crate::log::{Body, Entry};
 use crate::machine::{Machine, Replies};
-use crate::plan::{Class, Plan};
+use crate::plan::{FaultKind, Plan};
 use crate::reached::{Reached, State};
 
 /// A replica applied an entry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Applied<'a> {
-    /// Of which group.
     pub(crate) group: usize,
     /// The entry.
     pub(crate) entry: &'a Entry,
@@ -41,15 +40,13 @@ pub(crate) struct Applied<'a> {
     pub(crate) replies: &'a Replies,
     /// The machine after it.
     pub(crate) machine: &'a Machine,
-    /// Whose replica.
     pub(crate) node: usize,
-    /// In which of its lives.
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
 }
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct Checker {
     plan: Rc<Plan>,
     findings: Findings,
     /// States visited.
@@ -69,29 +66,28 @@ pub(crate) struct Watch {
     denials: NoFalseDenials,
     /// P5.
     pub(crate) heals: Heals,
-    /// The last entry that anybody applied, a group.
+    /// The highest index that any replica has applied, per group.
     newest: BTreeMap<usize, u64>,
-    /// Lives of nodes.
-    lives: BTreeMap<usize, u64>,
-    /// Asks that somebody was told the answer of.
-    told: BTreeSet<(usize, RequestId)>,
+    /// Each node's current incarnation.
+    incarnations: BTreeMap<usize, u64>,
+    /// Requests whose reply has been sent.
+    replied: BTreeSet<(usize, RequestId)>,
     granted_at: BTreeMap<(Key, LeaseId), Stamp>,
     /// Requests that a client gave up, and their groups.
     unknown: BTreeMap<RequestId, BTreeSet<usize>>,
-    /// Sub-leases by the life of the node that lent them.
+    /// The node and incarnation that granted each sub-lease.
     brokers: BTreeMap<(Key, LeaseId), (usize, u64)>,
     /// Charges that were admitted from memory and are in no committed entry.
     uncommitted: u64,
-    /// Units admitted and requests, for the figures.
+    /// The total of admitted tokens.
     pub(crate) units: u64,
 }
 
-impl Watch {
-    /// Over a world.
+impl Checker {
     #[must_use]
     pub(crate) fn new(plan: Rc<Plan>) -> Self {
         let limits = first_limits(&plan);
-        let broken = plan.has(Class::BrokenClocks);
+        let broken = plan.has(FaultKind::BrokenClocks);
         Self {
             findings: Findings::default(),
             reached: Reached::default(),
@@ -109,8 +105,8 @@ impl Watch {
             denials: NoFalseDenials::default(),
             heals: Heals::default(),
             newest: BTreeMap::new(),
-            lives: BTreeMap::new(),
-            told: BTreeSet::new(),
+            incarnations: BTreeMap::new(),
+            replied: BTreeSet::new(),
             granted_at: BTreeMap::new(),
             unknown: BTreeMap::new(),
             brokers: BTreeMap::new(),
@@ -132,9 +128,9 @@ impl Watch {
         self.overshoot.per_mille
     }
 
-    /// A node begins a life.
-    pub(crate) fn born(&mut self, node: usize, life: u64) {
-        self.lives.insert(node, life);
+    /// A node starts a new incarnation.
+    pub(crate) fn started(&mut self, node: usize, incarnation: u64) {
+        self.incarnations.insert(node, incarnation);
     }
 
     /// A replica leads.
@@ -158,8 +154,8 @@ impl Watch {
         self.acked.acked(group, index, term);
     }
 
-    /// A leader tells somebody the answer to an ask. It may have come with a snapshot, taken after an entry.
-    pub(crate) fn telling(
+    /// A leader sends a reply. `restored_at` is the index of the snapshot that the leader started from.
+    pub(crate) fn replying(
         &mut self,
         (group, node): (usize, usize),
         id: RequestId,
@@ -178,11 +174,11 @@ impl Watch {
         };
         if grants {
             let in_log = self.once.is_in_log(group, id, reply);
-            self.granters.told(in_log, group, node, now, &mut self.findings);
+            self.granters.replied(in_log, group, node, now, &mut self.findings);
         }
-        if self.told.insert((group, id))
+        if self.replied.insert((group, id))
             && let Some(record) = record
-            && self.lives.get(&record.by.0) != Some(&record.by.1)
+            && self.incarnations.get(&record.by.0) != Some(&record.by.1)
         {
             self.reached.note(State::KilledBeforeReply);
             if restored_at >= record.index {
@@ -195,18 +191,19 @@ impl Watch {
     pub(crate) fn admitted_from_memory(&mut self, charge: &Charge, now: Time) {
         self.uncommitted += 1;
         self.units += charge.units;
-        if let Some(place) = self.plan.place_of(charge.key) {
-            self.overshoot.spent(place, Consumed { at: now, units: charge.units, line: charge.at, of: None });
+        if let Some(index) = self.plan.index_of(charge.key) {
+            self.overshoot
+                .spent(index, Consumed { at: now, units: charge.units, shard_time: charge.at, of: None });
         }
     }
 
     /// A replica applied an entry.
     pub(crate) fn applied(&mut self, applied: &Applied<'_>, now: Time) {
-        let Applied { group, entry, replies, machine, node, life } = *applied;
+        let Applied { group, entry, replies, machine, node, incarnation } = *applied;
         self.acked.applied(group, entry.index, entry.term, now, &mut self.findings);
         self.equal.applied((group, entry.index, node), replies, machine, now, &mut self.findings);
         if let Some(control) = machine.control() {
-            self.epochs.seen((node, life), control, now, &mut self.findings);
+            self.epochs.seen((node, incarnation), control, now, &mut self.findings);
         }
         let newest = self.newest.entry(group).or_default();
         if entry.index <= *newest {
@@ -216,13 +213,13 @@ impl Watch {
         if let (Body::Shard(logged), Replies::Shard(replies), Some(shard)) =
             (&entry.body, replies, machine.shard())
         {
-            self.stops.line(group, shard.last(), entry.proposed.0);
+            self.stops.advanced(group, shard.last(), entry.proposed.0);
             self.uncommitted -= u64::try_from(logged.usage.charges.len()).unwrap_or(0);
             self.committed(group, entry, &logged.batch, replies, shard, now);
         }
     }
 
-    /// An entry was applied for the first time anywhere: so it was, and so it stays.
+    /// Checks an entry when the first replica applies it.
     fn committed(
         &mut self,
         group: usize,
@@ -237,7 +234,7 @@ impl Watch {
         }
         let mut touched = BTreeSet::new();
         for (command, reply) in batch.commands.iter().zip(replies) {
-            self.carried_out(group, entry, command, reply, shard, now, &mut touched);
+            self.check_command(group, entry, command, reply, shard, now, &mut touched);
         }
         if shard.standing().refill.is_some_and(|lease| lease.rate > RefillRate::NORMAL) {
             self.reached.note(State::RefillReassigned);
@@ -250,7 +247,7 @@ impl Watch {
     }
 
     #[expect(clippy::too_many_arguments, reason = "one call site; a struct of these would only rename them")]
-    fn carried_out(
+    fn check_command(
         &mut self,
         group: usize,
         entry: &Entry,
@@ -279,7 +276,7 @@ impl Watch {
                 }
                 let of = acquire.id.filter(|_| acquire.remember_denial).map(|id| (group, id));
                 for (demand, decision) in acquire.demands.iter().zip(&acquired.decisions) {
-                    let Some(key) = self.plan.place_of(demand.key) else { continue };
+                    let Some(key) = self.plan.index_of(demand.key) else { continue };
                     let operation = limit_of(entry, demand.limit).map(Limit::operation);
                     let moves =
                         matches!(operation, Some(Operation::TransferIn { .. } | Operation::TransferOut(_)));
@@ -297,7 +294,7 @@ impl Watch {
                 let first = self.once.record(group, refund.id).is_none();
                 self.once.answered((group, refund.id), record(shard.last()), window, now, &mut self.findings);
                 for item in &refund.items {
-                    if let Some(key) = self.plan.place_of(item.key) {
+                    if let Some(key) = self.plan.index_of(item.key) {
                         touched.insert(key);
                         if first && self.once.record(group, Refund::rollback_id(refund.id)).is_none() {
                             self.overshoot.returned(key, item.charged_at, item.cost);
@@ -309,7 +306,7 @@ impl Watch {
                 }
             }
             (Command::Lease(lease), Reply::Leased(leased)) => {
-                let Some(key) = self.plan.place_of(lease.ask.key) else { return };
+                let Some(key) = self.plan.index_of(lease.ask.key) else { return };
                 touched.insert(key);
                 let Some(id) = lease.id.filter(|_| leased.granted > 0 || leased.sync > 0) else {
                     if let Some(limit) = limit_of(entry, lease.limit) {
@@ -335,7 +332,7 @@ impl Watch {
                 }
                 let of_tenant = match command {
                     Command::Acquire(acquire) => {
-                        acquire.demands.iter().any(|d| self.plan.place_of(d.key).is_some())
+                        acquire.demands.iter().any(|d| self.plan.index_of(d.key).is_some())
                     }
                     Command::Lease(_) => true,
                     Command::Refund(_) | Command::Reset(_) => false,
@@ -348,8 +345,7 @@ impl Watch {
         }
     }
 
-    /// A command took units, of which these are consumed at once; `limit` are the numbers that it came with, as an index into
-    /// its batch's.
+    /// Records the tokens that a command used at once. `limit` is an index into its batch's limits.
     fn consume(
         &mut self,
         key: usize,
@@ -358,13 +354,13 @@ impl Watch {
         of: Option<(usize, RequestId)>,
     ) {
         self.units += units;
-        let consumed = Consumed { at: entry.proposed.0, units, line: entry.stamp, of };
+        let consumed = Consumed { at: entry.proposed.0, units, shard_time: entry.stamp, of };
         self.overshoot.charged(key, consumed, limit_of(entry, limit).map(Limit::stored).as_ref());
     }
 
     /// What an entry left of a counter.
-    fn touched(&mut self, place: usize, entry: &Entry, shard: &Shard, now: Time) {
-        let key = self.plan.keys[place].key;
+    fn touched(&mut self, index: usize, entry: &Entry, shard: &Shard, now: Time) {
+        let key = self.plan.keys[index].key;
         let Some((under, state)) = shard.counter(key) else {
             return self.rules.counter(key, shard.last(), None, now, &mut self.findings);
         };
@@ -382,26 +378,29 @@ impl Watch {
         };
         let used = u64::try_from(used).unwrap_or(u64::MAX).saturating_sub(out);
         let at = (entry.proposed.0, shard.last());
-        if self.overshoot.touched(place, at, &under.spec.limit, out, used) {
+        if self.overshoot.touched(index, at, &under.spec.limit, out, used) {
             self.reached.note(State::LoweredBelowUsage);
         }
     }
 
-    /// An edge spent units of a lease.
+    /// A sidecar spent units of a lease.
     pub(crate) fn spent(&mut self, key: Key, lease: LeaseId, units: u64, now: Time) {
         self.conservation.spent(key, lease, units, now, &mut self.findings);
         let root = self.stops.spent(key, lease, now).unwrap_or(lease);
-        if self.brokers.get(&(key, lease)).is_some_and(|(node, life)| self.lives.get(node) != Some(life)) {
+        if self
+            .brokers
+            .get(&(key, lease))
+            .is_some_and(|(node, incarnation)| self.incarnations.get(node) != Some(incarnation))
+        {
             self.reached.note(State::OutlivedBroker);
         }
-        let line = self.granted_at.get(&(key, root)).copied().unwrap_or_default();
-        let Some(place) = self.plan.place_of(key) else { return };
+        let shard_time = self.granted_at.get(&(key, root)).copied().unwrap_or_default();
+        let Some(index) = self.plan.index_of(key) else { return };
         self.units += units;
-        self.overshoot.spent(place, Consumed { at: now, units, line, of: None });
+        self.overshoot.spent(index, Consumed { at: now, units, shard_time, of: None });
     }
 
-    /// An answer of the owner's brought an edge units that were consumed there, and requests that had waited passed by them
-    /// and by units of leases.
+    /// Checks that the waiting requests that a response admitted are covered by the owner's charge and by leased tokens.
     pub(crate) fn delivered(&mut self, key: Key, consumed: u64, spent: u64, passed: u64, now: Time) {
         self.conservation.delivered(key, consumed);
         if passed > consumed + spent {
@@ -414,43 +413,49 @@ impl Watch {
     /// A broker consumed units out of its leases for a child.
     pub(crate) fn spent_by_broker(&mut self, key: Key, units: u64, now: Time) {
         self.conservation.consumed(key, units);
-        // Of which lease isn't known, so windows can't be told; a broker's leases end with them as any other's.
-        let is_bucket = self.plan.place_of(key).filter(|place| {
-            let limit = &self.plan.keys[*place].limits[0];
+        // The lease, and so its window, is unknown here, so only buckets are metered.
+        let is_bucket = self.plan.index_of(key).filter(|index| {
+            let limit = &self.plan.keys[*index].limits[0];
             matches!(limit.algorithm(), leasehold_limit::Algorithm::TokenBucket { .. })
         });
-        if let Some(place) = is_bucket.filter(|_| units > 0) {
+        if let Some(index) = is_bucket.filter(|_| units > 0) {
             self.units += units;
-            self.overshoot.spent(place, Consumed { at: now, units, line: Stamp::ZERO, of: None });
+            self.overshoot.spent(index, Consumed { at: now, units, shard_time: Stamp::ZERO, of: None });
         }
     }
 
-    /// A broker lent a part of a lease on.
-    pub(crate) fn sub_lent(&mut self, key: Key, lease: (LeaseId, Option<LeaseId>), units: u64, node: usize) {
+    /// A broker granted a sub-lease.
+    pub(crate) fn sub_leased(
+        &mut self,
+        key: Key,
+        lease: (LeaseId, Option<LeaseId>),
+        units: u64,
+        node: usize,
+    ) {
         let (sub_lease, parent) = lease;
         self.conservation.lent(key, sub_lease, units);
         if let Some(parent) = parent {
-            self.stops.sub_lent(key, sub_lease, parent);
+            self.stops.sub_leased(key, sub_lease, parent);
         }
-        let life = self.lives.get(&node).copied().unwrap_or(0);
-        self.brokers.insert((key, sub_lease), (node, life));
+        let incarnation = self.incarnations.get(&node).copied().unwrap_or(0);
+        self.brokers.insert((key, sub_lease), (node, incarnation));
     }
 
-    /// Somebody goes by a rule set.
+    /// A process has activated a rule set.
     pub(crate) fn adopted(
         &mut self,
-        place: crate::net::Place,
-        life: u64,
+        endpoint: crate::net::Endpoint,
+        incarnation: u64,
         version: leasehold_model::RulesVersion,
         now: Time,
     ) {
-        self.rules.adopted(place, life, version, now, &mut self.findings);
+        self.rules.adopted(endpoint, incarnation, version, now, &mut self.findings);
     }
 
     /// A client has its answer.
     pub(crate) fn answered(&mut self, id: RequestId, verdict: Verdict, groups: BTreeSet<usize>, now: Time) {
-        self.once.told(id, verdict, now, &mut self.findings);
-        self.all.told(id, verdict, groups, (now, self.plan.bounds.retry_window.0));
+        self.once.replied(id, verdict, now, &mut self.findings);
+        self.all.replied(id, verdict, groups, (now, self.plan.bounds.retry_window.0));
     }
 
     /// A group is lost with its region.
@@ -458,10 +463,10 @@ impl Watch {
         self.all.lost(group, until);
     }
 
-    /// What became of a request at an edge.
-    pub(crate) fn decided(&mut self, key: Key, fate: Fate, now: Time) {
+    /// What became of a request at a sidecar.
+    pub(crate) fn decided(&mut self, key: Key, result: CheckResult, now: Time) {
         if key == self.plan.legal().key {
-            self.denials.observe(fate, &self.plan, now, &mut self.findings);
+            self.denials.observe(result, &self.plan, now, &mut self.findings);
         }
     }
 
@@ -470,26 +475,26 @@ impl Watch {
         self.unknown.insert(id, groups);
     }
 
-    /// What a request took somewhere is returned by nobody any more.
-    pub(crate) fn lost_return(&mut self, id: RequestId) {
-        self.all.lost_return(id);
+    /// A request's rollback was abandoned.
+    pub(crate) fn lost_rollback(&mut self, id: RequestId) {
+        self.all.lost_rollback(id);
     }
 
-    /// Far more happens than there is reason for.
+    /// The simulation exceeded its limit on events.
     pub(crate) fn found_endless(&mut self, now: Time) {
         self.findings.add("bounded_resources", now, || "events without end".to_owned());
     }
 
-    /// Something is held, and so much may be.
+    /// Checks a size against its limit.
     pub(crate) fn bounded(&mut self, what: &str, held: usize, most: usize, now: Time) {
         self.resources.bounded(what, held, most, now, &mut self.findings);
     }
 
     /// Looks at a replica.
-    pub(crate) fn look(&mut self, machine: &Machine, entries: usize, now: Time) {
+    pub(crate) fn check_replica(&mut self, machine: &Machine, entries: usize, now: Time) {
         if let Some(shard) = machine.shard() {
-            self.conservation.look(shard, now, &mut self.findings);
-            self.resources.look(shard, entries, &self.plan.bounds, now, &mut self.findings);
+            self.conservation.check_replica(shard, now, &mut self.findings);
+            self.resources.check_replica(shard, entries, &self.plan.bounds, now, &mut self.findings);
         }
     }
 
@@ -515,9 +520,9 @@ impl Watch {
         }
         let first = first_limits(&self.plan);
         let once = &self.once;
-        let came_back = |group, id: RequestId| once.record(group, Refund::rollback_id(id)).is_some();
-        self.overshoot.finish(&first, came_back, &mut self.findings);
-        if !self.plan.has(Class::BrokenClocks) {
+        let was_rolled_back = |group, id: RequestId| once.record(group, Refund::rollback_id(id)).is_some();
+        self.overshoot.finish(&first, was_rolled_back, &mut self.findings);
+        if !self.plan.has(FaultKind::BrokenClocks) {
             self.stops.finish(&mut self.findings);
         }
         self.denials.finish(&self.plan, now, &mut self.findings);
