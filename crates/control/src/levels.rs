@@ -1,7 +1,7 @@
-//! Feature levels: what a cluster's programs have in common.
+//! Feature levels, which let different versions run side by side in a rolling upgrade.
 //!
-//! Invariant: a cluster runs at one level, which every node in it supports, and which only ever rises, when an operator says
-//! so. A command that an older program wouldn't understand has the level of the first that does, and is refused below it.
+//! Invariant: a cluster runs at one level, which all its nodes support and only an operator raises. Each command belongs to
+//! the first level that understands it, and is refused below that.
 
 use std::fmt;
 
@@ -15,13 +15,13 @@ pub struct FeatureLevels {
 }
 
 impl FeatureLevels {
-    /// Those of a node that says nothing of them.
+    /// The levels assumed for a node that reports none.
     pub const FIRST: Self = Self { min: 1, max: 1 };
-    /// Those of this program.
+    /// The levels of this build.
     pub const THIS: Self = Self { min: 1, max: 10 };
     /// The first level at which nodes can be decommissioned.
     pub const DECOMMISSION: u32 = 2;
-    /// The first level at which edges say which numbers for shares they have use for, and hand them back.
+    /// The first level at which lease holders request and release fallback slots explicitly.
     pub const SLOT_ASKS: u32 = 3;
     /// The first level with usage reports and refunds, request ids that are bound to a whole request, and the rule syntax
     /// and lease messages that were added with them.
@@ -47,7 +47,7 @@ impl FeatureLevels {
     /// The first level at which long limits, lockout rules and post-paid checks are answered from memory.
     pub const LONG_WRITE_BEHIND: u32 = 10;
 
-    /// Whether a cluster at `level` can have a node with such a program.
+    /// Whether `level` is in this range.
     #[must_use]
     pub const fn hold(self, level: u32) -> bool {
         self.min <= level && level <= self.max
