@@ -1,5 +1,6 @@
-//! 10 M entries of 64 groups with purging, durable, on the log and on fjall in the same run:
-//! `cargo bench -p leasehold-consensus --features bench --bench log_churn [-- ENTRIES]`. Fails when the log ever took more than it may.
+//! 10 M entries of 64 groups with purging, durable, on the log and on fjall in the same run: `cargo bench -p
+//! leasehold-consensus --features bench --bench log_churn [-- ENTRIES]`. Fails when the log exceeds its memory or disk
+//! limit.
 
 #![expect(
     clippy::print_stdout,
@@ -17,7 +18,7 @@ use churn::{Churn, Peak};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use leasehold_consensus::log::LogConfig;
 
-/// What the log may take in memory, the process included, and on disk, however many entries go through it.
+/// Limits on process memory and disk usage, regardless of the number of entries.
 const MEMORY_BYTES_MAX: u64 = 100_000_000;
 const DISK_BYTES_MAX: u64 = 300_000_000;
 

@@ -1,13 +1,11 @@
-//! Calls that block on the disk, kept off the threads that serve.
+//! Runs blocking disk calls off the runtime's worker threads.
 //!
-//! Invariant: what is called runs to its end, whoever stops waiting. A simulation is one thread, so there it runs at once.
+//! Invariant: the call completes even if its future is dropped. The simulation is single-threaded, so it runs the call
+//! inline.
 
 use tokio::task::JoinError;
 
-/// Runs what blocks.
-///
-/// # Errors
-/// When it panicked.
+/// Runs `call` on a blocking thread. Fails if it panics.
 #[cfg(not(feature = "simulated"))]
 pub(crate) async fn blocking<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,

@@ -1,6 +1,6 @@
-//! The clock that leases and elections are measured by.
+//! The clock for leader leases and elections.
 //!
-//! Invariant: it counts on while the machine is suspended, so a leader that was asleep knows that its lease is over.
+//! Invariant: it keeps counting during suspend, so a resumed leader sees that its lease has expired.
 
 use leasehold_model::Stamp;
 
@@ -10,7 +10,7 @@ pub(crate) fn now() -> Stamp {
     Stamp(leasehold_platform::boot_time().0)
 }
 
-/// Time since the simulation began: every simulated machine has been on since then.
+/// Time since the start of the simulation, which is the boot time of every simulated host.
 #[cfg(feature = "simulated")]
 pub(crate) fn now() -> Stamp {
     let elapsed = turmoil::sim_elapsed().unwrap_or_default();

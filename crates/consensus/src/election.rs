@@ -1,8 +1,7 @@
-//! When a replica asks to lead, and what the others' answers mean. Pure: time and chance come in.
+//! The election timer and the tally of pre-votes. Pure: time and the random seed are arguments.
 //!
-//! Invariant: a replica elects only after a majority of every voter set said that they hear no leader and that its log
-//! isn't behind theirs. A node that was cut off therefore comes back without disturbing anyone: nobody agrees, and
-//! asking changes nothing.
+//! Invariant: a replica starts an election only after a majority of every voter set reports that it has no live leader
+//! and no newer log. A pre-vote changes no term, so a node that rejoins after a partition does not disrupt the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,23 +9,23 @@ use leasehold_model::{Nanos, Stamp};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-/// How long Raft waits for what.
+/// Raft timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// A leader shows that it lives this often.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: Nanos,
-    /// A voter that heard a leader votes for nobody else for this long; a leader that heard from a majority serves this
-    /// long, less a margin.
+    /// The leader lease. A voter refuses other candidates for this long after contact with the leader. The leader
+    /// serves for this long, less a margin, after a majority has acknowledged it.
     pub lease: Nanos,
-    /// A replica that hears no leader asks to lead after this at the earliest. Not below `lease`: nobody would agree.
+    /// The minimum election timeout. At least `lease`, because voters would refuse an earlier pre-vote.
     pub election_min: Nanos,
-    /// And after this at the latest.
+    /// The maximum election timeout.
     pub election_max: Nanos,
 }
 
 impl Timing {
-    /// For voters that are up to 400 ms from each other, there and back: a leader hears often enough to keep its lease, and
-    /// nobody asks to lead because of the way alone.
+    /// Timeouts for round trips of up to 400 ms between voters, so that latency alone neither expires the lease nor
+    /// triggers an election.
     #[must_use]
     pub fn far_apart() -> Self {
         Self {
@@ -37,10 +36,10 @@ impl Timing {
         }
     }
 
-    /// Whether these fit together.
+    /// Validates the timeouts against each other.
     ///
     /// # Errors
-    /// What doesn't, and what to do.
+    /// Names the invalid field and its constraint.
     pub fn check(&self) -> Result<(), &'static str> {
         if self.heartbeat.0 == 0 || self.heartbeat.0.saturating_mul(2) > self.lease.0 {
             return Err("`lease` has to last two heartbeats or more: one may be late");
@@ -68,27 +67,27 @@ impl Default for Timing {
     }
 }
 
-/// Pause between a broken connection to the leader and the question to the others, for the preferred replica and at most.
-/// Enough that both of two survivors have noticed when one asks.
-const LOST_PAUSE: Nanos = Nanos::from_millis(5);
-/// The same for the other replicas: they come behind the preferred one and behind each other.
-const LOST_PAUSE_OTHERS: (Nanos, Nanos) = (Nanos::from_millis(15), Nanos::from_millis(80));
+/// The preferred replica's maximum delay between losing its connection to the leader and its pre-vote. It gives the
+/// other followers time to notice the loss too.
+const DISCONNECT_DELAY: Nanos = Nanos::from_millis(5);
+/// The range of that delay for other replicas: after the preferred one, and wide enough to avoid collisions.
+const DISCONNECT_DELAY_OTHERS: (Nanos, Nanos) = (Nanos::from_millis(15), Nanos::from_millis(80));
 
-/// What one voter answered.
+/// One voter's reply to a pre-vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Opinion {
-    /// It will vote for nobody for this long.
+pub struct PreVoteReply {
+    /// The voter refuses all candidates for this long.
     pub leader_for: Nanos,
-    /// The asker's log is behind its own.
+    /// The candidate's log is behind the voter's.
     pub behind: bool,
 }
 
-/// What the answers mean together.
+/// The outcome of a pre-vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// A majority would vote for the asker now.
+    /// A majority would vote for the candidate now.
     Elect,
-    /// A majority would in so long, if it hears no leader until then.
+    /// A majority would vote for it after this delay, unless a leader contacts them first.
     LeaderHeard(Nanos),
     /// Too many have longer logs: another replica has to lead.
     Behind,
@@ -96,16 +95,16 @@ pub enum Verdict {
     NoMajority,
 }
 
-/// Sums up the answers, the asker's own among them: it may have promised a leader not to vote, as the others may.
-/// `voter_sets` are two during a change of members: each must agree.
+/// Tallies pre-vote replies. Include the candidate's own, because a leader's lease binds it too. During a membership
+/// change there are two `voter_sets`, and both must agree.
 #[must_use]
-pub fn tally(voter_sets: &[BTreeSet<u64>], opinions: &BTreeMap<u64, Opinion>) -> Verdict {
+pub fn tally(voter_sets: &[BTreeSet<u64>], replies: &BTreeMap<u64, PreVoteReply>) -> Verdict {
     let mut wait = Nanos::ZERO;
     let mut verdict = Verdict::Elect;
     for voters in voter_sets {
-        let answered: Vec<&Opinion> = voters.iter().filter_map(|voter| opinions.get(voter)).collect();
+        let answered: Vec<&PreVoteReply> = voters.iter().filter_map(|voter| replies.get(voter)).collect();
         let mut waits: Vec<Nanos> =
-            answered.iter().filter(|opinion| !opinion.behind).map(|opinion| opinion.leader_for).collect();
+            answered.iter().filter(|reply| !reply.behind).map(|reply| reply.leader_for).collect();
         waits.sort_unstable();
         let majority = voters.len() / 2 + 1;
         match waits.get(majority - 1) {
@@ -117,96 +116,98 @@ pub fn tally(voter_sets: &[BTreeSet<u64>], opinions: &BTreeMap<u64, Opinion>) ->
     if verdict == Verdict::Elect && wait > Nanos::ZERO { Verdict::LeaderHeard(wait) } else { verdict }
 }
 
-/// When one replica of one group asks.
+/// The election timer of one replica. It decides when to start a pre-vote.
 #[derive(Debug)]
 pub struct Election {
     timing: Timing,
     rng: SmallRng,
     preferred: bool,
-    heard: Stamp,
+    last_contact: Stamp,
     due: Stamp,
-    asking: bool,
+    in_pre_vote: bool,
 }
 
 impl Election {
-    /// From now on; no leader has been heard yet. The preferred replica asks at once.
+    /// A timer that has had no contact with a leader. For the preferred replica it is due immediately.
     #[must_use]
     pub fn new(timing: Timing, seed: u64, preferred: bool, now: Stamp) -> Self {
         let rng = SmallRng::seed_from_u64(seed);
-        let mut election = Self { timing, rng, preferred, heard: Stamp::ZERO, due: now, asking: false };
+        let mut election =
+            Self { timing, rng, preferred, last_contact: Stamp::ZERO, due: now, in_pre_vote: false };
         if !preferred {
-            election.due = now.after(election.wait());
+            election.due = now.after(election.random_timeout());
         }
         election
     }
 
-    /// Whether this replica should lead rather than another: it waits less, and not at all in a group that never had a leader.
+    /// Sets whether this replica is the preferred leader, which has a shorter timeout, and none before the first
+    /// leader.
     pub fn prefer(&mut self, preferred: bool, now: Stamp) {
         self.preferred = preferred;
-        if preferred && self.heard == Stamp::ZERO {
+        if preferred && self.last_contact == Stamp::ZERO {
             self.due = self.due.min(now);
         }
     }
 
-    /// The last time that a leader was heard, as far as the caller knows.
+    /// Restarts the timer if this contact with a leader is the latest.
     pub fn heard(&mut self, at: Stamp) {
-        if at > self.heard {
-            self.heard = at;
-            self.due = at.after(self.wait());
+        if at > self.last_contact {
+            self.last_contact = at;
+            self.due = at.after(self.random_timeout());
         }
     }
 
-    /// The replica has just voted for another: that one gets the time to win.
+    /// Postpones the timer after a vote, to give that candidate time to win.
     pub fn voted(&mut self, now: Stamp) {
-        self.due = self.due.max(now.after(self.wait()));
+        self.due = self.due.max(now.after(self.random_timeout()));
     }
 
-    /// The connection to the leader broke, which it does at once when its process is killed: no need to wait for silence.
+    /// Shortens the timeout because the connection to the leader broke, as it does when the leader is killed.
     pub fn leader_lost(&mut self, now: Stamp) {
         let pause = if self.preferred {
-            self.between(Nanos::ZERO, LOST_PAUSE)
+            self.between(Nanos::ZERO, DISCONNECT_DELAY)
         } else {
-            self.between(LOST_PAUSE_OTHERS.0, LOST_PAUSE_OTHERS.1)
+            self.between(DISCONNECT_DELAY_OTHERS.0, DISCONNECT_DELAY_OTHERS.1)
         };
         self.due = self.due.min(now.after(pause));
     }
 
-    /// Whether answers are awaited.
+    /// Whether a pre-vote is in progress.
     #[must_use]
-    pub const fn is_asking(&self) -> bool {
-        self.asking
+    pub const fn in_pre_vote(&self) -> bool {
+        self.in_pre_vote
     }
 
-    /// When to ask next; none while answers are awaited.
+    /// When the next pre-vote is due; `None` while one is in progress.
     #[must_use]
     pub fn due(&self) -> Option<Stamp> {
-        (!self.asking).then_some(self.due)
+        (!self.in_pre_vote).then_some(self.due)
     }
 
-    /// Starts asking if it is time.
+    /// Starts a pre-vote if one is due, and returns whether it did.
     #[must_use]
-    pub fn ask(&mut self, now: Stamp) -> bool {
-        let starts = !self.asking && now >= self.due;
-        self.asking |= starts;
+    pub fn start_pre_vote(&mut self, now: Stamp) -> bool {
+        let starts = !self.in_pre_vote && now >= self.due;
+        self.in_pre_vote |= starts;
         starts
     }
 
-    /// The answers are in, and their verdict was acted on: says when to ask again.
-    pub fn answered(&mut self, now: Stamp, verdict: Verdict) {
-        self.asking = false;
+    /// Ends the pre-vote and schedules the next.
+    pub fn finish_pre_vote(&mut self, now: Stamp, verdict: Verdict) {
+        self.in_pre_vote = false;
         let pause = match verdict {
             Verdict::LeaderHeard(wait) => {
-                let most = if self.preferred { LOST_PAUSE } else { LOST_PAUSE_OTHERS.1 };
-                Nanos(wait.0.saturating_add(self.between(Nanos::from_millis(1), most).0))
+                let max = if self.preferred { DISCONNECT_DELAY } else { DISCONNECT_DELAY_OTHERS.1 };
+                Nanos(wait.0.saturating_add(self.between(Nanos::from_millis(1), max).0))
             }
             Verdict::Behind => self.timing.election_max,
-            Verdict::Elect | Verdict::NoMajority => self.wait(),
+            Verdict::Elect | Verdict::NoMajority => self.random_timeout(),
         };
         self.due = now.after(pause);
     }
 
-    /// How long silence lasts before this replica asks: the preferred one comes first.
-    fn wait(&mut self) -> Nanos {
+    /// A random election timeout. The preferred replica's is always the shortest.
+    fn random_timeout(&mut self) -> Nanos {
         let (min, max) = (self.timing.election_min.0, self.timing.election_max.0);
         let third = max.saturating_sub(min) / 3;
         if self.preferred {
@@ -216,8 +217,33 @@ impl Election {
         }
     }
 
-    fn between(&mut self, least: Nanos, most: Nanos) -> Nanos {
-        Nanos(self.rng.random_range(least.0..=most.0.max(least.0)))
+    fn between(&mut self, min: Nanos, max: Nanos) -> Nanos {
+        Nanos(self.rng.random_range(min.0..=max.0.max(min.0)))
+    }
+}
+
+/// The former name of [`PreVoteReply`].
+#[deprecated(note = "use `PreVoteReply`")]
+pub type Opinion = PreVoteReply;
+
+impl Election {
+    /// The former name of [`Self::in_pre_vote`].
+    #[deprecated(note = "use `in_pre_vote`")]
+    #[must_use]
+    pub const fn is_asking(&self) -> bool {
+        self.in_pre_vote()
+    }
+
+    /// The former name of [`Self::start_pre_vote`].
+    #[deprecated(note = "use `start_pre_vote`")]
+    pub fn ask(&mut self, now: Stamp) -> bool {
+        self.start_pre_vote(now)
+    }
+
+    /// The former name of [`Self::finish_pre_vote`].
+    #[deprecated(note = "use `finish_pre_vote`")]
+    pub fn answered(&mut self, now: Stamp, verdict: Verdict) {
+        self.finish_pre_vote(now, verdict);
     }
 }
 

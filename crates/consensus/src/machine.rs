@@ -1,29 +1,29 @@
-//! What a group replicates: a machine that turns entries into answers.
+//! The interface of a replicated state machine.
 //!
-//! Invariant: a machine's state is a function of the entries applied to it, in order, and of nothing else; two replicas that
-//! applied the same entries have the same state, the same hash, and gave the same answers to those who asked.
+//! Invariant: the state depends only on the sequence of applied entries. Replicas that applied the same entries have
+//! the same state and hash, and produced the same results.
 
 use std::any::Any;
 use std::io::{self, Read, Write};
 
 use leasehold_model::Nanos;
 
-/// An entry or a snapshot that a machine can't read: the process ends, since this replica can't keep up with the others.
+/// An entry or snapshot can't be decoded. The process exits, because the replica cannot make progress.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{0}")]
 pub struct MachineError(pub String);
 
-/// What a machine answers to an entry: a value of a type that the machine and who proposes agree on. It stays in this process.
+/// The result of applying an entry, which the proposer downcasts. It never leaves the process.
 pub type Answer = Box<dyn Any + Send + Sync>;
 
-/// How an entry came to this replica. It differs from one to the other: no state may hang on it, nor what is answered.
+/// Local information about an entry. It differs between replicas, so neither state nor results may depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Arrival {
     /// How long ago this replica received it; zero where that isn't known.
     pub age: Nanos,
 }
 
-/// A machine's state at one moment. It is read on another thread while the machine goes on.
+/// A point-in-time view of the state, which another thread reads while entries are being applied.
 pub trait View: Send {
     /// Writes what [`Machine::snapshot`] would have returned.
     ///
@@ -54,16 +54,16 @@ pub type Decoder = Box<dyn FnOnce(&mut dyn Read, u64) -> Result<Decoded, Machine
 /// Every method runs under the lock that readers of the state wait for. A machine with a large state should therefore
 /// implement [`Self::view`], [`Self::decoder`] and [`Self::install`], which move the long work out of it.
 pub trait Machine: Any + Send + 'static {
-    /// Applies one committed entry and answers it. Total in its meaning: one that makes no sense gets an answer that says so.
+    /// Applies a committed entry. An invalid command is reported in the answer, not as an error.
     ///
     /// # Errors
-    /// When the bytes can't be read. The machine is as before, and nothing is applied to it afterwards.
+    /// If the entry can't be decoded. The state is unchanged, and no further entry is applied.
     fn apply(&mut self, entry: &[u8], arrival: Arrival) -> Result<Answer, MachineError>;
 
     /// All of the state as bytes.
     fn snapshot(&self) -> Vec<u8>;
 
-    /// Takes over the state that [`Self::snapshot`] gave, in place of its own.
+    /// Replaces the state with the output of [`Self::snapshot`].
     ///
     /// # Errors
     /// When the bytes aren't such a state. The machine isn't used afterwards.
@@ -77,7 +77,7 @@ pub trait Machine: Any + Send + 'static {
         None
     }
 
-    /// What prepares a snapshot for [`Self::install`]. By default it only reads the bytes.
+    /// Returns a decoder whose output is passed to [`Self::install`]. The default only reads the bytes.
     fn decoder(&self) -> Decoder {
         Box::new(|from, _| {
             let mut bytes = Vec::new();
@@ -86,8 +86,8 @@ pub trait Machine: Any + Send + 'static {
         })
     }
 
-    /// Takes over what [`Self::decoder`] made. What it leaves in `decoded`, such as its old state, is dropped outside the
-    /// lock.
+    /// Replaces the state with the output of [`Self::decoder`]. What it leaves in `decoded`, such as its old state, is
+    /// dropped outside the lock.
     ///
     /// # Errors
     /// As [`Self::restore`].

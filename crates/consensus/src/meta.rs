@@ -1,12 +1,10 @@
-//! What a node knows about itself, written rarely: its identity, its snapshots, the last rules it saw.
+//! Rarely written node metadata: identity, snapshot indexes and the latest rules version.
 //!
-//! Invariant: a write returns when it is on the disk. A node has one identity for ever: another one is refused.
-//! Nothing of the Raft log is here.
+//! Invariant: a write is durable when it returns, and a node's identity never changes.
 //!
-//! Why sled isn't trusted with durability: on Linux its `flush` writes and starts write-back, but never waits for the
-//! disk to have the bytes, and its background flusher only logs what fails. So the background flusher is off, and
-//! every write here is flushed and then synced by us, file by file and directory by directory. That is slow, and fine
-//! for what is written a few times an hour.
+//! sled alone is not durable: on Linux its `flush` only starts write-back, and its background flusher only logs
+//! failures. So that flusher is off, and each write is followed by a sync of every file and directory. This is slow,
+//! but happens only a few times an hour.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -18,14 +16,14 @@ use parking_lot::Mutex;
 
 use crate::types::GroupId;
 
-/// sled's page cache. It grows with what is written, and little is.
+/// sled's page cache. The store is tiny.
 const CACHE_BYTES: u64 = 4 << 20;
-/// The longest value: bounds what one careless caller costs every restart.
+/// The maximum size of a value, which bounds its cost at startup.
 pub const VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// How long threads of an earlier opening get to let go of the store, look by look. Beyond it sled says that it is held.
-const RELEASE_LOOKS_MAX: u32 = 1_000;
-const RELEASE_LOOK_EVERY: Duration = Duration::from_millis(5);
+/// How many times to poll for a previous instance to release the store. After that, sled reports the lock error.
+const RELEASE_POLLS_MAX: u32 = 1_000;
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 const CLUSTER: &[u8] = b"identity/cluster";
 const NODE: &[u8] = b"identity/node";
@@ -40,7 +38,7 @@ pub struct Meta {
     writing: Mutex<()>,
 }
 
-/// Who a node is.
+/// The node that owns a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's id.
@@ -49,19 +47,19 @@ pub struct Identity {
     pub node: u64,
 }
 
-/// Why metadata can't be read or written: the process has to end.
+/// Why metadata can't be read or written: the process must exit.
 #[derive(Debug, thiserror::Error)]
 pub enum MetaError {
-    /// The directory belongs to somebody else.
+    /// The directory belongs to another node.
     #[error(
         "this data directory belongs to node {} of cluster {:x}, not to node {} of cluster {:x}: \
          give the node a data directory of its own",
         .here.node, .here.cluster, .asked.node, .asked.cluster
     )]
     OtherIdentity {
-        /// Whose it is.
+        /// The stored identity.
         here: Identity,
-        /// Who asked for it.
+        /// The requested identity.
         asked: Identity,
     },
     /// A value isn't what this version writes under its key.
@@ -87,7 +85,7 @@ pub enum MetaError {
 }
 
 impl Meta {
-    /// Opens the metadata in a directory of its own, making it if it isn't there. Who owns the data directory holds its
+    /// Opens or creates the store in a dedicated directory. The caller must hold the data directory's
     /// [lock](crate::disk::DirLock).
     ///
     /// # Errors
@@ -103,20 +101,20 @@ impl Meta {
         Ok(meta)
     }
 
-    /// Who this directory belongs to; nobody when it is new.
+    /// The stored identity; `None` for a new directory.
     ///
     /// # Errors
-    /// When the store fails or holds something else.
+    /// When the store fails or the value is malformed.
     pub fn identity(&self) -> Result<Option<Identity>, MetaError> {
         let Some(cluster) = self.number::<16>(CLUSTER)? else { return Ok(None) };
         let node = self.number::<8>(NODE)?.ok_or_else(|| malformed(NODE))?;
         Ok(Some(Identity { cluster: u128::from_be_bytes(cluster), node: u64::from_be_bytes(node) }))
     }
 
-    /// Makes this directory somebody's, for ever.
+    /// Stores the identity permanently.
     ///
     /// # Errors
-    /// When it is somebody else's already, or the store or the disk fails.
+    /// If a different one is stored, or the store or the disk fails.
     pub fn set_identity(&self, asked: Identity) -> Result<(), MetaError> {
         match self.identity()? {
             Some(here) if here == asked => Ok(()),
@@ -133,12 +131,12 @@ impl Meta {
     /// The index of the last entry in a group's newest snapshot.
     ///
     /// # Errors
-    /// When the store fails or holds something else.
+    /// When the store fails or the value is malformed.
     pub fn snapshot_index(&self, group: GroupId) -> Result<Option<u64>, MetaError> {
         Ok(self.number(&snapshot_key(group))?.map(u64::from_be_bytes))
     }
 
-    /// Remembers a snapshot that is on the disk already, or that there is none any more.
+    /// Records the index of a durable snapshot, or clears it.
     ///
     /// # Errors
     /// When the store or the disk fails.
@@ -149,12 +147,12 @@ impl Meta {
     /// The newest rules version that this node followed.
     ///
     /// # Errors
-    /// When the store fails or holds something else.
+    /// When the store fails or the value is malformed.
     pub fn rules_version(&self) -> Result<Option<u64>, MetaError> {
         Ok(self.number(RULES)?.map(u64::from_be_bytes))
     }
 
-    /// Remembers a rules version.
+    /// Stores the rules version.
     ///
     /// # Errors
     /// When the store or the disk fails.
@@ -162,15 +160,15 @@ impl Meta {
         self.set_number(RULES, Some(version))
     }
 
-    /// A value of another owner.
+    /// Reads a value stored by [`Self::put`].
     ///
     /// # Errors
     /// When the store fails.
     pub fn get(&self, key: &str) -> Result<Option<Vec<u8>>, MetaError> {
-        Ok(self.db.get(other_key(key))?.map(|value| value.to_vec()))
+        Ok(self.db.get(custom_key(key))?.map(|value| value.to_vec()))
     }
 
-    /// Keeps a value under a key of the caller's.
+    /// Stores a value under a caller-defined key.
     ///
     /// # Errors
     /// When it is longer than [`VALUE_BYTES_MAX`], or the store or the disk fails.
@@ -179,17 +177,17 @@ impl Meta {
             return Err(MetaError::TooLong { key: key.to_owned(), bytes: value.len() });
         }
         let mut batch = sled::Batch::default();
-        batch.insert(other_key(key), value);
+        batch.insert(custom_key(key), value);
         self.write(batch)
     }
 
-    /// Forgets a value that [`Self::put`] kept.
+    /// Removes a value stored by [`Self::put`].
     ///
     /// # Errors
     /// When the store or the disk fails.
     pub fn remove(&self, key: &str) -> Result<(), MetaError> {
         let mut batch = sled::Batch::default();
-        batch.remove(other_key(key));
+        batch.remove(custom_key(key));
         self.write(batch)
     }
 
@@ -221,25 +219,25 @@ impl Meta {
     }
 }
 
-/// Waits until nobody holds the store any more. sled's threads may have its file, and so its lock, for a moment after the
-/// store was dropped; other processes are kept out by the data directory's lock.
+/// Waits for sled's file lock, which its threads can hold briefly after the store is dropped. The data directory's lock
+/// excludes other processes.
 fn await_release(dir: &Path) -> io::Result<()> {
     let file = match File::open(dir.join("db")) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };
-    for _ in 0..RELEASE_LOOKS_MAX {
+    for _ in 0..RELEASE_POLLS_MAX {
         match file.try_lock() {
             Ok(()) => break,
-            Err(TryLockError::WouldBlock) => thread::sleep(RELEASE_LOOK_EVERY),
+            Err(TryLockError::WouldBlock) => thread::sleep(RELEASE_POLL_INTERVAL),
             Err(TryLockError::Error(error)) => return Err(error),
         }
     }
     Ok(())
 }
 
-/// Syncs every file and directory below: sled spreads what it writes over a few.
+/// Syncs `dir` recursively, because sled writes several files.
 fn sync_tree(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -261,7 +259,7 @@ fn snapshot_key(group: GroupId) -> Vec<u8> {
     [b"snapshot/".as_slice(), &group.0.to_be_bytes()].concat()
 }
 
-fn other_key(key: &str) -> Vec<u8> {
+fn custom_key(key: &str) -> Vec<u8> {
     [b"other/".as_slice(), key.as_bytes()].concat()
 }
 

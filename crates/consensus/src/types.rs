@@ -1,7 +1,6 @@
-//! The types that openraft is instantiated with, and the name of a group.
+//! The openraft type configuration and group ids.
 //!
-//! Invariant: what is proposed is opaque bytes, and what is answered an opaque value; only the machine of a group reads them.
-//! Nothing here does I/O.
+//! Proposals and their results are opaque to everything but a group's state machine.
 
 use std::fmt;
 use std::io::Cursor;

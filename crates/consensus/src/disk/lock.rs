@@ -1,25 +1,25 @@
-//! One process at a time in a data directory.
+//! An exclusive lock on a data directory.
 //!
-//! Invariant: while a [`DirLock`] lives, no other process (and no other lock of this one) holds the same directory.
-//! The kernel lets go when the process ends, however it ends: there is no stale lock to clean up.
+//! Invariant: a directory has at most one [`DirLock`], across all processes. The kernel releases it when the process
+//! exits, so it never goes stale.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// The file whose lock stands for the directory. It stays when the lock is gone.
+/// The lock file. It is not removed on unlock.
 const NAME: &str = "LOCK";
 
-/// The right to use a data directory.
+/// Holds the lock until it is dropped.
 #[derive(Debug)]
 pub struct DirLock {
     _file: File,
 }
 
-/// Why a directory can't be used: say it and end, another process owns the data.
+/// Why a directory can't be locked. The caller should report it and exit.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error(
         "{path}: in use by another process{holder}; stop it, or give this node a data directory of its own"
     )]
@@ -29,21 +29,21 @@ pub enum LockError {
         /// ` (pid N)` when the holder wrote its id.
         holder: String,
     },
-    /// The directory or the file in it can't be made or opened.
+    /// The directory or the lock file can't be created or opened.
     #[error("{path}: can't be locked: {source}")]
     Io {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl DirLock {
-    /// Takes the directory, making it if it isn't there.
+    /// Locks the directory, creating it if necessary.
     ///
     /// # Errors
-    /// When another process holds it, or the file system refuses.
+    /// If another process holds the lock, or on an I/O error.
     pub fn acquire(dir: &Path) -> Result<Self, LockError> {
         let failed = |source| LockError::Io { path: dir.to_owned(), source };
         fs::create_dir_all(dir).map_err(failed)?;
@@ -57,7 +57,7 @@ impl DirLock {
             }
             Err(TryLockError::Error(source)) => return Err(failed(source)),
         }
-        // Only for the message above: a number that can't be written locks no worse.
+        // The pid is only used in error messages, so a failed write is harmless.
         let _ = file.set_len(0).and_then(|()| write!(file, "{}", std::process::id()));
         Ok(Self { _file: file })
     }

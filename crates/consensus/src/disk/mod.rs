@@ -1,7 +1,7 @@
-//! The few file operations that the log needs, so that tests can put a disk under it that loses, tears and flips.
+//! The file operations that the log needs, as traits so that tests can inject lost, torn and corrupted writes.
 //!
-//! Invariant: a [`Disk`] is one flat directory; bytes are durable after [`DiskFile::sync_data`], names after
-//! [`Disk::sync_dir`], and nothing else is. Calls block: they belong on the log's own thread.
+//! Invariant: file contents are durable only after [`DiskFile::sync_data`], and directory entries only after
+//! [`Disk::sync_dir`]. All calls block, so they belong on the log's writer thread.
 
 mod lock;
 mod real;
@@ -14,42 +14,42 @@ use std::sync::Arc;
 pub use lock::{DirLock, LockError};
 pub use real::RealDisk;
 
-/// One directory without folders in it.
+/// A directory without subdirectories.
 pub trait Disk: fmt::Debug + Send + Sync + 'static {
-    /// Makes an empty file, or empties the one that has this name.
+    /// Creates a file, or truncates an existing one.
     ///
     /// # Errors
-    /// What the system says.
+    /// On an I/O error.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Opens a file that exists, to read and write.
     ///
     /// # Errors
-    /// What the system says.
+    /// On an I/O error.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Gives a file a new name, at once or not at all.
+    /// Renames a file atomically.
     ///
     /// # Errors
-    /// What the system says.
+    /// On an I/O error.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Takes a name away. Who has the file open can still read it.
+    /// Unlinks a file. Open handles can still read it.
     ///
     /// # Errors
-    /// What the system says.
+    /// On an I/O error.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// All names, in order.
+    /// Lists the file names, sorted.
     ///
     /// # Errors
-    /// What the system says.
+    /// On an I/O error.
     fn list(&self) -> io::Result<Vec<String>>;
 
     /// Makes creations, renames and removals durable.
     ///
     /// # Errors
-    /// What the system says; what is durable is then unknown.
+    /// On an I/O error, after which their durability is unknown.
     fn sync_dir(&self) -> io::Result<()>;
 }
 
@@ -58,13 +58,13 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     /// Length in bytes.
     ///
     /// # Errors
-    /// What the system says.
+    /// On an I/O error.
     fn len(&self) -> io::Result<u64>;
 
     /// True when the file has no bytes.
     ///
     /// # Errors
-    /// What the system says.
+    /// On an I/O error.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
@@ -72,24 +72,24 @@ pub trait DiskFile: fmt::Debug + Send + Sync + 'static {
     /// Fills the whole buffer from `offset` on.
     ///
     /// # Errors
-    /// `UnexpectedEof` past the end; what the system says.
+    /// `UnexpectedEof` past the end, or another I/O error.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
     /// Writes all bytes at `offset`.
     ///
     /// # Errors
-    /// What the system says; any part may then be written.
+    /// On an I/O error. The write may have been partial.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Makes the bytes and the length durable.
     ///
     /// # Errors
-    /// What the system says; what is durable is then unknown, and asking again proves nothing.
+    /// On an I/O error. Durability is then unknown, even if a retry succeeds.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Reserves room for `len` bytes, which read as zeros: later writes below `len` don't run out of space.
+    /// Allocates `len` bytes, which read as zeros: later writes below `len` don't run out of space.
     ///
     /// # Errors
-    /// `StorageFull` when there isn't room; what the system says.
+    /// `StorageFull` if the disk is full, or another I/O error.
     fn preallocate(&self, len: u64) -> io::Result<()>;
 }

@@ -1,4 +1,4 @@
-//! The file system of the machine.
+//! [`Disk`] on the real file system.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -15,23 +15,23 @@ use super::{Disk, DiskFile};
 
 /// Zeros are written in pieces of this size.
 const ZEROS_BYTES: usize = 128 << 10;
-/// Writes below this size get a piece of zeros behind them when they reach reserved space that was never written. The first
-/// write to such space changes the file's metadata, which makes its sync slower. This way many small writes share that.
+/// A smaller write into preallocated space is followed by a block of zeros. The first write to such space changes file
+/// metadata, which slows its sync. Writing ahead spreads that cost over many small writes.
 const SMALL_WRITE_BYTES: usize = ZEROS_BYTES / 8;
 
 /// A directory of the machine's file system.
 #[derive(Debug)]
 pub struct RealDisk {
     root: PathBuf,
-    /// Kept open: what makes names durable is a sync of the directory itself.
+    /// Kept open for [`Disk::sync_dir`].
     dir: File,
 }
 
 impl RealDisk {
-    /// Opens the directory, making it (and its parents) if it isn't there.
+    /// Opens the directory, creating it and its parents if necessary.
     ///
     /// # Errors
-    /// What the system says.
+    /// On an I/O error.
     pub fn open(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
         let dir = File::open(root)?;
@@ -83,7 +83,7 @@ impl Disk for RealDisk {
 #[derive(Debug)]
 struct RealFile {
     file: File,
-    /// The end of the file, as far as it is reserved and was never written.
+    /// The preallocated range at the end of the file that has never been written.
     unwritten: Mutex<Range<u64>>,
 }
 

@@ -1,7 +1,7 @@
-//! A disk in memory that does what real ones do at the worst time.
+//! An in-memory disk with fault injection.
 //!
-//! Invariant: it keeps exactly what was synced; of the rest a crash keeps any part, sector by sector and name by name,
-//! as its seed says. It has no chance and no time of its own: the same calls and seeds give the same bytes.
+//! Invariant: synced data survives a crash. The seed decides which unsynced sectors and directory changes survive. The
+//! same calls and seeds always produce the same bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 
 use super::{Disk, DiskFile};
 
-/// What a disk writes at once: a torn write is torn at multiples of it.
+/// The unit of atomic writes.
 pub const SECTOR_BYTES: usize = 512;
 
-/// A simulated disk. Clones are the same disk: keep one to break it under the log.
+/// A simulated disk. Clones share state, so a test can inject faults while the log uses it.
 #[derive(Clone, Debug, Default)]
 pub struct SimDisk(Arc<Mutex<State>>);
 
@@ -28,7 +28,7 @@ struct State {
     calls_until_power_cut: Option<u64>,
     syncs_until_failure: Option<u64>,
     syncs: u64,
-    lies: bool,
+    ignores_syncs: bool,
 }
 
 #[derive(Debug, Default)]
@@ -46,30 +46,30 @@ struct NameChange {
 }
 
 impl SimDisk {
-    /// An empty disk without bounds and faults.
+    /// An empty disk with unlimited capacity and no faults.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Bounds the sum of the lengths of all named files; `None` takes the bound away.
+    /// Limits the total size of all linked files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.0.lock().capacity_bytes = bytes;
     }
 
-    /// After so many more changes (creations, writes, syncs …) every call fails, as if the power were gone.
+    /// Simulates a power cut: mutating calls fail after this many more.
     pub fn cut_power_after(&self, calls: u64) {
         self.0.lock().calls_until_power_cut = Some(calls);
     }
 
-    /// After so many more syncs of files, they fail; what they were to keep is lost at the next crash.
+    /// File syncs fail after this many more. Their data is lost at the next crash.
     pub fn fail_sync_after(&self, syncs: u64) {
         self.0.lock().syncs_until_failure = Some(syncs);
     }
 
-    /// From now on syncs of files succeed and keep nothing: a disk that lies, or a log that forgets to sync.
+    /// Makes file syncs succeed without persisting anything, which simulates a faulty disk or a missing sync.
     pub fn lie_about_syncs(&self) {
-        self.0.lock().lies = true;
+        self.0.lock().ignores_syncs = true;
     }
 
     /// How many syncs of files succeeded.
@@ -78,13 +78,13 @@ impl SimDisk {
         self.0.lock().syncs
     }
 
-    /// The sum of the lengths of all named files.
+    /// The total size of all linked files.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.0.lock().used_bytes()
     }
 
-    /// Loses the power: of every unsynced sector and name the seed says whether it survived. Faults end.
+    /// Simulates a crash and clears injected faults. `seed` decides which unsynced changes survive.
     pub fn crash(&self, seed: u64) {
         let mut state = self.0.lock();
         let mut coins = Coins::new(seed);
@@ -100,10 +100,10 @@ impl SimDisk {
         state.names = state.durable_names.clone();
         state.calls_until_power_cut = None;
         state.syncs_until_failure = None;
-        state.lies = false;
+        state.ignores_syncs = false;
     }
 
-    /// Turns one bit of a file over, for good. False when the file has no such bit.
+    /// Flips one bit of a file durably. Returns false if the file or offset does not exist.
     #[must_use]
     pub fn flip_bit(&self, name: &str, offset: u64, bit: u32) -> bool {
         let mut state = self.0.lock();
@@ -177,7 +177,7 @@ impl State {
         }
     }
 
-    fn check_room(&self, inode: usize, len: usize) -> io::Result<()> {
+    fn check_space(&self, inode: usize, len: usize) -> io::Result<()> {
         let more = len.saturating_sub(self.inodes[inode].bytes.len());
         let more = u64::try_from(more).unwrap_or(u64::MAX);
         match self.capacity_bytes {
@@ -279,9 +279,9 @@ impl DiskFile for SimFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.disk.0.lock();
         let at = usize::try_from(offset).map_err(io::Error::other)?;
-        // The write under way when the power goes is the one that tears: it reaches the cache and reports failure.
+        // The write that a power cut interrupts reaches the cache and then fails, so that a crash can tear it.
         let alive = state.change();
-        state.check_room(self.inode, at.saturating_add(bytes.len()))?;
+        state.check_space(self.inode, at.saturating_add(bytes.len()))?;
         state.inodes[self.inode].write(bytes, at);
         alive
     }
@@ -290,7 +290,7 @@ impl DiskFile for SimFile {
         let mut state = self.disk.0.lock();
         state.change()?;
         match state.syncs_until_failure.as_mut() {
-            // As Linux does: the error is told once, the pages count as clean, and the disk never got them.
+            // Like Linux, mark the pages clean although they never reached the disk.
             Some(0) => {
                 state.inodes[self.inode].dirty.clear();
                 return Err(io::Error::other("the disk lost a write"));
@@ -299,7 +299,7 @@ impl DiskFile for SimFile {
             None => {}
         }
         state.syncs += 1;
-        if state.lies {
+        if state.ignores_syncs {
             return Ok(());
         }
         state.inodes[self.inode].sync();
@@ -310,7 +310,7 @@ impl DiskFile for SimFile {
         let mut state = self.disk.0.lock();
         state.change()?;
         let len = usize::try_from(len).map_err(io::Error::other)?;
-        state.check_room(self.inode, len)?;
+        state.check_space(self.inode, len)?;
         let inode = &mut state.inodes[self.inode];
         if inode.bytes.len() < len {
             inode.bytes.resize(len, 0);

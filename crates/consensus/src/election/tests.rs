@@ -1,26 +1,26 @@
-//! Who may stand, who is answered, and who yields.
+//! Pre-vote tallies and the election timer.
 
 use proptest::prelude::*;
 
 use super::*;
 
-const NONE: Opinion = Opinion { leader_for: Nanos::ZERO, behind: false };
-const BEHIND: Opinion = Opinion { leader_for: Nanos::ZERO, behind: true };
+const NONE: PreVoteReply = PreVoteReply { leader_for: Nanos::ZERO, behind: false };
+const BEHIND: PreVoteReply = PreVoteReply { leader_for: Nanos::ZERO, behind: true };
 
-const fn hears(millis: u64) -> Opinion {
-    Opinion { leader_for: Nanos::from_millis(millis), behind: false }
+const fn hears(millis: u64) -> PreVoteReply {
+    PreVoteReply { leader_for: Nanos::from_millis(millis), behind: false }
 }
 
-/// The verdict for replica 1, which has promised nothing itself unless it is said.
-fn check(voter_sets: &[&[u64]], opinions: &[(u64, Opinion)], expected: Verdict) {
+/// Checks the verdict for replica 1, whose own reply defaults to `NONE`.
+fn check(voter_sets: &[&[u64]], replies: &[(u64, PreVoteReply)], expected: Verdict) {
     let sets: Vec<BTreeSet<u64>> = voter_sets.iter().map(|set| set.iter().copied().collect()).collect();
-    let opinions = std::iter::once((1, NONE)).chain(opinions.iter().copied()).collect();
-    assert_eq!(tally(&sets, &opinions), expected);
+    let replies = std::iter::once((1, NONE)).chain(replies.iter().copied()).collect();
+    assert_eq!(tally(&sets, &replies), expected);
 }
 
 #[test]
-fn what_the_asker_promised_a_leader_itself_counts_too() {
-    // A leader may serve on this one promise, though nobody else hears it.
+fn the_candidates_own_reply_counts() {
+    // This replica alone may be upholding a leader's lease.
     check(&[&[1, 2, 3]], &[(1, hears(120)), (2, NONE)], Verdict::LeaderHeard(Nanos::from_millis(120)));
     check(&[&[1, 2, 3]], &[(1, hears(120)), (2, NONE), (3, NONE)], Verdict::Elect);
 }
@@ -55,7 +55,7 @@ fn a_lone_voter_agrees_with_itself() {
 }
 
 #[test]
-fn a_majority_that_hears_a_leader_is_asked_again_when_the_first_that_counts_would_agree() {
+fn a_pre_vote_is_retried_when_a_majority_is_free_of_the_lease() {
     check(&[&[1, 2, 3]], &[(2, hears(200)), (3, hears(90))], Verdict::LeaderHeard(Nanos::from_millis(90)));
 }
 
@@ -81,7 +81,7 @@ fn both_sets_have_to_agree_during_a_change() {
 }
 
 #[test]
-fn silence_is_waited_for_between_the_bounds_and_the_preferred_asks_first() {
+fn the_timeout_is_within_bounds_and_shortest_for_the_preferred_replica() {
     let timing = Timing::default();
     for seed in 0..200 {
         let at = Stamp(1_000_000_000);
@@ -95,7 +95,7 @@ fn silence_is_waited_for_between_the_bounds_and_the_preferred_asks_first() {
 }
 
 #[test]
-fn the_preferred_replica_of_a_new_group_asks_at_once_and_later_it_waits_as_all_do() {
+fn the_preferred_replica_campaigns_immediately_only_in_a_new_group() {
     let now = Stamp(5_000_000_000);
     let mut election = Election::new(Timing::default(), 3, false, now);
     assert!(election.due().unwrap() > now);
@@ -107,8 +107,8 @@ fn the_preferred_replica_of_a_new_group_asks_at_once_and_later_it_waits_as_all_d
 }
 
 #[test]
-fn a_broken_connection_brings_the_question_forward() {
-    for (preferred, most) in [(true, LOST_PAUSE), (false, LOST_PAUSE_OTHERS.1)] {
+fn a_broken_connection_shortens_the_timeout() {
+    for (preferred, most) in [(true, DISCONNECT_DELAY), (false, DISCONNECT_DELAY_OTHERS.1)] {
         let mut election = Election::new(Timing::default(), 3, preferred, Stamp::ZERO);
         election.heard(Stamp(5_000_000_000));
         election.leader_lost(Stamp(5_000_000_000));
@@ -117,22 +117,22 @@ fn a_broken_connection_brings_the_question_forward() {
 }
 
 #[test]
-fn a_leader_that_is_heard_again_puts_the_question_off() {
+fn leader_contact_postpones_the_pre_vote() {
     let mut election = Election::new(Timing::default(), 3, false, Stamp::ZERO);
     let (lost, heard) = (Stamp(5_000_000_000), Stamp(5_000_000_001));
     election.leader_lost(lost);
     election.heard(heard);
-    assert!(!election.ask(heard.after(Nanos::from_millis(299))));
-    assert!(election.ask(heard.after(Nanos::from_millis(600))));
+    assert!(!election.start_pre_vote(heard.after(Nanos::from_millis(299))));
+    assert!(election.start_pre_vote(heard.after(Nanos::from_millis(600))));
 }
 
 #[test]
-fn nobody_asks_twice_at_a_time() {
+fn pre_votes_do_not_overlap() {
     let mut election = Election::new(Timing::default(), 3, true, Stamp::ZERO);
-    assert!(election.ask(Stamp::ZERO));
-    assert!(!election.ask(Stamp(u64::MAX)));
+    assert!(election.start_pre_vote(Stamp::ZERO));
+    assert!(!election.start_pre_vote(Stamp(u64::MAX)));
     assert_eq!(election.due(), None);
-    election.answered(Stamp(9), Verdict::NoMajority);
+    election.finish_pre_vote(Stamp(9), Verdict::NoMajority);
     assert!(election.due().unwrap() > Stamp(9));
 }
 
@@ -144,11 +144,11 @@ proptest! {
 
         let voters: BTreeSet<u64> = (0..logs.len() as u64).collect();
         for mine in &logs {
-            let opinions: BTreeMap<u64, Opinion> = logs.iter().enumerate()
-                .map(|(node, log)| (node as u64, Opinion { leader_for: Nanos::ZERO, behind: log > mine }))
+            let replies: BTreeMap<u64, PreVoteReply> = logs.iter().enumerate()
+                .map(|(node, log)| (node as u64, PreVoteReply { leader_for: Nanos::ZERO, behind: log > mine }))
                 .collect();
             let ahead = logs.iter().filter(|log| *log > mine).count();
-            let elects = tally(std::slice::from_ref(&voters), &opinions) == Verdict::Elect;
+            let elects = tally(std::slice::from_ref(&voters), &replies) == Verdict::Elect;
             prop_assert_eq!(elects, logs.len() - ahead > logs.len() / 2);
         }
     }

@@ -1,7 +1,9 @@
-//! Gathers the changes of all groups into batches for the writer: one wake-up of its thread, one sync, and one wake-up back.
+//! Gathers the changes of all groups into batches for the writer: one wake-up of its thread, one sync, and one wake-up
+//! back.
 //!
-//! Invariant: changes reach the writer in the order of [`Batcher::push`], whoever stops waiting. Callers are woken by a task
-//! of their own runtime. Woken one by one from the writer's thread, they would each send and sync alone from then on.
+//! Invariant: changes reach the writer in the order of [`Batcher::push`], even if a caller is cancelled. Callers are
+//! woken by a task of their own runtime. Woken one by one from the writer's thread, they would each send and sync alone
+//! from then on.
 
 use std::sync::Arc;
 
@@ -11,19 +13,19 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::engine::Request;
 #[cfg(feature = "simulated")]
-use super::task::Running;
+use super::task::WriterHandle;
 #[cfg(not(feature = "simulated"))]
-use super::thread::Running;
+use super::thread::WriterHandle;
 use super::{Change, Done, GroupId, WriteError};
 
-/// See the module. Clones are handles to the same one.
+/// Clones share the same queue.
 #[derive(Clone, Debug)]
 pub(super) struct Batcher(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
     /// None once the log is closed.
-    writer: Option<Running>,
+    writer: Option<WriterHandle>,
     next: Option<Batch>,
     /// Whether a task will submit `next`.
     has_task: bool,
@@ -45,7 +47,7 @@ struct Task {
 }
 
 impl Batcher {
-    pub(super) fn new(writer: Running) -> Self {
+    pub(super) fn new(writer: WriterHandle) -> Self {
         Self(Arc::new(Mutex::new(State { writer: Some(writer), next: None, has_task: false })))
     }
 
@@ -75,7 +77,7 @@ impl Batcher {
         Ok(released)
     }
 
-    /// Waits for the changes that were accepted, and ends the writer. Blocks.
+    /// Blocks until the accepted changes are written and the writer has stopped.
     pub(super) fn close(&self) {
         let mut state = self.0.lock();
         state.submit();

@@ -1,6 +1,6 @@
-//! Raft's entries as bytes: what stands in the log and what peers send each other.
+//! The encoding of Raft entries, used both in the log and between peers.
 //!
-//! Invariant: every entry comes back as it was, memberships too. Bytes that aren't an entry are an error.
+//! Invariant: every entry round-trips, and invalid bytes are an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,7 @@ const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// Nodes of a membership at most, in all its configurations together: far above any replica set, and it keeps
-/// damaged bytes from asking for memory.
+/// The largest count accepted in a membership. It is far above any replica set, and bounds allocation on corrupt input.
 const MEMBERS_MAX: u32 = 4096;
 
 /// These bytes aren't an entry of this version.
@@ -24,33 +23,33 @@ const MEMBERS_MAX: u32 = 4096;
 #[error("not an entry that this version knows")]
 pub struct DecodeError;
 
-/// The log's form of an entry.
+/// Converts an openraft entry to a log entry.
 #[must_use]
 pub fn encode(entry: &openraft::Entry<RaftTypes>) -> Entry {
     Entry { id: entry_id(entry.log_id), data: encode_payload(&entry.payload) }
 }
 
-/// The entry that [`encode`] was given.
+/// The inverse of [`encode`].
 ///
 /// # Errors
-/// When the bytes aren't one.
+/// If the bytes are malformed.
 pub fn decode(entry: Entry) -> Result<openraft::Entry<RaftTypes>, DecodeError> {
     Ok(openraft::Entry { log_id: log_id(entry.id), payload: decode_payload(entry.data)? })
 }
 
-/// The log's name of an entry.
+/// Converts an openraft log id.
 #[must_use]
 pub fn entry_id(id: LogId<u64>) -> EntryId {
     EntryId { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
 }
 
-/// openraft's name of an entry.
+/// The inverse of [`entry_id`].
 #[must_use]
 pub fn log_id(id: EntryId) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(id.term, id.node), id.index)
 }
 
-/// What an entry carries, as bytes.
+/// Encodes an entry's payload.
 #[must_use]
 pub fn encode_payload(payload: &EntryPayload<RaftTypes>) -> Bytes {
     match payload {
@@ -70,10 +69,10 @@ pub fn encode_payload(payload: &EntryPayload<RaftTypes>) -> Bytes {
     }
 }
 
-/// What [`encode_payload`] was given.
+/// The inverse of [`encode_payload`].
 ///
 /// # Errors
-/// When the bytes aren't one.
+/// If the bytes are malformed.
 pub fn decode_payload(mut from: Bytes) -> Result<EntryPayload<RaftTypes>, DecodeError> {
     match from.try_get_u8().map_err(|_| DecodeError)? {
         BLANK if from.is_empty() => Ok(EntryPayload::Blank),
@@ -93,10 +92,10 @@ pub fn encode_membership(membership: &Membership<u64, EmptyNode>, out: &mut Byte
     put_ids(out, membership.nodes().map(|(node, _)| *node));
 }
 
-/// What [`encode_membership`] was given; takes its bytes from the front.
+/// The inverse of [`encode_membership`]. Consumes the bytes that it reads.
 ///
 /// # Errors
-/// When the bytes aren't one.
+/// If the bytes are malformed.
 pub fn decode_membership(from: &mut Bytes) -> Result<Membership<u64, EmptyNode>, DecodeError> {
     let configs = get_count(from)?;
     let configs: Vec<BTreeSet<u64>> = (0..configs).map(|_| get_ids(from)).collect::<Result<_, _>>()?;

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::index::{Effect, Index, Run, SegmentFile};
 use super::read::{Reader, read_run};
-use super::record::{self, Batch, Kind, MARKER_BYTES, Place};
+use super::record::{self, Batch, Kind, Location, MARKER_BYTES};
 use super::recover;
 use super::rollback::Rollback;
 use super::segment::{self, Segment};
@@ -23,32 +23,32 @@ use super::{Change, Entry, EntryId, GroupId, LogConfig, OnFatal, OpenError, RECO
 use crate::clock;
 use crate::disk::Disk;
 
-/// A write is synced when it has grown to this, even if more changes wait: bounds memory and the first one's delay.
+/// A batch is flushed at this size even if more changes are queued, which bounds memory and latency.
 const FLUSH_BYTES: u64 = 4 << 20;
 /// The buffer of a write is used for the next, unless it has grown beyond this. Growing a new one for each write would leave
 /// the allocator with megabytes of free blocks of every size.
 const BUFFER_BYTES_MAX: usize = 256 << 10;
-/// Live entries of old segments are copied in steps of about this, between two writes of others.
+/// Compaction copies live entries out of old segments in steps of about this size, between regular writes.
 const MOVE_BYTES: u64 = 1 << 20;
 /// A step has at most this many records, because each costs a read.
 const MOVE_RECORDS_MAX: usize = 256;
 /// A log of fewer segments than this moves nothing: there is little to gain.
 const MOVE_ABOVE_SEGMENTS: u64 = 4;
-/// How often a full disk is asked for room.
+/// How often to check a full disk for free space.
 const PROBE_EVERY: Duration = Duration::from_millis(250);
-/// Room for any record that isn't entries.
+/// An upper bound on the size of any record without entries.
 const SMALL_BYTES: u64 = 96;
 
-/// Told when a change is durable, or why it isn't made. Runs on the writer's thread: it only passes the word on.
+/// Called when a change is durable or has failed. It runs on the writer's thread, so it must be quick.
 pub type Done = Box<dyn FnOnce(Result<(), WriteError>) + Send>;
 
-/// A change and who waits for it.
+/// A change and its completion callback.
 pub struct Request {
     /// The group.
     pub group: GroupId,
     /// What to change.
     pub change: Change,
-    /// Who waits.
+    /// Receives the result.
     pub done: Done,
 }
 
@@ -58,7 +58,7 @@ impl fmt::Debug for Request {
     }
 }
 
-/// See the module.
+/// The synchronous log writer.
 pub struct Engine {
     disk: Arc<dyn Disk>,
     config: LogConfig,
@@ -73,8 +73,8 @@ pub struct Engine {
     /// The segment that is being emptied, and the group and index before which it has no live entries.
     moved_until: Option<(u64, (GroupId, u64))>,
     full: bool,
-    /// The same, for others: told when a piece of work is done.
-    told_full: watch::Sender<bool>,
+    /// Publishes `full` after each batch or probe.
+    full_sender: watch::Sender<bool>,
     stopped: bool,
     rollback: Option<Arc<Rollback>>,
 }
@@ -85,24 +85,24 @@ impl fmt::Debug for Engine {
     }
 }
 
-/// What the next write consists of.
+/// The pending write.
 struct Staged {
     batch: Batch,
     effects: Vec<(GroupId, Effect)>,
-    dones: Vec<Done>,
-    /// The last entry of each group whose log changes, as it will be.
-    lasts: BTreeMap<GroupId, Option<EntryId>>,
+    callbacks: Vec<Done>,
+    /// The last entry of each affected group after the write.
+    last_entries: BTreeMap<GroupId, Option<EntryId>>,
 }
 
-/// Whether these go without a sync, by a bug that was put back.
-fn is_taken_for_synced(effects: &[(GroupId, Effect)]) -> bool {
+/// Whether a planted bug skips the sync for these effects.
+fn skips_sync(effects: &[(GroupId, Effect)]) -> bool {
     let votes = || effects.iter().all(|(_, effect)| matches!(effect, Effect::Vote(_)));
     (planted::is(Bug::VoteNotSynced) && votes()) || (planted::is(Bug::AckBeforeSync) && !votes())
 }
 
 impl Engine {
-    /// Opens the log on a disk, reading all of it. A torn write at its end is cut. On a full disk it opens too: what is
-    /// there can be read, and changes are refused as [`WriteError::Full`].
+    /// Opens and replays the log, discarding a torn write at its end. On a full disk the log is still readable, and
+    /// changes fail with [`WriteError::Full`].
     ///
     /// # Errors
     /// When an acknowledged record can't be read back, or the disk fails.
@@ -135,39 +135,39 @@ impl Engine {
             buffer: Vec::new(),
             moved_until: None,
             full: false,
-            told_full: watch::Sender::new(false),
+            full_sender: watch::Sender::new(false),
             stopped: false,
             rollback,
         };
-        // Always a new segment: what a torn write left behind in the last one must never be reached by a record again.
+        // Always start a new segment, so that the remains of a torn write never follow a valid record.
         match engine.roll(0) {
             Err(error) if is_full(&error) => engine.full = true,
             other => other?,
         }
         engine.prune()?;
-        engine.tell_full();
+        engine.publish_full();
         Ok(engine)
     }
 
-    /// Reads beside the writer.
+    /// A reader that can run concurrently with the writer.
     #[must_use]
     pub fn reader(&self) -> Reader {
         Reader::new(Arc::clone(&self.index))
     }
 
-    /// Whether the last segment that was needed couldn't be made.
+    /// Whether the log has run out of disk space.
     #[must_use]
     pub const fn is_full(&self) -> bool {
         self.full
     }
 
-    /// As [`Self::is_full`], for who wants to hear of it.
+    /// Subscribes to [`Self::is_full`].
     pub(super) fn full(&self) -> watch::Receiver<bool> {
-        self.told_full.subscribe()
+        self.full_sender.subscribe()
     }
 
-    /// How long to wait for changes before [`Self::probe`] is due; none: as long as it takes.
-    pub(super) const fn patience(&self) -> Option<Duration> {
+    /// How long to wait for changes before calling [`Self::probe`]; `None` means indefinitely.
+    pub(super) const fn probe_interval(&self) -> Option<Duration> {
         if self.full { Some(PROBE_EVERY) } else { None }
     }
 
@@ -183,13 +183,13 @@ impl Engine {
         (self.last_sequence, self.last_end)
     }
 
-    /// Makes these changes, in order, with as few syncs as possible. All are done or refused when it returns.
+    /// Writes these changes in order, with as few syncs as possible. Every callback has run when it returns.
     pub fn process(&mut self, requests: impl IntoIterator<Item = Request>) {
         for request in requests {
             let Request { group, change, done } = request;
             match self.stage(group, change) {
                 Ok(()) => match self.staged.as_mut() {
-                    Some(staged) => staged.dones.push(done),
+                    Some(staged) => staged.callbacks.push(done),
                     None => done(Ok(())),
                 },
                 Err(error) => done(Err(error)),
@@ -200,10 +200,10 @@ impl Engine {
         }
         self.flush();
         self.maintain();
-        self.tell_full();
+        self.publish_full();
     }
 
-    /// Tries again to make the segment that a full disk had no room for.
+    /// Retries creating a segment if the disk was full.
     pub fn probe(&mut self) {
         if self.full && !self.stopped {
             match self.roll(0) {
@@ -211,15 +211,15 @@ impl Engine {
                 Err(error) => self.fail(&error),
                 Ok(()) => self.maintain(),
             }
-            self.tell_full();
+            self.publish_full();
         }
     }
 
-    fn tell_full(&self) {
-        self.told_full.send_if_modified(|told| std::mem::replace(told, self.full) != self.full);
+    fn publish_full(&self) {
+        self.full_sender.send_if_modified(|published| std::mem::replace(published, self.full) != self.full);
     }
 
-    /// Marks the end as synced, so that damage there is noticed at the next opening.
+    /// Writes a final sync marker, so that recovery does not mistake corruption of the last write for a torn write.
     pub fn close(mut self) {
         self.flush();
         if let Some(active) = self.active.as_ref().filter(|_| !self.stopped) {
@@ -227,13 +227,13 @@ impl Engine {
             batch.marker();
             if active.end + batch.len() <= active.len {
                 let written = active.file.write_at(batch.bytes(), active.end);
-                // Everything acknowledged is synced already: a marker that fails takes nothing away.
+                // Everything acknowledged is already synced, so a failure loses nothing.
                 let _ = written.and_then(|()| active.file.sync_data());
             }
         }
     }
 
-    /// Checks a change, makes room for it and puts its records into the next write.
+    /// Validates a change, reserves space and adds its records to the pending write.
     fn stage(&mut self, group: GroupId, change: Change) -> Result<(), WriteError> {
         if self.stopped {
             return Err(WriteError::Stopped);
@@ -242,27 +242,27 @@ impl Engine {
             Change::Append(entries) => self.stage_append(group, entries),
             Change::Vote(vote) => self.stage_small(group, Effect::Vote(vote)),
             Change::Truncate(from) => {
-                self.flush_before_reorder(group);
+                self.flush_before_removal(group);
                 let last = self.index.lock().groups.get(&group).and_then(|log| log.last_below(from));
-                self.stage_reorder(group, Effect::Truncate { from, last }, last)
+                self.stage_removal(group, Effect::Truncate { from, last }, last)
             }
             Change::Purge(upto) => {
-                self.flush_before_reorder(group);
+                self.flush_before_removal(group);
                 let last = self.index.lock().groups.get(&group).and_then(|log| log.last());
                 let last = last.filter(|last| last.index > upto.index).unwrap_or(upto);
-                self.stage_reorder(group, Effect::Purge(upto), Some(last))
+                self.stage_removal(group, Effect::Purge(upto), Some(last))
             }
             Change::Clear => {
-                self.flush_before_reorder(group);
-                self.stage_reorder(group, Effect::Clear, None)
+                self.flush_before_removal(group);
+                self.stage_removal(group, Effect::Clear, None)
             }
         }
     }
 
-    /// What a truncation, a purge or a clearing leaves is computed from the index: earlier changes of the group have to
-    /// be in it, and later ones have to wait for it.
-    fn flush_before_reorder(&mut self, group: GroupId) {
-        if self.staged.as_ref().is_some_and(|staged| staged.lasts.contains_key(&group)) {
+    /// The result of a truncation, purge or clear is computed from the index, so the group's staged changes must be
+    /// flushed first.
+    fn flush_before_removal(&mut self, group: GroupId) {
+        if self.staged.as_ref().is_some_and(|staged| staged.last_entries.contains_key(&group)) {
             self.flush();
         }
     }
@@ -273,21 +273,21 @@ impl Engine {
             return Err(WriteError::TooLarge { bytes });
         }
         let Some(last) = entries.last().map(|entry| entry.id) else { return Ok(()) };
-        self.make_room(bytes, true)?;
-        // Only now: making room can refuse earlier entries of the same group.
+        self.ensure_space(bytes, true)?;
+        // Checked after `ensure_space`, whose flush can fail earlier entries of the same group.
         self.check_contiguous(group, &entries)?;
         let staged = self.staged()?;
         for run in entries.chunk_by(|a, b| (a.id.term, a.id.node) == (b.id.term, b.id.node)) {
-            let place = staged.batch.entries(group, Kind::Entries, run);
-            let effect = Effect::Append { run: run_at(run, place), entries: run.to_vec() };
+            let location = staged.batch.entries(group, Kind::Entries, run);
+            let effect = Effect::Append { run: run_at(run, location), entries: run.to_vec() };
             staged.effects.push((group, effect));
         }
-        staged.lasts.insert(group, Some(last));
+        staged.last_entries.insert(group, Some(last));
         Ok(())
     }
 
     fn stage_small(&mut self, group: GroupId, effect: Effect) -> Result<(), WriteError> {
-        self.make_room(SMALL_BYTES, false)?;
+        self.ensure_space(SMALL_BYTES, false)?;
         let staged = self.staged()?;
         match &effect {
             Effect::Vote(vote) => staged.batch.vote(group, *vote),
@@ -301,19 +301,19 @@ impl Engine {
     }
 
     /// `last` is the group's last entry afterwards.
-    fn stage_reorder(
+    fn stage_removal(
         &mut self,
         group: GroupId,
         effect: Effect,
         last: Option<EntryId>,
     ) -> Result<(), WriteError> {
         self.stage_small(group, effect)?;
-        self.staged()?.lasts.insert(group, last);
+        self.staged()?.last_entries.insert(group, last);
         Ok(())
     }
 
     fn check_contiguous(&self, group: GroupId, entries: &[Entry]) -> Result<(), WriteError> {
-        let staged = self.staged.as_ref().and_then(|staged| staged.lasts.get(&group));
+        let staged = self.staged.as_ref().and_then(|staged| staged.last_entries.get(&group));
         let last = match staged {
             Some(last) => *last,
             None => self.index.lock().groups.get(&group).and_then(|log| log.last()),
@@ -328,9 +328,9 @@ impl Engine {
         Ok(())
     }
 
-    /// Makes sure that the active segment has room. Entries leave its reserve alone; what else there is may use it
-    /// when no new segment can be made.
-    fn make_room(&mut self, bytes: u64, entries: bool) -> Result<(), WriteError> {
+    /// Starts a new segment if the active one lacks space. If the disk is full, records other than entries may use the
+    /// segment's reserve.
+    fn ensure_space(&mut self, bytes: u64, entries: bool) -> Result<(), WriteError> {
         if self.fits(bytes, self.config.reserve_bytes) {
             return Ok(());
         }
@@ -362,18 +362,18 @@ impl Engine {
         Ok(self.staged.get_or_insert_with(|| {
             let mut batch = Batch::in_buffer(std::mem::take(&mut self.buffer), active.sequence, active.end);
             batch.marker();
-            Staged { batch, effects: Vec::new(), dones: Vec::new(), lasts: BTreeMap::new() }
+            Staged { batch, effects: Vec::new(), callbacks: Vec::new(), last_entries: BTreeMap::new() }
         }))
     }
 
-    /// Begins the next segment. Nothing is staged.
+    /// Starts the next segment. Nothing may be staged.
     fn roll(&mut self, bytes: u64) -> io::Result<()> {
-        let room = bytes + self.config.reserve_bytes + MARKER_BYTES as u64;
+        let free_bytes = bytes + self.config.reserve_bytes + MARKER_BYTES as u64;
         let sequence = self.last_sequence + 1;
         let head = segment::head(sequence, self.last_end, &self.index.lock().groups);
-        let made = segment::create(self.disk.as_ref(), &head, self.config.segment_bytes, room);
-        let made = match made {
-            Ok(made) => made,
+        let created = segment::create(self.disk.as_ref(), &head, self.config.segment_bytes, free_bytes);
+        let created = match created {
+            Ok(created) => created,
             Err(error) => {
                 if is_full(&error) {
                     segment::remove_unfinished(self.disk.as_ref())?;
@@ -382,15 +382,15 @@ impl Engine {
             }
         };
         let mut index = self.index.lock();
-        index.files.insert(sequence, SegmentFile { file: Arc::clone(&made.file), len: made.len });
+        index.files.insert(sequence, SegmentFile { file: Arc::clone(&created.file), len: created.len });
         drop(index);
-        (self.last_sequence, self.last_end) = (sequence, made.end);
-        self.active = Some(made);
+        (self.last_sequence, self.last_end) = (sequence, created.end);
+        self.active = Some(created);
         self.full = false;
         Ok(())
     }
 
-    /// Writes and syncs what is staged, shows it to readers, and tells who waits.
+    /// Writes and syncs the staged changes, updates the index, then runs their callbacks.
     fn flush(&mut self) {
         let Some(staged) = self.staged.take() else { return };
         let active = self.active.as_mut().expect("nothing is staged without a segment");
@@ -398,20 +398,20 @@ impl Engine {
         match active.file.write_at(staged.batch.bytes(), active.end) {
             Ok(()) => {}
             Err(error) if is_full(&error) => {
-                // Part of it may stand there: nothing must follow it in this segment.
+                // The write may have been partial, so nothing may follow it in this segment.
                 self.active = None;
                 self.full = true;
-                return tell(staged.dones, &Err(WriteError::Full));
+                return complete(staged.callbacks, &Err(WriteError::Full));
             }
             Err(error) => {
                 self.fail(&error);
-                return tell(staged.dones, &Err(WriteError::Stopped));
+                return complete(staged.callbacks, &Err(WriteError::Stopped));
             }
         }
-        let syncs = !is_taken_for_synced(&staged.effects);
+        let syncs = !skips_sync(&staged.effects);
         if syncs && let Err(error) = active.file.sync_data() {
             self.fail(&error);
-            return tell(staged.dones, &Err(WriteError::Stopped));
+            return complete(staged.callbacks, &Err(WriteError::Stopped));
         }
         active.end += staged.batch.len();
         self.last_end = active.end;
@@ -427,11 +427,10 @@ impl Engine {
             index.apply(group, effect);
         }
         drop(index);
-        tell(staged.dones, &Ok(()));
+        complete(staged.callbacks, &Ok(()));
     }
 
-    /// Keeps the log small: removes segments in which nothing lives, and moves what lives out of the oldest one when
-    /// most of the log is dead.
+    /// Compacts the log: removes segments without live entries, and empties the oldest if most of the log is garbage.
     fn maintain(&mut self) {
         if self.stopped {
             return;
@@ -442,8 +441,8 @@ impl Engine {
         }
     }
 
-    /// Removes the oldest segments while nothing in them lives. One after the other, each durably: a gap between two
-    /// segments would be taken for a lost one.
+    /// Removes the oldest segments that have no live entries. Each removal is synced before the next, because recovery
+    /// treats a gap as a lost segment.
     fn prune(&mut self) -> io::Result<()> {
         loop {
             let mut index = self.index.lock();
@@ -463,24 +462,24 @@ impl Engine {
         let Some((file, runs)) = self.next_move() else { return Ok(()) };
         for (group, run) in runs {
             let entries = read_run(group, &run, &file).map_err(io::Error::other)?;
-            if self.make_room(record::entries_bytes(&entries), true).is_err() {
+            if self.ensure_space(record::entries_bytes(&entries), true).is_err() {
                 break;
             }
             let Ok(staged) = self.staged() else { break };
-            let place = staged.batch.entries(group, Kind::Moved, &entries);
-            staged.effects.push((group, Effect::Moved(Run { place: Some(place), ..run })));
+            let location = staged.batch.entries(group, Kind::Moved, &entries);
+            staged.effects.push((group, Effect::Moved(Run { location: Some(location), ..run })));
         }
         self.flush();
         Ok(())
     }
 
-    /// A step's worth of what lives in the oldest segment, when more than half of the log is dead. A log is walked
-    /// through at most once for every time that it doubles, so moving costs at most one more write for each write.
+    /// The next live runs to copy out of the oldest segment, if more than half of the log is garbage. The log is copied
+    /// at most once each time it doubles, so write amplification is at most 2.
     fn next_move(&mut self) -> Option<(SegmentFile, Vec<(GroupId, Run)>)> {
         let index = self.index.lock();
-        let spared = self.config.segment_bytes.saturating_mul(MOVE_ABOVE_SEGMENTS);
+        let slack = self.config.segment_bytes.saturating_mul(MOVE_ABOVE_SEGMENTS);
         let (&oldest, file) = index.files.first_key_value()?;
-        let live = index.live.bytes().saturating_mul(2).saturating_add(spared);
+        let live = index.live.bytes().saturating_mul(2).saturating_add(slack);
         if oldest == self.last_sequence || index.disk_bytes() <= live {
             return None;
         }
@@ -489,7 +488,7 @@ impl Engine {
         let here = index.runs_in(oldest, resumed.map_or((GroupId(0), 0), |(_, start)| start));
         let step = here.take(MOVE_RECORDS_MAX).take_while(|(_, run)| {
             let fits = bytes < MOVE_BYTES;
-            bytes += run.place.map_or(0, |place| u64::from(place.len));
+            bytes += run.location.map_or(0, |location| u64::from(location.len));
             fits
         });
         let step: Vec<_> = step.collect();
@@ -499,30 +498,30 @@ impl Engine {
     }
 
     fn fail(&mut self, error: &io::Error) {
-        // Nothing is written any more: a later record must not stand where an earlier one failed.
+        // Stop writing, so that no later record overwrites the failed one.
         self.active = None;
         if !self.stopped {
             self.stopped = true;
             (self.on_fatal)(error);
         }
         if let Some(staged) = self.staged.take() {
-            tell(staged.dones, &Err(WriteError::Stopped));
+            complete(staged.callbacks, &Err(WriteError::Stopped));
         }
     }
 }
 
-fn run_at(entries: &[Entry], place: Place) -> Run {
+fn run_at(entries: &[Entry], location: Location) -> Run {
     let (first, last) = (entries[0].id, entries[entries.len() - 1].id);
-    Run { term: first.term, node: first.node, low: first.index, high: last.index, place: Some(place) }
+    Run { term: first.term, node: first.node, low: first.index, high: last.index, location: Some(location) }
 }
 
-fn tell(dones: Vec<Done>, result: &Result<(), WriteError>) {
-    for done in dones {
+fn complete(callbacks: Vec<Done>, result: &Result<(), WriteError>) {
+    for done in callbacks {
         done(result.clone());
     }
 }
 
-/// Whether all that is missing is space.
+/// Whether the error means that the disk or quota is full.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -1,17 +1,17 @@
-//! Where the entries of each group stand, and what of each segment still lives.
+//! The in-memory index: the location of each group's entries, and each segment's live data. An entry is live until it
+//! is purged or truncated.
 //!
-//! Invariant: the runs of a group are consecutive, from the entry after `purged` to the last one. The same functions
-//! serve the running log and its replay, so both come to the same state.
+//! Invariant: a group's runs are contiguous from the entry after `purged` to its last entry. Writes and recovery share
+//! this code, so they reach the same state.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::record::Place;
+use super::record::Location;
 use super::tail::Tail;
 use super::{Entry, EntryId, GroupId, GroupState, Vote};
 use crate::disk::DiskFile;
 
-/// What is known of all groups and files.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     pub(super) groups: BTreeMap<GroupId, GroupLog>,
@@ -57,7 +57,7 @@ impl Index {
         }
     }
 
-    /// The runs that stand in a segment, by group and index, from `start` on.
+    /// The runs stored in a segment, by group and index, from `start` on.
     pub(super) fn runs_in(
         &self,
         segment: u64,
@@ -67,7 +67,7 @@ impl Index {
             let low = if group == start.0 { start.1 } else { 0 };
             log.runs_of(low, u64::MAX).map(move |run| (group, *run))
         });
-        runs.filter(move |(_, run)| run.place.is_some_and(|place| place.segment == segment))
+        runs.filter(move |(_, run)| run.location.is_some_and(|location| location.segment == segment))
     }
 
     pub(super) fn disk_bytes(&self) -> u64 {
@@ -75,17 +75,17 @@ impl Index {
     }
 }
 
-/// Consecutive entries of one leader that stand in one record.
+/// Consecutive entries of one leader, stored in one record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Run {
     pub(super) term: u64,
     pub(super) node: u64,
-    /// First that lives.
+    /// The first live index.
     pub(super) low: u64,
-    /// Last that lives.
+    /// The last live index.
     pub(super) high: u64,
     /// None during replay, for entries of a segment that is gone: a later record says where they were moved.
-    pub(super) place: Option<Place>,
+    pub(super) location: Option<Location>,
 }
 
 impl Run {
@@ -98,11 +98,11 @@ impl Run {
     }
 }
 
-/// What of a segment lives.
+/// The live data of a segment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Live {
     pub(super) entries: u64,
-    /// Of all records with an entry that lives.
+    /// The size of all records with a live entry.
     pub(super) bytes: u64,
 }
 
@@ -126,18 +126,18 @@ impl LiveMap {
     }
 
     fn add(&mut self, run: &Run) {
-        if let Some(place) = run.place {
-            let live = self.segments.entry(place.segment).or_default();
+        if let Some(location) = run.location {
+            let live = self.segments.entry(location.segment).or_default();
             live.entries += run.count();
-            live.bytes += u64::from(place.len);
+            live.bytes += u64::from(location.len);
         }
     }
 
     fn remove(&mut self, run: &Run) {
-        if let Some(place) = run.place {
-            let live = self.segments.entry(place.segment).or_default();
+        if let Some(location) = run.location {
+            let live = self.segments.entry(location.segment).or_default();
             live.entries = live.entries.saturating_sub(run.count());
-            live.bytes = live.bytes.saturating_sub(u64::from(place.len));
+            live.bytes = live.bytes.saturating_sub(u64::from(location.len));
         }
     }
 }
@@ -165,12 +165,18 @@ impl GroupLog {
         self.last().map_or(0, |last| last.index.saturating_add(1))
     }
 
-    /// Takes over the bounds that a segment's head states; where the entries stand isn't known yet.
+    /// Restores the bounds from a segment header. The entries' locations are not known yet.
     pub(super) fn set_bounds(&mut self, purged: Option<EntryId>, last: Option<EntryId>) {
         self.purged = purged;
         let low = purged.map_or(0, |purged| purged.index.saturating_add(1));
         if let Some(last) = last.filter(|last| last.index >= low && Some(*last) != purged) {
-            self.runs.push_back(Run { term: last.term, node: last.node, low, high: last.index, place: None });
+            self.runs.push_back(Run {
+                term: last.term,
+                node: last.node,
+                low,
+                high: last.index,
+                location: None,
+            });
         }
     }
 
@@ -186,13 +192,13 @@ impl GroupLog {
         run.map(|run| EntryId { index: run.high.min(from - 1), ..run.last() }).or(self.purged)
     }
 
-    /// `last` is what [`Self::last_below`] said when the truncation was written.
+    /// `last` is what [`Self::last_below`] returned when the truncation was written.
     fn truncate(&mut self, from: u64, last: Option<EntryId>, live: &mut LiveMap) {
         while let Some(run) = self.runs.pop_back_if(|run| run.high >= from) {
             live.remove(&run);
             if run.low < from {
                 let mut kept = Run { high: from - 1, ..run };
-                if let (None, Some(last)) = (kept.place, last) {
+                if let (None, Some(last)) = (kept.location, last) {
                     (kept.term, kept.node) = (last.term, last.node);
                 }
                 live.add(&kept);
@@ -228,7 +234,7 @@ impl GroupLog {
         self.tail = Tail::default();
     }
 
-    /// Gives entries a new place. Those that don't live any more have none.
+    /// Updates the location of those moved entries that are still live.
     fn relocate(&mut self, moved: Run, live: &mut LiveMap) {
         let from = self.runs.partition_point(|run| run.high < moved.low);
         let to = self.runs.partition_point(|run| run.low <= moved.high);

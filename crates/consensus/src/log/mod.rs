@@ -1,21 +1,21 @@
-//! The Raft log of all groups of a node: entries, votes and bounds in one directory of segments.
+//! The Raft log of all groups of a node, stored in one directory of segment files.
 //!
-//! Invariant: what was acknowledged was synced before, and is read back as it was written or reported as damage, never
-//! as something else. One thread writes; all appends that wait, of all groups, share one write and one sync.
-//! Entries are opaque here. What openraft needs on top is in [`openraft_store`].
+//! Invariant: an acknowledged change has been synced, and is either read back intact or reported as corrupt. One thread
+//! writes the queued changes of all groups with one sync. Entries are opaque here; [`openraft_store`] adapts the log to
+//! openraft.
 //!
-//! On disk: segments `<sequence>.seg`, each a run of records. A segment opens with its head (the end of the
-//! segment before it, the newest vote and the bounds of every group), so that the oldest segments can go as soon as
-//! none of their entries lives. Every write after the head opens with a marker: all that stands before the marker was
-//! synced, so what can't be read *behind* one is damage, and only what follows the last one may be a torn write.
+//! A segment, `<sequence>.seg`, is a series of records. Its header, the *head*, holds the previous segment's end offset
+//! and every group's vote and log bounds, so old segments can be deleted once they have no live entries. Each later
+//! write starts with a sync *marker*, which proves that everything before it was synced. An unreadable record before a
+//! marker is therefore corrupt, and one after the last marker may be a torn write.
 
+pub(crate) mod arrivals;
 mod batcher;
 pub mod codec;
 mod engine;
 mod index;
 pub mod openraft_store;
 mod read;
-pub(crate) mod receipts;
 mod record;
 mod recover;
 mod rollback;
@@ -43,14 +43,14 @@ pub use writer::Log;
 /// 64 MiB is several times what one append of a busy group carries.
 pub const RECORD_BYTES_MAX: u64 = 64 << 20;
 
-/// Where an entry stands in its group's log, and which leader put it there.
+/// An entry's position in its group's log, and the leader that proposed it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryId {
     /// The term of the leader that proposed it.
     pub term: u64,
     /// That leader.
     pub node: u64,
-    /// Its place in the group's log.
+    /// Its index in the group's log.
     pub index: u64,
 }
 
@@ -63,40 +63,41 @@ impl fmt::Display for EntryId {
 /// One entry of a group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place.
+    /// Its id.
     pub id: EntryId,
-    /// What it carries; the log never looks inside.
+    /// The opaque payload.
     pub data: Bytes,
 }
 
-/// What a node promised: the newest term it knows, and the node it votes for in it.
+/// A node's latest term and its vote in that term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Vote {
     /// The term.
     pub term: u64,
     /// The candidate or leader.
     pub node: u64,
-    /// Whether a majority voted so.
+    /// Whether a majority has granted the vote.
     pub committed: bool,
 }
 
 /// One change of one group.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// Entries, in order, without a gap, after the last one there is.
+    /// Appends consecutive entries directly after the last one.
     Append(Vec<Entry>),
     /// The newest vote.
     Vote(Vote),
-    /// Entries from this index on go.
+    /// Removes the entries from this index on.
     Truncate(u64),
-    /// Entries up to and including this one go. A place past the last entry is taken over (a snapshot was installed).
+    /// Removes the entries up to and including this one. After a snapshot is installed, it can be past the end of the
+    /// log and becomes the new end.
     Purge(EntryId),
-    /// All entries and bounds go: this node is no longer a replica. The vote stays, for a node that comes back may not
-    /// vote twice in a term.
+    /// Removes all entries and bounds of a removed replica. The vote is kept, so that a node that rejoins cannot vote
+    /// twice in a term.
     Clear,
 }
 
-/// What a group has: what a restart knows of it.
+/// The durable state of a group's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
     /// The newest vote.
@@ -110,11 +111,11 @@ pub struct GroupState {
 /// Sizes of a log.
 #[derive(Clone, Copy, Debug)]
 pub struct LogConfig {
-    /// Length of a segment: what is reserved on the disk at once. Longer ones are made for appends that need it.
+    /// The preallocated size of a segment. An append that does not fit gets a larger one.
     pub segment_bytes: u64,
-    /// Room at the end of a segment that entries can't use: votes and purges are written there when the disk is full.
+    /// Space at the end of a segment that entries can't use: votes and purges are written there when the disk is full.
     pub reserve_bytes: u64,
-    /// Memory for the newest entries of all groups, shared out evenly.
+    /// The cache size for recent entries, divided evenly among the groups.
     pub tail_bytes_max: usize,
 }
 
@@ -124,7 +125,7 @@ impl Default for LogConfig {
     }
 }
 
-/// Why a change was not made. After [`Self::Stopped`] nobody knows whether it was.
+/// Why a write failed. After [`Self::Stopped`] its outcome is unknown.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum WriteError {
     /// The disk is full. Nothing was written; the same change can be made when there is space.
@@ -161,9 +162,9 @@ pub enum OpenError {
          move its data directory away and start it again, it will join as a new node"
     )]
     Damaged {
-        /// Sequence of the segment.
+        /// The segment's sequence number.
         segment: u64,
-        /// Where in it.
+        /// The byte offset in the segment.
         offset: u64,
         /// What is wrong there.
         what: String,
@@ -173,8 +174,8 @@ pub enum OpenError {
     Io(#[from] io::Error),
 }
 
-/// Told once when a write or a sync failed: the process has to end, since what is on the disk is unknown and what the
-/// system says about it from now on proves nothing.
+/// Called once if a write or sync fails. It must terminate the process: the disk's contents are unknown, and later
+/// syncs cannot be trusted.
 pub type OnFatal = Arc<dyn Fn(&io::Error) + Send + Sync>;
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
-//! One group's part of the log, as openraft wants it.
+//! Adapts one group's part of the log to openraft's storage traits.
 //!
-//! Invariant: a call returns when its change is durable, so votes and entries of a group are never reordered. While
-//! the disk is full a change waits: the group does nothing, which takes it out of service and leaves its state
-//! readable; it goes on when there is space. Any other failure is openraft's to end on, and was told to the log's
-//! owner already.
+//! Invariant: a call returns only when its change is durable, so a group's votes and entries are never reordered. On a
+//! full disk, writes wait for space; the group is unavailable but readable. Any other failure has already been reported
+//! through `on_fatal`, and stops openraft.
 
 use std::fmt::Debug;
 use std::io;
@@ -16,7 +15,7 @@ use openraft::{
     StorageIOError,
 };
 
-use super::receipts::Receipts;
+use super::arrivals::ArrivalTimes;
 use super::{Change, Entry, GroupId, Log, ReadError, Vote, WriteError, codec};
 use crate::blocking::blocking;
 use crate::clock;
@@ -29,20 +28,20 @@ const READ_BYTES: u64 = 1 << 20;
 
 type Failure = StorageError<u64>;
 
-/// See the module. Clones are the same group.
+/// The log storage of one group. Clones share state.
 #[derive(Clone, Debug)]
 pub struct GroupStore {
     log: Log,
     group: GroupId,
-    receipts: Receipts,
+    arrivals: ArrivalTimes,
     demoted: bool,
 }
 
 impl GroupStore {
-    /// The part of `log` that is `group`'s.
+    /// The storage of `group` in `log`.
     #[must_use]
     pub fn new(log: Log, group: GroupId) -> Self {
-        Self { log, group, receipts: Receipts::default(), demoted: false }
+        Self { log, group, arrivals: ArrivalTimes::default(), demoted: false }
     }
 
     /// Reports the stored vote as not yet won, so that openraft does not resume leading in its term.
@@ -50,22 +49,21 @@ impl GroupStore {
         self.demoted = true;
     }
 
-    /// When its newest entries came.
-    pub(crate) fn receipts(&self) -> Receipts {
-        self.receipts.clone()
+    pub(crate) fn arrivals(&self) -> ArrivalTimes {
+        self.arrivals.clone()
     }
 
     async fn write(&self, change: Change) -> Result<(), WriteError> {
-        let mut told = false;
+        let mut logged = false;
         loop {
             match self.log.write(self.group, change.clone()).await {
-                Err(WriteError::Full) if !std::mem::replace(&mut told, true) => {
+                Err(WriteError::Full) if !std::mem::replace(&mut logged, true) => {
                     tracing::error!(group = self.group.0, "the disk is full: the group waits for space");
                 }
                 Err(WriteError::Full) => {}
                 result => {
-                    if told {
-                        tracing::info!(group = self.group.0, "there is space: the group goes on");
+                    if logged {
+                        tracing::info!(group = self.group.0, "disk space is available: the group resumes");
                     }
                     return result;
                 }
@@ -119,8 +117,8 @@ impl RaftLogReader<RaftTypes> for GroupStore {
         end: u64,
     ) -> Result<Vec<openraft::Entry<RaftTypes>>, Failure> {
         let entries = self.read(start..end, READ_BYTES).await?;
-        // A purge came between: openraft would send what is left as if it followed the entry before `start`. Nothing at
-        // all is a heartbeat to it, after which it looks again.
+        // After a concurrent purge, openraft would send the remaining entries as if they began at `start`. It sends an
+        // empty result as a heartbeat instead, and then retries.
         let gap = entries.first().is_some_and(|first| first.log_id.index != start);
         Ok(if gap { Vec::new() } else { entries })
     }
@@ -161,7 +159,7 @@ impl RaftLogStorage<RaftTypes> for GroupStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().map(|entry| codec::encode(&entry)).collect();
-        self.receipts.note(&entries, clock::now());
+        self.arrivals.record(&entries, clock::now());
         let written = self.write(Change::Append(entries)).await;
         callback.log_io_completed(written.map_err(io::Error::other));
         Ok(())

@@ -1,7 +1,7 @@
-//! Reading entries back.
+//! Reads log entries.
 //!
-//! Invariant: what is returned has its checksum checked, or never left memory. A file is read outside the lock: the
-//! writer doesn't wait for it.
+//! Invariant: entries come from the cache or pass their checksum. Files are read outside the index lock, so the writer
+//! never waits for a read.
 
 use std::io;
 use std::ops::Range;
@@ -15,13 +15,13 @@ use super::index::{Index, Run, SegmentFile};
 use super::record::{self, Record};
 use super::{Entry, GroupId, GroupState};
 
-/// Reads a log beside its writer.
+/// Reads a log concurrently with its writer.
 #[derive(Clone, Debug)]
 pub struct Reader {
     index: Arc<Mutex<Index>>,
 }
 
-/// Why entries that exist can't be read: the process has to end.
+/// Why stored entries can't be read. The process must exit.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The bytes on the disk aren't those that were written.
@@ -33,9 +33,9 @@ pub enum ReadError {
         low: u64,
         /// Last entry of the record.
         high: u64,
-        /// Sequence of the segment.
+        /// The segment's sequence number.
         segment: u64,
-        /// Where in it.
+        /// The byte offset in the segment.
         offset: u64,
     },
     /// The file can't be read.
@@ -43,14 +43,14 @@ pub enum ReadError {
     Io(#[from] io::Error),
 }
 
-/// How much room a log takes.
+/// The disk usage of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Files.
+    /// The number of segment files.
     pub segments: usize,
-    /// Reserved on the disk.
+    /// Their allocated size.
     pub disk_bytes: u64,
-    /// Of records with an entry that lives.
+    /// The size of all records with a live entry.
     pub live_bytes: u64,
 }
 
@@ -65,13 +65,13 @@ impl Reader {
         self.index.lock().groups.keys().copied().collect()
     }
 
-    /// What a group has; nothing when it isn't known.
+    /// The state of a group; the default if it is unknown.
     #[must_use]
     pub fn state(&self, group: GroupId) -> GroupState {
         self.index.lock().groups.get(&group).map(|log| log.state()).unwrap_or_default()
     }
 
-    /// How much room the log takes.
+    /// The log's disk usage.
     #[must_use]
     pub fn usage(&self) -> Usage {
         let index = self.index.lock();
@@ -85,8 +85,7 @@ impl Reader {
         total_ns.checked_div(count).map(Nanos)
     }
 
-    /// The entries with an index in `range`, in order: those that exist, and of these no more than about `bytes_max`,
-    /// but at least one.
+    /// Reads the stored entries in `range`, in order. Stops at about `bytes_max`, but not before the first entry.
     ///
     /// Blocks on the disk for entries that aren't in memory.
     ///
@@ -99,7 +98,7 @@ impl Reader {
         }
     }
 
-    /// As [`Self::read`], for entries in memory only: never blocks. `None` when the disk has to be asked.
+    /// Like [`Self::read`], but never blocks. Returns `None` if the entries are not cached.
     #[must_use]
     pub fn read_cached(&self, group: GroupId, range: Range<u64>, bytes_max: u64) -> Option<Vec<Entry>> {
         match self.plan(group, range, bytes_max) {
@@ -121,7 +120,7 @@ impl Reader {
         let mut bytes = 0;
         let beyond =
             index.groups.get(&group)?.runs.iter().rev().skip_while(|run| run.low > upto).find(|run| {
-                bytes += run.place.map_or(0, |place| u64::from(place.len));
+                bytes += run.location.map_or(0, |location| u64::from(location.len));
                 bytes > bytes_max
             });
         beyond.map(|run| run.high.min(upto))
@@ -143,7 +142,7 @@ impl Reader {
         let mut bytes = 0_u64;
         let runs = log.runs_of(low, high).take_while(|run| {
             let fits = bytes == 0 || bytes < bytes_max;
-            bytes = bytes.saturating_add(run.place.map_or(0, |place| place.len.into()));
+            bytes = bytes.saturating_add(run.location.map_or(0, |location| location.len.into()));
             fits
         });
         let wanted = runs.map(|run| Run { low: run.low.max(low), high: run.high.min(high), ..*run });
@@ -158,8 +157,8 @@ enum Plan {
 }
 
 fn stored(index: &Index, run: &Run) -> SegmentFile {
-    let place = run.place.expect("recovery ends with a place for every run");
-    index.files.get(&place.segment).expect("a segment stays while an entry in it lives").clone()
+    let location = run.location.expect("recovery ends with a location for every run");
+    index.files.get(&location.segment).expect("a segment stays while an entry in it lives").clone()
 }
 
 fn read_all(group: GroupId, records: &[(Run, SegmentFile)]) -> Result<Vec<Entry>, ReadError> {
@@ -172,17 +171,17 @@ fn read_all(group: GroupId, records: &[(Run, SegmentFile)]) -> Result<Vec<Entry>
 
 /// Reads the entries of one run from the record that holds them.
 pub(super) fn read_run(group: GroupId, run: &Run, from: &SegmentFile) -> Result<Vec<Entry>, ReadError> {
-    let place = run.place.expect("recovery ends with a place for every run");
-    let mut bytes = vec![0; usize::try_from(place.len).expect("records fit in memory")];
-    from.file.read_at(&mut bytes, place.offset)?;
+    let location = run.location.expect("recovery ends with a location for every run");
+    let mut bytes = vec![0; usize::try_from(location.len).expect("records fit in memory")];
+    from.file.read_at(&mut bytes, location.offset)?;
     let damaged = ReadError::Damaged {
         group,
         low: run.low,
         high: run.high,
-        segment: place.segment,
-        offset: place.offset,
+        segment: location.segment,
+        offset: location.offset,
     };
-    let found = match record::decode(&Bytes::from(bytes), place.segment, place.offset) {
+    let found = match record::decode(&Bytes::from(bytes), location.segment, location.offset) {
         Some((owner, Record::Entries(found) | Record::Moved(found), _)) if owner == group => found,
         _ => return Err(damaged),
     };

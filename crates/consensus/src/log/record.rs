@@ -1,7 +1,7 @@
-//! Records: how one change stands in a segment.
+//! The encoding of segment records.
 //!
 //! Invariant: a record is valid only where it was written. Its CRC32C covers the segment's sequence and the offset
-//! besides all its bytes, so that nothing left over from another write can be taken for it.
+//! besides all its bytes, so that stale bytes cannot pass as a record.
 //!
 //! Layout, little-endian: `length u32, crc u32, group u32, kind u32, payload`, padded with zeros to 8 bytes.
 
@@ -21,21 +21,21 @@ const ENTRIES_HEAD_BYTES: usize = 28;
 const MAGIC: u64 = u64::from_le_bytes(*b"LHLDLOG\0");
 const VERSION: u64 = 1;
 
-/// What a record is. The numbers are on disk: never reuse one.
+/// The record type. The numbers are stored on disk: never reuse one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// First record of a segment.
     Head = 1,
-    /// In the head: purged and last of a group.
+    /// Part of the segment header: a group's last purged entry and last entry.
     Bounds = 2,
     Vote = 3,
     Entries = 4,
-    /// Entries copied out of an old segment: a new place, not an append.
+    /// Entries that compaction copied out of an old segment.
     Moved = 5,
     Truncate = 6,
     Purge = 7,
     Clear = 8,
-    /// All that stands before it was synced before it was written.
+    /// A sync marker: everything before it was synced before it was written.
     Marker = 9,
 }
 
@@ -56,12 +56,12 @@ impl Kind {
     }
 }
 
-/// Where a record stands.
+/// The position of a record in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
-    /// Sequence of the segment.
+pub(super) struct Location {
+    /// The segment's sequence number.
     pub(super) segment: u64,
-    /// Of the record's header in it.
+    /// The offset of the record's header.
     pub(super) offset: u64,
     /// Length with header and padding.
     pub(super) len: u32,
@@ -71,7 +71,7 @@ pub(super) struct Place {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) segment: u64,
-    /// Where the segment before it ends: what stands behind in it was never acknowledged.
+    /// The end offset of the previous segment. Nothing after it was acknowledged.
     pub(super) previous_end: u64,
     /// Length of the whole head, synced before the segment got its name.
     pub(super) head_bytes: u64,
@@ -101,7 +101,6 @@ pub(super) enum Record {
 }
 
 impl Entries {
-    /// The id of the last one.
     pub(super) fn last_index(&self) -> u64 {
         self.first.index + u64::from(self.count) - 1
     }
@@ -124,7 +123,7 @@ impl Entries {
     }
 }
 
-/// Records being put together for one place in a segment.
+/// Records being encoded for a given offset of a segment.
 #[derive(Debug)]
 pub(super) struct Batch {
     segment: u64,
@@ -159,7 +158,7 @@ impl Batch {
         u64::try_from(self.bytes.len()).expect("a batch fits in memory")
     }
 
-    /// Takes records that were put together for the place where this batch ends.
+    /// Appends a batch that starts where this one ends.
     pub(super) fn extend(&mut self, next: Self) {
         debug_assert_eq!((self.segment, self.start + self.len()), (next.segment, next.start));
         self.bytes.extend(next.bytes);
@@ -209,7 +208,7 @@ impl Batch {
     }
 
     /// `entries` are consecutive and of one leader.
-    pub(super) fn entries(&mut self, group: GroupId, kind: Kind, entries: &[Entry]) -> Place {
+    pub(super) fn entries(&mut self, group: GroupId, kind: Kind, entries: &[Entry]) -> Location {
         self.put(group, kind, |out| {
             put_id(out, entries[0].id);
             out.put_u32_le(length_u32(entries.len()));
@@ -220,7 +219,7 @@ impl Batch {
         })
     }
 
-    fn put(&mut self, group: GroupId, kind: Kind, payload: impl FnOnce(&mut Vec<u8>)) -> Place {
+    fn put(&mut self, group: GroupId, kind: Kind, payload: impl FnOnce(&mut Vec<u8>)) -> Location {
         let at = self.bytes.len();
         let offset = self.start + self.len();
         self.bytes.put_bytes(0, 8);
@@ -232,19 +231,19 @@ impl Batch {
         self.bytes[at..at + 4].copy_from_slice(&length.to_le_bytes());
         self.bytes[at + 4..at + 8].copy_from_slice(&crc.to_le_bytes());
         self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
-        Place { segment: self.segment, offset, len: length_u32(self.bytes.len() - at) }
+        Location { segment: self.segment, offset, len: length_u32(self.bytes.len() - at) }
     }
 }
 
-/// Bytes that these entries take as one record at most, when each had a leader of its own.
+/// An upper bound on the encoded size, which assumes one record per entry.
 pub(super) fn entries_bytes(entries: &[Entry]) -> u64 {
     let each = HEADER_BYTES + ENTRIES_HEAD_BYTES + 4 + 8;
     let bytes = entries.iter().map(|entry| entry.data.len() + each).sum::<usize>();
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
-/// The record at the beginning of `bytes`, which stand at `offset` of a segment, and its length with padding; `None`
-/// when no valid record stands there.
+/// Decodes the record at the start of `bytes`, which were read from `offset` of `segment`. Also returns its padded
+/// length.
 pub(super) fn decode(bytes: &Bytes, segment: u64, offset: u64) -> Option<(GroupId, Record, u64)> {
     let mut header = bytes.get(..HEADER_BYTES)?;
     let length = header.get_u32_le();
@@ -260,7 +259,7 @@ pub(super) fn decode(bytes: &Bytes, segment: u64, offset: u64) -> Option<(GroupI
     Some((group, record, u64::try_from(end.next_multiple_of(8)).ok()?))
 }
 
-/// Whether a marker of this segment stands at the beginning of `bytes`. Cheap: recovery asks at every eighth byte.
+/// Whether `bytes` start with a valid sync marker. This must be cheap, because recovery tests every eighth offset.
 pub(super) fn is_marker(bytes: &[u8], segment: u64, offset: u64) -> bool {
     let Some(bytes) = bytes.get(..MARKER_BYTES) else { return false };
     let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
@@ -308,13 +307,13 @@ fn entries(mut from: Bytes) -> Option<Entries> {
     Some(Entries { first, count, body: from })
 }
 
-/// The offset and the segment are in the checksum, not in the record: a record that stands elsewhere isn't valid.
+/// Covers the segment and offset without storing them, so a record is invalid anywhere else.
 fn checksum(segment: u64, offset: u64, length: u32, covered: &[u8]) -> u32 {
-    let mut place = [0; 20];
-    place[..8].copy_from_slice(&segment.to_le_bytes());
-    place[8..16].copy_from_slice(&offset.to_le_bytes());
-    place[16..].copy_from_slice(&length.to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c(&place), covered)
+    let mut location = [0; 20];
+    location[..8].copy_from_slice(&segment.to_le_bytes());
+    location[8..16].copy_from_slice(&offset.to_le_bytes());
+    location[16..].copy_from_slice(&length.to_le_bytes());
+    crc32c::crc32c_append(crc32c::crc32c(&location), covered)
 }
 
 fn put_id(out: &mut Vec<u8>, id: EntryId) {

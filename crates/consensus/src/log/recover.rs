@@ -1,7 +1,7 @@
-//! Opening a log: reads every segment, and tells a torn write from damage.
+//! Log recovery: replays every segment and distinguishes a torn write from corruption.
 //!
-//! Invariant: what comes out is the state after some write, and after every acknowledged one unless the last write
-//! itself was damaged. Anything else is an error: a log that may have forgotten something must not be voted with.
+//! Invariant: the result is a prefix of the writes that includes every acknowledged one, unless the last write itself
+//! was corrupted. Anything else is an error, because a node that may have lost data must not vote.
 
 use std::io;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::index::{Effect, Index, Run, SegmentFile};
-use super::record::{self, Entries, HEAD_BYTES, Head, Place, Record};
+use super::record::{self, Entries, HEAD_BYTES, Head, Location, Record};
 use super::segment;
 use super::{GroupId, OpenError};
 use crate::disk::{Disk, DiskFile};
 
-/// What the files say.
+/// The state rebuilt from the segments.
 #[derive(Debug, Default)]
 pub(super) struct Recovered {
     pub(super) index: Index,
@@ -47,7 +47,7 @@ pub(super) fn recover(disk: &dyn Disk) -> Result<Recovered, OpenError> {
         }
         recovered.replay(&scan, at == 0, sealed_at)?;
     }
-    recovered.check_whole()?;
+    recovered.check_complete()?;
     disk.sync_dir()?;
     Ok(recovered)
 }
@@ -76,8 +76,8 @@ impl Scan {
         record::decode(&self.bytes.slice(start..), self.sequence, offset)
     }
 
-    /// Whether something behind `offset` proves that what stands there was synced.
-    fn marker_behind(&self, offset: u64) -> Option<u64> {
+    /// Finds a sync marker after `offset`, which proves that the bytes at `offset` were synced.
+    fn marker_after(&self, offset: u64) -> Option<u64> {
         let offsets = (offset.next_multiple_of(8)..self.len()).step_by(8).skip(1);
         let mut markers = offsets.filter(|at| {
             let start = usize::try_from(*at).unwrap_or(usize::MAX);
@@ -102,12 +102,12 @@ impl Recovered {
                 if matches!(record, Record::Marker { synced } if synced == offset) {
                     last_marker = offset;
                 } else {
-                    let place = place(scan.sequence, offset, len);
-                    let replayed = self.replay_record(group, record, place);
+                    let location = location(scan.sequence, offset, len);
+                    let replayed = self.replay_record(group, record, location);
                     replayed.map_err(|what| damaged(scan.sequence, offset, what))?;
                 }
             } else if first {
-                self.take_head(group, &record);
+                self.restore_head(group, &record);
             } else {
                 self.check_head(group, &record, scan, offset)?;
             }
@@ -121,8 +121,8 @@ impl Recovered {
         Ok(())
     }
 
-    /// The head of the oldest segment is all that is left of those before it.
-    fn take_head(&mut self, group: GroupId, record: &Record) {
+    /// Restores the state of deleted segments from the oldest segment's header.
+    fn restore_head(&mut self, group: GroupId, record: &Record) {
         let log = self.index.groups.entry(group).or_default();
         if let Record::Bounds { purged, last } = record {
             log.set_bounds(*purged, *last);
@@ -131,7 +131,7 @@ impl Recovered {
         }
     }
 
-    /// The heads of later segments repeat what the ones before them say.
+    /// The header of a later segment must match the replayed state.
     fn check_head(&self, group: GroupId, record: &Record, scan: &Scan, offset: u64) -> Result<(), OpenError> {
         let state = self.index.groups.get(&group).map(|log| log.state()).unwrap_or_default();
         let same = if let Record::Bounds { purged, last } = record {
@@ -148,14 +148,19 @@ impl Recovered {
         }
     }
 
-    fn replay_record(&mut self, group: GroupId, record: Record, place: Place) -> Result<(), &'static str> {
+    fn replay_record(
+        &mut self,
+        group: GroupId,
+        record: Record,
+        location: Location,
+    ) -> Result<(), &'static str> {
         let log = self.index.groups.entry(group).or_default();
         let effect = match record {
             Record::Entries(entries) if entries.first.index == log.next_index() => {
-                Effect::Append { run: run(&entries, place), entries: Vec::new() }
+                Effect::Append { run: run(&entries, location), entries: Vec::new() }
             }
             Record::Entries(_) => return Err("entries don't follow the last one"),
-            Record::Moved(entries) => Effect::Moved(run(&entries, place)),
+            Record::Moved(entries) => Effect::Moved(run(&entries, location)),
             Record::Vote(vote) => Effect::Vote(vote),
             Record::Truncate { from, last } => Effect::Truncate { from, last },
             Record::Purge(upto) => Effect::Purge(upto),
@@ -168,11 +173,11 @@ impl Recovered {
         Ok(())
     }
 
-    /// Every entry that should exist has a place.
-    fn check_whole(&self) -> Result<(), OpenError> {
+    /// Checks that every live entry was found.
+    fn check_complete(&self) -> Result<(), OpenError> {
         for (group, log) in &self.index.groups {
-            if let Some(lost) = log.runs.iter().find(|run| run.place.is_none()) {
-                let what = format!("entries {} to {} of group {group} are nowhere", lost.low, lost.high);
+            if let Some(lost) = log.runs.iter().find(|run| run.location.is_none()) {
+                let what = format!("entries {} to {} of group {group} are missing", lost.low, lost.high);
                 return Err(damaged(self.last_sequence, self.last_end, &what));
             }
         }
@@ -186,7 +191,7 @@ impl Scan {
         if sealed_at.is_some() || offset < self.head.head_bytes {
             return Err(damaged(self.sequence, offset, "a synced record can't be read"));
         }
-        match self.marker_behind(offset) {
+        match self.marker_after(offset) {
             Some(marker) => {
                 let what = format!("a record can't be read that was synced before byte {marker} was written");
                 Err(damaged(self.sequence, offset, &what))
@@ -195,8 +200,7 @@ impl Scan {
         }
     }
 
-    /// Writes the last write once more and syncs it. It may stand in the cache only: its sync may never have run, or
-    /// may have failed, after which the system shows bytes that the disk doesn't have.
+    /// Rewrites and syncs the last write. If its sync failed or never ran, it may exist only in the page cache.
     fn write_back(&self, from: u64, to: u64) -> io::Result<()> {
         let range = usize::try_from(from).map_err(io::Error::other)?
             ..usize::try_from(to).map_err(io::Error::other)?;
@@ -207,18 +211,18 @@ impl Scan {
     }
 }
 
-fn run(entries: &Entries, place: Place) -> Run {
+fn run(entries: &Entries, location: Location) -> Run {
     Run {
         term: entries.first.term,
         node: entries.first.node,
         low: entries.first.index,
         high: entries.last_index(),
-        place: Some(place),
+        location: Some(location),
     }
 }
 
-fn place(segment: u64, offset: u64, len: u64) -> Place {
-    Place { segment, offset, len: u32::try_from(len).expect("a record's length is 32 bits") }
+fn location(segment: u64, offset: u64, len: u64) -> Location {
+    Location { segment, offset, len: u32::try_from(len).expect("a record's length is 32 bits") }
 }
 
 fn damaged(segment: u64, offset: u64, what: &str) -> OpenError {

@@ -21,7 +21,7 @@ const MARK_BYTES: usize = POSITION_BYTES + 4;
 /// A segment's sequence, and an offset in it.
 type Position = (u64, u64);
 
-/// See the module.
+/// The high-water mark and the data loss flag of one log.
 #[derive(Debug)]
 pub(crate) struct Rollback {
     disk: Arc<dyn Disk>,

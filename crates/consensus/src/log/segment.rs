@@ -1,7 +1,7 @@
-//! Files of the log: their names, and how one comes to be.
+//! Naming and creation of segment files.
 //!
-//! Invariant: a file named `.seg` has a whole, synced head. It is put together under another name first, so a crash
-//! leaves no half a head behind that could be taken for damage.
+//! Invariant: a `.seg` file has a complete, synced header. It is written under a temporary name first, so a crash
+//! cannot leave a partial header that looks like corruption.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,15 +12,15 @@ use super::index::GroupLog;
 use super::record::{Batch, HEAD_BYTES, Head};
 use crate::disk::{Disk, DiskFile};
 
-/// What a segment is called until its head is synced.
+/// The temporary name of a new segment.
 const UNFINISHED: &str = "next.tmp";
 
-/// A segment that takes records.
+/// A segment that is open for appends.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) sequence: u64,
-    /// Reserved on the disk.
+    /// The preallocated size.
     pub(super) len: u64,
     /// Where the next record goes.
     pub(super) end: u64,
@@ -36,7 +36,7 @@ pub(super) fn sequence(name: &str) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
-/// Removes what a crash left of a segment in the making.
+/// Removes a partly created segment.
 pub(super) fn remove_unfinished(disk: &dyn Disk) -> io::Result<()> {
     match disk.remove(UNFINISHED) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -44,23 +44,23 @@ pub(super) fn remove_unfinished(disk: &dyn Disk) -> io::Result<()> {
     }
 }
 
-/// Makes a segment with this head, room for `room` bytes after it, and at least `len` long.
-pub(super) fn create(disk: &dyn Disk, head: &Batch, len: u64, room: u64) -> io::Result<Segment> {
+/// Creates a segment of at least `len` bytes, with at least `free_bytes` after its header.
+pub(super) fn create(disk: &dyn Disk, head: &Batch, len: u64, free_bytes: u64) -> io::Result<Segment> {
     let end = head.len();
-    let len = len.max(end.saturating_add(room)).next_multiple_of(4096);
+    let len = len.max(end.saturating_add(free_bytes)).next_multiple_of(4096);
     let sequence = head.segment();
 
     let file = disk.create(UNFINISHED)?;
     file.preallocate(len)?;
     file.write_at(head.bytes(), 0)?;
     file.sync_data()?;
-    // From here on the name may be durable, and with it the end of the segment before: an error is no "full" any more,
-    // after which that one could grow on.
+    // The rename may be durable even on error, which seals the previous segment. So hide the error kind: after "disk
+    // full" the caller would keep appending to that segment.
     disk.rename(UNFINISHED, &name(sequence)).and_then(|()| disk.sync_dir()).map_err(io::Error::other)?;
     Ok(Segment { file, sequence, len, end })
 }
 
-/// The head of the segment after one that ends at `previous_end`: what all groups have by now.
+/// Encodes a segment header with the current state of all groups.
 pub(super) fn head(segment: u64, previous_end: u64, groups: &BTreeMap<GroupId, GroupLog>) -> Batch {
     let mut states = Batch::new(segment, HEAD_BYTES as u64);
     for (group, log) in groups {

@@ -1,15 +1,14 @@
-//! The newest entries of a group, in memory: what followers usually ask for.
+//! A cache of a group's newest entries, for replication.
 //!
-//! Invariant: consecutive, ending with the group's last entry; never more bytes than its share, except for one entry.
+//! Invariant: the entries are consecutive and end with the group's last. Only a single entry may exceed the size limit.
 
 use std::collections::VecDeque;
 
 use super::Entry;
 
-/// What an entry takes besides its bytes.
+/// The overhead per entry.
 const ENTRY_BYTES: usize = size_of::<Entry>();
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
     entries: VecDeque<Entry>,
@@ -24,12 +23,12 @@ impl Tail {
         }
     }
 
-    /// Forgets the oldest until the rest takes no more than its share.
+    /// Evicts the oldest entries until the rest fit, keeping at least one.
     pub(super) fn shrink_to(&mut self, bytes_max: usize) {
         while self.bytes > bytes_max && self.entries.len() > 1 {
             self.pop_front();
         }
-        // The queue keeps the room of its longest moment otherwise.
+        // Otherwise the queue would keep its peak capacity.
         if self.entries.capacity() > 64 && self.entries.capacity() / 4 > self.entries.len() {
             self.entries.shrink_to(self.entries.len() * 2);
         }
@@ -49,7 +48,7 @@ impl Tail {
         }
     }
 
-    /// From `low` on, up to `high` and about `bytes_max`, at least one; `None` when `low` isn't here.
+    /// Reads `low..=high`, up to about `bytes_max` but at least one entry. `None` if `low` is not cached.
     pub(super) fn read(&self, low: u64, high: u64, bytes_max: u64) -> Option<Vec<Entry>> {
         let first = self.entries.front().filter(|first| first.id.index <= low)?;
         let skipped = usize::try_from(low - first.id.index).ok()?;

@@ -1,7 +1,7 @@
-//! The log's writer in a simulation: a task, so that there is one thread and its order is the seed's.
+//! Runs the log writer as a task, which keeps simulations single-threaded and deterministic.
 //!
-//! Invariant: as the thread's, and a sync takes time: what comes meanwhile is written after it, and a machine that
-//! dies in it keeps what its disk kept.
+//! Invariant: a batch is written with one sync, which takes simulated time, so that other changes and crashes can
+//! overlap it.
 
 use std::io;
 use std::time::Duration;
@@ -15,25 +15,23 @@ use super::engine::{Engine, Request};
 /// How long a write and its sync take.
 const SYNC: Duration = Duration::from_millis(1);
 
-/// A writer at work.
 #[derive(Debug)]
-pub(super) struct Running(UnboundedSender<Vec<Request>>);
+pub(super) struct WriterHandle(UnboundedSender<Vec<Request>>);
 
-/// Starts the writer.
-#[expect(clippy::unnecessary_wraps, reason = "a thread may not start, and this stands in for one")]
-pub(super) fn start(engine: Engine, _on_fatal: OnFatal) -> io::Result<Running> {
+#[expect(clippy::unnecessary_wraps, reason = "matches the signature of `thread::start`")]
+pub(super) fn start(engine: Engine, _on_fatal: OnFatal) -> io::Result<WriterHandle> {
     let (requests, receiver) = unbounded_channel();
     leasehold_task::spawn(run(engine, receiver));
-    Ok(Running(requests))
+    Ok(WriterHandle(requests))
 }
 
-impl Running {
+impl WriterHandle {
     pub(super) fn send(&self, batch: Vec<Request>) {
         // If the task has ended, dropping the requests tells their callers.
         let _ = self.0.send(batch);
     }
 
-    /// Nothing is awaited: the task ends after what was accepted.
+    /// Returns immediately. The task exits after writing the accepted changes.
     pub(super) fn finish(self) {
         drop(self.0);
     }
@@ -41,8 +39,8 @@ impl Running {
 
 async fn run(mut engine: Engine, mut requests: UnboundedReceiver<Vec<Request>>) {
     loop {
-        let next = match engine.patience() {
-            Some(patience) => timeout(patience, requests.recv()).await,
+        let next = match engine.probe_interval() {
+            Some(probe_interval) => timeout(probe_interval, requests.recv()).await,
             None => Ok(requests.recv().await),
         };
         match next {

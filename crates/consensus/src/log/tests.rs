@@ -1,4 +1,4 @@
-//! What the log promises of appends, votes, purges and openings.
+//! Appends, votes, purges and recovery.
 
 use super::*;
 use crate::disk::sim::SimDisk;
@@ -79,7 +79,7 @@ async fn an_append_longer_than_a_segment_gets_a_longer_one() {
 }
 
 #[tokio::test]
-async fn a_truncated_place_is_taken_again() {
+async fn a_truncated_index_is_reused() {
     let changes = vec![entries(0..9), Change::Truncate(4), entries(4..6)];
     check(changes, Ok(state(None, Some(id(5))))).await;
 }

@@ -1,6 +1,6 @@
-//! The log's writer as a thread of its own.
+//! Runs the log writer on a dedicated thread.
 //!
-//! Invariant: a batch is written with one sync; the writer ends when nobody can ask any more.
+//! Invariant: a batch is written with one sync. The thread exits when its channel closes.
 
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -9,33 +9,31 @@ use std::thread::{Builder, JoinHandle};
 use super::OnFatal;
 use super::engine::{Engine, Request};
 
-/// A writer at work.
 #[derive(Debug)]
-pub(super) struct Running {
+pub(super) struct WriterHandle {
     requests: Sender<Vec<Request>>,
     thread: JoinHandle<()>,
 }
 
-/// Starts the writer.
-pub(super) fn start(engine: Engine, on_fatal: OnFatal) -> io::Result<Running> {
+pub(super) fn start(engine: Engine, on_fatal: OnFatal) -> io::Result<WriterHandle> {
     let (requests, receiver) = channel();
     let thread = Builder::new().name("raft-log".to_owned()).spawn(move || {
         let _guard = FatalOnPanic(on_fatal);
         run(engine, &receiver);
     })?;
-    Ok(Running { requests, thread })
+    Ok(WriterHandle { requests, thread })
 }
 
-impl Running {
+impl WriterHandle {
     pub(super) fn send(&self, batch: Vec<Request>) {
         // If the thread has ended, dropping the requests tells their callers.
         let _ = self.requests.send(batch);
     }
 
-    /// Waits for what was accepted. Blocks.
+    /// Blocks until the accepted changes are written.
     pub(super) fn finish(self) {
         drop(self.requests);
-        // A panic there was told by its guard.
+        // `FatalOnPanic` has already reported any panic.
         let _ = self.thread.join();
     }
 }
@@ -51,13 +49,13 @@ fn run(mut engine: Engine, requests: &Receiver<Vec<Request>>) {
 }
 
 fn next(engine: &Engine, requests: &Receiver<Vec<Request>>) -> Result<Vec<Request>, RecvTimeoutError> {
-    match engine.patience() {
-        Some(patience) => requests.recv_timeout(patience),
+    match engine.probe_interval() {
+        Some(probe_interval) => requests.recv_timeout(probe_interval),
         None => requests.recv().map_err(|_| RecvTimeoutError::Disconnected),
     }
 }
 
-/// A writer that panicked has stopped as one whose disk failed has.
+/// Reports a panic of the writer like a disk failure.
 struct FatalOnPanic(OnFatal);
 
 impl Drop for FatalOnPanic {

@@ -1,7 +1,7 @@
-//! The log as the rest of the node sees it: one writer, and handles to it.
+//! The async interface of the log.
 //!
-//! Invariant: one writer writes; a change that was accepted by [`Log::write`] is made in the order of the calls, even
-//! when its caller stops waiting. What waits is bounded in bytes.
+//! Invariant: changes accepted by [`Log::write`] are written in call order, even if the caller is cancelled. The queue
+//! is bounded in bytes.
 
 use std::ops::Deref;
 use std::path::Path;
@@ -21,10 +21,10 @@ use super::thread::start;
 use super::{Change, GroupId, LogConfig, OnFatal, OpenError, WriteError};
 use crate::disk::{Disk, RealDisk};
 
-/// Bytes of changes that may wait for the writer, in KiB; callers wait for room at the bound.
+/// The size of the write queue. Callers wait when it is full.
 const QUEUE_KIB_MAX: u32 = 64 << 10;
 
-/// A log with its writer. Clones are handles to the same one; what reads is in [`Reader`].
+/// A shared handle to a log and its writer. Dereferences to [`Reader`].
 #[derive(Clone, Debug)]
 pub struct Log(Arc<Shared>);
 
@@ -33,7 +33,7 @@ struct Shared {
     reader: Reader,
     batcher: Batcher,
     rollback: Arc<Rollback>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     full: watch::Receiver<bool>,
 }
 
@@ -46,8 +46,8 @@ impl Deref for Log {
 }
 
 impl Log {
-    /// Opens the log in a directory, making it if it isn't there. Who owns the data directory holds its
-    /// [lock](crate::disk::DirLock). Blocks while the log is read.
+    /// Opens or creates the log in `dir`, and blocks while replaying it. The caller must hold the data directory's
+    /// [lock](crate::disk::DirLock).
     ///
     /// `on_fatal` has to end the process.
     ///
@@ -71,7 +71,7 @@ impl Log {
             reader,
             batcher: Batcher::new(writer),
             rollback,
-            room: Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize)),
+            capacity: Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize)),
             full,
         })))
     }
@@ -81,18 +81,18 @@ impl Log {
     /// # Errors
     /// See [`WriteError`]. After [`WriteError::Stopped`] the change may or may not have been made.
     pub async fn write(&self, group: GroupId, change: Change) -> Result<(), WriteError> {
-        let room = self.room_for(&change).await?;
-        let (told, answer) = oneshot::channel();
+        let permit = self.reserve(&change).await?;
+        let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result| {
-            drop(room);
-            // Who stopped waiting doesn't want to know.
-            let _ = told.send(result);
+            drop(permit);
+            // The caller may have been cancelled.
+            let _ = sender.send(result);
         });
         self.0.batcher.push(group, change, done)?.cancelled().await;
-        answer.await.unwrap_or(Err(WriteError::Stopped))
+        receiver.await.unwrap_or(Err(WriteError::Stopped))
     }
 
-    /// Whether the log refuses entries because the disk is full. The writer asks for room by itself.
+    /// Whether the log refuses entries because the disk is full. The writer polls for free space.
     #[must_use]
     pub fn full(&self) -> watch::Receiver<bool> {
         self.0.full.clone()
@@ -107,20 +107,20 @@ impl Log {
         self.0.close();
     }
 
-    async fn room_for(&self, change: &Change) -> Result<OwnedSemaphorePermit, WriteError> {
+    async fn reserve(&self, change: &Change) -> Result<OwnedSemaphorePermit, WriteError> {
         let bytes = match change {
             Change::Append(entries) => entries_bytes(entries),
             Change::Vote(_) | Change::Truncate(_) | Change::Purge(_) | Change::Clear => 0,
         };
         let kib = u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX).clamp(1, QUEUE_KIB_MAX);
-        let room = Arc::clone(&self.0.room).acquire_many_owned(kib).await;
-        room.map_err(|_| WriteError::Stopped)
+        let permit = Arc::clone(&self.0.capacity).acquire_many_owned(kib).await;
+        permit.map_err(|_| WriteError::Stopped)
     }
 }
 
 impl Shared {
     fn close(&self) {
-        self.room.close();
+        self.capacity.close();
         self.batcher.close();
     }
 }

@@ -1,4 +1,4 @@
-//! The metadata that survives, and the identity that is never exchanged.
+//! Metadata is durable, and the identity is immutable.
 
 use super::*;
 
@@ -54,7 +54,7 @@ fn copy_tree(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_new_directory_is_nobodys() {
+fn a_new_directory_has_no_identity() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(Meta::open(dir.path()).unwrap().identity().unwrap(), None);
 }
@@ -78,7 +78,7 @@ fn a_long_value_is_refused() {
 }
 
 #[test]
-fn a_store_that_threads_of_an_earlier_opening_still_hold_is_waited_for() {
+fn open_waits_for_a_previous_instance_to_release_the_store() {
     let dir = tempfile::tempdir().unwrap();
     Meta::open(dir.path()).unwrap().set_identity(NODE_1).unwrap();
     let held = File::open(dir.path().join("db")).unwrap();

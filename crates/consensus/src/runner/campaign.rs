@@ -1,6 +1,7 @@
-//! Asking the other voters, and electing when they agree.
+//! Runs a pre-vote, and starts an election if it succeeds.
 //!
-//! Invariant: Raft's own election starts only on a majority's word, and only if no leader was heard, and no vote given, while it was asked for.
+//! Invariant: an election starts only if a majority agreed, and this replica neither heard from a leader nor voted
+//! during the pre-vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,56 +15,56 @@ use super::contact::ROUND_TRIP_MAX;
 use super::group::Group;
 use super::messages;
 use crate::clock;
-use crate::election::{Opinion, Verdict, tally};
+use crate::election::{PreVoteReply, Verdict, tally};
 use crate::transport::{Kind, Transport};
 use crate::types::GroupId;
 
-/// Voters that don't answer in this time, and in the time that a message there and back takes, have no opinion.
-const ASK_MAX: Duration = Duration::from_millis(150);
-/// The longest that a voter's word that it hears a leader is believed without asking again.
+/// How long to wait for a voter's reply, in addition to its round-trip time.
+const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(150);
+/// Caps the delay in a reply, so that a peer cannot postpone elections indefinitely.
 const LEADER_FOR_MS_MAX: u64 = 10_000;
 
-/// Asks once, acts on the verdict, and says when to ask again.
+/// Runs one pre-vote, acts on the verdict and restarts the election timer.
 pub(super) async fn campaign(group: &Arc<Group>) {
-    let known = || (group.contact.mark(), group.vote());
+    let known = || (group.contact.generation(), group.vote());
     let before = known();
-    let verdict = ask(group).await;
-    tracing::debug!(group = group.id.0, ?verdict, "asked to lead");
-    let appends = group.heard_term.lock().await;
+    let verdict = pre_vote(group).await;
+    tracing::debug!(group = group.id.0, ?verdict, "pre-vote finished");
+    let appends = group.append_term.lock().await;
     if verdict == Verdict::Elect && !group.leads() && known() == before {
         group.contact.vote(clock::now());
-        // A replica that has failed is told of where it failed.
+        // `Group::watch` reports a failed replica.
         let _ = group.raft.trigger().elect().await;
     }
     drop(appends);
-    group.election.lock().answered(clock::now(), verdict);
+    group.election.lock().finish_pre_vote(clock::now(), verdict);
 }
 
-async fn ask(group: &Group) -> Verdict {
+async fn pre_vote(group: &Group) -> Verdict {
     let voter_sets = group.voter_sets();
     let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
     if !voters.contains(&group.me) || !group.recovery.may_elect(group.last_log()) {
         return Verdict::NoMajority;
     }
     let last = group.last_log().as_ref().map(messages::log_id);
-    let question = raft::encode(&raft::PreVoteRequest { last });
-    let mut asked = JoinSet::new();
+    let request = raft::encode(&raft::PreVoteRequest { last });
+    let mut calls = JoinSet::new();
     for voter in voters.into_iter().filter(|voter| *voter != group.me) {
-        let (transport, question) = (group.transport.clone(), question.clone());
+        let (transport, request) = (group.transport.clone(), request.clone());
         let id = group.id;
-        asked.spawn(async move { (voter, opinion(&transport, id, voter, question).await) });
+        calls.spawn(async move { (voter, request_pre_vote(&transport, id, voter, request).await) });
     }
-    // Its own promise holds as well: a leader that only this replica heard may serve until it is over.
-    let own = Opinion {
-        leader_for: group.contact.promised_for(clock::now(), group.candidate_for()),
+    // Count this replica too: it may be the only follower that upholds a leader's lease.
+    let own = PreVoteReply {
+        leader_for: group.contact.refuses_votes_for(clock::now(), group.candidate_grace()),
         behind: false,
     };
-    let mut opinions = BTreeMap::from([(group.me, own)]);
-    let mut verdict = tally(&voter_sets, &opinions);
-    while let Some(answer) = asked.join_next().await {
-        if let Ok((voter, Some(opinion))) = answer {
-            opinions.insert(voter, opinion);
-            verdict = tally(&voter_sets, &opinions);
+    let mut replies = BTreeMap::from([(group.me, own)]);
+    let mut verdict = tally(&voter_sets, &replies);
+    while let Some(answer) = calls.join_next().await {
+        if let Ok((voter, Some(reply))) = answer {
+            replies.insert(voter, reply);
+            verdict = tally(&voter_sets, &replies);
         }
         if verdict == Verdict::Elect {
             break;
@@ -72,16 +73,16 @@ async fn ask(group: &Group) -> Verdict {
     verdict
 }
 
-async fn opinion(
+async fn request_pre_vote(
     transport: &Transport,
     group: GroupId,
     voter: u64,
-    question: bytes::Bytes,
-) -> Option<Opinion> {
-    let within = ASK_MAX + transport.round_trip(NodeId(voter)).unwrap_or_default().min(ROUND_TRIP_MAX);
-    let answer = transport.call(NodeId(voter), Kind::PRE_VOTE, group, question, within).await.ok()?;
+    request: bytes::Bytes,
+) -> Option<PreVoteReply> {
+    let within =
+        PRE_VOTE_TIMEOUT + transport.round_trip(NodeId(voter)).unwrap_or_default().min(ROUND_TRIP_MAX);
+    let answer = transport.call(NodeId(voter), Kind::PRE_VOTE, group, request, within).await.ok()?;
     let reply: raft::PreVoteReply = raft::decode(answer).ok()?;
-    // A peer can put a question off for a while, not for ever.
     let leader_for = Nanos::from_millis(reply.leader_for_ms.min(LEADER_FOR_MS_MAX));
-    Some(Opinion { leader_for, behind: reply.behind })
+    Some(PreVoteReply { leader_for, behind: reply.behind })
 }

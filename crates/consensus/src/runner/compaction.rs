@@ -11,16 +11,16 @@ use crate::types::GroupId;
 
 /// Bytes of entries below which their size never causes a snapshot.
 pub(super) const LOG_BYTES_MIN: u64 = 4 << 20;
-/// The log before a snapshot is kept up to one in this many of the bytes that cause the next. A follower that has missed
-/// more is sent the snapshot.
+/// The log kept before a snapshot is at most the snapshot threshold divided by this. A follower that is further behind
+/// is sent the snapshot.
 const KEPT_DIVISOR: u64 = 2;
 /// Groups fill at the same rate. Their thresholds differ in this many steps, so that their snapshots don't coincide.
 const SPREAD_STEPS: u32 = 8;
 
-/// The sizes that compaction goes by.
+/// The sizes that trigger compaction.
 #[derive(Debug, Default)]
 pub(super) struct Sizes {
-    /// Of the entries applied since the state was last captured for a snapshot.
+    /// The size of the entries applied since the state was last captured for a snapshot.
     log_bytes: AtomicU64,
     snapshot_bytes: AtomicU64,
     /// The index of the last snapshot that the log was purged for.

@@ -1,7 +1,7 @@
-//! When a group's replicas last heard of each other.
+//! The leader lease, derived from the last contact between a leader and its followers.
 //!
-//! Invariant: a leader's lease is over before any voter that it counts on would vote for another, whatever is lost or
-//! late: the leader counts from when it sent what was accepted, the voter from when it had accepted it.
+//! Invariant: the lease expires before any voter that upholds it would vote for another candidate, even with lost or
+//! delayed messages. The leader measures from when it sent an append, and the voter from when it accepted it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,40 +10,40 @@ use std::time::Duration;
 use leasehold_model::{Nanos, Stamp};
 use parking_lot::Mutex;
 
-/// A leader's lease is shorter than its voters' by one part in so many: more than two clocks of one group drift apart.
-const MARGIN_PARTS: u64 = 10;
+/// The leader shortens its lease by `lease / MARGIN_DIVISOR`, which covers clock drift.
+const MARGIN_DIVISOR: u64 = 10;
 
-/// A candidate gets so long, and the time that a message to the farthest voter and back takes, to win before anybody is told
-/// that there is no leader: two at a time would undo each other.
-pub(super) const CANDIDATE: Nanos = Nanos::from_millis(150);
+/// After voting, a replica refuses pre-votes for this long plus the longest round trip to a voter, to avoid split
+/// votes.
+pub(super) const CANDIDATE_GRACE: Nanos = Nanos::from_millis(150);
 
-/// A way there and back that takes longer counts as this: a peer that is stopped keeps nobody waiting.
+/// Caps measured round trips, so that a paused peer cannot delay elections.
 pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// One replica's lease state, as leader and as voter.
 #[derive(Debug)]
 pub(super) struct Contact {
     lease: Nanos,
-    /// Before this, nobody is voted for: what was promised before the restart isn't known any more.
-    promised: Stamp,
-    heard: AtomicU64,
+    /// No vote is granted before this time, because a lease from before the restart may still be valid.
+    no_votes_until: Stamp,
+    last_leader_contact: AtomicU64,
     /// When this replica last voted, for itself or another.
     voted: AtomicU64,
-    /// How often it agreed that a replica with a higher id be elected.
+    /// The number of pre-votes granted to replicas with a higher id.
     yielded: AtomicU64,
     /// Terms below this have no lease any more, whatever followers accept.
     lease_term_min: AtomicU64,
-    /// By follower: in which term it last accepted something, and when that was sent.
+    /// For each follower, the term and send time of the last append that it accepted.
     accepted: Mutex<BTreeMap<u64, (u64, Stamp)>>,
 }
 
 impl Contact {
-    /// `promised` is a lease after the start for a replica that may have heard a leader before it was restarted.
-    pub(super) fn new(lease: Nanos, promised: Stamp) -> Self {
+    /// For a restarted replica that may have followed a leader, `no_votes_until` is one lease from now.
+    pub(super) fn new(lease: Nanos, no_votes_until: Stamp) -> Self {
         Self {
             lease,
-            promised,
-            heard: AtomicU64::new(0),
+            no_votes_until,
+            last_leader_contact: AtomicU64::new(0),
             voted: AtomicU64::new(0),
             yielded: AtomicU64::new(0),
             lease_term_min: AtomicU64::new(0),
@@ -51,19 +51,18 @@ impl Contact {
         }
     }
 
-    /// How long a voter's promise lasts.
+    /// How long a voter refuses candidates after contact with a leader.
     pub(super) const fn lease(&self) -> Nanos {
         self.lease
     }
 
-    /// This replica has accepted what a leader sent.
-    pub(super) fn hear(&self, now: Stamp) {
-        self.heard.fetch_max(now.0, Ordering::Relaxed);
+    pub(super) fn record_leader_contact(&self, now: Stamp) {
+        self.last_leader_contact.fetch_max(now.0, Ordering::Relaxed);
     }
 
-    /// When it last did; zero for never.
-    pub(super) fn heard(&self) -> Stamp {
-        Stamp(self.heard.load(Ordering::Relaxed))
+    /// Zero if there has been none.
+    pub(super) fn last_leader_contact(&self) -> Stamp {
+        Stamp(self.last_leader_contact.load(Ordering::Relaxed))
     }
 
     /// This replica has voted, for itself or another.
@@ -71,27 +70,30 @@ impl Contact {
         self.voted.fetch_max(now.0, Ordering::Relaxed);
     }
 
-    /// This replica has agreed that one with a higher id be elected.
+    /// Records a pre-vote granted to a replica with a higher id.
     pub(super) fn yield_to(&self) {
         self.yielded.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Changes when a leader was heard or another was agreed to: what was asked before is out of date then.
-    pub(super) fn mark(&self) -> (Stamp, u64) {
-        (self.heard(), self.yielded.load(Ordering::Relaxed))
+    /// Changes on contact with a leader and on [`Self::yield_to`]. Either invalidates a pre-vote in progress.
+    pub(super) fn generation(&self) -> (Stamp, u64) {
+        (self.last_leader_contact(), self.yielded.load(Ordering::Relaxed))
     }
 
-    /// How long from now on this replica wants nobody to be elected: a leader has its promise, or a candidate, which gets
-    /// `candidate` to win, its vote.
-    pub(super) fn promised_for(&self, now: Stamp, candidate: Nanos) -> Nanos {
+    /// How much longer this replica refuses pre-votes: during a leader's lease, for `candidate` after a vote, and after
+    /// a restart.
+    pub(super) fn refuses_votes_for(&self, now: Stamp, candidate: Nanos) -> Nanos {
         let after = |at: Stamp, time| if at == Stamp::ZERO { at } else { at.after(time) };
         let voted = Stamp(self.voted.load(Ordering::Relaxed));
-        after(self.heard(), self.lease).max(after(voted, candidate)).max(self.promised).since(now)
+        after(self.last_leader_contact(), self.lease)
+            .max(after(voted, candidate))
+            .max(self.no_votes_until)
+            .since(now)
     }
 
-    /// How long from now on this replica votes for nobody because it was restarted.
-    pub(super) fn restarted_for(&self, now: Stamp) -> Nanos {
-        self.promised.since(now)
+    /// How much longer this replica refuses votes because it has restarted.
+    pub(super) fn restart_delay(&self, now: Stamp) -> Nanos {
+        self.no_votes_until.since(now)
     }
 
     /// A follower has accepted what was sent at `sent` in `term`.
@@ -106,17 +108,17 @@ impl Contact {
         self.lease_term_min.fetch_max(term.saturating_add(1), Ordering::SeqCst);
     }
 
-    /// Whether `me`, who leads in `term`, surely leads still: a majority of each voter set has promised so.
+    /// Whether a majority of each voter set upholds the lease of `me`, the leader of `term`.
     pub(super) fn has_lease(&self, me: u64, term: u64, voter_sets: &[BTreeSet<u64>], now: Stamp) -> bool {
-        let lease = Nanos(self.lease.0 - self.lease.0 / MARGIN_PARTS);
+        let lease = Nanos(self.lease.0 - self.lease.0 / MARGIN_DIVISOR);
         let accepted = self.accepted.lock();
-        let promises = |voter| {
+        let upholds = |voter| {
             voter == me
                 || accepted
                     .get(&voter)
                     .is_some_and(|(in_term, sent)| *in_term == term && now < sent.after(lease))
         };
-        term >= self.lease_term_min.load(Ordering::SeqCst) && has_majority(voter_sets, promises)
+        term >= self.lease_term_min.load(Ordering::SeqCst) && has_majority(voter_sets, upholds)
     }
 }
 

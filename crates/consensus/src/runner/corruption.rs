@@ -24,7 +24,7 @@ use crate::transport::{Kind, Refusal};
 use crate::types::GroupId;
 
 /// A replica that takes longer to reach the entry and hash its state is left out of that comparison.
-const HASH_MAX: Duration = Duration::from_secs(5);
+const HASH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of [`Runner::compare_replicas`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl Runner {
                 (group.transport.clone(), group.id, raft::encode(&messages::log_id(&at)));
             calls.spawn(async move {
                 let mut reply =
-                    transport.call(NodeId(voter), Kind::HASH, id, request, HASH_MAX).await.ok()?;
+                    transport.call(NodeId(voter), Kind::HASH, id, request, HASH_TIMEOUT).await.ok()?;
                 Some((voter, reply.try_get_u64_le().ok()?))
             });
         }
@@ -65,22 +65,22 @@ impl Runner {
         }
         let own = hash_at(&group, at).await.map(|hash| (group.me, hash));
         let comparison =
-            judge(&voter_sets, &calls.join_all().await.into_iter().flatten().chain(own).collect());
-        if let Comparison::Outvoted(odd) = &comparison
-            && let Some(&node) = odd.first()
+            compare_hashes(&voter_sets, &calls.join_all().await.into_iter().flatten().chain(own).collect());
+        if let Comparison::Outvoted(divergent) = &comparison
+            && let Some(&node) = divergent.first()
         {
             if node.0 == group.me {
                 rebuild(Arc::clone(&self.0), group.id);
             } else {
                 // If the call is lost, the next comparison repeats it.
-                let _ = group.transport.call(node, Kind::REBUILD, group.id, Bytes::new(), HASH_MAX).await;
+                let _ = group.transport.call(node, Kind::REBUILD, group.id, Bytes::new(), HASH_TIMEOUT).await;
             }
         }
         comparison
     }
 }
 
-fn judge(voter_sets: &[BTreeSet<u64>], hashes: &BTreeMap<u64, u64>) -> Comparison {
+fn compare_hashes(voter_sets: &[BTreeSet<u64>], hashes: &BTreeMap<u64, u64>) -> Comparison {
     if hashes.len() < 2 {
         return Comparison::Skipped;
     }
@@ -103,7 +103,7 @@ pub(super) async fn answer(group: Arc<Group>, _from: NodeId, payload: Bytes) -> 
 }
 
 async fn hash_at(group: &Group, at: LogId<u64>) -> Option<u64> {
-    let (applied, hash) = timeout(HASH_MAX, group.machine.checkpoint(at.index)).await.ok()?.ok()?;
+    let (applied, hash) = timeout(HASH_TIMEOUT, group.machine.checkpoint(at.index)).await.ok()?.ok()?;
     if applied == at { blocking(hash).await.ok() } else { None }
 }
 

@@ -1,7 +1,7 @@
-//! The one clockwork of all groups of a node: heartbeats of those it leads, elections of those it doesn't, compaction of all.
+//! The timer task that drives heartbeats, elections and compaction for all groups of a node.
 //!
-//! Invariant: the heartbeats of all groups leave together, so that an idle node sends one write to each peer a beat. A group
-//! that is being handed over has no heartbeats.
+//! Invariant: the heartbeats of all groups are sent together, so an idle node makes one write per peer and interval. A
+//! group sends none during a handover.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,25 +17,26 @@ use super::handover::step_down;
 use crate::clock;
 use crate::transport::PeerEvent;
 
-/// The driver looks at its groups at most this often.
+/// The minimum sleep between timer ticks.
 const PAUSE_MIN: Nanos = Nanos::from_millis(1);
 
 /// Runs until it is dropped.
 pub(super) async fn drive(runner: Arc<Inner>) {
-    let beat = runner.config.timing.heartbeat;
+    let interval = runner.config.timing.heartbeat;
     let mut events = runner.transport.events();
-    let mut next_beat = clock::now();
+    let mut next_heartbeat = clock::now();
     loop {
         let groups = runner.groups();
         let now = clock::now();
-        if now >= next_beat {
-            next_beat = next_beat.after(beat).max(now);
-            beat_all(&groups).await;
+        if now >= next_heartbeat {
+            next_heartbeat = next_heartbeat.after(interval).max(now);
+            send_heartbeats(&groups).await;
             for group in &groups {
                 compact(group, &runner.log).await;
             }
         }
-        let wake = groups.iter().filter_map(|group| look_after(group, now)).fold(next_beat, Stamp::min);
+        let wake =
+            groups.iter().filter_map(|group| tick_election(group, now)).fold(next_heartbeat, Stamp::min);
         let pause = wake.since(now).max(PAUSE_MIN);
         tokio::select! {
             () = tokio::time::sleep(Duration::from_nanos(pause.0)) => {}
@@ -53,27 +54,27 @@ pub(super) async fn drive(runner: Arc<Inner>) {
     }
 }
 
-async fn beat_all(groups: &[Arc<Group>]) {
+async fn send_heartbeats(groups: &[Arc<Group>]) {
     for group in groups.iter().filter(|group| group.leads() && group.successor().is_none()) {
-        // Only a queue: followers are asked elsewhere. A replica that has failed is told of where it failed.
+        // This only queues the heartbeat. `Group::watch` reports a failed replica.
         let _ = group.raft.trigger().heartbeat().await;
     }
 }
 
-/// Starts a campaign if it is time; returns when it will be.
-fn look_after(group: &Arc<Group>, now: Stamp) -> Option<Stamp> {
+/// Starts a campaign if one is due, and returns when the next is.
+fn tick_election(group: &Arc<Group>, now: Stamp) -> Option<Stamp> {
     let mut election = group.election.lock();
     if group.leads() {
         if let Some(term) = group.followers.take_reverted() {
             let group = Arc::clone(group);
             leasehold_task::spawn(async move { step_down(&group, term).await });
         }
-        // Who has just lost the lead doesn't ask for it at once.
+        // Keep resetting the timer, so that a deposed leader does not campaign immediately.
         election.heard(now);
         return None;
     }
-    election.heard(group.contact.heard());
-    if election.ask(now) {
+    election.heard(group.contact.last_leader_contact());
+    if election.start_pre_vote(now) {
         let group = Arc::clone(group);
         leasehold_task::spawn(async move { campaign(&group).await });
     }

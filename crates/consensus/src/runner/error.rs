@@ -1,4 +1,4 @@
-//! What can go wrong with a group, by what was asked.
+//! The errors of the runner's operations.
 
 use std::io;
 
@@ -12,34 +12,34 @@ pub enum CreateError {
     /// A replica of the group is here already: nothing to do.
     #[error("a replica of this group is here already")]
     Exists,
-    /// This node isn't among the founders.
+    /// This node isn't one of the initial voters.
     #[error("this node isn't one of the group's first voters: let it join instead")]
     NotFounder,
-    /// The timings of the configuration can't work.
+    /// The configured timeouts are invalid.
     #[error("timing: {0}")]
     Timing(&'static str),
-    /// The log begins behind the newest snapshot: what stood between is gone, so that the state can't be made.
+    /// Entries after the newest snapshot have been purged, so the state can't be rebuilt.
     #[error(
         "group {group}: the snapshot up to entry {purged} is gone: empty the data directory, the node then joins as a new one"
     )]
     SnapshotGone {
         /// The group.
         group: GroupId,
-        /// The last entry that the log gave up.
+        /// The last purged entry.
         purged: u64,
     },
-    /// The disk failed, or what is on it can't be read back: the node can't go on.
+    /// The disk failed or its data is corrupt. The node must stop.
     #[error("the group can't be started: {0}")]
     Io(#[from] io::Error),
 }
 
-/// Why a proposal has no answer. Only [`Self::Unknown`] may have been, or may still be, carried out.
+/// Why a proposal failed. It can have committed, or still commit, only after [`Self::Unknown`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This node doesn't serve the group now: ask the one in `hint`. Nothing was proposed.
     #[error("another node leads")]
     NotLeader {
-        /// The leader, as far as this node knows, unless that is itself without a lease.
+        /// The last known leader, unless it is this node.
         hint: Option<NodeId>,
     },
     /// The group's queue is full. Nothing was proposed.
@@ -51,7 +51,7 @@ pub enum ProposeError {
     /// No replica of the group is here. Nothing was proposed.
     #[error("no replica of the group is here")]
     NoGroup,
-    /// Nobody knows whether the proposal is carried out: ask again under the same request id, never undo.
+    /// The proposal may or may not commit. Retry with the same request id, and never compensate for it.
     #[error("the outcome is unknown")]
     Unknown {
         /// The leader to ask again, as far as this node knows.
@@ -65,27 +65,27 @@ pub enum MemberError {
     /// This node doesn't serve the group now. Nothing was changed.
     #[error("another node leads")]
     NotLeader {
-        /// The leader, as far as this node knows, unless that is itself without a lease.
+        /// The last known leader, unless it is this node.
         hint: Option<NodeId>,
     },
     /// No replica of the group is here. Nothing was changed.
     #[error("no replica of the group is here")]
     NoGroup,
-    /// The change can't be made as things are. Nothing was changed.
+    /// The change is invalid for the current membership. Nothing was changed.
     #[error("refused: {0}")]
     Refused(String),
-    /// The change may have been made, in part too: look at the status, and ask again.
+    /// The change may have been applied, perhaps partly. Check the status and retry.
     #[error("the outcome is unknown")]
     Unknown,
 }
 
-/// Why leadership didn't pass on. The group is led as before, or by whoever was elected meanwhile.
+/// Why a leadership transfer failed. The old leader remains unless another was elected meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// This node doesn't serve the group now, or another voter was elected before the one that was asked for.
     #[error("another node leads")]
     NotLeader {
-        /// The leader, as far as this node knows, unless that is itself without a lease.
+        /// The last known leader, unless it is this node.
         hint: Option<NodeId>,
     },
     /// No replica of the group is here.
@@ -94,7 +94,7 @@ pub enum TransferError {
     /// Only another voter can take over.
     #[error("the node isn't another voter of the group")]
     NotVoter,
-    /// A handover is on already.
+    /// A handover is already in progress.
     #[error("the group is being handed over already")]
     Busy,
     /// The other node didn't take over in time.

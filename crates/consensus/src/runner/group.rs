@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::compaction::spread;
-use super::contact::{CANDIDATE, Contact, ROUND_TRIP_MAX};
+use super::contact::{CANDIDATE_GRACE, Contact, ROUND_TRIP_MAX};
 use super::network::{Followers, Network};
 use super::receive::Receiving;
 use super::recovery::{Recovery, Stage};
@@ -35,17 +35,16 @@ use crate::log::openraft_store::GroupStore;
 use crate::transport::Transport;
 use crate::types::{GroupId, RaftTypes};
 
-/// Proposals of a group that wait for their answers; at the bound further ones are refused as overloaded. A group commits some
-/// thousands a second, so this is about 100 ms of work: who waits longer has no use for the answer.
+/// Pending proposals per group; more are refused as overloaded. At a few thousand commits a second this is about 100 ms
+/// of work, after which callers have timed out anyway.
 pub(super) const PROPOSALS_MAX: u32 = 512;
 /// An append that wasn't answered is sent again after this, unless it is a bulk transfer.
-const APPEND_MAX_MS: u64 = 500;
-/// Entries in one append at most; the log bounds their bytes.
+const APPEND_TIMEOUT_MS: u64 = 500;
+/// The maximum number of entries per append. The log limits their size.
 const ENTRIES_MAX: u64 = 512;
-/// No node has this id: stands for "nobody" where a group hands over.
-pub(super) const NOBODY: u64 = 0;
+/// An id that no node has, for "no successor" and "no candidate".
+pub(super) const NO_NODE: u64 = 0;
 
-/// See the module.
 pub(super) struct Group {
     pub(super) id: GroupId,
     pub(super) me: u64,
@@ -64,20 +63,20 @@ pub(super) struct Group {
     pub(super) proposals: Semaphore,
     pub(super) receiving: tokio::sync::Mutex<Option<Receiving>>,
     pub(super) leadership: watch::Sender<Leadership>,
-    /// The node that takes over, as long as this one hands over to it.
+    /// The target of the handover in progress, or [`NO_NODE`].
     successor: AtomicU64,
     /// When this replica last began a handover or was elected.
     change_began: AtomicU64,
     /// The highest term of any append that was passed to openraft. An election holds the lock from its last check until it is
     /// triggered, so that no append renews a leader's lease in between.
-    pub(super) heard_term: tokio::sync::Mutex<u64>,
+    pub(super) append_term: tokio::sync::Mutex<u64>,
 }
 
 impl Group {
-    /// Starts the replica on what the disk has of it. With `founders`, a replica without anything starts as one of them.
+    /// Starts the replica from its stored state. If it has none, `initial_voters` bootstraps the group.
     pub(super) async fn start(
         id: GroupId,
-        founders: Option<&BTreeSet<u64>>,
+        initial_voters: Option<&BTreeSet<u64>>,
         runner: &Inner,
     ) -> Result<Arc<Self>, CreateError> {
         let Inner { config, log, transport, .. } = runner;
@@ -87,19 +86,20 @@ impl Group {
         let mut store = GroupStore::new(log.clone(), id);
         let me = config.node.0;
         let snapshots = SnapshotDir::new(dir);
-        let receipts = store.receipts();
+        let arrivals = store.arrivals();
         let (machine, permits) = ((runner.machines)(id), Arc::clone(&runner.snapshot_permits));
-        let opened = blocking(move || StateMachine::open(machine, snapshots, receipts, permits));
+        let opened = blocking(move || StateMachine::open(machine, snapshots, arrivals, permits));
         let mut machine = opened.await.map_err(io::Error::other)??;
         let applied = machine.read(|state| state.applied.map(|applied| applied.index));
         if let Some(purged) = stored.purged.filter(|purged| applied.is_none_or(|at| at < purged.index)) {
             return Err(CreateError::SnapshotGone { group: id, purged: purged.index });
         }
-        // A removed replica keeps its vote. Two of them that began anew would be a majority of the first voters.
+        // A removed replica keeps its vote, and must not bootstrap again: two of them would be a majority of the
+        // initial voters.
         let has_voted = stored.vote.is_some_and(|vote| vote != log::Vote::default());
         let pristine = stored.last.is_none() && applied.is_none() && !has_voted;
-        if let Some(founders) = founders.filter(|_| pristine) {
-            found(&mut store, founders).await?;
+        if let Some(initial_voters) = initial_voters.filter(|_| pristine) {
+            bootstrap(&mut store, initial_voters).await?;
         }
         if led.is_some() && !was_leaving(me, &mut store, &mut machine).await? {
             store.demote();
@@ -107,8 +107,8 @@ impl Group {
         let now = clock::now();
         let rolled_back = log.rollback().is_detected();
         let stage = if runner.began_empty && !rolled_back { Stage::Done } else { Stage::Surveying };
-        let promised = if has_voted || rolled_back { now.after(timing.lease) } else { Stamp::ZERO };
-        let contact = Arc::new(Contact::new(timing.lease, promised));
+        let no_votes_until = if has_voted || rolled_back { now.after(timing.lease) } else { Stamp::ZERO };
+        let contact = Arc::new(Contact::new(timing.lease, no_votes_until));
         let followers = Arc::new(Followers::default());
         let network = Network {
             transport: transport.clone(),
@@ -138,9 +138,9 @@ impl Group {
             proposals: Semaphore::new(PROPOSALS_MAX as usize),
             receiving: tokio::sync::Mutex::default(),
             leadership: watch::Sender::default(),
-            successor: AtomicU64::new(NOBODY),
+            successor: AtomicU64::new(NO_NODE),
             change_began: AtomicU64::new(0),
-            heard_term: tokio::sync::Mutex::default(),
+            append_term: tokio::sync::Mutex::default(),
         }))
     }
 
@@ -160,7 +160,7 @@ impl Group {
         leadership.serving.then_some(leadership.term)
     }
 
-    /// Whether a majority surely votes for nobody else now.
+    /// Whether a majority upholds this replica's leader lease.
     pub(super) fn has_lease(&self, term: u64, now: Stamp) -> bool {
         let server = self.server.borrow();
         let voter_sets = server.membership_config.membership().get_joint_config();
@@ -172,13 +172,13 @@ impl Group {
         self.server.borrow().membership_config.membership().get_joint_config().clone()
     }
 
-    /// How long a candidate gets to win: see [`CANDIDATE`].
-    pub(super) fn candidate_for(&self) -> Nanos {
+    /// See [`CANDIDATE_GRACE`].
+    pub(super) fn candidate_grace(&self) -> Nanos {
         let voters = self.voter_sets().into_iter().flatten().filter(|voter| *voter != self.me);
-        let ways = voters.filter_map(|voter| self.transport.round_trip(NodeId(voter)));
-        let farthest = ways.max().unwrap_or_default().min(ROUND_TRIP_MAX);
+        let round_trips = voters.filter_map(|voter| self.transport.round_trip(NodeId(voter)));
+        let farthest = round_trips.max().unwrap_or_default().min(ROUND_TRIP_MAX);
         let farthest = u64::try_from(farthest.as_nanos()).unwrap_or(u64::MAX);
-        Nanos(CANDIDATE.0.saturating_add(farthest))
+        Nanos(CANDIDATE_GRACE.0.saturating_add(farthest))
     }
 
     /// The newest vote that this replica knows.
@@ -199,7 +199,7 @@ impl Group {
 
     pub(super) async fn stop(&self) {
         self.stopped.cancel();
-        // What it fails with is what `watch` tells.
+        // `watch` reports any failure.
         let _ = self.raft.shutdown().await;
         self.machine.stop();
     }
@@ -209,14 +209,14 @@ impl Group {
         self.successor().or_else(|| self.leadership.borrow().leader)
     }
 
-    /// Whom to ask in place of this replica, which doesn't serve.
+    /// The leader to redirect callers to.
     pub(super) fn hint(&self) -> Option<NodeId> {
         self.leader().filter(|leader| leader.0 != self.me)
     }
 
     pub(super) fn successor(&self) -> Option<NodeId> {
         let node = self.successor.load(Ordering::Acquire);
-        (node != NOBODY).then_some(NodeId(node))
+        (node != NO_NODE).then_some(NodeId(node))
     }
 
     pub(super) fn change_began(&self) -> Stamp {
@@ -230,15 +230,15 @@ impl Group {
         }
         // First, so that whoever sees the successor also sees when the change began.
         self.change_began.store(clock::now().0, Ordering::Release);
-        self.successor.compare_exchange(NOBODY, node.0, Ordering::AcqRel, Ordering::Acquire).is_ok()
+        self.successor.compare_exchange(NO_NODE, node.0, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
     pub(super) fn end_handover(&self) {
-        self.successor.store(NOBODY, Ordering::Release);
+        self.successor.store(NO_NODE, Ordering::Release);
     }
 
-    /// Keeps [`Self::leadership`] true until openraft ends; returns why it did, if that is an error.
-    pub(super) async fn watch(&self, mut told: impl FnMut(Leadership)) -> Result<(), String> {
+    /// Updates [`Self::leadership`] until openraft stops, and returns its fatal error, if any.
+    pub(super) async fn watch(&self, mut on_change: impl FnMut(Leadership)) -> Result<(), String> {
         let mut server = self.server.clone();
         let mut applied_term = self.machine.applied_term();
         let mut vote = Vote::default();
@@ -252,8 +252,9 @@ impl Group {
                     if leads {
                         self.change_began.store(clock::now().0, Ordering::Release);
                     } else {
-                        // A leader can be learnt of without hearing it, from a refusal. openraft keeps its promise then too.
-                        self.contact.hear(clock::now());
+                        // A rejection can reveal a leader without direct contact. openraft honours that leader's lease
+                        // too.
+                        self.contact.record_leader_contact(clock::now());
                     }
                 }
                 Leadership {
@@ -263,7 +264,7 @@ impl Group {
                 }
             };
             if self.leadership.send_if_modified(|known| std::mem::replace(known, now) != now) {
-                told(now);
+                on_change(now);
             }
             let open = tokio::select! {
                 changed = server.changed() => changed.is_ok(),
@@ -287,9 +288,9 @@ async fn was_leaving(me: u64, store: &mut GroupStore, machine: &mut StateMachine
     Ok(members.log_id().is_some() && members.voter_ids().all(|voter| voter != me))
 }
 
-/// The first entry, the same on every founder: who the voters are. It counts as committed since all of them start with it.
-async fn found(store: &mut GroupStore, founders: &BTreeSet<u64>) -> Result<(), CreateError> {
-    let membership = Membership::new(vec![founders.clone()], founders.clone());
+/// Appends the initial membership. It counts as committed, because every initial voter writes the same entry.
+async fn bootstrap(store: &mut GroupStore, initial_voters: &BTreeSet<u64>) -> Result<(), CreateError> {
+    let membership = Membership::new(vec![initial_voters.clone()], initial_voters.clone());
     let entry = Entry { log_id: LogId::default(), payload: EntryPayload::Membership(membership) };
     store.blocking_append([entry]).await.map_err(|error| CreateError::Io(io::Error::other(error)))
 }
@@ -297,9 +298,9 @@ async fn found(store: &mut GroupStore, founders: &BTreeSet<u64>) -> Result<(), C
 fn raft_config(config: &RunnerConfig, group: GroupId) -> Config {
     let lease_ms = config.timing_of(group).lease.millis_ceil();
     Config {
-        // Elections and heartbeats are the driver's. What is left of these: how long an append may take, and how long
-        // a voter that heard a leader votes for nobody else.
-        heartbeat_interval: APPEND_MAX_MS,
+        // The driver triggers elections and heartbeats, so these fields only set the append timeout and the lease that
+        // voters honour.
+        heartbeat_interval: APPEND_TIMEOUT_MS,
         election_timeout_min: lease_ms.saturating_sub(1),
         election_timeout_max: lease_ms,
         enable_elect: false,

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::contact::has_majority;
-use super::group::{Group, NOBODY, PROPOSALS_MAX};
+use super::group::{Group, NO_NODE, PROPOSALS_MAX};
 use super::{Leadership, Runner, TransferError, messages};
 use crate::clock;
 use crate::transport::Kind;
@@ -34,10 +34,10 @@ enum Release {
 }
 
 impl Runner {
-    /// Has another voter lead once this node's lease has expired. Nobody serves the group in the meantime.
+    /// Transfers leadership to `to` once this node's lease has expired. The group is unavailable in the meantime.
     ///
     /// # Errors
-    /// See [`TransferError`]: where another than `to` has come to lead meanwhile, it says who.
+    /// See [`TransferError`]. If a different voter was elected, the error names it.
     pub async fn transfer(&self, group: GroupId, to: NodeId, within: Duration) -> Result<(), TransferError> {
         self.hand_over(group, to, within, Release::LeaseExpiry).await
     }
@@ -86,7 +86,7 @@ impl Runner {
             return Err(TransferError::Busy);
         }
         let _resume = Resume(Arc::clone(&group));
-        match timeout(within, pass_on(&group, term, to, release)).await {
+        match timeout(within, complete_handover(&group, term, to, release)).await {
             Ok(Some(leader)) if leader != to => Err(TransferError::NotLeader { hint: Some(leader) }),
             Ok(_) => Ok(()),
             Err(_) => Err(TransferError::Deadline),
@@ -94,7 +94,7 @@ impl Runner {
     }
 }
 
-/// Ends a handover however it ended.
+/// Ends the handover on drop, including on cancellation.
 struct Resume(Arc<Group>);
 
 impl Drop for Resume {
@@ -117,8 +117,9 @@ fn change_time_left(group: &Group) -> Duration {
     Duration::from_nanos(group.change_began().after(LEADER_CHANGE_MAX).since(clock::now()).0)
 }
 
-/// The group has stopped serving and sending heartbeats. Returns who leads next: another voter may have asked first.
-async fn pass_on(group: &Group, term: u64, to: NodeId, release: Release) -> Option<NodeId> {
+/// The group has stopped serving and sending heartbeats. Returns the next leader, which may be a voter that campaigned
+/// before `to`.
+async fn complete_handover(group: &Group, term: u64, to: NodeId, release: Release) -> Option<NodeId> {
     // Proposals in flight get their answers first, so that no caller is left with an unknown outcome.
     let _drained = group.proposals.acquire_many(PROPOSALS_MAX).await;
     let has_all = |metrics: &RaftDataMetrics<u64>| {
@@ -140,7 +141,7 @@ async fn pass_on(group: &Group, term: u64, to: NodeId, release: Release) -> Opti
         if let Ok(known) = timeout(lease, leadership.wait_for(passed)).await {
             return known.ok()?.leader;
         }
-        // A successor that doesn't hear this is asked again.
+        // The loop retries if the call is lost.
         let _ = group.transport.call(to, Kind::ELECT, group.id, Bytes::new(), lease).await;
     }
 }
@@ -177,8 +178,8 @@ pub(super) async fn on_resignation(group: &Group, from: NodeId, term: u64, succe
         return leave_term(group, term).await;
     }
     // openraft reports a vote only after syncing it, so a later leader may already count on this replica.
-    let heard_term = group.heard_term.lock().await;
-    if *heard_term > term || !group.recovery.may_elect(group.last_log()) {
+    let append_term = group.append_term.lock().await;
+    if *append_term > term || !group.recovery.may_elect(group.last_log()) {
         return false;
     }
     // No pre-vote: the others would answer that they have just heard a leader.
@@ -190,16 +191,16 @@ pub(super) async fn on_resignation(group: &Group, from: NodeId, term: u64, succe
 
 /// Durably ends this replica's part in `term`, whether it led or followed, and with it openraft's lease.
 ///
-/// openraft 0.9 has no call for this, but it adopts any higher vote that comes with an append, and an uncommitted vote has no
-/// lease. The leader of `term` committed an entry, so every later leader has a higher term, and this vote is below all of
-/// theirs: it cannot end a promise to one of them.
+/// openraft 0.9 has no call for this, but it adopts any higher vote that comes with an append, and an uncommitted vote
+/// has no lease. The leader of `term` committed an entry, so every later leader has a higher term, and this vote is
+/// below all of theirs: it cannot end one of their leases.
 async fn leave_term(group: &Group, term: u64) -> bool {
-    adopt_vote(group, Vote::new(term.saturating_add(1), NOBODY)).await
+    adopt_vote(group, Vote::new(term.saturating_add(1), NO_NODE)).await
 }
 
 /// Ends this replica's leadership in `term` without a successor.
 pub(super) async fn step_down(group: &Group, term: u64) {
-    let _appends = group.heard_term.lock().await;
+    let _appends = group.append_term.lock().await;
     let leads = group.raft.with_raft_state(|state| *state.vote_ref()).await
         == Ok(Vote::new_committed(term, group.me));
     if leads {
@@ -211,7 +212,7 @@ pub(super) async fn step_down(group: &Group, term: u64) {
 /// Durably adopts an uncommitted vote. False if the replica has a higher one.
 pub(super) async fn adopt_vote(group: &Group, vote: Vote<u64>) -> bool {
     // An index beyond any log stops the append with a conflict, after the vote is stored and before the log is touched.
-    let prev_log_id = Some(LogId::new(CommittedLeaderId::new(vote.leader_id.term, NOBODY), u64::MAX / 2));
+    let prev_log_id = Some(LogId::new(CommittedLeaderId::new(vote.leader_id.term, NO_NODE), u64::MAX / 2));
     let empty = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
     group.raft.append_entries(empty).await.is_ok_and(|response| response.is_conflict())
 }

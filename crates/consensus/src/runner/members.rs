@@ -1,6 +1,6 @@
-//! Changing who has a replica of a group.
+//! Membership changes.
 //!
-//! Invariant: members change through the log, one change at a time; a voter set passes to another through both together.
+//! Invariant: changes go through the log one at a time, and voters change by joint consensus.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ type Written =
     Result<openraft::raft::ClientWriteResponse<RaftTypes>, RaftError<u64, ClientWriteError<u64, EmptyNode>>>;
 
 impl Runner {
-    /// Has the log sent to a node that doesn't vote. It must have [joined](Self::join_group), or do so soon.
+    /// Adds a non-voting replica. The node must have [joined](Self::join_group), or do so soon.
     ///
     /// # Errors
     /// See [`MemberError`]. Adding a learner again changes nothing.
@@ -34,7 +34,7 @@ impl Runner {
         wait(within, group.raft.add_learner(node.0, EmptyNode::new(), false)).await
     }
 
-    /// Ends what [`Self::add_learner`] began.
+    /// Removes a learner.
     ///
     /// # Errors
     /// See [`MemberError`].
@@ -49,8 +49,7 @@ impl Runner {
         wait(within, group.raft.change_membership(change, false)).await
     }
 
-    /// Makes these nodes the voters. Each is a voter or a learner already; who was a voter and is none now has no part in
-    /// the group any more.
+    /// Replaces the voters. Each new voter must already be a voter or learner. Former voters leave the group.
     ///
     /// # Errors
     /// See [`MemberError`].

@@ -1,7 +1,6 @@
-//! Between openraft's types and the messages that peers exchange.
+//! Converts between openraft's types and peer messages.
 //!
-//! Invariant: what goes over comes back as it was; a message that lacks a part, or carries an entry that this version
-//! doesn't know, is an error.
+//! Invariant: conversions round-trip. A missing field or unknown entry type is an error.
 
 use bytes::{Bytes, BytesMut};
 use leasehold_wire::raft::{self, RaftMessageError, append_reply, required};
@@ -52,7 +51,7 @@ pub(super) fn to_append_request(request: raft::AppendRequest) -> Decoded<AppendE
     let mut entry = |entry: raft::Entry| {
         let log_id = to_log_id(required(entry.id, "entry.id")?);
         let payload = codec::decode_payload(entry.payload).map_err(|_| RaftMessageError::Malformed)?;
-        // openraft takes it for granted that entries follow each other.
+        // openraft assumes that entries are consecutive.
         if log_id.index != next {
             return Err(RaftMessageError::Malformed);
         }

@@ -1,18 +1,18 @@
-//! Runs the Raft groups of a node: one log, one transport, one machine a group.
+//! Runs the Raft groups of a node over one log and one transport, with a state machine per group.
 //!
-//! Invariant: an answer to a proposal means that it is on a majority's disks and applied here; an error says whether it may
-//! have been carried out. A replica that fails ends the process: [`RunnerConfig::on_fatal`] is told, and nothing limps on.
+//! Invariant: a successful proposal is durable on a majority and applied locally. An error says whether it may still
+//! commit. A failed replica terminates the process through [`RunnerConfig::on_fatal`].
 //!
-//! openraft does the replication. Ours are the elections ([`crate::election`]), the lease that a leader serves under
-//! (`contact`), and what connects them to disk and network.
+//! openraft does the replication. This crate adds pre-votes ([`crate::election`]), the leader lease (`contact`),
+//! storage and networking.
 
+mod bootstrap;
 mod campaign;
 mod compaction;
 mod contact;
 mod corruption;
 mod driver;
 mod error;
-mod founded;
 mod group;
 mod handover;
 mod members;
@@ -50,28 +50,28 @@ use crate::types::{GroupId, Proposal};
 use group::Group;
 use snapshots::sync_dir;
 
+pub use bootstrap::{store_initial_replica, store_initial_replica as store_founded};
 pub use corruption::Comparison;
 pub use error::{CreateError, MemberError, ProposeError, TransferError};
-pub use founded::store_founded;
 
 /// The longest proposal, in bytes. It fits into one message to a follower, with others before it.
 pub const PROPOSAL_BYTES_MAX: usize = 4 << 20;
-/// Entries that a leader's log is ahead of its machine by; at the bound proposals are refused as overloaded. Without a
-/// majority nothing is applied, and the log would grow.
+/// Proposals are refused as overloaded at this many unapplied entries. Otherwise the log would keep growing without a
+/// quorum.
 const UNAPPLIED_MAX: u64 = 8192;
-/// Leadership events that a slow listener may be behind; it then misses the oldest.
+/// The event buffer. A subscriber that lags further misses the oldest events.
 const EVENTS_MAX: usize = 4096;
 /// Snapshots that a node writes at a time; other groups wait. Each takes a core, and memory for what changes meanwhile.
 const SNAPSHOTS_MAX: usize = 1;
 /// Marks the directory of a group that is being removed.
 const REMOVED: &str = "removed";
 
-/// Told once when a replica can't go on, with the reason: it has to end the process.
+/// Called once with the reason when a replica fails. It must terminate the process.
 pub type OnFatal = Arc<dyn Fn(GroupId, &str) + Send + Sync>;
-/// Makes the machine of a group, as it is before the first entry.
+/// Creates a group's empty state machine.
 pub type Machines = Arc<dyn Fn(GroupId) -> Box<dyn Machine> + Send + Sync>;
 
-/// What a runner starts with.
+/// The configuration of a [`Runner`].
 #[derive(Clone)]
 pub struct RunnerConfig {
     /// This node.
@@ -87,7 +87,7 @@ pub struct RunnerConfig {
     /// Entries that are kept although a snapshot has them: a follower that misses no more than these needs no snapshot.
     /// Fewer are kept if they take more than half of the bytes that cause a snapshot.
     pub keep_entries: u64,
-    /// Where the chance in elections comes from.
+    /// Seeds the election timeouts.
     pub seed: u64,
     /// Ends the process.
     pub on_fatal: OnFatal,
@@ -143,11 +143,11 @@ pub struct Leadership {
 pub struct LeadershipEvent {
     /// The group.
     pub group: GroupId,
-    /// How it is now.
+    /// The new state.
     pub now: Leadership,
 }
 
-/// See the module. Clones are handles to the same one.
+/// A shared handle to the Raft groups of a node.
 #[derive(Clone)]
 pub struct Runner(Arc<Inner>);
 
@@ -159,7 +159,7 @@ struct Inner {
     machines: Machines,
     transport: Transport,
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
-    /// Held while groups come and go.
+    /// Held while a group is added or removed.
     changing: tokio::sync::Mutex<()>,
     /// Wakes the driver: a group or its leadership has changed.
     changed: Notify,
@@ -175,11 +175,11 @@ impl fmt::Debug for Runner {
 }
 
 impl Runner {
-    /// Starts all groups that this node has replicas of. Runs until [`Self::shutdown`]. The log and the transport stay their
-    /// owner's.
+    /// Starts all stored replicas, which run until [`Self::shutdown`]. The caller remains responsible for closing the
+    /// log and the transport.
     ///
     /// # Errors
-    /// When the timings can't work, or a replica can't be read back.
+    /// If the timeouts are invalid, or a replica can't be loaded.
     pub async fn open(
         config: RunnerConfig,
         log: Log,
@@ -216,8 +216,8 @@ impl Runner {
         Ok(Self(inner))
     }
 
-    /// Founds a group: every founder calls this with the same voters. On a founder that has anything of the group already,
-    /// it only starts what is there.
+    /// Bootstraps a group. Every initial voter calls this with the same `voters`. If the node has stored state for the
+    /// group, it starts from that instead.
     ///
     /// # Errors
     /// See [`CreateError`].
@@ -237,8 +237,8 @@ impl Runner {
         self.0.add(group, None).await
     }
 
-    /// Stops a replica and removes all it stored but its vote. Only once the group's members are others: nothing here can
-    /// know that for certain.
+    /// Stops a replica and deletes all its data except its vote. The caller must ensure that this node is no longer a
+    /// member.
     ///
     /// # Errors
     /// When the disk fails; the removal is finished at the next start. A group that isn't here is fine.
@@ -271,13 +271,13 @@ impl Runner {
         }
         match timeout_at(deadline, group.raft.client_write(Proposal(entry))).await {
             Ok(Ok(written)) => Ok(written.data.0),
-            // Whatever openraft says: an entry that it gave up on may be committed by the next leader.
+            // Even after an error from openraft, the next leader may commit the entry.
             Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown { hint: group.leader() }),
         }
     }
 
-    /// Reads the applied state of a group's machine, between two entries. None when no replica is here or its machine is
-    /// another one. The state is the group's newest only where [`Self::is_leader`] holds.
+    /// Reads a group's applied state. `None` if there is no local replica or its machine is not an `M`. The state can
+    /// be stale unless [`Self::is_leader`] holds.
     pub fn with_machine<M: Machine, T>(&self, group: GroupId, read: impl FnOnce(&M) -> T) -> Option<T> {
         let group = self.0.group(group)?;
         group.machine.read(|state| {
@@ -320,7 +320,7 @@ impl Runner {
         self.0.events.subscribe()
     }
 
-    /// Says whether this node should lead a group rather than another: it then asks first when the leader is gone.
+    /// Sets whether this node is the group's preferred leader, which campaigns first when the leader fails.
     pub fn prefer(&self, group: GroupId, preferred: bool) {
         if let Some(group) = self.0.group(group) {
             group.election.lock().prefer(preferred, clock::now());
@@ -357,13 +357,13 @@ impl Inner {
     async fn add(
         self: &Arc<Self>,
         group: GroupId,
-        founders: Option<&BTreeSet<u64>>,
+        initial_voters: Option<&BTreeSet<u64>>,
     ) -> Result<(), CreateError> {
         let _changing = self.changing.lock().await;
         if self.groups.read().contains_key(&group) {
             return Err(CreateError::Exists);
         }
-        self.create(group, founders).await
+        self.create(group, initial_voters).await
     }
 
     /// The caller holds `changing`.
@@ -379,11 +379,11 @@ impl Inner {
     async fn create(
         self: &Arc<Self>,
         group: GroupId,
-        founders: Option<&BTreeSet<u64>>,
+        initial_voters: Option<&BTreeSet<u64>>,
     ) -> Result<(), CreateError> {
         fs::create_dir_all(self.config.group_dir(group))?;
         sync_dir(&self.config.dir)?;
-        self.start(group, founders).await
+        self.start(group, initial_voters).await
     }
 
     /// Boxed, so that openraft is compiled in this crate. An `async fn` is compiled again in every crate that awaits it.
@@ -391,17 +391,17 @@ impl Inner {
     fn start<'a>(
         self: &'a Arc<Self>,
         id: GroupId,
-        founders: Option<&'a BTreeSet<u64>>,
+        initial_voters: Option<&'a BTreeSet<u64>>,
     ) -> Pin<Box<dyn Future<Output = Result<(), CreateError>> + Send + 'a>> {
-        Box::pin(self.start_and_watch(id, founders))
+        Box::pin(self.start_and_watch(id, initial_voters))
     }
 
     async fn start_and_watch(
         self: &Arc<Self>,
         id: GroupId,
-        founders: Option<&BTreeSet<u64>>,
+        initial_voters: Option<&BTreeSet<u64>>,
     ) -> Result<(), CreateError> {
-        let group = Group::start(id, founders, self).await?;
+        let group = Group::start(id, initial_voters, self).await?;
         self.groups.write().insert(id, Arc::clone(&group));
         let (inner, recovering) = (Arc::clone(self), Arc::clone(&group));
         leasehold_task::spawn(group.stopped.clone().run_until_cancelled_owned(async move {
@@ -411,13 +411,13 @@ impl Inner {
         }));
         let inner = Arc::clone(self);
         leasehold_task::spawn(async move {
-            let told = |now| {
+            let on_change = |now| {
                 tracing::debug!(group = id.0, ?now, "leadership");
-                // Nobody has to listen.
+                // There may be no subscriber.
                 let _ = inner.events.send(LeadershipEvent { group: id, now });
                 inner.changed.notify_one();
             };
-            if let Err(reason) = group.watch(told).await {
+            if let Err(reason) = group.watch(on_change).await {
                 tracing::error!(group = id.0, reason, "the replica can't go on");
                 (inner.config.on_fatal)(id, &reason);
             }

@@ -1,7 +1,7 @@
-//! How openraft reaches a group's other replicas: its calls over the peer transport.
+//! Implements openraft's network traits over the peer transport.
 //!
-//! Invariant: every call has a deadline and goes to the node that is meant; what a follower accepted is noted with the time it
-//! was sent at, which is what a leader's lease stands on.
+//! Invariant: every call has a deadline and reaches only the intended node. An accepted append renews the leader lease
+//! from its send time.
 
 mod transfer;
 
@@ -36,18 +36,18 @@ use crate::transport::{BULK_BYTES, CallError, Kind, PAYLOAD_BYTES_MAX, Refusal, 
 use crate::types::{GroupId, RaftTypes};
 use transfer::Transfer;
 
-/// Snapshots travel in pieces of this size, each after the answer to the one before.
+/// Snapshots are sent in chunks of this size, one at a time.
 const CHUNK_BYTES: usize = 256 << 10;
-/// A piece is answered in this time; the last one after the snapshot is stored and restored.
-const CHUNK_MAX: Duration = Duration::from_secs(10);
-const LAST_CHUNK_MAX: Duration = Duration::from_secs(60);
-/// A replica that was sent entries so lately isn't told by a message of its own what of them is committed: the next entries
-/// or heartbeats do. Half a heartbeat, so that neither lease nor state falls behind by more than one and a half.
-const FRESH: Nanos = Nanos::from_millis(50);
+/// The reply timeout of a chunk. The last chunk gets longer, because its reply follows the installation.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+const LAST_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+/// For this long after an append, messages that only advance the commit index are skipped; the next append or heartbeat
+/// carries it. This is half a heartbeat interval, so the lease and the follower lag by at most 1.5 intervals.
+const COMMIT_NOTICE_DELAY: Nanos = Nanos::from_millis(50);
 /// Entries that are committed already go as a bulk transfer above this size: no request waits for them.
 const CATCH_UP_BYTES: usize = 8 << 10;
 /// Pause before a node that couldn't be reached is tried again.
-const PAUSE: Duration = Duration::from_millis(150);
+const RETRY_DELAY: Duration = Duration::from_millis(150);
 
 type RpcError<E = RaftError<u64>> = RPCError<u64, EmptyNode, E>;
 
@@ -104,7 +104,7 @@ struct Peer {
 /// What a replica is known to have.
 #[derive(Clone, Copy, Debug)]
 struct Acknowledged {
-    /// Under which leader.
+    /// The leader's vote at the time.
     vote: Vote<u64>,
     /// The last entry that was sent to it.
     last: LogId<u64>,
@@ -143,12 +143,12 @@ impl RaftNetworkFactory<RaftTypes> for Network {
 }
 
 impl Acknowledged {
-    /// Whether the receiver learns nothing from `request` but how much is committed, and learnt something a moment ago.
-    fn makes_needless(&self, request: &AppendEntriesRequest<RaftTypes>, now: Stamp) -> bool {
+    /// Whether `request` only advances the commit index, within [`COMMIT_NOTICE_DELAY`] of this append.
+    fn can_skip(&self, request: &AppendEntriesRequest<RaftTypes>, now: Stamp) -> bool {
         request.entries.is_empty()
             && request.vote == self.vote
             && request.prev_log_id <= Some(self.last)
-            && now < self.sent.after(FRESH)
+            && now < self.sent.after(COMMIT_NOTICE_DELAY)
     }
 }
 
@@ -233,7 +233,7 @@ impl Peer {
         let mut stored = opened.await.map_err(io::Error::other)??;
         let mut offset = 0;
         loop {
-            let read = blocking(move || stored.next_piece(CHUNK_BYTES).map(|data| (stored, data)));
+            let read = blocking(move || stored.next_chunk(CHUNK_BYTES).map(|data| (stored, data)));
             let data;
             (stored, data) = read.await.map_err(io::Error::other)??;
             let end = offset + data.len() as u64;
@@ -258,7 +258,7 @@ impl Peer {
         chunk: &raft::SnapshotChunk,
         last: bool,
     ) -> Result<Option<Vote<u64>>, Failure> {
-        let within = if last { LAST_CHUNK_MAX } else { CHUNK_MAX };
+        let within = if last { LAST_CHUNK_TIMEOUT } else { CHUNK_TIMEOUT };
         let answer = self.call_bulk(Kind::SNAPSHOT, raft::encode(chunk), within).await?;
         let reply: raft::SnapshotReply = raft::decode(answer)?;
         Ok((last || reply.vote.is_some()).then(|| messages::to_vote(reply.vote)).transpose()?)
@@ -271,9 +271,9 @@ impl RaftNetwork<RaftTypes> for Replica {
         request: AppendEntriesRequest<RaftTypes>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        // What nodes do hangs on the control state that they have applied: they hear of it at once.
-        let spared = self.acknowledged.as_ref().filter(|_| self.peer.group != GroupId::CONTROL);
-        if spared.is_some_and(|last| last.makes_needless(&request, clock::now())) {
+        // Nodes act on their applied control state, so its commits are never delayed.
+        let acknowledged = self.acknowledged.as_ref().filter(|_| self.peer.group != GroupId::CONTROL);
+        if acknowledged.is_some_and(|last| last.can_skip(&request, clock::now())) {
             return Ok(AppendEntriesResponse::Success);
         }
         let (vote, previous) = (request.vote, request.prev_log_id);
@@ -331,11 +331,11 @@ impl RaftNetwork<RaftTypes> for Replica {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(PAUSE))
+        Backoff::new(std::iter::repeat(RETRY_DELAY))
     }
 }
 
-/// Trying again at once helps where an answer was late or lost, and only there.
+/// openraft retries a network error immediately, which helps only after a late or lost reply.
 fn rpc_error(failure: Failure) -> RpcError {
     match failure {
         Failure::Call(CallError::Lost | CallError::Deadline) => NetworkError::new(&failure).into(),

@@ -1,7 +1,7 @@
-//! A snapshot that arrives in pieces, written to a file as they come.
+//! Receives a snapshot in chunks and streams it to a file.
 //!
-//! Invariant: pieces are taken in order and of one snapshot only; a snapshot is handed on when it is whole, synced, and its
-//! checksum fits. A piece out of order is refused, and the sender starts anew.
+//! Invariant: a snapshot is returned only when it is complete, synced and matches its checksum. A chunk that is out of
+//! order or from another snapshot is refused, and the sender restarts.
 
 use std::io::{self, Write};
 
@@ -12,11 +12,11 @@ use super::messages;
 use super::snapshots::{Draft, SnapshotDir, reference};
 use crate::types::RaftTypes;
 
-/// The longest snapshot that is taken, in bytes. A longer one is refused: that replica doesn't catch up until its group's
-/// state has shrunk.
+/// The maximum snapshot size. A larger one is refused: that replica doesn't catch up until its group's state has
+/// shrunk.
 const SNAPSHOT_BYTES_MAX: u64 = 2 << 30;
 
-/// See the module.
+/// A partly received snapshot.
 pub(super) struct Receiving {
     meta: SnapshotMeta<u64, EmptyNode>,
     checksum: u32,
@@ -24,7 +24,7 @@ pub(super) struct Receiving {
     draft: Draft,
 }
 
-/// Why a piece wasn't taken. The sender starts anew.
+/// Why a chunk was refused. The sender restarts the snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReceiveError {
     #[error(transparent)]
@@ -34,7 +34,7 @@ pub(super) enum ReceiveError {
 }
 
 impl Receiving {
-    /// Takes a piece; returns the snapshot, in a finished draft, when it was the last one. Blocks.
+    /// Writes a chunk. After the last one, returns the snapshot, still under its temporary name. Blocks.
     pub(super) fn take(
         slot: &mut Option<Self>,
         chunk: SnapshotChunk,
@@ -43,7 +43,7 @@ impl Receiving {
         let SnapshotChunk { meta, offset, total, checksum, data, .. } = chunk;
         let meta = messages::to_snapshot_meta(raft::required(meta, "meta")?)?;
         if total > SNAPSHOT_BYTES_MAX {
-            tracing::error!(bytes = total, "a snapshot is too long to be taken");
+            tracing::error!(bytes = total, "a snapshot is too large to receive");
             return Err(RaftMessageError::Malformed.into());
         }
         if offset == 0 {
@@ -54,7 +54,7 @@ impl Receiving {
                 && receiving.draft.len() == offset
                 && offset + data.len() as u64 <= total
         };
-        let mut receiving = slot.take_if(continues).ok_or(RaftMessageError::Missing("the piece before"))?;
+        let mut receiving = slot.take_if(continues).ok_or(RaftMessageError::Missing("the previous chunk"))?;
         receiving.draft.write_all(&data)?;
         if receiving.draft.len() < total {
             *slot = Some(receiving);

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::group::{Group, NOBODY};
+use super::group::{Group, NO_NODE};
 use super::handover::adopt_vote;
 use super::{Inner, Runner};
 use crate::blocking::blocking;
@@ -30,7 +30,7 @@ use report::{Report, is_conclusive};
 /// The pause between two rounds of a survey, and between two checks of the log.
 const POLL_EVERY: Duration = Duration::from_millis(50);
 /// A peer that takes longer to report is asked again.
-const REPORT_MAX: Duration = Duration::from_millis(600);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(600);
 /// The grace period, in election timeouts. It is longer than a reconnect takes.
 const GRACE_ELECTIONS: u64 = 2;
 /// Without proof of a loss, a longer log is disregarded after so many grace periods without a leader. Its holder may be
@@ -40,17 +40,16 @@ const SURVEYS_MAX: u32 = 8;
 /// disk has lost altogether.
 const SETTLE: Duration = Duration::from_secs(3);
 
-/// How far a replica is.
+/// The progress of a replica's recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// It neither follows nor votes.
+    /// It is collecting its peers' reports, and neither follows nor votes.
     Surveying,
     /// It follows, and votes only for logs that reach this entry.
     CatchingUp(Option<LogId<u64>>),
     Done,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Recovery {
     stage: Mutex<Stage>,
@@ -156,7 +155,7 @@ async fn survey(runner: &Inner, group: &Group, grace: Nanos) -> io::Result<BTree
         for &(peer, _) in &peers {
             let (transport, id) = (group.transport.clone(), group.id);
             calls.spawn(async move {
-                (peer.0, transport.call(peer, Kind::RECOVER, id, Bytes::new(), REPORT_MAX).await)
+                (peer.0, transport.call(peer, Kind::RECOVER, id, Bytes::new(), REPORT_TIMEOUT).await)
             });
         }
         loop {
@@ -209,7 +208,7 @@ async fn restore_vote(group: &Group, reports: &BTreeMap<u64, Report>) {
     let highest = votes.chain(group.last_log().map(|last| last.leader_id)).max();
     let Some(highest) = highest.filter(|highest| *highest > group.vote().leader_id) else { return };
     let vote = if highest.node_id == group.me {
-        Vote::new(highest.term.saturating_add(1), NOBODY)
+        Vote::new(highest.term.saturating_add(1), NO_NODE)
     } else {
         Vote::new(highest.term, highest.node_id)
     };
@@ -220,7 +219,7 @@ async fn restore_vote(group: &Group, reports: &BTreeMap<u64, Report>) {
 async fn catch_up(group: &Group, target: Option<LogId<u64>>, grace: Nanos) -> bool {
     let began = clock::now();
     while group.last_log() < target {
-        if clock::now() >= group.contact.heard().max(began).after(grace) {
+        if clock::now() >= group.contact.last_leader_contact().max(began).after(grace) {
             return false;
         }
         sleep(POLL_EVERY).await;

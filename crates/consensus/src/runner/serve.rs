@@ -1,7 +1,7 @@
-//! What a node answers its peers for the groups it has a replica of.
+//! Handlers for incoming Raft calls.
 //!
-//! Invariant: a call for a group that isn't here is refused as not served; one that can't be read, or speaks for another node
-//! than its caller, changes nothing.
+//! Invariant: a call for a group without a local replica is refused. A call that is malformed, or carries another
+//! node's vote, changes nothing.
 
 use std::sync::{Arc, Weak};
 
@@ -44,7 +44,7 @@ impl From<ReceiveError> for Refusal {
     }
 }
 
-/// Has the calls of Raft answered as long as the runner lives.
+/// Registers the Raft handlers, which refuse calls once the runner is dropped.
 pub(super) fn register(transport: &Transport, runner: &Arc<Inner>) {
     on(transport, runner, Kind::APPEND, append);
     on(transport, runner, Kind::VOTE, vote);
@@ -59,7 +59,7 @@ pub(super) fn register(transport: &Transport, runner: &Arc<Inner>) {
     });
 }
 
-/// Has the surveys of starting replicas answered.
+/// Registers the handler that reports this node's log state to starting replicas.
 pub(super) fn register_recovery(transport: &Transport, runner: &Arc<Inner>) {
     on_node(transport, runner, Kind::RECOVER, |runner, group, from| recovery::answer(&runner, group, from));
 }
@@ -102,26 +102,26 @@ where
 
 async fn append(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
     let request = messages::to_append_request(raft::decode(payload)?)?;
-    speaks_for(from, &request.vote)?;
+    check_sender(from, &request.vote)?;
     if request.vote >= group.vote() {
-        // The leader lives, however long the disk here takes.
-        group.contact.hear(clock::now());
+        // Record the contact first, so that a slow local disk does not trigger an election.
+        group.contact.record_leader_contact(clock::now());
     }
     {
-        let mut heard_term = group.heard_term.lock().await;
-        *heard_term = request.vote.leader_id.term.max(*heard_term);
+        let mut append_term = group.append_term.lock().await;
+        *append_term = request.vote.leader_id.term.max(*append_term);
     }
     let reply = group.raft.append_entries(request).await.map_err(|_| Refusal::Failed)?;
     if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
-        group.contact.hear(clock::now());
+        group.contact.record_leader_contact(clock::now());
     }
     Ok(raft::encode(&messages::append_reply(&reply)))
 }
 
 async fn vote(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
     let request = messages::to_vote_request(raft::decode(payload)?)?;
-    speaks_for(from, &request.vote)?;
-    let reply = if group.contact.restarted_for(clock::now()) > Nanos::ZERO
+    check_sender(from, &request.vote)?;
+    let reply = if group.contact.restart_delay(clock::now()) > Nanos::ZERO
         || !group.recovery.may_elect(request.last_log_id)
     {
         let mine = group.vote();
@@ -137,16 +137,16 @@ async fn vote(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
     Ok(raft::encode(&messages::vote_reply(&reply)))
 }
 
-/// Whether this replica would vote for the asker. Of two that ask at a time the one with the lower id gives way: if
-/// both went on, neither would lead.
+/// Replies whether this replica would vote for the caller. Of two concurrent candidates the lower id yields, to avoid a
+/// split vote.
 fn pre_vote(group: &Group, from: NodeId, payload: Bytes) -> Served {
     let request: raft::PreVoteRequest = raft::decode(payload)?;
     let now = clock::now();
     let (theirs, ours) = (request.last.map(messages::to_log_id), group.last_log());
     let mut leader_for = if !group.leads() {
-        group.contact.promised_for(now, group.candidate_for())
+        group.contact.refuses_votes_for(now, group.candidate_grace())
     } else if group.serves(now) {
-        // Alive: whoever asks has only lost sight of it.
+        // This leader is healthy; the caller has only lost contact.
         group.contact.lease()
     } else {
         Nanos::ZERO
@@ -155,8 +155,8 @@ fn pre_vote(group: &Group, from: NodeId, payload: Bytes) -> Served {
     if leader_for == Nanos::ZERO && !behind {
         if group.me < from.0 {
             group.contact.yield_to();
-        } else if theirs == ours && group.election.lock().is_asking() {
-            leader_for = group.candidate_for();
+        } else if theirs == ours && group.election.lock().in_pre_vote() {
+            leader_for = group.candidate_grace();
         }
     }
     let reply = raft::PreVoteReply { leader_for_ms: leader_for.millis_ceil(), behind };
@@ -178,7 +178,7 @@ async fn resign(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
 async fn snapshot(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
     let mut chunk: raft::SnapshotChunk = raft::decode(payload)?;
     let vote = messages::to_vote(chunk.vote.take())?;
-    speaks_for(from, &vote)?;
+    check_sender(from, &vote)?;
     let mine = group.vote();
     if vote < mine {
         return Ok(snapshot_reply(Some(&mine)));
@@ -193,7 +193,7 @@ async fn snapshot(group: Arc<Group>, from: NodeId, payload: Bytes) -> Served {
     let installed = group.raft.install_full_snapshot(vote, snapshot).await.map_err(|_| Refusal::Failed)?;
     // The file is still there if openraft had no use for it. What can't be removed now goes at the next start.
     let _ = blocking(move || remove(&received)).await;
-    group.contact.hear(clock::now());
+    group.contact.record_leader_contact(clock::now());
     Ok(snapshot_reply(Some(&installed.vote)))
 }
 
@@ -201,6 +201,6 @@ fn snapshot_reply(vote: Option<&Vote<u64>>) -> Bytes {
     raft::encode(&raft::SnapshotReply { vote: vote.map(messages::vote) })
 }
 
-fn speaks_for(from: NodeId, vote: &Vote<u64>) -> Result<(), Refusal> {
+fn check_sender(from: NodeId, vote: &Vote<u64>) -> Result<(), Refusal> {
     if vote.leader_id.node_id == from.0 { Ok(()) } else { Err(Refusal::Malformed) }
 }

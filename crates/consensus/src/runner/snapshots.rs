@@ -40,12 +40,12 @@ type Meta = SnapshotMeta<u64, EmptyNode>;
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotDir(PathBuf);
 
-/// A snapshot file in the making; takes the state through [`Write`]. The file is removed unless it is finished.
+/// A temporary snapshot file, which receives the state through [`Write`]. It is removed on drop unless finished.
 pub(super) struct Draft {
     file: File,
     /// None once it is finished.
     path: Option<PathBuf>,
-    /// All before the state's length.
+    /// The header, up to the state's length.
     head: Vec<u8>,
     len: u64,
     checksum: u32,
@@ -55,7 +55,7 @@ pub(super) struct Draft {
 /// An open snapshot file; gives the state through [`Read`]. Nothing of it can be trusted before [`Self::verify`].
 pub(super) struct Stored {
     pub(super) meta: Meta,
-    /// Of the state.
+    /// The length of the state.
     pub(super) len: u64,
     /// The CRC32C that the state has if the file is undamaged.
     pub(super) checksum: u32,
@@ -158,7 +158,7 @@ impl Draft {
     /// Completes and syncs the file, and returns where it is.
     pub(super) fn finish(mut self) -> io::Result<PathBuf> {
         self.head.extend(self.len.to_le_bytes());
-        let checksum = head_share(&self.head, self.len)? ^ self.checksum;
+        let checksum = header_crc(&self.head, self.len)? ^ self.checksum;
         self.file.write_all(&checksum.to_le_bytes())?;
         self.file.write_all_at(&self.head, 0)?;
         self.file.sync_all()?;
@@ -194,7 +194,7 @@ impl Drop for Draft {
 }
 
 impl Stored {
-    /// Reads all of a file but its state.
+    /// Reads the header and the checksum.
     pub(super) fn open(path: PathBuf) -> io::Result<Self> {
         let mut file = removal::open_to_read(&path)?;
         let file_len = file.metadata()?.len();
@@ -213,7 +213,7 @@ impl Stored {
         let meta = meta.map_err(|_| damaged(&path))?;
         let mut trailer = [0; 4];
         file.read_exact_at(&mut trailer, file_len - 4)?;
-        let checksum = head_share(&head, len)? ^ u32::from_le_bytes(trailer);
+        let checksum = header_crc(&head, len)? ^ u32::from_le_bytes(trailer);
         Ok(Self { meta, len, checksum, path, state: file.take(len), checksum_read: 0 })
     }
 
@@ -224,7 +224,7 @@ impl Stored {
     }
 
     /// The next `bytes_max` of the state, or the rest. The last piece is given only if the whole file is undamaged.
-    pub(super) fn next_piece(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+    pub(super) fn next_chunk(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
         let mut piece =
             vec![0; usize::try_from(self.state.limit()).map_or(bytes_max, |left| left.min(bytes_max))];
         self.read_exact(&mut piece)?;
@@ -274,7 +274,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
 
 /// A CRC is linear: that of the whole file is this XOR that of the state. So either follows from the other without a
 /// second pass over the state.
-fn head_share(head: &[u8], state_len: u64) -> io::Result<u32> {
+fn header_crc(head: &[u8], state_len: u64) -> io::Result<u32> {
     Ok(crc32c_combine(crc32c(head), 0, usize::try_from(state_len).map_err(io::Error::other)?))
 }
 

@@ -1,4 +1,4 @@
-//! A group's machine as openraft applies entries to it.
+//! Adapts a group's [`Machine`] to openraft.
 //!
 //! Invariant: the machine, the last entry applied to it and the membership change together, under one lock. The machine is
 //! in memory; what survives a restart is the newest snapshot and the log after it. Snapshots are encoded and decoded
@@ -24,15 +24,15 @@ use super::compaction::Sizes;
 use super::snapshots::{SnapshotDir, Stored, reference, referenced};
 use crate::blocking::blocking;
 use crate::clock;
-use crate::log::{codec, is_full, receipts::Receipts};
+use crate::log::{arrivals::ArrivalTimes, codec, is_full};
 use crate::machine::{Arrival, Machine, MachineError, View};
 use crate::types::{Applied, RaftTypes};
 
-/// Entries applied without giving way to other tasks: a replica that replays much doesn't hold up heartbeats.
+/// Yield after this many entries, so that a long replay does not delay heartbeats.
 const APPLIED_AT_ONCE: usize = 64;
 
-/// How often a full disk is asked for room.
-const ROOM_AGAIN: Duration = Duration::from_millis(250);
+/// How often to retry a snapshot on a full disk.
+const DISK_FULL_RETRY: Duration = Duration::from_millis(250);
 
 type Failure = StorageError<u64>;
 type Meta = SnapshotMeta<u64, EmptyNode>;
@@ -46,14 +46,14 @@ pub(super) struct State {
     awaited: Option<(u64, oneshot::Sender<Checkpoint>)>,
 }
 
-/// See the module. Clones are the same machine.
+/// Clones share state.
 #[derive(Clone)]
 pub(super) struct StateMachine {
     state: Arc<Mutex<State>>,
     snapshots: SnapshotDir,
     /// The term of the last entry that was applied: a leader serves when this is its own.
     applied_term: Arc<watch::Sender<u64>>,
-    receipts: Receipts,
+    arrivals: ArrivalTimes,
     sizes: Arc<Sizes>,
     /// Shared by the groups of a node.
     snapshot_permits: Arc<Semaphore>,
@@ -94,11 +94,11 @@ impl State {
 }
 
 impl StateMachine {
-    /// The machine as the newest snapshot has it; as given when there is none. Blocks.
+    /// Restores `machine` from the newest snapshot, if there is one. Blocks.
     pub(super) fn open(
         machine: Box<dyn Machine>,
         snapshots: SnapshotDir,
-        receipts: Receipts,
+        arrivals: ArrivalTimes,
         snapshot_permits: Arc<Semaphore>,
     ) -> io::Result<Self> {
         let opened = Self {
@@ -110,7 +110,7 @@ impl StateMachine {
             })),
             snapshots,
             applied_term: Arc::default(),
-            receipts,
+            arrivals,
             sizes: Arc::default(),
             snapshot_permits,
             stopped: CancellationToken::new(),
@@ -149,7 +149,7 @@ impl StateMachine {
         receiver
     }
 
-    /// Changes the state behind the log's back.
+    /// Changes the state without a log entry.
     #[cfg(test)]
     pub(super) fn corrupt(&self, entry: &[u8]) {
         self.state.lock().machine.apply(entry, Arrival::default()).unwrap();
@@ -160,7 +160,7 @@ impl StateMachine {
     }
 
     fn apply_one(&self, entry: Entry<RaftTypes>) -> Result<Applied, MachineError> {
-        let age = self.receipts.take(codec::entry_id(entry.log_id), clock::now());
+        let age = self.arrivals.take(codec::entry_id(entry.log_id), clock::now());
         let arrival = Arrival { age: age.unwrap_or(Nanos::ZERO) };
         let mut state = self.state.lock();
         let answer = match entry.payload {
@@ -212,13 +212,13 @@ impl StateMachine {
         drop(state);
         self.sizes.captured();
         self.sizes.stored(len);
-        self.tell_term(stored.meta.last_log_id);
+        self.publish_term(stored.meta.last_log_id);
         Ok(())
     }
 
-    fn tell_term(&self, applied: Option<LogId<u64>>) {
+    fn publish_term(&self, applied: Option<LogId<u64>>) {
         let term = applied.map_or(0, |applied| applied.leader_id.term);
-        self.applied_term.send_if_modified(|told| std::mem::replace(told, term) != term);
+        self.applied_term.send_if_modified(|published| std::mem::replace(published, term) != term);
     }
 }
 
@@ -249,7 +249,7 @@ impl RaftStateMachine<RaftTypes> for StateMachine {
             }
         }
         if last.is_some() {
-            self.tell_term(last);
+            self.publish_term(last);
         }
         Ok(answers)
     }
@@ -301,7 +301,7 @@ impl StateMachine {
                     if !std::mem::replace(&mut warned, true) {
                         tracing::warn!(%error, "no room for a snapshot: it is written when there is some");
                     }
-                    sleep(ROOM_AGAIN).await;
+                    sleep(DISK_FULL_RETRY).await;
                 }
                 stored => return stored,
             }

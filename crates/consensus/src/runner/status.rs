@@ -1,4 +1,4 @@
-//! What a replica says about itself, for operators and for the planner of moves.
+//! Replica status, for operators and the rebalancer.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,7 @@ use crate::clock;
 use crate::types::GroupId;
 
 impl Runner {
-    /// What the replica of a group says about itself; none when there is no replica here, or it has stopped. What is in its
-    /// machine, the hash and the counters, adds who knows that.
+    /// The local replica's status; `None` if it is absent or stopped. The caller fills in `hash` and `keys`.
     pub async fn status(&self, group: GroupId) -> Option<ReplicaStatus> {
         let group = self.0.group(group)?;
         let state = group.raft.with_raft_state(|state| {
@@ -60,8 +59,8 @@ impl Runner {
         self.0.group(group).iter().flat_map(|group| group.voter_sets()).flatten().map(NodeId).collect()
     }
 
-    /// The last entry applied to a group's machine, and its state after it, as its snapshots have it. Blocks for as
-    /// long as the state is large; a machine with a [view](crate::machine::Machine::view) goes on meanwhile.
+    /// The last applied index and a snapshot at that index. Blocks in proportion to the state's size. A machine with a
+    /// [view](crate::machine::Machine::view) keeps applying entries meanwhile.
     #[must_use]
     pub fn snapshot(&self, group: GroupId) -> Option<(Option<u64>, Vec<u8>)> {
         let group = self.0.group(group)?;

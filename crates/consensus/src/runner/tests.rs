@@ -10,4 +10,4 @@ mod rollback;
 mod slow_link;
 mod snapshot;
 
-pub(super) use cluster::Tape;
+pub(super) use cluster::Recorder;

@@ -25,7 +25,7 @@ const PIECE_BYTES_MAX: usize = 1 << 20;
 const OCCUPY_MIN: Duration = Duration::from_millis(10);
 const OCCUPY_MAX: Duration = Duration::from_millis(100);
 /// The transfer fails if one piece takes longer.
-const PIECE_MAX: Duration = Duration::from_secs(5);
+const PIECE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The receiver drops a transfer that has had no piece for this long.
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 /// Unfinished transfers of a connection, and their bytes. A piece beyond either fails its transfer as busy.
@@ -58,7 +58,7 @@ impl Sender {
         let transfer = self.next_transfer.fetch_add(1, Ordering::Relaxed);
         let timed = |piece| async move {
             let began = Instant::now();
-            session.call(Kind::PIECE, group, piece, PIECE_MAX).await.map(|_| began.elapsed())
+            session.call(Kind::PIECE, group, piece, PIECE_TIMEOUT).await.map(|_| began.elapsed())
         };
         let turn = self.piece_bytes.lock().await;
         let round_trip = match timed(piece(transfer, 0, MORE, &[])).await {

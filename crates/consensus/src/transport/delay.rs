@@ -1,8 +1,7 @@
-//! Frames that are held back before they are written, as a long way would: clusters of several regions are tried out on one
-//! machine with it.
+//! Injects latency into outgoing frames, to emulate several regions on one machine.
 //!
-//! Invariant: frames keep their order, and all that the queue holds are on their way at a time, so that a delay costs time and
-//! no throughput. Where nothing is held back nobody looks at a clock. Hellos, and calls of strangers, are never held back.
+//! Invariant: frames keep their order and their delays overlap, so throughput is unaffected. Without a delay the clock
+//! is never read. Handshakes and calls of non-members are never delayed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,19 +9,19 @@ use std::time::Duration;
 use leasehold_model::NodeId;
 use tokio::time::Instant;
 
-/// How long what is sent to a node is held back.
+/// Returns the one-way delay to a node.
 pub type Delays = Arc<dyn Fn(NodeId) -> Duration + Send + Sync>;
 
-/// The way to one node.
+/// The injected delay to one peer.
 #[derive(Clone, Default)]
-pub(super) struct Way(Option<(NodeId, Delays)>);
+pub(super) struct PeerDelay(Option<(NodeId, Delays)>);
 
-impl Way {
+impl PeerDelay {
     pub(super) fn to(node: Option<NodeId>, delays: Option<Delays>) -> Self {
         Self(node.zip(delays))
     }
 
-    /// When what is sent now may leave; none: at once.
+    /// When a frame queued now may be written; `None` means immediately.
     pub(super) fn due(&self) -> Option<Instant> {
         let (node, delays) = self.0.as_ref()?;
         let delay = delays(*node);

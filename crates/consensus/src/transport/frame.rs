@@ -1,7 +1,7 @@
-//! Frames: what travels on a connection after the hello.
+//! The framing of a connection after its handshake.
 //!
-//! Invariant: any bytes decode to a frame, to "not all of it is here yet", or to an error; a length that a peer claims
-//! reserves no memory. Payloads are opaque.
+//! Invariant: any input decodes to a frame, to "incomplete" or to an error. A claimed length allocates no memory.
+//! Payloads are opaque.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -12,7 +12,7 @@ use crate::types::GroupId;
 /// connection. It holds the longest entry with room to spare; snapshots travel in chunks.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
 
-/// The most that a frame carries besides its payload.
+/// The size of the largest frame header.
 pub(super) const HEADER_BYTES_MAX: usize = 1 + 8 + 2 + 4 + 4;
 
 const LENGTH_BYTES: usize = 4;
@@ -31,7 +31,7 @@ pub(super) enum Frame {
     Pong,
 }
 
-/// Bytes that are no frame: the connection ends, since nothing after them can be trusted.
+/// Invalid framing. The connection is closed, because the next frame boundary is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FrameError {
     #[error("a frame of {0} bytes, more than {FRAME_BYTES_MAX}")]
@@ -52,7 +52,7 @@ impl Frame {
         LENGTH_BYTES + body
     }
 
-    /// Appends the frame. Whoever made it has checked its length.
+    /// Appends the frame to `out`. The caller has checked its length.
     pub(super) fn encode(&self, out: &mut BytesMut) {
         let body =
             u32::try_from(self.len() - LENGTH_BYTES).expect("lengths are checked where frames are made");
@@ -121,15 +121,15 @@ impl Frame {
     }
 }
 
-/// What arrived on a connection isn't frames.
+/// The input is not a valid sequence of frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct NoFrame(FrameError);
 
-/// Takes whole frames from the front, as a connection does, and forgets them: how many there were. For trying bytes out.
+/// Decodes and discards complete frames, and returns their number. For fuzzing.
 ///
 /// # Errors
-/// When the bytes are no frames.
+/// If a frame is invalid.
 pub fn skip_frames(from: &mut BytesMut) -> Result<usize, NoFrame> {
     let mut frames = 0;
     while Frame::decode(from).map_err(NoFrame)?.is_some() {

@@ -1,7 +1,7 @@
-//! The calling side of one peer: its connection, and the calls that wait for answers.
+//! The outgoing connection to one peer, and its pending calls.
 //!
-//! Invariant: a call is answered once, by its reply, by the end of its connection, or by its deadline. While there is no
-//! connection calls fail at once; a connection is tried again and again, with pauses that grow and vary.
+//! Invariant: a call completes exactly once: on its reply, a disconnect or its deadline. While disconnected, calls fail
+//! immediately and the link reconnects with exponential backoff and jitter.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,28 +17,27 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::delay::Way;
+use super::connection::{ConnectionError, FrameReader, Keepalive, Queue, write_frames};
+use super::delay::PeerDelay;
 use super::frame::Frame;
-use super::hello::{self, HelloError};
+use super::handshake::{self, HandshakeError};
 use super::net::TcpStream;
-use super::pump::{FrameReader, PumpError, Queue, Showing, write_frames};
 use super::round_trip::Pings;
 use super::stream::{ReadHalf, SecureStream};
 use super::{CallError, Identity, Inner, Kind, PeerEvent, bulk};
 use crate::types::GroupId;
 
-/// Calls to one peer that wait for an answer; at the bound further ones fail as overloaded.
+/// Pending calls per peer; more fail as overloaded.
 const CALLS_MAX: usize = 16 << 10;
-/// A connection is made, confirmed and wrapped in this time, or given up.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// The first pause before a connection is tried again; doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// A peer that comes back is reached after this at the latest.
-const PAUSE_MAX: Duration = Duration::from_millis(800);
+/// Covers the TCP connect, TLS and the peer handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The initial reconnect delay, which doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+/// Bounds how long it takes to reconnect to a restarted peer.
+const BACKOFF_MAX: Duration = Duration::from_millis(800);
 
 type Waiting = BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>;
 
-/// See the module.
 pub(super) struct Link {
     address: watch::Sender<String>,
     session: Mutex<Option<Arc<Session>>>,
@@ -84,7 +83,7 @@ impl Link {
         self.session.lock().is_some()
     }
 
-    /// How long a message there and back takes; none while there is no connection, or no answer on it yet.
+    /// The smoothed round-trip time; `None` while disconnected or before the first pong.
     pub(super) fn round_trip(&self) -> Option<Duration> {
         self.session.lock().as_ref()?.pings.round_trip()
     }
@@ -96,60 +95,60 @@ impl Link {
     async fn run(&self, inner: &Inner, node: NodeId) {
         let mut address = self.address.subscribe();
         let mut identity = inner.identity.subscribe();
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF_MIN;
         loop {
             // The sender lives as long as `inner`.
             let Ok(Some(me)) = identity.wait_for(Option::is_some).await.map(|me| *me) else { return };
             let target = address.borrow_and_update().clone();
-            // Before the connection is made: an order to break all must not be missed by one that is being made.
-            let severed = inner.severed.subscribe();
+            // Subscribe first, so that a forced disconnect during the handshake is not missed.
+            let disconnects = inner.disconnects.subscribe();
             match connect(inner, me, node, &target).await {
                 Ok(stream) => {
-                    pause = PAUSE_MIN;
+                    backoff = BACKOFF_MIN;
                     tracing::debug!(peer = node.0, address = target, "connected");
-                    let error = self.converse(inner, node, stream, severed).await;
+                    let error = self.run_session(inner, node, stream, disconnects).await;
                     tracing::debug!(peer = node.0, %error, "connection ended");
                 }
                 Err(error) => tracing::debug!(peer = node.0, address = target, %error, "can't connect"),
             }
-            let sleep = inner.rng.lock().random_range(pause / 2..=pause);
-            pause = (pause * 2).min(PAUSE_MAX);
+            let sleep = inner.rng.lock().random_range(backoff / 2..=backoff);
+            backoff = (backoff * 2).min(BACKOFF_MAX);
             tokio::select! {
                 () = tokio::time::sleep(sleep) => {}
-                _ = address.changed() => pause = PAUSE_MIN,
+                _ = address.changed() => backoff = BACKOFF_MIN,
             }
         }
     }
 
     /// Carries calls until the connection ends.
-    async fn converse(
+    async fn run_session(
         &self,
         inner: &Inner,
         node: NodeId,
         stream: SecureStream,
-        severed: watch::Receiver<u64>,
-    ) -> PumpError {
+        disconnects: watch::Receiver<u64>,
+    ) -> ConnectionError {
         let SecureStream { reader, writer, .. } = stream;
-        let way = inner.way(Some(node));
-        let (queue, frames) = Queue::new(way.clone());
+        let delay = inner.delay(Some(node));
+        let (queue, frames) = Queue::new(delay.clone());
         let session = Arc::new(Session::new(queue));
-        let showing = Some(Showing { pings: &session.pings, way });
+        let keepalive = Some(Keepalive { pings: &session.pings, delay });
         let guard = SessionGuard { link: self, session: &session };
         *self.session.lock() = Some(Arc::clone(&session));
-        inner.tell(PeerEvent::Up(node));
+        inner.publish(PeerEvent::Up(node));
         let error = tokio::select! {
             error = session.receive(reader) => error,
-            written = write_frames(frames, writer, showing, &inner.written) => written.err().unwrap_or(PumpError::Closed),
-            () = inner.closing(severed) => PumpError::Closed,
+            written = write_frames(frames, writer, keepalive, &inner.written) => written.err().unwrap_or(ConnectionError::Closed),
+            () = inner.closing(disconnects) => ConnectionError::Closed,
         };
         // First, so that whoever gets the event no longer finds the peer connected.
         drop(guard);
-        inner.tell(PeerEvent::Down(node));
+        inner.publish(PeerEvent::Down(node));
         error
     }
 }
 
-/// Ends the session's calls however the conversation ends, by cancellation too.
+/// Fails the session's pending calls on drop, including on cancellation.
 struct SessionGuard<'a> {
     link: &'a Link,
     session: &'a Session,
@@ -176,9 +175,9 @@ impl Session {
         within: Duration,
     ) -> Result<Bytes, CallError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let (told, answer) = oneshot::channel();
-        self.expect(id, told)?;
-        let _forget = ForgetCall { session: self, id };
+        let (sender, answer) = oneshot::channel();
+        self.expect(id, sender)?;
+        let _guard = CallGuard { session: self, id };
         let deadline_ms = u32::try_from(within.as_millis()).unwrap_or(u32::MAX);
         self.queue.try_send(Frame::Call { id, kind, group, deadline_ms, payload })?;
         match timeout(within, answer).await {
@@ -187,24 +186,24 @@ impl Session {
         }
     }
 
-    fn expect(&self, id: u64, told: oneshot::Sender<Result<Bytes, CallError>>) -> Result<(), CallError> {
+    fn expect(&self, id: u64, sender: oneshot::Sender<Result<Bytes, CallError>>) -> Result<(), CallError> {
         let mut waiting = self.waiting.lock();
         let waiting = waiting.as_mut().ok_or(CallError::Unreachable)?;
         if waiting.len() >= CALLS_MAX {
             return Err(CallError::Overloaded);
         }
-        waiting.insert(id, told);
+        waiting.insert(id, sender);
         Ok(())
     }
 
-    async fn receive(&self, reader: ReadHalf) -> PumpError {
+    async fn receive(&self, reader: ReadHalf) -> ConnectionError {
         let mut reader = FrameReader::new(reader);
         loop {
             match reader.next().await {
                 Ok(Frame::Reply { id, outcome }) => self.finish(id, outcome.map_err(CallError::from)),
                 Ok(Frame::Pong) => self.pings.answered(Instant::now()),
                 Ok(Frame::Call { .. } | Frame::Ping) => {
-                    return io::Error::other("the answering side doesn't call").into();
+                    return io::Error::other("unexpected request from the server side").into();
                 }
                 Err(error) => return error,
             }
@@ -212,27 +211,27 @@ impl Session {
     }
 
     fn finish(&self, id: u64, outcome: Result<Bytes, CallError>) {
-        let told = self.waiting.lock().as_mut().and_then(|waiting| waiting.remove(&id));
-        if let Some(told) = told {
+        let sender = self.waiting.lock().as_mut().and_then(|waiting| waiting.remove(&id));
+        if let Some(sender) = sender {
             // Its caller may have stopped waiting just now.
-            let _ = told.send(outcome);
+            let _ = sender.send(outcome);
         }
     }
 
     fn end(&self) {
-        for told in self.waiting.lock().take().into_iter().flat_map(BTreeMap::into_values) {
-            let _ = told.send(Err(CallError::Lost));
+        for sender in self.waiting.lock().take().into_iter().flat_map(BTreeMap::into_values) {
+            let _ = sender.send(Err(CallError::Lost));
         }
     }
 }
 
-/// A call that its caller dropped, or that ended otherwise, waits for nothing any more.
-struct ForgetCall<'a> {
+/// Removes a call from the pending map on drop.
+struct CallGuard<'a> {
     session: &'a Session,
     id: u64,
 }
 
-impl Drop for ForgetCall<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         if let Some(waiting) = self.session.waiting.lock().as_mut() {
             waiting.remove(&self.id);
@@ -240,7 +239,7 @@ impl Drop for ForgetCall<'_> {
     }
 }
 
-/// One call on a connection of its own, to whoever answers.
+/// Makes one call as a non-member, on a new connection.
 pub(super) async fn call_address(
     inner: &Inner,
     address: &str,
@@ -248,20 +247,20 @@ pub(super) async fn call_address(
     payload: Bytes,
     within: Duration,
 ) -> Result<(Option<Identity>, Bytes), CallError> {
-    let connected = timeout(within.min(CONNECT_MAX), async {
+    let connected = timeout(within.min(CONNECT_TIMEOUT), async {
         let mut stream = open(inner, None, address).await?;
-        let answered = hello::greet_anyone(&mut stream).await?;
-        Ok::<_, HelloError>((answered, stream))
+        let answered = handshake::connect_anonymously(&mut stream).await?;
+        Ok::<_, HandshakeError>((answered, stream))
     });
     let (answered, SecureStream { reader, writer, .. }) =
         connected.await.map_err(|_| CallError::Unreachable)?.map_err(|_| CallError::Unreachable)?;
-    let (queue, frames) = Queue::new(Way::default());
+    let (queue, frames) = Queue::new(PeerDelay::default());
     let session = Session::new(queue);
-    let showing = Some(Showing { pings: &session.pings, way: Way::default() });
+    let keepalive = Some(Keepalive { pings: &session.pings, delay: PeerDelay::default() });
     let outcome = tokio::select! {
         outcome = session.call(kind, GroupId::CONTROL, payload, within) => outcome,
         _ = session.receive(reader) => Err(CallError::Lost),
-        _ = write_frames(frames, writer, showing, &inner.written) => Err(CallError::Lost),
+        _ = write_frames(frames, writer, keepalive, &inner.written) => Err(CallError::Lost),
     };
     Ok((answered, outcome?))
 }
@@ -271,10 +270,10 @@ async fn connect(
     me: Identity,
     node: NodeId,
     address: &str,
-) -> Result<SecureStream, HelloError> {
-    let connected = timeout(CONNECT_MAX, async {
+) -> Result<SecureStream, HandshakeError> {
+    let connected = timeout(CONNECT_TIMEOUT, async {
         let mut stream = open(inner, Some(node), address).await?;
-        hello::greet(me, node, &mut stream).await?;
+        handshake::connect(me, node, &mut stream).await?;
         Ok(stream)
     });
     connected.await.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))

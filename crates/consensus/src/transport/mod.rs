@@ -1,19 +1,19 @@
-//! Calls between nodes: one connection for each pair of nodes and direction, shared by all groups and all kinds of calls.
+//! RPC between nodes, over one connection per pair and direction that all groups and call kinds share.
 //!
-//! Invariant: a call reaches the node it names or fails; it ends by its deadline; what waits is bounded. A call that failed
-//! after it was sent may have been carried out: see [`CallError::unsent`]. Payloads are opaque here, and nothing that
-//! arrives can panic or reserve memory ahead of its bytes.
+//! Invariant: a call reaches the intended node or fails, and completes by its deadline. All queues are bounded. A
+//! failed call may have been executed: see [`CallError::unsent`]. Input can neither panic nor make the receiver
+//! allocate for bytes that have not arrived.
 //!
-//! A connection opens with a `hello`, then carries `frame`s both ways through the two loops of `pump`. `link` is the
-//! calling side of one peer, `server` the answering side of all.
+//! After its `handshake`, a connection carries `frame`s through the loops in `connection`. `link` is the client side
+//! for one peer, and `server` the server side for all.
 
 mod bulk;
+mod connection;
 mod delay;
 mod frame;
-mod hello;
+mod handshake;
 mod link;
 mod net;
-mod pump;
 mod round_trip;
 mod server;
 mod stream;
@@ -38,16 +38,16 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::types::GroupId;
-use delay::Way;
+use connection::Written;
+use delay::PeerDelay;
 use link::Link;
 use net::TcpListener;
-use pump::Written;
 
 pub use delay::Delays;
 pub use frame::{FRAME_BYTES_MAX, NoFrame, skip_frames};
 pub use stream::{Plain, ReadHalf, Secure, SecureStream, Wrapped, WriteHalf};
 
-/// What the frames and messages of this build are. Nodes of different levels don't talk.
+/// The version of the peer protocol. Nodes with different levels refuse each other's connections.
 pub const PROTOCOL_LEVEL: u32 = 1;
 
 /// The longest payload of a call or an answer, in bytes. A longer one is refused before anything is sent.
@@ -56,14 +56,14 @@ pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - frame::HEADER_BYTES_MAX;
 /// A call with a longer payload is sent in pieces.
 pub(crate) const BULK_BYTES: usize = 128 << 10;
 
-/// Peer events that a slow listener may be behind; it then misses the oldest.
+/// The event buffer. A subscriber that lags further misses the oldest events.
 const EVENTS_MAX: usize = 1024;
 
-/// Names a cluster from its creation on.
+/// The permanent id of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterId(pub u128);
 
-/// Who a node is. Node ids start at 1 and are never reused.
+/// A member's identity. Node ids start at 1 and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Its cluster.
@@ -72,7 +72,7 @@ pub struct Identity {
     pub node: NodeId,
 }
 
-/// What a call is about; says which handler answers.
+/// The type of a call, which selects its handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Kind(pub u16);
 
@@ -83,7 +83,7 @@ impl Kind {
     pub const VOTE: Self = Self(2);
     /// Raft: a piece of a snapshot.
     pub const SNAPSHOT: Self = Self(3);
-    /// Raft: whether a live leader is heard.
+    /// Raft: a pre-vote.
     pub const PRE_VOTE: Self = Self(4);
     /// Raft: the leader asks the receiver to take over.
     pub const ELECT: Self = Self(5);
@@ -98,7 +98,7 @@ impl Kind {
     /// A piece of a long call.
     const PIECE: Self = Self(10);
 
-    /// The node's own calls: above all of the runner's.
+    /// An application-defined kind, in a range separate from Raft's.
     #[must_use]
     pub const fn app(number: u16) -> Self {
         Self(0x8000 | number)
@@ -110,20 +110,20 @@ impl Kind {
 pub enum Access {
     /// Nodes of this cluster.
     Members,
-    /// Whoever connects: a node that has no id yet.
+    /// Also nodes that have not joined yet.
     Anyone,
 }
 
 /// A call that arrived.
 #[derive(Debug)]
 pub struct Incoming {
-    /// The node that calls; none for a stranger.
+    /// The caller; `None` for a non-member.
     pub from: Option<NodeId>,
     /// The group that it is about.
     pub group: GroupId,
     /// When the caller stops waiting. The handler is dropped then.
     pub deadline: Instant,
-    /// What it says.
+    /// The request body.
     pub payload: Bytes,
 }
 
@@ -146,13 +146,13 @@ where
     }
 }
 
-/// Why the other node gave no answer.
+/// Why the peer refused or failed a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Nothing there answers this kind of call, or the group isn't there. Nothing was done.
+    /// It has no handler for this kind, or no replica of the group. Nothing was done.
     #[error("it doesn't serve this")]
     NotServed,
-    /// It has as many calls as it can bear. Nothing was done.
+    /// It is overloaded. Nothing was done.
     #[error("it is overloaded")]
     Busy,
     /// The caller isn't a member. Nothing was done.
@@ -161,7 +161,7 @@ pub enum Refusal {
     /// It didn't understand the payload. Nothing was done.
     #[error("it didn't understand the call")]
     Malformed,
-    /// It failed on the way: whether the call was carried out is unknown.
+    /// The handler failed. The call may have been executed.
     #[error("it failed while it answered")]
     Failed,
 }
@@ -177,7 +177,7 @@ impl Refusal {
         }
     }
 
-    /// A code that isn't known is taken for the one that promises nothing.
+    /// An unknown code becomes `Failed`, which makes no claim about the outcome.
     const fn from_code(code: u8) -> Self {
         match code {
             1 => Self::NotServed,
@@ -198,7 +198,7 @@ pub enum CallError {
     /// There is no connection now; one is being made. Not sent.
     #[error("the node can't be reached")]
     Unreachable,
-    /// Too much waits for this node already. Not sent.
+    /// The queue for this node is full. Not sent.
     #[error("too many calls wait for the node")]
     Overloaded,
     /// The payload is longer than [`PAYLOAD_BYTES_MAX`]. Not sent.
@@ -210,7 +210,7 @@ pub enum CallError {
     /// No answer in time: it may have been carried out, and may still be.
     #[error("no answer by the deadline")]
     Deadline,
-    /// The node answered that it won't.
+    /// The node replied with an error.
     #[error("the node refused: {0}")]
     Refused(#[from] Refusal),
 }
@@ -227,10 +227,10 @@ impl CallError {
     }
 }
 
-/// A change of the connections with a peer. A hint that it died or came back, nothing more.
+/// A change in connectivity. It is only a hint about the peer's liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerEvent {
-    /// A connection to it was made and confirmed.
+    /// An outgoing connection completed its handshake.
     Up(NodeId),
     /// A connection to it or from it broke.
     Down(NodeId),
@@ -241,28 +241,27 @@ pub enum PeerEvent {
 pub struct Traffic {
     /// Messages.
     pub frames: u64,
-    /// Writes that carried them: fewer, since what waits together leaves together.
+    /// Socket writes. Each can carry several frames.
     pub writes: u64,
     /// Their bytes.
     pub bytes: u64,
 }
 
-/// What a transport starts with.
+/// The configuration of a [`Transport`].
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
     /// Who this node is; none until it has joined a cluster.
     pub identity: Option<Identity>,
-    /// Where the chance in reconnecting comes from.
+    /// Seeds the reconnect jitter.
     pub seed: u64,
-    /// Wraps the connections.
+    /// TLS or plaintext.
     pub secure: Arc<dyn Secure>,
 }
 
-/// The calls of one node. Clones are handles to the same one.
+/// A shared handle to a node's RPC client and server.
 #[derive(Clone)]
 pub struct Transport(Arc<Inner>);
 
-/// Who may ask, and who answers.
 type Registered = (Access, Arc<dyn Handler>);
 
 struct Inner {
@@ -272,8 +271,8 @@ struct Inner {
     handlers: RwLock<BTreeMap<Kind, Registered>>,
     events: broadcast::Sender<PeerEvent>,
     rng: Mutex<SmallRng>,
-    /// Counts the orders to break all connections.
-    severed: watch::Sender<u64>,
+    /// Incremented to close all connections.
+    disconnects: watch::Sender<u64>,
     stop: CancellationToken,
     address: SocketAddr,
     written: Written,
@@ -295,13 +294,13 @@ impl Transport {
     /// # Errors
     /// When the listener has no address.
     pub fn start(listener: TcpListener, config: TransportConfig) -> io::Result<Self> {
-        Self::start_with_room(listener, config, server::Room::default())
+        Self::start_with_limits(listener, config, server::ConnectionLimits::default())
     }
 
-    fn start_with_room(
+    fn start_with_limits(
         listener: TcpListener,
         config: TransportConfig,
-        room: server::Room,
+        limits: server::ConnectionLimits,
     ) -> io::Result<Self> {
         let inner = Arc::new(Inner {
             identity: watch::Sender::new(config.identity),
@@ -310,7 +309,7 @@ impl Transport {
             handlers: RwLock::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             rng: Mutex::new(SmallRng::seed_from_u64(config.seed)),
-            severed: watch::Sender::new(0),
+            disconnects: watch::Sender::new(0),
             stop: CancellationToken::new(),
             address: listener.local_addr()?,
             written: Written::default(),
@@ -318,11 +317,11 @@ impl Transport {
             #[cfg(test)]
             isolated: false.into(),
         });
-        leasehold_task::spawn(server::accept(Arc::clone(&inner), listener, room));
+        leasehold_task::spawn(server::accept(Arc::clone(&inner), listener, limits));
         Ok(Self(inner))
     }
 
-    /// Where calls arrive.
+    /// The listening address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.0.address
@@ -334,19 +333,19 @@ impl Transport {
         *self.0.identity.borrow()
     }
 
-    /// From now on this node is a member. Once, when it joins.
+    /// Sets this node's identity. Call it once, when the node joins.
     pub fn identify(&self, identity: Identity) {
         self.0.identity.send_replace(Some(identity));
         self.remove_peer(identity.node);
     }
 
-    /// Has the calls of a kind answered. A later handler of the same kind takes its place.
+    /// Registers the handler for a kind, replacing any previous one.
     pub fn register(&self, kind: Kind, access: Access, handler: impl Handler) {
         self.0.handlers.write().insert(kind, (access, Arc::new(handler)));
     }
 
-    /// Says where a node is, `host:port`; connects to it, and again whenever the connection breaks. A connection that stands
-    /// stays: it was confirmed to end at this node.
+    /// Sets a peer's `host:port` and keeps a connection to it. An open connection is kept, since its handshake verified
+    /// the peer.
     pub fn set_peer(&self, node: NodeId, address: &str) {
         if self.identity().is_some_and(|me| me.node == node) {
             return;
@@ -366,33 +365,36 @@ impl Transport {
         }
     }
 
-    /// The nodes that have an address, and whether a connection to each stands.
+    /// All known peers, and whether each is connected.
     #[must_use]
     pub fn peers(&self) -> Vec<(NodeId, bool)> {
         self.0.links.lock().iter().map(|(node, link)| (*node, link.is_up())).collect()
     }
 
-    /// How long a message to a node and back takes, smoothed; none while it isn't known.
+    /// The smoothed round-trip time to a node, if measured.
     #[must_use]
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         self.0.links.lock().get(&node)?.round_trip()
     }
 
-    /// The same of every node of which it is known.
+    /// All measured round-trip times.
     #[must_use]
     pub fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         let links = self.0.links.lock();
         links.iter().filter_map(|(node, link)| Some((*node, link.round_trip()?))).collect()
     }
 
-    /// Has what is sent to nodes held back, on connections made from now on, as a long way to them would. Once; for trying
-    /// things out.
-    pub fn hold_back(&self, delays: Delays) {
-        // Told twice, the first word holds.
+    /// Injects latency into future connections, for testing. Only the first call has an effect.
+    pub fn inject_latency(&self, delays: Delays) {
         let _ = self.0.delays.set(delays);
     }
 
-    /// Connections made and broken from now on.
+    /// The former name of [`Self::inject_latency`].
+    pub fn hold_back(&self, delays: Delays) {
+        self.inject_latency(delays);
+    }
+
+    /// Subscribes to connection events.
     #[must_use]
     pub fn events(&self) -> broadcast::Receiver<PeerEvent> {
         self.0.events.subscribe()
@@ -409,7 +411,7 @@ impl Transport {
         }
     }
 
-    /// Asks a node, and waits for its answer for `within` at most.
+    /// Calls a node, with a timeout of `within`.
     ///
     /// # Errors
     /// See [`CallError`]; [`CallError::unsent`] tells what is certain.
@@ -451,8 +453,8 @@ impl Transport {
         self.0.links.lock().get(&to).ok_or(CallError::UnknownPeer)?.session().ok_or(CallError::Unreachable)
     }
 
-    /// Asks whoever answers at an address, as a stranger, on a connection of its own: how a node finds its cluster.
-    /// Returns who answered, if that node has joined a cluster, and what it said.
+    /// Calls an address as a non-member on a new connection, for cluster discovery. Returns the responder's identity,
+    /// if it has one, and its reply.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -478,25 +480,25 @@ impl Transport {
     #[cfg(test)]
     pub(crate) fn isolate(&self, isolated: bool) {
         self.0.isolated.store(isolated, std::sync::atomic::Ordering::SeqCst);
-        self.0.severed.send_modify(|count| *count += 1);
+        self.0.disconnects.send_modify(|count| *count += 1);
     }
 }
 
 impl Inner {
-    fn way(&self, to: Option<NodeId>) -> Way {
-        Way::to(to, self.delays.get().cloned())
+    fn delay(&self, to: Option<NodeId>) -> PeerDelay {
+        PeerDelay::to(to, self.delays.get().cloned())
     }
 
-    /// Done when every connection has to close.
-    async fn closing(&self, mut severed: watch::Receiver<u64>) {
+    /// Completes on shutdown or a forced disconnect.
+    async fn closing(&self, mut disconnects: watch::Receiver<u64>) {
         tokio::select! {
             () = self.stop.cancelled() => {}
-            _ = severed.changed() => {}
+            _ = disconnects.changed() => {}
         }
     }
 
-    fn tell(&self, event: PeerEvent) {
-        // Nobody has to listen.
+    fn publish(&self, event: PeerEvent) {
+        // There may be no subscriber.
         let _ = self.events.send(event);
     }
 

@@ -1,6 +1,4 @@
-//! The TCP under the transport: the system's, or a simulated one.
-//!
-//! Invariant: everything above speaks to the same names, so what is simulated is the code that runs.
+//! Selects real or simulated TCP under the same names, so that the simulation runs the production transport.
 
 #[cfg(not(feature = "simulated"))]
 pub(super) use tokio::net::{TcpListener, TcpStream};

@@ -1,15 +1,15 @@
-//! How long a message takes to a peer and back, from pings and their answers.
+//! Estimates a peer's round-trip time from pings.
 //!
-//! Invariant: one ping is measured at a time, and the answer that is counted as its own is: both sides keep their order, so
-//! that the n-th answer belongs to the n-th ping. What a peer answers without being asked measures nothing.
+//! Invariant: one ping is timed at a time. Both sides preserve order, so the n-th pong belongs to the n-th ping.
+//! Unsolicited pongs are ignored.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Of a new measurement the share that counts, as TCP smooths its own (RFC 6298).
-const SHARE: u32 = 8;
+/// A new sample has a weight of 1/8, as in TCP (RFC 6298).
+const SMOOTHING_DIVISOR: u32 = 8;
 
 /// The pings of one connection.
 #[derive(Debug, Default)]
@@ -25,7 +25,6 @@ struct State {
 }
 
 impl Pings {
-    /// A ping is sent.
     pub(super) fn sent(&self, now: Instant) {
         let mut state = self.0.lock();
         state.sent += 1;
@@ -33,7 +32,6 @@ impl Pings {
         state.measured.get_or_insert((number, now));
     }
 
-    /// One is answered.
     pub(super) fn answered(&self, now: Instant) {
         let mut state = self.0.lock();
         if state.answered == state.sent {
@@ -43,7 +41,9 @@ impl Pings {
         let answered = state.answered;
         let Some((_, sent)) = state.measured.take_if(|(number, _)| *number == answered) else { return };
         let took = now.duration_since(sent);
-        state.smoothed = Some(state.smoothed.map_or(took, |known| known - known / SHARE + took / SHARE));
+        state.smoothed = Some(
+            state.smoothed.map_or(took, |known| known - known / SMOOTHING_DIVISOR + took / SMOOTHING_DIVISOR),
+        );
     }
 
     /// The smoothed time; none before the first answer.
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_to_nothing_measure_nothing() {
+    fn unsolicited_pongs_are_ignored() {
         let (pings, start) = (Pings::default(), Instant::now());
         pings.answered(start);
         pings.sent(start + MS);

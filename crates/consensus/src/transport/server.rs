@@ -1,7 +1,7 @@
-//! The answering side: accepts connections, checks who calls, and has each call answered.
+//! The server side: accepts connections, identifies callers and dispatches calls.
 //!
-//! Invariant: connections, calls under way and bytes that wait are bounded; a call over a bound is refused as busy or waits
-//! unread, it never piles up. Calls of one connection are answered in any order.
+//! Invariant: connections, calls in progress and queued bytes are bounded. At a limit, a call is refused as busy or
+//! left unread. Replies can be out of order.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -13,61 +13,59 @@ use leasehold_model::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::connection::{ConnectionError, FrameReader, Queue, write_frames};
 use super::frame::{Frame, FrameError};
 use super::net::{TcpListener, TcpStream};
-use super::pump::{FrameReader, PumpError, Queue, write_frames};
 use super::stream::{ReadHalf, SecureStream};
 use super::{Access, Incoming, Inner, Kind, PAYLOAD_BYTES_MAX, PeerEvent, Refusal};
-use super::{bulk, hello};
+use super::{bulk, handshake};
 use crate::types::GroupId;
 
-/// Strangers' connections at most; a further one is closed.
-const STRANGERS_MAX: usize = 64;
-/// A connection says who calls in this time, or is closed.
-const HELLO_MAX: Duration = Duration::from_secs(3);
+/// Connections from non-members; more are closed.
+const NON_MEMBERS_MAX: usize = 64;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Calls of one connection that are being answered; further ones are refused as busy.
 const CALLS_MAX: usize = 8 << 10;
-/// The longest that a call may take, whatever the caller says.
-const CALL_MAX: Duration = Duration::from_secs(120);
+/// Caps the timeout that a caller requests.
+const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(120);
 /// Pause after a connection couldn't be accepted: there may be no file descriptor left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// How many connections there may be.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Room {
-    /// At a time. Further ones wait to be accepted.
+pub(super) struct ConnectionLimits {
+    /// Open connections; more wait in the accept queue.
     pub(super) connections_max: usize,
-    /// Of these, those of one source that haven't said yet who calls; a further one is closed.
-    pub(super) nameless_per_source_max: usize,
+    /// Connections per source address that are still in their handshake; more are closed.
+    pub(super) handshakes_per_source_max: usize,
 }
 
-impl Default for Room {
-    /// Several connections for each node of a large cluster. Nodes behind one address seldom connect at the same moment, so few
-    /// are enough for them, and too few to keep others out.
+impl Default for ConnectionLimits {
+    /// Allows several connections per node of a large cluster. Nodes that share an address rarely connect
+    /// simultaneously, so a small handshake limit suffices and keeps one source from locking others out.
     fn default() -> Self {
-        Self { connections_max: 1024, nameless_per_source_max: 64 }
+        Self { connections_max: 1024, handshakes_per_source_max: 64 }
     }
 }
 
 /// Accepts connections until the transport is shut down.
-pub(super) async fn accept(inner: Arc<Inner>, listener: TcpListener, room: Room) {
+pub(super) async fn accept(inner: Arc<Inner>, listener: TcpListener, limits: ConnectionLimits) {
     let stop = inner.stop.clone();
-    let nameless = Slots::new(room.connections_max, room.nameless_per_source_max);
-    let room = Arc::new(Semaphore::new(room.connections_max));
-    let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
+    let handshakes = Slots::new(limits.connections_max, limits.handshakes_per_source_max);
+    let permits = Arc::new(Semaphore::new(limits.connections_max));
+    let non_members = Arc::new(Semaphore::new(NON_MEMBERS_MAX));
     let accepting = async {
         loop {
-            let Ok(permit) = Arc::clone(&room).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((stream, from)) => {
-                    let Ok(slot) = nameless.take(from) else {
-                        tracing::debug!(source = %from.ip(), "too many connections from there don't say who calls");
+                    let Ok(slot) = handshakes.take(from) else {
+                        tracing::debug!(source = %from.ip(), "too many pending handshakes from one source");
                         continue;
                     };
-                    let (inner, strangers) = (Arc::clone(&inner), Arc::clone(&strangers));
+                    let (inner, non_members) = (Arc::clone(&inner), Arc::clone(&non_members));
                     leasehold_task::spawn(async move {
                         let _permit = permit;
-                        serve(inner, stream, slot, strangers).await;
+                        serve(inner, stream, slot, non_members).await;
                     });
                 }
                 Err(error) => {
@@ -80,46 +78,51 @@ pub(super) async fn accept(inner: Arc<Inner>, listener: TcpListener, room: Room)
     stop.run_until_cancelled(accepting).await;
 }
 
-async fn serve(inner: Arc<Inner>, stream: TcpStream, nameless: Slot, strangers: Arc<Semaphore>) {
-    let severed = inner.severed.subscribe();
+async fn serve(inner: Arc<Inner>, stream: TcpStream, handshake_slot: Slot, non_members: Arc<Semaphore>) {
+    let disconnects = inner.disconnects.subscribe();
     if inner.is_isolated() {
         return;
     }
     let me = *inner.identity.borrow();
-    let greeted = timeout(HELLO_MAX, async {
+    let accepted = timeout(HANDSHAKE_TIMEOUT, async {
         stream.set_nodelay(true)?;
         let mut stream = inner.secure.accept(stream).await?;
-        let from = hello::answer(me, &mut stream).await?;
-        Ok::<_, hello::HelloError>((from, stream))
+        let from = handshake::accept(me, &mut stream).await?;
+        Ok::<_, handshake::HandshakeError>((from, stream))
     });
-    let (from, SecureStream { reader, writer, .. }) = match greeted.await {
-        Ok(Ok(greeted)) => greeted,
+    let (from, SecureStream { reader, writer, .. }) = match accepted.await {
+        Ok(Ok(accepted)) => accepted,
         Ok(Err(error)) => return tracing::debug!(%error, "a connection was refused"),
-        Err(_) => return tracing::debug!("a connection didn't say who calls"),
+        Err(_) => return tracing::debug!("peer handshake timed out"),
     };
-    drop(nameless);
-    let _stranger = match from {
+    drop(handshake_slot);
+    let _non_member = match from {
         Some(_) => None,
-        None => match strangers.try_acquire() {
+        None => match non_members.try_acquire() {
             Ok(permit) => Some(permit),
             Err(_) => return tracing::warn!("too many peer connections are from non-members"),
         },
     };
-    let (queue, frames) = Queue::new(inner.way(from));
+    let (queue, frames) = Queue::new(inner.delay(from));
     let error = tokio::select! {
         error = receive(&inner, from, reader, queue) => error,
-        written = write_frames(frames, writer, None, &inner.written) => written.err().unwrap_or(PumpError::Closed),
-        () = inner.closing(severed) => PumpError::Closed,
+        written = write_frames(frames, writer, None, &inner.written) => written.err().unwrap_or(ConnectionError::Closed),
+        () = inner.closing(disconnects) => ConnectionError::Closed,
     };
     if let Some(node) = from {
         tracing::debug!(peer = node.0, %error, "its connection ended");
-        inner.tell(PeerEvent::Down(node));
+        inner.publish(PeerEvent::Down(node));
     }
 }
 
-async fn receive(inner: &Arc<Inner>, from: Option<NodeId>, reader: ReadHalf, queue: Queue) -> PumpError {
+async fn receive(
+    inner: &Arc<Inner>,
+    from: Option<NodeId>,
+    reader: ReadHalf,
+    queue: Queue,
+) -> ConnectionError {
     let mut reader = FrameReader::new(reader);
-    let room = Arc::new(Semaphore::new(CALLS_MAX));
+    let permits = Arc::new(Semaphore::new(CALLS_MAX));
     let mut pieces = bulk::Receiver::default();
     loop {
         let mut frame = reader.next().await;
@@ -140,9 +143,9 @@ async fn receive(inner: &Arc<Inner>, from: Option<NodeId>, reader: ReadHalf, que
         }
         let answer = match frame {
             Ok(Frame::Call { id, kind, group, deadline_ms, payload }) => {
-                let within = Duration::from_millis(deadline_ms.into()).min(CALL_MAX);
+                let within = Duration::from_millis(deadline_ms.into()).min(CALL_TIMEOUT_MAX);
                 let call = Incoming { from, group, deadline: Instant::now() + within, payload };
-                match Arc::clone(&room).try_acquire_owned() {
+                match Arc::clone(&permits).try_acquire_owned() {
                     Ok(permit) => {
                         start(answer(Arc::clone(inner), id, kind, call, queue.clone(), permit));
                         continue;
@@ -155,7 +158,7 @@ async fn receive(inner: &Arc<Inner>, from: Option<NodeId>, reader: ReadHalf, que
             Err(error) => return error,
         };
         if queue.send(answer).await.is_err() {
-            return PumpError::Closed;
+            return ConnectionError::Closed;
         }
     }
 }
@@ -192,11 +195,14 @@ async fn answer(
     };
     // The connection may have ended: then nobody waits for the answer.
     let _ = queue
-        .send(Frame::Reply { id, outcome: outcome.and_then(|payload| fitting(kind, group, payload)) })
+        .send(Frame::Reply {
+            id,
+            outcome: outcome.and_then(|payload| check_reply_size(kind, group, payload)),
+        })
         .await;
 }
 
-fn fitting(kind: Kind, group: GroupId, payload: bytes::Bytes) -> Result<bytes::Bytes, Refusal> {
+fn check_reply_size(kind: Kind, group: GroupId, payload: bytes::Bytes) -> Result<bytes::Bytes, Refusal> {
     if payload.len() <= PAYLOAD_BYTES_MAX {
         return Ok(payload);
     }

@@ -1,6 +1,4 @@
-//! The byte stream under a connection: plain TCP here; encryption is another [`Secure`].
-//!
-//! Invariant: what is read and written above this line doesn't know whether it is encrypted.
+//! The byte stream of a connection. [`Secure`] hides whether it is plain TCP or TLS.
 
 use std::fmt;
 use std::future::Future;
@@ -21,12 +19,12 @@ pub type Wrapped<'a> = Pin<Box<dyn Future<Output = io::Result<SecureStream>> + S
 
 /// Both halves of a connection, and who is at its other end.
 pub struct SecureStream {
-    /// What arrives.
+    /// The read half.
     pub reader: ReadHalf,
-    /// What leaves.
+    /// The write half.
     pub writer: WriteHalf,
-    /// The node that the other end has proven to be, by its certificate. A hello that says otherwise is refused. None
-    /// when it has proven nothing: then the hello is believed.
+    /// The node id in the peer's certificate. A handshake that claims another is refused. With `None`, the claimed id
+    /// is trusted.
     pub proven: Option<NodeId>,
 }
 
@@ -38,9 +36,9 @@ impl fmt::Debug for SecureStream {
 
 /// Wraps a TCP stream before the first byte: the place for TLS.
 pub trait Secure: fmt::Debug + Send + Sync + 'static {
-    /// The calling side; `to` is the node that is meant, none when it isn't known yet.
+    /// The client side. `to` is the expected node, if known.
     fn connect(&self, stream: TcpStream, to: Option<NodeId>) -> Wrapped<'_>;
-    /// The answering side.
+    /// The server side.
     fn accept(&self, stream: TcpStream) -> Wrapped<'_>;
 }
 

@@ -14,7 +14,7 @@ const CLUSTER: ClusterId = ClusterId(7);
 const ECHO: Kind = Kind::app(1);
 const SLOW: Kind = Kind::app(2);
 const OPEN: Kind = Kind::app(3);
-const SOON: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn start_as(identity: Option<Identity>, at: &str) -> Transport {
     let listener = TcpListener::bind(at).await.unwrap();
@@ -23,7 +23,7 @@ async fn start_as(identity: Option<Identity>, at: &str) -> Transport {
     transport.register(ECHO, Access::Members, async |call: Incoming| Ok(call.payload));
     transport.register(OPEN, Access::Anyone, async |call: Incoming| Ok(call.payload));
     transport.register(SLOW, Access::Members, async |call: Incoming| {
-        tokio::time::sleep(SOON).await;
+        tokio::time::sleep(TIMEOUT).await;
         Ok(call.payload)
     });
     transport
@@ -34,7 +34,7 @@ async fn start(node: u64) -> Transport {
 }
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "never: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -47,7 +47,7 @@ async fn connect(from: &Transport, node: u64, to: SocketAddr) {
 }
 
 async fn echo(from: &Transport, to: u64, payload: &[u8]) -> Result<Bytes, CallError> {
-    from.call(NodeId(to), ECHO, GroupId(0), Bytes::copy_from_slice(payload), SOON).await
+    from.call(NodeId(to), ECHO, GroupId(0), Bytes::copy_from_slice(payload), TIMEOUT).await
 }
 
 async fn pair() -> (Transport, Transport) {
@@ -100,7 +100,7 @@ async fn a_call_ends_at_its_deadline_and_may_have_been_carried_out() {
 async fn a_call_under_way_when_the_peer_dies_is_lost_not_refused() {
     let (one, two) = pair().await;
     let mut events = one.events();
-    let call = one.call(NodeId(2), SLOW, GroupId(0), Bytes::new(), SOON);
+    let call = one.call(NodeId(2), SLOW, GroupId(0), Bytes::new(), TIMEOUT);
     let killed = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         two.shutdown();
@@ -122,7 +122,7 @@ async fn the_peer_that_was_called_notices_when_the_caller_dies() {
 #[tokio::test]
 async fn a_kind_without_a_handler_is_refused_and_surely_not_done() {
     let (one, _two) = pair().await;
-    let error = one.call(NodeId(2), Kind::app(99), GroupId(0), Bytes::new(), SOON).await.unwrap_err();
+    let error = one.call(NodeId(2), Kind::app(99), GroupId(0), Bytes::new(), TIMEOUT).await.unwrap_err();
     assert_eq!((error, error.unsent()), (CallError::Refused(Refusal::NotServed), true));
 }
 
@@ -217,11 +217,11 @@ async fn thousands_of_calls_at_once_each_get_their_own_answer() {
 }
 
 #[tokio::test]
-async fn frames_that_are_held_back_keep_their_order_and_cost_no_throughput() {
+async fn delayed_frames_keep_their_order_and_throughput() {
     const ONE_WAY: Duration = Duration::from_millis(60);
     let (one, two) = (start(1).await, start(2).await);
-    one.hold_back(Arc::new(|_| ONE_WAY));
-    two.hold_back(Arc::new(|node| if node == NodeId(1) { ONE_WAY } else { Duration::ZERO }));
+    one.inject_latency(Arc::new(|_| ONE_WAY));
+    two.inject_latency(Arc::new(|node| if node == NodeId(1) { ONE_WAY } else { Duration::ZERO }));
     let arrived = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&arrived);
     two.register(ECHO, Access::Members, move |call: Incoming| {
@@ -249,7 +249,7 @@ async fn frames_that_are_held_back_keep_their_order_and_cost_no_throughput() {
 }
 
 #[tokio::test]
-async fn more_calls_than_a_connection_bears_are_refused_as_busy_and_the_rest_answered() {
+async fn excess_calls_are_refused_and_the_rest_answered() {
     let (one, two) = pair().await;
     let gate = Arc::new(tokio::sync::Semaphore::new(0));
     let handler_gate = Arc::clone(&gate);
@@ -263,7 +263,7 @@ async fn more_calls_than_a_connection_bears_are_refused_as_busy_and_the_rest_ans
     let mut calls = tokio::task::JoinSet::new();
     for _ in 0..9_000 {
         let one = one.clone();
-        calls.spawn(async move { one.call(NodeId(2), SLOW, GroupId(0), Bytes::new(), SOON).await });
+        calls.spawn(async move { one.call(NodeId(2), SLOW, GroupId(0), Bytes::new(), TIMEOUT).await });
     }
     let (mut served, mut refused) = (0, 0);
     while let Some(outcome) = calls.join_next().await {
@@ -280,13 +280,13 @@ async fn more_calls_than_a_connection_bears_are_refused_as_busy_and_the_rest_ans
 }
 
 #[tokio::test]
-async fn a_stranger_is_told_who_answers_and_may_ask_only_what_is_open() {
+async fn a_non_member_learns_the_servers_identity_and_may_make_only_open_calls() {
     let (joining, member) = (start_as(None, "127.0.0.1:0").await, start(2).await);
     let address = member.address().to_string();
-    let (who, said) = joining.call_address(&address, OPEN, Bytes::from_static(b"?"), SOON).await.unwrap();
+    let (who, said) = joining.call_address(&address, OPEN, Bytes::from_static(b"?"), TIMEOUT).await.unwrap();
     assert_eq!(who, Some(Identity { cluster: CLUSTER, node: NodeId(2) }));
     assert_eq!(said, Bytes::from_static(b"?"));
-    let closed = joining.call_address(&address, ECHO, Bytes::new(), SOON).await;
+    let closed = joining.call_address(&address, ECHO, Bytes::new(), TIMEOUT).await;
     assert_eq!(closed, Err(CallError::Refused(Refusal::NotAllowed)));
 }
 
@@ -306,7 +306,7 @@ impl Secure for Proves {
 }
 
 #[tokio::test]
-async fn a_node_that_says_it_is_another_than_its_certificate_is_refused() {
+async fn a_node_id_that_contradicts_the_certificate_is_refused() {
     for (proven, up) in [(NodeId(1), true), (NodeId(5), false)] {
         let one = start(1).await;
         let identity = Some(Identity { cluster: CLUSTER, node: NodeId(2) });
@@ -344,8 +344,8 @@ async fn garbage_on_the_port_is_closed_and_members_are_served_on() {
         let mut stream = TcpStream::connect(two.address()).await.unwrap();
         let _ = stream.write_all(&garbage).await;
         let mut rest = Vec::new();
-        // An answer that refuses, or a reset: the end in any case.
-        let _ = tokio::time::timeout(SOON, stream.read_to_end(&mut rest)).await.expect("closed");
+        // Either a refusal or a reset closes the connection.
+        let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut rest)).await.expect("closed");
     }
     assert!(echo(&one, 2, b"").await.is_ok());
 }
@@ -363,11 +363,11 @@ async fn a_frame_that_claims_more_than_the_bound_ends_its_connection() {
     writer.write_all(&hello).await.unwrap();
     writer.write_all(&u32::MAX.to_le_bytes()).await.unwrap();
     let mut rest = Vec::new();
-    let ended = tokio::time::timeout(SOON, reader.read_to_end(&mut rest)).await;
+    let ended = tokio::time::timeout(TIMEOUT, reader.read_to_end(&mut rest)).await;
     assert!(ended.is_ok(), "the connection should have been closed");
 }
 
-/// Connects from an address of its own again and again, as often as it is closed, and never says anything.
+/// Keeps reconnecting from a separate source address without sending anything.
 async fn say_nothing(to: SocketAddr) {
     loop {
         let socket = TcpSocket::new_v4().unwrap();
@@ -380,14 +380,14 @@ async fn say_nothing(to: SocketAddr) {
 }
 
 #[tokio::test]
-async fn one_source_that_never_says_who_calls_keeps_no_peer_out() {
+async fn stalled_handshakes_from_one_source_do_not_block_peers() {
     let (one, listener) = (start(1).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let identity = Some(Identity { cluster: CLUSTER, node: NodeId(2) });
     let config = TransportConfig { identity, seed: 1, secure: Arc::new(Plain) };
-    let room = server::Room { connections_max: 8, nameless_per_source_max: 4 };
-    let two = Transport::start_with_room(listener, config, room).unwrap();
+    let limits = server::ConnectionLimits { connections_max: 8, handshakes_per_source_max: 4 };
+    let two = Transport::start_with_limits(listener, config, limits).unwrap();
     two.register(ECHO, Access::Members, async |call: Incoming| Ok(call.payload));
-    // If each held a place until its time is over, the last of them would come to it after half a minute.
+    // If each held a slot until its timeout, the accept queue would take half a minute to drain.
     let mut silent = tokio::task::JoinSet::new();
     for _ in 0..80 {
         silent.spawn(say_nothing(two.address()));

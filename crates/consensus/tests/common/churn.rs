@@ -6,7 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use leasehold_consensus::log::{Change, Entry, EntryId, GroupId, Log, LogConfig, OnFatal};
 
-/// Entries that an idle group has: they stay for ever, and pin the segments they stand in until they are moved.
+/// Entries per idle group. They are never purged, and pin their segments until compaction moves them.
 const IDLE_ENTRIES: u64 = 100;
 
 /// The load.
@@ -16,19 +16,19 @@ pub(crate) struct Churn {
     pub(crate) entries: u64,
     pub(crate) busy: u32,
     pub(crate) idle: u32,
-    /// Entries an append.
+    /// Entries per append.
     pub(crate) batch: u64,
     pub(crate) entry_bytes: usize,
     /// A busy group purges when it has this many, down to half of it.
     pub(crate) kept: u64,
 }
 
-/// What it took.
+/// Peak resource usage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Peak {
     /// Resident memory of the process.
     pub(crate) memory_bytes: u64,
-    /// Of the files.
+    /// The total size of the files.
     pub(crate) disk_bytes: u64,
 }
 

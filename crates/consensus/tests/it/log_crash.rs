@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::common::{Chance, entry, no_fatal, require};
+use crate::common::{Rng, entry, no_fatal, require};
 use leasehold_consensus::log::{Change, Entry, EntryId, GroupId, Log, LogConfig, Vote};
 
 const DIR: &str = "LEASEHOLD_TEST_LOG_DIR";
@@ -18,28 +18,28 @@ fn config() -> LogConfig {
     LogConfig { segment_bytes: 256 << 10, reserve_bytes: 16 << 10, tail_bytes_max: 64 << 10 }
 }
 
-/// Says a line at once: the parent must see no more and no less than what was acknowledged.
-fn say(line: &str) {
+/// Prints and flushes a line, so that the parent sees exactly what was acknowledged.
+fn print_line(line: &str) {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}").unwrap();
     out.flush().unwrap();
 }
 
-/// One group of the child: appends, votes and purges, and says what was acknowledged.
+/// One group of the child: appends, votes and purges, and prints what was acknowledged.
 async fn write_for_ever(log: Log, group: GroupId) {
-    let mut chance = Chance(u64::from(group.0));
+    let mut rng = Rng(u64::from(group.0));
     loop {
         let state = log.state(group);
         let next = state.last.map_or(0, |last| last.index + 1);
         let term = state.vote.map_or(1, |vote| vote.term);
-        let count = 1 + chance.below(4);
+        let count = 1 + rng.below(4);
         let entries = (next..next + count).map(|index| entry(group, term, index)).collect();
         log.write(group, Change::Append(entries)).await.unwrap();
-        say(&format!("\nentry {group} {}", next + count - 1));
-        if chance.below(5) == 0 {
+        print_line(&format!("\nentry {group} {}", next + count - 1));
+        if rng.below(5) == 0 {
             let vote = Vote { term: term + 1, node: 2, committed: false };
             log.write(group, Change::Vote(vote)).await.unwrap();
-            say(&format!("\nvote {group} {}", term + 1));
+            print_line(&format!("\nvote {group} {}", term + 1));
         }
         // Group 0 keeps what it has: it pins old segments.
         let low = state.purged.map_or(0, |purged| purged.index + 1);
@@ -55,7 +55,7 @@ async fn write_for_ever(log: Log, group: GroupId) {
 fn child() {
     let Some(dir) = std::env::var_os(DIR) else { return };
     let log = Log::open(Path::new(&dir), config(), no_fatal()).unwrap();
-    say("\nopen");
+    print_line("\nopen");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     runtime.block_on(async {
         let groups = (0..GROUPS).map(|group| tokio::spawn(write_for_ever(log.clone(), GroupId(group))));
@@ -120,11 +120,11 @@ impl Acknowledged {
 fn repeated_kills_lose_no_acknowledged_entry_and_no_vote() {
     let dir = tempfile::tempdir().unwrap();
     let mut acknowledged = Acknowledged::default();
-    let mut chance = Chance(1);
+    let mut rng = Rng(1);
     for kill in 0..KILLS {
         let mut child = start(dir.path(), "child", None);
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        for line in lines.by_ref().take(usize::try_from(5 + chance.below(250)).unwrap()) {
+        for line in lines.by_ref().take(usize::try_from(5 + rng.below(250)).unwrap()) {
             acknowledged.note(&line.unwrap());
         }
         child.kill().unwrap();
@@ -157,13 +157,12 @@ fn traced_child() {
             let id = EntryId { term: 1, node: 1, index };
             let data = format!("<record {index}>").into();
             log.write(GroupId(1), Change::Append(vec![Entry { id, data }])).await.unwrap();
-            say(&format!("\n<ack {index}>"));
+            print_line(&format!("\n<ack {index}>"));
         }
     });
 }
 
-/// Fails if a traced process said that a record is safe before it had written and then synced it. Returns how many it
-/// said.
+/// Checks that each acknowledgement in the trace follows its write and a sync. Returns their number.
 fn check_trace(trace: &str) -> u64 {
     let (mut written, mut synced, mut acknowledged) = (None, None, 0);
     for line in trace.lines() {

@@ -97,7 +97,7 @@ fn a_full_disk_can_be_opened_and_read() {
 struct Small(tempfile::TempDir);
 
 impl Small {
-    /// `None` after having said that the test is skipped.
+    /// `None` after reporting that the test is skipped.
     fn mount() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let mut mount = Command::new("mount");
@@ -152,7 +152,7 @@ async fn a_group_waits_on_a_full_file_system_and_goes_on_when_there_is_space() {
 
     std::fs::remove_file(&ballast).unwrap();
     tokio::time::timeout(Duration::from_secs(20), full.wait_for(|full| !*full)).await.unwrap().unwrap();
-    // 600 entries don't fit in 8 MiB beside each other: what was applied goes.
+    // 600 entries don't fit in 8 MiB, so purge while writing.
     while !writing.is_finished() {
         let last = log.state(GROUP).last.unwrap();
         log.write(GROUP, Change::Purge(EntryId { index: last.index - 1, ..last })).await.unwrap();

@@ -1,4 +1,4 @@
-//! The log on a disk that loses, tears and flips, over thousands of seeds.
+//! The log under lost, torn and corrupted writes, over many seeds.
 
 #![expect(clippy::unwrap_used, reason = "a helper of a test fails as the test does")]
 
@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::common::{Chance, entry, process, with_seeds};
+use crate::common::{Rng, entry, process, with_seeds};
 use leasehold_consensus::disk::sim::SimDisk;
 use leasehold_consensus::log::{
     Change, Engine, EntryId, GroupId, GroupState, LogConfig, OnFatal, OpenError, Vote, WriteError,
@@ -55,30 +55,30 @@ impl Model {
     }
 
     /// A change that the group could get next.
-    fn random_change(&self, group: GroupId, chance: &mut Chance) -> Change {
+    fn random_change(&self, group: GroupId, rng: &mut Rng) -> Change {
         let last = self.last();
         let next = last.map_or(0, |last| last.index + 1);
-        let term = last.map_or(1, |last| last.term) + u64::from(chance.below(8) == 0);
-        match chance.below(20) {
+        let term = last.map_or(1, |last| last.term) + u64::from(rng.below(8) == 0);
+        match rng.below(20) {
             0..=11 => {
-                let count = 1 + chance.below(5);
+                let count = 1 + rng.below(5);
                 Change::Append((next..next + count).map(|index| entry(group, term, index)).collect())
             }
-            12..=14 => Change::Vote(Vote { term, node: chance.below(3), committed: chance.below(2) == 0 }),
+            12..=14 => Change::Vote(Vote { term, node: rng.below(3), committed: rng.below(2) == 0 }),
             15..=16 => {
                 let low = self.purged.map_or(0, |purged| purged.index + 1);
-                Change::Truncate(low.max(next.saturating_sub(chance.below(6))))
+                Change::Truncate(low.max(next.saturating_sub(rng.below(6))))
             }
             17..=18 => {
-                let keep = chance.below(12);
+                let keep = rng.below(12);
                 let indexes: Vec<(&u64, &u64)> = self.terms.iter().collect();
                 let upto =
                     indexes.len().checked_sub(1 + usize::try_from(keep).unwrap()).map(|at| indexes[at]);
                 let snapshot = id(term + 1, next + 5);
                 Change::Purge(upto.map_or(self.last().unwrap_or(snapshot), |(index, term)| id(*term, *index)))
             }
-            _ if chance.below(6) == 0 => Change::Purge(id(term + 1, next + chance.below(10))),
-            _ if chance.below(10) == 0 => Change::Clear,
+            _ if rng.below(6) == 0 => Change::Purge(id(term + 1, next + rng.below(10))),
+            _ if rng.below(10) == 0 => Change::Clear,
             _ => Change::Append(vec![entry(group, term, next)]),
         }
     }
@@ -112,30 +112,30 @@ fn groups() -> impl Iterator<Item = GroupId> {
 }
 
 /// Up to a few changes of random groups. Group 0 is mostly idle: its old entries pin old segments.
-fn random_changes(models: &BTreeMap<GroupId, Model>, chance: &mut Chance) -> Vec<(GroupId, Change)> {
+fn random_changes(models: &BTreeMap<GroupId, Model>, rng: &mut Rng) -> Vec<(GroupId, Change)> {
     let mut models = models.clone();
-    let count = 1 + chance.below(5);
+    let count = 1 + rng.below(5);
     (0..count)
         .map(|_| {
-            let busy = GroupId(1 + u32::try_from(chance.below(u64::from(GROUPS) - 1)).unwrap());
-            let group = if chance.below(60) == 0 { GroupId(0) } else { busy };
+            let busy = GroupId(1 + u32::try_from(rng.below(u64::from(GROUPS) - 1)).unwrap());
+            let group = if rng.below(60) == 0 { GroupId(0) } else { busy };
             let model = models.entry(group).or_default();
-            let change = model.random_change(group, chance);
+            let change = model.random_change(group, rng);
             model.apply(&change);
             (group, change)
         })
         .collect()
 }
 
-/// What each group could have been, one for each change since the last that was acknowledged.
+/// The valid states of each group after a crash: one per change since the last acknowledged one.
 type Possible = BTreeMap<GroupId, Vec<Model>>;
 
 /// Runs changes until the power goes; returns what may be found afterwards.
-fn run_until_power_cut(engine: &mut Engine, chance: &mut Chance) -> Possible {
+fn run_until_power_cut(engine: &mut Engine, rng: &mut Rng) -> Possible {
     let mut models: BTreeMap<GroupId, Model> = groups().map(|group| (group, found(engine, group))).collect();
     let mut possible: Possible = models.iter().map(|(group, model)| (*group, vec![model.clone()])).collect();
     for _ in 0..SEEDS {
-        let changes = random_changes(&models, chance);
+        let changes = random_changes(&models, rng);
         let results = process(engine, changes.clone());
         for ((group, change), result) in changes.into_iter().zip(results) {
             let model = models.entry(group).or_default();
@@ -151,7 +151,7 @@ fn run_until_power_cut(engine: &mut Engine, chance: &mut Chance) -> Possible {
         if engine.is_stopped() {
             break;
         }
-        if chance.below(20) == 0 {
+        if rng.below(20) == 0 {
             for group in groups() {
                 assert_eq!(found(engine, group), models[&group]);
             }
@@ -184,19 +184,19 @@ fn no_crash_loses_what_was_acknowledged_or_brings_back_what_was_not_written() {
         "log_sim",
         0..SEEDS,
         |seed| {
-            let mut chance = Chance(seed);
+            let mut rng = Rng(seed);
             let disk = SimDisk::new();
             for _ in 0..2 {
                 let mut engine = open(&disk).unwrap();
-                disk.cut_power_after(chance.below(250));
-                let possible = run_until_power_cut(&mut engine, &mut chance);
+                disk.cut_power_after(rng.below(250));
+                let possible = run_until_power_cut(&mut engine, &mut rng);
                 segments.fetch_add(engine.position().0, Ordering::Relaxed);
                 drop(engine);
-                disk.crash(chance.next());
+                disk.crash(rng.next());
                 // The power can go again while the log is being opened.
-                disk.cut_power_after(chance.below(12));
+                disk.cut_power_after(rng.below(12));
                 let _ = open(&disk);
-                disk.crash(chance.next());
+                disk.crash(rng.next());
                 let engine = open(&disk).unwrap();
                 for (group, possible) in &possible {
                     let found = found(&engine, *group);
@@ -216,14 +216,14 @@ fn a_flipped_bit_is_refused_or_harmless_but_never_a_wrong_entry() {
         "log_sim",
         0..SEEDS * 3 / 2,
         |seed| {
-            let mut chance = Chance(seed);
+            let mut rng = Rng(seed);
             let disk = SimDisk::new();
             let mut engine = open(&disk).unwrap();
             let mut models: BTreeMap<GroupId, Model> = BTreeMap::new();
             let mut history: Vec<BTreeMap<GroupId, Model>> = Vec::new();
             let mut before_last = engine.position();
-            for _ in 0..chance.below(120) + 2 {
-                let changes = random_changes(&models, &mut chance);
+            for _ in 0..rng.below(120) + 2 {
+                let changes = random_changes(&models, &mut rng);
                 before_last = engine.position();
                 history = vec![models.clone()];
                 for (change, result) in changes.iter().zip(process(&mut engine, changes.clone())) {
@@ -234,10 +234,10 @@ fn a_flipped_bit_is_refused_or_harmless_but_never_a_wrong_entry() {
             }
             drop(engine);
             let names: Vec<String> = leasehold_consensus::disk::Disk::list(&disk).unwrap();
-            let name = &names[usize::try_from(chance.below(names.len() as u64)).unwrap()];
+            let name = &names[usize::try_from(rng.below(names.len() as u64)).unwrap()];
             let sequence = u64::from_str_radix(name.trim_end_matches(".seg"), 16).unwrap();
-            let offset = chance.below(6000);
-            assert!(disk.flip_bit(name, offset, u32::try_from(chance.below(8)).unwrap()));
+            let offset = rng.below(6000);
+            assert!(disk.flip_bit(name, offset, u32::try_from(rng.below(8)).unwrap()));
 
             match open(&disk) {
                 Err(OpenError::Damaged { .. }) => {
@@ -266,27 +266,27 @@ fn a_flipped_bit_is_refused_or_harmless_but_never_a_wrong_entry() {
 #[test]
 fn a_failed_sync_is_fatal_and_acknowledges_nothing() {
     with_seeds("a_failed_sync_is_fatal_and_acknowledges_nothing", "log_sim", 0..200, |seed| {
-        let mut chance = Chance(seed);
+        let mut rng = Rng(seed);
         let disk = SimDisk::new();
-        let told = Arc::new(AtomicU64::new(0));
-        let counted = Arc::clone(&told);
+        let results = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&results);
         let fatal: OnFatal = Arc::new(move |_| {
             counted.fetch_add(1, Ordering::Relaxed);
         });
         let mut engine = Engine::open(Arc::new(disk.clone()), config(), fatal).unwrap();
-        disk.fail_sync_after(chance.below(60));
-        let possible = run_until_power_cut(&mut engine, &mut chance);
-        assert_eq!(told.load(Ordering::Relaxed), 1, "the owner is told once");
+        disk.fail_sync_after(rng.below(60));
+        let possible = run_until_power_cut(&mut engine, &mut rng);
+        assert_eq!(results.load(Ordering::Relaxed), 1, "the owner is told once");
         let later = process(&mut engine, [(GroupId(1), Change::Vote(Vote::default()))]);
         assert_eq!(later, [Err(WriteError::Stopped)]);
         drop(engine);
 
-        // The process starts again while the cache still shows what the disk never got, and only then the power goes.
-        if chance.below(2) == 0 {
+        // Restart while unsynced data is still in the page cache, then cut the power.
+        if rng.below(2) == 0 {
             disk.fail_sync_after(u64::MAX);
             drop(open(&disk).unwrap());
         }
-        disk.crash(chance.next());
+        disk.crash(rng.next());
         let engine = open(&disk).unwrap();
         for (group, possible) in &possible {
             let found = found(&engine, *group);
@@ -298,14 +298,14 @@ fn a_failed_sync_is_fatal_and_acknowledges_nothing() {
 #[test]
 fn the_harness_notices_an_acknowledgement_without_a_sync() {
     let noticed = (0..50).filter(|seed| {
-        let mut chance = Chance(*seed);
+        let mut rng = Rng(*seed);
         let disk = SimDisk::new();
         let mut engine = open(&disk).unwrap();
         disk.lie_about_syncs();
         disk.cut_power_after(100);
-        let possible = run_until_power_cut(&mut engine, &mut chance);
+        let possible = run_until_power_cut(&mut engine, &mut rng);
         drop(engine);
-        disk.crash(chance.next());
+        disk.crash(rng.next());
         let sound = catch_unwind(AssertUnwindSafe(|| {
             let engine = open(&disk).ok()?;
             Some(possible.iter().all(|(group, possible)| possible.contains(&found(&engine, *group))))

@@ -1,4 +1,4 @@
-//! Records read back as they were written, and nothing else is read.
+//! Round trips and invalid input.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! When a peer counts as heard.
+//! When leader leases start and expire.
 
 use super::*;
 
@@ -37,32 +37,35 @@ fn what_was_sent_earlier_and_accepted_later_shortens_nothing() {
 }
 
 #[test]
-fn who_is_no_voter_upholds_nothing() {
+fn a_non_voter_does_not_uphold_the_lease() {
     assert!(!has_lease(&[(4, 5, 0), (5, 5, 0)], 1));
 }
 
 #[test]
 fn a_voter_promises_a_lease_after_it_heard_a_leader() {
     let contact = Contact::new(LEASE, Stamp::ZERO);
-    assert_eq!(contact.promised_for(START, CANDIDATE), Nanos::ZERO);
-    contact.hear(START);
-    assert_eq!(contact.promised_for(ms(100), CANDIDATE), Nanos::from_millis(200));
-    assert_eq!(contact.promised_for(ms(300), CANDIDATE), Nanos::ZERO);
+    assert_eq!(contact.refuses_votes_for(START, CANDIDATE_GRACE), Nanos::ZERO);
+    contact.record_leader_contact(START);
+    assert_eq!(contact.refuses_votes_for(ms(100), CANDIDATE_GRACE), Nanos::from_millis(200));
+    assert_eq!(contact.refuses_votes_for(ms(300), CANDIDATE_GRACE), Nanos::ZERO);
 }
 
 #[test]
 fn a_restarted_voter_keeps_a_promise_that_it_may_have_made() {
     let contact = Contact::new(LEASE, ms(300));
-    assert_eq!(contact.promised_for(ms(100), CANDIDATE), Nanos::from_millis(200));
-    assert_eq!(contact.restarted_for(ms(301)), Nanos::ZERO);
+    assert_eq!(contact.refuses_votes_for(ms(100), CANDIDATE_GRACE), Nanos::from_millis(200));
+    assert_eq!(contact.restart_delay(ms(301)), Nanos::ZERO);
 }
 
 #[test]
 fn a_candidate_that_has_a_vote_gets_the_time_to_win() {
     let contact = Contact::new(LEASE, Stamp::ZERO);
     contact.vote(START);
-    assert_eq!(contact.promised_for(ms(50), CANDIDATE), Nanos(CANDIDATE.0 - Nanos::from_millis(50).0));
-    assert_eq!(contact.promised_for(START.after(CANDIDATE), CANDIDATE), Nanos::ZERO);
+    assert_eq!(
+        contact.refuses_votes_for(ms(50), CANDIDATE_GRACE),
+        Nanos(CANDIDATE_GRACE.0 - Nanos::from_millis(50).0)
+    );
+    assert_eq!(contact.refuses_votes_for(START.after(CANDIDATE_GRACE), CANDIDATE_GRACE), Nanos::ZERO);
 }
 
 #[test]

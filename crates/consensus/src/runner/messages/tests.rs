@@ -1,4 +1,4 @@
-//! Messages of the runner, there and back.
+//! Round trips of Raft messages.
 
 use std::collections::BTreeSet;
 

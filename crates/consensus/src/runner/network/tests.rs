@@ -1,4 +1,4 @@
-//! Which messages a replica is spared.
+//! Which appends are skipped.
 
 use openraft::{CommittedLeaderId, Entry, EntryPayload};
 
@@ -24,15 +24,15 @@ fn acknowledged() -> Acknowledged {
 }
 
 #[test]
-fn only_what_tells_nothing_but_what_is_committed_is_spared_and_not_for_long() {
-    let soon = SENT.after(Nanos(FRESH.0 - 1));
-    assert!(acknowledged().makes_needless(&request(7, Vec::new()), soon));
-    assert!(acknowledged().makes_needless(&request(5, Vec::new()), soon));
-    // A beat after that renews the lease.
-    assert!(!acknowledged().makes_needless(&request(7, Vec::new()), SENT.after(FRESH)));
+fn only_commit_notices_are_skipped_and_only_briefly() {
+    let soon = SENT.after(Nanos(COMMIT_NOTICE_DELAY.0 - 1));
+    assert!(acknowledged().can_skip(&request(7, Vec::new()), soon));
+    assert!(acknowledged().can_skip(&request(5, Vec::new()), soon));
+    // A later heartbeat is sent, to renew the lease.
+    assert!(!acknowledged().can_skip(&request(7, Vec::new()), SENT.after(COMMIT_NOTICE_DELAY)));
     let entry = Entry { log_id: log_id(8), payload: EntryPayload::Blank };
-    assert!(!acknowledged().makes_needless(&request(7, vec![entry]), soon), "entries travel");
-    assert!(!acknowledged().makes_needless(&request(8, Vec::new()), soon), "it isn't known to have that one");
+    assert!(!acknowledged().can_skip(&request(7, vec![entry]), soon), "entries travel");
+    assert!(!acknowledged().can_skip(&request(8, Vec::new()), soon), "it isn't known to have that one");
     let later = AppendEntriesRequest { vote: Vote::new_committed(4, 1), ..request(7, Vec::new()) };
-    assert!(!acknowledged().makes_needless(&later, soon), "another term knows nothing of this one");
+    assert!(!acknowledged().can_skip(&later, soon), "another term knows nothing of this one");
 }

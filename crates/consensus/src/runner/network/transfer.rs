@@ -19,13 +19,13 @@ use crate::transport::{CallError, Kind};
 use crate::types::RaftTypes;
 
 /// How long the follower may take to answer once it has all the bytes.
-const REPLY_MAX: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Heartbeats in the time of one lease.
 const HEARTBEATS_PER_LEASE: u64 = 4;
 
 type Reply = Result<AppendEntriesResponse<u64>, Failure>;
 
-/// See the module. Dropping it cancels it.
+/// An append in flight. Dropping it cancels it.
 pub(super) struct Transfer {
     vote: Vote<u64>,
     previous: Option<LogId<u64>>,
@@ -46,7 +46,7 @@ impl Transfer {
                 return Ok(fits);
             }
             tokio::select! {
-                reply = peer.append(vote, peer.call_bulk(Kind::APPEND, payload, REPLY_MAX)) => reply,
+                reply = peer.append(vote, peer.call_bulk(Kind::APPEND, payload, REPLY_TIMEOUT)) => reply,
                 never = send_heartbeats(&peer, vote) => match never {},
             }
         });
@@ -72,7 +72,7 @@ impl Transfer {
 /// An empty append, which succeeds if the follower has `entry`.
 async fn probe(peer: &Peer, vote: Vote<u64>, entry: Option<LogId<u64>>) -> Reply {
     let empty = AppendEntriesRequest { vote, prev_log_id: entry, entries: Vec::new(), leader_commit: None };
-    peer.append(vote, peer.call(Kind::APPEND, raft::encode(&messages::append_request(&empty)), REPLY_MAX))
+    peer.append(vote, peer.call(Kind::APPEND, raft::encode(&messages::append_request(&empty)), REPLY_TIMEOUT))
         .await
 }
 

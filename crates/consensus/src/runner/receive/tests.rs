@@ -1,4 +1,4 @@
-//! Pieces of a snapshot, put together or refused.
+//! Reassembly and validation of snapshot chunks.
 
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ fn piece(id: &str, offset: u64, data: &'static [u8], whole: &[u8]) -> SnapshotCh
 fn check(pieces: &[SnapshotChunk], expected: Result<Option<&[u8]>, RaftMessageError>) {
     let dir = tempfile::tempdir().unwrap();
     let snapshots = SnapshotDir::new(dir.path().to_owned());
-    let read = |whole: Snapshot<RaftTypes>| Stored::open(referenced(*whole.snapshot))?.next_piece(100);
+    let read = |whole: Snapshot<RaftTypes>| Stored::open(referenced(*whole.snapshot))?.next_chunk(100);
     let mut slot = None;
     let mut last = Ok(None);
     for piece in pieces {
@@ -49,13 +49,13 @@ fn an_empty_snapshot_is_whole_at_once() {
 
 #[test]
 fn a_piece_that_was_skipped_is_missed() {
-    let missing = Err(RaftMessageError::Missing("the piece before"));
+    let missing = Err(RaftMessageError::Missing("the previous chunk"));
     check(&[piece("a", 0, b"he", b"hello"), piece("a", 3, b"lo", b"hello")], missing);
 }
 
 #[test]
 fn a_piece_that_comes_twice_is_refused() {
-    let missing = Err(RaftMessageError::Missing("the piece before"));
+    let missing = Err(RaftMessageError::Missing("the previous chunk"));
     check(
         &[piece("a", 0, b"h", b"hello"), piece("a", 1, b"e", b"hello"), piece("a", 1, b"e", b"hello")],
         missing,
@@ -64,7 +64,7 @@ fn a_piece_that_comes_twice_is_refused() {
 
 #[test]
 fn pieces_of_two_snapshots_are_not_mixed() {
-    let missing = Err(RaftMessageError::Missing("the piece before"));
+    let missing = Err(RaftMessageError::Missing("the previous chunk"));
     check(&[piece("a", 0, b"hel", b"hello"), piece("b", 3, b"p!", b"help!")], missing);
 }
 
@@ -80,7 +80,7 @@ fn a_flipped_byte_is_noticed() {
 
 #[test]
 fn more_than_was_announced_is_refused() {
-    check(&[piece("a", 0, b"hello!", b"hello")], Err(RaftMessageError::Missing("the piece before")));
+    check(&[piece("a", 0, b"hello!", b"hello")], Err(RaftMessageError::Missing("the previous chunk")));
 }
 
 #[test]

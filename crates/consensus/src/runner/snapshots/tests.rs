@@ -1,4 +1,4 @@
-//! Snapshot files: whole or not there.
+//! Snapshot files are written atomically and verified on read.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ fn an_empty_directory_has_no_snapshot() {
 fn the_newest_is_read_back_as_it_was_written_and_older_ones_are_gone() {
     let (dir, snapshots) = written(&[5, 12]);
     let mut stored = snapshots.newest().unwrap().unwrap();
-    let state = stored.next_piece(100).unwrap();
+    let state = stored.next_chunk(100).unwrap();
     assert_eq!((stored.meta, state), (meta(12), 12_u64.to_le_bytes().to_vec()));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }
@@ -55,7 +55,7 @@ fn any_flipped_or_missing_byte_is_damage_and_not_an_absent_snapshot() {
     let (dir, snapshots) = written(&[5]);
     let path = dir.path().join(format!("{:020}{SUFFIX}", 5));
     let good = fs::read(&path).unwrap();
-    let read = || snapshots.newest()?.expect("a file is there").next_piece(100);
+    let read = || snapshots.newest()?.expect("a file is there").next_chunk(100);
     for at in 0..good.len() {
         let mut bad = good.clone();
         bad[at] ^= 1;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use openraft::{CommittedLeaderId, Membership};
 
-use super::super::tests::Tape;
+use super::super::tests::Recorder;
 use super::*;
 use crate::types::Proposal;
 
@@ -26,10 +26,10 @@ fn open(dir: &tempfile::TempDir) -> StateMachine {
 fn open_in(snapshots: PathBuf) -> StateMachine {
     let snapshots = SnapshotDir::new(snapshots);
     let permits = Arc::new(Semaphore::new(1));
-    StateMachine::open(Box::new(Tape::default()), snapshots, Receipts::default(), permits).unwrap()
+    StateMachine::open(Box::new(Recorder::default()), snapshots, ArrivalTimes::default(), permits).unwrap()
 }
 
-/// The term that is told after each of these entries.
+/// Checks the published term after each entry.
 async fn check(entries: &[(u64, u64)], expected: &[u64]) {
     let dir = tempfile::tempdir().unwrap();
     let mut machine = open(&dir);
@@ -42,12 +42,12 @@ async fn check(entries: &[(u64, u64)], expected: &[u64]) {
 }
 
 #[tokio::test]
-async fn an_entry_of_its_own_term_shows_a_new_leader_that_it_knows_all() {
+async fn the_term_of_the_last_applied_entry_is_published() {
     check(&[(3, 8), (4, 9)], &[3, 4]).await;
 }
 
 #[tokio::test]
-async fn a_machine_comes_back_from_its_snapshot_with_its_place_and_its_members() {
+async fn a_snapshot_restores_state_index_and_membership() {
     let dir = tempfile::tempdir().unwrap();
     let mut machine = open(&dir);
     let membership = Membership::new(vec![BTreeSet::from([1, 2])], BTreeSet::from([1, 2, 3]));

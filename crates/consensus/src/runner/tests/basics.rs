@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold_wire::peer::Role;
 
 use super::super::*;
-use super::cluster::{Cluster, SOON, Tape, UNREADABLE, until};
+use super::cluster::{Cluster, Recorder, TIMEOUT, UNREADABLE, until};
 use crate::machine::{Answer, Arrival, MachineError};
 
 const GROUP: GroupId = GroupId(0);
@@ -20,7 +20,7 @@ async fn a_proposal_is_answered_by_the_machine_and_reaches_every_replica() {
     assert_eq!(cluster.propose(GROUP, "one").await, 1);
     assert_eq!(cluster.propose(GROUP, "two").await, 2);
     cluster.agree(GROUP, &[1, 2, 3]).await;
-    assert_eq!(cluster.tape(3, GROUP), ["one", "two"]);
+    assert_eq!(cluster.recorded(3, GROUP), ["one", "two"]);
     assert!(cluster.fatal.lock().is_empty());
 }
 
@@ -31,7 +31,7 @@ async fn the_preferred_replica_usually_leads_a_new_group() {
     for group in (0..12).map(GroupId) {
         preferred += u32::from(cluster.leader(group).await == u64::from(group.0 % 3) + 1);
     }
-    // Chance alone makes it 4 of 12. A busy machine can be late for one or the other.
+    // Random leaders would give 4 of 12. On a busy machine the preferred replica can lose a few.
     assert!(preferred >= 8, "{preferred} of 12");
 }
 
@@ -41,7 +41,7 @@ async fn a_replica_that_does_not_lead_proposes_nothing_and_says_who_leads() {
     let leader = cluster.leader(GROUP).await;
     let other = cluster.runner(leader % 3 + 1);
     until("it knows the leader", || other.leader(GROUP) == Some(NodeId(leader))).await;
-    let refused = other.propose(GROUP, Bytes::from_static(b"x"), in_a(SOON)).await;
+    let refused = other.propose(GROUP, Bytes::from_static(b"x"), in_a(TIMEOUT)).await;
     assert_eq!(refused.unwrap_err(), ProposeError::NotLeader { hint: Some(NodeId(leader)) });
 }
 
@@ -49,13 +49,13 @@ async fn a_replica_that_does_not_lead_proposes_nothing_and_says_who_leads() {
 async fn a_group_that_is_not_here_and_a_proposal_that_is_too_long_are_refused() {
     let cluster = Cluster::of_three(1, |_| {}).await;
     let runner = cluster.runner(cluster.leader(GROUP).await);
-    let elsewhere = runner.propose(GroupId(9), Bytes::new(), in_a(SOON)).await;
+    let elsewhere = runner.propose(GroupId(9), Bytes::new(), in_a(TIMEOUT)).await;
     assert_eq!(elsewhere.unwrap_err(), ProposeError::NoGroup);
     let long = Bytes::from(vec![0; PROPOSAL_BYTES_MAX + 1]);
-    let refused = runner.propose(GROUP, long, in_a(SOON)).await;
+    let refused = runner.propose(GROUP, long, in_a(TIMEOUT)).await;
     assert_eq!(refused.unwrap_err(), ProposeError::TooLarge);
     let longest = Bytes::from(vec![0; PROPOSAL_BYTES_MAX]);
-    assert!(runner.propose(GROUP, longest, in_a(SOON)).await.is_ok());
+    assert!(runner.propose(GROUP, longest, in_a(TIMEOUT)).await.is_ok());
     cluster.agree(GROUP, &[1, 2, 3]).await;
 }
 
@@ -69,18 +69,18 @@ async fn without_a_majority_a_proposal_is_unknown_by_its_deadline_and_then_the_n
     let lost = runner.propose(GROUP, Bytes::from_static(b"lost?"), in_a(Duration::from_millis(100))).await;
     assert!(matches!(lost, Err(ProposeError::Unknown { .. })), "{lost:?}");
     until("its lease is over", || !runner.is_leader(GROUP)).await;
-    let refused = runner.propose(GROUP, Bytes::new(), in_a(SOON)).await;
+    let refused = runner.propose(GROUP, Bytes::new(), in_a(TIMEOUT)).await;
     assert!(matches!(refused, Err(ProposeError::NotLeader { .. })), "{refused:?}");
     others.iter().for_each(|id| cluster.nodes[id].transport.isolate(false));
     cluster.propose(GROUP, "after").await;
     cluster.agree(GROUP, &[1, 2, 3]).await;
-    // Unknown it was: the entry is there once or not at all, and before what came after.
-    let tape = cluster.tape(1, GROUP);
-    assert!(tape == ["lost?", "after"] || tape == ["after"], "{tape:?}");
+    // The entry is applied at most once, and before later entries.
+    let recorded = cluster.recorded(1, GROUP);
+    assert!(recorded == ["lost?", "after"] || recorded == ["after"], "{recorded:?}");
 }
 
-/// On one thread nothing else runs until the proposer waits, and then its time is over already: the proposal has left, and no
-/// answer can have come.
+/// On one thread, the deadline has passed when the proposer first yields: the proposal is submitted, but cannot have
+/// been answered.
 #[tokio::test(flavor = "current_thread")]
 async fn an_entry_whose_answer_was_lost_may_be_committed_all_the_same() {
     let cluster = Cluster::of_three(1, |_| {}).await;
@@ -88,7 +88,7 @@ async fn an_entry_whose_answer_was_lost_may_be_committed_all_the_same() {
     let over = Instant::now() - Duration::from_secs(1);
     let gone = cluster.runner(leader).propose(GROUP, Bytes::from_static(b"there"), over).await;
     assert!(matches!(gone, Err(ProposeError::Unknown { .. })), "{gone:?}");
-    until("it is applied", || cluster.tape(leader, GROUP) == ["there"]).await;
+    until("it is applied", || cluster.recorded(leader, GROUP) == ["there"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -105,7 +105,7 @@ async fn what_was_answered_survives_the_restart_of_all_nodes() {
     }
     for group in [GroupId(0), GroupId(1)] {
         let leader = cluster.leader(group).await;
-        assert_eq!(cluster.tape(leader, group).len(), 10);
+        assert_eq!(cluster.recorded(leader, group).len(), 10);
         cluster.propose(group, "more").await;
         cluster.agree(group, &[1, 2, 3]).await;
     }
@@ -120,7 +120,7 @@ async fn many_proposals_at_once_are_each_applied_once_and_alike() {
         let group = GroupId(number % 4);
         let runner = cluster.runner(cluster.leader(group).await).clone();
         let entry = Bytes::copy_from_slice(&number.to_le_bytes());
-        proposals.spawn(async move { (number, runner.propose(group, entry, in_a(SOON)).await) });
+        proposals.spawn(async move { (number, runner.propose(group, entry, in_a(TIMEOUT)).await) });
     }
     let (mut made, mut surely_not) = (Vec::new(), Vec::new());
     for (number, outcome) in proposals.join_all().await {
@@ -134,7 +134,7 @@ async fn many_proposals_at_once_are_each_applied_once_and_alike() {
     for group in (0..4).map(GroupId) {
         cluster.agree(group, &[1, 2, 3]).await;
     }
-    let tapes: Vec<Bytes> = (0..4).flat_map(|group| cluster.tape(2, GroupId(group))).collect();
+    let tapes: Vec<Bytes> = (0..4).flat_map(|group| cluster.recorded(2, GroupId(group))).collect();
     let times = |number: &u32| tapes.iter().filter(|entry| entry[..] == number.to_le_bytes()).count();
     let wrong = |numbers: &[u32], right| {
         numbers.iter().filter(|number| times(number) != right).copied().collect::<Vec<_>>()
@@ -143,7 +143,7 @@ async fn many_proposals_at_once_are_each_applied_once_and_alike() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_told_once_the_leader_knows_all_that_was_acknowledged() {
+async fn a_leader_reports_serving_only_after_applying_earlier_terms() {
     let cluster = Cluster::of_three(1, |_| {}).await;
     let leader = cluster.leader(GROUP).await;
     let status = cluster.runner(leader).status(GROUP).await.unwrap();
@@ -172,11 +172,11 @@ async fn a_machine_of_another_type_is_not_shown() {
     }
     let cluster = Cluster::of_three(1, |_| {}).await;
     assert_eq!(cluster.runner(1).with_machine(GROUP, |_: &Other| ()), None);
-    assert_eq!(cluster.runner(1).with_machine(GROUP, |_: &Tape| ()), Some(()));
+    assert_eq!(cluster.runner(1).with_machine(GROUP, |_: &Recorder| ()), Some(()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_whose_log_fails_asks_for_the_end_of_the_process() {
+async fn a_log_failure_is_fatal() {
     let cluster = Cluster::of_three(1, |_| {}).await;
     let leader = cluster.leader(GROUP).await;
     cluster.nodes[&leader].log.close();
@@ -191,28 +191,28 @@ async fn a_replica_whose_log_fails_asks_for_the_end_of_the_process() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_that_cannot_read_an_entry_ask_for_the_end_of_the_process_and_apply_nothing_more() {
+async fn an_undecodable_entry_is_fatal_and_stops_apply() {
     let cluster = Cluster::of_three(1, |_| {}).await;
     let leader = cluster.leader(GROUP).await;
-    let before = cluster.tape(leader, GROUP);
+    let before = cluster.recorded(leader, GROUP);
     let outcome = cluster.runner(leader).propose(GROUP, UNREADABLE, in_a(Duration::from_millis(500))).await;
     assert!(matches!(outcome, Err(ProposeError::Unknown { .. })), "{outcome:?}");
     until("it was told", || cluster.fatal.lock().iter().any(|why| why.contains("what language is this?")))
         .await;
     let outcome = cluster.runner(leader).propose(GROUP, Bytes::new(), in_a(Duration::from_millis(500))).await;
     assert!(outcome.is_err(), "{outcome:?}");
-    assert_eq!(cluster.tape(leader, GROUP), before);
+    assert_eq!(cluster.recorded(leader, GROUP), before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_proposals_than_a_group_bears_are_refused_as_overloaded_and_surely_not_made() {
+async fn excess_proposals_are_refused_and_never_applied() {
     let cluster = Cluster::of_three(1, |_| {}).await;
     let leader = cluster.leader(GROUP).await;
     let mut proposals = tokio::task::JoinSet::new();
     for number in 0..3_000_u32 {
         let runner = cluster.runner(leader).clone();
         let entry = Bytes::copy_from_slice(&number.to_le_bytes());
-        proposals.spawn(async move { (number, runner.propose(GROUP, entry, in_a(SOON)).await) });
+        proposals.spawn(async move { (number, runner.propose(GROUP, entry, in_a(TIMEOUT)).await) });
     }
     let outcomes = proposals.join_all().await;
     let refused = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Err(ProposeError::Overloaded)));
@@ -220,6 +220,6 @@ async fn more_proposals_than_a_group_bears_are_refused_as_overloaded_and_surely_
         refused.map(|(number, _)| Bytes::copy_from_slice(&number.to_le_bytes())).collect();
     assert!(!refused.is_empty());
     cluster.agree(GROUP, &[1, 2, 3]).await;
-    let tape = cluster.tape(leader, GROUP);
-    assert!(!tape.is_empty() && refused.iter().all(|entry| !tape.contains(entry)));
+    let recorded = cluster.recorded(leader, GROUP);
+    assert!(!recorded.is_empty() && refused.iter().all(|entry| !recorded.contains(entry)));
 }

@@ -1,4 +1,4 @@
-//! Nodes to start, kill and cut off, and a machine that remembers all it was told.
+//! A test cluster, and a state machine that records its entries.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -16,17 +16,17 @@ use crate::transport::{ClusterId, Identity, Plain, TransportConfig};
 
 use super::super::*;
 
-/// How long a test waits for what has to happen.
-pub(super) const SOON: Duration = Duration::from_secs(20);
+/// The timeout for expected events.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An entry that no machine can read.
 pub(super) const UNREADABLE: Bytes = Bytes::from_static(b"unreadable");
 
 /// Keeps every entry; answers with how many there are, as a `usize`.
 #[derive(Default)]
-pub(in crate::runner) struct Tape(pub(super) Vec<Bytes>);
+pub(in crate::runner) struct Recorder(pub(super) Vec<Bytes>);
 
-impl Machine for Tape {
+impl Machine for Recorder {
     fn apply(&mut self, entry: &[u8], _: Arrival) -> Result<Answer, MachineError> {
         if entry == UNREADABLE {
             return Err(MachineError("what language is this?".to_owned()));
@@ -86,7 +86,7 @@ impl Cluster {
         groups
     }
 
-    /// Three nodes that know each other, with these groups, each founded by all of them.
+    /// Three nodes that know each other, with these groups, each bootstrapped by all of them.
     pub(super) async fn of_three(groups: u32, configure: fn(&mut RunnerConfig)) -> Self {
         let mut cluster = Self::empty(configure);
         for node in 1..=3 {
@@ -102,7 +102,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node, on what it left behind if it was here before.
+    /// Starts or restarts a node.
     pub(super) async fn start(&mut self, id: u64) {
         let dir = self.dirs.entry(id).or_insert_with(|| tempfile::tempdir().unwrap()).path().to_owned();
         let node = open(id, &dir, self.configure, &self.fatal).await;
@@ -121,7 +121,7 @@ impl Cluster {
         node.log.close();
     }
 
-    /// A node that was killed finds this directory gone.
+    /// Deletes a directory of a killed node.
     pub(super) fn lose(&self, id: u64, directory: &str) {
         std::fs::remove_dir_all(self.dirs[&id].path().join(directory)).unwrap();
     }
@@ -144,7 +144,7 @@ impl Cluster {
 
     /// Proposes until some leader answers; an unknown outcome counts as not answered, so the entry may be there twice.
     pub(super) async fn propose(&self, group: GroupId, entry: &str) -> usize {
-        let deadline = Instant::now() + SOON;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let leader = self.leader(group).await;
             let entry = Bytes::copy_from_slice(entry.as_bytes());
@@ -157,8 +157,8 @@ impl Cluster {
     }
 
     /// Entries that a node's machine has.
-    pub(super) fn tape(&self, id: u64, group: GroupId) -> Vec<Bytes> {
-        self.runner(id).with_machine(group, |tape: &Tape| tape.0.clone()).unwrap_or_default()
+    pub(super) fn recorded(&self, id: u64, group: GroupId) -> Vec<Bytes> {
+        self.runner(id).with_machine(group, |recorded: &Recorder| recorded.0.clone()).unwrap_or_default()
     }
 
     /// Waits until these nodes have applied the same, and checks that it makes the same state.
@@ -174,7 +174,7 @@ impl Cluster {
 }
 
 pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "never: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -198,7 +198,7 @@ async fn open(
     let on_fatal: OnFatal = Arc::new(move |group, reason| told.lock().push(format!("{group}: {reason}")));
     let mut config = RunnerConfig::new(NodeId(id), dir.join("groups"), 7, on_fatal);
     configure(&mut config);
-    let machines: Machines = Arc::new(|_| Box::new(Tape::default()));
+    let machines: Machines = Arc::new(|_| Box::new(Recorder::default()));
     let runner = Runner::open(config, log.clone(), transport.clone(), machines).await.unwrap();
     Node { transport, runner, log }
 }

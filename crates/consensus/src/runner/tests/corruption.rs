@@ -1,12 +1,12 @@
 //! Replicas whose state differs at the same entry.
 
 use super::super::*;
-use super::cluster::{Cluster, SOON, until};
+use super::cluster::{Cluster, TIMEOUT, until};
 
 const GROUP: GroupId = GroupId(1);
 
 async fn compare(cluster: &Cluster) -> Comparison {
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let comparison = cluster.runner(cluster.leader(GROUP).await).compare_replicas(GROUP).await;
         if comparison != Comparison::Skipped || Instant::now() > deadline {
@@ -27,10 +27,11 @@ async fn a_corrupt_follower_or_leader_is_rebuilt() {
         cluster.agree(GROUP, &[1, 2, 3]).await;
         assert_eq!(compare(&cluster).await, Comparison::Equal);
         let leader = cluster.leader(GROUP).await;
-        let (odd, tape) = (if is_leader { leader } else { leader % 3 + 1 }, cluster.tape(leader, GROUP));
-        corrupt(&cluster, odd);
-        assert_eq!(compare(&cluster).await, Comparison::Outvoted([NodeId(odd)].into()));
-        until("it is rebuilt", || cluster.tape(odd, GROUP) == tape).await;
+        let (divergent, recorded) =
+            (if is_leader { leader } else { leader % 3 + 1 }, cluster.recorded(leader, GROUP));
+        corrupt(&cluster, divergent);
+        assert_eq!(compare(&cluster).await, Comparison::Outvoted([NodeId(divergent)].into()));
+        until("it is rebuilt", || cluster.recorded(divergent, GROUP) == recorded).await;
     }
     assert_eq!(*cluster.fatal.lock(), [""; 0]);
 }

@@ -91,7 +91,7 @@ async fn a_leader_that_is_cut_off_stops_serving_before_another_starts() {
         let old = cluster.leader(group).await;
         cluster.nodes[&old].transport.isolate(true);
         until("another serves", || {
-            // Asked in this order: the old one first, so that both at once can't be missed.
+            // Check the old leader first, so that an overlap cannot be missed.
             let still = cluster.runner(old).is_leader(group);
             let other = cluster.nodes.iter().any(|(id, node)| *id != old && node.runner.is_leader(group));
             assert!(!(still && other), "two serve at once");
@@ -119,7 +119,7 @@ async fn a_leader_hands_over_when_asked() {
     until("the other serves", || cluster.runner(new).is_leader(group)).await;
     cluster.propose(group, "after").await;
     cluster.agree(group, &[1, 2, 3]).await;
-    assert_eq!(cluster.tape(new, group), ["before", "after"]);
+    assert_eq!(cluster.recorded(new, group), ["before", "after"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -138,12 +138,12 @@ async fn a_handover_to_a_node_that_is_gone_ends_and_the_leader_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_falls_silent_on_a_standing_connection_is_replaced() {
+async fn a_silent_leader_with_open_connections_is_replaced() {
     let cluster = Cluster::of_three(1, |_| {}).await;
     let group = GroupId(0);
     let old = cluster.leader(group).await;
     let silent = Instant::now();
-    // As if it were stopped: no heartbeats, no service, connections stand.
+    // Simulate a paused process: connections stay open, without heartbeats or service.
     assert!(cluster.runner(old).0.group(group).unwrap().begin_handover(NodeId(99)));
     until("another serves", || {
         cluster.nodes.iter().any(|(id, node)| *id != old && node.runner.is_leader(group))

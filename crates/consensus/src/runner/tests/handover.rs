@@ -40,11 +40,11 @@ async fn a_successor_serves_without_waiting_for_the_lease() {
             let new = old % voters + 1;
             cluster.propose(GROUP, "entry").await;
             cluster.agree(GROUP, &ids).await;
-            cluster.runner(old).resign(GROUP, NodeId(new), SOON).await.unwrap();
+            cluster.runner(old).resign(GROUP, NodeId(new), TIMEOUT).await.unwrap();
             assert!(!cluster.runner(old).is_leader(GROUP));
             assert_eq!(cluster.leader(GROUP).await, new);
         }
-        assert_eq!(cluster.tape(1, GROUP).len(), ids.len());
+        assert_eq!(cluster.recorded(1, GROUP).len(), ids.len());
     }
 }
 
@@ -57,7 +57,8 @@ async fn proposals_around_a_resignation_are_answered_or_refused_but_never_unknow
             tokio::spawn(async move {
                 let mut committed = 0;
                 loop {
-                    match runner.propose(GROUP, Bytes::from_static(b"entry"), Instant::now() + SOON).await {
+                    match runner.propose(GROUP, Bytes::from_static(b"entry"), Instant::now() + TIMEOUT).await
+                    {
                         Ok(_) => committed += 1,
                         Err(ProposeError::NotLeader { .. }) => return committed,
                         Err(error) => panic!("{error}"),
@@ -66,21 +67,21 @@ async fn proposals_around_a_resignation_are_answered_or_refused_but_never_unknow
             })
         })
         .collect();
-    until("entries flow", || cluster.tape(1, GROUP).len() > 20).await;
-    cluster.runner(1).resign(GROUP, NodeId(2), SOON).await.unwrap();
+    until("entries flow", || cluster.recorded(1, GROUP).len() > 20).await;
+    cluster.runner(1).resign(GROUP, NodeId(2), TIMEOUT).await.unwrap();
     let mut committed = 0;
     for proposer in proposers {
         committed += proposer.await.unwrap();
     }
     assert_eq!(cluster.leader(GROUP).await, 2);
-    assert_eq!(cluster.tape(2, GROUP).len(), committed);
+    assert_eq!(cluster.recorded(2, GROUP).len(), committed);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_resignation_does_not_end_the_lease_of_a_later_leader() {
     let cluster = with_long_lease(3).await;
     let term = cluster.runner(1).term_led(GROUP).unwrap();
-    cluster.runner(1).resign(GROUP, NodeId(2), SOON).await.unwrap();
+    cluster.runner(1).resign(GROUP, NodeId(2), TIMEOUT).await.unwrap();
     cluster.propose(GROUP, "entry").await;
     cluster.agree(GROUP, &[1, 2, 3]).await;
     let third = cluster.runner(3).0.group(GROUP).unwrap();
@@ -106,7 +107,7 @@ async fn a_successor_that_is_still_syncing_a_later_leaders_append_does_not_stand
     cluster.agree(GROUP, &[1, 2, 3]).await;
     let term = cluster.runner(1).term_led(GROUP).unwrap();
     let successor = cluster.runner(2).0.group(GROUP).unwrap();
-    assert_eq!(std::mem::replace(&mut *successor.heard_term.lock().await, term + 1), term);
+    assert_eq!(std::mem::replace(&mut *successor.append_term.lock().await, term + 1), term);
     assert!(!handover::on_resignation(&successor, NodeId(1), term, NodeId(2)).await);
 }
 

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::super::*;
-use super::cluster::{Cluster, SOON, until};
+use super::cluster::{Cluster, TIMEOUT, until};
 
 const GROUP: GroupId = GroupId(0);
 /// Longer than the grace period and an election.
@@ -33,7 +33,7 @@ async fn commit_and_lose(cluster: &mut Cluster, victim: u64, loss: Loss) -> Vec<
         cluster.propose(GROUP, &entry.to_string()).await;
     }
     cluster.agree(GROUP, &running).await;
-    let committed = cluster.tape(victim, GROUP);
+    let committed = cluster.recorded(victim, GROUP);
     cluster.kill(victim).await;
     let segment = dir.join("log/0000000000000001.seg");
     let mut bytes = fs::read(&segment).unwrap();
@@ -57,7 +57,7 @@ async fn three() -> (Cluster, [u64; 3]) {
 async fn assert_all_have(cluster: &Cluster, committed: &[Bytes]) {
     assert!(cluster.propose(GROUP, "after").await > committed.len());
     cluster.agree(GROUP, &[1, 2, 3]).await;
-    assert!(cluster.tape(1, GROUP).starts_with(committed));
+    assert!(cluster.recorded(1, GROUP).starts_with(committed));
     until("all are rebuilt", || cluster.nodes.values().all(|node| node.runner.rebuilding() == 0)).await;
     assert_eq!(*cluster.fatal.lock(), [""; 0]);
 }
@@ -137,7 +137,7 @@ async fn two_intact_nodes_start_without_the_third_in_a_new_term() {
 async fn removed_first_voters_do_not_create_their_group_a_second_time() {
     let (mut cluster, nodes) = three().await;
     cluster.agree(GROUP, &nodes).await;
-    cluster.runner(nodes[0]).change_voters(GROUP, &[NodeId(nodes[0])].into(), SOON).await.unwrap();
+    cluster.runner(nodes[0]).change_voters(GROUP, &[NodeId(nodes[0])].into(), TIMEOUT).await.unwrap();
     cluster.kill(nodes[0]).await;
     for node in cluster.nodes.values() {
         node.runner.remove_group(GROUP).await.unwrap();

@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::super::*;
-use super::cluster::{Cluster, SOON, until};
+use super::cluster::{Cluster, TIMEOUT, until};
 
 const NANOS_PER_BYTE: u64 = 1_600;
 
@@ -56,7 +56,7 @@ async fn a_returning_node_is_sent_what_it_missed_once() {
     let before = sent_bytes(&cluster);
     cluster.start(3).await;
     throttle(&cluster, 3).await;
-    until("it has caught up", || groups.iter().all(|group| cluster.tape(3, *group).len() >= 100)).await;
+    until("it has caught up", || groups.iter().all(|group| cluster.recorded(3, *group).len() >= 100)).await;
     let sent = sent_bytes(&cluster) - before;
     assert!(sent < 2 * 1_600_000, "{sent} bytes");
 }
@@ -70,7 +70,7 @@ async fn an_entry_that_takes_several_leases_to_send_commits_once_in_the_same_ter
     cluster.propose(GroupId::CONTROL, "small").await;
     let leader = cluster.runner(cluster.leader(GroupId::CONTROL).await);
     let (before, term) = (sent_bytes(&cluster), leader.term_led(GroupId::CONTROL));
-    leader.propose(GroupId::CONTROL, vec![7; 1_500_000].into(), Instant::now() + SOON).await.unwrap();
+    leader.propose(GroupId::CONTROL, vec![7; 1_500_000].into(), Instant::now() + TIMEOUT).await.unwrap();
     assert_eq!(leader.term_led(GroupId::CONTROL), term);
     let sent = sent_bytes(&cluster) - before;
     assert!(sent < 3_300_000, "{sent} bytes");

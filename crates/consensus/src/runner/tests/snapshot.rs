@@ -2,7 +2,7 @@
 
 use super::super::compaction::LOG_BYTES_MIN;
 use super::super::*;
-use super::cluster::{Cluster, SOON, Tape, until};
+use super::cluster::{Cluster, Recorder, TIMEOUT, until};
 
 const GROUP: GroupId = GroupId(0);
 
@@ -32,14 +32,14 @@ async fn join(cluster: &mut Cluster, id: u64) {
     cluster.start(id).await;
     cluster.runner(id).join_group(GROUP).await.unwrap();
     let leader = cluster.runner(cluster.leader(GROUP).await);
-    leader.add_learner(GROUP, NodeId(id), SOON).await.unwrap();
+    leader.add_learner(GROUP, NodeId(id), TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fresh_replica_of_an_idle_group_with_a_purged_log_catches_up() {
     let mut cluster = with_purged_log(50, 10).await;
     join(&mut cluster, 4).await;
-    until("it has all", || cluster.tape(4, GROUP).len() >= 50).await;
+    until("it has all", || cluster.recorded(4, GROUP).len() >= 50).await;
     cluster.agree(GROUP, &[1, 2, 3, 4]).await;
 }
 
@@ -64,7 +64,7 @@ async fn a_fresh_replica_catches_up_though_every_entry_is_purged() {
         until("all is purged", || metrics.borrow().purged.is_some_and(|at| at.index >= last)).await;
     }
     join(&mut cluster, 4).await;
-    until("it has all", || cluster.tape(4, GROUP).len() >= 30).await;
+    until("it has all", || cluster.recorded(4, GROUP).len() >= 30).await;
     cluster.agree(GROUP, &[1, 2, 3, 4]).await;
 }
 
@@ -72,14 +72,14 @@ async fn a_fresh_replica_catches_up_though_every_entry_is_purged() {
 async fn a_snapshot_of_many_pieces_arrives_whole() {
     let mut cluster = with_purged_log(45, 40_000).await;
     join(&mut cluster, 4).await;
-    until("it has all", || cluster.tape(4, GROUP).len() >= 45).await;
+    until("it has all", || cluster.recorded(4, GROUP).len() >= 45).await;
     cluster.agree(GROUP, &[1, 2, 3, 4]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_come_back_from_their_snapshots() {
     let mut cluster = with_purged_log(50, 10).await;
-    let before = cluster.tape(cluster.leader(GROUP).await, GROUP);
+    let before = cluster.recorded(cluster.leader(GROUP).await, GROUP);
     for id in 1..=3 {
         cluster.kill(id).await;
     }
@@ -87,7 +87,7 @@ async fn all_nodes_come_back_from_their_snapshots() {
         cluster.start(id).await;
     }
     let leader = cluster.leader(GROUP).await;
-    assert_eq!(cluster.tape(leader, GROUP), before);
+    assert_eq!(cluster.recorded(leader, GROUP), before);
     cluster.agree(GROUP, &[1, 2, 3]).await;
 }
 
@@ -101,7 +101,7 @@ async fn a_replica_that_missed_more_than_the_log_keeps_is_brought_back_by_a_snap
     }
     cluster.start(out).await;
     cluster.agree(GROUP, &[1, 2, 3]).await;
-    assert!(cluster.tape(out, GROUP).len() >= 110);
+    assert!(cluster.recorded(out, GROUP).len() >= 110);
     assert!(cluster.fatal.lock().is_empty());
 }
 
@@ -114,7 +114,7 @@ async fn a_proposal_of_a_deposed_leader_is_never_answered_by_anothers_entry() {
     cluster.nodes[&old].transport.isolate(true);
     let deadline = Instant::now() + std::time::Duration::from_secs(4);
     let orphan = tokio::spawn(async move { runner.propose(GROUP, "orphan".into(), deadline).await });
-    // The others move on past its place in the log, and purge what is there.
+    // The others commit past its index and purge that entry.
     until("another serves", || {
         cluster.nodes.iter().any(|(id, node)| *id != old && node.runner.is_leader(GROUP))
     })
@@ -126,7 +126,7 @@ async fn a_proposal_of_a_deposed_leader_is_never_answered_by_anothers_entry() {
     cluster.agree(GROUP, &[1, 2, 3]).await;
     let outcome = orphan.await.unwrap();
     assert!(matches!(outcome, Err(ProposeError::Unknown { .. })), "{outcome:?}");
-    assert!(!cluster.tape(old, GROUP).contains(&"orphan".into()));
+    assert!(!cluster.recorded(old, GROUP).contains(&"orphan".into()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -142,23 +142,23 @@ async fn a_replica_that_lost_its_snapshot_but_not_its_log_does_not_start_with_ha
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_was_stored_with_a_state_goes_on_from_it_alone_and_with_others_after_restarts() {
+async fn an_initial_state_survives_restarts_and_reaches_new_replicas() {
     let mut cluster = Cluster::empty(|_| {});
-    let before = Tape(vec!["before".into(), "it".into()]);
+    let before = Recorder(vec!["before".into(), "it".into()]);
     let groups = cluster.groups_of(1);
-    store_founded(&groups, GROUP, &BTreeSet::from([NodeId(1)]), &before.snapshot()).unwrap();
-    assert!(store_founded(&groups, GROUP, &BTreeSet::new(), b"").is_err(), "there is one already");
+    store_initial_replica(&groups, GROUP, &BTreeSet::from([NodeId(1)]), &before.snapshot()).unwrap();
+    assert!(store_initial_replica(&groups, GROUP, &BTreeSet::new(), b"").is_err(), "there is one already");
     cluster.start(1).await;
     assert_eq!(cluster.propose(GROUP, "first").await, 3);
     cluster.kill(1).await;
     cluster.start(1).await;
     assert_eq!(cluster.propose(GROUP, "second").await, 4);
     join(&mut cluster, 2).await;
-    until("it has all", || cluster.tape(2, GROUP).len() == 4).await;
-    cluster.runner(1).change_voters(GROUP, &BTreeSet::from([1, 2].map(NodeId)), SOON).await.unwrap();
+    until("it has all", || cluster.recorded(2, GROUP).len() == 4).await;
+    cluster.runner(1).change_voters(GROUP, &BTreeSet::from([1, 2].map(NodeId)), TIMEOUT).await.unwrap();
     cluster.propose(GROUP, "third").await;
     cluster.agree(GROUP, &[1, 2]).await;
-    assert_eq!(cluster.tape(2, GROUP)[..2], before.0);
+    assert_eq!(cluster.recorded(2, GROUP)[..2], before.0);
     assert!(cluster.fatal.lock().is_empty());
 }
 

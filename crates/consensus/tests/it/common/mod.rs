@@ -1,4 +1,4 @@
-//! What the log's tests share: entries whose bytes follow from their place, so that a wrong one is noticed anywhere.
+//! Test helpers. An entry's bytes derive from its id, so a wrong entry is always detectable.
 
 #![allow(dead_code, reason = "each test binary uses a part")]
 
@@ -10,10 +10,10 @@ use bytes::Bytes;
 use leasehold_consensus::log::{Change, Engine, Entry, EntryId, GroupId, OnFatal, Request, WriteError};
 use parking_lot::Mutex;
 
-/// SplitMix64: the tests' only chance, from a seed that a failure prints.
-pub(crate) struct Chance(pub(crate) u64);
+/// SplitMix64, the tests' only source of randomness. A failure prints the seed.
+pub(crate) struct Rng(pub(crate) u64);
 
-impl Chance {
+impl Rng {
     pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -27,12 +27,12 @@ impl Chance {
     }
 }
 
-/// The entry of this place. Its length and bytes follow from group, term and index.
+/// An entry whose length and bytes derive from its group, term and index.
 pub(crate) fn entry(group: GroupId, term: u64, index: u64) -> Entry {
-    let mut chance = Chance(u64::from(group.0) << 48 ^ term << 32 ^ index);
-    let length = usize::try_from(chance.below(120)).expect("it fits");
+    let mut rng = Rng(u64::from(group.0) << 48 ^ term << 32 ^ index);
+    let length = usize::try_from(rng.below(120)).expect("it fits");
     let data: Vec<u8> =
-        std::iter::repeat_with(|| chance.next().to_le_bytes()).take(length.div_ceil(8)).flatten().collect();
+        std::iter::repeat_with(|| rng.next().to_le_bytes()).take(length.div_ceil(8)).flatten().collect();
     Entry { id: EntryId { term, node: 1 + term % 3, index }, data: Bytes::from(data).slice(..length) }
 }
 
@@ -41,27 +41,27 @@ pub(crate) fn no_fatal() -> OnFatal {
     Arc::new(|error| panic!("fatal: {error}"))
 }
 
-/// Makes changes in one go and returns what each was told.
+/// Processes the changes as one batch and returns their results.
 pub(crate) fn process(
     engine: &mut Engine,
     changes: impl IntoIterator<Item = (GroupId, Change)>,
 ) -> Vec<Result<(), WriteError>> {
-    let told = Arc::new(Mutex::new(Vec::new()));
+    let results = Arc::new(Mutex::new(Vec::new()));
     let mut requests = Vec::new();
     for (at, (group, change)) in changes.into_iter().enumerate() {
-        let told = Arc::clone(&told);
+        let results = Arc::clone(&results);
         requests.push(Request {
             group,
             change,
-            done: Box::new(move |result| told.lock().push((at, result))),
+            done: Box::new(move |result| results.lock().push((at, result))),
         });
     }
     let asked = requests.len();
     engine.process(requests);
-    let mut told = told.lock().clone();
-    told.sort_by_key(|(at, _)| *at);
-    assert_eq!(told.len(), asked, "everyone who waits is told once");
-    told.into_iter().map(|(_, result)| result).collect()
+    let mut results = results.lock().clone();
+    results.sort_by_key(|(at, _)| *at);
+    assert_eq!(results.len(), asked, "everyone who waits is told once");
+    results.into_iter().map(|(_, result)| result).collect()
 }
 
 /// Runs a test of one seed; a failure says how to run that one again.
@@ -81,7 +81,7 @@ pub(crate) fn with_seeds(test: &str, module: &str, seeds: std::ops::Range<u64>, 
     }
 }
 
-/// The path of a program, or `None` after having said that the test is skipped.
+/// The path of a program, or `None` after reporting that the test is skipped.
 pub(crate) fn require(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).map(|folder| folder.join(program)).find(|path| path.is_file());
@@ -91,13 +91,13 @@ pub(crate) fn require(program: &str) -> Option<PathBuf> {
     found
 }
 
-/// Says that a test is skipped; fails when `LEASEHOLD_REQUIRE` lists what is missing.
+/// Reports that a test is skipped; fails when `LEASEHOLD_REQUIRE` lists what is missing.
 pub(crate) fn missing(what: &str) {
     let required = std::env::var("LEASEHOLD_REQUIRE").unwrap_or_default();
     assert!(
         !required.split(',').any(|name| name.trim() == what),
         "LEASEHOLD_REQUIRE={required}, but no {what}"
     );
-    // Past the harness, which hides what a passing test prints.
+    // Bypass the harness, which captures the output of passing tests.
     let _ = writeln!(std::io::stderr(), "skipped: needs {what}");
 }

@@ -12,9 +12,8 @@ use super::*;
 use crate::log::openraft_store::GroupStore;
 use crate::log::{GroupId, Log, LogConfig};
 
-/// The suite appends at places where no running Raft does: behind a gap, first at 1 or 2, over entries that are there,
-/// and what was purged. Raft purges up to a snapshot or truncates before, or doesn't append, so that is done here; the
-/// log itself refuses all of them.
+/// The suite appends where real Raft never does: after a gap, starting at 1 or 2, and over existing or purged entries.
+/// The log refuses these, so this wrapper first purges, truncates or skips as Raft would.
 struct Bridged(GroupStore);
 
 impl RaftLogReader<RaftTypes> for Bridged {

@@ -1,8 +1,7 @@
-//! The first words on a connection: who calls whom, confirmed by both.
+//! The handshake that identifies both ends of a peer connection.
 //!
-//! Invariant: after a hello both ends know that they are of one cluster and speak one protocol level, and the caller
-//! knows that it reached the node it meant, whatever the address said. A stranger (a node without an id yet) is let
-//! in as such and may ask only what is open to strangers.
+//! Invariant: afterwards, two members have the same cluster id and protocol level, and the caller has reached the
+//! intended node. A non-member, which has no node id yet, may make only the calls that are open to anyone.
 
 use bytes::{Buf, BufMut};
 use leasehold_model::NodeId;
@@ -11,16 +10,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::stream::{ReadHalf, SecureStream, WriteHalf};
 use super::{ClusterId, Identity, PROTOCOL_LEVEL};
 
-/// Opens every hello, so that a port that speaks something else is told from a peer.
+/// Starts both messages, to detect other protocols.
 const MAGIC: u32 = u32::from_le_bytes(*b"LHPR");
 const HELLO_BYTES: usize = 4 + 4 + 16 + 8 + 8;
 const ANSWER_BYTES: usize = 4 + 4 + 1 + 16 + 8;
-/// Stands for "not known yet" where a node id or cluster id is expected; no node and no cluster has it.
-const NOBODY: u64 = 0;
+/// The node id of a non-member.
+const NO_NODE: u64 = 0;
 
-/// Why two nodes don't talk.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum HelloError {
+pub(super) enum HandshakeError {
     #[error("it is a node of another cluster")]
     OtherCluster,
     #[error("another node answers at this address")]
@@ -51,51 +49,58 @@ impl Verdict {
         all.into_iter().find(|verdict| *verdict as u8 == code)
     }
 
-    fn check(self) -> Result<(), HelloError> {
+    fn check(self) -> Result<(), HandshakeError> {
         match self {
             Self::Welcome => Ok(()),
-            Self::OtherCluster => Err(HelloError::OtherCluster),
-            Self::OtherNode => Err(HelloError::OtherNode),
-            Self::OtherLevel => Err(HelloError::OtherLevel),
-            Self::Unformed => Err(HelloError::Unformed),
+            Self::OtherCluster => Err(HandshakeError::OtherCluster),
+            Self::OtherNode => Err(HandshakeError::OtherNode),
+            Self::OtherLevel => Err(HandshakeError::OtherLevel),
+            Self::Unformed => Err(HandshakeError::Unformed),
         }
     }
 }
 
-/// The caller's side, as a member that means one node. Fails unless that node answers.
-pub(super) async fn greet(me: Identity, to: NodeId, stream: &mut SecureStream) -> Result<(), HelloError> {
-    say(Some(me), to.0, &mut stream.writer).await?;
-    let answer = hear_answer(&mut stream.reader).await?;
+/// The client side for a member. Fails unless node `to` responds.
+pub(super) async fn connect(
+    me: Identity,
+    to: NodeId,
+    stream: &mut SecureStream,
+) -> Result<(), HandshakeError> {
+    send_hello(Some(me), to.0, &mut stream.writer).await?;
+    let answer = read_reply(&mut stream.reader).await?;
     if stream.proven.is_some_and(|proven| proven != to) {
-        return Err(HelloError::OtherNode);
+        return Err(HandshakeError::OtherNode);
     }
     if answer != Some(Identity { cluster: me.cluster, node: to }) {
-        return Err(HelloError::OtherNode);
+        return Err(HandshakeError::OtherNode);
     }
     Ok(())
 }
 
-/// The caller's side, as a stranger that takes whoever answers: their identity, if they have one.
-pub(super) async fn greet_anyone(stream: &mut SecureStream) -> Result<Option<Identity>, HelloError> {
-    say(None, NOBODY, &mut stream.writer).await?;
-    hear_answer(&mut stream.reader).await
+/// The client side for a non-member. Returns the server's identity, if it has one.
+pub(super) async fn connect_anonymously(
+    stream: &mut SecureStream,
+) -> Result<Option<Identity>, HandshakeError> {
+    send_hello(None, NO_NODE, &mut stream.writer).await?;
+    read_reply(&mut stream.reader).await
 }
 
-/// The answering side: the member that calls, or none for a stranger.
-pub(super) async fn answer(
+/// The server side. Returns the caller's id, or `None` for a non-member.
+pub(super) async fn accept(
     me: Option<Identity>,
     stream: &mut SecureStream,
-) -> Result<Option<NodeId>, HelloError> {
+) -> Result<Option<NodeId>, HandshakeError> {
     let mut hello = [0; HELLO_BYTES];
     stream.reader.read_exact(&mut hello).await?;
     let mut hello = &hello[..];
     if hello.get_u32_le() != MAGIC {
-        return Err(HelloError::NoPeer);
+        return Err(HandshakeError::NoPeer);
     }
     let (level, cluster) = (hello.get_u32_le(), ClusterId(hello.get_u128_le()));
     let (from, to) = (hello.get_u64_le(), hello.get_u64_le());
-    let lies = from != NOBODY && stream.proven.is_some_and(|proven| proven.0 != from);
-    let verdict = if lies { Verdict::OtherNode } else { judge(me, level, cluster, from, to) };
+    let is_impersonating = from != NO_NODE && stream.proven.is_some_and(|proven| proven.0 != from);
+    let verdict =
+        if is_impersonating { Verdict::OtherNode } else { check_hello(me, level, cluster, from, to) };
     let mut out = Vec::with_capacity(ANSWER_BYTES);
     out.put_u32_le(MAGIC);
     out.put_u32_le(PROTOCOL_LEVEL);
@@ -104,14 +109,14 @@ pub(super) async fn answer(
     stream.writer.write_all(&out).await?;
     stream.writer.flush().await?;
     verdict.check()?;
-    Ok((from != NOBODY).then_some(NodeId(from)))
+    Ok((from != NO_NODE).then_some(NodeId(from)))
 }
 
-fn judge(me: Option<Identity>, level: u32, cluster: ClusterId, from: u64, to: u64) -> Verdict {
+fn check_hello(me: Option<Identity>, level: u32, cluster: ClusterId, from: u64, to: u64) -> Verdict {
     if level != PROTOCOL_LEVEL {
         return Verdict::OtherLevel;
     }
-    if from == NOBODY {
+    if from == NO_NODE {
         return Verdict::Welcome;
     }
     match me {
@@ -122,7 +127,7 @@ fn judge(me: Option<Identity>, level: u32, cluster: ClusterId, from: u64, to: u6
     }
 }
 
-async fn say(me: Option<Identity>, to: u64, writer: &mut WriteHalf) -> Result<(), HelloError> {
+async fn send_hello(me: Option<Identity>, to: u64, writer: &mut WriteHalf) -> Result<(), HandshakeError> {
     let mut out = Vec::with_capacity(HELLO_BYTES);
     out.put_u32_le(MAGIC);
     out.put_u32_le(PROTOCOL_LEVEL);
@@ -132,22 +137,22 @@ async fn say(me: Option<Identity>, to: u64, writer: &mut WriteHalf) -> Result<()
     Ok(writer.flush().await?)
 }
 
-async fn hear_answer(reader: &mut ReadHalf) -> Result<Option<Identity>, HelloError> {
+async fn read_reply(reader: &mut ReadHalf) -> Result<Option<Identity>, HandshakeError> {
     let mut answer = [0; ANSWER_BYTES];
     reader.read_exact(&mut answer).await?;
     let mut answer = &answer[..];
     if answer.get_u32_le() != MAGIC {
-        return Err(HelloError::NoPeer);
+        return Err(HandshakeError::NoPeer);
     }
     if answer.get_u32_le() != PROTOCOL_LEVEL {
-        return Err(HelloError::OtherLevel);
+        return Err(HandshakeError::OtherLevel);
     }
-    Verdict::from_code(answer.get_u8()).ok_or(HelloError::NoPeer)?.check()?;
+    Verdict::from_code(answer.get_u8()).ok_or(HandshakeError::NoPeer)?.check()?;
     let (cluster, node) = (ClusterId(answer.get_u128_le()), NodeId(answer.get_u64_le()));
-    Ok((node.0 != NOBODY).then_some(Identity { cluster, node }))
+    Ok((node.0 != NO_NODE).then_some(Identity { cluster, node }))
 }
 
 fn put_identity(me: Option<Identity>, out: &mut Vec<u8>) {
     out.put_u128_le(me.map_or(0, |me| me.cluster.0));
-    out.put_u64_le(me.map_or(NOBODY, |me| me.node.0));
+    out.put_u64_le(me.map_or(NO_NODE, |me| me.node.0));
 }

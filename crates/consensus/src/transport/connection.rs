@@ -1,7 +1,7 @@
-//! The two loops of a connection: frames in, frames out.
+//! The read and write loops of a peer connection.
 //!
-//! Invariant: frames that wait together leave in one write; a peer that doesn't read or says nothing for too long
-//! loses its connection. Neither loop knows what frames mean.
+//! Invariant: queued frames are coalesced into one write. A peer that stops reading or stays silent is disconnected.
+//! Neither loop interprets frames.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::CallError;
-use super::delay::Way;
+use super::delay::PeerDelay;
 use super::frame::{Frame, FrameError};
 use super::round_trip::Pings;
 use super::stream::{ReadHalf, WriteHalf};
@@ -22,16 +22,16 @@ use super::stream::{ReadHalf, WriteHalf};
 /// About how many bytes one write carries: more frames wait for the next.
 const WRITE_BYTES: usize = 256 << 10;
 /// How many frames are taken from the queue at once.
-const TAKEN_MAX: usize = 512;
+const BATCH_FRAMES_MAX: usize = 512;
 /// A write that doesn't end in this time ends the connection: the peer is stopped or gone.
-const WRITE_STALL_MAX: Duration = Duration::from_secs(5);
-/// A calling side without anything to say shows that it is there this often.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The client's keepalive interval.
 const PING_EVERY: Duration = Duration::from_secs(1);
-/// A connection on which nothing arrives for this long is broken, even if nobody said so: several pings were missed.
-const SILENCE_MAX: Duration = Duration::from_secs(4);
-/// Memory is taken for what arrives in steps of this.
+/// The connection is closed after this long without input, which is several missed pings.
+const READ_TIMEOUT: Duration = Duration::from_secs(4);
+/// The read buffer grows by this much.
 const READ_BYTES: usize = 64 << 10;
-/// The rest of a step is used while it is this long. Frames in use share the buffer, so making room allocates a new one.
+/// The buffer grows only when less than this is free. Decoded frames share it, so growing allocates a new one.
 const READ_BYTES_MIN: usize = 8 << 10;
 
 /// Frames that may wait to be written. At the bound calls fail as overloaded, and answers wait.
@@ -43,42 +43,42 @@ const QUEUE_KIB_MAX: u32 = 64 << 10;
 #[derive(Clone)]
 pub(super) struct Queue {
     sender: mpsc::Sender<Queued>,
-    room: Arc<Semaphore>,
-    way: Way,
+    capacity: Arc<Semaphore>,
+    delay: PeerDelay,
 }
 
-/// A frame and the room it takes until it is written.
+/// A frame, which holds queue capacity until it is written.
 pub(super) struct Queued {
     frame: Frame,
     /// When it may be written; none: at once.
     due: Option<Instant>,
-    _room: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Queue {
-    pub(super) fn new(way: Way) -> (Self, mpsc::Receiver<Queued>) {
+    pub(super) fn new(delay: PeerDelay) -> (Self, mpsc::Receiver<Queued>) {
         let (sender, receiver) = mpsc::channel(QUEUE_FRAMES_MAX);
-        (Self { sender, room: Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize)), way }, receiver)
+        (Self { sender, capacity: Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize)), delay }, receiver)
     }
 
     /// Queues a frame if there is room now.
     pub(super) fn try_send(&self, frame: Frame) -> Result<(), CallError> {
-        let room = Arc::clone(&self.room).try_acquire_many_owned(kib(&frame));
-        let room = Some(room.map_err(|_| CallError::Overloaded)?);
-        self.sender.try_send(Queued { frame, due: self.way.due(), _room: room }).map_err(
-            |error| match error {
+        let permit = Arc::clone(&self.capacity).try_acquire_many_owned(kib(&frame));
+        let permit = Some(permit.map_err(|_| CallError::Overloaded)?);
+        self.sender.try_send(Queued { frame, due: self.delay.due(), _permit: permit }).map_err(|error| {
+            match error {
                 mpsc::error::TrySendError::Full(_) => CallError::Overloaded,
                 mpsc::error::TrySendError::Closed(_) => CallError::Unreachable,
-            },
-        )
+            }
+        })
     }
 
     /// Queues a frame when there is room.
-    pub(super) async fn send(&self, frame: Frame) -> Result<(), PumpError> {
-        let room = Arc::clone(&self.room).acquire_many_owned(kib(&frame)).await;
-        let room = Some(room.map_err(|_| PumpError::Closed)?);
-        let queued = Queued { frame, due: self.way.due(), _room: room };
-        self.sender.send(queued).await.map_err(|_| PumpError::Closed)
+    pub(super) async fn send(&self, frame: Frame) -> Result<(), ConnectionError> {
+        let permit = Arc::clone(&self.capacity).acquire_many_owned(kib(&frame)).await;
+        let permit = Some(permit.map_err(|_| ConnectionError::Closed)?);
+        let queued = Queued { frame, due: self.delay.due(), _permit: permit };
+        self.sender.send(queued).await.map_err(|_| ConnectionError::Closed)
     }
 }
 
@@ -105,10 +105,10 @@ impl Written {
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum PumpError {
+pub(super) enum ConnectionError {
     #[error("closed by the peer")]
     Closed,
-    #[error("nothing arrived for {} s", SILENCE_MAX.as_secs())]
+    #[error("nothing arrived for {} s", READ_TIMEOUT.as_secs())]
     Silent,
     #[error("the peer stopped reading")]
     Stalled,
@@ -130,7 +130,7 @@ impl FrameReader {
     }
 
     /// The next frame. Not to be called again after an error.
-    pub(super) async fn next(&mut self) -> Result<Frame, PumpError> {
+    pub(super) async fn next(&mut self) -> Result<Frame, ConnectionError> {
         loop {
             if let Some(frame) = Frame::decode(&mut self.buffer)? {
                 return Ok(frame);
@@ -138,48 +138,48 @@ impl FrameReader {
             if self.buffer.capacity() - self.buffer.len() < READ_BYTES_MIN {
                 self.buffer.reserve(READ_BYTES);
             }
-            let read = timeout(SILENCE_MAX, self.half.read_buf(&mut self.buffer)).await;
-            if read.map_err(|_| PumpError::Silent)?? == 0 {
-                return Err(PumpError::Closed);
+            let read = timeout(READ_TIMEOUT, self.half.read_buf(&mut self.buffer)).await;
+            if read.map_err(|_| ConnectionError::Silent)?? == 0 {
+                return Err(ConnectionError::Closed);
             }
         }
     }
 }
 
-/// What a calling side shows that it is there with, and over which way that goes.
-pub(super) struct Showing<'a> {
+/// The client side's ping state.
+pub(super) struct Keepalive<'a> {
     pub(super) pings: &'a Pings,
-    pub(super) way: Way,
+    pub(super) delay: PeerDelay,
 }
 
-/// Writes what is queued until the queue is closed. The calling side pings at the beginning and every now and then.
+/// Writes what is queued until the queue is closed. The calling side pings immediately and then periodically.
 pub(super) async fn write_frames(
     mut queue: mpsc::Receiver<Queued>,
     mut half: WriteHalf,
-    showing: Option<Showing<'_>>,
+    keepalive: Option<Keepalive<'_>>,
     written: &Written,
-) -> Result<(), PumpError> {
-    let mut taken = Vec::new();
+) -> Result<(), ConnectionError> {
+    let mut batch = Vec::new();
     let mut buffer = BytesMut::new();
     let mut next_ping = Instant::now();
     loop {
-        let queued = queue.recv_many(&mut taken, TAKEN_MAX);
-        let count = match &showing {
+        let queued = queue.recv_many(&mut batch, BATCH_FRAMES_MAX);
+        let count = match &keepalive {
             None => Some(queued.await),
             Some(_) => timeout_at(next_ping, queued).await.ok(),
         };
-        match (count, &showing) {
+        match (count, &keepalive) {
             (Some(0), _) => return Ok(()),
-            (Some(_), _) | (None, None) => take_company(&mut queue, &mut taken).await,
-            (None, Some(Showing { pings, way })) => {
+            (Some(_), _) | (None, None) => fill_batch(&mut queue, &mut batch).await,
+            (None, Some(Keepalive { pings, delay })) => {
                 let now = Instant::now();
                 next_ping = now + PING_EVERY;
                 pings.sent(now);
-                taken.push(Queued { frame: Frame::Ping, due: way.due(), _room: None });
+                batch.push(Queued { frame: Frame::Ping, due: delay.due(), _permit: None });
             }
         }
         let mut frames = 0;
-        for queued in taken.drain(..) {
+        for queued in batch.drain(..) {
             if let Some(due) = queued.due.filter(|due| *due > Instant::now()) {
                 if frames > 0 {
                     written.add(std::mem::take(&mut frames), buffer.len());
@@ -201,21 +201,21 @@ pub(super) async fn write_frames(
     }
 }
 
-/// Others that are about to queue a frame do so now: heartbeats of many groups leave together.
-async fn take_company(queue: &mut mpsc::Receiver<Queued>, taken: &mut Vec<Queued>) {
+/// Yields so that other tasks can queue frames, which puts the heartbeats of many groups into one write.
+async fn fill_batch(queue: &mut mpsc::Receiver<Queued>, batch: &mut Vec<Queued>) {
     tokio::task::yield_now().await;
-    while taken.len() < TAKEN_MAX {
+    while batch.len() < BATCH_FRAMES_MAX {
         let Ok(queued) = queue.try_recv() else { break };
-        taken.push(queued);
+        batch.push(queued);
     }
 }
 
-async fn write(half: &mut WriteHalf, buffer: &mut BytesMut) -> Result<(), PumpError> {
+async fn write(half: &mut WriteHalf, buffer: &mut BytesMut) -> Result<(), ConnectionError> {
     let written = async {
         half.write_all(buffer).await?;
         half.flush().await
     };
-    timeout(WRITE_STALL_MAX, written).await.map_err(|_| PumpError::Stalled)??;
+    timeout(WRITE_TIMEOUT, written).await.map_err(|_| ConnectionError::Stalled)??;
     buffer.clear();
     // The buffer of a long frame isn't kept.
     if buffer.capacity() > 2 * WRITE_BYTES {

@@ -1,7 +1,7 @@
-//! Replicas that begin with a state: written for a node that isn't running yet.
+//! Creates a replica with a given initial state, for a node that is not running yet.
 //!
-//! Invariant: what is written is what a founder has that has applied the first entry, who the voters are, and nothing else:
-//! the same place in the log, no vote, and a state that was there before. So nothing that runs later knows a difference.
+//! Invariant: it looks like an initial voter that has applied only the first membership entry and has never voted, so
+//! later code needs no special case.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,12 +14,12 @@ use openraft::{LogId, Membership, SnapshotMeta, StoredMembership};
 use super::snapshots::{SnapshotDir, sync_dir};
 use crate::types::GroupId;
 
-/// Stores the replica of `group` below `groups`, the directory that [`RunnerConfig::dir`](super::RunnerConfig::dir) names:
-/// founded by `voters`, with `state` in its machine. Blocks.
+/// Stores a replica of `group` with these initial `voters` and this `state`. `groups` is
+/// [`RunnerConfig::dir`](super::RunnerConfig::dir). Blocks.
 ///
 /// # Errors
 /// When the disk fails, or there is a replica of the group already.
-pub fn store_founded(
+pub fn store_initial_replica(
     groups: &Path,
     group: GroupId,
     voters: &BTreeSet<NodeId>,
