@@ -6,19 +6,19 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Bits of an IPv6 address that one network, and so one caller, is given at least.
+/// An IPv6 client controls at least a /64, so that prefix counts as one source.
 const V6_NETWORK_BITS: u32 = 64;
 
-/// Why a connection gets no place.
+/// Why a connection is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Full {
-    /// The listener has as many as it takes.
+    /// The listener is at its connection limit.
     Listener,
-    /// This source has as many as one may.
+    /// The source is at its connection limit.
     Source,
 }
 
-/// The places of one listener.
+/// Counts the open connections of one listener.
 #[derive(Debug)]
 pub struct Slots {
     connections_max: usize,
@@ -32,7 +32,7 @@ struct Held {
     by_source: BTreeMap<IpAddr, usize>,
 }
 
-/// A place, given back when dropped.
+/// A permit for one connection, released on drop.
 #[derive(Debug)]
 pub struct Slot {
     slots: Arc<Slots>,
@@ -40,16 +40,16 @@ pub struct Slot {
 }
 
 impl Slots {
-    /// So many places, of which one source may have so many.
+    /// Sets the limits in total and per source.
     #[must_use]
     pub fn new(connections_max: usize, per_source_max: usize) -> Arc<Self> {
         Arc::new(Self { connections_max, per_source_max, held: Mutex::default() })
     }
 
-    /// A place for a connection from there.
+    /// Acquires a permit for a connection from `peer`.
     ///
     /// # Errors
-    /// There is none: close it.
+    /// If a limit is reached. The caller should close the connection.
     pub fn take(self: &Arc<Self>, peer: SocketAddr) -> Result<Slot, Full> {
         let source = source(peer.ip());
         let mut held = self.held();
@@ -64,7 +64,7 @@ impl Slots {
         Ok(Slot { slots: Arc::clone(self), source })
     }
 
-    /// Whoever panics with the lock has changed nothing by halves.
+    /// Ignores poisoning, because no update can panic halfway.
     fn held(&self) -> MutexGuard<'_, Held> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -83,7 +83,7 @@ impl Drop for Slot {
     }
 }
 
-/// Who counts as one caller: an IPv4 address, also where it is written as an IPv6 one, or an IPv6 network.
+/// The key of the per-source limit: an IPv4 address, including an IPv4-mapped one, or an IPv6 /64.
 fn source(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_nothing_is_not_remembered() {
+    fn a_source_without_connections_is_removed() {
         let slots = Slots::new(10, 2);
         drop(slots.take(peer("192.0.2.1")).unwrap());
         assert!(slots.held().by_source.is_empty());

@@ -1,8 +1,8 @@
-//! How many datagrams one source may have opened: a token bucket for each address.
+//! Rate-limits incoming datagrams before decryption, with a token bucket per source address.
 //!
-//! Opening costs a few microseconds, so the budget is far above what any member sends; it keeps a flood from taking
-//! the processor. A source address can be forged: who floods in a member's name uses up that member's budget, and
-//! gossip about it gets late. That is why liveness here is a hint.
+//! Decryption takes a few microseconds, so the limit is far above normal traffic and only protects the CPU from floods.
+//! A flood with a member's spoofed address uses up that member's budget and delays its gossip, which is one reason why
+//! liveness is only a hint.
 
 #[cfg(test)]
 mod tests;
@@ -10,20 +10,18 @@ mod tests;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Datagrams a second that one source may have opened. A member of 20 sends some fifty.
+/// Datagrams per source. A member of a 20-node cluster sends about 50 a second.
 pub(crate) const RATE_PER_SECOND: u64 = 2_000;
 
-/// Datagrams that one source may have opened at once.
 pub(crate) const BURST: u64 = 2_000;
 
-/// Sources that have a bucket of their own. Beyond it the ones at rest are forgotten; when none is, all further
-/// sources share one bucket.
+/// At this many buckets, idle ones are evicted. If none is idle, new sources share one bucket.
 pub(crate) const SOURCES_MAX: usize = 1_024;
 
 const COST_NANOS: u64 = 1_000_000_000 / RATE_PER_SECOND;
 const CREDIT_MAX_NANOS: u64 = BURST * COST_NANOS;
 
-/// How often at most the table is searched for sources at rest, so that a full table costs nothing more.
+/// The minimum interval between scans for idle buckets, which keeps a full table cheap.
 const SWEEP_EVERY_NANOS: u64 = 100_000_000;
 
 /// Buckets by source. Time is nanoseconds since any fixed point.
@@ -47,7 +45,7 @@ impl Budget {
 
     /// Takes one datagram from the source's budget; false when there is none left.
     pub(crate) fn take(&mut self, source: IpAddr, now: u64) -> bool {
-        let source = bucketed(source);
+        let source = source_key(source);
         if let Some(bucket) = self.sources.get_mut(&source) {
             return bucket.take(now);
         }
@@ -87,8 +85,8 @@ impl Bucket {
     }
 }
 
-/// Whose budget it is: an IPv4 address, or the 64-bit network of an IPv6 one, whose owner has all addresses in it.
-fn bucketed(source: IpAddr) -> IpAddr {
+/// The bucket key: an IPv4 address, or an IPv6 /64, since one client controls the whole prefix.
+fn source_key(source: IpAddr) -> IpAddr {
     match source.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),
         IpAddr::V6(address) => IpAddr::V6((address.to_bits() & !u128::from(u64::MAX)).into()),

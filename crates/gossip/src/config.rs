@@ -1,4 +1,4 @@
-//! What gossip is started with, checked before a port is opened.
+//! Gossip settings, validated before the port is opened.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,7 +9,6 @@ use leasehold_model::NodeId;
 use crate::seal::{Boot, KeyRing};
 use crate::state::{FieldError, Profile, is_address, is_name};
 
-/// Seeds that may be named.
 const SEEDS_MAX: usize = 64;
 
 /// How gossip is set up.
@@ -17,20 +16,20 @@ const SEEDS_MAX: usize = 64;
 pub struct GossipConfig {
     /// This node.
     pub id: NodeId,
-    /// This start of it.
+    /// Its incarnation number.
     pub boot: Boot,
     /// Where to listen; port 0 takes any.
     pub listen: SocketAddr,
     /// Where others reach this node, if that isn't where it listens. Required when it listens on all addresses.
     pub advertise: Option<SocketAddr>,
-    /// Where to ask first: `host:port`, at most 64, looked up again all the time.
+    /// Up to 64 `host:port` addresses for discovery. Names are resolved periodically.
     pub seeds: Vec<String>,
     /// The cluster's name, 1 to 64 bytes, and its key or keys; see [`KeyRing`] for how they are rotated.
     pub keys: KeyRing,
-    /// What to tell of this node.
+    /// The state that this node advertises.
     pub profile: Profile,
-    /// How often each node talks to a few others. [`GossipConfig::INTERVAL`] is what the figures stand for; the time
-    /// in which a death is seen grows with it.
+    /// The time between gossip rounds, normally [`GossipConfig::INTERVAL`]. Failure detection time is proportional to
+    /// it.
     pub interval: Duration,
 }
 
@@ -43,15 +42,15 @@ pub enum StartError {
     /// The port could not be opened.
     #[error("cannot listen for gossip on {address}: {source}")]
     Listen {
-        /// Where.
+        /// The listen address.
         address: SocketAddr,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl GossipConfig {
-    /// The usual interval. With it a death is seen in one to two seconds.
+    /// The default interval, which detects a failure in one to two seconds.
     pub const INTERVAL: Duration = Duration::from_millis(200);
 
     pub(crate) fn check(&self) -> Result<(), FieldError> {

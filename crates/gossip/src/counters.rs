@@ -1,35 +1,35 @@
-//! What was sent, heard and dropped, counted since the start.
+//! Counters of sent, received and dropped datagrams.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Why a datagram or a value was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    /// Its source sent more than its budget; it wasn't opened.
+    /// Its source exceeded its rate limit, so it was not decrypted.
     Budget,
-    /// Too short to have been sealed.
+    /// Shorter than the header and authentication tag.
     Short,
-    /// Longer than anything that is sealed.
+    /// Longer than the maximum datagram size.
     Long,
     /// Another version of the sealing format.
     Version,
     /// No key of the ring opens it: forged, damaged, or from another cluster.
     Forged,
-    /// From a boot before one that was heard.
+    /// From an earlier incarnation of its sender.
     OldBoot,
-    /// Heard before, or too late to tell.
+    /// A duplicate, or older than the replay window.
     Replayed,
     /// Sealed under this node's own id: an echo, or two nodes with one id.
     Echo,
-    /// Sealed properly, but not a message that is safe to hand on.
+    /// Authentic, but not a valid message.
     Malformed,
     /// The operating system reported an error on receiving.
     Receive,
-    /// A value in some node's state that isn't what its key promises, once each round; the rest of that state is used.
+    /// An invalid value in a node's state, counted once per round. Its other values are still used.
     Value,
     /// There are more members than the table holds.
     Members,
-    /// To be sent, but too long to be sealed.
+    /// An outgoing message exceeded the size limit.
     SendLong,
     /// The operating system refused to send.
     Send,
@@ -99,7 +99,7 @@ pub struct Counts {
     pub heard: u64,
     /// Datagrams that were sent.
     pub sent: u64,
-    /// Messages whose news was cut to fit a datagram; the rest follows in the next exchange.
+    /// Messages whose delta was truncated to fit a datagram. The rest follows in the next exchange.
     pub trimmed: u64,
     /// How often the gossip task had to be started again.
     pub restarts: u64,

@@ -1,7 +1,7 @@
-//! The running gossip: starts chitchat, keeps it running, keeps the members' table, tells what it is given to tell.
+//! The handle to a node's gossip service.
 //!
-//! Invariant: one supervisor task owns chitchat's; when that ends or stops moving, it is started again under a later
-//! generation, and [`Gossip::healthy`] is false meanwhile. Nothing here is an authority.
+//! Invariant: one supervisor task owns chitchat's task. If that exits or stalls, the supervisor restarts it with a
+//! higher generation, and [`Gossip::healthy`] is false meanwhile.
 
 mod supervisor;
 
@@ -23,18 +23,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::{GossipConfig, StartError};
 use crate::counters::{Counters, Counts};
-use crate::members::{Members, Roster};
+use crate::members::{MemberTable, Members};
 use crate::seal::KeyRing;
 use crate::seeds::Seeds;
 use crate::state::{LeaderHint, Load, Profile};
-use crate::transport::{SealedTransport, Wire};
+use crate::transport::{Endpoint, SealedTransport};
 use supervisor::Supervisor;
 
-/// This node's part in the gossip. Dropping it falls silent at once; [`Gossip::shutdown`] says goodbye first.
+/// A running gossip service. Dropping it stops it immediately; [`Gossip::shutdown`] notifies the other nodes first.
 #[derive(Debug)]
 pub struct Gossip {
     shared: Arc<Shared>,
-    wire: Arc<Wire>,
+    endpoint: Arc<Endpoint>,
     address: SocketAddr,
     seeds: Seeds,
     members: watch::Receiver<Arc<Members>>,
@@ -45,16 +45,16 @@ pub struct Gossip {
 /// What the supervisor and the handle both touch.
 #[derive(Debug)]
 struct Shared {
-    own: Mutex<Profile>,
-    own_changed: Notify,
-    roster: Mutex<Roster>,
+    profile: Mutex<Profile>,
+    profile_changed: Notify,
+    table: Mutex<MemberTable>,
     members: watch::Sender<Arc<Members>>,
     healthy: AtomicBool,
     counters: Arc<Counters>,
 }
 
 impl Gossip {
-    /// Opens the port and starts to talk.
+    /// Binds the port and starts gossiping.
     ///
     /// # Errors
     /// [`StartError`]: a wrong setting, or a port that cannot be opened.
@@ -65,7 +65,7 @@ impl Gossip {
         Self::start_on(socket, config)
     }
 
-    /// Starts to talk on a socket that is open already: for who has to know its port before, to tell others.
+    /// Starts on a bound socket, for callers that need to know the port first.
     ///
     /// # Errors
     /// [`StartError`]: a wrong setting, or a socket without an address.
@@ -75,23 +75,23 @@ impl Gossip {
         let listen = |source| StartError::Listen { address: config.listen, source };
         let address = socket.local_addr().map_err(listen)?;
         let keys = config.keys.clone();
-        let wire = Arc::new(Wire::new(config.id, config.boot, socket, keys, Arc::clone(&counters)));
-        let transport = Box::new(SealedTransport(Arc::clone(&wire)));
-        Ok(Self::run(config, address, wire, transport, counters))
+        let endpoint = Arc::new(Endpoint::new(config.id, config.boot, socket, keys, Arc::clone(&counters)));
+        let transport = Box::new(SealedTransport(Arc::clone(&endpoint)));
+        Ok(Self::run(config, address, endpoint, transport, counters))
     }
 
     fn run(
         config: GossipConfig,
         address: SocketAddr,
-        wire: Arc<Wire>,
+        endpoint: Arc<Endpoint>,
         transport: Box<dyn Transport>,
         counters: Arc<Counters>,
     ) -> Self {
         let (sender, members) = watch::channel(Arc::default());
         let shared = Arc::new(Shared {
-            own: Mutex::new(config.profile.clone()),
-            own_changed: Notify::new(),
-            roster: Mutex::default(),
+            profile: Mutex::new(config.profile.clone()),
+            profile_changed: Notify::new(),
+            table: Mutex::default(),
             members: sender,
             healthy: AtomicBool::new(false),
             counters,
@@ -101,63 +101,62 @@ impl Gossip {
         let supervisor =
             Supervisor::new(&config, address, seeds.clone(), transport, Arc::clone(&shared), stop.clone());
         let supervisor = tokio::spawn(supervisor.run());
-        Self { shared, wire, address, seeds, members, supervisor, stop }
+        Self { shared, endpoint, address, seeds, members, supervisor, stop }
     }
 
-    /// Everybody heard of, as of the last round.
+    /// All known members as of the last round.
     #[must_use]
     pub fn members(&self) -> Arc<Members> {
         self.members.borrow().clone()
     }
 
-    /// Follows the members: each reading is all of them, [`Members::changes_since`] tells two readings apart. Readings
-    /// that were not taken in time are skipped.
+    /// Subscribes to snapshots of the member table. A slow receiver skips some; [`Members::changes_since`] compares
+    /// two.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<Members>> {
         self.members.clone()
     }
 
-    /// Tells how busy this node is. Each change travels to everybody: once a second is enough.
+    /// Advertises this node's load. Every change reaches all nodes, so once a second is enough.
     pub fn set_load(&self, load: Load) {
-        self.tell(|own| own.load = load);
+        self.update_profile(|profile| profile.load = load);
     }
 
-    /// Tells whom this node believes to lead which group; see [`crate::GROUPS_MAX`] and [`crate::HINTS_MAX`].
+    /// Advertises the group leaders that this node knows; see [`crate::GROUPS_MAX`] and [`crate::HINTS_MAX`].
     pub fn set_hints(&self, hints: BTreeMap<u32, LeaderHint>) {
-        self.tell(|own| own.hints = hints);
+        self.update_profile(|profile| profile.hints = hints);
     }
 
-    /// Tells by which rules this node decides.
+    /// Advertises the rules version in use.
     pub fn set_rules(&self, version: RulesVersion) {
-        self.tell(|own| own.rules = version);
+        self.update_profile(|profile| profile.rules = version);
     }
 
-    /// Asks at these addresses too, in place of those that were told before.
+    /// Replaces the addresses that are contacted in addition to the seeds.
     pub fn set_known(&self, addresses: Vec<SocketAddr>) {
         self.seeds.set_known(addresses);
     }
 
-    /// Seals and opens with these keys from now on. They must be of the same cluster; another's would make this node
-    /// deaf and mute.
+    /// Replaces the keys. Keys of another cluster would isolate this node.
     pub fn set_keys(&self, keys: KeyRing) {
-        self.wire.set_keys(keys);
+        self.endpoint.set_keys(keys);
     }
 
-    /// Drops a dead member from the table; false if it isn't there or is live. It comes back when it is heard again.
+    /// Removes a dead member until it is live again. Returns false if it is unknown or live.
     pub fn forget(&self, id: NodeId) -> bool {
-        let mut roster = self.shared.roster.lock();
-        let forgotten = roster.forget(id);
-        self.shared.publish(&roster);
+        let mut table = self.shared.table.lock();
+        let forgotten = table.forget(id);
+        self.shared.publish(&table);
         forgotten
     }
 
-    /// Whether gossip is running. While it isn't, members are as they were last heard of.
+    /// Whether gossip is running. While it isn't, the member table is stale.
     #[must_use]
     pub fn healthy(&self) -> bool {
         self.shared.healthy.load(Ordering::Acquire)
     }
 
-    /// What was sent, heard and dropped.
+    /// The datagram counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.shared.counters.read()
@@ -176,26 +175,26 @@ impl Gossip {
         let _ = (&mut self.supervisor).await;
     }
 
-    fn tell(&self, change: impl FnOnce(&mut Profile)) {
-        change(&mut self.shared.own.lock());
-        self.shared.own_changed.notify_one();
+    fn update_profile(&self, change: impl FnOnce(&mut Profile)) {
+        change(&mut self.shared.profile.lock());
+        self.shared.profile_changed.notify_one();
     }
 }
 
 impl Drop for Gossip {
     fn drop(&mut self) {
-        // In this order, so that the supervisor has no turn in which to say goodbye.
+        // Abort first, or the supervisor would announce a graceful leave.
         self.supervisor.abort();
         self.stop.cancel();
     }
 }
 
 impl Shared {
-    fn publish(&self, roster: &Roster) {
+    fn publish(&self, table: &MemberTable) {
         self.members.send_if_modified(|published| {
-            let changed = **published != *roster.members();
+            let changed = **published != *table.members();
             if changed {
-                *published = Arc::new(roster.members().clone());
+                *published = Arc::new(table.members().clone());
             }
             changed
         });

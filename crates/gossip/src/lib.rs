@@ -1,20 +1,21 @@
-//! Who is there, as far as anybody heard: a hint, never an authority.
+//! Gossip between nodes, as a source of liveness and leader hints.
 //!
-//! Nodes tell each other their addresses, zone, load, rules version and which groups they lead, and notice within a
-//! second or two when one falls silent. Everything here may be late, wrong, split or attacked: no grant, vote or
-//! placement may follow from it. It only says whom to ask first.
+//! Nodes exchange their addresses, zone, load, rules version and known leaders. This information can be stale, wrong or
+//! manipulated, so it only selects which node to try first. No grant, vote or placement may depend on it.
 //!
-//! Invariant: a datagram is opened with the cluster's key before anything decodes it, then checked for all that
-//! chitchat (which does the spreading, and which no other crate knows) would trip over. What does not pass is dropped
-//! and counted; it changes nothing, and nothing that arrives can end the process.
+//! Invariant: a datagram is authenticated with the cluster key, then validated, before chitchat decodes it. Anything
+//! else is dropped and counted, so no input can crash the process. No other crate depends on chitchat.
 //!
-//! With the usual interval of 200 ms, on a machine with two busy cores: three nodes find each other in 0.6 to 0.8 s, a
-//! death is first seen after 1.4 to 1.7 s and by all after 1.5 to 1.9 s; twenty nodes need 1.0 to 1.9 s, 1.4 to 1.9 s
-//! and 2.0 to 2.5 s. The tests print these times. Twenty is the largest number tested. A node that gets no processor
-//! for a second looks dead for as long; where all are starved, who is live flickers.
+//! The tests print these times, measured at the default 200 ms interval on two busy cores:
 //!
-//! Sealing, budget, message checks, state encoding and the members' table are functions of their arguments;
-//! [`Gossip`] is the shell around them.
+//! | nodes | convergence | first node detects a failure | all nodes detect it |
+//! |---|---|---|---|
+//! | 3 | 0.6 to 0.8 s | 1.4 to 1.7 s | 1.5 to 1.9 s |
+//! | 20, the most tested | 1.0 to 1.9 s | 1.4 to 1.9 s | 2.0 to 2.5 s |
+//!
+//! A node that is starved of CPU for a second appears dead, so liveness flaps on an overloaded machine.
+//!
+//! Encryption, rate limiting, validation, state encoding and the member table are pure. [`Gossip`] does the I/O.
 
 mod budget;
 mod config;

@@ -1,7 +1,7 @@
-//! The table of members: who was heard of, what they said, since when they are live or dead.
+//! The member table: each known node's advertised state and liveness. Pure.
 //!
-//! Invariant: one entry a node id, of its latest boot; at most [`MEMBERS_MAX`]. A node that died stays until it is
-//! forgotten or makes room. Time is an argument.
+//! Invariant: there is one entry per node, for its latest incarnation, and at most [`MEMBERS_MAX`]. A dead node stays
+//! until it is removed or evicted.
 
 #[cfg(test)]
 mod tests;
@@ -15,51 +15,49 @@ use leasehold_model::NodeId;
 use crate::seal::Boot;
 use crate::state::{LeaderHint, Profile};
 
-/// Members that are kept. Beyond it the one dead for longest makes room; if all are live the newcomer is left out and
-/// counted.
+/// At this limit the member that has been dead longest is evicted. If all are live, a new node is dropped and counted.
 pub const MEMBERS_MAX: usize = 256;
 
-/// How long a member that is no longer reported keeps its standing. Covers a restart of the gossip task, after which
-/// everybody has to be heard of again.
+/// How long a member stays live after chitchat stops reporting it. This covers a restart of the gossip task.
 const UNREPORTED_MAX: Duration = Duration::from_secs(3);
 
-/// One node, as last heard of.
+/// The last known state of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// Its id.
     pub id: NodeId,
-    /// Which of its starts.
+    /// Its incarnation number.
     pub boot: Boot,
     /// Where gossip reaches it.
     pub gossip_address: SocketAddr,
-    /// What it said of itself.
+    /// The state that it advertises.
     pub profile: Profile,
-    /// Whether it is heard.
+    /// The failure detector's verdict.
     pub liveness: Liveness,
 }
 
-/// Whether a node is heard, and since when that is so.
+/// Whether a node is live, and since when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Liveness {
-    /// Heard lately.
+    /// Its heartbeats are arriving.
     Live {
         /// Since when.
         since: Instant,
     },
     /// Silent for too long, or it said that it was leaving.
     Dead {
-        /// Since when it was taken for dead: a second or two after it fell silent.
+        /// When the failure was detected, a second or two after the last heartbeat.
         since: Instant,
     },
 }
 
-/// Everybody heard of, this node included. A hint, never an authority.
+/// All known nodes, including this one. This is only a hint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     by_id: BTreeMap<NodeId, Member>,
 }
 
-/// How one reading of the members differs from an earlier one.
+/// A difference between two snapshots of the member table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Not known before.
@@ -68,7 +66,7 @@ pub enum Change {
     Died(NodeId),
     /// Dead before, live now; or it has restarted meanwhile.
     Returned(NodeId),
-    /// Says something else of itself.
+    /// Its profile or address changed.
     Changed(NodeId),
     /// No longer in the table.
     Gone(NodeId),
@@ -93,19 +91,19 @@ impl Members {
         self.iter().filter(|member| member.is_live())
     }
 
-    /// One of them.
+    /// Looks up a member.
     #[must_use]
     pub fn get(&self, id: NodeId) -> Option<&Member> {
         self.by_id.get(&id)
     }
 
-    /// How many.
+    /// The number of members.
     #[must_use]
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Whether nobody, not even this node, has been heard of yet.
+    /// True until the first gossip round has added this node.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
@@ -138,9 +136,9 @@ fn change(before: Option<&Member>, now: &Member) -> Option<Change> {
     }
 }
 
-/// What is reported of one node.
+/// One node's state as chitchat reports it.
 #[derive(Clone, Debug)]
-pub(crate) struct Sighting {
+pub(crate) struct NodeReport {
     pub(crate) id: NodeId,
     pub(crate) boot: Boot,
     pub(crate) gossip_address: SocketAddr,
@@ -148,41 +146,42 @@ pub(crate) struct Sighting {
     pub(crate) live: bool,
 }
 
-/// Follows the reports.
+/// Maintains [`Members`] from chitchat's reports.
 #[derive(Debug, Default)]
-pub(crate) struct Roster {
+pub(crate) struct MemberTable {
     members: Members,
     reported_at: BTreeMap<NodeId, Instant>,
-    /// Forgotten while dead, with the boot that is not to come back. Cleared when no longer reported.
+    /// Dead incarnations that were removed and must not reappear. An entry is dropped when chitchat stops reporting the
+    /// node.
     forgotten: BTreeMap<NodeId, Boot>,
 }
 
-impl Roster {
+impl MemberTable {
     pub(crate) const fn members(&self) -> &Members {
         &self.members
     }
 
-    /// Takes in everything that is reported at `now`; how many nodes were left out for want of room.
-    pub(crate) fn report(&mut self, now: Instant, sightings: Vec<Sighting>) -> u64 {
-        let mut left_out = 0;
-        self.forgotten.retain(|id, _| sightings.iter().any(|sighting| sighting.id == *id));
-        for sighting in sightings {
-            if self.is_forgotten(&sighting) {
+    /// Applies one round's reports. Returns how many nodes did not fit in the table.
+    pub(crate) fn report(&mut self, now: Instant, node_reports: Vec<NodeReport>) -> u64 {
+        let mut dropped = 0;
+        self.forgotten.retain(|id, _| node_reports.iter().any(|node_report| node_report.id == *id));
+        for node_report in node_reports {
+            if self.is_forgotten(&node_report) {
                 continue;
             }
-            if !self.make_room(sighting.id) {
-                left_out += 1;
+            if !self.evict_for(node_report.id) {
+                dropped += 1;
                 continue;
             }
-            self.reported_at.insert(sighting.id, now);
-            self.forgotten.remove(&sighting.id);
-            self.take_in(now, sighting);
+            self.reported_at.insert(node_report.id, now);
+            self.forgotten.remove(&node_report.id);
+            self.apply_report(now, node_report);
         }
-        self.bury_unreported(now);
-        left_out
+        self.expire_unreported(now);
+        dropped
     }
 
-    /// Drops a member that is dead. It comes back when it is heard again.
+    /// Removes a dead member until it is live again.
     pub(crate) fn forget(&mut self, id: NodeId) -> bool {
         let Some(member) = self.members.by_id.get(&id).filter(|member| !member.is_live()) else {
             return false;
@@ -192,23 +191,23 @@ impl Roster {
         true
     }
 
-    fn is_forgotten(&self, sighting: &Sighting) -> bool {
-        !sighting.live && self.forgotten.get(&sighting.id).is_some_and(|boot| sighting.boot <= *boot)
+    fn is_forgotten(&self, node_report: &NodeReport) -> bool {
+        !node_report.live && self.forgotten.get(&node_report.id).is_some_and(|boot| node_report.boot <= *boot)
     }
 
-    fn take_in(&mut self, now: Instant, sighting: Sighting) {
-        let before = self.members.by_id.get(&sighting.id).map(|member| (member.boot, member.liveness));
-        let liveness = match (before, sighting.live) {
+    fn apply_report(&mut self, now: Instant, node_report: NodeReport) {
+        let before = self.members.by_id.get(&node_report.id).map(|member| (member.boot, member.liveness));
+        let liveness = match (before, node_report.live) {
             (Some((_, dead @ Liveness::Dead { .. })), false) => dead,
-            (Some((boot, live @ Liveness::Live { .. })), true) if boot == sighting.boot => live,
+            (Some((boot, live @ Liveness::Live { .. })), true) if boot == node_report.boot => live,
             (_, true) => Liveness::Live { since: now },
             (_, false) => Liveness::Dead { since: now },
         };
-        let Sighting { id, boot, gossip_address, profile, .. } = sighting;
+        let NodeReport { id, boot, gossip_address, profile, .. } = node_report;
         self.members.by_id.insert(id, Member { id, boot, gossip_address, profile, liveness });
     }
 
-    fn make_room(&mut self, id: NodeId) -> bool {
+    fn evict_for(&mut self, id: NodeId) -> bool {
         if self.members.len() < MEMBERS_MAX || self.members.by_id.contains_key(&id) {
             return true;
         }
@@ -225,7 +224,7 @@ impl Roster {
         self.reported_at.remove(&id);
     }
 
-    fn bury_unreported(&mut self, now: Instant) {
+    fn expire_unreported(&mut self, now: Instant) {
         for member in self.members.by_id.values_mut().filter(|member| member.is_live()) {
             let reported_at = self.reported_at.get(&member.id).copied();
             if reported_at.is_none_or(|at| now.saturating_duration_since(at) > UNREPORTED_MAX) {

@@ -1,11 +1,11 @@
-//! Chitchat's messages as bytes: what must hold before chitchat may decode one, and how one is cut to fit a datagram.
+//! Validates encoded chitchat messages before chitchat decodes them, and truncates them to fit a datagram.
 //!
 //! A message is `magic 2 | version 1 | type 1`, then for a SYN a digest and a cluster's name, for a SYN-ACK a digest
 //! and a delta, for an ACK a delta. A delta is a run of zstd blocks that hold operations: a node, then its values in
 //! the order of their versions. Integers are little-endian. Pinned to the chitchat version in `Cargo.toml`.
 //!
-//! Invariant: a message that passes [`Checker::check`] neither inflates beyond a bound nor meets an assertion in
-//! chitchat; a prefix of a delta that ends after a value is itself a delta, so cutting loses no meaning.
+//! Invariant: a message that passes [`Checker::check`] neither exceeds the decompression limit nor trips an assertion
+//! in chitchat. A prefix of a delta that ends after a value is a valid delta, so truncation is safe.
 
 mod bytes;
 
@@ -15,11 +15,11 @@ mod tests;
 use crate::seal::OVERHEAD;
 use bytes::Bytes;
 
-/// Ids (one for every boot of a node) that a message may name, and that are kept. Messages that name more are dropped;
-/// a node that came to know more starts its gossip afresh.
+/// The maximum number of ids, one per node incarnation. Messages with more are dropped, and a node that accumulates
+/// more restarts its gossip.
 pub const IDS_MAX: usize = 256;
 
-/// What a delta may inflate to, in bytes. Senders cut theirs to it, receivers drop what is longer.
+/// The maximum decompressed size of a delta in bytes, for both senders and receivers.
 pub const DELTA_INFLATED_MAX: usize = 64 * 1024;
 
 /// The longest value of one key, in bytes; what is longer is refused on both sides.
@@ -31,15 +31,15 @@ pub(crate) const KEY_MAX: usize = 32;
 /// The longest id or cluster's name, in bytes.
 const NAME_MAX: usize = 64;
 
-/// Versions and heartbeats stay below this, so that no one's next step overflows.
+/// Versions and heartbeats stay below this, so that incrementing them cannot overflow.
 const VERSION_MAX: u64 = 1 << 60;
 
-/// Datagrams are cut to this, to travel in one Ethernet frame, as long as the digest leaves room for news.
+/// Datagrams are truncated to fit one Ethernet frame, unless the digest leaves too little space for a delta.
 const DATAGRAM_TARGET: usize = 1_400;
 
-/// News that a message always has room for, so that a large cluster's digest cannot starve it. Holds a node's id and
-/// its longest value even if neither compresses.
-const NEWS_MIN: usize = 1_024;
+/// The space that a delta always gets, so that a large digest cannot starve updates. It fits a node id and the longest
+/// value uncompressed.
+const DELTA_BYTES_MIN: usize = 1_024;
 
 /// Bytes of operations that go into one compressed block, as chitchat writes them.
 const BLOCK_LEN: usize = 16_384;
@@ -56,26 +56,24 @@ const BLOCK_PLAIN: u8 = 2;
 #[error("{0}")]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
-/// Checks and cuts messages; holds the buffer that deltas are inflated into.
+/// Validates and truncates messages, reusing its decompression buffer.
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
-    /// The operations of the delta last looked at.
+    /// The decompressed operations of the last delta.
     operations: Vec<u8>,
     /// Where in `operations` a prefix may end.
     ends: Vec<usize>,
 }
 
-/// A message on its way out.
+/// An outgoing message.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Fitted {
-    /// As it was.
     Whole(Vec<u8>),
-    /// With less news.
-    Cut(Vec<u8>),
+    Truncated(Vec<u8>),
 }
 
 impl Checker {
-    /// Checks everything that chitchat takes on trust.
+    /// Checks everything that chitchat assumes without checking.
     ///
     /// # Errors
     /// [`Malformed`] with what is wrong: the message must be dropped.
@@ -83,13 +81,13 @@ impl Checker {
         self.delta_at(message).map(|_| ())
     }
 
-    /// Cuts the news of `message` until it fits a datagram. What is left out follows in the next exchange.
+    /// Truncates the delta of `message` to fit a datagram. The rest follows in the next exchange.
     ///
     /// # Errors
     /// [`Malformed`]: receivers would drop it.
     pub(crate) fn fit(&mut self, message: Vec<u8>) -> Result<Fitted, Malformed> {
         let Some(delta_at) = self.delta_at(&message)? else { return Ok(Fitted::Whole(message)) };
-        let target = (DATAGRAM_TARGET - OVERHEAD).max(delta_at + NEWS_MIN);
+        let target = (DATAGRAM_TARGET - OVERHEAD).max(delta_at + DELTA_BYTES_MIN);
         if message.len() <= target {
             return Ok(Fitted::Whole(message));
         }
@@ -99,10 +97,10 @@ impl Checker {
         let mut cut = message;
         cut.truncate(delta_at);
         cut.extend(blocks(&self.operations[..end]));
-        Ok(Fitted::Cut(cut))
+        Ok(Fitted::Truncated(cut))
     }
 
-    /// Checks the message; where its delta begins, if it has one.
+    /// Validates the message and returns the offset of its delta, if any.
     fn delta_at(&mut self, message: &[u8]) -> Result<Option<usize>, Malformed> {
         let mut rest = Bytes::new(message);
         if rest.u16()? != MAGIC || rest.u8()? != VERSION {
@@ -190,7 +188,7 @@ impl Checker {
     }
 }
 
-/// What a delta has said of the node it is at.
+/// The parser's state for the current node of a delta: its last version, or `Closed` after a version without values.
 enum Values {
     NoNode,
     UpTo(u64),
@@ -255,7 +253,7 @@ const fn check_version(version: u64) -> Result<(), Malformed> {
     if version >= VERSION_MAX { Err(Malformed("a version beyond the bound")) } else { Ok(()) }
 }
 
-/// Operations as a delta's bytes.
+/// Encodes operations as compressed blocks.
 fn blocks(operations: &[u8]) -> Vec<u8> {
     let mut written = Vec::with_capacity(operations.len() / 2);
     for block in operations.chunks(BLOCK_LEN) {

@@ -1,6 +1,6 @@
-//! Whether gossip answers at an address: one sealed question that tells nothing of whoever asks, and one sealed answer.
+//! Tests whether a gossip port responds, using an encrypted request with an empty digest.
 //!
-//! Invariant: nothing that a probe sends changes what nodes know of each other.
+//! Invariant: a probe never changes a node's member table.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,36 +15,36 @@ use tokio::time::{Instant, timeout_at};
 use crate::message::Checker;
 use crate::seal::{Boot, KeyRing, NONCE_LEN, OVERHEAD, Opener, PLAIN_MAX, Sealer};
 
-/// How often the question is repeated within its time: datagrams get lost.
+/// Attempts within the timeout, since datagrams can be lost.
 const TRIES: u32 = 3;
 
-/// What came of a probe.
+/// The result of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Probed {
-    /// A node of the cluster answered, so long after it was asked.
+    /// A node of the cluster replied after this long.
     Answered(Duration),
-    /// Nobody answered: nobody is there, datagrams are lost on the way, or the key or the cluster's name is another.
+    /// No reply: the node is down, datagrams are dropped, or the key or cluster name differs.
     Silent,
 }
 
-/// Asks at `to` as a holder of the cluster's key. `boot`: the wall clock's milliseconds.
+/// Probes `to`. Pass the wall clock in milliseconds as `boot`.
 ///
 /// # Errors
-/// What the system says: a refused datagram means that nobody listens there.
+/// On an I/O error. `ConnectionRefused` means that nothing listens there.
 pub async fn probe(keys: &KeyRing, to: SocketAddr, boot: Boot, within: Duration) -> io::Result<Probed> {
     let any: SocketAddr =
         if to.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
     let socket = UdpSocket::bind(any).await?;
     socket.connect(to).await?;
-    // Nobody's id: an answer is told from others' traffic by the socket alone.
+    // A random id suffices, because the reply is identified by its socket.
     let mut sealer = Sealer::new(NodeId(rand::rng().next_u64()), boot);
-    let question = ChitchatMessage::Syn { cluster_id: keys.cluster().to_owned(), digest: Default::default() };
-    let question = question.serialize_to_vec();
+    let request = ChitchatMessage::Syn { cluster_id: keys.cluster().to_owned(), digest: Default::default() };
+    let request = request.serialize_to_vec();
     let began = Instant::now();
     for turn in 1..=TRIES {
         let mut nonce = [0; NONCE_LEN];
         rand::rng().fill_bytes(&mut nonce);
-        let datagram = sealer.seal(keys, nonce, &question).map_err(io::Error::other)?;
+        let datagram = sealer.seal(keys, nonce, &request).map_err(io::Error::other)?;
         socket.send(&datagram).await?;
         if answered(&socket, keys, began + within * turn / TRIES).await? {
             return Ok(Probed::Answered(began.elapsed()));

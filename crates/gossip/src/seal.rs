@@ -1,11 +1,11 @@
-//! Sealing and opening datagrams: what is not from a holder of the cluster's key is never decoded.
+//! Authenticated encryption (*seal*) and decryption (*open*) of datagrams, with replay protection.
 //!
 //! A datagram is `version 1 | sender 8 | boot 8 | counter 8 | nonce 24 | ciphertext | tag 16`, integers big-endian,
 //! XChaCha20-Poly1305 with everything before the ciphertext and the cluster's name as associated data.
 //!
 //! Invariant: a datagram opens at most once for one [`Opener`] while it remembers the sender. Keys and nonces are
-//! arguments; nothing here draws chance or reads a clock, so there is no freshness: a recording can be heard once by a
-//! node that didn't hear the original, or that has started since. Gossip is a hint, and that is one reason.
+//! arguments; nothing here uses randomness or a clock. There is no freshness check, so a node that missed the original,
+//! or has restarted since, accepts one replay. This is one reason why gossip is only a hint.
 
 mod window;
 
@@ -26,32 +26,30 @@ use window::Window;
 /// Bytes of a key.
 pub const KEY_LEN: usize = 32;
 
-/// Bytes of a nonce: long enough to be drawn at random for every datagram without ever meeting itself.
+/// The nonce size in bytes, large enough that random nonces do not collide.
 pub const NONCE_LEN: usize = 24;
 
 /// What sealing adds to a message, in bytes.
 pub const OVERHEAD: usize = HEADER_LEN + TAG_LEN;
 
-/// The longest message that is sealed or opened, in bytes: room for the digest of [`crate::IDS_MAX`] nodes and some
-/// news. Messages of up to about 20 nodes stay within one Ethernet frame; longer ones travel as IP fragments. Beyond
-/// the bound nothing is sent or opened.
+/// The maximum plaintext size in bytes, which fits the digest of [`crate::IDS_MAX`] nodes and a delta. Up to about 20
+/// nodes, a message fits one Ethernet frame; larger ones are fragmented by IP.
 pub const PLAIN_MAX: usize = 20 * 1024;
 
-/// Senders whose replay windows are kept. Beyond it the one not heard for longest is forgotten: what was recorded of
-/// it could then be heard once more. Only holders of a key can become senders.
+/// The maximum number of replay windows. The least recently used is evicted, after which that sender's datagrams can be
+/// replayed once. Only holders of a key get a window.
 pub const SENDERS_MAX: usize = 1_024;
 
 const VERSION: u8 = 1;
 const HEADER_LEN: usize = 1 + 8 + 8 + 8 + NONCE_LEN;
 const TAG_LEN: usize = 16;
 
-/// One start of one node. Must grow from each start to the next, also when the wall clock doesn't: keep the last one
-/// and take the larger of its successor and the wall clock's milliseconds. A node that comes back with a smaller one
-/// is not heard by those who heard the larger.
+/// A node's incarnation number. It must increase with every start, even if the clock steps back: persist it and use
+/// `max(previous + 1, wall clock in ms)`. Peers ignore an incarnation below one that they have seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Boot(pub u64);
 
-/// A secret that all nodes of one cluster share. Never shown.
+/// The cluster's shared secret. `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key([u8; KEY_LEN]);
 
@@ -71,8 +69,8 @@ impl fmt::Debug for Key {
 
 /// One or two keys of one cluster: seals with the first, opens with either.
 ///
-/// A key is rotated in three rounds over all nodes: (old, new), then (new, old), then (new). In each round nodes that
-/// have and have not been reached hear each other.
+/// A key is rotated in three rounds over all nodes: (old, new), then (new, old), then (new). Nodes in adjacent rounds
+/// can communicate.
 #[derive(Clone)]
 pub struct KeyRing {
     cluster: Arc<str>,
@@ -81,7 +79,7 @@ pub struct KeyRing {
 }
 
 impl KeyRing {
-    /// A ring for the cluster of that name: two clusters with the same key still don't hear each other.
+    /// Binds the keys to a cluster name, so that clusters that share a key stay separate.
     #[must_use]
     pub fn new(cluster: &str, sealing: &Key, other: Option<&Key>) -> Self {
         let cipher = |key: &Key| XChaCha20Poly1305::new((&key.0).into());
@@ -140,7 +138,7 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// For this boot of this node. There must be only one per boot: receivers refuse a counter they have heard.
+    /// Create only one per incarnation, because receivers refuse a repeated counter.
     #[must_use]
     pub const fn new(sender: NodeId, boot: Boot) -> Self {
         Self { sender, boot, sent: 0 }
@@ -176,12 +174,12 @@ impl Sealer {
     }
 }
 
-/// A datagram that a holder of a key sealed and that wasn't heard before.
+/// A decrypted datagram that is authentic and not a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opened {
     /// Who sealed it.
     pub sender: NodeId,
-    /// In which of its boots.
+    /// The sender's incarnation.
     pub boot: Boot,
     /// The sender's count of datagrams in that boot, from 1.
     pub counter: u64,
@@ -189,26 +187,26 @@ pub struct Opened {
     pub message: Vec<u8>,
 }
 
-/// Opens datagrams and remembers which were heard.
+/// Decrypts datagrams and rejects replays.
 #[derive(Debug, Default)]
 pub struct Opener {
-    senders: BTreeMap<NodeId, Heard>,
+    senders: BTreeMap<NodeId, SenderState>,
     opened: u64,
 }
 
 #[derive(Debug)]
-struct Heard {
+struct SenderState {
     boot: Boot,
     window: Window,
-    last: u64,
+    last_used: u64,
 }
 
 impl Opener {
-    /// Opens a datagram.
+    /// Authenticates and decrypts a datagram.
     ///
     /// # Errors
-    /// The [`Reason`] to drop it: wrong length or version, no key opens it, an older boot than one heard from this
-    /// sender, heard before or too far behind what was. A refused datagram changes nothing here.
+    /// The [`Reason`] to drop it: a wrong length, version or key, an old incarnation, or a replay. The replay windows
+    /// are then unchanged.
     pub fn open(&mut self, ring: &KeyRing, datagram: &[u8]) -> Result<Opened, Reason> {
         let (header, body) = datagram.split_at_checked(HEADER_LEN).ok_or(Reason::Short)?;
         if body.len() < TAG_LEN {
@@ -235,28 +233,30 @@ impl Opener {
 
     fn admit(&mut self, sender: NodeId, boot: Boot, counter: u64) -> Result<(), Reason> {
         self.opened += 1;
-        let last = self.opened;
+        let last_used = self.opened;
         match self.senders.get_mut(&sender) {
-            Some(heard) if boot < heard.boot => return Err(Reason::OldBoot),
-            Some(heard) if boot == heard.boot => {
-                if !heard.window.admit(counter) {
+            Some(state) if boot < state.boot => return Err(Reason::OldBoot),
+            Some(state) if boot == state.boot => {
+                if !state.window.admit(counter) {
                     return Err(Reason::Replayed);
                 }
-                heard.last = last;
+                state.last_used = last_used;
             }
             Some(_) | None => {
-                self.make_room(sender);
-                self.senders.insert(sender, Heard { boot, window: Window::starting_at(counter), last });
+                self.evict_for(sender);
+                self.senders
+                    .insert(sender, SenderState { boot, window: Window::starting_at(counter), last_used });
             }
         }
         Ok(())
     }
 
-    fn make_room(&mut self, sender: NodeId) {
+    fn evict_for(&mut self, sender: NodeId) {
         if self.senders.len() < SENDERS_MAX || self.senders.contains_key(&sender) {
             return;
         }
-        if let Some(silent) = self.senders.iter().min_by_key(|(_, heard)| heard.last).map(|(id, _)| *id) {
+        if let Some(silent) = self.senders.iter().min_by_key(|(_, state)| state.last_used).map(|(id, _)| *id)
+        {
             self.senders.remove(&silent);
         }
     }

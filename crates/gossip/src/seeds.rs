@@ -1,5 +1,4 @@
-//! Where to ask first: seeds by name, looked up again and again, since what a name stands for changes as nodes come
-//! and go.
+//! Resolves seed addresses periodically, because DNS records change as nodes come and go.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -13,16 +12,16 @@ use tracing::debug;
 /// How often names are looked up.
 const LOOKUP_EVERY: Duration = Duration::from_secs(10);
 
-/// How long one name may take; what it stood for before is kept if it takes longer or fails.
-const LOOKUP_MAX: Duration = Duration::from_secs(3);
+/// After a timeout or failure, a name keeps its previous addresses.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Addresses of one name that are used; the rest is left out.
 const ADDRESSES_MAX: usize = 16;
 
-/// Stands for the addresses that were told: no seed is written so.
+/// The map key for [`Seeds::set_known`]. No seed is empty.
 const KNOWN: &str = "";
 
-/// The addresses that the seeds stand for now.
+/// The current addresses of the seeds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Seeds {
     found: Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>,
@@ -51,7 +50,7 @@ impl Seeds {
         self.found.lock().values().flatten().copied().filter(|address| *address != own).collect()
     }
 
-    /// Addresses that were learnt elsewhere, in place of those told before.
+    /// Replaces the additional addresses that do not come from seeds.
     pub(crate) fn set_known(&self, addresses: Vec<SocketAddr>) {
         self.put(KNOWN, addresses);
     }
@@ -61,7 +60,7 @@ impl Seeds {
         loop {
             tick.tick().await;
             for name in &names {
-                match tokio::time::timeout(LOOKUP_MAX, tokio::net::lookup_host(name)).await {
+                match tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(name)).await {
                     Ok(Ok(found)) => self.put(name, found.take(ADDRESSES_MAX).collect()),
                     Ok(Err(error)) => debug!(seed = name, %error, "seed not found"),
                     Err(_) => debug!(seed = name, "seed not found in time"),

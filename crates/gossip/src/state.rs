@@ -1,7 +1,7 @@
-//! What a node says of itself, as short key/value texts.
+//! Encodes a node's advertised state as short key/value strings.
 //!
-//! Invariant: encoding a checked [`Profile`] and decoding it gives the same one; any other texts decode to what is
-//! sound in them, and what isn't is counted, never trusted. Unknown keys are left alone: a later level may add some.
+//! Invariant: a valid [`Profile`] round-trips. Invalid values are counted and skipped. Unknown keys are ignored, so
+//! later versions can add some.
 
 mod digits;
 mod hints;
@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 use leasehold_model::{NodeId, RulesVersion};
 
-/// Groups that hints may speak of: 0 up to this, exclusive. Others are not told and not believed.
+/// Hints are sent and accepted only for group ids below this.
 pub const GROUPS_MAX: u32 = 1_024;
 
-/// Hints that one node tells. Those of the lowest groups are told, the rest isn't.
+/// The maximum number of hints per node. The lowest group ids are sent.
 pub const HINTS_MAX: usize = 256;
 
 /// The longest name, zone or region, in bytes.
@@ -37,7 +37,7 @@ const RULES: &str = "u";
 const LOAD: &str = "l";
 const LEFT: &str = "x";
 
-/// Who leads a group, as some node believed.
+/// A group's leader, as last known to some node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderHint {
     /// The leader.
@@ -59,55 +59,55 @@ pub struct Load {
     pub leading: u64,
 }
 
-/// Everything a node says of itself.
+/// The state that a node advertises.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Profile {
-    /// What a person calls it: 1 to 64 bytes.
+    /// Its display name, 1 to 64 bytes.
     pub name: Arc<str>,
     /// Where peers reach it: `host:port`.
     pub peer_address: Arc<str>,
     /// Where clients reach it: `host:port`.
     pub client_address: Arc<str>,
-    /// What fails together; may be empty.
+    /// Its failure domain; may be empty.
     pub zone: Arc<str>,
-    /// What is near each other; may be empty.
+    /// Its region; may be empty.
     pub region: Arc<str>,
     /// The protocol level it speaks.
     pub level: u32,
-    /// The rules it decides by.
+    /// The rules version in use.
     pub rules: RulesVersion,
     /// How busy it is.
     pub load: Load,
-    /// Whom it believes to lead which group.
+    /// The leaders that it knows, by group.
     pub hints: BTreeMap<u32, LeaderHint>,
 }
 
-/// A field of a [`Profile`] or a configuration that cannot be told to others.
+/// An invalid field of a [`Profile`] or configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {fix}")]
 pub struct FieldError {
-    /// Which.
+    /// The field's name.
     pub field: &'static str,
     /// What it must be.
     pub fix: &'static str,
 }
 
-/// What could be made of a node's texts.
+/// A node's decoded state.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decoded {
     /// None until its name and addresses are known.
     pub(crate) profile: Option<Profile>,
     /// Whether it said that it is leaving.
     pub(crate) left: bool,
-    /// Texts that were not what their key promises.
+    /// The number of invalid values.
     pub(crate) bad: u64,
 }
 
 impl Profile {
-    /// Checks what others will be told.
+    /// Validates the profile.
     ///
     /// # Errors
-    /// The first field that others would not believe.
+    /// The first field that peers would reject.
     pub fn check(&self) -> Result<(), FieldError> {
         let fail = |field, fix| Err(FieldError { field, fix });
         if !is_name(&self.name) || self.name.is_empty() {
@@ -128,11 +128,11 @@ impl Profile {
         Ok(())
     }
 
-    /// The texts that tell it, by key. `own` is the node it speaks of.
+    /// Encodes the profile of node `own`.
     pub(crate) fn encode(&self, own: NodeId) -> BTreeMap<String, String> {
         let load = self.load;
         let numbers = [load.cpu_millicores, load.keys, load.decisions_per_second, load.leading];
-        let mut texts: BTreeMap<String, String> = [
+        let mut values: BTreeMap<String, String> = [
             (NAME, self.name.to_string()),
             (PEER, self.peer_address.to_string()),
             (CLIENT, self.client_address.to_string()),
@@ -144,20 +144,20 @@ impl Profile {
         ]
         .map(|(key, text)| (key.to_owned(), text))
         .into();
-        texts.extend(hints::encode(&self.hints, own));
-        texts
+        values.extend(hints::encode(&self.hints, own));
+        values
     }
 }
 
 /// The key and text by which a node says that it is leaving.
 pub(crate) const LEAVING: (&str, &str) = (LEFT, "1");
 
-/// Makes what it can of the texts that `of` is said to have told.
-pub(crate) fn decode<'a>(of: NodeId, texts: impl Iterator<Item = (&'a str, &'a str)>) -> Decoded {
+/// Decodes the values of `node`, skipping invalid ones.
+pub(crate) fn decode<'a>(node: NodeId, values: impl Iterator<Item = (&'a str, &'a str)>) -> Decoded {
     let mut profile = Profile::default();
     let mut decoded = Decoded::default();
-    for (key, text) in texts {
-        let sound = match key {
+    for (key, text) in values {
+        let valid = match key {
             NAME => keep(&mut profile.name, text, is_name),
             PEER => keep(&mut profile.peer_address, text, is_address),
             CLIENT => keep(&mut profile.client_address, text, is_address),
@@ -173,9 +173,9 @@ pub(crate) fn decode<'a>(of: NodeId, texts: impl Iterator<Item = (&'a str, &'a s
                 decoded.left = text == LEAVING.1;
                 decoded.left
             }
-            _ => hints::decode(key, text, of, &mut profile.hints),
+            _ => hints::decode(key, text, node, &mut profile.hints),
         };
-        decoded.bad += u64::from(!sound);
+        decoded.bad += u64::from(!valid);
     }
     while profile.hints.len() > HINTS_MAX {
         profile.hints.pop_last();
@@ -185,12 +185,12 @@ pub(crate) fn decode<'a>(of: NodeId, texts: impl Iterator<Item = (&'a str, &'a s
     decoded
 }
 
-fn keep(field: &mut Arc<str>, text: &str, sound: fn(&str) -> bool) -> bool {
-    let sound = sound(text);
-    if sound {
+fn keep(field: &mut Arc<str>, text: &str, valid: fn(&str) -> bool) -> bool {
+    let valid = valid(text);
+    if valid {
         *field = text.into();
     }
-    sound
+    valid
 }
 
 fn read_load(text: &str) -> Option<Load> {
@@ -201,7 +201,7 @@ fn read_load(text: &str) -> Option<Load> {
     numbers.next().is_none().then_some(load)
 }
 
-/// Text that a person may be shown: bounded, and nothing in it moves a cursor.
+/// Whether `text` is short and safe to print on a terminal.
 pub(crate) fn is_name(text: &str) -> bool {
     text.len() <= NAME_MAX && !text.chars().any(char::is_control)
 }

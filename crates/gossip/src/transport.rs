@@ -28,15 +28,15 @@ use crate::seal::{Boot, KeyRing, NONCE_LEN, OVERHEAD, Opener, PLAIN_MAX, Sealer}
 /// The longest datagram that is opened.
 const DATAGRAM_MAX: usize = PLAIN_MAX + OVERHEAD;
 
-/// Pause after the operating system reported an error on receiving, so that a lasting one doesn't take the processor.
+/// The delay after a receive error, so that a persistent error does not cause a busy loop.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
 
 /// Datagrams dropped in a row before other tasks get a turn.
 const DROPS_PER_TURN: u32 = 32;
 
-/// The one socket of this node's gossip and what guards it.
+/// The gossip socket with its encryption, replay and rate limit state.
 #[derive(Debug)]
-pub(crate) struct Wire {
+pub(crate) struct Endpoint {
     own: NodeId,
     socket: UdpSocket,
     keys: RwLock<Arc<KeyRing>>,
@@ -53,8 +53,7 @@ struct Inbound {
     checker: Checker,
 }
 
-impl Wire {
-    /// Talks through an open socket.
+impl Endpoint {
     pub(crate) fn new(
         own: NodeId,
         boot: Boot,
@@ -79,7 +78,7 @@ impl Wire {
         *self.keys.write() = Arc::new(keys);
     }
 
-    /// Everything that must hold before a datagram's content is used.
+    /// Rate-limits, decrypts, validates and decodes a datagram.
     fn admit(&self, datagram: &[u8], from: SocketAddr) -> Result<ChitchatMessage, Reason> {
         let keys = self.keys.read().clone();
         let now = u64::try_from(self.opened_at.elapsed().as_nanos()).unwrap_or(u64::MAX);
@@ -101,12 +100,12 @@ impl Wire {
     fn seal(&self, checker: &mut Checker, message: &ChitchatMessage) -> Result<Vec<u8>, Reason> {
         let message = match checker.fit(message.serialize_to_vec()) {
             Ok(Fitted::Whole(message)) => message,
-            Ok(Fitted::Cut(message)) => {
+            Ok(Fitted::Truncated(message)) => {
                 self.counters.trimmed();
                 message
             }
             Err(error) => {
-                debug!(%error, "own gossip message is beyond what others accept");
+                debug!(%error, "outgoing gossip message exceeds the limits");
                 return Err(Reason::SendLong);
             }
         };
@@ -120,31 +119,31 @@ impl Wire {
     }
 }
 
-/// A message as chitchat has it, once it is known to be one that chitchat can bear.
+/// Validates a message, then lets chitchat decode it.
 fn read(checker: &mut Checker, message: &[u8]) -> Result<ChitchatMessage, Malformed> {
     checker.check(message)?;
     ChitchatMessage::deserialize(&mut &*message).map_err(|_| Malformed("chitchat can't read it"))
 }
 
-/// Reads a message as a node does that has opened its datagram, and forgets it: whether it is one. For trying bytes out.
+/// Whether a decrypted message is valid. For fuzzing.
 #[must_use]
 pub fn inspect(message: &[u8]) -> bool {
     read(&mut Checker::default(), message).is_ok()
 }
 
-/// Hands chitchat the one wire, again after each restart.
-pub(crate) struct SealedTransport(pub(crate) Arc<Wire>);
+/// Gives chitchat the same endpoint after each restart.
+pub(crate) struct SealedTransport(pub(crate) Arc<Endpoint>);
 
 #[async_trait]
 impl Transport for SealedTransport {
     async fn open(&self, _listen_addr: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let buffer = vec![0; DATAGRAM_MAX + 1].into_boxed_slice();
-        Ok(Box::new(SealedSocket { wire: Arc::clone(&self.0), buffer, checker: Checker::default() }))
+        Ok(Box::new(SealedSocket { endpoint: Arc::clone(&self.0), buffer, checker: Checker::default() }))
     }
 }
 
 struct SealedSocket {
-    wire: Arc<Wire>,
+    endpoint: Arc<Endpoint>,
     /// One byte longer than the longest datagram, so that a longer one is seen to be too long.
     buffer: Box<[u8]>,
     checker: Checker,
@@ -153,28 +152,28 @@ struct SealedSocket {
 #[async_trait]
 impl Socket for SealedSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        let wire = &self.wire;
-        match wire.seal(&mut self.checker, &message) {
-            Err(reason) => wire.counters.dropped(reason),
-            Ok(datagram) => match wire.socket.send_to(&datagram, to).await {
-                Ok(_) => wire.counters.sent(),
+        let endpoint = &self.endpoint;
+        match endpoint.seal(&mut self.checker, &message) {
+            Err(reason) => endpoint.counters.dropped(reason),
+            Ok(datagram) => match endpoint.socket.send_to(&datagram, to).await {
+                Ok(_) => endpoint.counters.sent(),
                 Err(error) => {
                     debug!(%to, %error, "gossip not sent");
-                    wire.counters.dropped(Reason::Send);
+                    endpoint.counters.dropped(Reason::Send);
                 }
             },
         }
         Ok(())
     }
 
-    /// May be cancelled at any await: a datagram is received and used up without one in between.
+    /// Cancel-safe: there is no await between receiving a datagram and returning it.
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         let mut drops = 0_u32;
         loop {
-            let reason = match self.wire.socket.recv_from(&mut self.buffer).await {
-                Ok((len, from)) => match self.wire.admit(&self.buffer[..len], from) {
+            let reason = match self.endpoint.socket.recv_from(&mut self.buffer).await {
+                Ok((len, from)) => match self.endpoint.admit(&self.buffer[..len], from) {
                     Ok(message) => {
-                        self.wire.counters.heard();
+                        self.endpoint.counters.heard();
                         return Ok((from, message));
                     }
                     Err(reason) => {
@@ -188,7 +187,7 @@ impl Socket for SealedSocket {
                     Reason::Receive
                 }
             };
-            self.wire.counters.dropped(reason);
+            self.endpoint.counters.dropped(reason);
             drops += 1;
             if drops.is_multiple_of(DROPS_PER_TURN) {
                 tokio::task::yield_now().await;

@@ -12,10 +12,10 @@ use tower_service::Service;
 
 use crate::{Callee, ClientStream, Credentials};
 
-/// Where a URI names no port.
+/// The default port.
 const PORT: u16 = 443;
 
-/// Connects to whatever host and port a URI names, and takes only a server that it means.
+/// Connects to a URI's host and port, and verifies the server's role and cluster.
 #[derive(Clone, Debug)]
 pub struct Connector {
     credentials: Credentials,
@@ -23,7 +23,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// To servers of this kind.
+    /// A connector that expects servers of kind `callee`.
     #[must_use]
     pub const fn new(credentials: Credentials, callee: Callee) -> Self {
         Self { credentials, callee }

@@ -1,7 +1,7 @@
-//! A process's certificate, key and CA, as both ends of TLS take them; replaced while it runs.
+//! A process's certificate, key and trusted CAs, reloadable at runtime.
 //!
-//! Invariant: what is in use is whole and was checked: a key that doesn't fit its certificate, a certificate that says no
-//! role, or one that nobody would take, replaces nothing. Connections that stand keep what they were made with.
+//! Invariant: a reload is atomic and validated. A mismatched key, a certificate without a role, or one that peers would
+//! reject changes nothing. Open connections keep their credentials.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -17,14 +17,14 @@ use rustls::{ClientConfig, InconsistentKeys, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::failure::{HandshakeFailure, Observer};
-use crate::handshake::{Callee, Door};
-use crate::verify::{ByRole, Meant, Told, told, told_with};
+use crate::handshake::{Callee, ListenerKind};
+use crate::verify::{CertificateInfo, ExpectedPeer, RoleVerifier, parse_certificate, parse_with_roles};
 use crate::{Name, Role, RoleMap};
 
-/// CAs in one file. More are somebody's whole trust store, which would let in whoever bought a certificate.
+/// A file with more CAs is probably a system trust store, which would admit any publicly issued certificate.
 const CAS_MAX: usize = 32;
 
-/// Certificates between a process's own and the CA.
+/// The maximum length of a certificate chain.
 const CHAIN_MAX: usize = 8;
 
 /// The texts of PEM files.
@@ -32,7 +32,7 @@ const CHAIN_MAX: usize = 8;
 pub struct Pem {
     /// Certificates of the CAs that are trusted.
     pub ca: String,
-    /// This process's certificate, and those that lead from it to a CA. Empty, with an empty key: it has none.
+    /// This process's certificate and its intermediates. Empty, like `key`, if it has none.
     pub certificate: String,
     /// Its private key.
     pub key: String,
@@ -49,17 +49,17 @@ pub enum Part {
     Key,
 }
 
-/// A file that can't be used: which, why, and what it must hold.
+/// An invalid PEM file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct PemError {
-    /// Which.
+    /// Which file it is.
     pub part: Part,
     /// What is wrong and what it must hold.
     pub message: String,
 }
 
-/// See the module. Clones are handles to the same ones.
+/// TLS credentials for both clients and servers. Clones share state.
 #[derive(Clone)]
 pub struct Credentials {
     loaded: Arc<ArcSwap<Loaded>>,
@@ -67,18 +67,17 @@ pub struct Credentials {
     pub(crate) roles: Arc<RoleMap>,
 }
 
-/// What is in use.
+/// The active TLS configuration.
 pub(crate) struct Loaded {
-    own: Option<Own>,
+    own: Option<OwnCertificate>,
     roots: Arc<RootCertStore>,
     ca_not_after: u64,
     acceptors: Option<[TlsAcceptor; 3]>,
     connectors: [TlsConnector; 3],
 }
 
-/// Whose certificate this process has.
 #[derive(Clone)]
-struct Own {
+struct OwnCertificate {
     name: Arc<Name>,
     not_after: u64,
     chain: Chain,
@@ -97,7 +96,7 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Checks and takes them.
+    /// Validates and loads the files.
     ///
     /// # Errors
     /// [`PemError`]: the first file that can't be used.
@@ -123,7 +122,7 @@ impl Credentials {
         self.observer.get_or_init(|| Box::new(observer));
     }
 
-    /// Uses others from `now` on, in seconds since the Unix epoch.
+    /// Replaces the credentials. `now` is in seconds since the Unix epoch.
     ///
     /// # Errors
     /// [`PemError`]; the former stay in use.
@@ -135,56 +134,57 @@ impl Credentials {
             let message = "it is of another role or cluster, which takes a restart".to_owned();
             return Err(PemError { part: Part::Certificate, message });
         }
-        // Where the former wasn't taken even in its time, this process serves clients that trust another CA than it does.
-        let in_its_time = self.not_after().map_or(now, |end| end.min(now));
-        if self.loaded.load().verify_own(in_its_time).is_ok() {
+        // If the old certificate never verified against these CAs, this process's clients trust a different CA, so the
+        // new one need not verify either.
+        let before_expiry = self.not_after().map_or(now, |end| end.min(now));
+        if self.loaded.load().verify_own(before_expiry).is_ok() {
             next.verify_own(now)?;
         }
         self.loaded.store(Arc::new(next));
         Ok(())
     }
 
-    /// Whose certificate it is; none without one.
+    /// The identity in this process's certificate, if it has one.
     #[must_use]
     pub fn name(&self) -> Option<Arc<Name>> {
         self.loaded.load().own.as_ref().map(|own| Arc::clone(&own.name))
     }
 
-    /// When the certificate ends, in seconds since the Unix epoch.
+    /// When the certificate expires, in seconds since the Unix epoch.
     #[must_use]
     pub fn not_after(&self) -> Option<u64> {
         self.loaded.load().own.as_ref().map(|own| own.not_after)
     }
 
-    /// When the first of the CAs ends, in seconds since the Unix epoch.
+    /// When the first of the CAs expires, in seconds since the Unix epoch.
     #[must_use]
     pub fn ca_not_after(&self) -> u64 {
         self.loaded.load().ca_not_after
     }
 
-    pub(crate) fn acceptor(&self, door: Door) -> Option<(TlsAcceptor, Arc<Name>)> {
+    pub(crate) fn acceptor(&self, listener: ListenerKind) -> Option<(TlsAcceptor, Arc<Name>)> {
         let loaded = self.loaded.load();
         let own = loaded.own.as_ref()?;
-        let acceptor = loaded.acceptors.as_ref()?[door.place()].clone();
+        let acceptor = loaded.acceptors.as_ref()?[listener.index()].clone();
         Some((acceptor, Arc::clone(&own.name)))
     }
 
     pub(crate) fn connector(&self, callee: Callee) -> TlsConnector {
-        self.loaded.load().connectors[callee.place()].clone()
+        self.loaded.load().connectors[callee.index()].clone()
     }
 }
 
 impl Loaded {
-    /// Whether a door that trusts the same CAs would let this process in at `now`.
+    /// Checks that a listener with the same CAs would accept this certificate at `now`.
     fn verify_own(&self, now: u64) -> Result<(), PemError> {
-        let Some((own, between)) = self.own.as_ref().and_then(|own| own.chain.split_first()) else {
+        let Some((own, intermediates)) = self.own.as_ref().and_then(|own| own.chain.split_first()) else {
             return Ok(());
         };
         let provider = Arc::new(ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider);
-        let verifier = verifier.build().map_err(|error| wrong(Part::Ca, &error))?;
+        let verifier = verifier.build().map_err(|error| pem_error(Part::Ca, &error))?;
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
-        verifier.verify_client_cert(own, between, now).map(drop).map_err(|error| PemError {
+        verifier.verify_client_cert(own, intermediates, now).map(drop).map_err(|error| PemError {
             part: Part::Certificate,
             message: format!("others would refuse it ({error}); it must be valid now, and of a trusted CA"),
         })
@@ -201,48 +201,53 @@ fn load(pem: &Pem, role_map: &Arc<RoleMap>) -> Result<Loaded, PemError> {
     } else {
         Some((chain(&pem.certificate)?, key(&pem.key)?))
     };
-    let named = own.as_ref().map(|(chain, _)| named(chain, role_map)).transpose()?;
+    let own_certificate = own.as_ref().map(|(chain, _)| own_certificate(chain, role_map)).transpose()?;
     let acceptors = own.as_ref().map(|(chain, key)| {
-        let door = |door| acceptor(door, &roots, &provider, chain, key);
-        Ok([door(Door::Peers)?, door(Door::Operators)?, door(Door::Clients)?])
+        let listener = |listener| acceptor(listener, &roots, &provider, chain, key);
+        Ok([
+            listener(ListenerKind::Peers)?,
+            listener(ListenerKind::Operators)?,
+            listener(ListenerKind::Clients)?,
+        ])
     });
-    let cluster = named.as_ref().map(|own| own.name.cluster.clone());
+    let cluster = own_certificate.as_ref().map(|own| own.name.cluster.clone());
     let callee = |callee: Callee| {
-        let (roles, words) = callee.meant();
-        let meant = Meant { roles, words, cluster: cluster.clone() };
+        let (roles, description) = callee.accepted_roles();
+        let expected = ExpectedPeer { roles, description, cluster: cluster.clone() };
         connector(
             callee,
-            ByRole {
+            RoleVerifier {
                 roots: Arc::clone(&roots),
                 provider: Arc::clone(&provider),
-                meant,
+                expected,
                 roles: Arc::clone(role_map),
             },
             own.as_ref(),
         )
     };
     let connectors = [callee(Callee::Peer)?, callee(Callee::Node)?, callee(Callee::Server)?];
-    Ok(Loaded { own: named, roots, ca_not_after, acceptors: acceptors.transpose()?, connectors })
+    Ok(Loaded { own: own_certificate, roots, ca_not_after, acceptors: acceptors.transpose()?, connectors })
 }
 
 fn acceptor(
-    door: Door,
+    listener: ListenerKind,
     roots: &Arc<RootCertStore>,
     provider: &Arc<CryptoProvider>,
     chain: &Chain,
     key: &PrivateKeyDer<'static>,
 ) -> Result<TlsAcceptor, PemError> {
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider));
-    let verifier = if door == Door::Clients { verifier.allow_unauthenticated() } else { verifier };
-    let verifier = verifier.build().map_err(|error| wrong(Part::Ca, &error))?;
+    let verifier =
+        if listener == ListenerKind::Clients { verifier.allow_unauthenticated() } else { verifier };
+    let verifier = verifier.build().map_err(|error| pem_error(Part::Ca, &error))?;
     let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&TLS13])
-        .map_err(|error| wrong(Part::Certificate, &error))?
+        .map_err(|error| pem_error(Part::Certificate, &error))?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain.clone(), key.clone_key())
-        .map_err(unfitting)?;
-    config.alpn_protocols = door.protocols();
-    // A session that is taken up again would be let in without a look at its certificate.
+        .map_err(key_error)?;
+    config.alpn_protocols = listener.protocols();
+    // A resumed session would skip certificate verification.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(TlsAcceptor::from(Arc::new(config)))
@@ -250,23 +255,23 @@ fn acceptor(
 
 fn connector(
     callee: Callee,
-    verifier: ByRole,
+    verifier: RoleVerifier,
     own: Option<&(Chain, PrivateKeyDer<'static>)>,
 ) -> Result<TlsConnector, PemError> {
     let config = ClientConfig::builder_with_provider(Arc::clone(&verifier.provider))
         .with_protocol_versions(&[&TLS13])
-        .map_err(|error| wrong(Part::Certificate, &error))?
+        .map_err(|error| pem_error(Part::Certificate, &error))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match own {
         None => config.with_no_client_auth(),
         Some((chain, key)) => {
-            config.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(unfitting)?
+            config.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(key_error)?
         }
     };
     config.alpn_protocols = callee.protocols();
     config.resumption = rustls::client::Resumption::disabled();
-    // The server is known by its role; the address it is reached under says nothing.
+    // Servers are identified by role, not by host name.
     config.enable_sni = false;
     Ok(TlsConnector::from(Arc::new(config)))
 }
@@ -277,9 +282,10 @@ fn roots(text: &str) -> Result<(Arc<RootCertStore>, u64), PemError> {
     let mut roots = RootCertStore::empty();
     let mut first = u64::MAX;
     for certificate in certificates {
-        let told = told(&certificate).ok_or_else(|| error("a block in it is not an X.509 certificate"))?;
-        first = first.min(told.not_after);
-        roots.add(certificate).map_err(|error| wrong(Part::Ca, &error))?;
+        let info = parse_certificate(&certificate)
+            .ok_or_else(|| error("a block in it is not an X.509 certificate"))?;
+        first = first.min(info.not_after);
+        roots.add(certificate).map_err(|error| pem_error(Part::Ca, &error))?;
     }
     Ok((Arc::new(roots), first))
 }
@@ -288,9 +294,9 @@ pub(crate) fn chain(text: &str) -> Result<Chain, PemError> {
     certificates(Part::Certificate, text, CHAIN_MAX)
 }
 
-pub(crate) fn certificates(part: Part, text: &str, most: usize) -> Result<Chain, PemError> {
+pub(crate) fn certificates(part: Part, text: &str, max: usize) -> Result<Chain, PemError> {
     let error = |message: String| PemError { part, message };
-    let read: Result<Chain, _> = CertificateDer::pem_slice_iter(text.as_bytes()).take(most + 1).collect();
+    let read: Result<Chain, _> = CertificateDer::pem_slice_iter(text.as_bytes()).take(max + 1).collect();
     let read = read.map_err(|_| {
         error("it is not a PEM file; it must hold -----BEGIN CERTIFICATE----- blocks".to_owned())
     })?;
@@ -298,7 +304,7 @@ pub(crate) fn certificates(part: Part, text: &str, most: usize) -> Result<Chain,
         0 => {
             Err(error("it holds no certificate; it must hold a -----BEGIN CERTIFICATE----- block".to_owned()))
         }
-        many if many > most => Err(error(format!("it holds more than {most} certificates"))),
+        many if many > max => Err(error(format!("it holds more than {max} certificates"))),
         _ => Ok(read),
     }
 }
@@ -312,31 +318,31 @@ pub(crate) fn key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
         .map_err(|_| error("it holds no private key; it must hold a -----BEGIN PRIVATE KEY----- block"))
 }
 
-/// Whose certificate the first of a chain is.
-fn named(chain: &Chain, roles: &RoleMap) -> Result<Own, PemError> {
+/// Reads the identity in the leaf certificate.
+fn own_certificate(chain: &Chain, roles: &RoleMap) -> Result<OwnCertificate, PemError> {
     let error = |message: String| PemError { part: Part::Certificate, message };
-    let told = chain
+    let info = chain
         .first()
-        .and_then(|first| told_with(first, roles))
+        .and_then(|first| parse_with_roles(first, roles))
         .ok_or_else(|| error("it is not an X.509 certificate".to_owned()))?;
-    let Told { name, not_after } = told;
+    let CertificateInfo { name, not_after } = info;
     let name = name.map_err(|no_name| error(no_name.to_string()))?;
-    Ok(Own { name: Arc::new(name), not_after, chain: chain.clone() })
+    Ok(OwnCertificate { name: Arc::new(name), not_after, chain: chain.clone() })
 }
 
-pub(crate) fn wrong(part: Part, error: &dyn fmt::Display) -> PemError {
+pub(crate) fn pem_error(part: Part, error: &dyn fmt::Display) -> PemError {
     PemError { part, message: error.to_string() }
 }
 
-/// The certificate and the key are not of each other, or either is of a kind that isn't known.
-pub(crate) fn unfitting(error: rustls::Error) -> PemError {
+/// Describes a key that does not match its certificate, or is of an unsupported type.
+pub(crate) fn key_error(error: rustls::Error) -> PemError {
     if error == rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) {
         return PemError { part: Part::Key, message: "it is not the key of the certificate".to_owned() };
     }
-    wrong(Part::Key, &error)
+    pem_error(Part::Key, &error)
 }
 
-/// Roles in words.
+/// Accepted roles, and their description for error messages.
 pub(crate) const NODES: (&[Role], &str) = (&[Role::Node], "a node");
-/// Whoever serves clients.
+/// The roles that serve clients.
 pub(crate) const SERVERS: (&[Role], &str) = (&[Role::Node, Role::Edge], "a node or a sidecar");

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use rustls::{CertificateError, Error, PeerIncompatible};
 
-use crate::handshake::{Door, HandshakeError};
+use crate::handshake::{HandshakeError, ListenerKind};
 
 /// The cause of a failed handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub enum FailureCause {
 #[non_exhaustive]
 pub struct HandshakeFailure<'a> {
     /// The listener that accepted the connection.
-    pub listener: Door,
+    pub listener: ListenerKind,
     /// The client's address, if known.
     pub peer: Option<SocketAddr>,
     /// What went wrong.
@@ -128,7 +128,7 @@ impl FailureCause {
 /// A handshake in progress. Dropping it unfinished reports [`FailureCause::Incomplete`].
 pub(crate) struct Attempt<'a> {
     pub(crate) observer: Option<&'a Observer>,
-    pub(crate) listener: Door,
+    pub(crate) listener: ListenerKind,
     pub(crate) peer: Option<SocketAddr>,
 }
 

@@ -1,7 +1,7 @@
-//! Both ends of a connection's beginning: the handshake, and what it showed of the other side.
+//! TLS handshakes, and the peer identity that they establish.
 //!
-//! Invariant: peers and operators show a certificate or get no further; between peers it is a node's of the same cluster,
-//! on both ends. Clients may show none. What somebody may do is not decided here.
+//! Invariant: peer and admin listeners require mTLS, and both ends of a peer connection are nodes of the same cluster.
+//! Client certificates are optional on client listeners. Authorization happens elsewhere.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,42 +15,42 @@ use tokio_rustls::{client, server};
 
 use crate::credentials::{Credentials, NODES, SERVERS};
 use crate::failure::Attempt;
-use crate::verify::{Meant, Told, told, told_with};
+use crate::verify::{CertificateInfo, ExpectedPeer, parse_certificate, parse_with_roles};
 use crate::{Name, Role};
 
 const PEERS: &[u8] = b"leasehold-peer";
 const HTTP2: &[u8] = b"h2";
 const HTTP1: &[u8] = b"http/1.1";
 
-/// The answering end of a connection.
+/// The server side of a TLS connection.
 pub type ServerStream<S> = server::TlsStream<S>;
-/// The calling end of a connection.
+/// The client side of a TLS connection.
 pub type ClientStream<S> = client::TlsStream<S>;
 
-/// Whom a door is for.
+/// The kind of a listener, which determines its client certificate policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Door {
-    /// Other nodes: they show a node's certificate.
+pub enum ListenerKind {
+    /// Requires a node certificate.
     Peers,
-    /// Operators: they show a certificate.
+    /// Requires a certificate.
     Operators,
-    /// Clients: they may show one.
+    /// A certificate is optional.
     Clients,
 }
 
-/// Who is called.
+/// The kind of server that a client expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Callee {
-    /// A node, by another, on the peers' door.
+    /// A node's peer listener.
     Peer,
-    /// A node's door for clients, over HTTP/2.
+    /// A node's client listener, over HTTP/2.
     Node,
-    /// A node's or an edge's door for clients or operators, over HTTP/2.
+    /// The client or admin listener of a node or sidecar, over HTTP/2.
     Server,
 }
 
-impl Door {
-    pub(crate) const fn place(self) -> usize {
+impl ListenerKind {
+    pub(crate) const fn index(self) -> usize {
         match self {
             Self::Peers => 0,
             Self::Operators => 1,
@@ -67,7 +67,7 @@ impl Door {
 }
 
 impl Callee {
-    pub(crate) const fn place(self) -> usize {
+    pub(crate) const fn index(self) -> usize {
         match self {
             Self::Peer => 0,
             Self::Node => 1,
@@ -82,7 +82,7 @@ impl Callee {
         }
     }
 
-    pub(crate) const fn meant(self) -> (&'static [Role], &'static str) {
+    pub(crate) const fn accepted_roles(self) -> (&'static [Role], &'static str) {
         match self {
             Self::Peer | Self::Node => NODES,
             Self::Server => SERVERS,
@@ -90,37 +90,37 @@ impl Callee {
     }
 }
 
-/// What the other side showed.
+/// The certificate that a client presented.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum PeerCertificate {
     /// No certificate.
     Nothing,
     /// A certificate of this cluster.
     Name(Arc<Name>),
-    /// A certificate of a trusted CA that counts for nothing here, and why.
+    /// A certificate from a trusted CA that has no role in this cluster, and why.
     Other(Arc<str>),
 }
 
 /// A connection that was accepted.
 #[derive(Debug)]
 pub struct Accepted<S> {
-    /// What comes and goes, decrypted.
+    /// The decrypted stream.
     pub stream: ServerStream<S>,
-    /// Who is there.
-    pub shown: Shown,
+    /// The certificate that the client presented.
+    pub shown: PeerCertificate,
     /// Both sides agreed on HTTP/2.
     pub is_http2: bool,
-    /// How long the other side's certificate holds yet; none without one.
+    /// The time until that certificate expires, if there is one.
     pub valid_for: Option<Duration>,
 }
 
-/// A connection that came to nothing.
+/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    /// The other side broke off, or showed nothing that could be taken.
+    /// The connection closed, or TLS negotiation or verification failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// It showed who it is, and that is nobody who belongs here.
+    /// The peer's identity is not accepted on this listener.
     #[error("{0}")]
     NotMeant(String),
     /// This process has no certificate to serve with.
@@ -129,15 +129,15 @@ pub enum HandshakeError {
 }
 
 impl Credentials {
-    /// Takes a connection at a door. Bounded by nothing but the other side: the caller has a deadline.
+    /// Performs the server side of a handshake. The caller must apply a timeout.
     ///
     /// # Errors
     /// [`HandshakeError`]: close it.
-    pub async fn accept<S>(&self, door: Door, stream: S) -> Result<Accepted<S>, HandshakeError>
+    pub async fn accept<S>(&self, listener: ListenerKind, stream: S) -> Result<Accepted<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        self.accept_from(door, None, stream).await
+        self.accept_from(listener, None, stream).await
     }
 
     /// Like [`Self::accept`], and names `peer` when it reports a failure.
@@ -146,7 +146,7 @@ impl Credentials {
     /// [`HandshakeError`]: close the connection.
     pub async fn accept_from<S>(
         &self,
-        listener: Door,
+        listener: ListenerKind,
         peer: Option<SocketAddr>,
         stream: S,
     ) -> Result<Accepted<S>, HandshakeError>
@@ -159,41 +159,44 @@ impl Credentials {
         result
     }
 
-    async fn handshake<S>(&self, door: Door, stream: S) -> Result<Accepted<S>, HandshakeError>
+    async fn handshake<S>(&self, listener: ListenerKind, stream: S) -> Result<Accepted<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let (acceptor, own) = self.acceptor(door).ok_or(HandshakeError::NoCertificate)?;
+        let (acceptor, own) = self.acceptor(listener).ok_or(HandshakeError::NoCertificate)?;
         let stream = acceptor.accept(stream).await?;
         let (_, session) = stream.get_ref();
         let shown = session
             .peer_certificates()
             .and_then(<[_]>::first)
-            .and_then(|first| told_with(first, &self.roles));
+            .and_then(|first| parse_with_roles(first, &self.roles));
         let is_http2 = session.alpn_protocol() == Some(HTTP2);
-        let valid_for = shown.as_ref().map(|told| valid_for(told.not_after));
-        let meant = Meant { roles: NODES.0, words: NODES.1, cluster: Some(own.cluster.clone()) };
-        let shown = match (door, shown) {
-            (Door::Peers, Some(Told { name, .. })) => {
+        let valid_for = shown.as_ref().map(|info| valid_for(info.not_after));
+        let expected =
+            ExpectedPeer { roles: NODES.0, description: NODES.1, cluster: Some(own.cluster.clone()) };
+        let shown = match (listener, shown) {
+            (ListenerKind::Peers, Some(CertificateInfo { name, .. })) => {
                 let name = name.map_err(|error| HandshakeError::NotMeant(error.to_string()))?;
-                meant.check(&name).map_err(|error| HandshakeError::NotMeant(error.to_string()))?;
-                Shown::Name(Arc::new(name))
+                expected.check(&name).map_err(|error| HandshakeError::NotMeant(error.to_string()))?;
+                PeerCertificate::Name(Arc::new(name))
             }
-            (Door::Operators | Door::Clients, Some(Told { name, .. })) => match name {
-                Ok(name) if name.cluster == own.cluster => Shown::Name(Arc::new(name)),
-                Ok(name) => Shown::Other(
-                    format!(
-                        "your certificate is of cluster {:?}, and this is {:?}",
-                        name.cluster, own.cluster
-                    )
-                    .into(),
-                ),
-                Err(error) => Shown::Other(format!("your certificate: {error}").into()),
-            },
-            (Door::Clients, None) => Shown::Nothing,
+            (ListenerKind::Operators | ListenerKind::Clients, Some(CertificateInfo { name, .. })) => {
+                match name {
+                    Ok(name) if name.cluster == own.cluster => PeerCertificate::Name(Arc::new(name)),
+                    Ok(name) => PeerCertificate::Other(
+                        format!(
+                            "your certificate is of cluster {:?}, and this is {:?}",
+                            name.cluster, own.cluster
+                        )
+                        .into(),
+                    ),
+                    Err(error) => PeerCertificate::Other(format!("your certificate: {error}").into()),
+                }
+            }
+            (ListenerKind::Clients, None) => PeerCertificate::Nothing,
             // TLS has demanded one already.
-            (Door::Peers | Door::Operators, None) => {
-                return Err(HandshakeError::NotMeant("it showed no certificate".to_owned()));
+            (ListenerKind::Peers | ListenerKind::Operators, None) => {
+                return Err(HandshakeError::NotMeant("it presented no certificate".to_owned()));
             }
         };
         Ok(Accepted { stream, shown, is_http2, valid_for })
@@ -202,33 +205,33 @@ impl Credentials {
     /// Opens a connection to a server of the right role and cluster.
     ///
     /// # Errors
-    /// The other side broke off, or is somebody else; the error says who.
+    /// If the handshake fails, or the server has an unexpected identity, which the error names.
     pub async fn connect<S>(&self, callee: Callee, stream: S) -> io::Result<ClientStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        // Which name it is reached under counts for nothing; the type wants one.
+        // rustls requires a server name, but the verifier ignores it.
         let name = ServerName::try_from("leasehold").map_err(io::Error::other)?;
         self.connector(callee).connect(name, stream).await.map_err(readable)
     }
 }
 
-/// How long the certificate that a server showed holds yet; none when it showed none.
+/// The time until the server's certificate expires, if it presented one.
 pub fn server_valid_for<S>(stream: &ClientStream<S>) -> Option<Duration> {
     let (_, session) = stream.get_ref();
-    let shown = session.peer_certificates().and_then(<[_]>::first).and_then(told);
-    shown.map(|told| valid_for(told.not_after))
+    let shown = session.peer_certificates().and_then(<[_]>::first).and_then(parse_certificate);
+    shown.map(|info| valid_for(info.not_after))
 }
 
-/// Who the other side is instead, in words of ours where there are any.
+/// Rewrites certificate errors to explain why the server was rejected.
 fn readable(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {
-        Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(not_meant)))) => {
-            io::Error::other(format!("the server is not taken: {not_meant}"))
+        Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(mismatch)))) => {
+            io::Error::other(format!("the server was rejected: {mismatch}"))
         }
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            io::Error::other("the server is not taken: its certificate is of another CA")
+            io::Error::other("the server was rejected: its certificate is of another CA")
         }
         _ => error,
     }

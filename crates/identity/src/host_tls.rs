@@ -22,10 +22,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tower_service::Service;
 
 use crate::connector::{Connecting, dial, host};
-use crate::credentials::{certificates, chain, key, unfitting, wrong};
+use crate::credentials::{certificates, chain, key, key_error, pem_error};
 use crate::failure::{Attempt, Observer};
 use crate::{
-    Callee, ClientStream, Door, HandshakeError, HandshakeFailure, Part, Pem, PemError, ServerStream,
+    Callee, ClientStream, HandshakeError, HandshakeFailure, ListenerKind, Part, Pem, PemError, ServerStream,
 };
 
 /// CAs in one file: enough for a system's trust store. More are refused.
@@ -75,7 +75,8 @@ impl HostAcceptor {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let attempt = Attempt { observer: Some(&self.observer), listener: Door::Clients, peer: Some(peer) };
+        let attempt =
+            Attempt { observer: Some(&self.observer), listener: ListenerKind::Clients, peer: Some(peer) };
         let accepted = TlsAcceptor::from(self.config.load_full()).accept(stream).await;
         let result = accepted.map_err(HandshakeError::Io).and_then(|stream| match &self.client_name {
             Some(name) if verify_client_name(&stream, name).is_none() => {
@@ -99,14 +100,14 @@ fn server_config(pem: &Pem) -> Result<Arc<ServerConfig>, PemError> {
         WebPkiClientVerifier::no_client_auth()
     } else {
         let builder = WebPkiClientVerifier::builder_with_provider(roots(&pem.ca)?, Arc::clone(&provider));
-        builder.build().map_err(|error| wrong(Part::Ca, &error))?
+        builder.build().map_err(|error| pem_error(Part::Ca, &error))?
     };
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
-        .map_err(|error| wrong(Part::Certificate, &error))?
+        .map_err(|error| pem_error(Part::Certificate, &error))?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain(&pem.certificate)?, key(&pem.key)?)
-        .map_err(unfitting)?;
+        .map_err(key_error)?;
     config.alpn_protocols = Callee::Server.protocols();
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
@@ -115,7 +116,7 @@ fn server_config(pem: &Pem) -> Result<Arc<ServerConfig>, PemError> {
 fn roots(text: &str) -> Result<Arc<RootCertStore>, PemError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(Part::Ca, text, CAS_MAX)? {
-        roots.add(certificate).map_err(|error| wrong(Part::Ca, &error))?;
+        roots.add(certificate).map_err(|error| pem_error(Part::Ca, &error))?;
     }
     Ok(Arc::new(roots))
 }
@@ -128,12 +129,12 @@ impl HostConnector {
     pub fn new(pem: &Pem, server_name: Option<String>) -> Result<Self, PemError> {
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[&TLS13])
-            .map_err(|error| wrong(Part::Certificate, &error))?
+            .map_err(|error| pem_error(Part::Certificate, &error))?
             .with_root_certificates(roots(&pem.ca)?);
         let mut config = if pem.certificate.is_empty() && pem.key.is_empty() {
             builder.with_no_client_auth()
         } else {
-            builder.with_client_auth_cert(chain(&pem.certificate)?, key(&pem.key)?).map_err(unfitting)?
+            builder.with_client_auth_cert(chain(&pem.certificate)?, key(&pem.key)?).map_err(key_error)?
         };
         config.alpn_protocols = Callee::Server.protocols();
         Ok(Self { connector: Arc::new(config).into(), server_name })

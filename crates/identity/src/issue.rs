@@ -1,6 +1,6 @@
-//! A CA of one's own, and certificates from it: for people who have no other.
+//! Creates a CA and issues certificates, for deployments without their own PKI.
 //!
-//! Invariant: what is made here is what [`Credentials`](crate::Credentials) takes. Nothing is written anywhere.
+//! Invariant: [`Credentials`](crate::Credentials) accepts everything issued here. No files are written.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,10 +16,10 @@ use rustls::pki_types::pem::PemObject as _;
 use crate::verify::uri_of;
 use crate::{Name, is_name};
 
-/// How long before now a certificate begins: clocks differ, and a new one must hold everywhere at once.
+/// Certificates are backdated to tolerate clock skew.
 const BACKDATED: Duration = Duration::from_secs(3_600);
 
-/// A CA's certificate says with it which cluster it was made for.
+/// The scheme of the URI that names a CA's cluster.
 const CA_SCHEME: &str = "leasehold-ca://";
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -41,14 +41,17 @@ impl fmt::Debug for Issued {
     }
 }
 
-/// How long a certificate holds.
+/// A certificate's validity period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Term {
+pub struct Validity {
     /// Now, in seconds since the Unix epoch.
     pub now: u64,
-    /// Its days from now on.
+    /// Days from `now` until expiry.
     pub days: u32,
 }
+
+/// The former name of [`Validity`].
+pub type Term = Validity;
 
 /// Why a certificate was not made.
 #[derive(Debug, thiserror::Error)]
@@ -56,13 +59,13 @@ pub enum IssueError {
     /// A name or address that a certificate can't hold.
     #[error("{0:?} is neither a DNS name nor an address")]
     Address(String),
-    /// More than a certificate takes here.
+    /// Too many subject alternative names.
     #[error("{0} names and addresses; at most {ADDRESSES_MAX} fit")]
     TooMany(usize),
-    /// The CA's files aren't a CA's.
+    /// The CA's certificate or key is invalid.
     #[error("the CA's certificate and key can't be used: {0}")]
     Ca(String),
-    /// The library refused.
+    /// rcgen failed.
     #[error("making a certificate: {0}")]
     Library(#[from] rcgen::Error),
 }
@@ -70,9 +73,9 @@ pub enum IssueError {
 /// Makes a CA for a cluster.
 ///
 /// # Errors
-/// The library refused.
-pub fn ca(cluster: &str, term: Term) -> Result<Issued, IssueError> {
-    let mut params = params(&format!("leasehold {cluster} CA"), term);
+/// If rcgen fails.
+pub fn ca(cluster: &str, validity: Validity) -> Result<Issued, IssueError> {
+    let mut params = params(&format!("leasehold {cluster} CA"), validity);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let uri = format!("{CA_SCHEME}{cluster}");
@@ -83,7 +86,7 @@ pub fn ca(cluster: &str, term: Term) -> Result<Issued, IssueError> {
     Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-/// The cluster that a CA of [`ca`] was made for. `None`: it is another's.
+/// The cluster of a CA created by [`ca`]; `None` for any other CA.
 #[must_use]
 pub fn cluster_of(ca_certificate: &str) -> Option<String> {
     let certificate = CertificateDer::from_pem_slice(ca_certificate.as_bytes()).ok()?;
@@ -91,18 +94,23 @@ pub fn cluster_of(ca_certificate: &str) -> Option<String> {
     is_name(&cluster).then_some(cluster)
 }
 
-/// Issues a certificate. `addresses`: DNS names and addresses under which others that check those reach its holder.
+/// Issues a certificate. `addresses` become subject alternative names, for clients that verify host names.
 ///
 /// # Errors
 /// [`IssueError`].
-pub fn issue(ca: &Issued, name: &Name, addresses: &[String], term: Term) -> Result<Issued, IssueError> {
+pub fn issue(
+    ca: &Issued,
+    name: &Name,
+    addresses: &[String],
+    validity: Validity,
+) -> Result<Issued, IssueError> {
     if addresses.len() > ADDRESSES_MAX {
         return Err(IssueError::TooMany(addresses.len()));
     }
     let issuer = KeyPair::from_pem(&ca.key)
         .and_then(|key| Issuer::from_ca_cert_pem(&ca.certificate, key))
         .map_err(|error| IssueError::Ca(error.to_string()))?;
-    let mut params = params(&name.who(), term);
+    let mut params = params(&name.who(), validity);
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
@@ -112,25 +120,25 @@ pub fn issue(ca: &Issued, name: &Name, addresses: &[String], term: Term) -> Resu
     let uri = uri.as_str().try_into().map_err(|_| IssueError::Address(uri.clone()))?;
     params.subject_alt_names.push(SanType::URI(uri));
     for address in addresses {
-        params.subject_alt_names.push(alternative(address)?);
+        params.subject_alt_names.push(alt_name(address)?);
     }
     let key = KeyPair::generate()?;
     let certificate = params.signed_by(&key, &issuer)?;
     Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-fn params(common_name: &str, term: Term) -> CertificateParams {
+fn params(common_name: &str, validity: Validity) -> CertificateParams {
     let mut params = CertificateParams::default();
     let mut distinguished_name = DistinguishedName::new();
     distinguished_name.push(DnType::CommonName, common_name);
     params.distinguished_name = distinguished_name;
-    let now = SystemTime::UNIX_EPOCH + Duration::from_secs(term.now);
-    params.not_before = (now - BACKDATED.min(Duration::from_secs(term.now))).into();
-    params.not_after = (now + DAY * term.days).into();
+    let now = SystemTime::UNIX_EPOCH + Duration::from_secs(validity.now);
+    params.not_before = (now - BACKDATED.min(Duration::from_secs(validity.now))).into();
+    params.not_after = (now + DAY * validity.days).into();
     params
 }
 
-fn alternative(address: &str) -> Result<SanType, IssueError> {
+fn alt_name(address: &str) -> Result<SanType, IssueError> {
     let wrong = || IssueError::Address(address.to_owned());
     if let Ok(address) = address.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(address));

@@ -1,9 +1,9 @@
-//! API keys: for HTTP and gRPC clients that have no certificate.
+//! API keys, for HTTP and gRPC clients without a certificate.
 //!
-//! A key is `lhk_ID_SECRET`. The ID finds its record, the SHA-256 of the whole is compared in constant time. The secret is
-//! 256 random bits, so a plain hash keeps it: there is nothing to guess from.
+//! A key is `lhk_ID_SECRET`. The ID selects a record, and the SHA-256 of the whole key is compared in constant time.
+//! The secret has 256 random bits, so it needs no salt or slow hash.
 //!
-//! Invariant: no key is kept, only its hash; neither is ever shown.
+//! Invariant: only hashes are stored, and `Debug` prints neither keys nor hashes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,31 +22,31 @@ const ID_BYTES: usize = 6;
 const ID_DIGITS: usize = ID_BYTES * 2;
 const SECRET_BYTES: usize = 32;
 
-/// Bytes of a key. What is longer is none, and isn't hashed.
+/// Longer input is rejected without hashing.
 const KEY_BYTES_MAX: usize = 128;
 
-/// Keys in one file. More belong to users, which are attributes of requests, not callers.
+/// Keys per file. Keys identify calling services; end users belong in request attributes.
 const KEYS_MAX: usize = 10_000;
 
-/// A key as a file holds it.
+/// An entry of the API key file.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyRecord {
-    /// Finds it: 12 hexadecimal digits. No secret.
+    /// The public id: 12 hexadecimal digits.
     pub id: String,
-    /// Whose it is, for people.
+    /// The owner's display name.
     pub name: String,
     /// SHA-256 of the key: 64 hexadecimal digits.
     pub sha256: String,
-    /// Domains that it may ask about, `*` for every one.
+    /// The domains that it may use; `*` for all.
     pub domains: Vec<String>,
 }
 
-/// A key that is known.
+/// A validated key record.
 #[derive(PartialEq, Eq)]
 pub struct ApiKey {
-    /// Whose it is.
+    /// The owner's display name.
     pub name: String,
-    /// What it may ask about.
+    /// The domains that it may use.
     pub domains: Domains,
     hash: [u8; SHA256_OUTPUT_LEN],
 }
@@ -57,11 +57,11 @@ pub struct ApiKeys {
     by_id: BTreeMap<String, Arc<ApiKey>>,
 }
 
-/// A key that was just drawn: the only time that it is there to be shown.
+/// A newly generated key. Its secret cannot be recovered later.
 pub struct NewKey {
-    /// For whoever calls.
+    /// The secret to give to the client.
     pub key: String,
-    /// For the file.
+    /// The entry for the key file.
     pub record: KeyRecord,
 }
 
@@ -69,21 +69,21 @@ pub struct NewKey {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeysError {
     /// More than 10,000.
-    #[error("{0} keys; at most {KEYS_MAX} are taken")]
+    #[error("{0} keys; at most {KEYS_MAX} are allowed")]
     TooMany(usize),
-    /// An id that is none.
+    /// An invalid id.
     #[error("keys[{0}].id: it must be {ID_DIGITS} hexadecimal digits; make a key with leasehold certs key")]
     Id(usize),
-    /// An id that two keys have.
+    /// A duplicate id.
     #[error("keys[{0}].id: an earlier key has it; make another key with leasehold certs key")]
     Twice(usize),
-    /// A name that is none.
+    /// An invalid name.
     #[error("keys[{0}].name: use a letter or digit, then letters, digits, _ . or -")]
     Name(usize),
-    /// A hash that is none.
+    /// An invalid hash.
     #[error("keys[{0}].sha256: it must be 64 hexadecimal digits; make a key with leasehold certs key")]
     Hash(usize),
-    /// A domain that is none, or too many.
+    /// An invalid domain, or too many domains.
     #[error("keys[{0}].domains: {1}")]
     Domains(usize, NameError),
 }
@@ -98,10 +98,10 @@ impl ApiKeys {
             return Err(KeysError::TooMany(records.len()));
         }
         let mut by_id = BTreeMap::new();
-        for (place, record) in records.iter().enumerate() {
-            let key = ApiKey::read(record, place)?;
+        for (index, record) in records.iter().enumerate() {
+            let key = ApiKey::read(record, index)?;
             if by_id.insert(record.id.to_ascii_lowercase(), Arc::new(key)).is_some() {
-                return Err(KeysError::Twice(place));
+                return Err(KeysError::Twice(index));
             }
         }
         Ok(Self { by_id })
@@ -119,7 +119,7 @@ impl ApiKeys {
         self.by_id.is_empty()
     }
 
-    /// Whose key it is, if anybody's.
+    /// Returns the record of `key` if the key is valid.
     #[must_use]
     pub fn find(&self, key: &[u8]) -> Option<&Arc<ApiKey>> {
         if key.len() > KEY_BYTES_MAX {
@@ -133,36 +133,44 @@ impl ApiKeys {
 }
 
 impl ApiKey {
-    fn read(record: &KeyRecord, place: usize) -> Result<Self, KeysError> {
+    fn read(record: &KeyRecord, index: usize) -> Result<Self, KeysError> {
         if record.id.len() != ID_DIGITS || !record.id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(KeysError::Id(place));
+            return Err(KeysError::Id(index));
         }
         if !is_name(&record.name) {
-            return Err(KeysError::Name(place));
+            return Err(KeysError::Name(index));
         }
-        let hash = from_hex(&record.sha256).ok_or(KeysError::Hash(place))?;
+        let hash = from_hex(&record.sha256).ok_or(KeysError::Hash(index))?;
         let domains = Domains::of(record.domains.iter().map(String::as_str));
-        let domains = domains.map_err(|error| KeysError::Domains(place, error))?;
+        let domains = domains.map_err(|error| KeysError::Domains(index, error))?;
         Ok(Self { name: record.name.clone(), domains, hash })
     }
 }
 
 impl NewKey {
-    /// Draws one.
+    /// Generates a random key.
     ///
     /// # Errors
-    /// The system gives no randomness.
-    pub fn draw(name: &str, domains: &Domains) -> std::io::Result<Self> {
+    /// If the system's random number generator fails.
+    pub fn generate(name: &str, domains: &Domains) -> std::io::Result<Self> {
         let mut random = [0; ID_BYTES + SECRET_BYTES];
         SystemRandom::new()
             .fill(&mut random)
-            .map_err(|_| std::io::Error::other("the system gives no randomness"))?;
+            .map_err(|_| std::io::Error::other("the system's random number generator failed"))?;
         let (id, secret) = random.split_at(ID_BYTES);
         let id = to_hex(id);
         let key = format!("{PREFIX}{id}_{}", URL_SAFE_NO_PAD.encode(secret));
         let sha256 = to_hex(digest(&SHA256, key.as_bytes()).as_ref());
         let domains = domains.words().map(str::to_owned).collect();
         Ok(Self { key, record: KeyRecord { id, name: name.to_owned(), sha256, domains } })
+    }
+
+    /// The former name of [`Self::generate`].
+    ///
+    /// # Errors
+    /// As for [`Self::generate`].
+    pub fn draw(name: &str, domains: &Domains) -> std::io::Result<Self> {
+        Self::generate(name, domains)
     }
 }
 
@@ -215,19 +223,19 @@ impl fmt::Debug for NewKey {
 mod tests {
     use super::*;
 
-    fn drawn(name: &str) -> NewKey {
-        NewKey::draw(name, &Domains::of(["api"]).unwrap()).unwrap()
+    fn generated(name: &str) -> NewKey {
+        NewKey::generate(name, &Domains::of(["api"]).unwrap()).unwrap()
     }
 
     fn refused(change: impl FnOnce(&mut KeyRecord)) -> KeysError {
-        let mut record = drawn("shop").record;
+        let mut record = generated("shop").record;
         change(&mut record);
         ApiKeys::new(&[record]).expect_err("a record that can't be used")
     }
 
     #[test]
-    fn a_key_is_found_by_itself_alone() {
-        let (one, two) = (drawn("one"), drawn("two"));
+    fn only_the_exact_key_matches() {
+        let (one, two) = (generated("one"), generated("two"));
         let keys = ApiKeys::new(&[one.record.clone(), two.record.clone()]).unwrap();
         let name = |key: &str| keys.find(key.as_bytes()).map(|key| key.name.clone());
         assert_eq!((name(&one.key), name(&two.key)), (Some("one".into()), Some("two".into())));
@@ -243,7 +251,7 @@ mod tests {
 
     #[test]
     fn neither_a_key_nor_its_hash_is_shown() {
-        let new = drawn("shop");
+        let new = generated("shop");
         let keys = ApiKeys::new(std::slice::from_ref(&new.record)).unwrap();
         let shown = format!("{new:?} {keys:?} {:?} {:?}", new.record, keys.find(new.key.as_bytes()));
         assert!(shown.contains("shop"));
@@ -251,13 +259,13 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_cannot_be_used_is_named_with_its_place() {
+    fn an_invalid_record_is_reported_with_its_index() {
         assert_eq!(refused(|record| record.id = "12".into()), KeysError::Id(0));
         assert_eq!(refused(|record| record.name = String::new()), KeysError::Name(0));
         assert_eq!(refused(|record| record.sha256 = "zz".into()), KeysError::Hash(0));
         let domain = NameError::Domain("a b".into());
         assert_eq!(refused(|record| record.domains = vec!["a b".into()]), KeysError::Domains(0, domain));
-        let record = drawn("shop").record;
+        let record = generated("shop").record;
         assert_eq!(ApiKeys::new(&[record.clone(), record]).err(), Some(KeysError::Twice(1)));
     }
 }

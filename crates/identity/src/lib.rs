@@ -1,8 +1,8 @@
-//! Who is at the other end of a connection: certificates and the roles in them, API keys, and both ends of TLS.
+//! Authentication: TLS, the roles in certificates, and API keys.
 //!
-//! Invariant: a role comes from a certificate of the operator's own CA, or there is none; TLS is 1.3; nothing secret has a
-//! `Debug` that shows it. No file is read here and nothing is decided: texts come in, names go out. This is the only crate
-//! that knows rustls, rcgen and X.509.
+//! Invariant: a role comes only from a certificate of the operator's CA, only TLS 1.3 is used, and no `Debug` prints a
+//! secret. This crate reads no files and makes no authorization decisions. It is the only user of rustls, rcgen and
+//! X.509.
 
 mod connector;
 mod credentials;
@@ -19,8 +19,11 @@ pub use connector::Connector;
 pub use credentials::{Credentials, Part, Pem, PemError};
 pub use failure::{FailureCause, HandshakeFailure};
 pub use handshake::{
-    Accepted, Callee, ClientStream, Door, HandshakeError, ServerStream, Shown, server_valid_for,
+    Accepted, Callee, ClientStream, HandshakeError, ListenerKind, PeerCertificate, ServerStream,
+    server_valid_for,
 };
+// Former names.
+pub use handshake::{ListenerKind as Door, PeerCertificate as Shown};
 pub use host_tls::{HostAcceptor, HostConnector};
 pub use keys::{ApiKey, ApiKeys, KeyRecord, KeysError, NewKey};
 pub use name::{DOMAINS_MAX, Domains, NAME_BYTES_MAX, Name, NameError, Role, is_name};

@@ -1,4 +1,4 @@
-//! What a certificate says of its holder, as a URI among its subject alternative names:
+//! The identity of a certificate's holder, encoded as a URI among its subject alternative names:
 //!
 //! ```text
 //! leasehold://CLUSTER/node/NAME
@@ -7,7 +7,7 @@
 //! leasehold://CLUSTER/observer/NAME
 //! ```
 //!
-//! Invariant: what isn't spelled exactly so is no name. There is no escape and no second spelling, so equal names are equal
+//! Invariant: only this exact syntax is valid. There is no escape and no second spelling, so equal names are equal
 //! bytes. An edge without a domain may spend nothing.
 
 use std::collections::BTreeSet;
@@ -17,16 +17,16 @@ use std::str::FromStr;
 const SCHEME: &str = "leasehold://";
 const EVERY_DOMAIN: &str = "*";
 
-/// Bytes of a cluster's name and of a holder's: what a cluster takes for a node's.
+/// The maximum length of a cluster or holder name, the same as for node names.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// Domains that one edge is bound to. With more, a certificate outgrows what peers take; then `*` is meant.
+/// The maximum number of domains of an edge. More would make the certificate too large for peers; use `*` instead.
 pub const DOMAINS_MAX: usize = 64;
 
-/// Bytes of a domain's name, as rule files have it.
+/// The maximum length of a domain name, as in rule files.
 const DOMAIN_BYTES_MAX: usize = 128;
 
-/// What its holder is for.
+/// What a certificate's holder may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// A node of the cluster: keeps counters, talks to other nodes, serves all others.
@@ -35,33 +35,33 @@ pub enum Role {
     Edge,
     /// An operator who may change everything.
     Admin,
-    /// An operator, or a scraper of metrics, who only looks.
+    /// An operator or metrics scraper with read-only access.
     Observer,
 }
 
-/// A certificate's holder.
+/// The identity in a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Name {
     /// The cluster that it belongs to.
     pub cluster: String,
-    /// What it is for.
+    /// Its role.
     pub role: Role,
-    /// For people.
+    /// Its display name.
     pub name: String,
-    /// Whose limits it may spend.
+    /// The domains whose limits it may use.
     pub domains: Domains,
 }
 
-/// Domains that somebody is bound to.
+/// The rule domains that a caller may use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Domains {
-    /// To none in particular.
+    /// Every domain.
     All,
-    /// To these.
+    /// Only these.
     These(BTreeSet<String>),
 }
 
-/// Why a URI is no name.
+/// Why a URI is not a valid identity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// It has another scheme.
@@ -70,10 +70,10 @@ pub enum NameError {
     /// It has fewer or more parts.
     #[error("it is not {SCHEME}CLUSTER/ROLE/NAME")]
     Shape,
-    /// The role is none.
+    /// The role is unknown.
     #[error("{0:?} is not a role; there are node, edge, admin and observer")]
     Role(String),
-    /// The cluster's name or the holder's is none.
+    /// The cluster or holder name is invalid.
     #[error(
         "{0:?} is not a name; use a letter or digit, then letters, digits, _ . or -, {NAME_BYTES_MAX} bytes at most"
     )]
@@ -118,10 +118,10 @@ impl fmt::Display for Role {
 }
 
 impl Domains {
-    /// Bound to these, `*` being all of them.
+    /// Parses a list of domains, in which `*` means all.
     ///
     /// # Errors
-    /// One is no domain, or there are too many.
+    /// If a domain is invalid, or there are too many.
     pub fn of<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<Self, NameError> {
         let mut these = BTreeSet::new();
         let mut all = false;
@@ -147,7 +147,7 @@ impl Domains {
         }
     }
 
-    /// As [`Self::of`] takes them.
+    /// The list that [`Self::of`] parses.
     pub fn words(&self) -> impl Iterator<Item = &str> {
         let (all, these) = match self {
             Self::All => (Some(EVERY_DOMAIN), None),
@@ -206,7 +206,7 @@ fn domains_in(query: &str) -> Result<Domains, NameError> {
     Domains::of(names?)
 }
 
-/// As a certificate has it.
+/// The URI form.
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{SCHEME}{}/{}/{}", self.cluster, self.role, self.name)?;
@@ -227,20 +227,20 @@ impl Name {
     }
 }
 
-/// Whether a cluster or a holder can be called so.
+/// Whether `name` is a valid cluster or holder name.
 #[must_use]
 pub fn is_name(name: &str) -> bool {
-    begins_plainly(name)
+    starts_alphanumeric(name)
         && name.len() <= NAME_BYTES_MAX
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-'))
 }
 
 fn is_domain(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-' | b':' | b'/');
-    begins_plainly(name) && name.len() <= DOMAIN_BYTES_MAX && name.bytes().all(plain)
+    starts_alphanumeric(name) && name.len() <= DOMAIN_BYTES_MAX && name.bytes().all(plain)
 }
 
-fn begins_plainly(name: &str) -> bool {
+fn starts_alphanumeric(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_alphanumeric())
 }
 
@@ -252,12 +252,12 @@ mod tests {
 
     fn check(uri: &str, expected: Result<(&str, Role, &str, &str), NameError>) {
         let read = uri.parse::<Name>();
-        let told = read
+        let info = read
             .as_ref()
             .map(|name| (name.cluster.clone(), name.role, name.name.clone(), name.domains.to_string()));
         let expected = expected
             .map(|(cluster, role, name, domains)| (cluster.into(), role, name.into(), domains.into()));
-        assert_eq!(told.map_err(Clone::clone), expected, "{uri}");
+        assert_eq!(info.map_err(Clone::clone), expected, "{uri}");
     }
 
     #[test]

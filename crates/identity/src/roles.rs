@@ -7,7 +7,7 @@ use x509_parser::extensions::GeneralName;
 
 use crate::{Domains, NAME_BYTES_MAX, Name, NameError, Role, is_name};
 
-/// See the module. The default maps nothing.
+/// Maps name patterns to roles. The default is empty.
 #[derive(Clone, Debug, Default)]
 pub struct RoleMap {
     cluster: String,
@@ -30,7 +30,7 @@ pub enum RoleMapError {
         "{0:?} is not a pattern; write a DNS name or a URI, with at most one * in each label or path segment"
     )]
     Pattern(String),
-    /// An edge could use nothing.
+    /// The role `edge` was given no domains.
     #[error("the role edge needs domains; list them, or write domains: ['*']")]
     NoDomains,
     /// A domain is invalid, or the role takes none.

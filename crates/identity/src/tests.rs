@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
-use super::issue::{Issued, Term, ca, issue};
+use super::issue::{Issued, Validity, ca, issue};
 use super::*;
 
 #[expect(clippy::disallowed_methods, reason = "certificates are made for the clock that handshakes read")]
@@ -13,8 +13,8 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-const fn days(now: u64, days: u32) -> Term {
-    Term { now, days }
+const fn days(now: u64, days: u32) -> Validity {
+    Validity { now, days }
 }
 
 fn make_ca() -> Issued {
@@ -33,27 +33,27 @@ fn holder(ca: &Issued, uri: &str) -> Credentials {
     Credentials::new(&issued(ca, uri)).unwrap()
 }
 
-fn stranger(ca: &Issued) -> Credentials {
+fn anonymous(ca: &Issued) -> Credentials {
     Credentials::new(&Pem { ca: ca.certificate.clone(), certificate: String::new(), key: String::new() })
         .unwrap()
 }
 
-/// Whom the door sees; or why either side broke off.
-async fn meet(
+/// Returns the certificate that the listener saw, or the handshake error.
+async fn handshake(
     (client, callee): (&Credentials, Callee),
-    (server, door): (&Credentials, Door),
-) -> Result<Shown, String> {
+    (server, listener): (&Credentials, ListenerKind),
+) -> Result<PeerCertificate, String> {
     let (near, far) = duplex(16 << 10);
     let calling = async {
         let mut stream = client.connect(callee, near).await?;
         stream.write_all(b"?").await?;
-        // TLS 1.3 tells a client that its certificate isn't taken after its own handshake is over.
+        // In TLS 1.3, a client learns that its certificate was rejected only after its side of the handshake.
         let mut answer = [0; 1];
         stream.read_exact(&mut answer).await?;
         Ok::<_, io::Error>(())
     };
     let answering = async {
-        let mut accepted = server.accept(door, far).await.map_err(|error| error.to_string())?;
+        let mut accepted = server.accept(listener, far).await.map_err(|error| error.to_string())?;
         accepted.stream.write_all(b"!").await.map_err(|error| error.to_string())?;
         Ok::<_, String>(accepted)
     };
@@ -70,46 +70,55 @@ const NODE: &str = "leasehold://prod/node/n1";
 const EDGE: &str = "leasehold://prod/edge/e1?domain=api";
 
 #[tokio::test]
-async fn nodes_take_nodes_of_their_cluster_for_peers_and_nobody_else() {
+async fn only_nodes_of_the_same_cluster_are_peers() {
     let ca = make_ca();
     let (one, two) = (holder(&ca, NODE), holder(&ca, "leasehold://prod/node/n2"));
-    let Ok(Shown::Name(name)) = meet((&two, Callee::Peer), (&one, Door::Peers)).await else {
+    let Ok(PeerCertificate::Name(name)) = handshake((&two, Callee::Peer), (&one, ListenerKind::Peers)).await
+    else {
         panic!("a node is not taken for a peer");
     };
     assert_eq!(name.name, "n2");
     for other in [EDGE, "leasehold://prod/admin/a", "leasehold://prod/observer/o"] {
-        let refused = meet((&holder(&ca, other), Callee::Peer), (&one, Door::Peers)).await.unwrap_err();
-        assert!(refused.contains("meant for a node"), "{other}: {refused}");
+        let refused =
+            handshake((&holder(&ca, other), Callee::Peer), (&one, ListenerKind::Peers)).await.unwrap_err();
+        assert!(refused.contains("expected a node"), "{other}: {refused}");
     }
     let elsewhere = holder(&ca, "leasehold://staging/node/n2");
-    let refused = meet((&elsewhere, Callee::Peer), (&one, Door::Peers)).await.unwrap_err();
+    let refused = handshake((&elsewhere, Callee::Peer), (&one, ListenerKind::Peers)).await.unwrap_err();
     assert!(refused.contains("belongs to cluster"), "{refused}");
-    assert!(meet((&stranger(&ca), Callee::Peer), (&one, Door::Peers)).await.is_err());
-    assert!(meet((&holder(&make_ca(), NODE), Callee::Peer), (&one, Door::Peers)).await.is_err());
+    assert!(handshake((&anonymous(&ca), Callee::Peer), (&one, ListenerKind::Peers)).await.is_err());
+    assert!(handshake((&holder(&make_ca(), NODE), Callee::Peer), (&one, ListenerKind::Peers)).await.is_err());
 }
 
 #[tokio::test]
-async fn a_caller_gives_up_a_server_that_is_not_whom_it_means() {
+async fn a_client_rejects_a_server_with_the_wrong_role_or_cluster() {
     let ca = make_ca();
     let (node, edge) = (holder(&ca, NODE), holder(&ca, EDGE));
-    let refused = meet((&node, Callee::Peer), (&edge, Door::Peers)).await.unwrap_err();
-    assert!(refused.contains("it is edge, and this is meant for a node"), "{refused}");
-    let refused = meet((&edge, Callee::Node), (&edge, Door::Clients)).await.unwrap_err();
-    assert!(refused.contains("it is edge"), "{refused}");
-    assert!(meet((&stranger(&ca), Callee::Server), (&edge, Door::Clients)).await.is_ok());
+    let refused = handshake((&node, Callee::Peer), (&edge, ListenerKind::Peers)).await.unwrap_err();
+    assert!(refused.contains("its role is edge, expected a node"), "{refused}");
+    let refused = handshake((&edge, Callee::Node), (&edge, ListenerKind::Clients)).await.unwrap_err();
+    assert!(refused.contains("its role is edge"), "{refused}");
+    assert!(handshake((&anonymous(&ca), Callee::Server), (&edge, ListenerKind::Clients)).await.is_ok());
     let other = holder(&ca, "leasehold://staging/node/n");
-    assert!(meet((&edge, Callee::Node), (&other, Door::Clients)).await.is_err());
-    assert!(meet((&stranger(&make_ca()), Callee::Server), (&node, Door::Clients)).await.is_err());
+    assert!(handshake((&edge, Callee::Node), (&other, ListenerKind::Clients)).await.is_err());
+    assert!(
+        handshake((&anonymous(&make_ca()), Callee::Server), (&node, ListenerKind::Clients)).await.is_err()
+    );
 }
 
 #[tokio::test]
-async fn clients_may_show_nothing_and_operators_may_not() {
+async fn a_certificate_is_optional_for_clients_and_required_for_operators() {
     let ca = make_ca();
     let node = holder(&ca, NODE);
-    let (nobody, edge) = (stranger(&ca), holder(&ca, EDGE));
-    assert_eq!(meet((&nobody, Callee::Server), (&node, Door::Clients)).await, Ok(Shown::Nothing));
-    assert!(meet((&nobody, Callee::Server), (&node, Door::Operators)).await.is_err());
-    let Ok(Shown::Name(name)) = meet((&edge, Callee::Node), (&node, Door::Clients)).await else {
+    let (nobody, edge) = (anonymous(&ca), holder(&ca, EDGE));
+    assert_eq!(
+        handshake((&nobody, Callee::Server), (&node, ListenerKind::Clients)).await,
+        Ok(PeerCertificate::Nothing)
+    );
+    assert!(handshake((&nobody, Callee::Server), (&node, ListenerKind::Operators)).await.is_err());
+    let Ok(PeerCertificate::Name(name)) =
+        handshake((&edge, Callee::Node), (&node, ListenerKind::Clients)).await
+    else {
         panic!("an edge is not seen");
     };
     assert_eq!(name.domains, Domains::of(["api"]).unwrap());
@@ -117,7 +126,7 @@ async fn clients_may_show_nothing_and_operators_may_not() {
     // It trusts the node's CA, and was issued by another.
     let mixed = Pem { ca: ca.certificate.clone(), ..issued(&other_ca, EDGE) };
     let mixed = Credentials::new(&mixed).unwrap();
-    assert!(meet((&mixed, Callee::Node), (&node, Door::Clients)).await.is_err());
+    assert!(handshake((&mixed, Callee::Node), (&node, ListenerKind::Clients)).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -132,13 +141,13 @@ async fn each_failed_handshake_is_reported_once_with_its_cause() {
     let foreign = Pem { ca: ca.certificate.clone(), ..issued(&other_ca, NODE) };
     for (client, expected) in [
         (holder(&ca, NODE), vec![]),
-        (stranger(&ca), vec![FailureCause::NoCertificate]),
-        (stranger(&other_ca), vec![FailureCause::RejectedByClient]),
+        (anonymous(&ca), vec![FailureCause::NoCertificate]),
+        (anonymous(&other_ca), vec![FailureCause::RejectedByClient]),
         (holder(&ca, EDGE), vec![FailureCause::BadCertificate]),
         (Credentials::new(&foreign).unwrap(), vec![FailureCause::UnknownCa]),
         (Credentials::new(&pem(&ca, past)).unwrap(), vec![FailureCause::Expired]),
     ] {
-        let result = meet((&client, Callee::Peer), (&node, Door::Peers)).await;
+        let result = handshake((&client, Callee::Peer), (&node, ListenerKind::Peers)).await;
         assert_eq!(reported(), expected, "{result:?}");
     }
     for (sent, expected) in [("GET / HTTP/1.1\r\n\r\n", FailureCause::NotTls), ("", FailureCause::Incomplete)]
@@ -146,24 +155,24 @@ async fn each_failed_handshake_is_reported_once_with_its_cause() {
         let (mut near, far) = duplex(1024);
         near.write_all(sent.as_bytes()).await.unwrap();
         let timeout = std::time::Duration::from_secs(5);
-        drop(tokio::time::timeout(timeout, node.accept(Door::Clients, far)).await);
+        drop(tokio::time::timeout(timeout, node.accept(ListenerKind::Clients, far)).await);
         assert_eq!(reported(), [expected]);
     }
 }
 
 #[tokio::test]
-async fn an_expired_certificate_opens_no_door() {
+async fn an_expired_certificate_is_rejected() {
     let ca = make_ca();
     let node = holder(&ca, NODE);
     let past = issue(&ca, &EDGE.parse().unwrap(), &[], days(now() - 86_400 * 2, 1)).unwrap();
     let expired = Credentials::new(&pem(&ca, past)).unwrap();
-    for door in [Door::Operators, Door::Clients] {
-        let refused = meet((&expired, Callee::Server), (&node, door)).await.unwrap_err();
+    for listener in [ListenerKind::Operators, ListenerKind::Clients] {
+        let refused = handshake((&expired, Callee::Server), (&node, listener)).await.unwrap_err();
         assert!(refused.to_lowercase().contains("expired"), "{refused}");
     }
     let served = issue(&ca, &NODE.parse().unwrap(), &[], days(now() - 86_400 * 2, 1)).unwrap();
     let served = Credentials::new(&pem(&ca, served)).unwrap();
-    assert!(meet((&stranger(&ca), Callee::Server), (&served, Door::Clients)).await.is_err());
+    assert!(handshake((&anonymous(&ca), Callee::Server), (&served, ListenerKind::Clients)).await.is_err());
 }
 
 #[tokio::test]
@@ -171,7 +180,9 @@ async fn replaced_credentials_are_used_from_the_next_connection_on() {
     let ca = make_ca();
     let (node, edge) = (holder(&ca, NODE), holder(&ca, EDGE));
     edge.replace(&issued(&ca, "leasehold://prod/edge/e2?domain=*"), now()).unwrap();
-    let Ok(Shown::Name(name)) = meet((&edge, Callee::Node), (&node, Door::Clients)).await else {
+    let Ok(PeerCertificate::Name(name)) =
+        handshake((&edge, Callee::Node), (&node, ListenerKind::Clients)).await
+    else {
         panic!("an edge is not seen");
     };
     assert_eq!(name.name, "e2");
@@ -202,7 +213,10 @@ async fn bad_credentials_replace_nothing() {
     check(from(now() - 86_400 * 2), Part::Certificate, "expired");
     check(from(now() + 86_400 * 2), Part::Certificate, "not valid yet");
     check(Pem { ca: good.ca, ..issued(&make_ca(), EDGE) }, Part::Certificate, "others would refuse it");
-    assert!(matches!(meet((&edge, Callee::Node), (&node, Door::Clients)).await, Ok(Shown::Name(_))));
+    assert!(matches!(
+        handshake((&edge, Callee::Node), (&node, ListenerKind::Clients)).await,
+        Ok(PeerCertificate::Name(_))
+    ));
 }
 
 #[test]
@@ -239,10 +253,10 @@ fn names_and_addresses_are_checked() {
 }
 
 #[tokio::test]
-async fn a_peers_door_speaks_to_nobody_else() {
+async fn the_peer_listener_rejects_other_protocols() {
     let ca = make_ca();
     let node = holder(&ca, NODE);
     // The right certificate with the wrong protocol.
-    assert!(meet((&holder(&ca, NODE), Callee::Node), (&node, Door::Peers)).await.is_err());
-    assert!(meet((&holder(&ca, NODE), Callee::Peer), (&node, Door::Clients)).await.is_err());
+    assert!(handshake((&holder(&ca, NODE), Callee::Node), (&node, ListenerKind::Peers)).await.is_err());
+    assert!(handshake((&holder(&ca, NODE), Callee::Peer), (&node, ListenerKind::Clients)).await.is_err());
 }

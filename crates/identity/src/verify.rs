@@ -1,7 +1,7 @@
-//! What a certificate says, and whether a server is one that this side means to talk to.
+//! Parses certificates and verifies servers.
 //!
-//! Invariant: a server is known by the CA and by the role and cluster in its certificate, not by the name it was reached
-//! under: addresses change, and any node of a cluster may stand for another.
+//! Invariant: a server is identified by its CA, role and cluster, not by its host name. Addresses change, and the nodes
+//! of a cluster are interchangeable.
 
 use std::sync::Arc;
 
@@ -18,12 +18,11 @@ use crate::{Name, NameError, Role, RoleMap};
 
 const SCHEME: &str = "leasehold:";
 
-/// What is read of a certificate.
 #[derive(Clone, Debug)]
-pub(crate) struct Told {
+pub(crate) struct CertificateInfo {
     /// Its holder; the error says why it has none.
     pub(crate) name: Result<Name, NoName>,
-    /// When it ends, in seconds since the Unix epoch.
+    /// When it expires, in seconds since the Unix epoch.
     pub(crate) not_after: u64,
 }
 
@@ -34,19 +33,19 @@ pub(crate) enum NoName {
         "it holds no URI leasehold://CLUSTER/ROLE/NAME; issue one with leasehold certs issue, or map one of its names to a role in LEASEHOLD_ROLES"
     )]
     None,
-    #[error("it holds several leasehold:// URIs, and one is taken")]
+    #[error("it holds several leasehold:// URIs, but must hold only one")]
     Several,
     #[error("its URI is not a Leasehold identity: {0}")]
     Wrong(#[from] NameError),
 }
 
-/// Reads a certificate. `None`: it isn't one.
-pub(crate) fn told(certificate: &CertificateDer<'_>) -> Option<Told> {
-    told_with(certificate, &RoleMap::default())
+/// Returns `None` if it is not valid X.509.
+pub(crate) fn parse_certificate(certificate: &CertificateDer<'_>) -> Option<CertificateInfo> {
+    parse_with_roles(certificate, &RoleMap::default())
 }
 
-/// Like [`told`]. A certificate without a Leasehold URI is looked up in `roles`.
-pub(crate) fn told_with(certificate: &CertificateDer<'_>, roles: &RoleMap) -> Option<Told> {
+/// Like [`parse_certificate`]. A certificate without a Leasehold URI is looked up in `roles`.
+pub(crate) fn parse_with_roles(certificate: &CertificateDer<'_>, roles: &RoleMap) -> Option<CertificateInfo> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let not_after = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0);
     let names = parsed.subject_alternative_name().ok().flatten();
@@ -58,10 +57,10 @@ pub(crate) fn told_with(certificate: &CertificateDer<'_>, roles: &RoleMap) -> Op
         [uri] => uri.parse().map_err(NoName::Wrong),
         _ => Err(NoName::Several),
     };
-    Some(Told { name, not_after })
+    Some(CertificateInfo { name, not_after })
 }
 
-/// What stands after `scheme` in a certificate's URI that begins with it.
+/// The rest of the first URI in the certificate that starts with `scheme`.
 pub(crate) fn uri_of(certificate: &CertificateDer<'_>, scheme: &str) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let names = parsed.subject_alternative_name().ok().flatten()?;
@@ -73,49 +72,49 @@ fn uri<'a>(name: &GeneralName<'a>) -> Option<&'a str> {
     if let GeneralName::URI(uri) = name { Some(uri) } else { None }
 }
 
-/// Why a certificate of the right CA is not that of whom this side means.
+/// Why a certificate from a trusted CA is not that of the expected peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NotMeant {
+pub(crate) enum UnexpectedPeer {
     #[error("its certificate: {0}")]
     NoName(#[from] NoName),
-    #[error("it is {found}, and this is meant for {meant}")]
-    Role { found: Role, meant: &'static str },
+    #[error("its role is {found}, expected {expected}")]
+    Role { found: Role, expected: &'static str },
     #[error("it belongs to cluster {found:?}, and this side to {own:?}")]
     Cluster { found: String, own: String },
 }
 
-/// Whom this side means.
+/// The roles and cluster that a peer must have.
 #[derive(Clone, Debug)]
-pub(crate) struct Meant {
+pub(crate) struct ExpectedPeer {
     pub(crate) roles: &'static [Role],
-    /// The roles in words.
-    pub(crate) words: &'static str,
-    /// None when this side belongs to none.
+    /// Describes `roles` in error messages.
+    pub(crate) description: &'static str,
+    /// `None` if this process has no certificate.
     pub(crate) cluster: Option<String>,
 }
 
-impl Meant {
-    pub(crate) fn check(&self, name: &Name) -> Result<(), NotMeant> {
+impl ExpectedPeer {
+    pub(crate) fn check(&self, name: &Name) -> Result<(), UnexpectedPeer> {
         if let Some(own) = self.cluster.as_ref().filter(|own| **own != name.cluster) {
-            return Err(NotMeant::Cluster { found: name.cluster.clone(), own: own.clone() });
+            return Err(UnexpectedPeer::Cluster { found: name.cluster.clone(), own: own.clone() });
         }
         if !self.roles.contains(&name.role) {
-            return Err(NotMeant::Role { found: name.role, meant: self.words });
+            return Err(UnexpectedPeer::Role { found: name.role, expected: self.description });
         }
         Ok(())
     }
 }
 
-/// Takes servers of these roles.
+/// Verifies a server's chain, role and cluster.
 #[derive(Debug)]
-pub(crate) struct ByRole {
+pub(crate) struct RoleVerifier {
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) provider: Arc<CryptoProvider>,
-    pub(crate) meant: Meant,
+    pub(crate) expected: ExpectedPeer,
     pub(crate) roles: Arc<RoleMap>,
 }
 
-impl ServerCertVerifier for ByRole {
+impl ServerCertVerifier for RoleVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -127,10 +126,10 @@ impl ServerCertVerifier for ByRole {
         let parsed = ParsedCertificate::try_from(certificate)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
-        let told = told_with(certificate, &self.roles)
+        let info = parse_with_roles(certificate, &self.roles)
             .ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))?;
-        let meant = told.name.map_err(NotMeant::NoName).and_then(|name| self.meant.check(&name));
-        match meant {
+        let checked = info.name.map_err(UnexpectedPeer::NoName).and_then(|name| self.expected.check(&name));
+        match checked {
             Ok(()) => Ok(ServerCertVerified::assertion()),
             Err(error) => Err(CertificateError::Other(OtherError(Arc::new(error))).into()),
         }
@@ -142,7 +141,7 @@ impl ServerCertVerifier for ByRole {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("only TLS 1.3 is spoken".to_owned()))
+        Err(Error::General("only TLS 1.3 is supported".to_owned()))
     }
 
     fn verify_tls13_signature(

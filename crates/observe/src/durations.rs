@@ -1,44 +1,44 @@
-//! How long things take, counted in buckets of doubling width by atomics, without a lock for an observation.
+//! A lock-free histogram of durations, with power-of-two buckets.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use leasehold_model::Nanos;
 
-/// The first bucket ends at 2^8 ns: the shortest that is timed, a decision, costs about this much.
+/// The first bucket ends at 2^8 ns, about the cost of a decision, the fastest operation that is timed.
 const FIRST_BITS: u32 = 8;
 
-/// The last but one ends at 2^32 ns, some four seconds, which is longer than anybody waits; the last has no end.
+/// The last finite bucket ends at 2^32 ns, about four seconds. The one after it is unbounded.
 const BUCKETS: usize = 26;
 
-/// See the module.
+/// A histogram of durations.
 #[derive(Debug, Default)]
 pub struct Durations {
     counts: [AtomicU64; BUCKETS],
     sum_ns: AtomicU64,
 }
 
-/// What was counted until it was read.
+/// A snapshot of [`Durations`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TimesTaken {
-    /// The end of each bucket, ascending, and how many times fell into it; the last has no end.
+pub struct DurationsSnapshot {
+    /// Each bucket's upper bound and its non-cumulative count, in ascending order. The last is unbounded.
     pub buckets: Vec<(Option<Nanos>, u64)>,
-    /// Of all of them; it wraps after five centuries.
+    /// The sum of all observations. It wraps after five centuries.
     pub sum: Nanos,
 }
 
 impl Durations {
-    /// Counts one.
+    /// Records one duration.
     pub fn observe(&self, took: Nanos) {
         self.counts[bucket(took)].fetch_add(1, Relaxed);
         self.sum_ns.fetch_add(took.0, Relaxed);
     }
 
-    /// What was counted so far.
+    /// The current counts.
     #[must_use]
-    pub fn read(&self) -> TimesTaken {
+    pub fn read(&self) -> DurationsSnapshot {
         let ends = (0..BUCKETS).map(|index| (index < BUCKETS - 1).then(|| Nanos(1 << index << FIRST_BITS)));
         let buckets = ends.zip(&self.counts).map(|(end, count)| (end, count.load(Relaxed))).collect();
-        TimesTaken { buckets, sum: Nanos(self.sum_ns.load(Relaxed)) }
+        DurationsSnapshot { buckets, sum: Nanos(self.sum_ns.load(Relaxed)) }
     }
 }
 
@@ -63,11 +63,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_are_the_ends_and_the_sum() {
+    fn a_snapshot_has_the_bucket_bounds_and_the_sum() {
         let durations = Durations::default();
         durations.observe(Nanos(300));
         durations.observe(Nanos(u64::MAX / 2));
-        let TimesTaken { buckets, sum } = durations.read();
+        let DurationsSnapshot { buckets, sum } = durations.read();
         assert_eq!((buckets[0], buckets[1]), ((Some(Nanos(256)), 0), (Some(Nanos(512)), 1)));
         assert_eq!(buckets.last(), Some(&(None, 1)));
         assert_eq!(sum, Nanos(300 + u64::MAX / 2));

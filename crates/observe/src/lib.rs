@@ -1,10 +1,13 @@
-//! What libraries note for operators beside logs: spans of requests that are traced, and how long things take.
+//! Tracing spans and latency histograms for library crates.
 //!
-//! Invariant: noting costs atomics. Who shows it, and how, is not known here.
+//! Invariant: recording costs only atomic operations, and this crate depends on no exporter.
 
 mod durations;
 pub mod trace;
 
-pub use durations::{Durations, TimesTaken};
+pub use durations::{Durations, DurationsSnapshot};
 #[doc(hidden)]
 pub use tracing as __tracing;
+
+/// The former name of [`DurationsSnapshot`].
+pub type TimesTaken = DurationsSnapshot;

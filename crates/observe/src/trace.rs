@@ -1,8 +1,8 @@
-//! Spans of the requests that are traced, from a front door to the log entry that decided them.
+//! Spans of sampled requests, from the listener to the log entry that decided them.
 //!
-//! Invariants: where nothing is installed, no span is made, and asking costs one load. Whether a request is traced is settled
-//! once, at its front door or by its caller; everything below makes spans only for requests that are. No key and no attribute
-//! value is in a span. No exporter is known here: whoever has one installs a [`Bridge`].
+//! Invariants: until an exporter installs a [`Bridge`], no span is created and a check costs one atomic load. The
+//! listener or the caller makes the sampling decision once, and inner layers follow it. Spans contain no keys or
+//! attribute values.
 
 mod parent;
 
@@ -10,42 +10,45 @@ use std::sync::OnceLock;
 
 use leasehold_model::TraceContext;
 pub use parent::Parent;
+
+// Former names.
+pub use self::{RATIO_SCALE as WHOLE, current_span as here, server_span as door};
 use tracing::Span;
 
-/// The target of all spans of this crate: what an exporter listens to, and a log leaves out.
+/// The `tracing` target of these spans. Exporters select it and logs exclude it.
 pub const TARGET: &str = "leasehold_trace";
 
-/// Whoever records spans, and knows their numbers.
+/// Connects `tracing` spans to an exporter's trace and span ids.
 pub trait Bridge: Send + Sync {
-    /// Has a span that was just made begin under another process's.
+    /// Sets the remote parent of a new span.
     fn adopt(&self, span: &Span, parent: TraceContext);
 
-    /// The span's own numbers, if it is recorded.
+    /// The span's trace and span ids, if it is recorded.
     fn context(&self, span: &Span) -> Option<TraceContext>;
 }
 
-/// Which requests are traced that come without a caller's word on it.
+/// The sampling ratio for requests without a `traceparent`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ratio(
-    /// Of a million, about.
+    /// In parts per million.
     pub u32,
 );
 
-/// Of what [`Ratio`] counts parts.
-pub const WHOLE: u32 = 1_000_000;
+/// The denominator of [`Ratio`].
+pub const RATIO_SCALE: u32 = 1_000_000;
 
 struct Installed {
     bridge: Box<dyn Bridge>,
     ratio: Ratio,
-    draw: fn() -> u32,
+    random: fn() -> u32,
 }
 
 static INSTALLED: OnceLock<Installed> = OnceLock::new();
 
-/// Has spans made from here on. `draw` gives numbers below [`WHOLE`], each as probable as the next. Returns whether nothing
-/// was installed before; else everything stays as it was.
-pub fn install(bridge: Box<dyn Bridge>, ratio: Ratio, draw: fn() -> u32) -> bool {
-    INSTALLED.set(Installed { bridge, ratio, draw }).is_ok()
+/// Enables tracing. `random` must return uniform values below [`RATIO_SCALE`]. Returns false and changes nothing if a
+/// bridge is already installed.
+pub fn install(bridge: Box<dyn Bridge>, ratio: Ratio, random: fn() -> u32) -> bool {
+    INSTALLED.set(Installed { bridge, ratio, random }).is_ok()
 }
 
 /// Whether any request may be traced in this process.
@@ -54,20 +57,20 @@ pub fn is_on() -> bool {
     INSTALLED.get().is_some()
 }
 
-/// Whether the work at hand belongs to a request that is traced.
+/// Whether the current span belongs to a sampled request.
 #[inline]
 pub fn is_traced() -> bool {
     is_on() && is_ours(&Span::current())
 }
 
-/// The span of a request at a front door: none, unless it is traced. `sent` is its `traceparent`, which decides where there
-/// is one; else chance does.
-pub fn door(name: &'static str, sent: Option<&[u8]>) -> Span {
+/// The root span of an incoming request, disabled unless it is sampled. A valid `traceparent` decides that, and
+/// otherwise the sampling ratio.
+pub fn server_span(name: &'static str, traceparent: Option<&[u8]>) -> Span {
     let Some(installed) = INSTALLED.get() else { return Span::none() };
-    let parent = sent.and_then(Parent::read);
+    let parent = traceparent.and_then(Parent::read);
     let traced = match parent {
         Some(parent) => parent.sampled,
-        None => (installed.draw)() < installed.ratio.0,
+        None => (installed.random)() < installed.ratio.0,
     };
     if !traced {
         return Span::none();
@@ -86,28 +89,28 @@ pub fn door(name: &'static str, sent: Option<&[u8]>) -> Span {
     span
 }
 
-/// Has a span that was just made begin under that of another process.
+/// Sets the remote parent of a new span.
 pub fn adopt(span: &Span, parent: TraceContext) {
     if let Some(installed) = INSTALLED.get() {
         installed.bridge.adopt(span, parent);
     }
 }
 
-/// The span's own numbers, for whoever goes on in another task or process.
+/// The span's ids, for propagation to another task or process.
 pub fn context(span: &Span) -> Option<TraceContext> {
     let installed = INSTALLED.get()?;
     if is_ours(span) { installed.bridge.context(span) } else { None }
 }
 
-/// The numbers of the span that the work at hand is in.
+/// The ids of the current span.
 #[inline]
 pub fn current() -> Option<TraceContext> {
     if is_on() { context(&Span::current()) } else { None }
 }
 
-/// The span that the work at hand is in, for a task that goes on with it; none, where it isn't traced.
+/// The current span, to pass to another task. It is disabled unless the request is sampled.
 #[inline]
-pub fn here() -> Span {
+pub fn current_span() -> Span {
     if !is_on() {
         return Span::none();
     }
@@ -119,7 +122,7 @@ fn is_ours(span: &Span) -> bool {
     span.metadata().is_some_and(|metadata| metadata.target() == TARGET)
 }
 
-/// A span under the one that the work at hand is in; none, where it isn't traced.
+/// A child of the current span, disabled unless the request is sampled.
 #[macro_export]
 macro_rules! child {
     ($name:literal $(, $($fields:tt)*)?) => {
@@ -131,7 +134,7 @@ macro_rules! child {
     };
 }
 
-/// A span under that of another process; none, where none is recorded.
+/// A child of a remote span, disabled if there is no parent or tracing is off.
 #[macro_export]
 macro_rules! follow {
     ($parent:expr, $name:literal $(, $($fields:tt)*)?) => {
@@ -153,8 +156,8 @@ mod tests {
     #[test]
     fn where_nothing_is_installed_nothing_is_traced() {
         assert!(!is_on());
-        let sent = b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-        assert!(door("check", Some(sent)).is_none());
+        let traceparent = b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+        assert!(server_span("check", Some(traceparent)).is_none());
         assert!(child!("wallet").is_none());
         assert!(follow!(TraceContext::new(1, 1), "commit", leasehold.shard = 3_u32).is_none());
         assert_eq!(current(), None);

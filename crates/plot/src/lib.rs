@@ -1,13 +1,12 @@
-//! What the drawings of replays and of chaos runs share: an SVG document, its palette, ticks of an axis.
+//! SVG helpers for the charts of `simulate` and chaos reports: the document, its palette and axis ticks.
 //!
-//! A drawing stands alone: no script, no outside font, colours for light and dark. What is drawn, and where, is up to whoever
-//! draws. Coordinates are floats; no decision comes from here.
+//! A chart is self-contained, with no scripts or external fonts, and has light and dark colours. Callers do the layout.
 
 use std::fmt::{self, Write as _};
 
-/// Colours and text of every drawing. Each fill is said twice, for readers that know no variables.
+/// The stylesheet of every chart. Each colour has a literal fallback for renderers without CSS variables.
 ///
-/// `s1` to `s5` are series; `yes`, `no` and `warn` are what is well, refused and wrong.
+/// `s1` to `s5` are data series. `yes`, `no` and `warn` mean allowed, denied and failed.
 pub const STYLE: &str = "\
 svg{--bg:#fff;--lane:#f4f6f8;--ink:#1d232b;--soft:#5c6773;--grid:#d5dbe1;--yes:#1f7a6b;--no:#cf5a1e;--on:#fff;\
 --s1:#2563a8;--s2:#1f7a6b;--s3:#7d8995;--s4:#b07d12;--s5:#cf5a1e;--warn:#c02c38}
@@ -45,7 +44,7 @@ text{font-family:system-ui,-apple-system,'Segoe UI',Helvetica,Arial,sans-serif;f
 .mark{stroke:#c02c38;stroke:var(--warn);stroke-width:1;stroke-opacity:.55}
 ";
 
-/// A document's beginning: sizes, [`STYLE`], what `defs` defines, the background and the title. It ends with [`finish`].
+/// Starts a document with [`STYLE`], `defs`, a background and a title. Close it with [`finish`].
 #[must_use]
 pub fn begin(title: &str, (width, height): (f64, f64), defs: &str) -> String {
     let title = escape(title);
@@ -60,19 +59,19 @@ pub fn begin(title: &str, (width, height): (f64, f64), defs: &str) -> String {
 /// Adds an element.
 ///
 /// # Panics
-/// Never: a string takes all.
+/// Never: writing to a `String` cannot fail.
 pub fn put(svg: &mut String, element: fmt::Arguments<'_>) {
     writeln!(svg, "{element}").expect("writing to a string succeeds");
 }
 
-/// The whole document.
+/// Closes the document.
 #[must_use]
 pub fn finish(mut svg: String) -> String {
     svg.push_str("</svg>\n");
     svg
 }
 
-/// Text as it may stand in an element or an attribute.
+/// Escapes text for an XML element or attribute.
 #[must_use]
 pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
@@ -93,11 +92,10 @@ pub fn nice_step(span: u64, ticks_max: u64) -> u64 {
     }
 }
 
-/// What is wrong with a document, for the tests of whoever draws one: an element that isn't closed, or a coordinate that is
-/// no number.
+/// Checks a document for unclosed elements and non-finite coordinates. For tests.
 ///
 /// # Errors
-/// The first such thing.
+/// Describes the first problem.
 pub fn well_formed(svg: &str) -> Result<(), String> {
     let mut open = Vec::new();
     for tag in svg.split('<').skip(1).map(|rest| rest.split('>').next().unwrap_or_default()) {
@@ -133,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_broken_is_told() {
+    fn malformed_documents_are_reported() {
         assert_eq!(well_formed("<g><a></g>"), Err("</g> closes Some(\"a\")".to_owned()));
         assert_eq!(well_formed("<g>"), Err("not closed: [\"g\"]".to_owned()));
         assert_eq!(well_formed("<g x=\"NaN\"/>"), Err("NaN is no coordinate".to_owned()));

@@ -6,18 +6,18 @@ mod tests;
 
 pub use table::{Column, number, table, text};
 
-/// Columns of a terminal that nobody made wider.
+/// The assumed terminal width.
 pub const COLUMNS: usize = 80;
 
-/// Text of a file, a server or a caller as it may stand on a terminal: what would move the cursor, change colours or turn
-/// the direction of reading is one replacement character each, so that columns stay where they are.
+/// Makes untrusted text safe to print. Each control or bidirectional formatting character, except newline and tab,
+/// becomes one replacement character, which preserves alignment.
 pub fn visible(text: &str) -> String {
-    let turns = |c| matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    let acts = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
-    text.chars().map(|c| if acts(c) || turns(c) { char::REPLACEMENT_CHARACTER } else { c }).collect()
+    let is_bidi = |c| matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let is_control = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
+    text.chars().map(|c| if is_control(c) || is_bidi(c) { char::REPLACEMENT_CHARACTER } else { c }).collect()
 }
 
-/// A count with thousands apart: `1,234,567`.
+/// Formats a count with thousands separators: `1,234,567`.
 pub fn count(value: u64) -> String {
     let digits = value.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -30,7 +30,7 @@ pub fn count(value: u64) -> String {
     text
 }
 
-/// A length of time for people, rounded up to what they would read: `12s`, `1m 30s`, `250ms`.
+/// Formats a duration, rounding up: `12s`, `1m 30s`, `250ms`.
 pub fn duration(nanos: u64) -> String {
     const MILLI: u64 = 1_000_000;
     const SECOND: u64 = 1_000_000_000;

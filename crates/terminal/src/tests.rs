@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn counts_have_their_thousands_apart() {
+fn counts_have_thousands_separators() {
     assert_eq!([count(0), count(999), count(1_000), count(1_234_567)], ["0", "999", "1,000", "1,234,567"]);
 }
 
@@ -16,16 +16,16 @@ fn tables_align_words_left_and_numbers_right() {
 /// Lays out one row of cells, and checks that every word of it is there and whole.
 #[track_caller]
 fn check_fits(columns: &[Column], cells: &[&str], expected: &str) {
-    let told = table(columns, [cells.iter().map(|cell| (*cell).to_owned()).collect()]);
-    assert_eq!(told, expected);
-    assert!(told.lines().all(|line| line.chars().count() <= COLUMNS), "{told}");
+    let output = table(columns, [cells.iter().map(|cell| (*cell).to_owned()).collect()]);
+    assert_eq!(output, expected);
+    assert!(output.lines().all(|line| line.chars().count() <= COLUMNS), "{output}");
     for word in cells.iter().flat_map(|cell| cell.split(' ')) {
-        assert!(told.split_whitespace().any(|shown| shown == word), "{word} is broken:\n{told}");
+        assert!(output.split_whitespace().any(|shown| shown == word), "{word} is broken:\n{output}");
     }
 }
 
 #[test]
-fn what_has_no_room_in_a_row_stands_below_and_no_word_is_broken() {
+fn overflow_wraps_or_moves_below_without_splitting_words() {
     let columns = [text("node"), text("words"), number("keys")];
     let words = ["word"; 16].join(" ");
     check_fits(
@@ -43,7 +43,7 @@ a     word word word word word word word word word word word word word  1,234
 }
 
 #[test]
-fn what_a_row_is_called_stays_in_one_line() {
+fn row_labels_do_not_wrap() {
     let words = ["word"; 14].join(" ");
     let expected = "\
 NODE                         WORDS
@@ -54,7 +54,7 @@ node-2 (123456789012345678)  word word word word word word word word word word
 }
 
 #[test]
-fn what_a_terminal_would_act_on_is_not_printed_and_takes_one_column() {
+fn control_characters_become_one_replacement_character_each() {
     assert_eq!(visible("a\tb\n\u{e9}\u{4e2d}"), "a\tb\n\u{e9}\u{4e2d}");
     assert_eq!(visible("\u{1b}[31mx\u{9b}y\u{202e}z\r\0"), "\u{fffd}[31mx\u{fffd}y\u{fffd}z\u{fffd}\u{fffd}");
     let rows = [vec!["\u{1b}[2J".to_owned()]];
@@ -66,7 +66,7 @@ fn check_duration(nanos: u64, expected: &str) {
 }
 
 #[test]
-fn lengths_of_time_are_rounded_up_to_what_people_read() {
+fn durations_are_rounded_up() {
     check_duration(0, "0s");
     check_duration(7, "7ns");
     check_duration(1_001, "2us");

@@ -45,11 +45,11 @@ fn addresses_of_one_ipv6_network_share_a_budget() {
     assert!(!budget.take(at(2), 0));
     assert!(budget.take(at(1 << 64), 0));
     let mapped = IpAddr::V6(Ipv4Addr::LOCALHOST.to_ipv6_mapped());
-    assert_eq!(bucketed(mapped), IpAddr::V4(Ipv4Addr::LOCALHOST));
+    assert_eq!(source_key(mapped), IpAddr::V4(Ipv4Addr::LOCALHOST));
 }
 
 #[test]
-fn a_full_table_shares_one_bucket_until_some_rest() {
+fn a_full_table_shares_one_bucket_until_a_source_is_idle() {
     let mut budget = Budget::new();
     let many = u32::try_from(SOURCES_MAX).unwrap();
     for source in 0..many {

@@ -17,7 +17,7 @@ use tracing::{debug, error, info, warn};
 use super::Shared;
 use crate::config::GossipConfig;
 use crate::counters::{Counts, Reason};
-use crate::members::{Change, Sighting};
+use crate::members::{Change, NodeReport};
 use crate::message::IDS_MAX;
 use crate::seal::Boot;
 use crate::seeds::Seeds;
@@ -26,36 +26,34 @@ use crate::state::{self, LEAVING};
 /// A node is dead when it has been silent for this many times its usual interval.
 const SILENT_INTERVALS: f64 = 6.0;
 
-/// Heartbeats that tell a node's usual interval. So few that the interval assumed at first (twice the gossip's) always
-/// has half the say: the time to see a death stays between 6 and 12 gossip intervals however fast heartbeats come.
+/// The failure detector's sample window. It is so small that the initial estimate of two gossip intervals always has
+/// half the weight, which keeps detection between 6 and 12 intervals at any heartbeat rate.
 const HEARTBEATS: usize = 5;
 
-/// How long chitchat itself remembers a dead boot of a node, and tells of it for the first half.
+/// How long chitchat retains a dead incarnation. It gossips about it for the first half of that time.
 const DEAD_BOOT_KEPT: Duration = Duration::from_secs(120);
 
-/// How long a deleted value is remembered as deleted.
+/// How long tombstones are retained.
 const DELETED_KEPT: Duration = Duration::from_secs(60);
 
-/// Values, of all boots of all nodes, that are kept. Beyond it gossip starts afresh: only a holder of the key can have
-/// told so many.
+/// Gossip restarts if it holds more values than this in total. Only a holder of the key can send so many.
 const VALUES_MAX: usize = IDS_MAX * 80;
 
-/// Without a heartbeat of its own for so long, chitchat's task is taken for stuck.
+/// chitchat's task is considered stuck if its own heartbeat does not advance for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 
-/// Wait before a restart; doubles with each that follows shortly.
+/// The initial restart backoff, which doubles with each consecutive failure.
 const RESTART_WAIT: Duration = Duration::from_millis(100);
 
-/// The longest wait before a restart.
 const RESTART_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Having run for so long, chitchat's task has recovered and the next restart waits briefly again.
+/// The backoff resets after the task has run for this long.
 const RECOVERED_AFTER: Duration = Duration::from_secs(30);
 
-/// How often a seed is asked while others are live, so that two halves of a cluster find each other again.
+/// How often to contact a seed while peers are live, so that a partition heals.
 const SEED_EVERY: Duration = Duration::from_secs(1);
 
-/// How often refused datagrams make a line in the log at most.
+/// The minimum interval between warnings about refused datagrams.
 const REFUSED_EVERY: Duration = Duration::from_secs(60);
 
 pub(super) struct Supervisor {
@@ -75,15 +73,15 @@ enum Ended {
     Failed(String),
 }
 
-/// What one run of chitchat's task has shown so far.
+/// The supervisor's state for one run of chitchat's task.
 struct Progress {
     heartbeat: u64,
     moved_at: Instant,
     seeded_at: Option<Instant>,
     refused: Counts,
     refused_at: Instant,
-    /// Boots that have been live. Others are not reported: chitchat takes everybody for dead until a second heartbeat
-    /// is heard, which would have all members die whenever its task is started again.
+    /// Incarnations that have been live. Others are not reported: chitchat considers a node dead until its second
+    /// heartbeat, so every member would appear to fail after a restart of the task.
     confirmed: BTreeSet<ChitchatId>,
 }
 
@@ -138,7 +136,7 @@ impl Supervisor {
                 Err(error) => return Ended::Failed(error.to_string()),
             };
         self.shared.healthy.store(true, Ordering::Release);
-        let ended = self.attend(&handle).await;
+        let ended = self.supervise(&handle).await;
         match &ended {
             Ended::Stopped => self.leave(handle).await,
             Ended::Failed(_) => handle.abort(),
@@ -153,7 +151,8 @@ impl Supervisor {
             cluster_id: self.cluster.clone(),
             gossip_interval: self.interval,
             listen_addr: self.own_address,
-            // Seeds are asked by the supervisor: chitchat looks names up once a minute and waits for them at start.
+            // The supervisor contacts the seeds, because chitchat resolves names only once a minute and blocks on them
+            // at startup.
             seed_nodes: Vec::new(),
             failure_detector_config: FailureDetectorConfig {
                 phi_threshold: SILENT_INTERVALS,
@@ -168,7 +167,7 @@ impl Supervisor {
         }
     }
 
-    async fn attend(&self, handle: &ChitchatHandle) -> Ended {
+    async fn supervise(&self, handle: &ChitchatHandle) -> Ended {
         let now = Instant::now();
         let refused = self.shared.counters.read();
         let mut progress = Progress {
@@ -189,9 +188,9 @@ impl Supervisor {
                 result = &mut ended => {
                     return Ended::Failed(result.err().map_or("it returned".to_owned(), |error| error.to_string()));
                 }
-                () = self.shared.own_changed.notified() => {
+                () = self.shared.profile_changed.notified() => {
                     let values = self.own_values();
-                    handle.with_chitchat(|chitchat| tell(chitchat.self_node_state(), &values)).await;
+                    handle.with_chitchat(|chitchat| set_own_state(chitchat.self_node_state(), &values)).await;
                 }
                 _ = tick.tick() => {
                     if let Err(reason) = self.round(handle, &mut progress).await {
@@ -216,41 +215,52 @@ impl Supervisor {
         if report.ids > IDS_MAX || report.values > VALUES_MAX {
             return Err("it received more nodes or values than it can keep");
         }
-        self.ask_seeds(handle, report.sightings.iter().filter(|seen| seen.live).count() > 1, now, progress);
-        self.take_in(report, now);
+        self.contact_seeds(
+            handle,
+            report.node_reports.iter().filter(|seen| seen.live).count() > 1,
+            now,
+            progress,
+        );
+        self.apply_report(report, now);
         self.log_refused(now, progress);
         Ok(())
     }
 
-    fn take_in(&self, report: Report, now: Instant) {
+    fn apply_report(&self, report: Report, now: Instant) {
         let counters = &self.shared.counters;
         counters.dropped_many(Reason::Value, report.bad_values);
-        let mut roster = self.shared.roster.lock();
-        let before = roster.members().clone();
-        let left_out = roster.report(now.into_std(), report.sightings);
-        counters.dropped_many(Reason::Members, left_out);
-        for change in roster.members().changes_since(&before) {
+        let mut table = self.shared.table.lock();
+        let before = table.members().clone();
+        let dropped = table.report(now.into_std(), report.node_reports);
+        counters.dropped_many(Reason::Members, dropped);
+        for change in table.members().changes_since(&before) {
             match change {
                 Change::Joined(id) => info!(node = %id, "node discovered"),
                 Change::Died(id) => info!(node = %id, "node unreachable"),
                 Change::Returned(id) => info!(node = %id, "node reachable again"),
-                Change::Gone(id) => info!(node = %id, "node made room for another"),
+                Change::Gone(id) => info!(node = %id, "node evicted from the member table"),
                 Change::Changed(id) => debug!(node = %id, "node state changed"),
             }
         }
-        self.shared.publish(&roster);
+        self.shared.publish(&table);
     }
 
-    /// Asks all seeds while nobody is live, one a second otherwise.
-    fn ask_seeds(&self, handle: &ChitchatHandle, in_company: bool, now: Instant, progress: &mut Progress) {
+    /// Contacts all seeds if no peer is live, and otherwise one per second.
+    fn contact_seeds(
+        &self,
+        handle: &ChitchatHandle,
+        has_live_peers: bool,
+        now: Instant,
+        progress: &mut Progress,
+    ) {
         let due = progress.seeded_at.is_none_or(|at| now.duration_since(at) >= SEED_EVERY);
-        if in_company && !due {
+        if has_live_peers && !due {
             return;
         }
         progress.seeded_at = Some(now);
         let seeds = self.seeds.addresses(self.own_address);
-        let asked = if in_company { 1 } else { seeds.len() };
-        for seed in seeds.into_iter().choose_multiple(&mut rand::rng(), asked) {
+        let count = if has_live_peers { 1 } else { seeds.len() };
+        for seed in seeds.into_iter().choose_multiple(&mut rand::rng(), count) {
             // Fails only if the task has ended, which is noticed next.
             let _ = handle.gossip(seed);
         }
@@ -273,22 +283,22 @@ impl Supervisor {
         (progress.refused, progress.refused_at) = (counts, now);
     }
 
-    /// Says goodbye, gives that two rounds to be heard, and stops.
+    /// Announces that this node is leaving, waits two rounds for that to spread, and stops.
     async fn leave(&self, handle: ChitchatHandle) {
         handle.with_chitchat(|chitchat| chitchat.self_node_state().set(LEAVING.0, LEAVING.1)).await;
         tokio::time::sleep(self.interval.saturating_mul(2)).await;
         if let Err(error) = handle.shutdown().await {
-            debug!(%error, "gossip ended badly");
+            debug!(%error, "gossip shutdown failed");
         }
     }
 
     fn own_values(&self) -> BTreeMap<String, String> {
-        self.shared.own.lock().encode(self.id)
+        self.shared.profile.lock().encode(self.id)
     }
 }
 
-/// Makes chitchat's values of this node those that it has to tell; also undoes what others claim in its name.
-fn tell(state: &mut NodeState, values: &BTreeMap<String, String>) {
+/// Sets this node's state in chitchat to `values`, which also reverts values that others forged for it.
+fn set_own_state(state: &mut NodeState, values: &BTreeMap<String, String>) {
     let superfluous: Vec<String> = state
         .key_values()
         .map(|(key, _)| key)
@@ -305,7 +315,7 @@ fn tell(state: &mut NodeState, values: &BTreeMap<String, String>) {
 
 /// Everything that is read from chitchat in one round.
 struct Report {
-    sightings: Vec<Sighting>,
+    node_reports: Vec<NodeReport>,
     heartbeat: u64,
     ids: usize,
     values: usize,
@@ -318,45 +328,45 @@ impl Report {
         own_values: &BTreeMap<String, String>,
         confirmed: &mut BTreeSet<ChitchatId>,
     ) -> Self {
-        tell(chitchat.self_node_state(), own_values);
+        set_own_state(chitchat.self_node_state(), own_values);
         confirmed.retain(|id| chitchat.node_state(id).is_some());
         let live: BTreeSet<&ChitchatId> = chitchat.live_nodes().collect();
         let mut report = Self {
             heartbeat: chitchat
                 .node_state(chitchat.self_chitchat_id())
-                .map_or(0, |own| own.heartbeat().into()),
+                .map_or(0, |state| state.heartbeat().into()),
             ids: chitchat.node_states().len(),
-            sightings: Vec::new(),
+            node_reports: Vec::new(),
             values: 0,
             bad_values: 0,
         };
-        let mut latest: BTreeMap<NodeId, Sighting> = BTreeMap::new();
+        let mut latest: BTreeMap<NodeId, NodeReport> = BTreeMap::new();
         for (id, node_state) in chitchat.node_states() {
             report.values += node_state.key_values_including_deleted().count();
-            let (sighting, bad_values) = sight(id, node_state, live.contains(id));
+            let (node_report, bad_values) = read_node(id, node_state, live.contains(id));
             report.bad_values += bad_values;
             if live.contains(id) {
                 confirmed.insert(id.clone());
             }
-            if let Some(sighting) = sighting.filter(|_| confirmed.contains(id)) {
+            if let Some(node_report) = node_report.filter(|_| confirmed.contains(id)) {
                 // Ordered by generation: the latest boot of a node comes last.
-                latest.insert(sighting.id, sighting);
+                latest.insert(node_report.id, node_report);
             }
         }
-        report.sightings = latest.into_values().collect();
+        report.node_reports = latest.into_values().collect();
         report
     }
 }
 
-fn sight(id: &ChitchatId, node_state: &NodeState, live: bool) -> (Option<Sighting>, u64) {
+fn read_node(id: &ChitchatId, node_state: &NodeState, live: bool) -> (Option<NodeReport>, u64) {
     let Some(node) = u64::from_str_radix(&id.node_id, 16).ok().map(NodeId) else { return (None, 1) };
     let decoded = state::decode(node, node_state.key_values());
-    let sighting = decoded.profile.map(|profile| Sighting {
+    let node_report = decoded.profile.map(|profile| NodeReport {
         id: node,
         boot: Boot(id.generation_id),
         gossip_address: id.gossip_advertise_addr,
         profile,
         live: live && !decoded.left,
     });
-    (sighting, decoded.bad)
+    (node_report, decoded.bad)
 }

@@ -1,4 +1,4 @@
-//! A task that dies under the supervisor's eyes, and settings that are refused.
+//! Restarts of the gossip task, and invalid settings.
 
 use std::time::Duration;
 
@@ -77,11 +77,13 @@ async fn flaky(config: GossipConfig) -> (Gossip, mpsc::Sender<Failure>) {
     let keys = config.keys.clone();
     let socket = UdpSocket::bind(config.listen).await.unwrap();
     let address = socket.local_addr().unwrap();
-    let wire = Wire::new(config.id, config.boot, socket, keys, Arc::clone(&counters));
-    let (wire, (tell, told)) = (Arc::new(wire), mpsc::channel(1));
-    let transport =
-        Flaky { inner: SealedTransport(Arc::clone(&wire)), told: Arc::new(tokio::sync::Mutex::new(told)) };
-    (Gossip::run(config, address, wire, Box::new(transport), counters), tell)
+    let endpoint = Endpoint::new(config.id, config.boot, socket, keys, Arc::clone(&counters));
+    let (endpoint, (tell, told)) = (Arc::new(endpoint), mpsc::channel(1));
+    let transport = Flaky {
+        inner: SealedTransport(Arc::clone(&endpoint)),
+        told: Arc::new(tokio::sync::Mutex::new(told)),
+    };
+    (Gossip::run(config, address, endpoint, Box::new(transport), counters), tell)
 }
 
 async fn until(what: &str, holds: impl Fn() -> bool) {

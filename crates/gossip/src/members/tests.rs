@@ -3,40 +3,41 @@
 use super::*;
 
 struct Watched {
-    roster: Roster,
+    table: MemberTable,
     start: Instant,
 }
 
 impl Watched {
     fn new() -> Self {
         let start = tokio::time::Instant::now().into_std();
-        Self { roster: Roster::default(), start }
+        Self { table: MemberTable::default(), start }
     }
 
     fn at(&self, second: u64) -> Instant {
         self.start + Duration::from_secs(second)
     }
 
-    /// Reports (id, boot, live) of each; what changed by that.
-    fn report(&mut self, second: u64, sightings: &[(u64, u64, bool)]) -> Vec<Change> {
-        let before = self.roster.members().clone();
-        let sightings = sightings.iter().map(|(id, boot, live)| sighting(*id, *boot, *live)).collect();
-        self.roster.report(self.at(second), sightings);
-        self.roster.members().changes_since(&before)
+    /// Reports `(id, boot, live)` tuples and returns the resulting changes.
+    fn report(&mut self, second: u64, node_reports: &[(u64, u64, bool)]) -> Vec<Change> {
+        let before = self.table.members().clone();
+        let node_reports =
+            node_reports.iter().map(|(id, boot, live)| node_report(*id, *boot, *live)).collect();
+        self.table.report(self.at(second), node_reports);
+        self.table.members().changes_since(&before)
     }
 
     fn liveness(&self, id: u64) -> Liveness {
-        self.roster.members().get(NodeId(id)).unwrap().liveness
+        self.table.members().get(NodeId(id)).unwrap().liveness
     }
 }
 
-fn sighting(id: u64, boot: u64, live: bool) -> Sighting {
+fn node_report(id: u64, boot: u64, live: bool) -> NodeReport {
     let gossip_address = ([127, 0, 0, 1], 7_000).into();
-    Sighting { id: NodeId(id), boot: Boot(boot), gossip_address, profile: Profile::default(), live }
+    NodeReport { id: NodeId(id), boot: Boot(boot), gossip_address, profile: Profile::default(), live }
 }
 
 #[test]
-fn since_is_when_it_became_so() {
+fn since_is_the_time_of_the_last_liveness_change() {
     let mut watched = Watched::new();
     assert_eq!(watched.report(0, &[(1, 1, true)]), [Change::Joined(NodeId(1))]);
     assert_eq!(watched.report(1, &[(1, 1, true)]), []);
@@ -68,36 +69,36 @@ fn what_is_no_longer_reported_dies_after_a_while_and_stays() {
 fn a_forgotten_node_stays_away_until_it_is_heard_again() {
     let mut watched = Watched::new();
     watched.report(0, &[(1, 1, true)]);
-    assert!(!watched.roster.forget(NodeId(1)), "it is live");
+    assert!(!watched.table.forget(NodeId(1)), "it is live");
     watched.report(1, &[(1, 1, false)]);
-    assert!(watched.roster.forget(NodeId(1)));
+    assert!(watched.table.forget(NodeId(1)));
     assert_eq!(watched.report(2, &[(1, 1, false)]), []);
     assert_eq!(watched.report(3, &[(1, 1, true)]), [Change::Joined(NodeId(1))]);
 }
 
 #[test]
-fn a_full_table_gives_the_place_of_the_longest_dead() {
+fn a_full_table_evicts_the_longest_dead_member() {
     let mut watched = Watched::new();
     let all: Vec<(u64, u64, bool)> = (0..256).map(|id| (id, 1, true)).collect();
     watched.report(0, &all);
-    assert_eq!(watched.roster.report(watched.at(0), vec![sighting(900, 1, true)]), 1);
+    assert_eq!(watched.table.report(watched.at(0), vec![node_report(900, 1, true)]), 1);
     watched.report(1, &[(7, 1, false)]);
     watched.report(2, &[(3, 1, false)]);
     assert_eq!(watched.report(2, &[(900, 1, true)]), [Change::Joined(NodeId(900)), Change::Gone(NodeId(7))]);
-    assert_eq!(watched.roster.members().len(), MEMBERS_MAX);
+    assert_eq!(watched.table.members().len(), MEMBERS_MAX);
 }
 
 #[test]
-fn of_two_leader_hints_the_later_term_wins_and_the_dead_have_no_say() {
+fn the_latest_leader_hint_of_a_live_node_wins() {
     let mut watched = Watched::new();
     let mut told = Vec::new();
     for (id, term, live) in [(1, 5, true), (2, 6, true), (3, 9, false)] {
-        let mut sighting = sighting(id, 1, live);
-        sighting.profile.hints = [(0, LeaderHint { leader: NodeId(id), term })].into();
-        told.push(sighting);
+        let mut node_report = node_report(id, 1, live);
+        node_report.profile.hints = [(0, LeaderHint { leader: NodeId(id), term })].into();
+        told.push(node_report);
     }
-    watched.roster.report(watched.at(0), told);
-    let members = watched.roster.members();
+    watched.table.report(watched.at(0), told);
+    let members = watched.table.members();
     assert_eq!(members.leader_hint(0), Some(LeaderHint { leader: NodeId(2), term: 6 }));
     assert_eq!(members.leader_hint(1), None);
 }

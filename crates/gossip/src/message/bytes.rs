@@ -32,7 +32,7 @@ impl<'a> Bytes<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// UTF-8 text behind its length, of at most `max` bytes.
+    /// Skips a length-prefixed UTF-8 string of at most `max` bytes.
     pub(super) fn text(&mut self, max: usize) -> Result<(), Malformed> {
         let len = usize::from(self.u16()?);
         if len > max {

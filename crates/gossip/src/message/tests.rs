@@ -85,7 +85,7 @@ fn well_formed_messages_pass() {
 
 #[test]
 fn a_bare_version_beside_values_is_refused() {
-    // Chitchat asserts that the bare version is not below the values': ninety bytes ended its task.
+    // chitchat asserts that this version is at least that of the values, so a 90-byte message could panic its task.
     let wrong = Err("a bare version beside values");
     check(&ack(&[node("a"), value("k", "v", 9), bare(1)]), wrong);
     check(&ack(&[node("a"), bare(1), bare(2)]), wrong);
@@ -140,7 +140,7 @@ fn long_texts_and_trailing_bytes_are_refused() {
     check(&message(9, &[]), Err("unknown type of message"));
 }
 
-fn news(nodes: usize) -> Vec<Vec<u8>> {
+fn updates(nodes: usize) -> Vec<Vec<u8>> {
     let mut noise = 1_u64;
     let mut operations = Vec::new();
     for number in 0..nodes {
@@ -159,14 +159,14 @@ fn fit(message: &[u8]) -> Fitted {
 
 #[test]
 fn a_short_message_is_sent_whole() {
-    let short = syn_ack(5, &news(2));
+    let short = syn_ack(5, &updates(2));
     assert_eq!(fit(&short), Fitted::Whole(short));
 }
 
 #[test]
-fn a_long_message_is_cut_to_one_frame_and_keeps_its_first_news() {
-    let long = syn_ack(5, &news(40));
-    let Fitted::Cut(cut) = fit(&long) else { panic!("{} bytes were not cut", long.len()) };
+fn a_long_message_is_truncated_to_one_frame_and_keeps_its_first_updates() {
+    let long = syn_ack(5, &updates(40));
+    let Fitted::Truncated(cut) = fit(&long) else { panic!("{} bytes were not cut", long.len()) };
     assert!(cut.len() <= DATAGRAM_TARGET - OVERHEAD && cut.len() > 1_200, "{}", cut.len());
     check(&cut, Ok(()));
     let (mut whole, mut part) = (Checker::default(), Checker::default());
@@ -176,10 +176,10 @@ fn a_long_message_is_cut_to_one_frame_and_keeps_its_first_news() {
 }
 
 #[test]
-fn a_digest_longer_than_a_frame_leaves_room_for_news() {
-    let Fitted::Cut(cut) = fit(&syn_ack(200, &news(40))) else { panic!("was not cut") };
+fn a_digest_longer_than_a_frame_leaves_space_for_a_delta() {
+    let Fitted::Truncated(cut) = fit(&syn_ack(200, &updates(40))) else { panic!("was not cut") };
     let digest_len = digest(200, 1).len();
-    assert!(cut.len() > digest_len + NEWS_MIN - 200 && cut.len() <= digest_len + NEWS_MIN + 4);
+    assert!(cut.len() > digest_len + DELTA_BYTES_MIN - 200 && cut.len() <= digest_len + DELTA_BYTES_MIN + 4);
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn the_longest_value_always_fits() {
     let operations: Vec<Vec<u8>> = (1..9)
         .flat_map(|number| [node(&"n".repeat(16 + number)), value("k", &incompressible(), 1)])
         .collect();
-    let Fitted::Cut(cut) = fit(&syn_ack(200, &operations)) else { panic!("was not cut") };
+    let Fitted::Truncated(cut) = fit(&syn_ack(200, &operations)) else { panic!("was not cut") };
     let mut checker = Checker::default();
     checker.check(&cut).unwrap();
     assert!(!checker.ends.is_empty());
@@ -207,7 +207,7 @@ proptest! {
         nodes in 0_usize..6,
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
     ) {
-        let mut bytes = syn_ack(nodes, &news(nodes));
+        let mut bytes = syn_ack(nodes, &updates(nodes));
         for (at, byte) in damage {
             let at = at.index(bytes.len());
             bytes[at] = byte;

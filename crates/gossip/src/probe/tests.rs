@@ -1,4 +1,4 @@
-//! Asking a node's gossip from outside.
+//! Probes of a running node.
 
 use super::*;
 use crate::gossip::Gossip;
@@ -32,7 +32,7 @@ async fn node() -> Gossip {
 }
 
 #[tokio::test]
-async fn a_node_answers_who_has_its_key_and_takes_nothing_from_it() {
+async fn a_probe_with_the_key_is_answered_and_adds_no_member() {
     let node = node().await;
     let probed = probe(&ring("main", 1), node.local_address(), Boot(1), WITHIN).await;
     assert!(matches!(probed, Ok(Probed::Answered(_))), "{probed:?}");
@@ -50,7 +50,7 @@ async fn another_key_or_another_clusters_name_is_met_with_silence() {
 }
 
 #[tokio::test]
-async fn where_nobody_listens_the_system_says_so() {
+async fn probing_a_closed_port_is_an_error() {
     let free = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let refused = probe(&ring("main", 1), free, Boot(1), WITHIN).await.expect_err("nobody listens");
     assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);

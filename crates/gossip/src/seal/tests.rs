@@ -1,4 +1,4 @@
-//! Nothing opens but what was sealed, and that once.
+//! Only authentic datagrams decrypt, and each only once.
 
 use proptest::prelude::*;
 
@@ -69,7 +69,7 @@ fn the_bound_on_length_holds_on_both_sides() {
 }
 
 #[test]
-fn a_datagram_is_heard_once_also_out_of_order() {
+fn a_datagram_is_accepted_once_even_out_of_order() {
     let (ring, mut sealer, mut opener) = (ring(1, None), sealer(1), Opener::default());
     let datagrams: Vec<Vec<u8>> = (0..20).map(|_| sealer.seal(&ring, NONCE, b"x").unwrap()).collect();
     for datagram in datagrams.iter().rev() {
@@ -81,7 +81,7 @@ fn a_datagram_is_heard_once_also_out_of_order() {
 }
 
 #[test]
-fn a_newer_boot_is_heard_and_the_older_no_more() {
+fn a_newer_incarnation_supersedes_the_older() {
     let (ring, mut opener) = (ring(1, None), Opener::default());
     let old = sealer(1).seal(&ring, NONCE, b"old").unwrap();
     let new = sealer(2).seal(&ring, NONCE, b"new").unwrap();
@@ -100,7 +100,7 @@ fn a_forged_datagram_moves_no_window() {
 }
 
 #[test]
-fn rotation_is_heard_both_ways_in_every_round() {
+fn nodes_communicate_in_every_round_of_a_key_rotation() {
     let rounds = [ring(1, None), ring(1, Some(2)), ring(2, Some(1)), ring(2, None)];
     for pair in rounds.windows(2) {
         for (from, to) in [(&pair[0], &pair[1]), (&pair[1], &pair[0])] {
@@ -110,12 +110,12 @@ fn rotation_is_heard_both_ways_in_every_round() {
 }
 
 #[test]
-fn a_dropped_key_is_heard_no_more() {
+fn a_retired_key_is_rejected() {
     check(&sealer(1).seal(&ring(1, Some(2)), NONCE, b"x").unwrap(), &ring(2, None), Err(Reason::Forged));
 }
 
 #[test]
-fn beyond_the_bound_the_sender_not_heard_for_longest_is_forgotten() {
+fn the_least_recent_sender_is_evicted() {
     let (ring, mut opener) = (ring(1, None), Opener::default());
     let datagrams: Vec<Vec<u8>> = (0..=u64::try_from(SENDERS_MAX).unwrap())
         .map(|id| Sealer::new(NodeId(id), Boot(1)).seal(&ring, NONCE, b"x").unwrap())

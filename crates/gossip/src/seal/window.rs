@@ -1,35 +1,34 @@
-//! Which of one boot's counters have been heard.
+//! The anti-replay window of one sender incarnation.
 
-/// Counters behind the highest that may still arrive late. A datagram further behind is refused as if it were a
-/// replay; gossip says everything again.
+/// How far datagrams may be reordered. Older ones are refused as replays, which is harmless because gossip retransmits.
 const WIDTH: u64 = 128;
 
 /// A sliding window over counters: each is admitted once.
 #[derive(Debug)]
 pub(super) struct Window {
     highest: u64,
-    /// Bit `i`: whether `highest - i` was heard.
-    heard: u128,
+    /// Bit `i`: whether `highest - i` was received.
+    received: u128,
 }
 
 impl Window {
-    /// A window in which `counter` is the first that was heard.
+    /// A window that has received only `counter`.
     pub(super) const fn starting_at(counter: u64) -> Self {
-        Self { highest: counter, heard: 1 }
+        Self { highest: counter, received: 1 }
     }
 
-    /// Whether `counter` may be heard; if so, it may not be again.
+    /// Records `counter`, and returns whether it is new and within the window.
     pub(super) fn admit(&mut self, counter: u64) -> bool {
         if let Some(ahead) = counter.checked_sub(self.highest).filter(|ahead| *ahead > 0) {
-            self.heard = if ahead < WIDTH { (self.heard << ahead) | 1 } else { 1 };
+            self.received = if ahead < WIDTH { (self.received << ahead) | 1 } else { 1 };
             self.highest = counter;
             return true;
         }
         let behind = self.highest - counter;
-        if behind >= WIDTH || self.heard & (1 << behind) != 0 {
+        if behind >= WIDTH || self.received & (1 << behind) != 0 {
             return false;
         }
-        self.heard |= 1 << behind;
+        self.received |= 1 << behind;
         true
     }
 }

@@ -1,5 +1,5 @@
-//! Leader hints as texts: sixteen groups a key, so that a change of one leader is told in a few bytes and no text
-//! grows with the number of groups. A hint is `group.term`, or `group.term.leader` when another node leads.
+//! Leader hints as strings, with sixteen groups per key, so that a leader change costs a few bytes and no value grows
+//! with the number of groups. A hint is `group.term`, or `group.term.leader` when another node leads.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,27 +14,28 @@ const PREFIX: char = 'h';
 const GROUPS_PER_KEY: u32 = 16;
 
 pub(super) fn encode(hints: &BTreeMap<u32, LeaderHint>, own: NodeId) -> BTreeMap<String, String> {
-    let mut texts: BTreeMap<String, String> = BTreeMap::new();
+    let mut values: BTreeMap<String, String> = BTreeMap::new();
     for (group, hint) in hints.range(..GROUPS_MAX).take(HINTS_MAX) {
-        let text = texts.entry(key_of(*group)).or_default();
+        let text = values.entry(key_of(*group)).or_default();
         if !text.is_empty() {
             text.push(',');
         }
         let number = |number: u64| digits::write(number);
-        write!(text, "{}.{}", number(u64::from(*group)), number(hint.term)).expect("a string takes all");
+        write!(text, "{}.{}", number(u64::from(*group)), number(hint.term))
+            .expect("writing to a string succeeds");
         if hint.leader != own {
-            write!(text, ".{}", number(hint.leader.0)).expect("a string takes all");
+            write!(text, ".{}", number(hint.leader.0)).expect("writing to a string succeeds");
         }
     }
-    texts
+    values
 }
 
-/// Takes in one text; false if it was under a hints key and not entirely sound. Keys of another kind are none of ours.
-pub(super) fn decode(key: &str, text: &str, of: NodeId, hints: &mut BTreeMap<u32, LeaderHint>) -> bool {
+/// Adds one value's hints. Returns false if it is invalid, and ignores keys that are not for hints.
+pub(super) fn decode(key: &str, text: &str, node: NodeId, hints: &mut BTreeMap<u32, LeaderHint>) -> bool {
     if !key.starts_with(PREFIX) {
         return true;
     }
-    let parsed: Option<Vec<(u32, LeaderHint)>> = text.split(',').map(|hint| read(hint, of)).collect();
+    let parsed: Option<Vec<(u32, LeaderHint)>> = text.split(',').map(|hint| read(hint, node)).collect();
     let Some(parsed) = parsed.filter(|parsed| parsed.iter().all(|(group, _)| key_of(*group) == key)) else {
         return false;
     };
@@ -42,13 +43,13 @@ pub(super) fn decode(key: &str, text: &str, of: NodeId, hints: &mut BTreeMap<u32
     true
 }
 
-fn read(text: &str, of: NodeId) -> Option<(u32, LeaderHint)> {
+fn read(text: &str, node: NodeId) -> Option<(u32, LeaderHint)> {
     let mut parts = text.split('.');
     let group = u32::try_from(digits::read(parts.next()?)?).ok().filter(|group| *group < GROUPS_MAX)?;
     let term = digits::read(parts.next()?)?;
     let leader = match parts.next() {
         Some(leader) => NodeId(digits::read(leader)?),
-        None => of,
+        None => node,
     };
     parts.next().is_none().then_some((group, LeaderHint { leader, term }))
 }

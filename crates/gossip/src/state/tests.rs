@@ -1,4 +1,4 @@
-//! Profiles there and back, and texts that no node would write.
+//! Round trips of profiles, and invalid values.
 
 use proptest::prelude::*;
 
@@ -35,7 +35,7 @@ fn with(key: &str, text: &str) -> Decoded {
 }
 
 #[test]
-fn a_profile_is_told_in_short_texts() {
+fn a_profile_encodes_to_short_values() {
     let texts = profile().encode(OWN);
     assert_eq!((texts["v"].as_str(), texts["u"].as_str(), texts["l"].as_str()), ("3", "c", "3w.9.334.b"));
     assert_eq!((texts["h0"].as_str(), texts["h2"].as_str()), ("0.4,7.4", "14.4.5"));
@@ -82,7 +82,7 @@ fn keys_of_a_later_level_are_left_alone() {
 }
 
 #[test]
-fn leaving_is_told() {
+fn the_leaving_flag_is_decoded() {
     assert!(with(LEAVING.0, LEAVING.1).left);
     assert!(!decoded(&profile().encode(OWN)).left);
 }
@@ -98,7 +98,7 @@ fn addresses_are_hosts_with_ports() {
 }
 
 #[test]
-fn the_lowest_groups_hints_are_told_when_there_are_too_many() {
+fn excess_hints_are_dropped_from_the_highest_groups() {
     let hint = LeaderHint { leader: NodeId(u64::MAX), term: u64::MAX };
     let all = Profile { hints: (0..5_000).map(|group| (group, hint)).collect(), ..profile() };
     let texts = all.encode(OWN);

@@ -1,4 +1,4 @@
-//! Finding each other, missing each other, telling each other.
+//! Discovery, failure detection and state propagation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::support::{config, key, live, ring, start, turn, until, until_live};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_find_each_other_and_tell_what_they_are() {
+async fn three_nodes_discover_each_other_and_exchange_profiles() {
     let _turn = turn().await;
     let nodes = start(3).await;
     println!("3 nodes converged in {:?}", until_live(&nodes, &[1, 2, 3]).await);
@@ -64,7 +64,7 @@ async fn a_death_is_seen_within_three_seconds_and_a_return_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_leaves_is_missed_at_once_and_can_be_forgotten() {
+async fn a_graceful_leave_is_detected_at_once_and_the_node_can_be_removed() {
     let _turn = turn().await;
     let mut nodes = start(3).await;
     until_live(&nodes, &[1, 2, 3]).await;
@@ -81,7 +81,7 @@ async fn a_node_that_leaves_is_missed_at_once_and_can_be_forgotten() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_key_is_rotated_while_running_and_nobody_is_missed() {
+async fn key_rotation_keeps_all_nodes_live() {
     let _turn = turn().await;
     let nodes = start(3).await;
     until_live(&nodes, &[1, 2, 3]).await;
@@ -140,7 +140,7 @@ async fn a_latecomer_learns_more_than_fits_a_datagram() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_clusters_key_is_not_heard() {
+async fn another_clusters_key_is_rejected() {
     let _turn = turn().await;
     let nodes = start(2).await;
     until_live(&nodes, &[1, 2]).await;

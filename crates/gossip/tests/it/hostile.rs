@@ -1,4 +1,4 @@
-//! What a stranger, a listener on the network and a bad holder of the key can do.
+//! Garbage, replayed and malicious datagrams, with and without the key.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,40 +17,40 @@ use crate::support::{config, ring, start, turn, until, until_live};
 
 const SEED: u64 = 20_260_211;
 
-/// Three nodes of which the second also asks a stranger, who so gets to hold genuine datagrams.
-struct Scene {
+/// Three nodes and an outsider. The second node has the outsider as a seed, so it receives genuine datagrams.
+struct Fixture {
     nodes: Vec<Gossip>,
-    stranger: UdpSocket,
+    outsider: UdpSocket,
     before: Vec<Arc<Members>>,
 }
 
-impl Scene {
+impl Fixture {
     async fn set() -> Self {
-        let stranger = UdpSocket::bind("127.0.0.2:0").await.unwrap();
+        let outsider = UdpSocket::bind("127.0.0.2:0").await.unwrap();
         let mut nodes = start(1).await;
-        let seeds = [nodes[0].local_address(), stranger.local_addr().unwrap()];
+        let seeds = [nodes[0].local_address(), outsider.local_addr().unwrap()];
         nodes.push(Gossip::start(config(2, &seeds)).await.unwrap());
         nodes.push(Gossip::start(config(3, &seeds[..1])).await.unwrap());
         until_live(&nodes, &[1, 2, 3]).await;
         let before = nodes.iter().map(Gossip::members).collect();
-        Self { nodes, stranger, before }
+        Self { nodes, outsider, before }
     }
 
     async fn recorded(&self, count: usize) -> Vec<Vec<u8>> {
         let mut recorded = Vec::new();
         let mut buffer = vec![0; 65_536];
         while recorded.len() < count {
-            let (len, _) = self.stranger.recv_from(&mut buffer).await.unwrap();
+            let (len, _) = self.outsider.recv_from(&mut buffer).await.unwrap();
             recorded.push(buffer[..len].to_vec());
         }
         recorded
     }
 
-    /// Sends to every node, at a pace that a socket's buffer bears.
+    /// Sends to every node, slowly enough not to overflow socket buffers.
     async fn send(&self, datagrams: impl IntoIterator<Item = Vec<u8>>) {
         for (number, datagram) in datagrams.into_iter().enumerate() {
             for node in &self.nodes {
-                let _ = self.stranger.send_to(&datagram, node.local_address()).await;
+                let _ = self.outsider.send_to(&datagram, node.local_address()).await;
             }
             if number % 10 == 9 {
                 tokio::time::sleep(Duration::from_millis(3)).await;
@@ -62,7 +62,7 @@ impl Scene {
         self.nodes.iter().map(|node| node.counts().dropped_for(reason)).sum()
     }
 
-    /// Nobody died, joined or tells anything else, and no task had to be started again.
+    /// Asserts that the members are unchanged and no task restarted.
     fn nothing_changed(&self) {
         for (node, before) in self.nodes.iter().zip(&self.before) {
             assert_eq!(node.members(), *before);
@@ -75,7 +75,7 @@ impl Scene {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_changes_nothing() {
     let _turn = turn().await;
-    let scene = Scene::set().await;
+    let fixture = Fixture::set().await;
     let mut rng = StdRng::seed_from_u64(SEED);
     let garbage = (0..3_000).map(|number: u32| {
         let mut bytes = vec![0; rng.random_range(0..1_500)];
@@ -87,14 +87,14 @@ async fn garbage_changes_nothing() {
         bytes
     });
     let garbage: Vec<Vec<u8>> = garbage.collect();
-    scene.send(garbage).await;
-    scene.nothing_changed();
-    let forged = scene.dropped(Reason::Forged);
+    fixture.send(garbage).await;
+    fixture.nothing_changed();
+    let forged = fixture.dropped(Reason::Forged);
     println!(
         "garbage: {forged} looked sealed, {} of another version, {} too short, {} over budget",
-        scene.dropped(Reason::Version),
-        scene.dropped(Reason::Short),
-        scene.dropped(Reason::Budget)
+        fixture.dropped(Reason::Version),
+        fixture.dropped(Reason::Short),
+        fixture.dropped(Reason::Budget)
     );
     assert!(forged > 1_500, "seed {SEED}");
 }
@@ -102,11 +102,11 @@ async fn garbage_changes_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replayed_flipped_and_cut_datagrams_change_nothing() {
     let _turn = turn().await;
-    let scene = Scene::set().await;
-    let recorded = scene.recorded(2).await;
+    let fixture = Fixture::set().await;
+    let recorded = fixture.recorded(2).await;
     let mut rng = StdRng::seed_from_u64(SEED);
-    let heard = scene.dropped(Reason::Replayed) + scene.dropped(Reason::Echo);
-    scene.send((0..300).map(|number| recorded[number % 2].clone())).await;
+    let heard = fixture.dropped(Reason::Replayed) + fixture.dropped(Reason::Echo);
+    fixture.send((0..300).map(|number| recorded[number % 2].clone())).await;
     let flipped = (0..1_000).map(|_| {
         let mut datagram = recorded[0].clone();
         let at = rng.random_range(0..datagram.len());
@@ -114,26 +114,26 @@ async fn replayed_flipped_and_cut_datagrams_change_nothing() {
         datagram
     });
     let flipped: Vec<Vec<u8>> = flipped.collect();
-    scene.send(flipped).await;
-    scene.send((0..recorded[0].len()).map(|len| recorded[0][..len].to_vec())).await;
-    until("they have been read", || scene.dropped(Reason::Forged) > 2_900).await;
-    scene.nothing_changed();
-    let refused = scene.dropped(Reason::Replayed) + scene.dropped(Reason::Echo) - heard;
+    fixture.send(flipped).await;
+    fixture.send((0..recorded[0].len()).map(|len| recorded[0][..len].to_vec())).await;
+    until("they have been read", || fixture.dropped(Reason::Forged) > 2_900).await;
+    fixture.nothing_changed();
+    let refused = fixture.dropped(Reason::Replayed) + fixture.dropped(Reason::Echo) - heard;
     assert!((890..=900).contains(&refused), "each is heard at most once by each: {refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_chitchat_without_the_key_hears_and_changes_nothing() {
     let _turn = turn().await;
-    let scene = Scene::set().await;
+    let fixture = Fixture::set().await;
     let own: SocketAddr = UdpSocket::bind("127.0.0.3:0").await.unwrap().local_addr().unwrap();
     let plain = ChitchatConfig {
-        // In the name of a member, which is how a stranger would try to speak for it.
+        // Impersonate a member.
         chitchat_id: ChitchatId::new("1", 99, own),
         cluster_id: "main".to_owned(),
         gossip_interval: Duration::from_millis(10),
         listen_addr: own,
-        seed_nodes: scene.nodes.iter().map(|node| node.local_address().to_string()).collect(),
+        seed_nodes: fixture.nodes.iter().map(|node| node.local_address().to_string()).collect(),
         failure_detector_config: FailureDetectorConfig::default(),
         marked_for_deletion_grace_period: Duration::from_secs(60),
         catchup_callback: None,
@@ -141,9 +141,9 @@ async fn a_chitchat_without_the_key_hears_and_changes_nothing() {
     };
     let values = vec![("p".to_owned(), "6.6.6.6:666".to_owned())];
     let plain = chitchat::spawn_chitchat(plain, values, &UdpTransport).await.unwrap();
-    until("it knocked", || scene.dropped(Reason::Short) + scene.dropped(Reason::Version) > 50).await;
+    until("it knocked", || fixture.dropped(Reason::Short) + fixture.dropped(Reason::Version) > 50).await;
     assert_eq!(plain.with_chitchat(|chitchat| chitchat.node_states().len()).await, 1);
-    scene.nothing_changed();
+    fixture.nothing_changed();
     plain.shutdown().await.unwrap();
 }
 
@@ -151,15 +151,15 @@ async fn a_chitchat_without_the_key_hears_and_changes_nothing() {
 async fn a_holder_of_the_key_cannot_make_a_task_panic() {
     static PANICS: AtomicU64 = AtomicU64::new(0);
     let _turn = turn().await;
-    let scene = Scene::set().await;
+    let fixture = Fixture::set().await;
     let keys = ring(1, None);
-    let recorded = scene.recorded(1).await;
+    let recorded = fixture.recorded(1).await;
     let genuine = Opener::default().open(&keys, &recorded[0]).unwrap().message;
     let mut rng = StdRng::seed_from_u64(SEED);
     let mut sealer = Sealer::new(NodeId(900), Boot(1));
     let damaged = (0..1_000).map(|number: usize| {
         let mut message = if number.is_multiple_of(2) {
-            last_words(scene.nodes[1].local_address())
+            panic_trigger(fixture.nodes[1].local_address())
         } else {
             genuine.clone()
         };
@@ -176,20 +176,20 @@ async fn a_holder_of_the_key_cannot_make_a_task_panic() {
     std::panic::set_hook(Box::new(|_| {
         PANICS.fetch_add(1, Ordering::Relaxed);
     }));
-    scene.send(damaged).await;
+    fixture.send(damaged).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
     std::panic::set_hook(hook);
-    let malformed = scene.dropped(Reason::Malformed);
+    let malformed = fixture.dropped(Reason::Malformed);
     println!("a bad holder of the key: {malformed} malformed of 3000, the others taken in");
     assert!(malformed > 1_000, "seed {SEED}");
     assert_eq!(PANICS.load(Ordering::Relaxed), 0, "seed {SEED}");
     // It may invent more nodes than are kept, after which gossip starts afresh; but it does start.
-    until("all are healthy", || scene.nodes.iter().all(Gossip::healthy)).await;
+    until("all are healthy", || fixture.nodes.iter().all(Gossip::healthy)).await;
 }
 
-/// A message that meets an assertion in chitchat: of node 2, which is at this address, a value of a version far ahead,
-/// then a bare version that is less far ahead.
-fn last_words(address: SocketAddr) -> Vec<u8> {
+/// A message that trips an assertion in chitchat: a high-version value of node 2 at `address`, followed by a lower bare
+/// version.
+fn panic_trigger(address: SocketAddr) -> Vec<u8> {
     let mut operations = vec![0, 1, 0, b'2'];
     operations.extend(1_u64.to_le_bytes());
     operations.extend([4, 127, 0, 0, 1]);
@@ -219,7 +219,7 @@ async fn two_nodes_with_one_id_do_not_take_each_other_for_themselves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_told_of_more_nodes_than_it_keeps_starts_afresh_and_finds_the_real_ones() {
+async fn too_many_ids_restart_gossip_and_real_nodes_are_rediscovered() {
     let _turn = turn().await;
     let nodes = start(3).await;
     until_live(&nodes, &[1, 2, 3]).await;

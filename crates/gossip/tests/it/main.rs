@@ -1,4 +1,4 @@
-//! Real nodes on loopback: how fast they find and miss each other, and what strangers can do to them (nothing).
+//! Real gossip nodes on loopback.
 
 #[cfg(test)]
 mod cluster;

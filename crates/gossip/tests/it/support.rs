@@ -1,4 +1,4 @@
-//! Nodes to test with. Few tests run at a time, so that the times they print are not each other's.
+//! Test nodes. Concurrency is limited so that tests do not distort each other's timings.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -58,7 +58,7 @@ pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) -> Duration {
     wait(holds).await.unwrap_or_else(|| panic!("never: {what}"))
 }
 
-/// Waits until every node takes exactly these for live.
+/// Waits until every node considers exactly `ids` live.
 pub(crate) async fn until_live(nodes: &[Gossip], ids: &[u64]) -> Duration {
     let took = wait(|| nodes.iter().all(|node| live(node) == ids)).await;
     took.unwrap_or_else(|| {

@@ -1,4 +1,4 @@
-//! `traceparent` of W3C Trace Context: what a caller says of its trace. Pure.
+//! Parses the W3C Trace Context `traceparent` header. Pure.
 
 use leasehold_model::TraceContext;
 
@@ -7,7 +7,7 @@ const LENGTH: usize = 55;
 /// The flag of a trace that is recorded.
 const SAMPLED: u64 = 1;
 
-/// What a caller says of its trace.
+/// A parsed `traceparent` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parent {
     /// The caller's span.
@@ -17,14 +17,14 @@ pub struct Parent {
 }
 
 impl Parent {
-    /// Reads the header. `None`: it is none, which counts as if there were no header.
+    /// Parses the header. Returns `None` if it is invalid, which callers treat as absent.
     ///
     /// Source: <https://www.w3.org/TR/trace-context/#traceparent-header>.
     #[must_use]
     pub fn read(header: &[u8]) -> Option<Self> {
         let (known, rest) = header.split_at_checked(LENGTH)?;
         let (version, known) = known.split_at(2);
-        // A later version may go on behind a dash; 255 is none.
+        // Later versions may add fields after a dash. Version 255 is invalid.
         let ends = match version {
             b"00" => rest.is_empty(),
             b"ff" => false,

@@ -30,7 +30,7 @@ fn a_later_version_may_say_more() {
 }
 
 #[test]
-fn what_is_no_header_counts_as_none() {
+fn invalid_headers_are_ignored() {
     for header in [
         "",
         "00",
