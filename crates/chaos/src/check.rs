@@ -1,8 +1,7 @@
-//! A history against every promise: one pure function a promise, from what happened to what was broken.
+//! Checks a history against the invariants. Each is a pure function from the history to its violations.
 //!
-//! A finding must be a breach whatever happened between the moments that the history knows; what could have been right isn't
-//! one. An operation happened at some moment between its call and its answer; one of unknown outcome counts for nobody until
-//! the owners' log says what became of it.
+//! An operation took effect at an unknown time between its request and its response, and a violation must hold for every
+//! such time. An operation with an unknown outcome is ignored unless the owners' reply caches resolve it.
 
 mod acked_survives;
 mod all_or_none;
@@ -39,10 +38,10 @@ pub(crate) use heals::{EXITED, NOT_HEALED, regrants, unserved_when_calm};
 pub(crate) use no_false_denials::Costs;
 pub(crate) use windows::CLOCKS_APART_NS;
 
-/// What a history holds against a promise.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
-    /// When, where that is known.
+    /// When it happened, if known.
     pub(crate) at: Option<u64>,
     pub(crate) what: String,
 }
@@ -66,23 +65,23 @@ impl fmt::Display for Finding {
     }
 }
 
-/// A moment or a length of a run, as people read it.
+/// Formats a time or a duration.
 pub(crate) fn seconds(ns: u64) -> String {
     format!("{:.3} s", Duration::from_nanos(ns).as_secs_f64())
 }
 
-/// One promise, and who looks whether it was kept.
+/// An invariant and its checker.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Invariant {
     pub(crate) name: &'static str,
-    /// The simulator numbers the guarantees alike.
+    /// The guarantee's id, such as `P1`. The simulator uses the same ids.
     pub(crate) promise: &'static str,
-    /// What it says, for the report.
+    /// The statement that the report prints.
     pub(crate) says: &'static str,
     findings: fn(&History) -> Vec<Finding>,
 }
 
-/// All of them, in the order of the table.
+/// In the order of the report.
 pub(crate) const INVARIANTS: &[Invariant] = &[
     Invariant {
         name: "bounded_overshoot",
@@ -164,14 +163,14 @@ pub(crate) const INVARIANTS: &[Invariant] = &[
     },
 ];
 
-/// What came of every promise.
+/// The results of all checks.
 #[derive(Clone, Debug)]
 pub(crate) struct Checked {
-    /// As [`INVARIANTS`].
+    /// In the order of [`INVARIANTS`].
     pub(crate) findings: Vec<(Invariant, Vec<Finding>)>,
-    /// What the scenario says beside the promises, and wasn't so.
+    /// The scenario's expectations that were not met.
     pub(crate) unheld: Vec<String>,
-    /// States that the run was for and that it wasn't in.
+    /// Required states and faults that never occurred.
     pub(crate) missed: Vec<String>,
 }
 
@@ -202,7 +201,7 @@ impl Checked {
     }
 }
 
-/// For the tests of each promise: a history and how many findings it has, all of which mention `what`.
+/// Asserts that there are `count` findings, and that each mentions `what`.
 #[cfg(test)]
 #[track_caller]
 fn expect(findings: &[Finding], count: usize, what: &str) {

@@ -1,9 +1,7 @@
-//! What happened in a run, as JSONL: written while it goes on, read again by whoever checks or draws it.
+//! The history of a run, as JSON Lines. It is the only input of the checks and the report.
 //!
-//! A history is all that the checks and the report have: they never talk to a process. Its first line is `run`, `rules` come
-//! before the checks under them, and everything else comes in any order. A run that wants to be checked closely ends with peeks
-//! (cost 0) of the keys whose limits hardly refill while it lasts, in `calm`, at the owner: what is used of them is compared
-//! with what was admitted.
+//! The first line is `run`, and `rules` precede the checks under them. Other events come in any order. A scenario ends with
+//! peeks at the counters that barely refill, so that their usage can be compared with the admissions.
 
 mod busy;
 mod event;
@@ -29,13 +27,13 @@ pub(crate) use names::{Name, Names};
 pub(crate) use reader::{ReadError, Reader};
 pub(crate) use writer::Writer;
 
-/// A run, in memory. Names are numbers here: a run has millions of checks and few names.
+/// A history in memory. Strings are interned, because a run has millions of checks and few distinct names.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) run: Run,
-    /// By their versions as they came.
+    /// In the order of the file.
     pub(crate) rules: Vec<Rules>,
-    /// As they came.
+    /// In the order of the file.
     pub(crate) calls: Vec<Call>,
     /// By request id.
     pub(crate) resolved: BTreeMap<Name, Found>,
@@ -47,18 +45,18 @@ pub(crate) struct History {
     /// The highest cost of a request for each key.
     costs_max: BTreeMap<Name, u64>,
     names: Names,
-    /// Sets of keys that requests had, each once.
+    /// The distinct sets of keys that requests had.
     key_sets: Vec<Vec<Name>>,
     key_set_of: BTreeMap<Vec<Name>, KeySet>,
     /// `domain/limit` of all versions.
     limits: BTreeSet<(String, String)>,
 }
 
-/// The keys of a request: a place in [`History::keys`].
+/// An interned set of keys, which [`History::keys`] resolves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeySet(usize);
 
-/// A [`Check`] in few bytes.
+/// A [`Check`] with interned strings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call {
     pub(crate) invoked: u64,
@@ -85,45 +83,43 @@ impl Call {
     }
 }
 
-/// What the log says of a request whose outcome was unknown.
+/// A [`Resolved`] with interned strings.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
-    /// It was charged by then.
+    /// When it was looked up. Any charge happened before.
     pub(crate) at: u64,
-    /// To these; to none if empty.
+    /// The keys that it was charged to.
     pub(crate) charged: Vec<Name>,
     pub(crate) refused: bool,
 }
 
-/// Why there is nothing to check.
+/// Why a history cannot be loaded.
 #[derive(Debug, Error)]
 pub(crate) enum HistoryError {
-    /// The file.
     #[error("open the history {path}")]
     Open { path: String, source: io::Error },
-    /// A line.
     #[error("{path}")]
     Read { path: String, source: ReadError },
-    /// What lines say doesn't fit together.
+    /// A line contradicts itself or an earlier one.
     #[error("{path}: line {line}: {field}: {problem}")]
     Wrong { path: String, line: u64, field: &'static str, problem: String },
 }
 
-/// A field, and what is wrong with it in view of what came before.
+/// A field, and why it is invalid.
 type Wrong = (&'static str, String);
 
 impl History {
     /// Reads a file.
     ///
     /// # Errors
-    /// When it can't be read, or isn't a history: with the line and the field.
+    /// When the file is unreadable or invalid. The error names the line and the field.
     pub(crate) fn read(path: &Path) -> Result<Self, HistoryError> {
         let shown = path.display().to_string();
         let file = File::open(path).map_err(|source| HistoryError::Open { path: shown.clone(), source })?;
         Self::read_from(BufReader::with_capacity(1 << 20, file), &shown)
     }
 
-    /// Reads what is called `path`.
+    /// Reads `input`. Errors name it `path`.
     ///
     /// # Errors
     /// As [`History::read`].
@@ -146,10 +142,10 @@ impl History {
         Ok(history)
     }
 
-    /// Takes one event in.
+    /// Appends an event.
     ///
     /// # Errors
-    /// When it contradicts itself or what came before: the field and why. Nothing is taken in then.
+    /// When the event contradicts itself or an earlier one. It is then not added.
     pub(crate) fn add(&mut self, event: Event) -> Result<(), Wrong> {
         match event {
             Event::Run(run) => self.run = run,
@@ -244,22 +240,20 @@ impl History {
         keys.iter().map(name).collect()
     }
 
-    /// What a name is.
     pub(crate) fn text(&self, name: Name) -> &str {
         self.names.text(name)
     }
 
-    /// The name of something, if the history mentions it.
+    /// The interned form of `text`, if the history has it.
     pub(crate) fn name(&self, text: &str) -> Option<Name> {
         self.names.find(text)
     }
 
-    /// The keys of a request.
     pub(crate) fn keys(&self, set: KeySet) -> &[Name] {
         &self.key_sets[set.0]
     }
 
-    /// The limit that a key counts under in some rules.
+    /// The limit of a key under `rules`.
     pub(crate) fn limit<'a>(&self, key: Name, rules: &'a Rules) -> Option<&'a Limit> {
         let (limit, _) = self.text(key).split_once('=').unwrap_or((self.text(key), ""));
         let (domain, name) = limit.rsplit_once('/')?;
@@ -271,7 +265,7 @@ impl History {
         self.costs_max.get(&key).copied().unwrap_or(0)
     }
 
-    /// Calls whose askers waited for an answer: they tell how everybody was served.
+    /// The calls that waited for their response. Only these measure availability.
     pub(crate) fn waited_for(&self) -> impl Iterator<Item = &Call> {
         self.calls.iter().filter(|call| !call.hasty)
     }
@@ -294,12 +288,12 @@ impl History {
         ends.map(|end| end.at).min().unwrap_or_else(|| self.end())
     }
 
-    /// Until when loads asked all the time.
+    /// When the load stopped.
     pub(crate) fn asked_until(&self) -> u64 {
         self.began(PhaseName::Quiet).or_else(|| self.began(PhaseName::End)).unwrap_or_else(|| self.end())
     }
 
-    /// The last moment of anything.
+    /// The time of the last call, state or phase.
     pub(crate) fn end(&self) -> u64 {
         let calls = self.calls.iter().map(|call| call.returned.unwrap_or(call.invoked)).max();
         let states = self.states.iter().map(|state| state.at).max();

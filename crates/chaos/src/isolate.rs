@@ -1,9 +1,8 @@
-//! Where a whole harness runs, so that nothing of it is left however it ends: a group of processes of its own, in namespaces
-//! where they can be made.
+//! Runs the harness in its own process group, and in namespaces if possible, so that it leaves nothing behind.
 //!
-//! The program starts itself again inside, and waits. In namespaces the one inside is the first process: when it ends, all
-//! that it started is killed, its network is gone and nothing stays mounted. On the loopback there is only the group. A guard
-//! outside of it sees when this program is no more: then it kills the group and removes the temporary folder.
+//! The program executes itself again as a child, and waits. In namespaces the child is PID 1, so its exit removes its
+//! processes, network and mounts. A guard process outside the group notices if the parent dies, and then kills the group and
+//! removes the temporary folder.
 
 use std::env;
 use std::ffi::OsString;
@@ -17,12 +16,12 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Says that this is the one inside, and of what.
+/// This variable marks the child. Its value is the kind of isolation.
 const INSIDE: &str = "LEASEHOLD_CHAOS_INSIDE";
 const NAMESPACES: &str = "namespaces";
 const GROUP: &str = "group";
 
-/// New namespaces, and the end of whoever made them is the end of all inside.
+/// Creates namespaces whose processes are killed when the parent dies.
 const UNSHARE: &[&str] = &[
     "setpriv",
     "--pdeathsig",
@@ -36,17 +35,16 @@ const UNSHARE: &[&str] = &[
     "--mount-proc",
 ];
 
-/// Before whatever else the machine does: processes that wait for a processor for seconds are the scheduler's trouble, not one
-/// that a scenario made. Not a real-time class: there a node that replays its log keeps a core for 100 ms at a time, and the
-/// others miss their heartbeats.
+/// Raises the priority, so that a run measures its faults and not a busy machine's scheduler. A real-time class would let a
+/// node that replays its log hold a core for 100 ms, and the others would miss heartbeats.
 const BEFORE_OTHERS: &[&str] = &["nice", "-n", "-15"];
 
-/// Its input ends with this program; a line says that there is nothing to do. Who is being killed may still write a file.
+/// Cleans up if its input closes without a line. The removal is retried, because a dying process may still write a file.
 const GUARD: &str = r#"read -r done && exit
 kill -s KILL -- "-$1"
 for try in 1 2 3 4 5 6 7 8 9; do rm -rf -- "$2" && exit; sleep 0.3; done"#;
 
-/// Who was told to stop ends its processes and writes down what it knows; then it is killed.
+/// After SIGTERM, the child has this long to end its processes and write its history. Then it is killed.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
 /// Whether this process has namespaces of its own.
@@ -54,13 +52,13 @@ pub(crate) fn is_isolated() -> bool {
     env::var_os(INSIDE).is_some_and(|inside| inside == NAMESPACES)
 }
 
-/// Whether namespaces can be made here, and a device for the network in them.
+/// Whether namespaces and a TUN device can be created.
 fn can_isolate() -> bool {
     let try_it = "ip link set lo up && ip tuntap add mode tun name probe && nsenter --version";
     can_run(UNSHARE, &["sh", "-c", try_it])
 }
 
-/// Whether a program works through another.
+/// Whether `program` succeeds under the wrapper command `through`.
 fn can_run(through: &[&str], program: &[&str]) -> bool {
     let words: Vec<&str> = through.iter().chain(program).copied().collect();
     let tried = Command::new(words[0])
@@ -72,8 +70,8 @@ fn can_run(through: &[&str], program: &[&str]) -> bool {
     tried.is_ok_and(|status| status.success())
 }
 
-/// Runs this program again inside: in namespaces where they can be made,
-/// unless it is to be on the loopback. `None`: this is the one inside; go on.
+/// Runs this program again as an isolated child and returns its exit code. In the child it returns `None`, and the caller
+/// continues. Namespaces are used if possible, unless `on_loopback` is set.
 ///
 /// # Errors
 /// When it can't be started or waited for.
@@ -84,7 +82,7 @@ pub fn enter(on_loopback: bool) -> io::Result<Option<ExitCode>> {
     let isolates = !on_loopback && can_isolate();
     let temporary = tempfile::Builder::new().prefix("leasehold-chaos-").tempdir()?;
     let through = if isolates { UNSHARE } else { &[] };
-    // Without the right to, `nice` complains and goes on.
+    // Without the privilege, `nice` only warns, so test its effect.
     let first = if can_run(BEFORE_OTHERS, &["sh", "-c", "[ $(nice) -lt 0 ]"]) { BEFORE_OTHERS } else { &[] };
     let mut words: Vec<OsString> = through.iter().chain(first).map(OsString::from).collect();
     words.push(env::current_exe()?.into_os_string());
@@ -98,7 +96,7 @@ pub fn enter(on_loopback: bool) -> io::Result<Option<ExitCode>> {
     let status = wait(command, isolates, temporary.path())?;
     Ok(Some(match status.code().and_then(|code| u8::try_from(code).ok()) {
         Some(code) => ExitCode::from(code),
-        // As shells say it.
+        // The shell's convention for a fatal signal.
         None => {
             ExitCode::from(128 + status.signal().and_then(|signal| u8::try_from(signal).ok()).unwrap_or(0))
         }
@@ -122,7 +120,7 @@ pub fn interruptible<T>(work: impl Future<Output = T>) -> io::Result<Option<T>> 
     })
 }
 
-/// Waits for it, and tells the one inside to stop when this one is told to.
+/// Runs the child, and sends it SIGTERM if this process is interrupted.
 fn wait(command: Command, isolates: bool, temporary: &Path) -> io::Result<ExitStatus> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -151,14 +149,14 @@ fn wait(command: Command, isolates: bool, temporary: &Path) -> io::Result<ExitSt
     })
 }
 
-/// Starts who cleans up if this program can't, in a group of its own: it outlives what kills this one's.
+/// Starts the guard in its own process group, so that it survives a kill of this one.
 fn guard(group: u32, temporary: &Path) -> io::Result<Child> {
     let mut command = Command::new("sh");
     command.args(["-c", GUARD, "guard", &group.to_string()]).arg(temporary).process_group(0);
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
 }
 
-/// Who ended by itself left nobody behind; what is left of one that was killed is the guard's.
+/// Waits for the guard, which cleans up only if a signal killed the child.
 fn dismiss(mut guard: Child, status: ExitStatus) -> io::Result<ExitStatus> {
     if let Some(mut input) = guard.stdin.take().filter(|_| status.code().is_some()) {
         input.write_all(b"done\n")?;

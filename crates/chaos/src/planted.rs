@@ -1,4 +1,4 @@
-//! Known bugs put back: whether the scenario that is made for each catches it, and after how many seconds.
+//! Tests the harness: enables a known bug, and measures whether and when its scenario catches it.
 //!
 //! The binary under test must have been built with the feature `planted`.
 
@@ -11,7 +11,7 @@ use crate::report::Verdict;
 use crate::run::Runner;
 use crate::scenario::Scenario;
 
-/// Who catches which. The others are for the simulator: it takes many tries, or a moment that no plan hits.
+/// The scenario that catches each bug. The other bugs need many runs or exact timing, so only the simulator finds them.
 const CAUGHT_BY: &[(Bug, &str)] = &[
     (Bug::RetryUnderNewId, "partitions"),
     (Bug::LeaderUsesWallClock, "clock-steps"),
@@ -73,14 +73,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_bug_that_is_to_be_caught_has_a_scenario_that_there_is() {
+    fn every_listed_scenario_exists() {
         for (bug, name) in CAUGHT_BY {
             assert!(Scenario::named(name).is_ok(), "{bug}: {name}");
         }
     }
 
     #[test]
-    fn a_bug_that_no_scenario_is_made_for_is_refused() {
+    fn a_bug_without_a_scenario_is_refused() {
         assert_eq!(chosen(&[]).map(|chosen| chosen.len()).ok(), Some(CAUGHT_BY.len()));
         let refused = chosen(&["vote-not-synced".to_owned()]).expect_err("no scenario sees it");
         assert!(refused.to_string().contains("vote-not-synced: the simulator"), "{refused}");

@@ -1,4 +1,4 @@
-//! The history of a run while it goes on: one clock, one file, many writers.
+//! Records a run's history from many tasks, with one clock and one file.
 
 use std::fs::File;
 use std::io::{self, BufWriter};
@@ -30,7 +30,7 @@ impl std::fmt::Debug for Progress {
     }
 }
 
-/// See the module. Clones write to the same file.
+/// Clones write to the same file.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
     progress: Progress,
@@ -40,7 +40,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Begins a history; its clock begins now.
+    /// Creates the history file and starts its clock.
     ///
     /// # Errors
     /// When the file can't be made.
@@ -49,7 +49,7 @@ impl Record {
         Ok(Self { progress, writer, clock: Timeline::start(), path: path.to_owned() })
     }
 
-    /// Since it began, in ns.
+    /// The time since the start of the run.
     pub(crate) fn now_ns(&self) -> u64 {
         self.clock.now_ns()
     }
@@ -57,7 +57,7 @@ impl Record {
     /// Appends an event.
     ///
     /// # Panics
-    /// When the file can't be written to: a run without its history is worth nothing.
+    /// When the write fails, because a run cannot be checked without its history.
     pub(crate) fn write(&self, event: &Event) {
         if let Event::Fault(fault) = event {
             let ended = if fault.phase == FaultPhase::End { "end of " } else { "" };
@@ -72,7 +72,7 @@ impl Record {
         self.progress.say(&format!("{:5.1} s  {what}", self.clock.elapsed().as_secs_f64()));
     }
 
-    /// A part of the run begins.
+    /// Records the start of a phase, and flushes the file.
     ///
     /// # Panics
     /// As [`Record::write`].
@@ -82,7 +82,7 @@ impl Record {
         flushed.unwrap_or_else(|error| panic!("writing {}: {error}", self.path.display()));
     }
 
-    /// A state that is worth visiting was visited.
+    /// Records a coverage state.
     pub(crate) fn reached(&self, name: &str, note: String) {
         self.write(&Event::Reached(Reached { at: self.now_ns(), name: name.to_owned(), note }));
     }

@@ -1,7 +1,7 @@
-//! The load of a run: checks through nodes or edges, bounded in number and time, each a line of the history.
+//! Sends a scenario's loads to nodes or sidecars and records each check. Loads are bounded in count and time.
 //!
-//! A check with an id is sent again under it, to the next node, until somebody answers or it is given up, by hasty askers before
-//! an answer is due; whether it was charged then is unknown until the log is asked, when all is calm. One without is sent once.
+//! A check with an id is retried at the next node until it is answered or times out. If it times out, its outcome is looked
+//! up after the load has stopped. A check without an id is sent once.
 
 mod ask;
 pub(crate) mod player;
@@ -22,23 +22,22 @@ use crate::scenario::{DOMAIN, Doors, LimitSpec, LoadSpec};
 pub(crate) use ask::Asker;
 use ask::{Reply, Request};
 
-/// A door that hasn't answered by then is given up, and the next one asked under the same id.
+/// After this, the check is retried at the next endpoint.
 const TRY_WITHIN: Duration = Duration::from_millis(700);
 
-/// A stopped edge answers when it goes on; who waits longer has given it up.
+/// Long enough for a suspended sidecar to resume and answer.
 const EDGE_WITHIN: Duration = Duration::from_secs(8);
 
-/// A check that nobody has answered by then is given up.
+/// No retry starts after this.
 const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long somebody waits for an answer.
 #[derive(Clone, Copy, Debug)]
 enum Patience {
-    /// Asks again and again, for as long as a check is worth it.
+    /// Retries until the check is decided or times out.
     UntilAnswered,
-    /// Asks once, and waits even for a door that is stopped.
+    /// One attempt, which waits even for a suspended process.
     Once,
-    /// Asks once, and is gone when an answer would come.
+    /// One attempt, which gives up early on purpose.
     Hasty(Duration),
 }
 
@@ -51,7 +50,6 @@ impl Patience {
         }
     }
 
-    /// For one door.
     const fn within(self) -> Duration {
         match self {
             Self::UntilAnswered => TRY_WITHIN,
@@ -61,45 +59,44 @@ impl Patience {
     }
 }
 
-/// Between two tries of one check: a node that is down refuses at once.
+/// Avoids a busy loop, because a node that is down refuses connections at once.
 const BETWEEN_TRIES: Duration = Duration::from_millis(20);
 
-/// Of checks with ids that were answered, so many are asked for again at the end: a retry gets the answer that there was.
+/// How many answered checks are retried at the end, to test idempotency.
 const ASKED_AGAIN_MAX: usize = 60;
 
-/// One in so many is kept for that.
+/// One answered check in this many is kept for a retry.
 const KEPT_OF: u64 = 37;
 
-/// One that was answered is asked for again when this is over: its owner may have died meanwhile.
+/// A kept check is retried after this delay, in which its owner may have died.
 const REPEATED_AFTER: Duration = Duration::from_secs(2);
 
-/// Between two of those.
 const BETWEEN_REPEATS: Duration = Duration::from_millis(200);
 
-/// Who can't be charged so often has another trouble, which looking for its leader will tell.
+/// Attempts to charge the first counter. If all fail, the search for its leader reports the problem.
 const BEGINNINGS_MAX: u32 = 20;
 
-/// What a node was asked it doesn't carry out later than this: its own patience, and an entry's way into the log.
+/// A node applies no request later than this: its own timeout, plus a commit.
 const CARRIED_OUT_WITHIN: Duration = Duration::from_secs(5);
 
-/// Between two looks at what became of a request, while some shard has no leader.
+/// The delay between lookups of a request while some shard has no leader.
 const BETWEEN_RECALLS: Duration = Duration::from_millis(200);
 
-/// A shard that nobody leads for so many looks leaves an outcome unknown.
+/// After this many failed lookups, the outcome stays unknown.
 const RECALLS_MAX: usize = 10;
 
-/// Checks of one run; then loads fall silent.
+/// The loads stop after this many checks.
 const CHECKS_MAX: u64 = 2_000_000;
 
 /// A process that serves checks.
 #[derive(Clone, Debug)]
 pub(crate) struct Door {
-    /// As histories name it.
+    /// Its name in the history.
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
 }
 
-/// Loads under way.
+/// The running loads.
 #[derive(Debug)]
 pub(crate) struct Traffic {
     shared: Arc<Shared>,
@@ -111,7 +108,7 @@ struct Shared {
     record: Record,
     nodes: Vec<Door>,
     edges: Vec<Door>,
-    /// Where nodes serve operators.
+    /// The nodes' admin addresses.
     admins: Vec<SocketAddr>,
     limits: Vec<LimitSpec>,
     stopped: AtomicBool,
@@ -122,7 +119,6 @@ struct Shared {
 }
 
 impl Traffic {
-    /// Nobody asks yet.
     pub(crate) fn new(
         record: Record,
         nodes: Vec<Door>,
@@ -146,7 +142,7 @@ impl Traffic {
         Self { shared: Arc::new(shared), workers: JoinSet::new() }
     }
 
-    /// Asks from now on what a load says.
+    /// Starts a load's workers.
     pub(crate) fn start(&mut self, number: usize, load: &LoadSpec) {
         for worker in 0..load.workers {
             let work = Worker { shared: Arc::clone(&self.shared), load: load.clone(), number, worker };
@@ -154,12 +150,12 @@ impl Traffic {
         }
     }
 
-    /// Asks from now on for some of what was answered again, under its id: who lost an answer does so.
+    /// Starts retrying a sample of answered checks, as a client does that lost a response.
     pub(crate) fn repeat(&mut self) {
         self.workers.spawn(repeat(Arc::clone(&self.shared)));
     }
 
-    /// Asks once for the first counter of a load, until it was charged: then somebody leads it.
+    /// Charges a load's first counter once, so that its owner can be found.
     pub(crate) async fn begin(&self, load: &LoadSpec) {
         let mut worker =
             Worker { shared: Arc::clone(&self.shared), load: load.clone(), number: 0, worker: 0 };
@@ -177,14 +173,13 @@ impl Traffic {
         }
     }
 
-    /// Lets no further check begin, and waits for those under way.
+    /// Stops the loads and waits for the checks in flight.
     pub(crate) async fn stop(&mut self) {
         self.shared.stopped.store(true, Ordering::Relaxed);
         while self.workers.join_next().await.is_some() {}
     }
 
-    /// Looks in the owners' logs for what has no known outcome, and asks again, under their ids, for some that have one. Returns
-    /// how many of each.
+    /// Looks up all unknown outcomes, and retries some answered checks. Returns the number of each.
     pub(crate) async fn ask_again(&self) -> (usize, usize) {
         let take =
             |list: &Mutex<Vec<_>>| std::mem::take(&mut *list.lock().unwrap_or_else(PoisonError::into_inner));
@@ -204,8 +199,8 @@ impl Traffic {
         (unknown.len(), answered.len())
     }
 
-    /// What became of one check that had no answer: the log's word, which charges nothing. Only what was charged on some shards
-    /// and given up before the others were asked is asked again, as its client should: it is charged to all then, or to none.
+    /// Looks up an unanswered check, which charges nothing. Only a check that reached some but not all of its shards is
+    /// retried, as a client should, so that it ends up charged to all or none.
     async fn resolve(&self, asker: &mut Asker, request: &Request, check: &Check, turn: usize) {
         let id = request.id.clone().unwrap_or_default();
         let (charged, refused) = match self.recall(&id, check.keys.len()).await {
@@ -223,7 +218,7 @@ impl Traffic {
         }));
     }
 
-    /// What all shards together remember; `None` while somebody doesn't answer for one.
+    /// Searches the reply caches of all shards. `None` if some shard does not answer.
     async fn recall(&self, id: &str, counters: usize) -> Option<Recalled> {
         for admin in self.shared.admins.iter().cycle().take(RECALLS_MAX) {
             let page = get(*admin, &format!("/v1/requests/{id}?domain={DOMAIN}")).await;
@@ -248,7 +243,7 @@ impl Traffic {
         self.shared.record.write(&Event::Log(Resolved { at, id, charged, refused }));
     }
 
-    /// Looks how much is left of every counter of these limits.
+    /// Peeks at every counter of these limits.
     pub(crate) async fn peek(&self, loads: &[LoadSpec], limits: &[&LimitSpec]) {
         let mut asker = Asker::default();
         for limit in limits {
@@ -266,7 +261,7 @@ impl Traffic {
         }
     }
 
-    /// Checks that were begun so far.
+    /// The number of checks started so far.
     pub(crate) fn begun(&self) -> u64 {
         self.shared.begun.load(Ordering::Relaxed)
     }
@@ -280,7 +275,7 @@ impl Shared {
         }
     }
 
-    /// Writes a check down, and keeps what has to be asked for again.
+    /// Records a check, and keeps it if it is to be looked up or retried.
     fn note(&self, request: Request, check: Check) {
         self.record.write(&Event::Check(check.clone()));
         if request.id.is_none() {
@@ -296,13 +291,13 @@ impl Shared {
         }
     }
 
-    /// Asks node after node for a check of its own.
+    /// Sends a request to the nodes in turn, as a new line of the history.
     async fn ask_nodes(&self, asker: &mut Asker, request: &Request, like: &Check, turn: usize) -> Check {
         let like = Check { client: format!("{}-again", like.client), tries: 0, ..like.clone() };
         self.ask_doors(asker, &self.nodes, request, like, turn, Patience::UntilAnswered).await
     }
 
-    /// Asks one door, or one after the other while the check may be sent again.
+    /// Sends a request to one endpoint, or to each in turn if it may be retried.
     async fn ask_doors(
         &self,
         asker: &mut Asker,
@@ -332,18 +327,18 @@ impl Shared {
     }
 }
 
-/// What is remembered of a request.
+/// A request's outcome according to the reply caches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Recalled {
-    /// To all its counters.
+    /// Charged to all its counters.
     Charged,
-    /// To those of some shards; the others were never asked.
+    /// Charged on some shards. It never reached the others.
     InPart,
     Refused,
     Absent,
 }
 
-/// What an answer of `GET /v1/requests/ID` says of a request on so many counters; `None`: not everything.
+/// Parses `GET /v1/requests/ID` for a request with this many counters. `None` if the response is incomplete.
 fn recalled(page: &str, counters: usize) -> Option<Recalled> {
     let said: Value = serde_json::from_str(page).ok()?;
     let parts = said["parts"].as_array()?;
@@ -359,7 +354,7 @@ fn recalled(page: &str, counters: usize) -> Option<Recalled> {
     })
 }
 
-/// One after the other, in the order in which they were answered.
+/// Retries the kept checks in the order they were answered.
 async fn repeat(shared: Arc<Shared>) {
     let (mut asker, mut next) = (Asker::default(), 0);
     while !shared.stopped.load(Ordering::Relaxed) {
@@ -381,14 +376,13 @@ fn nanos(length: Duration) -> u64 {
     u64::try_from(length.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// What a reply makes of a check.
+/// Completes a check with its reply.
 fn answered(check: Check, reply: Reply, now: u64) -> Check {
     let Reply { outcome, degraded, source, remaining, retry_after_ns } = reply;
     let returned = (outcome != Outcome::Unknown).then_some(now);
     Check { returned, outcome, degraded, source, remaining, retry_after_ns, ..check }
 }
 
-/// One of those who ask.
 #[derive(Debug)]
 struct Worker {
     shared: Arc<Shared>,
@@ -401,7 +395,7 @@ impl Worker {
     async fn run(self) {
         let (mut asker, began) = (Asker::default(), tokio::time::Instant::now());
         let between = Duration::from_secs(1) * self.load.workers / self.load.rate;
-        // Not all at once.
+        // Stagger the workers.
         tokio::time::sleep(between * self.worker / self.load.workers).await;
         let mut ticks = tokio::time::interval(between);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -422,7 +416,7 @@ impl Worker {
     }
 
     async fn decide(&self, asker: &mut Asker, number: u64, turn: usize) -> (Request, Check) {
-        // Values go round slower than doors, so that each value is asked for at each door.
+        // Keys rotate more slowly than endpoints, so that every endpoint sees every key.
         let doors = self.shared.doors(self.load.doors);
         let value = format!("v{}", turn / doors.len() % self.load.values);
         let limits = self.load.limits.iter();
@@ -449,7 +443,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_remembered_of_a_request_says_whether_it_was_charged() {
+    fn a_lookup_shows_whether_a_request_was_charged() {
         let page =
             |parts: &str, unanswered| format!(r#"{{"parts": [{parts}], "shards_unanswered": {unanswered}}}"#);
         let part =

@@ -1,7 +1,7 @@
-//! The processes of a run and what lies between them: started, named, found and brought back.
+//! The processes, network, clocks and disks of a run.
 //!
-//! A process is known by its [`Place`]; histories name it `node-0` or `edge-1`. Whatever was done to the world, [`World::heal`]
-//! undoes: it starts what is down and waits until everybody serves.
+//! A [`Place`] identifies a process, which the history calls `node-0` or `edge-1`. After the faults, [`World::heal`]
+//! restarts stopped processes and waits until all are ready.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,22 +26,19 @@ use crate::shim::Shim;
 use crate::traffic::Door;
 use crate::traffic::player::Endpoint;
 
-/// A small file system takes two segments of a log and a little.
+/// Room for a little more than two log segments.
 const SMALL_DISK_MEBIBYTES: u32 = 72;
 
-/// Nothing on this machine takes longer to begin.
 const BEGINS_WITHIN: Duration = Duration::from_secs(60);
 
 /// Lines of a log that an error quotes.
 const QUOTED_LINES: usize = 8;
 
-/// Between two looks at what isn't there yet.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
 
-/// Requests are remembered for longer than a run lasts: at its end they are asked for again.
+/// Replies must stay cached for the whole run, because they are looked up at its end.
 const NODE_CONFIG: &str = "counters: { retry_window_seconds: 3600 }";
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) cluster: Cluster,
@@ -53,24 +50,24 @@ pub(crate) struct World {
     pub(crate) scenario: Scenario,
     /// The `leasehold` binary.
     program: PathBuf,
-    /// What every process is started with.
+    /// Environment variables for every process.
     environment: Vec<(String, String)>,
     /// The shard of the first counter of the first load, once it is known.
     pub(crate) hot: Option<u32>,
 }
 
-/// An edge, and where it comes back.
+/// A sidecar, with what is needed to restart it.
 #[derive(Debug)]
 pub(crate) struct Edge {
     seat: Seat,
     config: PathBuf,
     running: Option<Process>,
-    /// What it printed in former lives.
+    /// The output of its earlier processes.
     earlier: String,
 }
 
 impl World {
-    /// Starts all that a scenario names, and waits until it serves.
+    /// Starts a scenario's processes and waits until they are ready.
     ///
     /// # Errors
     /// When the network or the files can't be made.
@@ -151,7 +148,7 @@ impl World {
         }
     }
 
-    /// Clocks, disks and shims that the scenario's faults work through.
+    /// Sets up the fake clocks, small disks and preloaded libraries that the faults need.
     fn equip(&mut self) -> io::Result<()> {
         let scenario = self.scenario.clone();
         let mut preloads: Vec<String> = Vec::new();
@@ -188,7 +185,7 @@ impl World {
         Ok(())
     }
 
-    /// What lies between regions takes its time.
+    /// Applies the network delays between regions.
     pub(crate) fn lengthen_ways(&self) {
         let topology = &self.scenario.topology;
         let places = places(topology.nodes, topology.edges);
@@ -208,7 +205,7 @@ impl World {
             let upstreams: Vec<_> = match &mut self.net {
                 Net::Namespaces(_) => nodes.map(|node| self.cluster.clients(node)).collect(),
                 Net::Loopback { doors, through, .. } => {
-                    // Nobody calls an edge through a link.
+                    // This only gives the sidecar an index. Nothing connects to it through the proxy.
                     doors.add(own_port()).await;
                     nodes.map(|node| through[node]).collect()
                 }
@@ -251,7 +248,7 @@ impl World {
         });
     }
 
-    /// Ends an edge now.
+    /// Kills a sidecar with SIGKILL.
     pub(crate) fn kill_edge(&mut self, place: usize) {
         let edge = &mut self.edges[place];
         if let Some(mut running) = edge.running.take() {
@@ -260,15 +257,15 @@ impl World {
         }
     }
 
-    /// The process of an edge that runs.
+    /// A sidecar's process, if it is running.
     pub(crate) fn edge(&self, place: usize) -> Option<&Process> {
         self.edges[place].running.as_ref()
     }
 
-    /// Finds the shard of the only counter that there is.
+    /// Finds the shard of the first counter, while no other exists.
     ///
     /// # Panics
-    /// When no shard says that it holds one.
+    /// When no shard reports a counter.
     pub(crate) async fn find_hot(&mut self) {
         let busy = |status: &Status| {
             let holds = |shard: &&ShardStatus| shard.group.keys.is_some_and(|keys| keys > 0);
@@ -277,7 +274,8 @@ impl World {
         self.hot = Some(self.cluster.wait_for("a shard holds the first counter", BEGINS_WITHIN, busy).await);
     }
 
-    /// Undoes what is left of faults, starts what is down, and waits until everybody serves. Returns what doesn't in time.
+    /// Removes partitions, restarts stopped processes and waits until all are ready. Returns the problems left at the
+    /// timeout.
     pub(crate) async fn heal(&mut self, within: Duration) -> Vec<String> {
         let deadline = Deadline::after(within);
         self.net.join_all(self.peers());
@@ -301,7 +299,7 @@ impl World {
         }
     }
 
-    /// Everything that doesn't serve as it should, for people.
+    /// Describes each process that is not healthy, and each shard without a leader.
     async fn unserved(&mut self) -> Vec<String> {
         let mut found = Vec::new();
         for node in self.cluster.running() {
@@ -344,13 +342,13 @@ impl World {
         matches!(self.net, Net::Loopback { .. }).then(|| self.cluster.links())
     }
 
-    /// Where nodes serve clients.
+    /// The nodes' client listeners.
     pub(crate) fn node_doors(&self) -> Vec<Door> {
         let door = |node| Door { name: name(Place::Node(node)), address: self.cluster.clients(node) };
         (0..self.scenario.topology.nodes).map(door).collect()
     }
 
-    /// Where edges serve clients.
+    /// The sidecars' client listeners.
     pub(crate) fn edge_doors(&self) -> Vec<Door> {
         let door = |(place, edge): (usize, &Edge)| Door {
             name: name(Place::Edge(place)),
@@ -368,7 +366,7 @@ impl World {
         listeners.into_iter().enumerate().map(endpoint).collect()
     }
 
-    /// Where all serve operators.
+    /// The admin listeners of all processes.
     pub(crate) fn watched(&self) -> Watched {
         let nodes = 0..self.scenario.topology.nodes;
         let edges = self.edges.iter().enumerate();
@@ -391,7 +389,7 @@ impl World {
         places(self.scenario.topology.nodes, self.edges.len())
     }
 
-    /// Writes what each process printed in all its lives to a folder.
+    /// Writes each process's output to a folder, including that from before restarts.
     ///
     /// # Errors
     /// When it can't be written to.
@@ -408,7 +406,7 @@ impl World {
     }
 }
 
-/// As histories name a process.
+/// A process's name in the history.
 pub(crate) fn name(place: Place) -> String {
     match place {
         Place::Tester => "tester".to_owned(),
@@ -417,7 +415,7 @@ pub(crate) fn name(place: Place) -> String {
     }
 }
 
-/// All ways between different places.
+/// All ordered pairs of different processes.
 pub(crate) fn pairs(places: &[Place]) -> Vec<(Place, Place)> {
     let from =
         |from: &Place| places.iter().filter(|to| **to != *from).map(|to| (*from, *to)).collect::<Vec<_>>();
@@ -428,7 +426,7 @@ fn places(nodes: usize, edges: usize) -> Vec<Place> {
     (0..nodes).map(Place::Node).chain((0..edges).map(Place::Edge)).collect()
 }
 
-/// Where a process is to run: in a namespace of its own where there are any.
+/// A process's addresses: in its own namespace if there is a switch, else on loopback.
 fn seat(net: Option<&mut Switch>, place: Place, region: Option<&str>) -> io::Result<Seat> {
     let mut seat = net.map_or_else(|| Ok(Seat::own()), |switch| switch.seat(place))?;
     if let Some(region) = region {
@@ -437,7 +435,7 @@ fn seat(net: Option<&mut Switch>, place: Place, region: Option<&str>) -> io::Res
     Ok(seat)
 }
 
-/// What the scenario doesn't say itself.
+/// The default configuration, unless the scenario has its own `counters` section.
 fn node_config(own: &str) -> &'static str {
     if own.contains("counters:") { "" } else { NODE_CONFIG }
 }

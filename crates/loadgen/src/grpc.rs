@@ -1,4 +1,4 @@
-//! gRPC over one HTTP/2 connection, straight on `h2`: requests are bytes already, and of an answer only the verdicts are read.
+//! A gRPC client directly on `h2`. Requests are already encoded, and only the verdicts of a response are used.
 
 use anyhow::{Context, Result};
 use bytes::{Buf, Bytes, BytesMut};
@@ -14,15 +14,15 @@ use super::plan::{Plan, Protocol};
 use super::tally::{CallError, Counts};
 use super::worker::Caller;
 
-/// Bytes of answers that may be on their way, a stream and in all: enough that the window never holds a server up.
+/// The flow control window of a stream, large enough never to block the server.
 const WINDOW_BYTES: u32 = 1024 * 1024;
-/// Bytes of one answer; a longer one is an error.
+/// A longer response is an error.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Counts an answer; `None` when it can't be read.
+/// Counts the verdicts in a response. `None` if it is malformed.
 type Read = fn(&[u8]) -> Option<Counts>;
 
-/// One stream's worth of a connection.
+/// Sends one call at a time on a shared connection.
 #[derive(Clone)]
 pub(super) struct GrpcCaller {
     send: SendRequest<Bytes>,
@@ -62,7 +62,7 @@ pub(super) async fn connect(plan: &Plan) -> Result<Vec<GrpcCaller>> {
 
 impl Caller for GrpcCaller {
     async fn call(&mut self, body: Bytes) -> Result<Counts, CallError> {
-        // The clone of a sender that waits must be kept, or it loses its place.
+        // Keep the clone that became ready, or it loses its position in the queue.
         self.send = self.send.clone().ready().await.map_err(lost)?;
         let (response, mut stream) = self.send.send_request(self.head.clone(), false).map_err(lost)?;
         stream.send_data(body, true).map_err(lost)?;
@@ -96,7 +96,7 @@ async fn receive(mut body: h2::RecvStream) -> Result<(Bytes, HeaderMap), CallErr
     Ok((message, body.trailers().await.map_err(lost)?.unwrap_or_default()))
 }
 
-/// A gRPC status other than OK.
+/// Turns a gRPC status other than OK into an error.
 fn refused(headers: &HeaderMap) -> Result<(), CallError> {
     match headers.get("grpc-status").map(http::HeaderValue::as_bytes) {
         None | Some(b"0") => Ok(()),

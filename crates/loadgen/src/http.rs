@@ -1,5 +1,5 @@
-//! HTTP/1.1 with JSON, one request at a time on a connection. A request is bytes already and of an answer only status and
-//! length matter, so this reads just those: a full client would cost as much as the server it measures.
+//! A minimal HTTP/1.1 client with one request at a time per connection. It parses only the status and the length, because a
+//! full client would cost as much CPU as the server that it measures.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -10,9 +10,9 @@ use super::plan::Plan;
 use super::tally::{CallError, Counts};
 use super::worker::Caller;
 
-/// Bytes of one answer, head included; a longer one is an error.
+/// A longer response, including its headers, is an error.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// How an answer says that no rule applied.
+/// Marks a response to which no rule applied.
 const NO_RULE: &[u8] = b"\"matched\":[]";
 
 /// A connection.
@@ -28,7 +28,7 @@ pub(super) async fn connect(plan: &Plan) -> Result<Vec<HttpCaller>> {
     Ok(vec![HttpCaller { stream, answer: Vec::with_capacity(4096) }])
 }
 
-/// The head in front of a body of `length` bytes.
+/// The request line and headers for a body of `length` bytes.
 pub(super) fn head(authority: &str, length: usize) -> String {
     format!(
         "POST /v1/check HTTP/1.1\r\nhost: {authority}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n"
@@ -51,7 +51,7 @@ impl Caller for HttpCaller {
     }
 }
 
-/// Status and body once the answer is all there.
+/// The status and body, once the response is complete.
 fn complete(answer: &[u8]) -> Result<Option<(u16, &[u8])>, CallError> {
     if answer.len() > ANSWER_BYTES_MAX {
         return Err(fatal("an answer that is too long"));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_is_none_is_an_error() {
+    fn a_malformed_response_is_an_error() {
         for answer in ["\r\n\r\n", "HTTP/1.1 200 OK\r\n\r\n", "HTTP/1.1 x\r\ncontent-length: 0\r\n\r\n"] {
             assert!(complete(answer.as_bytes()).is_err(), "{answer}");
         }

@@ -1,4 +1,4 @@
-//! Which key each check asks: uniformly any of them, or a few far more often than the rest.
+//! Samples the key of each check from a uniform or Zipf distribution.
 
 use std::str::FromStr;
 
@@ -7,7 +7,7 @@ use rand::distr::Distribution as _;
 use rand::rngs::StdRng;
 use rand_distr::{Uniform, Zipf};
 
-/// How often each key is asked.
+/// How often each key is requested.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Distribution {
     /// All equally.
@@ -38,7 +38,6 @@ impl std::fmt::Display for Distribution {
     }
 }
 
-/// Draws keys.
 pub(super) struct Sampler {
     rng: StdRng,
     shape: Shape,
@@ -51,7 +50,7 @@ enum Shape {
 }
 
 impl Sampler {
-    /// Draws from `keys` keys, at least one; equal seeds draw equal keys.
+    /// Samples from `keys` keys, which must be at least 1. The same seed gives the same sequence.
     pub(super) fn new(distribution: Distribution, keys: u64, seed: u64) -> Self {
         let shape = match distribution {
             Distribution::Uniform => {

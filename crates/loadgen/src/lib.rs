@@ -1,9 +1,8 @@
-//! A load generator: many requests at once over few connections, and what became of them.
+//! The load generator behind `leasehold bench`.
 //!
-//! Open loop, a request is due at a fixed moment whether or not earlier ones were answered, and its latency counts from
-//! that moment: a server that stalls is charged for everybody who would have waited. Closed loop, each stream sends its
-//! next request when the last was answered. The generator must not be what is measured: requests are encoded once, a
-//! request patches the digits of its key into a copy, and each worker thread drives its own connections.
+//! In an open loop, each request is due at a fixed time and its latency counts from then, which avoids coordinated omission.
+//! In a closed loop, each stream sends its next request after the last response. To keep the generator cheap, a request is a
+//! copy of an encoded template with its key patched in, and each worker thread has its own connections.
 
 pub mod clock;
 mod cpu;

@@ -1,7 +1,7 @@
-//! When each request is due.
+//! Schedules the requests.
 //!
-//! Open loop, a thread of its own wakes every fraction of a millisecond and releases what has fallen due: the network
-//! runtime's timers are too coarse. A stream that is late takes the next due request at once; nothing is skipped.
+//! In an open loop, a dedicated thread releases due requests several times per millisecond, because tokio's timers are too
+//! coarse. A late stream takes the next due request at once, so none is skipped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,16 +11,16 @@ use tokio::sync::Semaphore;
 
 use super::clock::now;
 
-/// How long the releasing thread sleeps: the precision of a due moment. Shorter costs more of a core.
+/// The precision of the schedule. A shorter interval costs more CPU.
 const RELEASE_EVERY: Duration = Duration::from_micros(100);
 
-/// The moments of a run, the same for all workers.
+/// The times of a run, shared by all workers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Schedule {
     pub(super) begin: Instant,
-    /// What was due before is not counted.
+    /// Requests due before this are the warm-up.
     pub(super) measure_from: Instant,
-    /// Nothing is sent that is due from here on.
+    /// Requests due from this time on are not sent.
     pub(super) end: Instant,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Ticket {
 pub(super) struct Pace {
     schedule: Schedule,
     mode: Mode,
-    /// Measured requests left to send in all; `None` while time is the bound.
+    /// The measured requests left for all workers. `None` if the run ends by time.
     budget: Option<Arc<AtomicU64>>,
     stop: Arc<AtomicBool>,
 }

@@ -1,4 +1,4 @@
-//! What a run shall do, checked before the first connection.
+//! The settings of a run, validated before the first connection.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -11,11 +11,10 @@ use super::keys::Distribution;
 const CONNECTIONS_MAX: usize = 10_000;
 /// Requests in flight on one connection; servers commonly allow no more streams.
 const STREAMS_MAX: usize = 1_000;
-/// Worker threads.
 const THREADS_MAX: usize = 64;
-/// Checks in one message; servers of ours take no more.
+/// The most checks that a server accepts in one message.
 const BATCH_MAX: usize = 1_000;
-/// Distinct keys: as many as the digits of a key can tell apart.
+/// A key has eight digits.
 const KEYS_MAX: u64 = 100_000_000;
 /// Requests a second of an open loop, well above what one machine can send.
 const RATE_MAX: u64 = 50_000_000;
@@ -36,13 +35,13 @@ pub enum Protocol {
 /// When a run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// After so much measured time.
+    /// After this much measured time.
     After(Duration),
-    /// After so many measured requests.
+    /// After this many measured requests.
     Requests(u64),
 }
 
-/// A run.
+/// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// Host and port, for headers and reports.
@@ -69,23 +68,23 @@ pub struct Plan {
     pub cost: u32,
     /// Distinct keys.
     pub keys: u64,
-    /// How keys are drawn.
+    /// How keys are sampled.
     pub distribution: Distribution,
-    /// Sent before anything is measured.
+    /// How long to send before measuring.
     pub warmup: Duration,
     /// When the run ends.
     pub end: End,
-    /// Process whose processor time is charged to the decisions.
+    /// The process whose CPU time per decision is reported.
     pub cpu_of: Option<u32>,
-    /// Equal seeds ask for equal keys.
+    /// The same seed gives the same keys.
     pub seed: u64,
 }
 
 impl Plan {
-    /// Refuses what can't be run, and remote targets unless they are meant.
+    /// Validates the settings. A target outside loopback needs `allow_remote`.
     ///
     /// # Errors
-    /// The flag and the fix.
+    /// When a setting is invalid. The error names the flag and the fix.
     pub fn check(&self, allow_remote: bool) -> Result<()> {
         ensure!(
             allow_remote || self.address.ip().is_loopback(),
@@ -127,10 +126,10 @@ impl Plan {
     }
 }
 
-/// Reads `http://host:port` or `host:port` into what headers name and where to connect.
+/// Parses `http://host:port` or `host:port` into an authority and a socket address.
 ///
 /// # Errors
-/// What to write instead, or the host that can't be found.
+/// When the text is malformed, or the host cannot be resolved.
 pub fn target(text: &str) -> Result<(String, SocketAddr)> {
     let url = http_url(text, "TARGET")?;
     let authority = url.trim_start_matches("http://").trim_end_matches('/');
@@ -141,17 +140,17 @@ pub fn target(text: &str) -> Result<(String, SocketAddr)> {
     let addresses = authority
         .to_socket_addrs()
         .with_context(|| format!("TARGET: cannot find the host of {authority}"))?;
-    // `localhost` is both; servers listen on IPv4 unless told otherwise.
+    // `localhost` resolves to both families, and servers listen on IPv4 by default.
     let address = addresses
         .min_by_key(SocketAddr::is_ipv6)
         .with_context(|| format!("TARGET: {authority} has no address"))?;
     Ok((authority.to_owned(), address))
 }
 
-/// The URL of a server that `flag` named, with its scheme, in plaintext.
+/// Normalises the value of `flag` to an `http://` URL.
 ///
 /// # Errors
-/// It asks for what is not done: encryption, or telling who is calling. Credentials are not repeated.
+/// When the URL has another scheme or credentials. The error does not repeat the credentials.
 pub fn http_url(url: &str, flag: &str) -> anyhow::Result<String> {
     ensure!(!url.contains('@'), "{flag}: a server takes no user or password; write http://HOST:PORT");
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));

@@ -1,4 +1,4 @@
-//! What a run found, for people and for programs.
+//! The results of a run, as text and as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -11,7 +11,7 @@ use super::plan::{Plan, Protocol};
 use super::tally::Tally;
 use leasehold_terminal::{self as terminal, number, text};
 
-/// Processor time used while it was measured.
+/// CPU time used during the measurement.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cpu {
     /// By the load generator.
@@ -20,7 +20,7 @@ pub(crate) struct Cpu {
     pub(crate) server: Option<Duration>,
 }
 
-/// A run in numbers. Latencies are in microseconds.
+/// The results of a run. Latencies are in microseconds.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     target: String,
@@ -43,14 +43,14 @@ pub struct Report {
     decisions_per_s: f64,
     allowed: u64,
     denied: u64,
-    /// Of the allowed, those that no rule applied to.
+    /// Allowed checks that matched no rule.
     unmatched: u64,
     /// Messages without an answer and checks answered with an error, by kind.
     errors: BTreeMap<String, u64>,
     /// Open loop: requests that were due and could not be sent by the end.
     unsent: u64,
     latency_us: Percentiles,
-    /// From when a request was sent: what `latency_us` would be if nobody had to wait to send.
+    /// Latency from when a request was sent, without the time that it queued in the generator.
     service_us: Percentiles,
     generator_cpu_s: f64,
     server_cpu_s: Option<f64>,
@@ -144,7 +144,7 @@ impl Report {
         each.join(", ")
     }
 
-    /// For people, on 80 columns.
+    /// Formats the report for a terminal of 80 columns.
     pub fn to_text(&self) -> String {
         let mut text = format!(
             "{} over {}, {} loop{}: {} connections x {} streams, {} keys {}\n\n",

@@ -1,4 +1,4 @@
-//! A run from its first connection to its report: workers are started, timed, watched and added up.
+//! Runs a benchmark: starts the workers, shows progress and merges their results.
 
 use std::io::IsTerminal;
 use std::sync::atomic::AtomicU64;
@@ -19,12 +19,11 @@ use super::tally::Tally;
 use super::template::Template;
 use super::worker::Worker;
 
-/// Bound of a run that ends by requests, in case the server answers none.
+/// The timeout of a run with a fixed number of requests, in case the server answers none.
 const BY_REQUESTS_MAX: Duration = Duration::from_secs(600);
-/// How often the run is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// From the last connection to the first request, so that all workers are there.
-const LEAD: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The delay before the first request, so that all workers start together.
+const START_DELAY: Duration = Duration::from_millis(20);
 
 struct Running {
     tally: Arc<Mutex<Tally>>,
@@ -40,7 +39,7 @@ pub fn run(plan: Plan, progress: bool) -> Result<Report> {
     let template = Arc::new(Template::new(&plan)?);
     let plan = Arc::new(plan);
     let workers = start(&plan, &template)?;
-    let begin = now() + LEAD;
+    let begin = now() + START_DELAY;
     let measure_from = begin + plan.warmup;
     let length = match plan.end {
         End::After(length) => length,
@@ -83,11 +82,11 @@ fn start(plan: &Arc<Plan>, template: &Arc<Template>) -> Result<Vec<Running>> {
             seed: plan.seed.wrapping_add(u64::try_from(index).expect("few threads") << 32),
             tally: tally.clone(),
         };
-        let (go, gone) = mpsc::channel();
+        let (go, schedule) = mpsc::channel();
         let ready = ready.clone();
         let thread = thread::Builder::new()
             .name(format!("bench-{index}"))
-            .spawn(move || worker.run(&ready, &gone))
+            .spawn(move || worker.run(&ready, &schedule))
             .context("cannot start a worker thread")?;
         workers.push(Running { tally, go, thread });
     }
@@ -100,7 +99,7 @@ fn start(plan: &Arc<Plan>, template: &Arc<Template>) -> Result<Vec<Running>> {
 /// Waits until the run is over.
 fn watch(plan: &Plan, workers: &[Running], schedule: Schedule, bar: Option<ProgressBar>) {
     while now() < schedule.end && workers.iter().any(|worker| !worker.thread.is_finished()) {
-        thread::sleep(LOOK_EVERY.min(schedule.end.saturating_duration_since(now())));
+        thread::sleep(POLL_INTERVAL.min(schedule.end.saturating_duration_since(now())));
         let Some(bar) = &bar else { continue };
         let requests: u64 = workers.iter().map(|worker| lock(&worker.tally).requests).sum();
         let elapsed = now().saturating_duration_since(schedule.measure_from);
@@ -140,7 +139,7 @@ fn lock(tally: &Mutex<Tally>) -> std::sync::MutexGuard<'_, Tally> {
     tally.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The measured time: at least what was planned, unless requests were the bound, and until the last answer.
+/// The measured time, until the last response. A timed run counts at least its planned length.
 fn elapsed(plan: &Plan, tally: &Tally, schedule: Schedule) -> Duration {
     let until_last = tally
         .last

@@ -1,25 +1,25 @@
-//! What became of the requests: counted, and timed in histograms.
+//! Counts outcomes and records latencies in histograms.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-/// Longest latency that is told apart, a minute; what took longer is counted as that.
+/// Longer latencies are recorded as this value.
 const LATENCY_NS_MAX: u64 = 60_000_000_000;
 /// Significant decimal digits of a latency.
 const DIGITS: u8 = 3;
-/// Kinds of errors told apart; the rest are counted together.
+/// Further kinds of error are counted as `other`.
 const ERROR_KINDS_MAX: usize = 16;
 
-/// What one answer held.
+/// The verdicts in one response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts {
     /// Checks admitted.
     pub(super) allowed: u64,
     /// Checks over their limit.
     pub(super) denied: u64,
-    /// Of the admitted, those that no rule applied to.
+    /// Admitted checks that matched no rule.
     pub(super) unmatched: u64,
     /// Checks that were answered with an error of their own.
     pub(super) failed: u64,
@@ -28,13 +28,12 @@ pub(super) struct Counts {
 /// A request that got no answer.
 #[derive(Clone, Debug)]
 pub(super) struct CallError {
-    /// Few kinds in all; no addresses, no keys.
+    /// A label with few distinct values, so without addresses or keys.
     pub(super) kind: String,
-    /// Whether the connection is of no more use.
+    /// Whether the connection is unusable.
     pub(super) fatal: bool,
 }
 
-/// One request's three moments.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Times {
     /// When it was to be sent.

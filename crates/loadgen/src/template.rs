@@ -1,5 +1,5 @@
-//! One request, encoded once. What differs between requests is only the digits of its keys, always equally many, so a
-//! request is a copy of the template with its digits patched in: no formatting and no encoding on the hot path.
+//! Encodes a request once. Keys have a fixed number of digits, so each request is a copy with its digits patched in, and the
+//! hot path does no formatting or encoding.
 
 use anyhow::{Result, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -12,15 +12,15 @@ use serde_json::json;
 
 use super::plan::{Plan, Protocol};
 
-/// Stands for the digits of a key until they are patched in. JSON and protobuf both carry it as it is.
-const MARK: &str = "@@@@@@@@";
+/// The placeholder for a key's digits. Neither JSON nor protobuf escapes it.
+const PLACEHOLDER: &str = "@@@@@@@@";
 
-/// An encoded request with holes.
+/// An encoded request with placeholders.
 #[derive(Clone, Debug)]
 pub(super) struct Template {
     bytes: Vec<u8>,
-    /// Where the digits of a key go: the check they belong to, and the first byte.
-    holes: Vec<(usize, usize)>,
+    /// The check index and byte offset of each placeholder.
+    placeholders: Vec<(usize, usize)>,
     batch: usize,
 }
 
@@ -28,7 +28,7 @@ impl Template {
     /// Encodes the plan's request.
     ///
     /// # Errors
-    /// An attribute that holds the mark.
+    /// When an attribute or the domain contains `@`.
     pub(super) fn new(plan: &Plan) -> Result<Self> {
         for (name, value) in &plan.attributes {
             ensure!(
@@ -43,21 +43,25 @@ impl Template {
             Protocol::GrpcBatch => framed(&pb::CheckBatchRequest { checks: vec![check(plan); plan.batch] }),
             Protocol::Rls => framed(&rate_limit(plan)),
         };
-        let marks = bytes.windows(MARK.len()).enumerate().filter(|(_, window)| *window == MARK.as_bytes());
+        let marks = bytes
+            .windows(PLACEHOLDER.len())
+            .enumerate()
+            .filter(|(_, window)| *window == PLACEHOLDER.as_bytes());
         let starts: Vec<usize> = marks.map(|(start, _)| start).collect();
         let per_check = starts.len() / plan.batch;
-        let holes = starts.iter().enumerate().map(|(index, start)| (index / per_check, *start)).collect();
-        Ok(Self { bytes, holes, batch: plan.batch })
+        let placeholders =
+            starts.iter().enumerate().map(|(index, start)| (index / per_check, *start)).collect();
+        Ok(Self { bytes, placeholders, batch: plan.batch })
     }
 
-    /// A request for the keys that `next_key` draws, one for each check.
+    /// Builds a request, calling `next_key` once per check.
     pub(super) fn fill(&self, mut next_key: impl FnMut() -> u64) -> Bytes {
         let mut request = BytesMut::from(self.bytes.as_slice());
-        let mut holes = self.holes.iter().peekable();
+        let mut placeholders = self.placeholders.iter().peekable();
         for check in 0..self.batch {
             let digits = digits(next_key());
-            while let Some((_, start)) = holes.next_if(|(of, _)| *of == check) {
-                request[*start..*start + MARK.len()].copy_from_slice(&digits);
+            while let Some((_, start)) = placeholders.next_if(|(of, _)| *of == check) {
+                request[*start..*start + PLACEHOLDER.len()].copy_from_slice(&digits);
             }
         }
         request.freeze()
@@ -65,8 +69,8 @@ impl Template {
 }
 
 /// A key's eight decimal digits.
-fn digits(mut key: u64) -> [u8; MARK.len()] {
-    let mut digits = [b'0'; MARK.len()];
+fn digits(mut key: u64) -> [u8; PLACEHOLDER.len()] {
+    let mut digits = [b'0'; PLACEHOLDER.len()];
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + u8::try_from(key % 10).expect("a decimal digit");
         key /= 10;
@@ -75,7 +79,7 @@ fn digits(mut key: u64) -> [u8; MARK.len()] {
 }
 
 fn marked(plan: &Plan) -> impl Iterator<Item = (String, String)> {
-    plan.attributes.iter().map(|(name, value)| (name.clone(), value.replace("{key}", MARK)))
+    plan.attributes.iter().map(|(name, value)| (name.clone(), value.replace("{key}", PLACEHOLDER)))
 }
 
 fn http_request(plan: &Plan) -> Vec<u8> {
@@ -110,7 +114,7 @@ fn rate_limit(plan: &Plan) -> RateLimitRequest {
     }
 }
 
-/// A message behind gRPC's five bytes: not compressed, and its length.
+/// Prefixes a message with gRPC's compression flag and length.
 fn framed(message: &impl Message) -> Vec<u8> {
     let length =
         u32::try_from(message.encoded_len()).expect("a request of at most 1000 checks is below 4 GiB");

@@ -1,4 +1,4 @@
-//! The load generator against small servers of its own: what it sends, counts and reports.
+//! Tests the load generator against small mock servers.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -51,7 +51,7 @@ fn filled(plan: &Plan) -> Vec<u8> {
     request.to_vec()
 }
 
-/// What is behind gRPC's prefix, whose length must be right.
+/// Checks and removes gRPC's length prefix.
 fn payload(bytes: &[u8]) -> &[u8] {
     assert_eq!(bytes[0], 0);
     assert_eq!(u32::from_be_bytes(bytes[1..5].try_into().unwrap()) as usize, bytes.len() - 5);
@@ -116,7 +116,7 @@ fn keys_stay_in_range_and_equal_seeds_draw_equal_keys() {
 }
 
 #[test]
-fn zipf_asks_the_first_key_twice_as_often_as_the_second() {
+fn zipf_samples_the_first_key_twice_as_often_as_the_second() {
     let mut counts = BTreeMap::new();
     for key in draw(Distribution::Zipf(1.0), 1_000, 3) {
         *counts.entry(key).or_insert(0_i32) += 1;
@@ -141,7 +141,7 @@ fn distributions_are_read_from_the_command_line() {
 }
 
 #[test]
-fn other_machines_are_left_alone_unless_they_are_meant() {
+fn a_remote_target_needs_allow_remote() {
     let remote = Plan { address: "192.0.2.1:7600".parse().unwrap(), ..plan(Protocol::Grpc) };
     assert!(remote.check(false).unwrap_err().to_string().contains("--allow-remote"));
     remote.check(true).unwrap();
@@ -226,12 +226,12 @@ fn report(plan: Plan) -> Value {
 }
 
 #[test]
-fn an_open_loop_charges_a_stall_to_everybody_who_would_have_waited() {
+fn an_open_loop_counts_a_stall_for_every_delayed_request() {
     let (address, _) = server("200 OK", 100, Duration::from_millis(300));
     let report = report(Plan { address, rate: Some(1_000), ..plan(Protocol::Http) });
     let latency = &report["latency_us"];
     let service = &report["service_us"];
-    // 300 of about 600 requests were due during the stall; only one was on its way.
+    // 300 of about 600 requests were due during the stall, but only one was in flight.
     assert!(latency["p90"].as_f64().unwrap() > 100_000.0, "{report}");
     assert!(service["p90"].as_f64().unwrap() < 50_000.0, "{report}");
     assert!(service["max"].as_f64().unwrap() > 250_000.0, "{report}");
@@ -239,14 +239,14 @@ fn an_open_loop_charges_a_stall_to_everybody_who_would_have_waited() {
 }
 
 #[test]
-fn an_open_loop_says_what_it_could_not_send() {
+fn an_open_loop_reports_unsent_requests() {
     let (address, _) = server("200 OK", 0, Duration::from_secs(1));
     let report = report(Plan { address, rate: Some(1_000), ..plan(Protocol::Http) });
     assert!(report["unsent"].as_u64().unwrap() > 500, "{report}");
 }
 
 #[test]
-fn a_run_by_requests_sends_exactly_so_many_over_all_threads() {
+fn a_request_count_is_exact_across_threads() {
     let (address, served) = server("429 Too Many Requests", u64::MAX, Duration::ZERO);
     let plan = Plan { address, connections: 3, threads: 2, end: End::Requests(501), ..plan(Protocol::Http) };
     let report = report(plan);
@@ -255,7 +255,7 @@ fn a_run_by_requests_sends_exactly_so_many_over_all_threads() {
 }
 
 #[test]
-fn what_is_sent_to_warm_up_is_not_counted() {
+fn warm_up_requests_are_not_counted() {
     let (address, served) = server("200 OK", u64::MAX, Duration::ZERO);
     let plan =
         Plan { address, warmup: Duration::from_millis(100), end: End::Requests(10), ..plan(Protocol::Http) };

@@ -1,4 +1,4 @@
-//! One worker thread: its own runtime, its own connections, a task a stream.
+//! A worker thread, with its own runtime and connections and one task per stream.
 
 use std::future::Future;
 use std::sync::atomic::AtomicU64;
@@ -36,14 +36,14 @@ pub(super) struct Worker {
     /// Its part of the rate.
     pub(super) rate: Option<f64>,
     pub(super) budget: Option<Arc<AtomicU64>>,
-    /// Apart from other workers' seeds.
+    /// Differs from the other workers' seeds.
     pub(super) seed: u64,
     /// Read by the progress bar while the worker counts.
     pub(super) tally: Arc<Mutex<Tally>>,
 }
 
 impl Worker {
-    /// Connects, says so, waits for the schedule and runs it. Returns how many requests were due and not sent.
+    /// Connects, reports that on `ready`, and runs the schedule from `go`. Returns how many due requests were not sent.
     pub(super) fn run(self, ready: &Sender<Result<()>>, go: &Receiver<Schedule>) -> u64 {
         match self.plan.protocol {
             Protocol::Http => self.run_with(http::connect, ready, go),
@@ -65,14 +65,14 @@ impl Worker {
             }
             Ok((runtime, callers))
         });
-        let (said, opened) = match opened {
+        let (connected, opened) = match opened {
             Ok(opened) => (Ok(()), Some(opened)),
             Err(error) => (Err(error), None),
         };
-        // Whoever started the workers has gone when both ends fail; then there is nothing to run either.
-        let heard = ready.send(said).is_ok();
+        // A closed channel means that the run was abandoned.
+        let reported = ready.send(connected).is_ok();
         match (opened, go.recv()) {
-            (Some((runtime, callers)), Ok(schedule)) if heard => self.drive(&runtime, callers, schedule),
+            (Some((runtime, callers)), Ok(schedule)) if reported => self.drive(&runtime, callers, schedule),
             _ => 0,
         }
     }
@@ -105,13 +105,13 @@ impl Worker {
             }
             unsent
         });
-        // It sees the end or the stop within one of its sleeps.
+        // The thread notices the end within one sleep.
         let _panicked = releasing.join();
         unsent
     }
 }
 
-/// One stream: the next request when it is due and the last was answered.
+/// Sends one request at a time, each when it is due.
 async fn stream<C: Caller>(
     mut caller: C,
     pace: Arc<Pace>,

@@ -111,7 +111,7 @@ pub struct Record {
     values: Vec<Option<String>>,
 }
 
-/// See the module.
+/// Converts log fields to requests.
 #[derive(Debug)]
 pub struct Fields {
     slots: Vec<Slot>,

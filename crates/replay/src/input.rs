@@ -31,7 +31,7 @@ pub struct Entry {
     pub(super) line: u64,
 }
 
-/// See the module.
+/// Log files, merged in time order.
 pub struct Logs {
     sources: Vec<Source>,
     fields: Fields,

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use leasehold_terminal as terminal;
 
-/// See the module.
+/// The result of a replay.
 #[derive(Debug, Serialize)]
 pub struct Report {
     #[serde(flatten)]
@@ -21,7 +21,7 @@ pub struct Report {
     pub(super) difference: Option<Difference>,
 }
 
-/// What was read of the logs.
+/// Statistics of the input logs.
 #[derive(Debug, Default, Serialize)]
 pub struct Input {
     pub(super) requests: u64,

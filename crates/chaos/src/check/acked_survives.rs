@@ -1,5 +1,5 @@
-//! P4, durable: what was acknowledged survives. Rules that were acknowledged stay, entries that were applied are applied again,
-//! and answers that were given are not taken back: that admitted units stay used is looked at under `conservation`.
+//! Checks durability: acknowledged rules and applied log entries survive. `conservation` checks the same for admitted
+//! tokens.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     found
 }
 
-/// What each process said last, if that was when everything must be served.
+/// The last state that each process reported from the steady phase on.
 fn last_states(history: &History) -> Vec<&State> {
     let Some(calm) = history.began(PhaseName::Calm) else { return Vec::new() };
     let mut last: BTreeMap<&str, &State> = BTreeMap::new();
@@ -40,7 +40,7 @@ fn lost_rules(history: &History) -> Vec<Finding> {
         .collect()
 }
 
-/// Shards of which nobody has the entries any more that somebody had applied.
+/// Finds shards where no replica still has an entry that was once applied.
 fn lost_entries(history: &History) -> Vec<Finding> {
     let highest = |states: &mut dyn Iterator<Item = &State>| {
         let mut applied: BTreeMap<u32, u64> = BTreeMap::new();
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_never_became_calm_says_nothing_about_the_end() {
+    fn a_run_without_a_steady_phase_is_not_checked() {
         expect(&findings(&history().with(told(5, 1, 7)).with(told(60, 1, 3))), 0, "");
     }
 }

@@ -1,4 +1,4 @@
-//! P7, all or none: a request under several limits is charged to all of them or to none.
+//! Checks that a request under several limits is charged to all of them or to none.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     found
 }
 
-/// Requests that the owners' logs know as charged to some of their counters.
+/// Finds requests that the owners recorded as charged to only some of their counters.
 fn by_log(history: &History) -> Vec<Finding> {
     let resolved = |call: &crate::history::Call| {
         let found = history.resolved.get(&call.id?)?;
@@ -34,7 +34,7 @@ fn by_log(history: &History) -> Vec<Finding> {
     history.calls.iter().filter_map(resolved).collect()
 }
 
-/// Counters that every request on either counts on as well, and of which different amounts are used.
+/// Finds counters that are always charged together, but whose usage differs.
 fn unequal(history: &History, quotas: &[Quota]) -> Vec<Finding> {
     let mut requests: BTreeMap<Name, Vec<KeySet>> = BTreeMap::new();
     for call in history.calls.iter().filter(|call| call.cost > 0) {
@@ -46,7 +46,7 @@ fn unequal(history: &History, quotas: &[Quota]) -> Vec<Finding> {
         sets.sort_unstable();
         sets.dedup();
     }
-    // Nothing may have been asked between the peeks at them. Who was never answered was given up long before.
+    // No request may fall between the two peeks. Unanswered requests timed out long before.
     let last =
         history.calls.iter().filter(|call| call.cost > 0).map(|call| call.returned.unwrap_or(call.invoked));
     let quiet_from = last.max().unwrap_or(0);
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_refused_by_one_limit_is_charged_to_none() {
+    fn a_request_refused_by_one_limit_is_charged_to_none() {
         let asked = |a, b| {
             let checks = [on(&["a", "b", "c"], allowed(5, 5)), on(&["a", "b", "c"], over_limit(6, 5))];
             two_quotas().with_checks(checks).with_checks(peeks(a, b))
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_that_are_charged_together_are_used_alike_whatever_became_of_unknown_requests() {
+    fn counters_charged_together_have_equal_usage_despite_unknown_outcomes() {
         let asked = |a, b| {
             let checks = [on(&["a", "b"], allowed(5, 5)), on(&["a", "b"], unknown(6, 7, "lost"))];
             two_quotas().with_checks(checks).with_checks(peeks(a, b))
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_knows_a_request_whole_or_not_at_all() {
+    fn a_request_is_recorded_for_all_counters_or_none() {
         let asked = |charged: &[&str]| {
             let charged = charged.iter().map(|key| format!("shop/{key}")).collect();
             let resolved = Event::Log(Resolved { at: 9, id: "r".to_owned(), charged, ..Resolved::default() });

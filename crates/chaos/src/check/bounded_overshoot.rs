@@ -1,7 +1,7 @@
-//! P1, bound: for every key and every interval, what was admitted is within (1 + x)(b + r·w); of windowed limits, within what
-//! their windows give; and what an edge admits by its own share while it is cut off, within that share.
+//! Checks that no key exceeds its bound in any interval.
 //!
-//! Every interval is looked at at once, see [`crate::kit::bound`].
+//! A bucket admits at most (1 + `max_overshoot`) × (burst + rate × length), a window its limit, and a cut-off sidecar its
+//! share of the fallback reserve. [`crate::kit::bound`] searches the intervals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,21 +14,21 @@ use super::spans::{Span, millionths, spans};
 use super::{Finding, seconds};
 use crate::history::{History, Limit, Name, OnUnavailable, Source};
 
-/// How far a counter got.
+/// How close a counter came to its bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reach {
     pub(crate) key: Name,
-    /// Units admitted.
+    /// Tokens admitted.
     pub(crate) admitted: u64,
-    /// The most that any interval was admitted beyond what came back in it.
+    /// The most tokens that any interval admitted beyond its refill.
     pub(crate) most_at_once: u64,
-    /// What that may be: b, for a bucket that doesn't change.
+    /// The bound on that: the burst, for a bucket whose rule does not change.
     pub(crate) at_once_max: u64,
-    /// Units beyond the bound in the worst interval.
+    /// Tokens beyond the bound in the worst interval.
     pub(crate) overshoot: u64,
 }
 
-/// How far every counter got that admitted anything.
+/// The peak usage of every counter that admitted anything.
 pub(crate) fn reach(history: &History) -> Vec<Reach> {
     let of_key = |(key, operations): (Name, Vec<Operation>)| {
         let spans = spans(history, key);
@@ -95,14 +95,14 @@ fn excess(operations: &[Operation], span: &Span) -> Option<Excess> {
     short.or_else(|| worst_excess(operations, span.bound))
 }
 
-/// What was charged in a span for sure.
+/// The operations that lie entirely within a span.
 fn within(operations: &[Operation], span: &Span) -> Vec<Operation> {
     let inside = |operation: &&Operation| span.from <= operation.invoked && operation.returned <= span.to;
     operations.iter().filter(inside).copied().collect()
 }
 
-/// Edges that admitted more by themselves than their share. Whoever was killed or replaced comes back with another share
-/// under the same name, and isn't looked at.
+/// Finds sidecars that admitted more than their share of the fallback reserve. Restarted ones are skipped, because they get
+/// a new share under the same name.
 fn shares(history: &History) -> Vec<Finding> {
     let renewed: BTreeSet<&str> = history
         .faults
@@ -122,7 +122,7 @@ fn shares(history: &History) -> Vec<Finding> {
     }
     let mut found = Vec::new();
     for ((key, door), operations) in by_edge {
-        // With one limit throughout there is one share.
+        // The share is constant only if the rules never change.
         let [rules] = history.rules.as_slice() else { continue };
         let Some(bound) = history.limit(key, rules).and_then(|limit| share(limit, history.run.clock_ppm))
         else {
@@ -136,7 +136,7 @@ fn shares(history: &History) -> Vec<Finding> {
     found
 }
 
-/// What one edge may admit by itself. Windowed limits are shared out by window, of which an interval may touch two.
+/// The bound on one sidecar's share. Windowed limits give a share per window, and an interval can touch two windows.
 fn share(limit: &Limit, clock_ppm: u64) -> Option<Bound> {
     let local = if limit.on_unavailable == OnUnavailable::Local { millionths(limit.local_share) } else { 0 };
     let ppm = local + millionths(limit.max_overshoot);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_and_unresolved_requests_and_retries_accuse_nobody() {
+    fn refusals_unresolved_requests_and_retries_do_not_count() {
         let mut checks = exact();
         checks.extend([over_limit(SECOND, 5), unknown(SECOND, 5, "lost")]);
         checks[3].id = Some("r".to_owned());
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_log_finds_charged_counts() {
+    fn a_request_resolved_as_charged_counts() {
         let mut checks = exact();
         checks.push(unknown(0, 1, "lost"));
         let charged = vec!["shop/a=x".to_owned()];
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_entered_a_sliding_log_less_than_a_period_ago_is_still_in_it() {
+    fn a_sliding_log_entry_counts_for_a_whole_period() {
         let log = || with_limits(vec![Limit { algorithm: Algorithm::SlidingLog, ..limit("a", 10) }]);
         let pair = |apart| [allowed(0, 10), allowed(apart, 10)];
         expect(&findings(&log().with_checks(pair(SECOND))), 0, "");
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edge_that_is_cut_off_admits_its_share_and_no_more() {
+    fn a_cut_off_sidecar_admits_at_most_its_share() {
         let shared = || {
             let on_unavailable = OnUnavailable::Local;
             let limit = limit("a", 10);
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn how_far_a_counter_got_is_told_though_it_kept_the_bound() {
+    fn peak_usage_is_reported_without_a_violation() {
         let history = history().with_checks([allowed(0, 7), allowed(SECOND / 2, 5)]);
         let key = history.name("shop/a=x").expect("it was asked for");
         let expected = Reach { key, admitted: 12, most_at_once: 7, at_once_max: 10, overshoot: 0 };

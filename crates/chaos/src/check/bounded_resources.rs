@@ -1,4 +1,4 @@
-//! P9, bounded: memory and descriptors, so connections too, of every process stay within what the run said they may be.
+//! Checks that each process stays within the run's bounds on memory and file descriptors, which include connections.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     found
 }
 
-/// The most that each process had above what it may.
+/// One finding for each process that exceeded `most`, with its highest value.
 fn above(
     history: &History,
     what: &str,
@@ -40,7 +40,7 @@ mod tests {
     use crate::history::sample::history;
 
     #[test]
-    fn each_process_keeps_its_bounds_or_is_named_once_with_its_worst() {
+    fn a_process_over_a_bound_is_reported_once_with_its_peak() {
         let told = |at, memory, descriptors| {
             let (memory, descriptors) = (Some(memory), Some(descriptors));
             Event::State(State { at, node: "n1".to_owned(), memory, descriptors, ..State::default() })

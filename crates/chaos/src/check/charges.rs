@@ -1,7 +1,7 @@
-//! What was charged to each counter, and between which moments: the calls of a history as operations.
+//! Derives the charges to each counter from the calls of a history.
 //!
-//! Calls under one id are one operation, charged between the first call and the first answer that admits it. What was let
-//! pass by a declared failure behaviour was charged to nobody; an edge's share for when it is cut off is part of the limit.
+//! Calls with the same request id are one operation, charged between the first call and the first admission. A fail-open
+//! admission is not a charge. An admission from the fallback reserve is, because the reserve is part of the limit.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::kit::bound::Operation;
 
 use crate::history::{Call, History, Name, Outcome, Source};
 
-/// Every operation of each counter, by the moments at which they were first sent.
+/// The operations on each counter, in the order they were first sent.
 pub(crate) fn charges(history: &History) -> BTreeMap<Name, Vec<Operation>> {
     let mut charged: BTreeMap<Name, Vec<Operation>> = BTreeMap::new();
     let mut under_id: BTreeMap<(Name, Name), Operation> = BTreeMap::new();
@@ -42,7 +42,7 @@ pub(crate) fn charges(history: &History) -> BTreeMap<Name, Vec<Operation>> {
     charged
 }
 
-/// What a call charged to a counter for sure, if anything.
+/// The charge that a call certainly made to a counter, if any.
 fn operation(history: &History, call: &Call, key: Name) -> Option<Operation> {
     let returned = match call.outcome {
         Outcome::Allowed if is_charged(call) => call.returned,
@@ -55,12 +55,12 @@ fn operation(history: &History, call: &Call, key: Name) -> Option<Operation> {
     returned.map(|returned| Operation { invoked: call.invoked, returned, cost: call.cost })
 }
 
-/// Whether what was allowed was charged to the counter: not what passed because nobody could be asked.
+/// Whether the call was admitted and charged, which excludes failing open.
 pub(crate) fn is_charged(call: &Call) -> bool {
     call.outcome == Outcome::Allowed && (!call.degraded || call.source == Some(Source::Fallback))
 }
 
-/// Whether it may have been charged, and nobody knows.
+/// Whether it is unknown if the call was charged.
 pub(crate) fn is_open(history: &History, call: &Call) -> bool {
     let unknown = matches!(call.outcome, Outcome::Unavailable | Outcome::Unknown)
         || call.outcome == Outcome::Allowed && !is_charged(call);
@@ -105,14 +105,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_again_under_its_id_is_charged_once_from_the_first_call_on() {
+    fn retries_with_one_id_are_one_charge_from_the_first_call() {
         let again = |at| Check { id: Some("r".to_owned()), ..allowed(at, 3) };
         let asked = history().with_checks([unknown(7, 3, "r"), again(20), again(30)]);
         check(&asked.with(resolved(&["shop/a=x"])), &[(7, 20, 3)]);
     }
 
     #[test]
-    fn what_passes_because_nobody_can_be_asked_is_not_charged_but_an_edges_share_is() {
+    fn failing_open_is_no_charge_but_the_fallback_reserve_is() {
         let passed = Check { degraded: true, source: None, ..allowed(5, 1) };
         let share = Check { degraded: true, source: Some(Source::Fallback), ..allowed(6, 1) };
         check(&history().with_checks([passed, share]), &[(6, 6, 1)]);

@@ -1,5 +1,4 @@
-//! P2, debit first: every unit that was lent is spent, returned, stranded or still out, whatever happened meanwhile; and
-//! nothing that was admitted is missing from what is used.
+//! Checks that every leased token is spent, returned, expired or outstanding, and that every admitted token counts as used.
 
 use super::Finding;
 use super::quota::quotas;
@@ -41,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_lent_is_accounted_for() {
+    fn leased_tokens_are_accounted_for() {
         let sound = Lent { granted: 10, spent: 4, returned: 3, stranded: 2, outstanding: 1, violations: 0 };
         expect(&findings(&lent(sound)), 0, "");
         expect(&findings(&lent(Lent { returned: 4, ..sound })), 1, "10 tokens were leased, and 11");
@@ -50,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_admitted_is_used() {
+    fn admitted_tokens_count_as_used() {
         let admitted = || quota_history().with_checks([allowed(5, 40), allowed(6, 2)]);
         expect(&findings(&admitted().with_checks([peek(SECOND, 58)])), 0, "");
         expect(&findings(&admitted().with_checks([peek(SECOND, 57)])), 0, "");

@@ -1,5 +1,5 @@
-//! P5, heals: shard maps follow each other by their epochs. No process goes back to an older map, and no two maps have one
-//! epoch: whoever is asked by the wrong map could not tell.
+//! Checks that no process returns to an older shard map, and that different maps have different epochs. Otherwise a stale
+//! map could not be detected.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     found
 }
 
-/// Epochs under which replicas lay in two ways, each once.
+/// One finding for each epoch that was reported with two different placements.
 fn two_of_one_epoch(history: &History) -> Vec<Finding> {
     let mut states: Vec<&State> = history.states.iter().filter(|state| !state.placed.is_empty()).collect();
     states.sort_by_key(|state| state.at);
@@ -53,14 +53,14 @@ mod tests {
     }
 
     #[test]
-    fn nobody_goes_back_to_older_maps() {
+    fn no_process_returns_to_an_older_map() {
         let first = || history().with(told(1, "n1", 3, &[]));
         expect(&findings(&first().with(told(2, "n1", 7, &[]))), 0, "");
         expect(&findings(&first().with(told(2, "n1", 2, &[]))), 1, "n1: shard map 2 after 3");
     }
 
     #[test]
-    fn a_map_that_changes_has_another_epoch_whoever_tells_of_it() {
+    fn different_maps_have_different_epochs_across_nodes() {
         let moved = |epoch| {
             let first = history().with(told(1, "n1", 3, &[(10, 8), (11, 8)]));
             first.with(told(2, "n2", 3, &[(10, 8), (11, 8)])).with(told(3, "n2", epoch, &[(10, 8), (12, 8)]))

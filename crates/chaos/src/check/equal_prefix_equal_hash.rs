@@ -1,4 +1,4 @@
-//! P4, durable: replicas that have applied the same entries have the same state.
+//! Checks that replicas that have applied the same entries have the same state.
 
 use std::collections::BTreeMap;
 

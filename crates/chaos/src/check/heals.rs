@@ -1,5 +1,5 @@
-//! P5, heals: the keys of an owner that was killed are granted again in time, and once the faults are over and the cluster had
-//! its time to heal, everything is served with no operator.
+//! Checks recovery: the keys of a killed owner fail over in time, and in the steady phase requests are decided again without
+//! an operator.
 
 use std::collections::BTreeMap;
 
@@ -9,32 +9,32 @@ use crate::history::{
     Algorithm, BusyPeriods, Call, FaultPhase, History, Limit, Mode, Name, Outcome, PhaseName, Source,
 };
 
-/// What a run says when somebody still didn't serve when the time to heal was over; its note says who.
+/// The state that a run records when the recovery phase times out. Its note names the processes that are not ready.
 pub(crate) const NOT_HEALED: &str = "not-healed";
 
 /// How that note describes a crash, which no busy machine explains.
 pub(crate) const EXITED: &str = "has exited";
 
-/// A key that isn't asked for so soon after a kill tells nothing about it.
+/// A key's failover is measured only if it is requested within this many nanoseconds of the kill.
 const ASKED_WITHIN: u64 = 200_000_000;
 
-/// A key after its owner was killed.
+/// The failover of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Regrant {
-    /// When it was killed.
+    /// When its owner was killed.
     pub(crate) at: u64,
     pub(crate) key: Name,
-    /// Until checks that were sent after the kill showed an owner at work, without the time in which nobody waited or was
-    /// refused. `None`: none ever did.
+    /// The time until a check showed that the key had an owner again, less the time in which no caller waited or was
+    /// refused. `None` if no check did.
     pub(crate) after: Option<u64>,
-    /// How long somebody waited for one in vain.
+    /// How long callers waited or were refused.
     pub(crate) waited: u64,
-    /// Whether nothing else was wrong until it was granted again, or should have been.
+    /// Whether no other fault was active until the failover ended or was overdue.
     pub(crate) alone: bool,
 }
 
-/// Every key that was asked for just after an owner was killed, for every kill. Which keys an owner had the history doesn't
-/// know: those of others are decided at once.
+/// The failover of every key that was requested just after a kill. The history does not say which keys the killed node
+/// owned, so the others appear with a time near zero.
 pub(crate) fn regrants(history: &History) -> Vec<Regrant> {
     let kills = history.faults.iter().filter(|fault| fault.owner && fault.phase != FaultPhase::End);
     let kills: Vec<u64> = kills.map(|kill| kill.at).collect();
@@ -51,28 +51,28 @@ pub(crate) fn regrants(history: &History) -> Vec<Regrant> {
     kills.iter().flat_map(of_kill).collect()
 }
 
-/// What is known of a key that was asked for after a kill.
+/// Tracks the calls on one key after a kill.
 #[derive(Clone, Copy, Debug, Default)]
 struct Asked {
-    /// Until when somebody waited for an answer, in one go since the kill but for `idle`.
+    /// The end of the latest call.
     until: u64,
     /// Time in which nobody waited or was refused.
     idle: u64,
-    /// Whether the last who asked went without.
+    /// Whether the latest call was degraded, or refused without a known reason.
     unserved: bool,
     /// Until an owner decided.
     after: Option<u64>,
-    /// Whether a refusal may rightly stand for long, as until the end of a window.
+    /// Whether a correct refusal can last long, as until the end of a window.
     refusals_last: bool,
-    /// Units that leases from before the kill may still hold.
+    /// Tokens that leases from before the kill may still hold.
     lent_before: u64,
-    /// When all that was spent from leases so far was answered.
+    /// The latest response that spent from a lease.
     spent_by: u64,
 }
 
 impl Asked {
     fn new(history: &History, key: Name, kill: u64) -> Self {
-        // No more is out on leases than a counter holds.
+        // Outstanding tokens never exceed the capacity.
         let so_far = spans(history, key).into_iter().filter(|span| span.from <= kill);
         let lent_before = so_far.map(|span| span.bound.burst).max().unwrap_or(u64::MAX);
         let refills_soon = |limit: &Limit| {
@@ -84,9 +84,8 @@ impl Asked {
         Self { until: kill, lent_before, refusals_last, ..Self::default() }
     }
 
-    /// Takes in the next call after a kill.
     fn add(&mut self, call: &Call, kill: u64) {
-        // However quick refusals are, the key is missed from one to the next.
+        // The gaps between quick refusals are part of the outage.
         let pause = call.invoked.saturating_sub(self.until);
         if !self.unserved || pause > ASKED_WITHIN {
             self.idle += pause;
@@ -100,8 +99,8 @@ impl Asked {
         }
     }
 
-    /// By when there must have been an owner, for this answer. Edges that renew their leases ahead never wait for one; they show
-    /// it by spending more than the dead one can have lent.
+    /// The time by which this response proves that there was an owner. A sidecar that renews early never waits for one, so
+    /// the proof is that more was spent than the dead owner can have leased.
     fn shows_an_owner(&mut self, call: &Call) -> Option<u64> {
         let returned = call.returned.filter(|_| !call.degraded)?;
         if (call.source, call.outcome) == (Some(Source::Lease), Outcome::Allowed) {
@@ -114,7 +113,7 @@ impl Asked {
     }
 }
 
-/// `later` are all calls from the kill on, by when they were first sent.
+/// `later` has all calls since the kill, in the order they were sent.
 fn after_kill(history: &History, kill: u64, later: &[&Call]) -> Vec<Regrant> {
     let mut keys: BTreeMap<Name, Asked> = BTreeMap::new();
     let mut open = 0;
@@ -146,7 +145,7 @@ fn after_kill(history: &History, kill: u64, later: &[&Call]) -> Vec<Regrant> {
     keys.into_iter().map(regrant).collect()
 }
 
-/// Whether something else than the one kill was wrong in a stretch of time.
+/// Whether any fault other than the kill at `from` was active in the interval.
 fn is_troubled(history: &History, from: u64, to: u64) -> bool {
     history.faults.iter().filter(|fault| fault.phase != FaultPhase::End && fault.at <= to).any(|fault| {
         let same = fault.at == from && fault.owner;
@@ -171,7 +170,7 @@ pub(super) fn findings_without(history: &History, excused: &BusyPeriods) -> Vec<
     }
     let slow = slow_half(history, &regrants);
     let late = regrants.into_iter().filter(|regrant| {
-        // Faults that overlap have their own time.
+        // The deadline does not apply to overlapping faults.
         regrant.alone && regrant.after.unwrap_or(regrant.waited) > history.run.regrant_ns
     });
     let mut found: Vec<Finding> = late
@@ -189,7 +188,7 @@ pub(super) fn findings_without(history: &History, excused: &BusyPeriods) -> Vec<
     found
 }
 
-/// Half of the kills were over later than they should.
+/// A finding if the median failover is too slow.
 fn slow_half(history: &History, regrants: &[Regrant]) -> Option<Finding> {
     let most = history.run.regrant_median_ns?;
     let mut slowest: BTreeMap<u64, u64> = BTreeMap::new();
@@ -207,7 +206,7 @@ fn slow_half(history: &History, regrants: &[Regrant]) -> Option<Finding> {
     (median > most).then(|| Finding::anywhen(what()))
 }
 
-/// Processes that didn't come back by themselves, whether or not somebody asked them for anything.
+/// Finds processes that did not recover, even if they got no requests.
 fn away(history: &History, excused: &BusyPeriods) -> impl Iterator<Item = Finding> {
     let notes = history.reached.iter().filter(|reached| reached.name == NOT_HEALED);
     let began = history.began(PhaseName::Heal).unwrap_or(0);
@@ -217,22 +216,22 @@ fn away(history: &History, excused: &BusyPeriods) -> impl Iterator<Item = Findin
         .map(|late| Finding::at(late.at, format!("not recovered in time: {}", late.note)))
 }
 
-/// Of so many checks of a key one may go wrong though all is calm: the machine may be busy with something else.
+/// In the steady phase, one check in this many may be undecided, because the machine may be busy.
 const UNSERVED_ONE_IN: usize = 10;
 
-/// What happens to a key that nobody asks for so long isn't known.
+/// A gap of this many nanoseconds between requests ends an outage, because the key's state during it is unknown.
 const IDLE: u64 = 1_000_000_000;
 
-/// How a key was served though all was calm.
+/// A key's availability in the steady phase.
 #[derive(Clone, Copy, Debug, Default)]
 struct Served {
     checks: usize,
     unserved: usize,
-    /// Since when nobody was served.
+    /// The start of the current outage.
     since: Option<u64>,
-    /// The longest that nobody was, and when that began.
+    /// The length and start of the longest outage.
     longest: (u64, u64),
-    /// When somebody last waited for an answer.
+    /// The end of the latest call.
     last: u64,
 }
 
@@ -245,7 +244,7 @@ pub(super) fn overloaded(history: &History) -> Option<usize> {
     (history.run.mode == Mode::UserRules && undecided * UNSERVED_ONE_IN > all).then(|| undecided * 100 / all)
 }
 
-/// Keys that weren't served for longer than a failover takes, or again and again, although everything has to be.
+/// Finds keys that were undecided in the steady phase too often, or for longer than a failover may take.
 fn unserved(history: &History, excused: &BusyPeriods) -> Vec<Finding> {
     let mut found = Vec::new();
     for (key, served) in calm(history, excused) {
@@ -266,7 +265,7 @@ fn unserved(history: &History, excused: &BusyPeriods) -> Vec<Finding> {
     found
 }
 
-/// Checks that weren't served though all was calm, and all that were asked then.
+/// The number of undecided checks in the steady phase, and of all checks in it.
 pub(crate) fn unserved_when_calm(history: &History) -> (usize, usize) {
     calm(history, &BusyPeriods::NONE)
         .values()
@@ -283,7 +282,7 @@ fn calm<'a>(history: &'a History, excused: &BusyPeriods) -> BTreeMap<&'a str, Se
     calls.sort_by_key(|call| call.returned.unwrap_or(call.invoked));
     let mut keys: BTreeMap<&str, Served> = BTreeMap::new();
     for call in calls {
-        // Who was asked when the run ended is no witness.
+        // The end of the run cut this call off.
         if call.returned.is_none() && call.invoked >= end.saturating_sub(ASKED_WITHIN) {
             continue;
         }
@@ -295,7 +294,7 @@ fn calm<'a>(history: &'a History, excused: &BusyPeriods) -> BTreeMap<&'a str, Se
         }
     }
     for served in keys.values_mut() {
-        // Afterwards nobody asked.
+        // An open outage ends with the last call.
         served.until(served.last);
     }
     keys
@@ -318,7 +317,7 @@ impl Served {
         }
     }
 
-    /// Nobody was served until then.
+    /// Extends the current outage, if any, to `at`.
     fn until(&mut self, at: u64) {
         if let Some(since) = self.since {
             self.longest = self.longest.max((at.saturating_sub(since), since));
@@ -338,7 +337,7 @@ mod tests {
         Event::Fault(Fault { at, name, target, owner: true, phase: FaultPhase::Once, ..Fault::default() })
     }
 
-    /// Asked at the kill, and answered so much later.
+    /// A check that is sent at the kill and answered `ns` later.
     fn granted_after(ns: u64) -> Check {
         Check { returned: Some(SECOND + ns), ..allowed(SECOND, 1) }
     }
@@ -355,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn half_of_the_kills_are_over_sooner_than_the_slowest_may_be() {
+    fn the_median_failover_has_its_own_deadline() {
         let kills = |slower: &[u64]| {
             let mut run = history();
             run.run.regrant_median_ns = Some(SECOND);
@@ -373,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn who_never_comes_back_is_told_though_nobody_misses_them() {
+    fn an_unrecovered_process_is_reported_without_traffic() {
         let late = Reached { at: SECOND, name: NOT_HEALED.to_owned(), note: "node-2 isn't ready".to_owned() };
         let served = || history().with_checks([allowed(5, 1)]);
         expect(&findings(&served()), 0, "");
@@ -400,14 +399,14 @@ mod tests {
     }
 
     #[test]
-    fn a_key_whose_leases_go_on_being_renewed_is_granted_though_nobody_waits_for_its_owner() {
+    fn renewed_leases_prove_a_new_owner() {
         let history = history().with(killed(SECOND)).with_checks(spends(SECOND, 100));
         expect(&findings(&history), 0, "");
         assert_eq!(regrants(&history)[0].after, Some(550 * MS), "the eleventh unit of a burst of ten");
     }
 
     #[test]
-    fn neither_what_the_dead_owner_lent_nor_quick_refusals_hide_a_late_successor() {
+    fn neither_old_leases_nor_quick_refusals_hide_a_slow_failover() {
         let refused =
             (150..400).map(|at| Check { source: Some(Source::DenyCache), ..over_limit(at * 10 * MS, 1) });
         let checks = spends(SECOND, 10).chain(refused).chain(spends(4 * SECOND, 10));
@@ -419,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_that_was_waited_for_counts_when_it_came() {
+    fn an_awaited_token_counts_at_its_response() {
         let waited = Check { source: Some(Source::Lease), ..granted_after(5 * SECOND) };
         let checks = spends(SECOND + MS, 10).chain([waited]);
         expect(&findings(&history().with(killed(SECOND)).with_checks(checks)), 1, "after 5.000 s");
@@ -433,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_in_which_nobody_asks_for_a_key_is_not_counted() {
+    fn time_without_requests_is_not_counted() {
         let given_up =
             Check { returned: Some(SECOND + 500 * MS), outcome: Outcome::Unavailable, ..allowed(SECOND, 1) };
         let later = Check { returned: Some(8 * SECOND + 30 * MS), ..allowed(8 * SECOND, 1) };
@@ -443,12 +442,12 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_nobody_asked_for_then_tells_nothing() {
+    fn a_key_without_requests_after_the_kill_is_not_measured() {
         expect(&findings(&history().with(killed(SECOND)).with_checks([allowed(9 * SECOND, 1)])), 0, "");
     }
 
     #[test]
-    fn faults_that_overlap_have_their_own_time() {
+    fn the_deadline_does_not_apply_to_overlapping_faults() {
         let cut = |at, phase| fault(at, "cut", "node-2", phase);
         let late = || history().with(killed(SECOND)).with_checks([granted_after(3 * SECOND)]);
         expect(&findings(&late().with(cut(2 * SECOND, FaultPhase::Begin))), 0, "");
@@ -459,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn once_all_is_calm_everything_is_served() {
+    fn requests_are_decided_in_the_steady_phase() {
         let calm =
             || history().with(phase(5 * SECOND, PhaseName::Calm)).with(phase(9 * SECOND, PhaseName::End));
         let sound = [unknown(4 * SECOND, 1, "r"), over_limit(6 * SECOND, 1), allowed(7 * SECOND, 1)];
@@ -489,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_nobody_asks_for_is_not_unserved() {
+    fn an_idle_key_has_no_outage() {
         let calm =
             history().with(phase(5 * SECOND, PhaseName::Calm)).with(phase(60 * SECOND, PhaseName::End));
         let late = Check { outcome: Outcome::Unavailable, ..allowed(6 * SECOND, 1) };

@@ -1,4 +1,4 @@
-//! What a scenario holds its run to beside the promises.
+//! Checks the thresholds in a scenario's `[expect]` section.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::undershoot::undershoot;
 use crate::history::{BusyPeriods, Held, History, Outcome};
 use crate::meter::RuleFigures;
 
-/// What the scenario says and wasn't so, outside the `excused` periods.
+/// The expectations that were not met, outside the `excused` periods.
 pub(super) fn unheld(history: &History, rules: &[RuleFigures], excused: &BusyPeriods) -> Vec<String> {
     let hold = &history.run.hold;
     let silence = hold.silence_max.as_ref().and_then(|(limit, most_ns)| {
@@ -46,7 +46,7 @@ fn too_few(history: &History, most_percent: f64) -> Option<String> {
     (percent > most_percent).then(what)
 }
 
-/// The longest time without a decision on a limit, of any of its counters, while the run lasted.
+/// The longest time under load without a decision on any counter of a limit.
 fn longest_silence(history: &History, limit: &str, excused: &BusyPeriods) -> Duration {
     let is_of =
         |name: &str| name.split_once('=').map_or(name, |(limit, _)| limit).rsplit('/').next() == Some(limit);
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_between_two_decisions_and_what_nobody_answered_is_none() {
+    fn a_stall_lasts_between_decisions_and_ignores_unanswered_calls() {
         let calls = || {
             [allowed(SECOND, 1), unknown(2 * SECOND, 1, "x"), allowed(4 * SECOND, 1), allowed(5 * SECOND, 1)]
         };
@@ -83,7 +83,7 @@ mod tests {
         check(most(3 * SECOND), history().with_checks(calls()), &[]);
         let said = "a stalled for 3.00s, and the maximum is 2.00s";
         check(most(2 * SECOND), history().with_checks(calls()), &[said]);
-        // When loads have stopped nobody asks.
+        // Time after the load has stopped does not count.
         let stopped = phase(2 * SECOND, PhaseName::Quiet);
         check(most(2 * SECOND), history().with_checks(calls()).with(stopped), &[]);
     }
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_admitted_is_or_the_run_says_how_much_was_not() {
+    fn undershoot_above_the_threshold_is_reported() {
         let refused = || history().with_checks((0..8).map(|_| allowed(5, 1))).with_checks([over_limit(6, 2)]);
         let most = |percent| Held { undershoot_max_percent: Some(percent), ..Held::default() };
         check(most(20.0), refused(), &[]);

@@ -1,8 +1,7 @@
-//! When which process could reach no other.
+//! Finds the periods in which a process was cut off from all nodes.
 
 use crate::history::{FaultPhase, History, Name};
 
-/// A stretch of time in which a process could reach no other node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Isolation {
     pub(super) door: Name,
@@ -10,7 +9,7 @@ pub(super) struct Isolation {
     pub(super) to: u64,
 }
 
-/// All of them, of processes that were asked.
+/// The isolations of all processes that received requests.
 pub(super) fn isolations(history: &History) -> Vec<Isolation> {
     let begun = history.faults.iter().filter(|fault| fault.isolates && fault.phase == FaultPhase::Begin);
     begun
@@ -27,7 +26,7 @@ pub(super) fn isolations(history: &History) -> Vec<Isolation> {
         .collect()
 }
 
-/// For the tests of whoever asks: the beginning or the end of a cut that leaves a process alone.
+/// The start or end of a partition that isolates `target`.
 #[cfg(test)]
 pub(super) fn cut(at: u64, target: &str, phase: FaultPhase) -> crate::history::Event {
     let (name, target) = ("cut".to_owned(), target.to_owned());

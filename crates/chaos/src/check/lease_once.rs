@@ -1,4 +1,5 @@
-//! P3, once: what is asked again under one id is charged once and gets the same answer, on any leader, after any snapshot.
+//! Checks idempotency: a retry with the same request id is charged once and gets the same answer, across failovers and
+//! snapshots.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use crate::history::{Call, History, Name, Outcome};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = differing(history);
-    // Of counters that stand alone in every request. Others may also have been charged by halves: see `all_or_none`.
+    // `all_or_none` checks the counters that share a request with others.
     let alone = quotas(history).into_iter().filter(|quota| !quota.leased && !quota.shared);
     found.extend(alone.filter(|quota| quota.used > quota.charged_max).map(|quota| {
         let (key, used, most) = (history.text(quota.key), quota.used, quota.charged_max);
@@ -20,7 +21,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     found
 }
 
-/// Answers under one id that aren't the same.
+/// Finds request ids that got different answers.
 fn differing(history: &History) -> Vec<Finding> {
     let mut first: BTreeMap<Name, &Call> = BTreeMap::new();
     let mut found = Vec::new();
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_knows_may_have_been_charged() {
+    fn an_unknown_outcome_may_have_been_charged() {
         let asked = |left| quota_history().with_checks([unknown(5, 10, "r"), peek(SECOND, left)]);
         expect(&findings(&asked(100)), 0, "");
         expect(&findings(&asked(90)), 0, "");

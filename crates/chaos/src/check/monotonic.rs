@@ -1,12 +1,14 @@
-//! Numbers that a process never tells lower than before, restarts included. 0 is none: who has just started knows none yet, and
-//! serves nothing. One that was replaced by another with an empty directory begins anew.
+//! Checks that a version that a process reports never decreases, even across restarts.
+//!
+//! 0 is ignored: a starting process has no version yet, and serves nothing. A node with an emptied disk may start again
+//! lower.
 
 use std::collections::BTreeMap;
 
 use super::Finding;
 use crate::history::{History, State};
 
-/// Every time that a process told a lower number than before.
+/// One finding for each decrease.
 pub(super) fn falls(history: &History, what: &str, number: fn(&State) -> Option<u64>) -> Vec<Finding> {
     let mut states: Vec<&State> = history.states.iter().collect();
     states.sort_by_key(|state| state.at);
@@ -49,19 +51,19 @@ mod tests {
     }
 
     #[test]
-    fn numbers_only_rise_at_each_process_by_itself() {
+    fn versions_are_compared_per_process() {
         let risen = || history().with(told(1, "n1", 3)).with(told(2, "n2", 2)).with(told(3, "n1", 3));
         expect(&found(&risen().with(told(4, "n1", 7))), 0, "");
         expect(&found(&risen().with(told(4, "n1", 2))), 1, "n1: shard map 2 after 3");
     }
 
     #[test]
-    fn what_was_said_is_compared_in_the_order_of_time() {
+    fn reports_are_compared_in_time_order() {
         expect(&found(&history().with(told(4, "n1", 7)).with(told(3, "n1", 3))), 0, "");
     }
 
     #[test]
-    fn who_knows_none_yet_has_not_gone_back() {
+    fn version_zero_is_ignored() {
         let started = || history().with(told(1, "n1", 3)).with(told(2, "n1", 0));
         expect(&found(&started().with(told(3, "n1", 3))), 0, "");
         expect(&found(&started().with(told(3, "n1", 2))), 1, "2 after 3");

@@ -1,8 +1,8 @@
-//! P10, no false denials: without a fault, no request is told that a counter is used up unless it can be.
+//! Checks that a healthy cluster never reports a counter as used up that cannot be.
 //!
 //! A denial is false if its cost fits beside everything that may have been charged and not yet refilled. A slow machine
-//! causes no finding: unanswered requests and expired leases count as charged, and a recall that times out says to retry
-//! at once, which does not claim that the counter is used up.
+//! causes no finding: unanswered requests and expired leases count as charged, and a recall that times out says to retry at
+//! once, which does not claim that the counter is used up.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ fn claims_used_up(history: &History, call: &Call) -> bool {
         && call.retry_after_ns.is_some_and(|retry| retry > RETRY_AT_ONCE_NS)
 }
 
-/// The units that a counter holds, and how long a charge can count against them.
+/// A counter's capacity, and how long a charge can count against it.
 fn capacity(limit: &Limit, cost_max: u64) -> Option<(u64, u64)> {
     match limit.algorithm {
         _ if limit.on_unavailable == OnUnavailable::Local => None,
@@ -72,7 +72,7 @@ fn capacity(limit: &Limit, cost_max: u64) -> Option<(u64, u64)> {
     }
 }
 
-/// Units of all counters whose leases expired unreported.
+/// The tokens of all leases that expired unreported.
 fn expired(history: &History) -> u64 {
     let mut by_node = BTreeMap::<&str, u64>::new();
     for state in &history.states {

@@ -1,5 +1,6 @@
-//! P2, debit first: of each shard one replica grants at a time. A leader that can't reach a quorum stops before another can
-//! begin. (That no term has two leaders is seen where terms are: by the simulations.)
+//! Checks that an isolated leader stops granting before another can start.
+//!
+//! A history has no Raft terms, so only the simulators check that a term has one leader.
 
 use super::Finding;
 use super::charges::is_charged;
@@ -39,7 +40,7 @@ mod tests {
     use crate::history::{Check, FaultPhase};
 
     #[test]
-    fn who_can_reach_nobody_stops_to_grant_within_a_leaders_lease() {
+    fn an_isolated_leader_stops_granting_within_its_lease() {
         let cut_off = || {
             history()
                 .with_checks([allowed(0, 1)])

@@ -1,8 +1,7 @@
-//! Counters that don't refill while a run lasts: what is used of them at the end can be compared with what was admitted,
-//! unit by unit.
+//! Finds the counters that do not refill during a run, whose final usage can be compared exactly with the admissions.
 //!
-//! Only buckets whose whole refill in the run is less than a unit, and logs that are longer than the run, of which nothing is
-//! set aside, that no rule change touched and that somebody peeked at, at the owner.
+//! These are buckets that refill less than one token, and sliding logs longer than the run. They must have no fallback
+//! reserve and no rule change, and their owner must have answered a peek.
 
 use std::collections::BTreeMap;
 
@@ -13,25 +12,24 @@ use super::region_changes::retirements;
 use super::spans::spans;
 use crate::history::{Algorithm, History, Limit, Name, OnUnavailable, Source};
 
-/// What is known of such a counter.
+/// The usage of such a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Quota {
     pub(super) key: Name,
     /// When it was last peeked at.
     pub(super) at: u64,
-    /// Units used then, leases that are out included.
+    /// Tokens used at that time, including outstanding leases.
     pub(super) used: u64,
-    /// Units that had been admitted for sure before that.
+    /// Tokens that were certainly admitted before the peek.
     pub(super) admitted_before: u64,
-    /// Units that may have been charged by then at most: also what began before its answer came, and what nobody knows.
+    /// The most that can have been charged, including concurrent calls and unknown outcomes.
     pub(super) charged_max: u64,
-    /// Whether units of it may be lent.
+    /// Whether its rule allows leases.
     pub(super) leased: bool,
-    /// Whether some request on it counts on others as well.
+    /// Whether any of its requests also charges another counter.
     pub(super) shared: bool,
 }
 
-/// All of them.
 pub(super) fn quotas(history: &History) -> Vec<Quota> {
     let charged = charges(history);
     let peeks = peeks(history);
@@ -56,7 +54,6 @@ pub(super) fn quotas(history: &History) -> Vec<Quota> {
     peeks.iter().filter_map(of_peek).collect()
 }
 
-/// A look at a counter that changed nothing.
 #[derive(Clone, Copy, Debug)]
 struct Peek {
     invoked: u64,
@@ -64,7 +61,7 @@ struct Peek {
     remaining: u64,
 }
 
-/// The last peek at each counter by its owner.
+/// The last peek at each counter that its owner answered.
 fn peeks(history: &History) -> BTreeMap<Name, Peek> {
     let mut peeks: BTreeMap<Name, Peek> = BTreeMap::new();
     for call in &history.calls {
@@ -81,7 +78,7 @@ fn peeks(history: &History) -> BTreeMap<Name, Peek> {
     peeks
 }
 
-/// How many units a counter has, if none come back while the run lasts.
+/// A counter's limit and capacity, if it does not refill during the run.
 fn unrefilled(history: &History, key: Name) -> Option<(&Limit, u64)> {
     let limit = history.limit(key, history.rules.first()?)?;
     let whole = limit.on_unavailable != OnUnavailable::Local && limit.max_overshoot <= 0.0;
@@ -89,9 +86,9 @@ fn unrefilled(history: &History, key: Name) -> Option<(&Limit, u64)> {
         Algorithm::TokenBucket | Algorithm::LeakyBucket => {
             (u128::from(limit.amount) * u128::from(history.end()), limit.burst)
         }
-        // What entered it leaves after a period.
+        // An entry expires after one period.
         Algorithm::SlidingLog => (u128::from(history.end()), limit.amount),
-        // A window may end at any time, and a queue tells its turns.
+        // A window may end at any time, and a shaper reports turns instead of usage.
         Algorithm::FixedWindow | Algorithm::SlidingCounter | Algorithm::Shaper => return None,
     };
     let still = refill < u128::from(limit.period_ns);
@@ -105,19 +102,19 @@ pub(super) mod tests {
     use crate::history::sample::{SECOND, allowed, limit, unknown, with_limits};
     use crate::history::{Check, Outcome};
 
-    /// A hundred a day, never lent.
+    /// A history under `100/day` without leases.
     pub(in super::super) fn quota_history() -> History {
         let day = 86_400 * SECOND;
         with_limits(vec![Limit { period_ns: day, leased: false, ..limit("a", 100) }])
     }
 
-    /// A look at `shop/a=x` by its owner.
+    /// A peek at `shop/a=x` that its owner answered.
     pub(in super::super) fn peek(at: u64, remaining: u64) -> Check {
         Check { remaining: Some(remaining), outcome: Outcome::Allowed, ..allowed(at, 0) }
     }
 
     #[test]
-    fn the_last_peek_counts_and_what_was_under_way_may_be_in_it_or_not() {
+    fn the_last_peek_counts_and_may_include_concurrent_calls() {
         let under_way = Check { invoked: 90, returned: Some(110), ..allowed(0, 3) };
         let history = quota_history().with_checks([
             allowed(5, 2),
@@ -133,7 +130,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_sliding_log_that_is_longer_than_the_run_is_one_as_well() {
+    fn a_sliding_log_longer_than_the_run_is_a_quota() {
         let log = Limit {
             algorithm: Algorithm::SlidingLog,
             burst: 0,
@@ -145,7 +142,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn counters_that_refill_or_were_not_looked_at_are_none() {
+    fn counters_that_refill_or_have_no_peek_are_skipped() {
         let quick = with_limits(vec![limit("a", 100)]).with_checks([allowed(5, 2), peek(SECOND, 98)]);
         assert_eq!(quotas(&quick), []);
         assert_eq!(quotas(&quota_history().with_checks([allowed(5, 2)])), []);

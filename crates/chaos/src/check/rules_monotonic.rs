@@ -1,5 +1,5 @@
-//! P1, bound, rests on it: processes swap whole rule sets in the order of their versions, never back, and no counter goes back to
-//! older numbers because somebody still asks by them.
+//! Checks that no process returns to older rules, and that a request from a process with older rules does not restore a
+//! counter's old limit. The bound depends on both.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +17,12 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     found
 }
 
-/// A bucket that was made smaller.
+/// A bucket whose burst was lowered.
 #[derive(Debug)]
 struct Lowered<'a> {
     rules: &'a Rules,
     limit: &'a Limit,
-    /// What it held before.
+    /// The old burst.
     before: u64,
 }
 
@@ -34,7 +34,7 @@ impl<'a> Lowered<'a> {
         (is_bucket && limit.burst < before).then_some(Self { rules: &pair[1], limit, before })
     }
 
-    /// The first answer by the old numbers after one by the new ones, of any of its counters.
+    /// Finds the first answer under the old limit that follows one under the new limit on the same counter.
     fn undone(&self, history: &History) -> Option<Finding> {
         let next = history.rules.iter().filter(|rules| rules.version > self.rules.version);
         let until = next.map(|rules| rules.pushed).min().unwrap_or(u64::MAX);
@@ -46,7 +46,7 @@ impl<'a> Lowered<'a> {
                 let on_key = |call: &&Call| history.keys(call.keys).contains(&key) && call.invoked <= at;
                 history.calls.iter().filter(on_key).map(|call| call.cost).sum()
             };
-            // By the old numbers more than that is left, whatever became of each request.
+            // The two can be told apart only if the old limit always leaves more than the new burst.
             if self.before.saturating_sub(asked_by(until)) <= self.limit.burst {
                 return None;
             }
@@ -55,7 +55,7 @@ impl<'a> Lowered<'a> {
                 .filter(|(_, call, left)| call.invoked >= self.rules.pushed && by_new(*left))
                 .filter_map(|(_, call, _)| call.returned)
                 .min()?;
-            // What was asked before may be decided later: then more is used than was asked for until then.
+            // An earlier request was decided later if it shows more usage than had been requested by then.
             let asked = asked_by(since);
             let late = |(_, call, left): &&(Name, &Call, u64)| {
                 let decided_later = call.invoked > since || self.before.saturating_sub(*left) > asked;
@@ -74,7 +74,7 @@ impl<'a> Lowered<'a> {
     }
 }
 
-/// What owners said is left of the counters of a limit. A request that is asked again is told what was left when it was charged.
+/// The `remaining` that owners reported for a limit's counters. Retries are skipped, because they get a cached reply.
 fn first_answers<'a>(history: &'a History, limit: &Limit) -> Vec<(Name, &'a Call, u64)> {
     let mut seen = BTreeSet::new();
     let first = |call: &&Call| call.id.is_none_or(|id| seen.insert(id));
@@ -96,7 +96,7 @@ mod tests {
     use crate::history::{Check, Event, State};
 
     #[test]
-    fn nobody_goes_back_to_older_rules() {
+    fn no_process_returns_to_older_rules() {
         let told = |at, number| {
             Event::State(State { at, node: "n1".to_owned(), rules_version: Some(number), ..State::default() })
         };
@@ -105,7 +105,7 @@ mod tests {
         expect(&findings(&history().with(told(1, 3)).with(told(2, 2))), 1, "n1: rules 2 after 3");
     }
 
-    /// A thousand before 50, five hundred then; what each answer says is left.
+    /// The burst drops from 1,000 to 500 at time 50. `answers` has the reported `remaining`.
     fn left(answers: &[(u64, u64, &str)]) -> Vec<Finding> {
         let rules = Rules { version: 2, pushed: 50, in_force: None, limits: vec![limit("a", 500)] };
         let answer = |&(at, left, id): &(u64, u64, &str)| Check {
@@ -121,14 +121,14 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_keeps_the_newer_numbers_whoever_asks_by_older_ones() {
+    fn a_counter_keeps_the_newer_limit_despite_requests_under_older_rules() {
         expect(&left(&[(5, 999, "a"), (55, 998, "b"), (60, 497, "c"), (70, 496, "d")]), 0, "");
         let undone = left(&[(5, 999, "a"), (60, 498, "b"), (70, 997, "c"), (80, 496, "d")]);
         expect(&undone, 1, "shop/a=x: 997 tokens left of 500 by node-1, after rules 2 had been applied");
     }
 
     #[test]
-    fn what_waited_at_a_stopped_node_was_decided_when_more_was_used() {
+    fn usage_shows_that_a_request_at_a_suspended_node_was_decided_late() {
         let waited = |left| {
             let rules = Rules { version: 2, pushed: 50, in_force: None, limits: vec![limit("a", 500)] };
             let answer = |at, left| Check { remaining: Some(left), ..allowed(at, 1) };
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_again_is_told_what_was_left_then() {
+    fn a_retry_may_report_the_old_remaining() {
         expect(&left(&[(5, 999, "a"), (60, 498, "b"), (70, 999, "a")]), 0, "");
     }
 }

@@ -1,6 +1,6 @@
-//! By which limit a counter was decided when: parts of a run between changes of its rule, and what may be admitted in each.
+//! Splits a run into spans between changes of a counter's rule, each with its bound.
 //!
-//! While a change is on its way from node to node, either limit may decide: the looser of both is the bound then.
+//! While a change propagates, either limit may decide, so the looser one is the bound.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ const MILLION: u64 = 1_000_000;
 pub(crate) struct Span {
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// Of every interval within.
+    /// Applies to every interval within the span.
     pub(crate) bound: Bound,
-    /// So many at most in less than so long, where that says more: what left a sliding log has to be that old.
+    /// A tighter bound for sliding logs: at most this many tokens in any interval shorter than this.
     pub(crate) short: Option<(u64, Duration)>,
 }
 
-/// The parts of a run, for one counter. Parts in which some node may have had no such limit aren't there.
+/// The spans of one counter. Periods in which some node may have lacked its rule are left out.
 pub(crate) fn spans(history: &History, key: Name) -> Vec<Span> {
     let mut changes: Vec<u64> = history
         .rules
@@ -70,7 +70,7 @@ fn bound_between(
     })
 }
 
-/// What a limit lets be admitted in intervals of any length, and in short ones.
+/// A limit's [`Span::bound`] and [`Span::short`].
 fn bound(limit: &Limit, cost_max: u64, clock_ppm: u64) -> (Bound, Option<(u64, Duration)>) {
     let over_ppm = millionths(limit.max_overshoot);
     let over = |units: u64| {
@@ -82,7 +82,7 @@ fn bound(limit: &Limit, cost_max: u64, clock_ppm: u64) -> (Bound, Option<(u64, D
     let amount = if limit.is_bucket() { limit.amount } else { limit.amount.saturating_add(debt) };
     let burst = match limit.algorithm {
         Algorithm::TokenBucket | Algorithm::LeakyBucket => limit.burst.saturating_add(debt),
-        // One unit departs while others wait.
+        // One token passes while the others queue.
         Algorithm::Shaper => limit.burst.saturating_add(1),
         // An interval of no length may touch the end of one window and the beginning of the next.
         Algorithm::FixedWindow => amount.saturating_mul(2),
@@ -103,7 +103,7 @@ fn bound(limit: &Limit, cost_max: u64, clock_ppm: u64) -> (Bound, Option<(u64, D
     (bound, short)
 }
 
-/// Rounded up: what can't be said in millionths is no breach.
+/// Rounds up, so that rounding never causes a violation.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn while_a_change_is_on_its_way_the_looser_limit_counts() {
+    fn the_looser_limit_applies_while_a_change_propagates() {
         let lower = pushed(2, 50, Some(60), vec![limit("a", 4)]);
         let higher = pushed(3, 80, Some(90), vec![limit("a", 20)]);
         let history = with_limits(vec![limit("a", 10)]).with(lower).with(higher);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_were_never_known_to_be_in_force_are_on_their_way_to_the_end() {
+    fn an_unconfirmed_change_propagates_until_the_end() {
         let lost = pushed(2, 50, None, vec![limit("a", 4)]);
         let next = pushed(3, 80, Some(90), vec![limit("a", 5)]);
         let history = with_limits(vec![limit("a", 10)]).with(lost).with(next);

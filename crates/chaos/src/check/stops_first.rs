@@ -1,5 +1,5 @@
-//! P6, stops first: an edge stops spending a lease before its owner may count it as over. Whoever could ask nobody for the
-//! length of a lease has none left.
+//! Checks that a sidecar stops spending a lease before its owner may expire it. After an isolation as long as a lease, it
+//! must have none left.
 
 use super::Finding;
 use super::charges::is_charged;
@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edge_that_is_cut_off_spends_what_it_has_and_then_stops() {
+    fn a_cut_off_sidecar_stops_spending_when_its_lease_expires() {
         let own = Check { source: Some(Source::Fallback), degraded: true, ..lent(20 * SECOND) };
         let others = Check { door: "edge-2".to_owned(), ..lent(20 * SECOND) };
         let back = Check { returned: Some(30 * SECOND + 1), ..lent(29 * SECOND) };

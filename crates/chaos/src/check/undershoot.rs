@@ -1,13 +1,13 @@
-//! What wasn't admitted though exact limiters would have: what leasing, waiting and trouble cost.
+//! Measures undershoot: the tokens that an exact limiter would have admitted, but leases, timeouts or faults refused.
 //!
-//! Of buckets alone, and of those only what stands alone in every request: of several limits one may refuse for all.
+//! Only buckets that are the sole limit of their requests count, because otherwise another limit may have refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::charges::{charges, is_charged};
 use crate::history::{Algorithm, Call, History, Limit, Name, Outcome};
 
-/// The calls on each key, by when they were first sent.
+/// The calls on each key, in the order they were sent.
 pub(crate) fn by_key(history: &History) -> BTreeMap<Name, Vec<&Call>> {
     let mut keys: BTreeMap<Name, Vec<&Call>> = BTreeMap::new();
     for call in history.calls.iter().filter(|call| call.cost > 0) {
@@ -21,7 +21,7 @@ pub(crate) fn by_key(history: &History) -> BTreeMap<Name, Vec<&Call>> {
     keys
 }
 
-/// What exact buckets would have admitted of the requests on one key each, and what of it wasn't admitted.
+/// The tokens that exact buckets would have admitted, and how many of them were refused.
 pub(crate) fn undershoot(history: &History) -> (u64, u64) {
     let (mut exact_sum, mut missing) = (0, 0);
     let charged = charges(history);
@@ -42,7 +42,7 @@ pub(crate) fn undershoot(history: &History) -> (u64, u64) {
     (exact_sum, missing)
 }
 
-/// Units that an exact bucket admits of these calls, each at the moment when it was sent.
+/// The tokens that an exact bucket admits if each call is decided when it is sent.
 fn exactly(limit: &Limit, calls: &[&Call]) -> u64 {
     let period = u128::from(limit.period_ns);
     let (mut used, mut at, mut admitted) = (0_u128, 0, 0);
@@ -68,7 +68,7 @@ mod tests {
     use crate::history::sample::{allowed, history, over_limit};
 
     #[test]
-    fn what_an_exact_limiter_would_have_admitted_and_was_not_is_undershoot() {
+    fn undershoot_is_the_shortfall_from_an_exact_limiter() {
         let refused = (0..4).map(|_| over_limit(5, 1));
         let history = history().with_checks((0..8).map(|_| allowed(5, 1))).with_checks(refused);
         assert_eq!(undershoot(&history), (10, 2));

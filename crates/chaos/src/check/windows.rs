@@ -1,7 +1,7 @@
-//! Windowed limits window by window: no window admits more than its limit, where it is known when windows begin.
+//! Checks that no fixed window admits more than its limit, if the window boundaries are known.
 //!
-//! [`bounded_overshoot`](super::bounded_overshoot) knows only that no interval touches more than two full windows. Windows are
-//! those of wall time, which owners' time lines follow by less than [`CLOCKS_APART_NS`] where nobody sets clocks.
+//! This is tighter than [`bounded_overshoot`](super::bounded_overshoot), which allows two full windows in one interval.
+//! Shard clocks stay within [`CLOCKS_APART_NS`] of wall time unless a fault changes a clock.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::region_changes::groups;
 use super::spans::millionths;
 use crate::history::{Algorithm, History, Name};
 
-/// What is charged so close to where one window ends and the next begins may be in either, and counts for neither.
+/// A charge this close to a window boundary may be in either window, and counts for neither.
 pub(crate) const CLOCKS_APART_NS: u64 = 100_000_000;
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
@@ -52,7 +52,7 @@ pub(super) fn overfull(history: &History, key: Name, operations: &[Operation]) -
     windows.map(|(window, admitted)| Overfull { at: start(window), admitted, most }).collect()
 }
 
-/// Units that were charged within each window for sure.
+/// The tokens that were certainly charged within each window.
 fn by_window(operations: &[Operation], began: u64, period: u64) -> BTreeMap<u64, u64> {
     let mut windows: BTreeMap<u64, u64> = BTreeMap::new();
     for operation in operations {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_in_either_of_two_windows_accuses_neither() {
+    fn a_charge_near_a_boundary_counts_for_neither_window() {
         expect(&windowed(&[(300 * MS, 10), (550 * MS, 5), (800 * MS, 10)]), 0, "");
     }
 }

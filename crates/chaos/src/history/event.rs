@@ -1,11 +1,11 @@
-//! What a line of a history can say: one type an event, as it is written to JSON.
+//! The events of a history. Their field names are the file format.
 //!
-//! All moments are nanoseconds since the run began, on the load generator's monotonic clock; nothing here is a node's clock.
-//! Fields that may be absent are left out of the line. A reader passes over fields that it doesn't know.
+//! Times are nanoseconds since the start of the run, on the harness's monotonic clock and never a node's. Absent fields are
+//! omitted, and readers ignore unknown ones.
 
 use serde::{Deserialize, Serialize};
 
-/// One line. `event` names which it is, and stands first.
+/// One line. The tag `event` comes first.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub(crate) enum Event {
@@ -20,52 +20,51 @@ pub(crate) enum Event {
     Busy(Busy),
 }
 
-/// The first line: what was run and what it promised.
+/// The first line: the run's setup and thresholds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Run {
     /// The scenario's name.
     pub(crate) scenario: String,
     pub(crate) seed: u64,
-    /// For people: `3 nodes, 2 sidecars`.
+    /// For the report, such as `3 nodes, 2 sidecars`.
     pub(crate) topology: String,
     /// The product's version.
     pub(crate) commit: String,
     /// Calendar time, RFC 3339.
     pub(crate) started: String,
-    /// The same moment in ns of Unix time, to tell when windows begin. Absent: not known, or clocks are set in this run.
+    /// The start in Unix time, which locates window boundaries. `None` if unknown, or if the run changes clocks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) began_unix_ns: Option<u64>,
-    /// For people: cores and memory. Empty: not said.
+    /// A description of the machine for the report, or empty.
     #[serde(default)]
     pub(crate) machine: String,
     /// By how many millionths the owners' clocks may run faster than the load generator's, the slew to wall time included.
     #[serde(default = "clock_ppm")]
     pub(crate) clock_ppm: u64,
-    /// Whoever holds a lease spends nothing of it later than this after it could last ask for one.
+    /// How long a holder may still spend leased tokens after it is cut off.
     #[serde(default = "lease_ns")]
     pub(crate) lease_ns: u64,
-    /// A leader that can't reach a quorum grants nothing later than this.
+    /// How long a leader may still grant after it loses its quorum.
     #[serde(default = "leader_lease_ns")]
     pub(crate) leader_lease_ns: u64,
-    /// After an owner was killed its keys are granted again within this, at worst.
+    /// The longest allowed failover.
     #[serde(default = "regrant_ns")]
     pub(crate) regrant_ns: u64,
-    /// Half of the kills are over within this. Absent: not looked at.
+    /// The longest allowed median failover. `None`: not checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) regrant_median_ns: Option<u64>,
-    /// Resident bytes a process may take. Absent: not looked at.
+    /// The bound on a process's resident bytes. `None`: not checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) memory_max: Option<u64>,
-    /// Descriptors a process may have open. Absent: not looked at.
+    /// The bound on a process's open file descriptors. `None`: not checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) descriptors_max: Option<u64>,
-    /// What its scenario says beside the promises.
     #[serde(default)]
     pub(crate) hold: Held,
-    /// What the run does, as faults are named: without having done each of them it has no result either.
+    /// The kinds of fault that must occur, or the run is inconclusive.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) faults: Vec<String>,
-    /// States that the run is for: without one of them it has no result. Names as in [`Reached`].
+    /// The states that must be [`Reached`], or the run is inconclusive.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) must_reach: Vec<String>,
     #[serde(default)]
@@ -118,13 +117,13 @@ impl Default for Run {
     }
 }
 
-/// What a scenario holds a run to that is no promise of the product. Absent: not looked at.
+/// A scenario's own thresholds, beyond the product's guarantees. `None`: not checked.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Held {
     /// A limit, and the longest time without a decision on any of its counters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) silence_max: Option<(String, u64)>,
-    /// Of what exact limiters would have admitted, so many hundredths at most weren't.
+    /// The share of an exact limiter's admissions that may be refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) undershoot_max_percent: Option<f64>,
     /// These three bound the figures of each rule.
@@ -141,34 +140,33 @@ const fn slow_ns() -> u64 {
     100_000_000
 }
 
-/// Slew of 0.1 % and two crystals.
+/// A slew of 0.1 %, plus the drift of two hardware clocks.
 const fn clock_ppm() -> u64 {
     1_200
 }
 
-/// Five seconds, and what clocks may differ.
+/// A lease's five seconds, plus the margin for clocks.
 const fn lease_ns() -> u64 {
     5_500_000_000
 }
 
-/// A leader's lease on its defaults, with room for a loaded machine.
+/// The default leader lease, with room for a loaded machine.
 const fn leader_lease_ns() -> u64 {
     2_000_000_000
 }
 
-/// Promise P5.
 const fn regrant_ns() -> u64 {
     2_000_000_000
 }
 
-/// All rules, as of a version. The first are in force from 0.
+/// One version of the rules. The first is in force from time 0.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Rules {
     pub(crate) version: u64,
-    /// When the first node could have decided by them: before they were sent.
+    /// Just before they were sent: the earliest time at which a node can have used them.
     #[serde(default)]
     pub(crate) pushed: u64,
-    /// When every process was known to decide by them. Absent: never known.
+    /// When every process was known to use them, if ever.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) in_force: Option<u64>,
     pub(crate) limits: Vec<Limit>,
@@ -181,24 +179,23 @@ pub(crate) struct Limit {
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) algorithm: Algorithm,
-    /// Units each period.
+    /// Tokens per period.
     pub(crate) amount: u64,
     pub(crate) period_ns: u64,
-    /// Units at once: of a bucket its burst, of a shaper its queue. Others don't look at it.
+    /// A bucket's burst or a shaper's queue. Other algorithms ignore it.
     #[serde(default)]
     pub(crate) burst: u64,
-    /// The rule's x.
     #[serde(default)]
     pub(crate) max_overshoot: f64,
     #[serde(default)]
     pub(crate) on_unavailable: OnUnavailable,
-    /// Of a `local` limit: what is set aside for edges that are cut off.
+    /// Under `local`, the fraction that is the fallback reserve.
     #[serde(default)]
     pub(crate) local_share: f64,
-    /// Of such a limit or one with `max_overshoot`: among how many edges that is divided.
+    /// The number of shares into which the reserve and `max_overshoot` are divided.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) edges: Option<u64>,
-    /// Whether units may be lent: false for `lease: never`.
+    /// False for `lease: never`.
     #[serde(default = "leased")]
     pub(crate) leased: bool,
     /// The numbers as a rule file spells them.
@@ -272,33 +269,33 @@ pub(crate) enum OnUnavailable {
     Local,
 }
 
-/// One request, from when it was first sent until an answer came or it was given up. Retries under one id in one go are one
-/// line. Asking again under the id later, to see whether the answer is the same, is a line of its own.
+/// One request, from its first attempt until its response or timeout. Immediate retries belong to the same line. A later
+/// retry that tests idempotency has its own.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Check {
     pub(crate) invoked: u64,
-    /// When its answer came or it was given up. Absent: nobody knows when.
+    /// When it was answered or timed out, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) returned: Option<u64>,
-    /// Who asked: a worker of the load.
+    /// The load worker that sent it.
     pub(crate) client: String,
-    /// The process that answered, or the last one asked: `node-1`, `edge-2`.
+    /// The process that answered, or the last one tried: `node-1`, `edge-2`.
     pub(crate) door: String,
-    /// Every counter that the request counts on, as `domain/limit` or `domain/limit=value`.
+    /// The request's counters, as `domain/limit` or `domain/limit=value`.
     pub(crate) keys: Vec<String>,
-    /// Units; 0 is a peek.
+    /// In tokens. 0 is a peek.
     pub(crate) cost: u64,
-    /// The request id. Absent: it was asked under none.
+    /// The request id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) id: Option<String>,
     pub(crate) outcome: Outcome,
-    /// Whether the answer was a declared failure behaviour.
+    /// Whether a failure mode decided.
     #[serde(default)]
     pub(crate) degraded: bool,
-    /// Who decided; of several keys, of the first.
+    /// The source of the first key's decision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) source: Option<Source>,
-    /// Units left, as the answer says for the first key.
+    /// The first key's remaining tokens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) remaining: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -306,7 +303,7 @@ pub(crate) struct Check {
     /// How often it was sent.
     #[serde(default = "once")]
     pub(crate) tries: u32,
-    /// Whether its asker gave up before an answer was due: then having none says nothing about who was asked.
+    /// Whether the caller gave up early on purpose. A missing response then says nothing about the server.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) hasty: bool,
 }
@@ -328,14 +325,14 @@ pub(crate) enum Outcome {
     OverLimit,
     /// Another rule refused the request, so this counter was not charged, or was refunded.
     DeniedByOther,
-    /// The door says that nobody could decide. It may have been charged.
+    /// The server could not decide. The request may have been charged.
     Unavailable,
     /// No answer. It may have been charged.
     #[default]
     Unknown,
 }
 
-/// Who decided, as answers spell it.
+/// The `source` field of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Source {
@@ -347,37 +344,36 @@ pub(crate) enum Source {
     BestEffort,
 }
 
-/// What the owners' logs say of a check whose outcome was unknown or unavailable. Those without such a line stay unresolved:
-/// they count for nobody.
+/// The true outcome of an unanswered or undecided check, from the owners' reply caches. A check without such a line is not
+/// counted as a charge.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Resolved {
-    /// When it was looked up: what was charged was charged by then.
+    /// When it was looked up. Any charge happened before.
     pub(crate) at: u64,
     /// The request id.
     pub(crate) id: String,
-    /// The keys that it was charged to; empty when it is in no log, or in one as refused.
+    /// The keys that it was charged to. Empty if it was refused or not found.
     pub(crate) charged: Vec<String>,
-    /// Whether it was refused.
     #[serde(default)]
     pub(crate) refused: bool,
 }
 
-/// Something that was done to a process, its network, clock or disk.
+/// A fault injected into a process or its network, clock or disk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Fault {
     pub(crate) at: u64,
     /// The kind: `kill`, `stop`, `cut`, `clock-step`, …
     pub(crate) name: String,
-    /// The process, as doors are named; or what else was touched.
+    /// The process, such as `node-1`, or whatever else the fault affects.
     pub(crate) target: String,
     pub(crate) phase: FaultPhase,
     /// Whether the target can reach no other node while it lasts.
     #[serde(default)]
     pub(crate) isolates: bool,
-    /// Whether it leads some of the keys that are asked for: its keys have to be granted again.
+    /// Whether the target owns keys under load, which must then fail over.
     #[serde(default)]
     pub(crate) owner: bool,
-    /// For people.
+    /// A description for the report.
     #[serde(default)]
     pub(crate) note: String,
 }
@@ -392,23 +388,23 @@ pub(crate) enum FaultPhase {
     Once,
 }
 
-/// What a process says about itself on its admin port. What it doesn't say is absent.
+/// A sample of a process's admin API. Fields that it does not report are absent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct State {
     pub(crate) at: u64,
-    /// The process, as doors are named.
+    /// The process, such as `node-1` or `edge-2`.
     pub(crate) node: String,
     /// The shard map's version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) epoch: Option<u64>,
-    /// Nodes, by their ids, and how many replicas that map gives each: none is left out that has one.
+    /// The id and replica count of every node that has replicas in that map.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) placed: Vec<(u64, u64)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) rules_version: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) shards: Vec<Shard>,
-    /// What is out on leases of the counters that it leads.
+    /// Lease totals of the counters that it owns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lent: Option<Lent>,
     /// Calls to owners since it started.
@@ -426,53 +422,53 @@ pub(crate) struct State {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shard {
     pub(crate) shard: u32,
-    /// The last entry in its state.
+    /// The index of the last applied entry.
     pub(crate) applied: u64,
-    /// Of its state just after that entry.
+    /// The state hash at that entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) hash: Option<String>,
     #[serde(default)]
     pub(crate) leader: bool,
 }
 
-/// What became of all units that were ever lent.
+/// All tokens ever leased, by their state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lent {
     pub(crate) granted: u64,
     pub(crate) spent: u64,
     pub(crate) returned: u64,
-    /// Not heard of until their lease ended.
+    /// Expired unreported.
     pub(crate) stranded: u64,
     pub(crate) outstanding: u64,
-    /// Times that the owner itself found units unaccounted for.
+    /// How often the owner found tokens unaccounted for.
     #[serde(default)]
     pub(crate) violations: u64,
 }
 
-/// A part of the run begins.
+/// The start of a phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Phase {
     pub(crate) at: u64,
     pub(crate) name: PhaseName,
 }
 
-/// The parts of a run, in order.
+/// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum PhaseName {
-    /// Faults come and go.
+    /// Faults are injected.
     #[default]
     Trouble,
-    /// All faults have ended; what is down starts again.
+    /// All faults have ended, and stopped processes are restarted.
     Heal,
-    /// Everything must be served by now.
+    /// Every request must be decided.
     Calm,
-    /// Loads have stopped: what became of requests is looked up.
+    /// The load has stopped, and unknown outcomes are looked up.
     Quiet,
     End,
 }
 
-/// A state that is worth visiting, as whoever ran it knows. Some are seen in the history itself, see `check::reached`.
+/// A coverage state that the harness observed. `check::reached` derives others from the history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reached {
     pub(crate) at: u64,

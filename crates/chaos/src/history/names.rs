@@ -1,12 +1,11 @@
-//! Names as numbers: each text once.
+//! A string interner.
 
 use std::collections::HashMap;
 
-/// A text that a history mentions. Only the history that gave it knows which.
+/// An interned string, valid only in the history that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Name(u32);
 
-/// All texts.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     texts: Vec<Box<str>>,
@@ -14,7 +13,7 @@ pub(crate) struct Names {
 }
 
 impl Names {
-    /// The name of a text, new or known.
+    /// Interns `text`.
     pub(super) fn of(&mut self, text: &str) -> Name {
         if let Some(known) = self.find(text) {
             return known;

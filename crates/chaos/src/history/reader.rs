@@ -1,4 +1,4 @@
-//! Histories from JSONL, line by line: a mistake is told with its line and its field.
+//! Reads a history line by line. Errors name the line and the field.
 
 use std::io::{self, BufRead};
 
@@ -14,18 +14,17 @@ const LINE_BYTES_MAX: usize = 16 << 20;
 /// Why a history can't be read.
 #[derive(Debug, Error)]
 pub(crate) enum ReadError {
-    /// The file.
     #[error("line {line}")]
     Io { line: u64, source: io::Error },
-    /// A line that is no event.
+    /// The line is not an event.
     #[error("line {line}: {problem}")]
     Line { line: u64, problem: String },
-    /// A field that is missing or isn't what it should be.
+    /// A field is missing or invalid.
     #[error("line {line}: {field}: {problem}")]
     Field { line: u64, field: String, problem: String },
 }
 
-/// The events of a history in the order of its lines. Ends after the first mistake.
+/// Iterates over a history's events. Ends after the first error.
 #[derive(Debug)]
 pub(crate) struct Reader<R> {
     input: R,
@@ -39,7 +38,7 @@ impl<R: BufRead> Reader<R> {
         Self { input, text: String::new(), line: 0, failed: false }
     }
 
-    /// The line of the event that came last, from 1.
+    /// The line number of the last event, from 1.
     pub(crate) fn line(&self) -> u64 {
         self.line
     }
@@ -76,7 +75,7 @@ impl<R: BufRead> Iterator for Reader<R> {
     }
 }
 
-/// What all events have.
+/// The tag of any event.
 #[derive(Deserialize)]
 struct Tagged {
     event: String,
@@ -105,15 +104,15 @@ fn event(text: &str, line: u64) -> Result<Event, ReadError> {
 }
 
 fn fields<T: DeserializeOwned>(text: &str, line: u64, event: &str) -> Result<T, ReadError> {
-    // Following the path takes as long again, and is needed for mistakes only.
+    // Tracking the field path doubles the parse time, so it is done only after an error.
     serde_json::from_str(text).or_else(|_| {
         let json = &mut serde_json::Deserializer::from_str(text);
         serde_path_to_error::deserialize(json).map_err(|error| {
             let path = error.path().to_string();
-            // Serde names the struct itself so.
+            // `.` is the event itself.
             let field = if path == "." { event.to_owned() } else { format!("{event}.{path}") };
             let said = error.inner().to_string();
-            // It counts from this line.
+            // Drop serde's position, which is relative to this line.
             let problem =
                 said.rsplit_once(" at line ").map_or(said.as_str(), |(problem, _)| problem).to_owned();
             ReadError::Field { line, field, problem }

@@ -1,4 +1,4 @@
-//! Histories made by hand, for the tests of whoever reads them.
+//! Builders of small histories for tests.
 
 use super::*;
 
@@ -40,7 +40,7 @@ pub(crate) fn limit(name: &str, amount: u64) -> Limit {
     }
 }
 
-/// An admitted check of `shop/a=x` at one moment, by its owner at `node-1`. Change what matters.
+/// An instantaneous check of `shop/a=x` that its owner `node-1` admitted.
 pub(crate) fn allowed(at: u64, cost: u64) -> Check {
     Check {
         invoked: at,
@@ -56,12 +56,11 @@ pub(crate) fn allowed(at: u64, cost: u64) -> Check {
     }
 }
 
-/// A refused one.
 pub(crate) fn over_limit(at: u64, cost: u64) -> Check {
     Check { outcome: Outcome::OverLimit, ..allowed(at, cost) }
 }
 
-/// One that nobody answered.
+/// A check without a response.
 pub(crate) fn unknown(at: u64, cost: u64, id: &str) -> Check {
     Check {
         outcome: Outcome::Unknown,
@@ -83,14 +82,13 @@ pub(crate) fn phase(at: u64, name: PhaseName) -> Event {
 }
 
 impl History {
-    /// Takes an event in that must fit.
+    /// Appends an event, which must be valid.
     #[track_caller]
     pub(crate) fn with(mut self, event: Event) -> Self {
         self.add(event).unwrap_or_else(|(field, problem)| panic!("{field}: {problem}"));
         self
     }
 
-    /// Takes checks in.
     #[track_caller]
     pub(crate) fn with_checks(self, checks: impl IntoIterator<Item = Check>) -> Self {
         checks.into_iter().fold(self, |history, check| history.with(Event::Check(check)))

@@ -1,4 +1,4 @@
-//! Histories come back as they were written, and mistakes are told where they are.
+//! Histories round-trip, and errors name their location.
 
 use super::sample::{SECOND, allowed, fault, limit, phase, unknown};
 use super::*;
@@ -56,7 +56,7 @@ fn third(line: &str) -> String {
 }
 
 #[test]
-fn what_was_written_comes_back_equal() {
+fn every_event_round_trips() {
     let events = every_event();
     let text = written(&events);
     let back: Vec<Event> = Reader::new(text.as_bytes()).map(|event| event.expect("a good line")).collect();
@@ -88,14 +88,14 @@ fn a_history_in_memory_knows_every_name() {
 }
 
 #[test]
-fn fields_that_are_not_known_are_passed_over_and_empty_lines_too() {
+fn unknown_fields_and_empty_lines_are_ignored() {
     let lines = third("\n{\"later\":1,\"event\":\"phase\",\"at\":3,\"name\":\"calm\",\"why\":[]}\n\n");
     let history = History::read_from(lines.as_bytes(), "h").expect("a good history");
     assert_eq!(history.began(PhaseName::Calm), Some(3));
 }
 
 #[test]
-fn a_mistake_is_told_with_its_line_and_field() {
+fn an_error_names_its_line_and_field() {
     check_mistake("{\"event\":\"run\"}", "line 1: run: missing field `scenario`");
     check_mistake(&third("{"), "line 3: not an event");
     check_mistake(&third("{\"event\":\"chekc\"}"), "line 3: no such event: chekc");
@@ -113,7 +113,7 @@ fn a_mistake_is_told_with_its_line_and_field() {
 }
 
 #[test]
-fn what_contradicts_itself_is_refused() {
+fn inconsistent_events_are_refused() {
     let check = |fields: &str| {
         third(&format!("{{\"event\":\"check\",\"client\":\"c\",\"door\":\"d\",\"cost\":1,{fields}}}"))
     };

@@ -1,4 +1,4 @@
-//! Histories to JSONL, a line as soon as it is known.
+//! Writes a history, one line per event.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -6,14 +6,14 @@ use std::path::Path;
 
 use super::event::Event;
 
-/// Appends events. What was written is in the file after [`Writer::flush`], and mostly before.
+/// Appends events, which may be buffered until [`Writer::flush`].
 #[derive(Debug)]
 pub(crate) struct Writer<W: Write> {
     output: W,
 }
 
 impl Writer<BufWriter<File>> {
-    /// Begins a new history in place of any that is there.
+    /// Creates the file, replacing any existing one.
     ///
     /// # Errors
     /// When the file can't be made.
@@ -35,7 +35,7 @@ impl<W: Write> Writer<W> {
     }
 
     /// # Errors
-    /// When what is held back can't be written.
+    /// When the buffered lines cannot be written.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.output.flush()
     }

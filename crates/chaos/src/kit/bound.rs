@@ -1,9 +1,8 @@
-//! Whether what was admitted keeps within (1 + x)(b + r·w) in every interval, as seen from outside.
+//! Checks from outside that every interval admits at most (1 + overshoot) × (burst + rate × length).
 //!
-//! A check was charged at some moment between its call and its answer. Only what must have been charged inside an interval is
-//! counted to it: checks called at its beginning or later and answered by its end. So an excess found here is one whatever
-//! the true moments were, and a correct server is never accused. An interval is worth looking at only when it begins with a
-//! call and ends with an answer; the ends are swept in order over a tree of the beginnings, in O(n log n).
+//! A check is charged at an unknown time between its request and its response. It counts for an interval only if both lie
+//! within it, so a correct server never shows an excess. Only intervals from a request to a response matter. Their ends are
+//! swept in order over a segment tree of their starts, in O(n log n).
 
 use std::fmt;
 use std::time::Duration;
@@ -17,26 +16,26 @@ pub struct Operation {
     pub invoked: u64,
     /// When its answer came, in ns.
     pub returned: u64,
-    /// Units that it took.
+    /// The tokens charged.
     pub cost: u64,
 }
 
 /// How much may be admitted: `burst` at once and `units` more each `period`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bound {
-    /// b, in units.
+    /// In tokens.
     pub burst: u64,
-    /// Numerator of r.
+    /// Tokens refilled per `period`.
     pub units: u64,
-    /// Its denominator.
+    /// The period of the rate.
     pub period: Duration,
     /// By how many millionths the servers' clock may be faster than the tester's.
     pub fast_ppm: u64,
-    /// x, in millionths: what a rule lets everything be exceeded by.
+    /// The rule's `max_overshoot`, in millionths.
     pub over_ppm: u64,
 }
 
-/// Ticks of a unit, and of what comes with time. In ticks everything is whole numbers.
+/// A bound in ticks: fractions of a token, chosen so that all arithmetic is in integers.
 #[derive(Clone, Copy, Debug)]
 struct Ticks {
     per_unit: i128,
@@ -45,13 +44,13 @@ struct Ticks {
 }
 
 impl Bound {
-    /// A token bucket of `units` each `period` that holds as many.
+    /// A token bucket whose burst equals its refill per `period`.
     #[must_use]
     pub const fn bucket(units: u64, period: Duration) -> Self {
         Self { burst: units, units, period, fast_ppm: 0, over_ppm: 0 }
     }
 
-    /// A bound that neither of two is below, at any length.
+    /// A bound that is at least as loose as both, for intervals of any length.
     #[must_use]
     pub fn loosest(self, other: Self) -> Self {
         let faster = |bound: Self, than: Self| {
@@ -86,7 +85,7 @@ impl Bound {
 }
 
 impl Ticks {
-    /// Rounded up; nothing below nothing.
+    /// Converts to tokens, rounding up. Negative values become 0.
     fn units(&self, ticks: i128) -> u64 {
         let ticks = ticks.max(0);
         let units = ticks.div_euclid(self.per_unit) + i128::from(ticks.rem_euclid(self.per_unit) > 0);
@@ -94,16 +93,16 @@ impl Ticks {
     }
 }
 
-/// An interval in which more was admitted than may be.
+/// An interval that exceeded its bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Excess {
     /// Its beginning on the tester's clock, in ns.
     pub from: u64,
     /// Its end, in ns.
     pub to: u64,
-    /// Units that were charged in it for sure.
+    /// Tokens that were certainly charged in it.
     pub admitted: u64,
-    /// Units beyond the bound, rounded up.
+    /// Tokens beyond the bound, rounded up.
     pub beyond: u64,
 }
 
@@ -124,7 +123,7 @@ pub fn worst_excess(operations: &[Operation], bound: Bound) -> Option<Excess> {
     worst(operations, bound.ticks(), u64::MAX)
 }
 
-/// The interval shorter than `length` in which most more than `units` were admitted; `None` when none had more.
+/// The interval shorter than `length` that exceeds `units` tokens by most, if any does.
 ///
 /// # Panics
 /// As [`worst_excess`].
@@ -134,8 +133,8 @@ pub fn worst_span(operations: &[Operation], units: u64, length: Duration) -> Opt
     worst(operations, ticks, u64::try_from(length.as_nanos()).unwrap_or(u64::MAX))
 }
 
-/// For each answer, in order: its moment, and the units that were admitted beyond what came back in the fullest interval that
-/// ends there. At most b of a server that keeps the bound.
+/// For each response in order: its time, and the most tokens beyond the refill in any interval that ends there. For a
+/// correct server that is at most the burst.
 ///
 /// # Panics
 /// As [`worst_excess`].
@@ -163,8 +162,8 @@ fn worst(operations: &[Operation], ticks: Ticks, length: u64) -> Option<Excess> 
     })
 }
 
-/// Tells for each answer, in order, of the intervals shorter than `length` that end there the one that is furthest above
-/// `ticks`: its end, its beginning and by how much.
+/// For each response in order, finds the worst interval shorter than `length` that ends there. The callback gets its end,
+/// its start and its excess in ticks.
 fn sweep(operations: &[Operation], ticks: Ticks, length: u64, mut tell: impl FnMut(u64, u64, i128)) {
     let mut by_end = operations.to_vec();
     by_end.sort_unstable_by_key(|operation| operation.returned);
@@ -177,7 +176,7 @@ fn sweep(operations: &[Operation], ticks: Ticks, length: u64, mut tell: impl FnM
     for operation in &by_end {
         let end = operation.returned;
         assert!(operation.invoked <= end, "answered before it was asked: {operation:?}");
-        // A beginning after the end is no interval: it joins when the sweep has come to it.
+        // A start enters the tree only once the sweep has passed it.
         while let Some(start) = starts.get(begun).filter(|start| **start <= end) {
             tree.begin(begun, i128::from(*start) * ticks.per_ns);
             begun += 1;
@@ -194,7 +193,7 @@ fn sweep(operations: &[Operation], ticks: Ticks, length: u64, mut tell: impl FnM
     }
 }
 
-/// Units that were charged between two moments for sure.
+/// The tokens that were certainly charged between two times.
 #[must_use]
 pub fn charged_within(operations: &[Operation], from: u64, to: u64) -> u64 {
     operations
@@ -204,20 +203,20 @@ pub fn charged_within(operations: &[Operation], from: u64, to: u64) -> u64 {
         .sum()
 }
 
-/// The beginnings of intervals: for each, what it stands at is its own ticks and those of every charge at it or after it.
+/// A segment tree over interval starts. A start's level is its time in ticks, plus all charges from then on.
 #[derive(Debug)]
 struct Starts {
-    /// A binary tree in one row: the children of `i` are `2i` and `2i + 1`, leaves are the last half.
+    /// The children of `i` are `2i` and `2i + 1`. The second half holds the leaves.
     nodes: Vec<Node>,
     leaves: usize,
 }
 
-/// A stretch of beginnings.
+/// A range of starts.
 #[derive(Clone, Copy, Debug, Default)]
 struct Node {
-    /// Charges within.
+    /// The sum of the charges in the range.
     charged: i128,
-    /// The highest of those that have begun, without charges after the stretch, and which it is.
+    /// The level and index of the highest active start, ignoring charges after the range.
     highest: Option<(i128, usize)>,
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-/// What the machine's calendar says, in ms since 1970: to be held against what a node's says.
+/// The wall clock in milliseconds since 1970, for comparison with a node's.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "only the calendar tells whether a node's was moved")]
 pub fn unix_ms() -> u64 {
@@ -10,7 +10,7 @@ pub fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Counts nanoseconds from its making, for what several tasks record together.
+/// A stopwatch that gives several tasks a common time base.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeline(Instant);
 
@@ -35,7 +35,7 @@ impl Timeline {
     }
 }
 
-/// A moment to give up at.
+/// A timeout in real time.
 #[derive(Clone, Copy, Debug)]
 pub struct Deadline {
     start: Instant,
@@ -68,7 +68,7 @@ impl Deadline {
         self.within.saturating_sub(self.start.elapsed())
     }
 
-    /// Asks again and again until there is an answer or the deadline is over.
+    /// Polls until the closure returns a value or the deadline passes.
     pub fn poll<T>(&self, mut ask: impl FnMut() -> Option<T>) -> Option<T> {
         loop {
             if let Some(answer) = ask() {

@@ -1,7 +1,7 @@
-//! A cluster of real `leasehold node` processes on the loopback: started, killed, stopped, paused, partitioned.
+//! A cluster of real `leasehold node` processes that a test can start, kill, suspend and partition.
 //!
-//! Every node has its own configuration and data directory in one temporary folder that goes with the cluster. All that
-//! a node printed in any of its lives is shown when a test fails.
+//! Configurations and data are in a temporary folder that is removed with the cluster. A failed test prints each node's
+//! output, including that from before restarts.
 
 mod node;
 mod status;
@@ -23,33 +23,32 @@ use node::Node;
 
 pub use status::{GroupStatus, Member, Replica, ShardStatus, StateHash, Status};
 
-/// Three unoptimised nodes that form on a busy machine take some seconds; what takes longer is broken.
+/// Three unoptimised nodes bootstrap within seconds, even on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
-/// A node that was told to stop hands over what it leads and finishes what is in flight, which both have their bounds.
+/// Covers the bounds on handover and draining.
 const STOPPED_WITHIN: Duration = Duration::from_secs(30);
 
-/// Between two looks at a cluster that isn't there yet.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
 
-/// What a cluster is made of.
+/// A cluster's configuration.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Nodes that found it.
+    /// The number of nodes that bootstrap it.
     pub founders: usize,
-    /// Shards, a power of two; `None`: as many as by default.
+    /// The number of shards, a power of two. `None`: the default.
     pub shards: Option<u32>,
-    /// Replicas of each.
+    /// Replicas per shard.
     pub replicas: u32,
     /// The rule file that it is created with.
     pub rules: String,
-    /// More lines of every node's configuration, at the left margin.
+    /// Extra top-level YAML for every node.
     pub config: String,
     /// More lines of the section `cluster:`, each indented by two spaces.
     pub cluster_config: String,
     /// Whether peers reach each other through [`Links`], which can be cut.
     pub links: bool,
-    /// Where the nodes run, by their places; those beyond: on the loopback.
+    /// The nodes' addresses and launch settings, by index. Further nodes run on loopback.
     pub seats: Vec<Seat>,
 }
 
@@ -70,7 +69,7 @@ impl Plan {
     }
 }
 
-/// A cluster. Nodes are named by their places: the founders first, then those that were added. Dropped, it ends.
+/// Nodes are identified by index: the initial ones first, then those added later. Dropping the cluster kills them.
 #[derive(Debug)]
 pub struct Cluster {
     plan: Plan,
@@ -98,17 +97,17 @@ impl Cluster {
         for _ in 0..founders {
             cluster.prepare_node().await;
         }
-        // Only now are all addresses known that stand in everybody's seeds.
+        // The seed list needs the addresses of all initial nodes.
         for node in 0..founders {
             cluster.configure(node);
         }
         cluster
     }
 
-    /// Starts one more node, which joins, and waits until it is ready. Returns its place.
+    /// Starts a node that joins the cluster, waits until it is ready, and returns its index.
     ///
     /// # Panics
-    /// When it isn't in time.
+    /// On a timeout.
     pub async fn add_node(&mut self) -> usize {
         let place = self.prepare_node().await;
         self.configure(place);
@@ -136,10 +135,10 @@ impl Cluster {
         self.nodes[place].configure(&self.plan, self.folder.path(), &seeds.join(", "));
     }
 
-    /// Puts something else in a node's configuration, which counts from its next start on.
+    /// Replaces text in a node's configuration, for its next start.
     ///
     /// # Panics
-    /// When what is to be replaced isn't there.
+    /// When the configuration does not contain `old`.
     pub fn reconfigure(&self, place: usize, old: &str, new: &str) {
         let path = self.config(place);
         let text = fs::read_to_string(path).expect("the configuration was written");
@@ -147,18 +146,18 @@ impl Cluster {
         fs::write(path, text.replace(old, new)).expect("the temporary folder can be written to");
     }
 
-    /// From its next start on a node has these variables in its environment.
+    /// Sets a node's environment for its next start.
     pub fn set_environment(&mut self, place: usize, variables: &[(&str, &str)]) {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         self.nodes[place].seat.environment = variables.iter().map(owned).collect();
     }
 
-    /// From its next start on a node runs this program, in place of `leasehold`; `None`: `leasehold` again.
+    /// Sets a node's binary for its next start. `None` restores the cluster's.
     pub fn set_program(&mut self, place: usize, program: Option<&Path>) {
         self.nodes[place].program = program.map(Path::to_owned);
     }
 
-    /// What a command of an operator says, asked of this node.
+    /// Runs a CLI command against this node's admin listener.
     ///
     /// # Panics
     /// When it can't be started.
@@ -168,7 +167,7 @@ impl Cluster {
         command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("starting {command:?}: {error}"))
     }
 
-    /// The same, not started yet.
+    /// Builds such a command without running it.
     #[must_use]
     pub fn operation(&self, place: usize, arguments: &[&str]) -> Command {
         let admin = format!("http://{}", self.admin(place));
@@ -177,7 +176,7 @@ impl Cluster {
         command
     }
 
-    /// Starts a node that doesn't run, with what its directory holds.
+    /// Starts a stopped node on its existing data.
     pub fn restart(&mut self, place: usize) {
         self.nodes[place].start(&self.program);
         self.tell_links(place);
@@ -190,10 +189,10 @@ impl Cluster {
         self.tell_links(place);
     }
 
-    /// Tells a node to stop and waits for its end.
+    /// Sends SIGTERM to a node and waits until it exits.
     ///
     /// # Panics
-    /// When it doesn't end in time.
+    /// On a timeout.
     pub async fn stop(&mut self, place: usize) -> ExitStatus {
         self.nodes[place].running().signal(Signal::TERM);
         self.wait_until_ended(place).await
@@ -202,7 +201,7 @@ impl Cluster {
     /// Waits until a node has ended by itself.
     ///
     /// # Panics
-    /// When it doesn't end in time.
+    /// On a timeout.
     pub async fn wait_until_ended(&mut self, place: usize) -> ExitStatus {
         let process = self.nodes[place].running();
         let deadline = Deadline::after(STOPPED_WITHIN);
@@ -216,7 +215,7 @@ impl Cluster {
         status
     }
 
-    /// Stops a node in the middle of whatever it does, until [`Self::resume`].
+    /// Suspends a node with SIGSTOP until [`Self::resume`].
     pub fn pause(&mut self, place: usize) {
         self.nodes[place].running().signal(Signal::STOP);
         self.nodes[place].is_paused = true;
@@ -228,7 +227,7 @@ impl Cluster {
         self.nodes[place].is_paused = false;
     }
 
-    /// Takes away all that a node that doesn't run had kept.
+    /// Deletes a stopped node's data directory.
     ///
     /// # Panics
     /// When the directory can't be removed.
@@ -240,7 +239,7 @@ impl Cluster {
     /// Waits until a node is ready for clients.
     ///
     /// # Panics
-    /// When it ends or isn't in time.
+    /// When the node exits, or on a timeout.
     pub async fn wait_until_ready(&mut self, place: usize) {
         let deadline = Deadline::after(READY_WITHIN);
         while !self.is_ready(place).await {
@@ -263,17 +262,17 @@ impl Cluster {
         self.readiness(place).await.is_some_and(|reply| reply.status == 200)
     }
 
-    /// What a node says when it is asked whether it is ready; `None` when it says nothing.
+    /// A node's response to `/readyz`, if it answers.
     pub async fn readiness(&self, place: usize) -> Option<Reply> {
         let http = self.http(place);
         let answer = http.try_send(http::Method::GET, "/readyz", &[], bytes::Bytes::new());
         tokio::time::timeout(Duration::from_secs(2), answer).await.ok()?.ok()
     }
 
-    /// Waits until a node says that it isn't ready, and why: in words that hold `why`.
+    /// Waits until a node reports that it is not ready, with a reason that contains `why`.
     ///
     /// # Panics
-    /// When it doesn't in time.
+    /// On a timeout.
     pub async fn wait_until_unready(&mut self, place: usize, why: &str, within: Duration) -> String {
         let deadline = Deadline::after(within);
         loop {
@@ -288,7 +287,7 @@ impl Cluster {
         }
     }
 
-    /// Places of the nodes that were started and not ended by the test since.
+    /// The indexes of the nodes that the test has started and not stopped.
     #[must_use]
     pub fn running(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|place| self.nodes[*place].process.is_some()).collect()
@@ -311,43 +310,43 @@ impl Cluster {
         self.running().into_iter().map(|place| self.clients(place)).collect()
     }
 
-    /// A client of a node's door for clients.
+    /// An HTTP client for a node's client listener.
     #[must_use]
     pub fn http(&self, place: usize) -> Http {
         Http::new(self.nodes[place].seat.clients)
     }
 
-    /// A client of a node's door for operators.
+    /// An HTTP client for a node's admin listener.
     #[must_use]
     pub fn admin_http(&self, place: usize) -> Http {
         Http::new(self.nodes[place].seat.admin)
     }
 
-    /// Where a node serves operators.
+    /// A node's admin address.
     #[must_use]
     pub fn admin(&self, place: usize) -> SocketAddr {
         self.nodes[place].seat.admin
     }
 
-    /// Where other nodes are told to reach a node: what stands in everybody's seeds.
+    /// A node's advertised peer address, as in the seed list.
     #[must_use]
     pub fn peers(&self, place: usize) -> SocketAddr {
         self.nodes[place].peers_advertised
     }
 
-    /// Where a node listens to what others say of themselves, over UDP.
+    /// A node's UDP gossip address.
     #[must_use]
     pub fn gossip(&self, place: usize) -> SocketAddr {
         self.nodes[place].seat.gossip
     }
 
-    /// Where everything lies that the test gave the nodes.
+    /// The temporary folder with all nodes' files.
     #[must_use]
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Where a node keeps everything.
+    /// A node's data directory.
     #[must_use]
     pub fn data(&self, place: usize) -> PathBuf {
         self.nodes[place].data.clone()
@@ -365,7 +364,7 @@ impl Cluster {
         self.nodes[place].process.as_ref().map(|process| process.id())
     }
 
-    /// All that a node printed, in all its lives.
+    /// A node's output, including that from before restarts.
     #[must_use]
     pub fn printed(&self, place: usize) -> String {
         self.nodes[place].printed()

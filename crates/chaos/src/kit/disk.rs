@@ -1,15 +1,14 @@
-//! Disks in trouble: a small file system of a test's own, to be filled and emptied again (which takes root), and files
-//! that hold something else than was written.
+//! Disk faults: a small file system that can be filled, which needs root, and corrupted files.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What fills it is written in such pieces.
+/// The size of each write that fills the disk.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// A file system in memory. Dropped, it goes, as soon as nobody has a file of it open.
+/// A tmpfs that is unmounted on drop.
 #[derive(Debug)]
 pub struct SmallDisk(PathBuf);
 
@@ -28,7 +27,7 @@ impl SmallDisk {
         Ok(Self(at.to_owned()))
     }
 
-    /// Takes all the room that is left.
+    /// Uses up all free space.
     ///
     /// # Panics
     /// When nothing can be written at all.
@@ -38,7 +37,7 @@ impl SmallDisk {
         while ballast.write_all(&block).is_ok() {}
     }
 
-    /// Gives the room back.
+    /// Frees that space again.
     ///
     /// # Panics
     /// When it wasn't filled.
@@ -53,7 +52,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // A node of the test may still have files open: it is detached now and goes when they are closed.
+        // Lazily, because a node may still have files open.
         let _ = Command::new("umount").arg("-l").arg(&self.0).output();
     }
 }

@@ -1,4 +1,4 @@
-//! Clocks of nodes that are moved from outside: libfaketime, and a file a node that it reads.
+//! Changes the clocks of nodes with libfaketime, which reads one offset file per node.
 
 use std::fs;
 use std::io;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use tempfile::TempDir;
 
-/// One file a node. The library itself is preloaded by whoever starts the node.
+/// The offset files. The caller must preload the library into each node.
 #[derive(Debug)]
 pub struct Clocks {
     folder: TempDir,
@@ -14,8 +14,8 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// Nobody's clock is moved yet. `monotonic_too`: clocks that only count are faked as well, so that a rate has a meaning;
-    /// otherwise only the calendar moves.
+    /// Starts with correct clocks. `monotonic_too` also fakes monotonic clocks, which drift needs. Otherwise only the wall
+    /// clock changes.
     ///
     /// # Errors
     /// When no temporary folder can be made.
@@ -23,7 +23,7 @@ impl Clocks {
         Ok(Self { folder: tempfile::tempdir()?, monotonic_too })
     }
 
-    /// A node's clock is so far ahead from now on: `+3600`, or with a rate that counts from its next start, `+0 x1.02`.
+    /// Sets a node's offset, such as `+3600`. A rate, such as `+0 x1.02`, applies from its next start.
     ///
     /// # Panics
     /// When the temporary folder can't be written to.
@@ -35,7 +35,7 @@ impl Clocks {
             .expect("the temporary folder can be written to");
     }
 
-    /// What a node is started with beside the library. Its clock is right until it is set.
+    /// The environment that a node needs besides `LD_PRELOAD`. Its clock is correct until it is set.
     ///
     /// # Panics
     /// As [`Clocks::set`].
@@ -47,8 +47,8 @@ impl Clocks {
         }
         let mut variables = vec![("FAKETIME_TIMESTAMP_FILE", file.display().to_string())];
         if !self.monotonic_too {
-            // Read at each reading of a clock: a step is seen at once. A rate counts from the start, and clocks that only count
-            // are read far too often for that.
+            // Without the cache, a step applies at once. A rate does not need that, and monotonic clocks are read too often
+            // for it.
             variables.push(("FAKETIME_NO_CACHE", "1".to_owned()));
             variables.push(("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()));
         }

@@ -11,7 +11,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use serde_json::Value;
 
-/// No answer of a server on this machine takes longer; the test fails.
+/// A slower response fails the test.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
 /// A client of one server.
@@ -21,7 +21,7 @@ pub struct Http {
     server: SocketAddr,
 }
 
-/// A whole answer.
+/// A response with its whole body.
 #[derive(Clone, Debug)]
 pub struct Reply {
     /// Its status.
@@ -102,10 +102,10 @@ impl Reply {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.text()))
     }
 
-    /// A whole number on a page of metrics; `name` includes its labels.
+    /// An integer metric from a `/metrics` response. `name` includes its labels.
     ///
     /// # Panics
-    /// When the page has none such.
+    /// When the metric is missing.
     #[must_use]
     pub fn metric(&self, name: &str) -> u64 {
         let page = self.text();

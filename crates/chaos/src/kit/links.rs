@@ -1,10 +1,8 @@
-//! The connections between the peers of a test's cluster, through proxies that can stop passing bytes on: partitions
-//! without privileges.
+//! Network partitions without root, through TCP proxies that can stop forwarding.
 //!
-//! Each node has a proxy in front of its door for peers, and is known by that address. Who calls is found by the
-//! system's table of connections: the process whose socket has the caller's port. So each pair of nodes and direction can
-//! be cut by itself. What is cut waits, as it would in retransmissions; nothing is lost, reordered or reset, until the test
-//! drops what is cut.
+//! Each node advertises the address of a proxy in front of its listener. The proxy identifies the calling process from the
+//! kernel's socket table, so each direction between two nodes can be cut separately. A cut delays data, as TCP
+//! retransmission would. Nothing is lost, reordered or reset until [`Links::drop_cut`].
 
 mod origin;
 
@@ -22,16 +20,15 @@ use tokio::task::JoinSet;
 use crate::kit::clock::Deadline;
 use crate::kit::ports::own_port;
 
-/// Bytes that a proxy takes at a time.
+/// The size of a proxy's reads.
 const CHUNK_BYTES: usize = 64 * 1_024;
 
 /// Chunks that are delayed in one direction. At the bound, the proxy stops reading.
 const CHUNKS_MAX: usize = 256;
 
-/// A process may call before the test has said which node it is.
+/// Identifying a caller is retried, because it may connect before the test has registered its process id.
 const ORIGIN_TRIES: u32 = 5;
 
-/// Between two looks at it.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(5);
 
 /// From the first node to the second.
@@ -42,7 +39,7 @@ type Drops = BTreeMap<Direction, u64>;
 
 type Delays = Arc<RwLock<BTreeMap<Direction, Duration>>>;
 
-/// See the module.
+/// The proxies of one cluster.
 #[derive(Debug)]
 pub struct Links {
     cut: watch::Sender<BTreeSet<Direction>>,
@@ -72,7 +69,7 @@ impl Links {
         }
     }
 
-    /// Puts a proxy in front of one more node's door; returns the address that others are to use.
+    /// Starts a proxy for the next node's listener, and returns the address to advertise.
     ///
     /// # Panics
     /// When the loopback has no free port.
@@ -93,12 +90,12 @@ impl Links {
         address
     }
 
-    /// Says which process a node is now.
+    /// Registers a node's current process id.
     pub fn set_process(&self, node: usize, process: Option<u32>) {
         self.processes.write().unwrap_or_else(PoisonError::into_inner)[node] = process;
     }
 
-    /// Starts a node's process. Nobody looks for callers meanwhile: however early it calls, it is known.
+    /// Starts and registers a node's process under one lock, so that even its first connection is identified.
     ///
     /// # Panics
     /// When there is no such node.
@@ -121,12 +118,12 @@ impl Links {
         self.delays.write().unwrap_or_else(PoisonError::into_inner).insert((from, to), delay);
     }
 
-    /// Neither hears anything from the other any more.
+    /// Cuts both directions between two nodes.
     pub fn cut(&self, one: usize, other: usize) {
         self.cut.send_modify(|cut| cut.extend([(one, other), (other, one)]));
     }
 
-    /// The nodes of `side` hear no others any more, and no others hear them.
+    /// Partitions the nodes in `side` from all others.
     pub fn isolate(&self, side: &[usize]) {
         let nodes = self.processes.read().unwrap_or_else(PoisonError::into_inner).len();
         for one in side {
@@ -136,7 +133,7 @@ impl Links {
         }
     }
 
-    /// Ends every connection of which a direction is cut, with all that waits in it: that is lost. New ones are taken, and wait.
+    /// Closes every connection with a cut direction and discards its buffered data. New connections are accepted, and stall.
     pub fn drop_cut(&self) {
         // Recorded here, because the cut may have changed by the time a proxy wakes.
         self.drops.send_modify(|drops| {
@@ -146,13 +143,13 @@ impl Links {
         });
     }
 
-    /// Everybody hears everybody again.
+    /// Removes all cuts.
     pub fn heal(&self) {
         self.cut.send_modify(BTreeSet::clear);
     }
 }
 
-/// In front of one node.
+/// The proxy of one node.
 #[derive(Clone, Debug)]
 struct Proxy {
     node: usize,
@@ -172,14 +169,14 @@ impl Proxy {
         }
     }
 
-    /// Ends with either end of the connection.
+    /// Forwards until either side closes.
     async fn connect(self, caller: TcpStream, address: SocketAddr) {
         let Ok(here) = caller.local_addr() else { return };
         let earlier = self.drops.borrow().clone();
-        // First, so that no caller is looked for at a dead node.
+        // Connect first, which saves identifying the caller if the node is down.
         let Ok(door) = TcpStream::connect(self.door).await else { return };
         let from = self.caller(address, here).await;
-        // Small frames of a proxy must not wait for each other.
+        // Nagle's algorithm would delay small frames.
         if caller.set_nodelay(true).is_err() || door.set_nodelay(true).is_err() {
             return;
         }
@@ -194,7 +191,7 @@ impl Proxy {
         }
     }
 
-    /// The node that calls; `None` for whoever isn't one, as the test itself.
+    /// The index of the calling node. `None` for any other caller, such as the test.
     async fn caller(&self, from: SocketAddr, to: SocketAddr) -> Option<usize> {
         for _ in 0..ORIGIN_TRIES {
             let processes = Arc::clone(&self.processes);

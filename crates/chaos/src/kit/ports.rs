@@ -1,15 +1,13 @@
-//! Ports for servers that are configured before they run, and that stop and come back: nobody else may get one, neither
-//! before its server is up nor while that is down.
+//! Allocates ports that stay free while their server is not running, before its start and between restarts.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// The first port that is given away; Linux gives those from 32768 on to outgoing connections and to who asks for any.
+/// The range ends below Linux's ephemeral ports, which start at 32768.
 const FIRST: u16 = 10_240;
-/// As many there are.
 const COUNT: u16 = 22_000;
 
-/// A port that is free for TCP and UDP and stays so: on an address of the loopback that belongs to this process.
+/// A TCP and UDP port on a loopback address that only this process uses.
 ///
 /// # Panics
 /// When a test process has used up all of them.
@@ -39,7 +37,7 @@ pub fn own_address() -> Ipv4Addr {
 #[must_use]
 pub fn localhost_port() -> SocketAddr {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Test processes that run at once begin at different places.
+    // Concurrent test processes start at different offsets.
     let begin = u16::try_from(std::process::id() % 1_000).expect("below 1000") * 22;
     for _ in 0..COUNT {
         let step = NEXT.fetch_add(1, Ordering::Relaxed);

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::kit::clock::Deadline;
 
-/// Threads that wait for a processor are stopped when they get one.
+/// A thread is suspended only once it is scheduled, which can take long on a busy machine.
 const STOPS_WITHIN: Duration = Duration::from_secs(10);
 
 /// A child process; dropping it kills it.
@@ -59,7 +59,7 @@ impl Process {
     /// Waits until it has printed `text`.
     ///
     /// # Panics
-    /// When it ends or the time is over before that.
+    /// When the process exits first, or on a timeout.
     pub fn wait_for_text(&mut self, text: &str, within: Duration) {
         let deadline = Deadline::after(within);
         while !self.printed().contains(text) {
@@ -69,10 +69,10 @@ impl Process {
         }
     }
 
-    /// Waits until somebody listens at `address`.
+    /// Waits until `address` accepts connections.
     ///
     /// # Panics
-    /// When the process ends or the time is over before that.
+    /// When the process exits first, or on a timeout.
     pub fn wait_for_port(&mut self, address: SocketAddr, within: Duration) {
         let deadline = Deadline::after(within);
         while TcpStream::connect(address).is_err() {
@@ -85,13 +85,13 @@ impl Process {
     /// Waits until `GET /readyz` at `address` is answered with 200.
     ///
     /// # Panics
-    /// When the process ends or the time is over before that.
+    /// When the process exits first, or on a timeout.
     pub fn wait_until_ready(&mut self, address: SocketAddr, within: Duration) {
         let deadline = Deadline::after(within);
         while !is_ready(address).unwrap_or(false) {
             assert!(self.is_running(), "{} ended before it was ready:\n{}", self.name, self.printed());
             assert!(!deadline.passed(), "{} isn't ready at {address}:\n{}", self.name, self.printed());
-            // Ever more seldom: each look leaves a closed connection in the system's table for a minute.
+            // Back off, because each attempt leaves a socket in TIME_WAIT for a minute.
             std::thread::sleep(Duration::from_millis(2) + deadline.elapsed() / 20);
         }
     }
@@ -102,7 +102,7 @@ impl Process {
         matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// Processor time that it has used, its own and the kernel's for it, to a hundredth of a second.
+    /// Its user and system CPU time, with a resolution of 10 ms.
     ///
     /// # Panics
     /// When it has ended.
@@ -125,8 +125,7 @@ impl Process {
         kill_process(id, signal).unwrap_or_else(|error| panic!("signalling {}: {error}", self.name));
     }
 
-    /// Stops it in the middle of whatever it does. Returns when all its threads have stopped: what is sent to it afterwards
-    /// it sees only when it goes on.
+    /// Sends SIGSTOP and waits until all threads are suspended, so that it handles no later request before it resumes.
     ///
     /// # Panics
     /// When it has ended, or doesn't stop in time.
@@ -143,7 +142,7 @@ impl Process {
     /// Waits for its end, and until all it printed has been read.
     ///
     /// # Panics
-    /// When the time is over before that.
+    /// On a timeout.
     pub fn wait(&mut self, within: Duration) -> ExitStatus {
         let ended = Deadline::after(within).poll(|| self.child.try_wait().ok().flatten());
         let status = ended.unwrap_or_else(|| panic!("{} didn't end:\n{}", self.name, self.printed()));
@@ -153,7 +152,7 @@ impl Process {
         status
     }
 
-    /// Ends it now, without a chance to say goodbye.
+    /// Kills it with SIGKILL.
     pub fn kill(&mut self) {
         // It may have ended by itself: then there is nothing to do.
         let _ = self.child.kill();

@@ -1,7 +1,6 @@
-//! Where a process of a test runs: its addresses, and how it is started there.
+//! The addresses and launch settings of a test process.
 //!
-//! Without further words that is the loopback, on ports of the test's own. A harness that makes network namespaces gives each
-//! process an address in one of its own.
+//! The default is loopback. With network namespaces, each process has an address in its own namespace.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -10,22 +9,22 @@ use std::process::Command;
 
 use crate::kit::ports::own_port;
 
-/// See the module.
+/// Where a process listens, and how it is started.
 #[derive(Clone, Debug)]
 pub struct Seat {
-    /// Where clients are served.
+    /// The client listener.
     pub clients: SocketAddr,
-    /// Where operators are served.
+    /// The admin listener.
     pub admin: SocketAddr,
-    /// Where a node serves its peers.
+    /// The peer listener.
     pub peers: SocketAddr,
-    /// Where a node listens to gossip.
+    /// The gossip socket.
     pub gossip: SocketAddr,
-    /// A program and its first arguments, which becomes the process that is named after them; empty: the process itself.
+    /// A wrapper command that executes the program, such as `nsenter`. Empty for none.
     pub enter: Vec<OsString>,
     /// More lines for the section `cluster:` of this node, each indented by two spaces.
     pub cluster_config: String,
-    /// Variables that its processes are started with.
+    /// Extra environment variables.
     pub environment: Vec<(String, String)>,
 }
 
@@ -63,7 +62,7 @@ impl Seat {
     }
 }
 
-/// A door in a configuration. Nothing is encrypted here: an address that isn't loopback's needs the word for it.
+/// The YAML fields of a listener without TLS. A non-loopback address needs `plaintext: true`.
 #[must_use]
 pub fn listen(address: SocketAddr) -> String {
     let word = if address.ip().is_loopback() { "" } else { ", plaintext: true" };

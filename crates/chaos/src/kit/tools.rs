@@ -13,7 +13,7 @@ pub fn on_path(program: &str) -> Option<PathBuf> {
         .find(|candidate| candidate.is_file())
 }
 
-/// The library that Debian's package brings, of whatever architecture; the one for programs with threads.
+/// The multi-threaded libfaketime from Debian's package, for any architecture.
 #[must_use]
 pub fn find_faketime() -> Option<PathBuf> {
     let folders = std::fs::read_dir("/usr/lib").ok()?.flatten().map(|entry| entry.path());

@@ -1,4 +1,4 @@
-//! The figures of histories that are written by hand.
+//! Tests the figures on small synthetic histories.
 
 use super::*;
 use crate::history::sample::{MS, SECOND, allowed, fault, history, limit, over_limit, with_limits};

@@ -1,4 +1,4 @@
-//! Figures of a run that no promise is about, or that say by how much one was kept.
+//! Statistics of a whole run for the report. They do not affect the verdict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,18 +6,18 @@ use crate::check::undershoot::{by_key, undershoot};
 use crate::check::{Reach, reach, regrants, unserved_when_calm};
 use crate::history::{Call, History, Mode, Name, Outcome, PhaseName, Source, State};
 
-/// Who decided a check.
+/// The source of a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum By {
     Owner,
     Lease,
     DenyCache,
     Fallback,
-    /// Nobody could: a declared failure behaviour, or no answer.
+    /// The check failed open or closed, or got no response.
     Nobody,
 }
 
-/// All of them, in the order of their colours.
+/// In the order of the plot's colours.
 pub(crate) const BY: [By; 5] = [By::Lease, By::Owner, By::DenyCache, By::Fallback, By::Nobody];
 
 impl By {
@@ -43,7 +43,7 @@ impl By {
     }
 }
 
-/// Latency of answers: half were faster than the first, 99 of 100 than the second, none was slower than the third.
+/// Latency percentiles in nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Latency {
     pub(crate) p50: u64,
@@ -52,7 +52,7 @@ pub(crate) struct Latency {
 }
 
 impl Latency {
-    /// Of these, in ns; `None` of none.
+    /// `None` without samples.
     pub(crate) fn of(mut ns: Vec<u64>) -> Option<Self> {
         ns.sort_unstable();
         let at = |percent: usize| ns.get(ns.len().saturating_sub(1) * percent / 100).copied();
@@ -60,14 +60,14 @@ impl Latency {
     }
 }
 
-/// Requests with an id that had no answer, by what was found of them when all was calm.
+/// Unanswered requests with an id, by the outcome that was looked up afterwards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Unanswered {
     pub(crate) charged: usize,
     pub(crate) refused: usize,
-    /// In no log: they never arrived, or nobody carried them out.
+    /// In no reply cache: they never arrived or were never applied.
     pub(crate) absent: usize,
-    /// No shard's leader could be asked.
+    /// The lookup failed.
     pub(crate) unknown: usize,
 }
 
@@ -90,7 +90,7 @@ impl Unanswered {
     }
 }
 
-/// See the module. Times in ns.
+/// Times are in nanoseconds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Measures {
     pub(crate) checks: usize,
@@ -98,27 +98,27 @@ pub(crate) struct Measures {
     pub(crate) over_limit: usize,
     pub(crate) by: BTreeMap<By, usize>,
     pub(crate) unanswered: Unanswered,
-    /// Units beyond the bound, of the counter with most.
+    /// Tokens beyond the bound, on the worst counter.
     pub(crate) overshoot: u64,
     /// The counter that came nearest to its bound.
     pub(crate) fullest: Option<(Reach, String)>,
-    /// Until the last of the keys that were asked for was decided by an owner again: of each kill, ascending.
+    /// For each kill, the failover time of its slowest key, in ascending order.
     pub(crate) regrants: Vec<u64>,
-    /// Kills after which some key never was.
+    /// Kills after which some key never got an owner.
     pub(crate) never: usize,
-    /// The longest that a key was asked for and not decided.
+    /// The longest time that a key had requests but no decision.
     pub(crate) silence: u64,
-    /// Units that exact limiters would have admitted of the same requests, and those of them that weren't.
+    /// The tokens that an exact limiter would have admitted, and how many of them were refused.
     pub(crate) exact: u64,
     pub(crate) undershoot: u64,
-    /// Units lent, and of those the ones never heard of again.
+    /// The tokens leased, and how many of them expired unreported.
     pub(crate) lent: u64,
     pub(crate) stranded: u64,
     /// Calls to owners.
     pub(crate) hops: Option<u64>,
-    /// Checks that weren't served though all was calm, and all that were asked then.
+    /// The number of undecided checks in the steady phase, and of all checks in it.
     pub(crate) unserved_when_calm: (usize, usize),
-    /// Before the first fault, from then on, and when all is calm.
+    /// Before the first fault, during faults and recovery, and in the steady phase.
     pub(crate) latency: [Option<Latency>; 3],
 }
 
@@ -156,7 +156,6 @@ impl Measures {
         }
     }
 
-    /// Of the kills, the time that half of them were below.
     pub(crate) fn regrant_median(&self) -> Option<u64> {
         self.regrants.get(self.regrants.len().saturating_sub(1) / 2).copied()
     }
@@ -166,7 +165,7 @@ impl Measures {
     }
 }
 
-/// The sum over processes of what each said last.
+/// Sums the last value that each process reported.
 fn at_end(history: &History, number: fn(&State) -> Option<u64>) -> Option<u64> {
     let mut last: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for state in &history.states {
@@ -200,7 +199,7 @@ fn latency(history: &History) -> [Option<Latency>; 3] {
     [between(0, first_fault.min(calm)), between(first_fault, calm), between(calm, u64::MAX)]
 }
 
-/// The longest time in which a key was asked for and nobody decided.
+/// The longest time that a key had requests but no decision.
 fn longest_silence(history: &History) -> u64 {
     let (mut longest, until) = (0, history.asked_until());
     for calls in by_key(history).into_values() {
@@ -215,7 +214,7 @@ fn longest_silence(history: &History) -> u64 {
             let waited = |call: &&&Call| {
                 let open =
                     By::of(call) == By::Nobody || call.returned.is_some_and(|returned| returned > pair[0]);
-                // When somebody gave up isn't known; who did before the silence doesn't wait in it.
+                // An unanswered call has no known end, so it counts only if it was sent during the stall.
                 let until = call.returned.unwrap_or(call.invoked);
                 open && !call.hasty && call.invoked < pair[1] && until > pair[0]
             };
@@ -233,14 +232,14 @@ mod tests {
     use crate::history::{Check, Event, Fault, FaultPhase, Lent, Resolved};
 
     #[test]
-    fn a_key_is_silent_while_it_is_asked_for_and_nobody_decides() {
+    fn a_key_stalls_while_it_has_requests_but_no_decision() {
         let idle = history().with_checks([allowed(0, 1), allowed(9 * SECOND, 1)]);
         assert_eq!(Measures::of(&idle).silence, 0);
         let waited = Check { returned: Some(3 * SECOND), ..allowed(SECOND, 1) };
         assert_eq!(Measures::of(&history().with_checks([allowed(0, 1), waited])).silence, 2 * SECOND);
         let lost = history().with_checks([allowed(0, 1), unknown(SECOND, 1, "r"), allowed(5 * SECOND, 1)]);
         assert_eq!(Measures::of(&lost).silence, 4 * SECOND);
-        // Who was never answered doesn't wait for ever, and when loads have stopped nobody does.
+        // Neither an earlier unanswered call nor the time after the load extends a stall.
         let idle = history().with_checks([unknown(0, 1, "r"), allowed(SECOND, 1), allowed(5 * SECOND, 1)]);
         assert_eq!(Measures::of(&idle).silence, 0);
         let stopped = history().with_checks([allowed(0, 1), unknown(SECOND, 1, "r"), allowed(9 * SECOND, 1)]);
@@ -262,14 +261,14 @@ mod tests {
     }
 
     #[test]
-    fn what_had_no_answer_is_counted_by_what_was_found_of_it() {
+    fn unanswered_requests_are_counted_by_their_true_outcome() {
         let found = |id: &str, charged: &[&str], refused| {
             let charged = charged.iter().map(|key| (*key).to_owned()).collect();
             Event::Log(Resolved { at: 9, id: id.to_owned(), charged, refused })
         };
         let ids = ["charged", "refused", "absent", "unknown", "unknown too"];
         let asked = history().with_checks(ids.map(|id| unknown(5, 1, id)));
-        // Who answers when asked again still had not answered first.
+        // A successful retry does not remove the request from the count.
         let again = Check { id: Some("charged".to_owned()), ..allowed(8, 1) };
         let history = asked
             .with_checks([again, allowed(5, 1)])
@@ -281,14 +280,14 @@ mod tests {
     }
 
     #[test]
-    fn who_gave_up_in_haste_tells_nothing_of_how_all_were_served() {
+    fn abandoned_calls_do_not_affect_availability() {
         let hasty = Check { hasty: true, ..unknown(5, 1, "r") };
         let measures = Measures::of(&history().with_checks([hasty, allowed(6, 1)]));
         assert_eq!((measures.count(By::Nobody), measures.count(By::Owner)), (0, 1));
     }
 
     #[test]
-    fn latency_is_told_apart_before_through_and_after_the_trouble() {
+    fn latency_is_split_by_phase() {
         let took = |at, ns| Check { returned: Some(at + ns), ..allowed(at, 1) };
         let history = history()
             .with(fault(10, "kill", "n", FaultPhase::Once))
@@ -299,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_processes_said_last_is_summed_up() {
+    fn the_last_values_of_all_processes_are_summed() {
         let lent = |at, node: &str, granted| {
             let lent = Some(Lent { granted, stranded: 1, ..Lent::default() });
             Event::State(State { at, node: node.to_owned(), lent, ..State::default() })

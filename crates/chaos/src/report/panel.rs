@@ -1,4 +1,4 @@
-//! A panel of a drawing over time: where moments and values are drawn in it, its frame and its ticks.
+//! One panel of a time plot: its coordinates, frame and ticks.
 
 use leasehold_plot::{nice_step, put};
 
@@ -6,12 +6,12 @@ const SECOND: f64 = 1e9;
 /// More ticks would run into each other.
 const TICKS_MAX: u64 = 12;
 
-/// Where a drawing's time begins and ends, from left to right.
+/// The horizontal time axis.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Time {
     pub(super) left: f64,
     pub(super) right: f64,
-    /// Of the run, in ns.
+    /// The length of the run in nanoseconds.
     pub(super) length: u64,
 }
 
@@ -21,7 +21,7 @@ impl Time {
         self.left + share * (self.right - self.left)
     }
 
-    /// Ticks and their numbers below a drawing.
+    /// Draws the axis with labelled ticks.
     pub(super) fn axis(&self, svg: &mut String, y: f64) {
         let seconds = self.length.div_ceil(1_000_000_000);
         let step = nice_step(seconds, TICKS_MAX);
@@ -46,16 +46,15 @@ impl Time {
     }
 }
 
-/// How values go up.
+/// The vertical scale.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Scale {
-    /// From 0.
+    /// From 0 to this maximum.
     Linear(f64),
-    /// From one to another, by powers of ten.
+    /// From a minimum to a maximum.
     Log(f64, f64),
 }
 
-/// See the module.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Panel {
     pub(super) time: Time,
@@ -73,7 +72,7 @@ impl Panel {
         self.top + self.height * (1.0 - share.clamp(0.0, 1.0))
     }
 
-    /// The ground, what it shows, and lines at some values with their names on the left.
+    /// Draws the background, the title and labelled grid lines.
     pub(super) fn frame(&self, svg: &mut String, name: &str, ticks: &[(f64, String)]) {
         let Self { time: Time { left, right, .. }, top, height, .. } = *self;
         let width = right - left;
@@ -106,21 +105,20 @@ impl Panel {
         put(svg, format_args!("<polyline class=\"line {class}\" points=\"{}\"/>", points.join(" ")));
     }
 
-    /// A name right of the panel, at a height.
+    /// Draws a label to the right of the panel.
     pub(super) fn label(&self, svg: &mut String, class: &str, y: f64, text: &str) {
         let x = self.time.right + 10.0;
         put(svg, format_args!("<text class=\"{class}\" x=\"{x}\" y=\"{:.1}\">{text}</text>", y + 4.0));
     }
 }
 
-/// Lines for a scale from 0 to `max`, few and round.
+/// A few round ticks from 0 to `max`.
 pub(super) fn linear_ticks(max: f64, unit: &str) -> Vec<(f64, String)> {
     let most = whole(max);
     let step = nice_step(most, 4);
     (0..=most / step).map(|tick| (as_length(tick * step), format!("{}{unit}", tick * step))).collect()
 }
 
-/// A number of things as a length.
 pub(super) fn as_length(number: u64) -> f64 {
     number as f64
 }
@@ -134,7 +132,7 @@ fn whole(value: f64) -> u64 {
     value as u64
 }
 
-/// A time for people.
+/// Formats a duration to three significant digits.
 pub(super) fn duration(ns: u64) -> String {
     let (value, unit) = match ns {
         0..1_000_000 => (ns as f64 / 1e3, "µs"),

@@ -1,4 +1,4 @@
-//! How long keys weren't granted after their owner was killed: of all kills, the share that was over by then.
+//! Plots the cumulative distribution of failover times.
 
 use leasehold_plot::{begin, finish, nice_step, put};
 
@@ -7,7 +7,7 @@ use super::panel::{Panel, Scale, Time, as_length, duration};
 use crate::history::History;
 
 const SIZE: (f64, f64) = (640.0, 300.0);
-/// What the longest label takes.
+/// The width of the longest label.
 const ROOM: f64 = 180.0;
 const MS: u64 = 1_000_000;
 
@@ -36,7 +36,7 @@ pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
     for (at, share, what) in [(median, 50.0, "p50"), (slowest, 100.0, "max")] {
         let (x, y) = (time.x(at), panel.y(share));
         put(&mut svg, format_args!("<circle class=\"s1\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\"/>"));
-        // Left of the line there is nothing, where there is room.
+        // The area left of the curve is empty, so the label goes there if it fits.
         let (side, x) = if x > ROOM { (" end", x - 10.0) } else { ("", x + 10.0) };
         let (y, after) = (y + 14.0, duration(at));
         put(
@@ -48,7 +48,7 @@ pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
     Some(finish(svg))
 }
 
-/// Up by one kill at each time.
+/// The points of a step curve with one step per kill.
 fn steps(measures: &Measures, kills: usize, time: Time) -> Vec<(f64, f64)> {
     let share = |over: usize| 100.0 * as_length(over as u64) / as_length(kills as u64);
     let mut points = vec![(time.x(0), 0.0)];

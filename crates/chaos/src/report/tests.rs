@@ -1,4 +1,4 @@
-//! Reports of small runs, of odd ones, and of none.
+//! Tests reports of normal, unusual and broken histories.
 
 use super::*;
 use crate::history::sample::{SECOND, allowed, fault, limit, over_limit, phase, unknown};
@@ -18,7 +18,7 @@ fn run(scenario: &str, seed: u64) -> Vec<Event> {
     ]
 }
 
-/// Forty seconds: an owner is killed, a sidecar cut off, then all is calm.
+/// Forty seconds with a killed owner, a cut-off sidecar and a steady phase.
 fn eventful(scenario: &str, seed: u64, overshoot: u64) -> Vec<Event> {
     let kill = Fault {
         at: 8 * SECOND,
@@ -77,7 +77,7 @@ fn runs_share_one_page_with_verdicts_figures_and_plots() {
 }
 
 #[test]
-fn odd_runs_are_drawn_too_and_their_text_stays_text() {
+fn unusual_runs_are_plotted_and_their_text_is_escaped() {
     let mut late = run("late", 1);
     late.push(Event::Check(allowed(u64::MAX, 1)));
     let mut lost = run("<script>", 1);

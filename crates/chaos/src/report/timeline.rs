@@ -1,4 +1,4 @@
-//! A run over time: the faults, how near admissions came to their bound, who decided, and how long it took.
+//! Plots a run over time: faults, usage against the bound, decision sources and latency.
 
 use crate::kit::bound::at_once;
 use leasehold_plot::{begin, escape, finish, put};
@@ -17,9 +17,9 @@ const ROW: f64 = 18.0;
 /// Kinds of fault beyond this share the last row.
 const ROWS_MAX: usize = 8;
 const HEIGHT: f64 = 128.0;
-/// Between panels: the next one's name stands there.
+/// The space between panels, which holds a title.
 const GAP: f64 = 38.0;
-/// Widths, in pixels, of what a point of a line or a bar stands for.
+/// The width in pixels of one point of a line, and of one bar.
 const POINT: f64 = 3.0;
 const BAR: f64 = 8.0;
 
@@ -66,7 +66,7 @@ fn rows(history: &History) -> Vec<String> {
     rows
 }
 
-/// A row for each kind, and a shade below them through all panels while anything is wrong.
+/// Draws a row for each kind of fault, and shades all panels while any fault is active.
 fn faults(svg: &mut String, history: &History, time: Time, rows: &[String], bottom: f64) {
     let row_y = |place: usize| TOP + as_length(place as u64) * ROW;
     let (left, right) = (time.left, time.right);
@@ -94,7 +94,7 @@ fn faults(svg: &mut String, history: &History, time: Time, rows: &[String], bott
     }
 }
 
-/// Stretches that overlap, as one each.
+/// Merges overlapping intervals.
 pub(super) fn joined(mut stretches: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
     stretches.sort_by(|one, other| one.0.total_cmp(&other.0));
     let mut joined: Vec<(f64, f64)> = Vec::new();
@@ -125,7 +125,7 @@ fn phases(svg: &mut String, history: &History, time: Time, bottom: f64) {
     }
 }
 
-/// Cuts a run into stretches of some pixels and gives each call its place.
+/// Divides a run into time bins of equal width.
 #[derive(Clone, Copy, Debug)]
 struct Stretches {
     length: u64,
@@ -150,13 +150,13 @@ impl Stretches {
         self.length.saturating_mul(place as u64)
     }
 
-    /// Its middle.
+    /// The middle of a bin.
     fn at(self, place: usize) -> u64 {
         self.begin(place).saturating_add(self.length / 2)
     }
 }
 
-/// What share of its bound the fullest counter had at once.
+/// Plots the usage of the fullest counter as a share of its bound.
 fn fullness(history: &History, time: Time, top: f64) -> Drawn {
     let stretches = Stretches::of(time, POINT);
     let mut fullest = vec![0.0_f64; stretches.count];
@@ -240,7 +240,7 @@ pub(super) fn stacked(
     (panel, linear_ticks(max, ""), svg)
 }
 
-/// Median, 99th percentile and maximum of the answers of each stretch.
+/// Plots the p50, p99 and maximum latency of each bin.
 fn latencies(history: &History, time: Time, top: f64) -> Drawn {
     let stretches = Stretches::of(time, BAR);
     let mut answers: Vec<Vec<u64>> = vec![Vec::new(); stretches.count];

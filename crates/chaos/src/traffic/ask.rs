@@ -1,4 +1,4 @@
-//! One check over HTTP, and what is read of its answer.
+//! Sends one check over HTTP and parses the response.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,7 +12,6 @@ use serde_json::{Map, Value, json};
 use crate::history::{Outcome, Source};
 use crate::scenario::DOMAIN;
 
-/// What is asked. It can be asked again.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     /// Names and values.
@@ -21,7 +20,6 @@ pub(crate) struct Request {
     pub(crate) id: Option<String>,
 }
 
-/// What was answered.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Reply {
     pub(super) outcome: Outcome,
@@ -31,7 +29,7 @@ pub(super) struct Reply {
     pub(super) retry_after_ns: Option<u64>,
 }
 
-/// The connections of somebody who asks.
+/// An HTTP client with connections to each endpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Asker {
     doors: BTreeMap<SocketAddr, Http>,
@@ -52,7 +50,7 @@ impl Asker {
             Ok(Ok(reply)) => read(reply.status.as_u16(), &reply.body),
             Ok(Err(_)) => Reply::default(),
             Err(_) => {
-                // What is still under way on it must not be waited for again.
+                // Drop the connection, so that no later request waits behind this one.
                 self.doors.remove(&door);
                 Reply::default()
             }
@@ -61,7 +59,7 @@ impl Asker {
 }
 
 /// # Panics
-/// When the answer isn't one to a check: then the harness asks for what it doesn't mean.
+/// On a status that a valid check cannot get, which is a bug in the harness.
 fn read(status: u16, body: &[u8]) -> Reply {
     let outcome = match status {
         200 => Outcome::Allowed,
@@ -85,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_says_who_decided_and_what_is_left() {
+    fn a_response_gives_its_source_and_remaining() {
         let body = r#"{"verdict": "allowed", "degraded": false,
             "matched": [{"rule": "hot", "source": "deny_cache", "remaining": 4, "retry_after_ns": 5}]}"#;
         let reply = read(200, body.as_bytes());

@@ -63,7 +63,6 @@ impl Endpoint {
     }
 }
 
-/// See the module.
 pub(crate) struct Player {
     pub(crate) workload: Arc<Workload>,
     /// Not empty.

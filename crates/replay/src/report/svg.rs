@@ -1,4 +1,4 @@
-//! A replay's report as a drawing: for each rule set, requests over time and the most limited keys.
+//! Plots a replay's report as SVG: for each rule set, requests over time and the most limited keys.
 
 use leasehold_plot::{begin, escape, finish, put};
 
@@ -18,7 +18,7 @@ struct Page {
 }
 
 impl Report {
-    /// A drawing of the timelines.
+    /// Plots the timelines.
     pub fn to_svg(&self) -> String {
         let mut page = Page { body: String::new(), y: 48 };
         for result in &self.results {

@@ -26,7 +26,7 @@ impl Input {
 }
 
 impl Report {
-    /// For a terminal.
+    /// Formats the report for a terminal.
     pub fn to_text(&self) -> String {
         let mut parts = vec![self.headline() + "\n"];
         for result in &self.results {

@@ -1,4 +1,4 @@
-//! The checker against one that is too simple to be wrong, and against servers that are.
+//! Tests the checker against a brute-force search, and against faulty servers.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -11,7 +11,7 @@ fn op(invoked: u64, returned: u64, cost: u64) -> Operation {
     Operation { invoked, returned, cost }
 }
 
-/// Units beyond the bound in the worst interval shorter than `length`: every pair of a call and an answer is looked at.
+/// The worst excess in an interval shorter than `length`, by trying every pair of a request and a response.
 fn by_pairs(operations: &[Operation], ticks: Ticks, length: u64) -> Option<i128> {
     let pairs = operations.iter().flat_map(|s| operations.iter().map(|t| (s.invoked, t.returned)));
     let beyond = pairs.filter(|(from, to)| from <= to && to - from < length).map(|(from, to)| {
@@ -22,13 +22,12 @@ fn by_pairs(operations: &[Operation], ticks: Ticks, length: u64) -> Option<i128>
     Some((beyond + ticks.per_unit - 1) / ticks.per_unit)
 }
 
-/// What a server admits that keeps a bucket of `units` a second, except that it forgets `minted` units of what it took at
-/// about the middle of the run.
+/// The admissions of a bucket of `units` a second that forgets `minted` tokens of usage halfway through.
 fn served(rng: &mut SmallRng, units: u64, checks: u64, minted: u64) -> Vec<Operation> {
     let (mut now, mut level, mut operations) = (SECOND, 0u64, Vec::new());
     let per_unit = SECOND / units;
     for check in 0..checks {
-        // Three times as many come as may pass.
+        // Demand is three times the rate.
         let step = rng.random_range(0..2 * per_unit / 3);
         (now, level) = (now + step, level.saturating_sub(step));
         if check == checks / 2 {
@@ -39,7 +38,7 @@ fn served(rng: &mut SmallRng, units: u64, checks: u64, minted: u64) -> Vec<Opera
             continue;
         }
         level += cost * per_unit;
-        // The server takes it at `now`; the tester knows only when it asked and when it heard.
+        // The server charges at `now`. The tester sees only the request and the response.
         operations.push(op(now - rng.random_range(0..3_000_000), now + rng.random_range(0..3_000_000), cost));
     }
     operations
@@ -63,7 +62,7 @@ fn exactly_the_bound_is_no_excess_and_one_more_is() {
 }
 
 #[test]
-fn what_may_have_been_charged_outside_an_interval_is_not_counted_to_it() {
+fn a_charge_that_may_lie_outside_an_interval_does_not_count() {
     let bound = Bound::bucket(10, Duration::from_secs(1));
     check(&[op(0, 2 * SECOND, 10), op(SECOND, SECOND, 10)], bound, None);
     check(&[op(SECOND - 1, SECOND + 1, 10), op(SECOND, SECOND, 10)], bound, Some(10));
@@ -81,7 +80,7 @@ fn the_worst_interval_is_named() {
 }
 
 #[test]
-fn it_agrees_with_looking_at_every_pair() {
+fn the_sweep_agrees_with_brute_force() {
     for seed in 0..400 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let bound = Bound {
@@ -116,7 +115,7 @@ fn it_agrees_with_looking_at_every_pair() {
 }
 
 #[test]
-fn what_a_rule_lets_itself_be_exceeded_by_is_no_excess() {
+fn declared_overshoot_is_no_excess() {
     let bound = Bound { over_ppm: 250_000, ..Bound::bucket(10, Duration::from_secs(1)) };
     check(&[op(5, 5, 12), op(5 + SECOND / 25, 5 + SECOND / 25, 1)], bound, None);
     check(&[op(5, 5, 12), op(5 + SECOND / 25 - 1, 5 + SECOND / 25 - 1, 1)], bound, Some(1));
@@ -132,7 +131,7 @@ fn a_span_ends_before_its_length_is_over() {
 }
 
 #[test]
-fn how_full_a_counter_was_is_told_for_each_answer() {
+fn usage_is_reported_for_each_response() {
     let bound = Bound::bucket(10, Duration::from_secs(1));
     let operations = [op(0, 0, 7), op(SECOND / 2, SECOND / 2, 5), op(9 * SECOND, 9 * SECOND, 1)];
     assert_eq!(at_once(&operations, bound), [(0, 7), (SECOND / 2, 7), (9 * SECOND, 1)]);
@@ -147,7 +146,7 @@ fn the_loosest_of_two_bounds_has_the_burst_of_one_and_the_rate_of_the_other() {
 }
 
 #[test]
-fn a_server_that_keeps_the_bound_is_never_accused() {
+fn a_correct_server_shows_no_excess() {
     for seed in 0..50 {
         let operations = served(&mut SmallRng::seed_from_u64(seed), 100, 2_000, 0);
         let found = worst_excess(&operations, Bound::bucket(100, Duration::from_secs(1)));
@@ -161,7 +160,7 @@ fn a_server_that_forgets_a_few_charges_is_found_out() {
     for seed in 0..50 {
         let operations = served(&mut SmallRng::seed_from_u64(seed), 100, 2_000, 5);
         let found = worst_excess(&operations, Bound::bucket(100, Duration::from_secs(1)));
-        // What the tester can't place by its clock may hide a unit or two.
+        // The uncertain timing can hide a token or two.
         assert!(found.is_some_and(|excess| excess.beyond >= 2), "seed {seed}: {found:?}");
     }
 }

@@ -9,20 +9,18 @@ use super::Plan;
 use crate::kit::process::Process;
 use crate::kit::seat::{Seat, listen};
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) seat: Seat,
-    /// What others are told of its door for peers.
     pub(super) peers_advertised: SocketAddr,
     pub(super) data: PathBuf,
     pub(super) config: PathBuf,
-    /// What it runs, if that isn't `leasehold`.
+    /// Replaces the cluster's binary.
     pub(super) program: Option<PathBuf>,
     pub(super) process: Option<Process>,
     pub(super) is_paused: bool,
-    /// What it printed in former lives.
+    /// The output of its earlier processes.
     earlier: String,
 }
 
@@ -85,7 +83,7 @@ cluster:
         self.process.as_mut().unwrap_or_else(|| panic!("{} doesn't run", self.name))
     }
 
-    /// Forgets a process that has ended, but not what it printed.
+    /// Drops an exited process and keeps its output.
     pub(super) fn end(&mut self) {
         if let Some(process) = self.process.take() {
             self.earlier.push_str(&process.printed());
@@ -101,7 +99,7 @@ cluster:
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // What its last process printed, that process says itself.
+        // The current process prints its own output when it is dropped.
         if std::thread::panicking() && !self.earlier.is_empty() {
             let _ =
                 writeln!(std::io::stderr(), "--- {} printed in former lives:\n{}", self.name, self.earlier);

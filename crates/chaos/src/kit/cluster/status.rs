@@ -1,4 +1,4 @@
-//! What a cluster says about itself at `GET /v1/cluster`, with nodes named by their places in the test.
+//! Reads and waits for a cluster's status at `GET /v1/cluster`.
 
 use std::time::Duration;
 
@@ -10,15 +10,14 @@ use serde_json::Value;
 use super::{BETWEEN_LOOKS, Cluster};
 use crate::kit::clock::Deadline;
 
-/// No node gathers its cluster's state for longer.
 const STATUS_WITHIN: Duration = Duration::from_secs(10);
 
-/// An answer of `GET /v1/cluster`. Nodes stand there by their ids; see [`Status::place`].
+/// The response of `GET /v1/cluster`. [`Status::place`] converts its node ids to indexes.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Status {
-    /// The map's version.
+    /// The shard map's version.
     pub epoch: u64,
-    /// The rules'.
+    /// The version of the rules.
     pub rules_version: u64,
     /// The feature level that the cluster runs at.
     pub feature_level: u32,
@@ -37,13 +36,13 @@ pub struct Status {
 pub struct Member {
     /// Its id.
     pub id: u64,
-    /// Its name: `n` and its place.
+    /// `n` followed by the node's index.
     pub name: String,
     /// `active`, `draining`, `leaving` or `dead`.
     pub standing: String,
-    /// Whether it answered whoever gathered this.
+    /// Whether the reporting node could reach it.
     pub answers: bool,
-    /// Whether gossip hears it.
+    /// Whether gossip considers it alive.
     pub live: bool,
     /// Whether it votes in the control group.
     pub votes: bool,
@@ -51,34 +50,34 @@ pub struct Member {
     pub replicas: u64,
     /// Shards that it leads.
     pub leads: u64,
-    /// By which rules it decides.
+    /// The version of its rules.
     pub rules_version: Option<u64>,
-    /// What is worth a look there.
+    /// The node's warnings.
     pub warnings: Vec<String>,
 }
 
 /// One shard.
 #[derive(Clone, Debug, Deserialize)]
 pub struct ShardStatus {
-    /// Which.
+    /// The shard's number.
     pub shard: u32,
     /// Its home region.
     pub home: Option<String>,
-    /// Its group.
+    /// Its Raft group.
     #[serde(flatten)]
     pub group: GroupStatus,
 }
 
-/// One group.
+/// A Raft group.
 #[derive(Clone, Debug, Deserialize)]
 pub struct GroupStatus {
-    /// Who leads it.
+    /// The leader's id.
     pub leader: Option<u64>,
     /// Counters that its leader holds.
     pub keys: Option<u64>,
     /// Its replicas.
     pub replicas: Vec<Replica>,
-    /// The move under way, if any.
+    /// The replica move in progress, if any.
     #[serde(rename = "move")]
     pub moving: Option<Value>,
 }
@@ -86,34 +85,34 @@ pub struct GroupStatus {
 /// One replica. What isn't known is absent.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Replica {
-    /// Where.
+    /// The node's id.
     pub node: u64,
     /// `learner`, `follower`, `candidate` or `leader`.
     pub role: Option<String>,
-    /// The last entry in its state.
+    /// The index of the last applied entry.
     pub applied: Option<u64>,
-    /// Of its state, when it was asked for.
+    /// The state hash, if requested.
     pub hash: Option<StateHash>,
 }
 
 /// The hash of a replica's state.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct StateHash {
-    /// The last entry in it.
+    /// The index of the last applied entry.
     pub applied: Option<u64>,
     /// 16 hexadecimal digits.
     pub hash: String,
 }
 
 impl Status {
-    /// The place of a node, if it is one of the test's.
+    /// The index of the node with this id, if the test started it.
     #[must_use]
     pub fn place(&self, id: u64) -> Option<usize> {
         let member = self.members.iter().find(|member| member.id == id)?;
         member.name.strip_prefix('n')?.parse().ok()
     }
 
-    /// Places of the nodes that hold a shard.
+    /// The indexes of the nodes that replicate a shard.
     #[must_use]
     pub fn replicas_of(&self, shard: u32) -> Vec<usize> {
         let shard = self.shards.iter().find(|status| status.shard == shard);
@@ -121,8 +120,8 @@ impl Status {
         replicas.filter_map(|replica| self.place(replica.node)).collect()
     }
 
-    /// Shards whose replicas didn't all say the same hash of the same place in the log. Asked under load a replica may just
-    /// be behind; of idle shards only the equal ones are right.
+    /// The shards whose replicas differ in their hash or applied index. Under load a replica may only be behind, so this
+    /// shows a fault only in an idle cluster.
     #[must_use]
     pub fn unequal(&self) -> Vec<u32> {
         let equal = |status: &ShardStatus| {
@@ -135,7 +134,7 @@ impl Status {
 }
 
 impl Cluster {
-    /// What a node says about its cluster; `None` while it can't.
+    /// The cluster's status from one node, if it answers.
     pub async fn status_by(&self, place: usize) -> Option<Status> {
         self.ask_status(place, "/v1/cluster").await
     }
@@ -154,7 +153,7 @@ impl Cluster {
         })
     }
 
-    /// What the first running node that can say says about the cluster.
+    /// The cluster's status from the first running node that answers.
     pub async fn status(&self) -> Option<Status> {
         // A paused node would hold the caller up until the request times out.
         for place in self.running().into_iter().filter(|&place| !self.nodes[place].is_paused) {
@@ -165,17 +164,17 @@ impl Cluster {
         None
     }
 
-    /// The place of the node that leads a shard, as somebody in the cluster knows.
+    /// The index of a shard's leader.
     pub async fn leader_of(&self, shard: u32) -> Option<usize> {
         let status = self.status().await?;
         let leader = status.shards.iter().find(|status| status.shard == shard)?.group.leader?;
         status.place(leader)
     }
 
-    /// The place of the node that leads a shard, once one does that runs.
+    /// Waits until a running node leads the shard, and returns its index.
     ///
     /// # Panics
-    /// When none does in time.
+    /// On a timeout.
     pub async fn wait_for_leader_of(&self, shard: u32, within: Duration) -> usize {
         let running = self.running();
         let leader = |status: &Status| {
@@ -185,10 +184,10 @@ impl Cluster {
         self.wait_for("the shard has a leader", within, leader).await
     }
 
-    /// Waits until the cluster says what is asked for, and returns that.
+    /// Polls the status until `wanted` returns a value.
     ///
     /// # Panics
-    /// When it doesn't in time: with `what` was waited for.
+    /// On a timeout, with `what` in the message.
     pub async fn wait_for<T>(
         &self,
         what: &str,
@@ -198,10 +197,10 @@ impl Cluster {
         self.wait_for_one(None, what, within, wanted).await
     }
 
-    /// The same of what one node says.
+    /// Like [`Self::wait_for`], but polls only one node.
     ///
     /// # Panics
-    /// When it doesn't say so in time.
+    /// On a timeout.
     pub async fn wait_for_by<T>(
         &self,
         place: usize,

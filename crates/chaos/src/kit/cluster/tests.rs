@@ -1,4 +1,4 @@
-//! What is read of a cluster's status, and what is written for its nodes.
+//! Tests status parsing and the generated configurations.
 
 use serde_json::{Value, json};
 
@@ -38,7 +38,7 @@ fn status() -> Status {
 }
 
 #[test]
-fn nodes_are_known_by_their_places() {
+fn node_ids_map_to_indexes() {
     let status = status();
     assert_eq!([70, 90, 80, 7].map(|id| status.place(id)), [Some(0), Some(1), None, None]);
     assert_eq!(status.replicas_of(0), [1, 0]);
@@ -51,7 +51,7 @@ fn replicas_are_equal_when_they_applied_the_same_and_have_the_same_hash() {
 }
 
 #[tokio::test]
-async fn every_node_has_a_configuration_with_the_founders_as_seeds() {
+async fn every_configuration_has_the_initial_nodes_as_seeds() {
     let plan = Plan {
         config: "drain_seconds: 3".to_owned(),
         cluster_config: "  zone: z\n  replace_after_seconds: 5".to_owned(),

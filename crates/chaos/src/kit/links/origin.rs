@@ -1,4 +1,4 @@
-//! Which process has a connection, by the system's own tables (Linux).
+//! Finds the process that owns a TCP connection, on Linux.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +14,7 @@ const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const REQUEST_BYTES: u32 = 72;
 const INODE_OFFSET: usize = 84;
 
-/// The place of the process that has the TCP connection from `local` to `remote`. May block.
+/// The index of the process that has the TCP connection from `local` to `remote`. May block.
 pub(super) fn owner(processes: &[Option<u32>], local: SocketAddr, remote: SocketAddr) -> Option<usize> {
     let in_table = || inode_of(&fs::read_to_string("/proc/net/tcp").ok()?, local, remote);
     let inode = look_up(local, remote).or_else(in_table)?;
@@ -59,7 +59,7 @@ fn inode_of(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     inodes.flatten().find(|inode| *inode != 0)
 }
 
-/// As the machine's own number, which on every machine that Linux tests run on has the last byte first.
+/// Formats an address as `/proc/net/tcp` does on a little-endian machine.
 fn written(address: SocketAddr) -> Option<String> {
     let IpAddr::V4(ip) = address.ip() else { return None };
     Some(format!("{:08X}:{:04X}", u32::from_le_bytes(ip.octets()), address.port()))
