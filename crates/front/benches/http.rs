@@ -1,4 +1,5 @@
-//! What the HTTP door costs: a check through its routes, beside the same routes' plainest handler.
+//! Benchmarks a check through the HTTP routes against an empty handler. There is no socket and no counter, so the
+//! difference is parsing and rendering.
 //!
 //! No socket and no counter: the difference is JSON in, headers and JSON out.
 
@@ -74,7 +75,7 @@ fn admitting() -> Admitting {
     })
 }
 
-async fn once(router: &Router, path: &'static str) -> Bytes {
+async fn send(router: &Router, path: &'static str) -> Bytes {
     let request = Request::post(path).header("content-type", "application/json");
     let request = request.header("host", "localhost").body(Body::from(BODY)).expect("the request is right");
     let response = router.clone().oneshot(request).await.expect("a router always answers");
@@ -82,23 +83,23 @@ async fn once(router: &Router, path: &'static str) -> Bytes {
     http_body_util::BodyExt::collect(response.into_body()).await.expect("the body is in memory").to_bytes()
 }
 
-fn doors(criterion: &mut Criterion) {
+fn routes(criterion: &mut Criterion) {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime starts");
     let empty = Router::new().route("/empty", post(|body: Bytes| async move { body }));
-    let door = client_routes(Arc::new(admitting()), HttpConfig::default());
+    let api = client_routes(Arc::new(admitting()), HttpConfig::default());
     let mut group = criterion.benchmark_group("http");
     for (name, router, path) in [
         ("empty axum handler", &empty, "/empty"),
-        ("check", &door, "/v1/check"),
-        ("authorize", &door, "/v1/authorize?domain=api"),
+        ("check", &api, "/v1/check"),
+        ("authorize", &api, "/v1/authorize?domain=api"),
     ] {
         group.bench_function(name, |bencher| {
-            bencher.iter(|| runtime.block_on(async { black_box(once(router, path).await) }));
+            bencher.iter(|| runtime.block_on(async { black_box(send(router, path).await) }));
         });
     }
     group.finish();
 }
 
-criterion_group!(benches, doors);
+criterion_group!(benches, routes);
 criterion_main!(benches);

@@ -1,21 +1,24 @@
-//! Who may ask what: one row for each call and each route of every door. What has no row is refused.
+//! Authorization: one row for each gRPC method and HTTP route. A request without a row is refused.
 //!
-//! The rows hold where a door knows who is there. Rights beyond them are of single requests: an edge or a key is bound to
-//! its domains, and values of keys are shown to an admin alone.
+//! The table applies on listeners that authenticate. [`caller`] adds two checks that depend on the request's content: a
+//! sidecar or API key is restricted to its domains, and only an admin may see attribute values.
+
+pub(crate) mod authenticator;
+pub(crate) mod caller;
 
 use std::fmt;
 
 use http::Method;
 use leasehold_identity::Role;
 
-/// Kinds of callers.
+/// A bit set of roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Roles(u8);
 
 impl Roles {
-    /// Nobody in particular is asked for: probes.
+    /// No authentication is required. Used for probes.
     pub(crate) const ANYONE: Self = Self(1);
-    /// Holders of an API key, and unknown callers where the configuration lets them in.
+    /// Callers with an API key, and anonymous callers if the configuration allows them.
     pub(crate) const CLIENT: Self = Self(2);
     const NODE: Self = Self(4);
     const EDGE: Self = Self(8);
@@ -42,71 +45,70 @@ impl Roles {
         }
     }
 
-    pub(crate) const fn meets(self, other: Self) -> bool {
+    pub(crate) const fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
 }
 
-/// For a sentence: `edge, admin`.
+/// A list for error messages, such as `edge, admin`.
 impl fmt::Display for Roles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = Self::NAMED.iter().filter(|(role, _)| self.meets(*role)).map(|(_, name)| *name);
+        let named = Self::NAMED.iter().filter(|(role, _)| self.intersects(*role)).map(|(_, name)| *name);
         f.write_str(&named.collect::<Vec<_>>().join(", "))
     }
 }
 
 const ANYONE: Roles = Roles::ANYONE;
-/// Everybody who is known.
-const KNOWN: Roles = Roles::CLIENT.and(Roles::EDGE).and(READERS);
-/// Who takes units.
+const AUTHENTICATED: Roles = Roles::CLIENT.and(Roles::EDGE).and(READERS);
+/// Roles that may consume tokens.
 const SPENDERS: Roles = Roles::CLIENT.and(Roles::EDGE).and(Roles::ADMIN);
-/// Who makes counters fresh: that gives back what was spent.
+/// Roles that may reset counters, which restores spent tokens.
 pub(crate) const RESETTERS: Roles = Roles::EDGE.and(Roles::ADMIN);
 const EDGES: Roles = Roles::EDGE;
-/// Who looks. A node's own certificate is what its machine has, for probes and for finding faults.
+/// Roles with read-only access. Includes nodes, because probes and diagnostics on a node's machine use its certificate.
 const READERS: Roles = Roles::ADMIN.and(Roles::OBSERVER).and(Roles::NODE);
 const ADMINS: Roles = Roles::ADMIN;
 
-/// One right.
+/// The roles that may call one route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Row {
     methods: Methods,
     path: &'static str,
-    pub(crate) who: Roles,
+    pub(crate) roles: Roles,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Methods {
     Any,
-    /// And HEAD.
+    /// Includes HEAD.
     Get,
     Post,
     Put,
     Delete,
 }
 
-const fn row(methods: Methods, path: &'static str, who: Roles) -> Row {
-    Row { methods, path, who }
+const fn row(methods: Methods, path: &'static str, roles: Roles) -> Row {
+    Row { methods, path, roles }
 }
 
-const fn any(path: &'static str, who: Roles) -> Row {
-    row(Methods::Any, path, who)
+const fn any(path: &'static str, roles: Roles) -> Row {
+    row(Methods::Any, path, roles)
 }
 
-const fn get(path: &'static str, who: Roles) -> Row {
-    row(Methods::Get, path, who)
+const fn get(path: &'static str, roles: Roles) -> Row {
+    row(Methods::Get, path, roles)
 }
 
-const fn post(path: &'static str, who: Roles) -> Row {
-    row(Methods::Post, path, who)
+const fn post(path: &'static str, roles: Roles) -> Row {
+    row(Methods::Post, path, roles)
 }
 
 /// A gRPC method.
-const fn rpc(path: &'static str, who: Roles) -> Row {
-    row(Methods::Post, path, who)
+const fn rpc(path: &'static str, roles: Roles) -> Row {
+    row(Methods::Post, path, roles)
 }
 
-/// The table. What is asked most often comes first.
+/// Searched in order, so the most frequent calls come first.
 const ROWS: &[Row] = &[
     rpc("/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit", SPENDERS),
     rpc("/leasehold.v1.Limiter/Check", SPENDERS),
@@ -120,18 +122,18 @@ const ROWS: &[Row] = &[
     post("/v1/report", SPENDERS),
     rpc("/leasehold.v1.Limiter/Refund", SPENDERS),
     post("/v1/refund", SPENDERS),
-    rpc("/leasehold.v1.Limiter/Peek", KNOWN),
-    post("/v1/peek", KNOWN),
+    rpc("/leasehold.v1.Limiter/Peek", AUTHENTICATED),
+    post("/v1/peek", AUTHENTICATED),
     rpc("/leasehold.v1.Limiter/Reset", RESETTERS),
     post("/v1/reset", RESETTERS),
     rpc("/leasehold.v1.LeaseService/Lease", EDGES),
-    get("/", KNOWN),
+    get("/", AUTHENTICATED),
     get("/livez", ANYONE),
     get("/readyz", ANYONE),
     get("/healthcheck", ANYONE),
     rpc("/grpc.health.v1.Health/Check", ANYONE),
-    rpc("/grpc.health.v1.Health/Watch", KNOWN),
-    rpc("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", KNOWN),
+    rpc("/grpc.health.v1.Health/Watch", AUTHENTICATED),
+    rpc("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", AUTHENTICATED),
     get("/page/{file}", READERS),
     get("/metrics", READERS),
     get("/v1/admin", READERS),
@@ -174,34 +176,33 @@ const ROWS: &[Row] = &[
     rpc("/leasehold.v1.Admin/SaveSnapshot", ADMINS),
 ];
 
-/// What the table says of a request.
+/// The result of [`lookup`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Right {
-    /// These may.
-    Of(Roles),
+pub(crate) enum Access {
+    /// The caller needs one of these roles.
+    Requires(Roles),
     /// The path has rows for other methods.
     OtherMethod,
-    /// It has none.
+    /// The path has no row.
     None,
 }
 
-/// Looks a request up.
-pub(crate) fn right(method: &Method, path: &str) -> Right {
-    let mut right = Right::None;
+pub(crate) fn lookup(method: &Method, path: &str) -> Access {
+    let mut lookup = Access::None;
     for row in ROWS {
         if !matches(row.path, path) {
             continue;
         }
-        if row.methods.have(method) {
-            return Right::Of(row.who);
+        if row.methods.contains(method) {
+            return Access::Requires(row.roles);
         }
-        right = Right::OtherMethod;
+        lookup = Access::OtherMethod;
     }
-    right
+    lookup
 }
 
 impl Methods {
-    fn have(self, method: &Method) -> bool {
+    fn contains(self, method: &Method) -> bool {
         match self {
             Self::Any => true,
             Self::Get => method == Method::GET || method == Method::HEAD,
@@ -212,7 +213,7 @@ impl Methods {
     }
 }
 
-/// Whether a path is one of a pattern: `{name}` stands for one part, `{*name}` for all that are left, one at least.
+/// In a pattern, `{name}` matches one path segment, and `{*name}` matches one or more remaining segments.
 fn matches(pattern: &str, path: &str) -> bool {
     if !pattern.contains('{') {
         return pattern == path;

@@ -1,4 +1,12 @@
-//! What a door for operators needs of the process behind it.
+//! The [`Admin`] trait, which a node or sidecar implements to serve the admin API. The submodules hold its result types.
+
+pub mod cluster;
+pub mod events;
+pub mod leases;
+pub mod overview;
+pub mod request_status;
+pub mod top_keys;
+pub mod traffic;
 
 use std::collections::BTreeMap;
 use std::future::{self, Future};
@@ -12,66 +20,64 @@ use leasehold_wire::lease::Verdicts;
 use tokio::sync::watch;
 use tokio_stream::Stream;
 
-use crate::cluster::{AuditEntry, ClusterStatus, Retired, Standing};
+use crate::cluster::{AuditEntry, ClusterStatus, NodeState, Retired};
 use crate::events::EventsStatus;
 use crate::leases::LeasesStatus;
 use crate::overview::{Overview, RegionsStatus};
-use crate::recall::RecallStatus;
+use crate::request_status::RequestStatus;
 use crate::top_keys::{TopKeysQuery, TopKeysStatus};
 use crate::traffic::TrafficStatus;
 
-/// What an operator can do.
+/// The operations of the admin API. An `actor` names the caller in the audit log, and a `member` is a node's name or id.
 pub trait Admin: Send + Sync + 'static {
     /// Source text and version of one domain's rules.
     fn rules_get(&self, domain: &str) -> Option<(String, RulesVersion)>;
 
-    /// Validates one domain's rules and puts them in force. `expected`: only if that version is in force now; `by`: who
-    /// asks, for the audit.
+    /// Validates and applies one domain's rules. With `expected`, fails unless that is the current version.
     fn rules_put<'a>(
         &'a self,
         text: &'a str,
         expected: Option<RulesVersion>,
-        by: &'a str,
+        actor: &'a str,
     ) -> impl Future<Output = Result<RulesVersion, AdminError>> + Send + 'a;
 
-    /// Takes one domain's rules out of force. `expected`: only if that version is in force now; `by`: who asks, for the
-    /// audit.
+    /// Removes one domain's rules. With `expected`, fails unless that is the current version.
     fn rules_remove<'a>(
         &'a self,
         domain: &'a str,
         expected: Option<RulesVersion>,
-        by: &'a str,
+        actor: &'a str,
     ) -> impl Future<Output = Result<RulesVersion, AdminError>> + Send + 'a;
 
-    /// Validates without putting in force; returns the domain's name.
+    /// Validates rules without applying them, and returns the domain's name.
     ///
     /// # Errors
-    /// Every mistake found.
+    /// Every error in the text.
     fn rules_validate(&self, text: &str) -> Result<String, Vec<RuleError>>;
 
-    /// What is in force and how the last reload went.
+    /// The active rules and the result of the last reload.
     fn rules_status(&self) -> RulesStatus;
 
-    /// The process as a whole. It walks all counters: some 40 ms at a million.
+    /// The process's statistics. Scans all counters, which takes about 40 ms per million.
     fn status(&self) -> impl Future<Output = Status> + Send;
 
-    /// The `most` leases with the most units out, and all in numbers. `domain`: only leases of its counters.
+    /// The `limit` leases with the most outstanding tokens, optionally of one domain, and the totals of all leases.
     fn leases<'a>(
         &'a self,
         domain: Option<&'a str>,
-        most: u32,
+        limit: u32,
     ) -> impl Future<Output = Result<LeasesStatus, AdminError>> + Send + 'a;
 
-    /// The keys that this process was asked for most often of late.
+    /// The most requested keys in the recent past.
     ///
     /// # Errors
-    /// Values are wanted and not kept.
+    /// The query asks for attribute values, but the process does not record them.
     fn top_keys<'a>(
         &'a self,
         query: TopKeysQuery<'a>,
     ) -> impl Future<Output = Result<TopKeysStatus, AdminError>> + Send + 'a;
 
-    /// The process and its nodes at a glance. Walks over no counters.
+    /// A summary of the process and the cluster's nodes. Does not scan counters.
     fn overview(&self) -> impl Future<Output = Overview> + Send;
 
     /// The requests that each reachable node and its sidecars have decided, by the node's name. Empty on a sidecar.
@@ -84,20 +90,19 @@ pub trait Admin: Send + Sync + 'static {
         future::ready(BTreeMap::new())
     }
 
-    /// What the rules said over the last minutes, the `most` with the most requests of late. `this_node`: of this process
-    /// alone.
-    fn traffic(&self, most: u32, this_node: bool) -> impl Future<Output = TrafficStatus> + Send;
+    /// Recent decision counts of the `limit` busiest rules, for the whole cluster unless `this_node` is set.
+    fn traffic(&self, limit: u32, this_node: bool) -> impl Future<Output = TrafficStatus> + Send;
 
     /// The cluster's regions, and the leases that flow between them.
     ///
     /// # Errors
-    /// It is part of no cluster.
+    /// The process is not part of a cluster.
     fn regions(&self) -> impl Future<Output = Result<RegionsStatus, AdminError>> + Send;
 
-    /// What happened here of late: at most `most` events after number `after`, oldest first.
-    fn events(&self, after: u64, most: u32) -> EventsStatus;
+    /// At most `limit` events with a sequence number above `after`, oldest first.
+    fn events(&self, after: u64, limit: u32) -> EventsStatus;
 
-    /// Tells the number of the newest event whenever there is one. It ends when the process stops.
+    /// Subscribes to the newest event's sequence number. The channel closes when the process stops.
     fn event_news(&self) -> watch::Receiver<u64>;
 
     /// The metrics page, in OpenMetrics text.
@@ -106,97 +111,96 @@ pub trait Admin: Send + Sync + 'static {
     /// The cluster's members and shards. `hashes`: with a hash of each replica's state, which reads all counters.
     fn cluster(&self, hashes: bool) -> impl Future<Output = Result<ClusterStatus, AdminError>> + Send;
 
-    /// What is remembered of a request that was asked under an id. Charges and records nothing.
+    /// Looks a request up in the shards' reply caches. Charges and records nothing.
     ///
     /// # Errors
-    /// The node runs alone, or doesn't know its cluster yet.
-    fn recall(&self, _id: RequestId) -> impl Future<Output = Result<RecallStatus, AdminError>> + Send {
+    /// The node is standalone, or has not joined its cluster yet.
+    fn recall(&self, _id: RequestId) -> impl Future<Output = Result<RequestStatus, AdminError>> + Send {
         future::ready(Err(AdminError::Alone))
     }
 
-    /// Who changed what and when, oldest first.
+    /// The audit log, oldest first.
     ///
     /// # Errors
-    /// The node runs alone, or doesn't know its cluster yet.
+    /// The node is standalone, or has not joined its cluster yet.
     fn audit(&self) -> Result<Vec<AuditEntry>, AdminError>;
 
-    /// Has another replica lead a shard. `to`: the name or id of its node.
+    /// Transfers a shard's leadership to the node with the name or id `to`.
     fn move_leader<'a>(
         &'a self,
         shard: ShardId,
         to: &'a str,
     ) -> impl Future<Output = Result<(), AdminError>> + Send + 'a;
 
-    /// Drains a node, brings it back, decommissions it, or declares it dead. `member`: its name or id; `by`: who asks, for the audit.
+    /// Sets a node's state: drains, reactivates or decommissions it, or declares it dead.
     fn set_standing<'a>(
         &'a self,
         member: &'a str,
-        standing: Standing,
-        by: &'a str,
+        state: NodeState,
+        actor: &'a str,
     ) -> impl Future<Output = Result<(), AdminError>> + Send + 'a;
 
     /// Declares a node dead even if that leaves shards without a quorum, which [`Self::set_standing`] refuses.
     fn force_dead<'a>(
         &'a self,
         member: &'a str,
-        by: &'a str,
+        actor: &'a str,
     ) -> impl Future<Output = Result<(), AdminError>> + Send + 'a {
-        self.set_standing(member, Standing::Dead, by)
+        self.set_standing(member, NodeState::Dead, actor)
     }
 
-    /// Forgets a node that holds nothing any more. `member`: its name or id; `by`: who asks, for the audit.
+    /// Removes a node that holds no replicas from the member list.
     fn forget<'a>(
         &'a self,
         member: &'a str,
-        by: &'a str,
+        actor: &'a str,
     ) -> impl Future<Output = Result<(), AdminError>> + Send + 'a;
 
-    /// What retiring a region that will not return gives up. With `by`, who asks, it is carried out.
+    /// Retires a permanently lost region, and returns what is lost with it. Without an `actor` this is a dry run.
     fn retire_region<'a>(
         &'a self,
         region: &'a str,
-        by: Option<&'a str>,
+        actor: Option<&'a str>,
     ) -> impl Future<Output = Result<Retired, AdminError>> + Send + 'a {
-        let _ = by;
+        let _ = actor;
         std::future::ready(Err(AdminError::NotFound(format!(
             "there is no region {region:?}: this is not a node of a cluster"
         ))))
     }
 
-    /// Has the cluster run at a higher feature level: at `level`, or at the highest that all its nodes support. `by`: who
-    /// asks, for the audit. The level that it runs at then.
+    /// Raises the cluster's feature level to `level`, or to the highest that all nodes support. Returns the new level.
     fn raise_feature_level<'a>(
         &'a self,
         _level: Option<u32>,
-        _by: &'a str,
+        _actor: &'a str,
     ) -> impl Future<Output = Result<u32, AdminError>> + Send + 'a {
         future::ready(Err(AdminError::Alone))
     }
 
-    /// The whole cluster as the bytes of one file, as fast as they are read.
+    /// Streams a backup archive of the whole cluster, at the reader's pace.
     ///
     /// # Errors
-    /// The node runs alone, or can't begin; what goes wrong later ends the stream.
+    /// The node is standalone, or the backup cannot start. A later error ends the stream.
     fn save_snapshot(&self) -> Result<SnapshotStream, AdminError> {
         Err(AdminError::Alone)
     }
 }
 
-/// The bytes of a file; none follow an error.
+/// The chunks of a backup archive. An error ends the stream.
 pub type SnapshotStream = Pin<Box<dyn Stream<Item = Result<Bytes, AdminError>> + Send>>;
 
-/// An operator's request that was not carried out.
+/// Why an admin operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
-    /// The rules are wrong; the old ones stay.
+    /// The rules are invalid. The previous ones stay active.
     #[error("{} mistakes in the rules", .0.len())]
     Invalid(Vec<RuleError>),
-    /// Another version is in force.
+    /// The current rules version is not the expected one.
     #[error("rules version {expected} was expected, {current} is in force: read them again")]
     Conflict {
-        /// What the caller expected.
+        /// The version that the caller expected.
         expected: RulesVersion,
-        /// What is in force.
+        /// The active version.
         current: RulesVersion,
     },
     /// The rules come from files that this process may not write.
@@ -205,7 +209,7 @@ pub enum AdminError {
     /// Writing the rules failed; the old ones stay.
     #[error("{0}")]
     Failed(String),
-    /// Only a cluster can be asked this.
+    /// The operation needs a cluster, but the node is standalone.
     #[error("this node is standalone: it is not part of a cluster")]
     Alone,
     /// There is no such node or shard.
@@ -214,29 +218,29 @@ pub enum AdminError {
     /// The cluster refuses, and nothing changed.
     #[error("{0}")]
     Refused(String),
-    /// Nobody who could carry it out answered. Look whether it was carried out before asking again.
+    /// The responsible node did not respond. The operation may have taken effect, so check before retrying.
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// What rules are in force and how the last reload went.
+/// The active rules and the result of the last reload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RulesStatus {
-    /// In force.
+    /// The active version.
     pub version: RulesVersion,
     /// Where they come from: a path, or "built in".
     pub source: String,
     /// One for each domain.
     pub domains: Vec<DomainStatus>,
-    /// Mistakes of the last reload; empty when it was accepted. While there are any, older rules stay in force.
+    /// The errors of the last reload. If there are any, the previous rules are still active.
     pub errors: Vec<RuleError>,
-    /// Reloads accepted and refused since start.
+    /// Reloads accepted since start.
     pub reloads_accepted: u64,
-    /// See `reloads_accepted`.
+    /// Reloads rejected since start.
     pub reloads_refused: u64,
 }
 
-/// One domain's rules, counted.
+/// The size of one domain's rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DomainStatus {
     /// Its name.
@@ -247,25 +251,25 @@ pub struct DomainStatus {
     pub overrides: usize,
 }
 
-/// A process in numbers.
+/// A process's statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// Version of the program.
     pub version: String,
-    /// Whether traffic should come here.
+    /// Whether the process is ready for traffic.
     pub readiness: Readiness,
     /// Time since start.
     pub uptime: Nanos,
     /// Counters held.
     pub keys: u64,
-    /// Requests let pass since start.
+    /// Requests allowed since start.
     pub allowed: u64,
     /// Requests refused since start because a limit was exceeded.
     pub over_limit: u64,
-    /// Requests refused since start because a limit could not be asked and declares that to be a refusal.
+    /// Requests refused since start because a counter's owner was unavailable and the rule fails closed.
     pub unavailable: u64,
     /// Hash of the state, for comparing replicas. `None` in a cluster: there each replica has its own.
     pub state_hash: Option<u128>,
-    /// Why some answers are what stands in for counters, although traffic may come. `None`: none is.
+    /// Why some checks are being answered by their failure mode, if any are. The process may still be ready.
     pub degraded: Option<String>,
 }

@@ -21,11 +21,11 @@ use leasehold_model::{RequestId, RulesVersion, ShardId};
 use leasehold_wire::lease::Verdicts;
 use tokio::sync::watch;
 
-use crate::cluster::{AuditEntry, ClusterStatus, Retired, Standing};
+use crate::cluster::{AuditEntry, ClusterStatus, NodeState, Retired};
 use crate::events::EventsStatus;
 use crate::leases::LeasesStatus;
 use crate::overview::{Overview, RegionsStatus};
-use crate::recall::RecallStatus;
+use crate::request_status::RequestStatus;
 use crate::top_keys::{TopKeysQuery, TopKeysStatus};
 use crate::traffic::TrafficStatus;
 use crate::{
@@ -133,9 +133,9 @@ erase! {
         async fn traffic(most: u32, this_node: bool) -> TrafficStatus;
         async fn regions() -> Result<RegionsStatus, AdminError>;
         async fn cluster(hashes: bool) -> Result<ClusterStatus, AdminError>;
-        async fn recall(id: RequestId) -> Result<RecallStatus, AdminError>;
+        async fn recall(id: RequestId) -> Result<RequestStatus, AdminError>;
         async fn move_leader<'a>(shard: ShardId, to: &'a str) -> Result<(), AdminError>;
-        async fn set_standing<'a>(member: &'a str, standing: Standing, by: &'a str) -> Result<(), AdminError>;
+        async fn set_standing<'a>(member: &'a str, standing: NodeState, by: &'a str) -> Result<(), AdminError>;
         async fn force_dead<'a>(member: &'a str, by: &'a str) -> Result<(), AdminError>;
         async fn forget<'a>(member: &'a str, by: &'a str) -> Result<(), AdminError>;
         async fn retire_region<'a>(region: &'a str, by: Option<&'a str>) -> Result<Retired, AdminError>;

@@ -4,16 +4,16 @@
 //! |---|---|---|
 //! | allowed | OK, `VERDICT_ALLOWED` | the same |
 //! | over the limit | OK, `VERDICT_OVER_LIMIT` | `RESOURCE_EXHAUSTED`, `RetryInfo` unless it can never be admitted |
-//! | could not be asked, `on_unavailable: allow` | OK, `VERDICT_ALLOWED`, `degraded` | the same |
-//! | could not be asked, `on_unavailable: deny` | OK, `VERDICT_UNAVAILABLE`, `degraded` | `UNAVAILABLE`, `RetryInfo` |
+//! | owner unavailable, `on_unavailable: allow` | OK, `VERDICT_ALLOWED`, `degraded` | the same |
+//! | owner unavailable, `on_unavailable: deny` | OK, `VERDICT_UNAVAILABLE`, `degraded` | `UNAVAILABLE`, `RetryInfo` |
 //! | a field is wrong | `INVALID_ARGUMENT`, `BadRequest` names the field | the same |
 //! | the request id belongs to another request | `ALREADY_EXISTS` | the same |
-//! | too much is going on | `UNAVAILABLE`, `RetryInfo` | the same |
-//! | a reset where callers may not | `PERMISSION_DENIED` names the setting | the same |
-//! | a domain that isn't the caller's | `PERMISSION_DENIED` names those that are | the same |
+//! | overload | `UNAVAILABLE`, `RetryInfo` | the same |
+//! | resets are disabled | `PERMISSION_DENIED` names the setting | the same |
+//! | a forbidden domain | `PERMISSION_DENIED` names the allowed ones | the same |
 //!
-//! Overload is `UNAVAILABLE` so that nobody takes it for a limit. A caller's `grpc-timeout` is the decider's budget; one
-//! that can't be read counts as absent.
+//! Overload is `UNAVAILABLE` so that it is not mistaken for a rate limit. `grpc-timeout` sets the check's deadline, and is
+//! ignored if malformed.
 
 mod admin;
 mod health;
@@ -44,25 +44,25 @@ pub use metadata::budget;
 use crate::rls::RlsService;
 use crate::{Admin, CheckError, Decider};
 
-/// Services that a client may ask about.
+/// The services that health and reflection list on the client listener.
 pub(crate) const CLIENT_SERVICES: [&str; 2] =
     [v1::limiter_server::SERVICE_NAME, rate_limit_service_server::SERVICE_NAME];
-/// The same where tokens are lent.
-pub(crate) const LENDING_SERVICES: [&str; 3] =
+/// [`CLIENT_SERVICES`] plus the lease service.
+pub(crate) const LEASING_SERVICES: [&str; 3] =
     [v1::limiter_server::SERVICE_NAME, rate_limit_service_server::SERVICE_NAME, LEASE_SERVICE];
-/// The service that lends tokens. Its streams last as long as an edge, and have bounds of their own.
+/// Its streams live as long as a sidecar, and have their own limits.
 pub(crate) const LEASE_SERVICE: &str = v1::lease_service_server::SERVICE_NAME;
-/// Services that an operator may ask about.
+/// The services that health and reflection list on the admin listener.
 const ADMIN_SERVICES: [&str; 1] = [v1::admin_server::SERVICE_NAME];
 
-/// Every gRPC service of the clients' port as routes. `reset`: whether callers may make counters fresh.
+/// The gRPC routes of the client listener. `reset` allows callers to reset counters.
 pub fn client_routes<D: Decider>(decider: &Arc<D>, reset: bool) -> Router {
     routes(decider, reset, &CLIENT_SERVICES)
 }
 
-/// The same, with a service that lends tokens.
-pub fn lending_routes<D: Decider, L: LeaseService>(decider: &Arc<D>, reset: bool, leases: L) -> Router {
-    add_leases(routes(decider, reset, &LENDING_SERVICES), leases)
+/// [`client_routes`] plus the lease service.
+pub fn leasing_routes<D: Decider, L: LeaseService>(decider: &Arc<D>, reset: bool, leases: L) -> Router {
+    add_leases(routes(decider, reset, &LEASING_SERVICES), leases)
 }
 
 pub(crate) fn add_leases(router: Router, leases: impl LeaseService) -> Router {
@@ -77,7 +77,7 @@ pub(crate) fn routes<D: Decider>(decider: &Arc<D>, reset: bool, services: &'stat
     add(router, reflection::reflection_server(services))
 }
 
-/// Every gRPC service of the operators' port as routes.
+/// The gRPC routes of the admin listener.
 pub fn admin_routes<A: Decider + Admin>(admin: &Arc<A>) -> Router {
     let router = add(Router::new(), admin_server(Arc::clone(admin)));
     let router = add(router, health_server(Arc::clone(admin), &ADMIN_SERVICES));
@@ -114,4 +114,10 @@ pub fn check_status(error: &CheckError) -> Status {
             status::with_retry(Code::Unavailable, &error.to_string(), *retry_after)
         }
     }
+}
+
+/// The former name of [`leasing_routes`].
+#[deprecated(note = "use `leasing_routes`")]
+pub fn lending_routes<D: Decider, L: LeaseService>(decider: &Arc<D>, reset: bool, leases: L) -> Router {
+    leasing_routes(decider, reset, leases)
 }

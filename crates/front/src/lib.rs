@@ -1,38 +1,48 @@
-//! Front doors over a [`Decider`]: HTTP and JSON, gRPC, Envoy RLS, and the listener that bounds what comes in.
+//! The listeners and APIs that nodes and sidecars share. They turn bytes into validated requests for a [`Decider`] or an
+//! [`Admin`], and render the results. No rate limit is decided here.
 //!
-//! A node and a sidecar offer the same doors, so the doors know neither: they turn bytes into checked requests and
-//! answers into bytes. No decision is taken here.
+//! | module | subject |
+//! |---|---|
+//! | `serve` | accepts connections and enforces the listener's limits |
+//! | `access` | authentication and authorization |
+//! | [`http`], [`grpc`], [`rls`] | the APIs: HTTP and JSON, `leasehold.v1`, and Envoy's rate limit service |
+//! | `request` | size limits, timeouts and batches, shared by the APIs |
+//! | `admin` | the [`Admin`] trait and its result types |
+//! | `erased` | trait objects that keep the routes from being compiled more than once |
 
 mod access;
 mod admin;
-mod batch;
-pub mod bounds;
-mod caller;
-mod chunks;
-pub mod cluster;
-pub mod emulation;
 mod erased;
-pub mod events;
 pub mod grpc;
 pub mod http;
-pub mod leases;
-pub mod overview;
-pub mod recall;
+mod request;
 pub mod rls;
 mod serve;
 #[cfg(test)]
 mod testing;
-mod timeout;
-pub mod top_keys;
-pub mod traffic;
 
+pub use access::authenticator::{Authenticator, SharedKeys};
+pub use access::caller::Caller;
 pub use admin::{Admin, AdminError, DomainStatus, RulesStatus, SnapshotStream, Status};
-pub use caller::Caller;
+pub use admin::{cluster, events, leases, overview, request_status, top_keys, traffic};
 pub use leasehold_decide::{CheckError, Decider, Readiness, ResetTarget};
+pub use request::bounds;
+pub use rls::emulation;
 pub use serve::{
-    BodyError, ClientDoor, Connection, Door, DoorBody, Entrance, Listener, ListenerOptions, RequestBody,
-    ServerLimits, SharedKeys, SocketError, SocketListener, admin_router, client_router, http2_errors, serve,
+    BodyError, ClientHandler, Connection, Handler, Listener, ListenerOptions, RequestBody, ResponseBody,
+    ServerLimits, SocketError, SocketListener, admin_router, client_router, http2_errors, serve,
 };
+
+/// The former name of [`Authenticator`].
+pub type Entrance = Authenticator;
+/// The former name of [`ClientHandler`].
+pub type ClientDoor<D> = ClientHandler<D>;
+/// The former name of [`Handler`].
+pub use Handler as Door;
+/// The former name of [`ResponseBody`].
+pub type DoorBody = ResponseBody;
+/// The former name of [`request_status`].
+pub use request_status as recall;
 
 /// Whether nothing matched because no rules are loaded for the domain.
 fn is_unknown_domain(decider: &impl Decider, domain: &str, answer: &leasehold_limit::check::Answer) -> bool {

@@ -3,13 +3,14 @@
 //! | what happened | answer |
 //! |---|---|
 //! | decided | OK; `overall_code` is OVER_LIMIT when any enforced limit refused, with `retry-after` for the client |
-//! | could not be asked | as each limit declares: `allow` is OK, `deny` is OVER_LIMIT; the client's response is marked with `x-leasehold-degraded: true` |
+//! | owner unavailable | as each limit declares: `allow` is OK, `deny` is OVER_LIMIT; the client's response is marked with `x-leasehold-degraded: true` |
 //! | too large to decide | OVER_LIMIT: an end user may have caused it, and Envoy fails open on errors |
 //! | Envoy's configuration is wrong | `INVALID_ARGUMENT` that names the field |
 //! | overload, and no rule refuses | `UNAVAILABLE`, so Envoy's own failure mode decides |
 //!
 //! A decided request has one status for each descriptor: Envoy builds its `x-ratelimit-*` headers from them.
 
+pub mod emulation;
 mod server;
 
 use std::sync::Arc;
@@ -28,14 +29,15 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 use tonic::{Extensions, Response, Status};
 
-use crate::caller::{may_ask, may_reset};
+use crate::access::caller::{may_reset, may_use_domain};
 use crate::grpc::{budget, check_status};
-use crate::{CheckError, Decider, bounds, timeout};
+use crate::request::timeout;
+use crate::{CheckError, Decider, bounds};
 
 /// Descriptors of one call, and entries of one descriptor: they bound the work of matching. More: OVER_LIMIT.
 const ITEMS_MAX: usize = 256;
 
-/// The service over a decider.
+/// Serves a [`Decider`] to Envoy.
 #[derive(Debug)]
 pub struct RlsService<D> {
     decider: Arc<D>,
@@ -76,7 +78,7 @@ impl<D: Decider> RlsService<D> {
         mut budget: Option<Duration>,
     ) -> Result<RateLimitResponse, CheckError> {
         let mut request = checked(call)?;
-        may_ask(extensions, request.domain)?;
+        may_use_domain(extensions, request.domain)?;
         let sent = &call.message().descriptors;
         if sent.len() > ITEMS_MAX || sent.iter().any(|descriptor| descriptor.entries.len() > ITEMS_MAX) {
             return Ok(too_large(&format!("more than {ITEMS_MAX} descriptors or entries")));

@@ -1,17 +1,16 @@
-//! The listener: one port or socket for HTTP/1.1, HTTP/2 and gRPC, with a bound on everything that a peer can make it hold.
+//! The server: HTTP/1.1, HTTP/2 and gRPC on one port or Unix socket, with every resource bounded by [`ServerLimits`].
 //!
-//! An accept loop of our own, because a connection cap, a deadline for the first bytes and a pause when descriptors run
-//! out belong to none of the libraries below. What a connection may do is in [`ServerLimits`].
+//! It has its own accept loop, because the libraries offer no connection cap, no deadline for the first bytes, and no
+//! backoff when file descriptors run out.
 
 mod activity;
 mod connection;
-mod door;
-mod entrance;
 mod guard;
+mod handler;
 mod http2;
 mod limits;
 mod listener;
-mod place;
+mod permit;
 mod socket;
 mod task;
 mod timer;
@@ -28,16 +27,16 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub use door::{ClientDoor, Door, DoorBody, admin_router, client_router};
-pub use entrance::{Entrance, SharedKeys};
+use crate::Authenticator;
+pub use handler::{ClientHandler, Handler, ResponseBody, admin_router, client_router};
 pub use http2::errors::http2_errors;
 pub use limits::ServerLimits;
 pub use listener::{Connection, Listener, ListenerOptions};
-pub use place::{BodyError, RequestBody};
+pub use permit::{BodyError, RequestBody};
 pub use socket::{SocketError, SocketListener};
 
-use door::DynDoor;
 use guard::Guard;
+use handler::DynHandler;
 use listener::DynListener;
 
 /// How long accepting pauses when the process or the machine is out of descriptors or buffers: the connection that could
@@ -47,33 +46,32 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often at most the log says that connections are refused.
 const REFUSAL_LOG_PERIOD: Duration = Duration::from_secs(10);
 
-/// Serves until `shutdown`, then stops accepting, lets what is in flight finish within `drain_timeout`, and returns how many
-/// connections had to be cut off: none when all of it did.
+/// Serves until `shutdown`, then stops accepting and gives requests in flight `drain_timeout` to finish. Returns the number
+/// of connections that had to be cut off.
 ///
-/// `entrance` says what is asked of whoever connects; who they are is then in a request's extensions as a
-/// [`Caller`](crate::Caller), but for probes. They carry its peer as
-/// [`ConnectInfo<SocketAddr>`](axum::extract::ConnectInfo), gRPC's excepted. Who comes over a socket of this machine counts as a
-/// peer on loopback.
-pub async fn serve<D: Door>(
+/// If `authenticator` is enabled, every request except a probe gets a [`Caller`](crate::Caller) extension. Requests other
+/// than gRPC also get the peer's address as [`ConnectInfo<SocketAddr>`](axum::extract::ConnectInfo). A peer on a Unix
+/// socket counts as loopback.
+pub async fn serve<D: Handler>(
     listener: impl Listener,
-    door: D,
-    entrance: Entrance,
+    handler: D,
+    authenticator: Authenticator,
     limits: ServerLimits,
     shutdown: CancellationToken,
 ) -> usize {
-    serve_boxed(Box::new(listener), Box::new(door), entrance, limits, shutdown).await
+    serve_boxed(Box::new(listener), Box::new(handler), authenticator, limits, shutdown).await
 }
 
 /// Boxed, so that the server is compiled here once. An `async fn` is compiled again in every crate that awaits it.
 #[inline(never)]
 fn serve_boxed(
     listener: Box<dyn DynListener>,
-    door: Box<dyn DynDoor>,
-    entrance: Entrance,
+    handler: Box<dyn DynHandler>,
+    authenticator: Authenticator,
     limits: ServerLimits,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, usize> {
-    Box::pin(accept(listener, Guard::new(door, entrance, &limits), limits, shutdown))
+    Box::pin(accept(listener, Guard::new(handler, authenticator, &limits), limits, shutdown))
 }
 
 async fn accept(
@@ -92,7 +90,7 @@ async fn accept(
             biased;
             () = shutdown.cancelled() => break,
             () = refusals.due() => {
-                refusals.say();
+                refusals.log();
                 continue;
             }
             accepted = listener.accept_boxed() => accepted,
@@ -108,7 +106,7 @@ async fn accept(
             Ok(slot) => slot,
             Err(full) => {
                 // Closed at once rather than left waiting: its caller can turn to another server.
-                refusals.note(full);
+                refusals.record(full);
                 continue;
             }
         };
@@ -122,40 +120,40 @@ async fn accept(
         });
     }
     drop(listener);
-    refusals.say();
+    refusals.log();
     tracker.close();
     tracker.wait().await;
     cut_off.load(Ordering::Relaxed)
 }
 
-/// Connections refused at the caps that the log hasn't told of, and when it last did.
+/// Counts connections refused at a cap, and logs them at most once per [`REFUSAL_LOG_PERIOD`].
 struct Refusals {
     connections_max: usize,
     connections_per_source_max: usize,
-    unsaid: u64,
-    /// Of them, those of a source that had enough.
+    unlogged: u64,
+    /// How many of the unlogged refusals were due to the per-source cap.
     of_one_source: u64,
-    said_at: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
 impl Refusals {
     fn of(limits: &ServerLimits) -> Self {
         let &ServerLimits { connections_max, connections_per_source_max, .. } = limits;
-        Self { connections_max, connections_per_source_max, unsaid: 0, of_one_source: 0, said_at: None }
+        Self { connections_max, connections_per_source_max, unlogged: 0, of_one_source: 0, logged_at: None }
     }
 
-    fn note(&mut self, full: Full) {
-        self.unsaid += 1;
+    fn record(&mut self, full: Full) {
+        self.unlogged += 1;
         self.of_one_source += u64::from(full == Full::Source);
-        if self.said_at.is_none_or(|said_at| said_at.elapsed() >= REFUSAL_LOG_PERIOD) {
-            self.say();
+        if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= REFUSAL_LOG_PERIOD) {
+            self.log();
         }
     }
 
-    fn say(&mut self) {
-        if self.unsaid > 0 {
+    fn log(&mut self) {
+        if self.unlogged > 0 {
             let (refused, of_one_source) =
-                (std::mem::take(&mut self.unsaid), std::mem::take(&mut self.of_one_source));
+                (std::mem::take(&mut self.unlogged), std::mem::take(&mut self.of_one_source));
             tracing::warn!(
                 connections_max = self.connections_max,
                 connections_per_source_max = self.connections_per_source_max,
@@ -163,20 +161,20 @@ impl Refusals {
                 of_one_source,
                 "refused connections since the last such line"
             );
-            self.said_at = Some(Instant::now());
+            self.logged_at = Some(Instant::now());
         }
     }
 
-    /// Ends when those not yet told of are to be told.
+    /// Completes when the next log line is due.
     async fn due(&self) {
-        match self.said_at.filter(|_| self.unsaid > 0) {
-            Some(said_at) => tokio::time::sleep_until(said_at + REFUSAL_LOG_PERIOD).await,
+        match self.logged_at.filter(|_| self.unlogged > 0) {
+            Some(logged_at) => tokio::time::sleep_until(logged_at + REFUSAL_LOG_PERIOD).await,
             None => std::future::pending().await,
         }
     }
 }
 
-/// A failed accept concerns one peer (it hung up) or all of us (nothing left to accept with).
+/// Backs off if accepting failed for lack of resources, but not if one peer hung up.
 async fn pause_if_exhausted(error: &io::Error) {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     if matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted) {

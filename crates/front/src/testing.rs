@@ -1,4 +1,4 @@
-//! A process behind the doors, made by hand: it answers what a test tells it and keeps what it was asked.
+//! A fake [`Decider`] and [`Admin`] that returns preset results and records its calls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use leasehold_model::{Nanos, RequestId, RulesVersion, ShardId, WallTime};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::cluster::{AuditEntry, ClusterStatus, Standing};
+use crate::cluster::{AuditEntry, ClusterStatus, NodeState};
 use crate::events::EventsStatus;
 use crate::leases::LeasesStatus;
 use crate::overview::{Overview, ProcessRole, RegionsStatus};
@@ -18,23 +18,23 @@ use crate::top_keys::{TopKeysQuery, TopKeysStatus};
 use crate::traffic::TrafficStatus;
 use crate::{Admin, AdminError, CheckError, Decider, Readiness, ResetTarget, RulesStatus, Status};
 
-/// Answers every check alike, after a while if told so.
+/// Returns `answer` to every check, after an optional delay.
 pub(crate) struct Fake {
     pub(crate) answer: Result<Answer, CheckError>,
-    pub(crate) takes: Duration,
+    pub(crate) delay: Duration,
     pub(crate) readiness: Mutex<Readiness>,
     pub(crate) put: Result<RulesVersion, AdminError>,
-    pub(crate) asked: Mutex<Vec<Asked>>,
+    pub(crate) received: Mutex<Vec<ReceivedCheck>>,
     pub(crate) cluster: Result<ClusterStatus, AdminError>,
-    /// Whether it knows what keys are hashes of.
+    /// Whether top keys can show attribute values.
     pub(crate) keeps_values: bool,
-    /// What an operator told it.
-    pub(crate) told: Mutex<Vec<String>>,
+    /// The admin calls that it received.
+    pub(crate) calls: Mutex<Vec<String>>,
 }
 
-/// What a check asked for.
+/// A check that the fake received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Asked {
+pub(crate) struct ReceivedCheck {
     pub(crate) domain: String,
     pub(crate) costs: Vec<u64>,
     pub(crate) request_id: Option<RequestId>,
@@ -45,13 +45,13 @@ impl Fake {
     pub(crate) fn answering(answer: Result<Answer, CheckError>) -> Self {
         Self {
             answer,
-            takes: Duration::ZERO,
+            delay: Duration::ZERO,
             readiness: Mutex::new(Readiness::Ready),
             put: Ok(RulesVersion(8)),
-            asked: Mutex::default(),
+            received: Mutex::default(),
             cluster: Err(AdminError::Alone),
             keeps_values: false,
-            told: Mutex::default(),
+            calls: Mutex::default(),
         }
     }
 
@@ -66,14 +66,14 @@ impl Decider for Fake {
         request: &'a Request<'a>,
         budget: Option<Duration>,
     ) -> Result<Answer, CheckError> {
-        self.asked.lock().push(Asked {
+        self.received.lock().push(ReceivedCheck {
             domain: request.domain.to_owned(),
             costs: request.descriptors.iter().map(|descriptor| descriptor.cost).collect(),
             request_id: request.request_id,
             budget,
         });
-        if self.takes > Duration::ZERO {
-            tokio::time::sleep(self.takes).await;
+        if self.delay > Duration::ZERO {
+            tokio::time::sleep(self.delay).await;
         }
         self.answer.clone()
     }
@@ -112,12 +112,12 @@ impl Admin for Fake {
         _expected: Option<RulesVersion>,
         by: &'a str,
     ) -> Result<RulesVersion, AdminError> {
-        self.told.lock().push(format!("{domain} removed by {by}"));
+        self.calls.lock().push(format!("{domain} removed by {by}"));
         self.put.clone()
     }
 
     fn rules_validate(&self, text: &str) -> Result<String, Vec<RuleError>> {
-        if text.is_empty() { Err(vec![mistake()]) } else { Ok("api".to_owned()) }
+        if text.is_empty() { Err(vec![rule_error()]) } else { Ok("api".to_owned()) }
     }
 
     fn rules_status(&self) -> RulesStatus {
@@ -125,7 +125,7 @@ impl Admin for Fake {
             version: RulesVersion(7),
             source: "built in".to_owned(),
             domains: Vec::new(),
-            errors: vec![mistake()],
+            errors: vec![rule_error()],
             reloads_accepted: 1,
             reloads_refused: 2,
         }
@@ -145,13 +145,13 @@ impl Admin for Fake {
         }
     }
 
-    async fn leases(&self, domain: Option<&str>, most: u32) -> Result<LeasesStatus, AdminError> {
-        self.told.lock().push(format!("{most} leases of {domain:?}"));
+    async fn leases(&self, domain: Option<&str>, limit: u32) -> Result<LeasesStatus, AdminError> {
+        self.calls.lock().push(format!("{limit} leases of {domain:?}"));
         Ok(LeasesStatus { shards_unanswered: 2, ..LeasesStatus::default() })
     }
 
     async fn top_keys<'a>(&'a self, query: TopKeysQuery<'a>) -> Result<TopKeysStatus, AdminError> {
-        self.told.lock().push(format!("{query:?}"));
+        self.calls.lock().push(format!("{query:?}"));
         if query.show_values && !self.keeps_values {
             return Err(AdminError::Refused("values are not kept".to_owned()));
         }
@@ -170,8 +170,8 @@ impl Admin for Fake {
         }
     }
 
-    async fn traffic(&self, most: u32, this_node: bool) -> TrafficStatus {
-        self.told.lock().push(format!("traffic of {most} rules, {this_node}"));
+    async fn traffic(&self, limit: u32, this_node: bool) -> TrafficStatus {
+        self.calls.lock().push(format!("traffic of {limit} rules, {this_node}"));
         TrafficStatus::default()
     }
 
@@ -179,8 +179,8 @@ impl Admin for Fake {
         Err(AdminError::Alone)
     }
 
-    fn events(&self, after: u64, most: u32) -> EventsStatus {
-        self.told.lock().push(format!("{most} events after {after}"));
+    fn events(&self, after: u64, limit: u32) -> EventsStatus {
+        self.calls.lock().push(format!("{limit} events after {after}"));
         EventsStatus::default()
     }
 
@@ -201,23 +201,23 @@ impl Admin for Fake {
     }
 
     async fn move_leader(&self, shard: ShardId, to: &str) -> Result<(), AdminError> {
-        self.told.lock().push(format!("shard {} to {to}", shard.0));
+        self.calls.lock().push(format!("shard {} to {to}", shard.0));
         self.cluster.clone().map(drop)
     }
 
-    async fn set_standing(&self, member: &str, standing: Standing, by: &str) -> Result<(), AdminError> {
-        self.told.lock().push(format!("{member} {} by {by}", standing.name()));
+    async fn set_standing(&self, member: &str, standing: NodeState, by: &str) -> Result<(), AdminError> {
+        self.calls.lock().push(format!("{member} {} by {by}", standing.name()));
         self.cluster.clone().map(drop)
     }
 
     async fn forget(&self, member: &str, by: &str) -> Result<(), AdminError> {
-        self.told.lock().push(format!("{member} forgotten by {by}"));
+        self.calls.lock().push(format!("{member} forgotten by {by}"));
         self.cluster.clone().map(drop)
     }
 }
 
 /// A mistake in a rule file.
-pub(crate) fn mistake() -> RuleError {
+pub(crate) fn rule_error() -> RuleError {
     let (field, message, fix) = ("domain".into(), "it is missing".into(), "name it".into());
     RuleError { file: "rules".into(), line: 1, column: 1, field, message, fix }
 }

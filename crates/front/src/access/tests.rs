@@ -1,15 +1,15 @@
-//! The table is whole, and says what it should.
+//! The access table is complete and grants the intended roles.
 
 use std::fs;
 use std::path::Path;
 
 use super::*;
 
-fn check(method: &str, path: &str, expected: Right) {
-    assert_eq!(right(&method.parse().unwrap(), path), expected, "{method} {path}");
+fn check(method: &str, path: &str, expected: Access) {
+    assert_eq!(lookup(&method.parse().unwrap(), path), expected, "{method} {path}");
 }
 
-/// Paths of every call that a `.proto` of ours describes.
+/// The path of every method in this project's `.proto` files.
 fn rpcs() -> Vec<String> {
     let own = leasehold_wire::rpcs::paths();
     let others = [
@@ -20,7 +20,7 @@ fn rpcs() -> Vec<String> {
     own.into_iter().chain(others.map(str::to_owned)).collect()
 }
 
-/// Every pattern that is handed to a router: the text after `.route(`, in all sources of the HTTP doors.
+/// Every pattern that the HTTP sources pass to `.route(`.
 fn routes(folder: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).unwrap() {
@@ -39,11 +39,11 @@ fn routes(folder: &Path) -> Vec<String> {
 }
 
 #[test]
-fn every_call_that_is_described_has_a_row() {
+fn every_grpc_method_has_a_row() {
     let rpcs = rpcs();
     assert!(rpcs.len() > 20, "{rpcs:?}");
     for path in rpcs {
-        assert!(matches!(right(&Method::POST, &path), Right::Of(_)), "{path} has no row");
+        assert!(matches!(lookup(&Method::POST, &path), Access::Requires(_)), "{path} has no row");
     }
 }
 
@@ -58,7 +58,7 @@ fn every_route_has_a_row() {
 }
 
 #[test]
-fn no_row_stands_for_nothing() {
+fn every_row_matches_a_route_or_method() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/http");
     let served: Vec<_> = routes(&folder).into_iter().chain(rpcs()).collect();
     for row in ROWS {
@@ -67,44 +67,44 @@ fn no_row_stands_for_nothing() {
 }
 
 #[test]
-fn what_has_no_row_is_nobodys() {
-    check("GET", "/nothing", Right::None);
-    check("GET", "/v1/rules/a/b", Right::None);
-    check("GET", "/v1/rules/", Right::None);
-    check("POST", "/leasehold.v1.Admin/Invented", Right::None);
-    check("POST", "/v1/status", Right::OtherMethod);
-    check("PATCH", "/v1/rules/api", Right::OtherMethod);
-    check("GET", "/v1/rules%3Avalidate", Right::None);
-    check("GET", "//metrics", Right::None);
+fn a_path_without_a_row_is_refused() {
+    check("GET", "/nothing", Access::None);
+    check("GET", "/v1/rules/a/b", Access::None);
+    check("GET", "/v1/rules/", Access::None);
+    check("POST", "/leasehold.v1.Admin/Invented", Access::None);
+    check("POST", "/v1/status", Access::OtherMethod);
+    check("PATCH", "/v1/rules/api", Access::OtherMethod);
+    check("GET", "/v1/rules%3Avalidate", Access::None);
+    check("GET", "//metrics", Access::None);
 }
 
 #[test]
-fn who_only_looks_changes_nothing() {
-    check("GET", "/v1/rules/api", Right::Of(READERS));
-    check("HEAD", "/metrics", Right::Of(READERS));
-    check("PUT", "/v1/rules/api", Right::Of(ADMINS));
-    check("DELETE", "/v1/members/3", Right::Of(ADMINS));
-    check("POST", "/v1/shards/3/leader", Right::Of(ADMINS));
+fn read_only_roles_cannot_change_anything() {
+    check("GET", "/v1/rules/api", Access::Requires(READERS));
+    check("HEAD", "/metrics", Access::Requires(READERS));
+    check("PUT", "/v1/rules/api", Access::Requires(ADMINS));
+    check("DELETE", "/v1/members/3", Access::Requires(ADMINS));
+    check("POST", "/v1/shards/3/leader", Access::Requires(ADMINS));
     let observer = Roles::of(Role::Observer);
     for path in rpcs() {
-        let Right::Of(who) = right(&Method::POST, &path) else { continue };
+        let Access::Requires(roles) = lookup(&Method::POST, &path) else { continue };
         let changes = ["Put", "Remove", "Move", "Set", "Forget", "Retire", "Reset", "Check"];
         let reads = path.contains("Health") || path.contains("Peek");
         if !reads && changes.iter().any(|word| path.rsplit('/').next().unwrap().starts_with(word)) {
-            assert!(!who.meets(observer), "an observer may {path}");
+            assert!(!roles.intersects(observer), "an observer may {path}");
         }
     }
 }
 
 #[test]
-fn edges_have_the_leases_to_themselves() {
-    check("POST", "/leasehold.v1.LeaseService/Lease", Right::Of(EDGES));
-    assert!(!EDGES.meets(Roles::of(Role::Admin)) && !EDGES.meets(Roles::CLIENT));
+fn only_sidecars_may_lease() {
+    check("POST", "/leasehold.v1.LeaseService/Lease", Access::Requires(EDGES));
+    assert!(!EDGES.intersects(Roles::of(Role::Admin)) && !EDGES.intersects(Roles::CLIENT));
 }
 
 #[test]
-fn the_rest_of_an_authorized_url_is_the_clients_own() {
-    check("DELETE", "/v1/authorize/a/b?c", Right::Of(SPENDERS));
-    check("GET", "/v1/authorize/", Right::Of(SPENDERS));
-    check("GET", "/v1/authorized", Right::None);
+fn any_path_below_authorize_matches_its_row() {
+    check("DELETE", "/v1/authorize/a/b?c", Access::Requires(SPENDERS));
+    check("GET", "/v1/authorize/", Access::Requires(SPENDERS));
+    check("GET", "/v1/authorized", Access::None);
 }

@@ -1,7 +1,7 @@
-//! `leasehold.v1.Admin`: rules, status and the cluster, for the operators' port.
+//! The gRPC service `leasehold.v1.Admin`: rules, status and cluster operations.
 //!
-//! Wrong rules are `INVALID_ARGUMENT` with every mistake in the details, another version in force is `ABORTED`, rules that
-//! this process may not write and what the cluster refuses are `FAILED_PRECONDITION`, a failed write is `INTERNAL`.
+//! Invalid rules are `INVALID_ARGUMENT` with every error in the details, and a version conflict is `ABORTED`. Read-only
+//! rules and operations that the cluster refuses are `FAILED_PRECONDITION`. A failed write is `INTERNAL`.
 
 mod cluster;
 mod usage;
@@ -19,18 +19,18 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Response, Status};
 
 use super::check_status;
-use crate::caller::may_see_values;
+use crate::access::caller::may_see_values;
 use crate::leases::{LEASES_DEFAULT, LEASES_MAX};
 use crate::top_keys::{TOP_KEYS_DEFAULT, TOP_KEYS_MAX, TopKeysQuery};
 use crate::{Admin, AdminError, Readiness, bounds};
 
-/// The service over an operator's interface.
+/// Serves an [`Admin`] over gRPC.
 #[derive(Debug)]
 pub struct AdminService<A> {
     admin: Arc<A>,
 }
 
-/// The service as the listener serves it.
+/// The tonic server, with its message size limit.
 #[must_use]
 pub fn admin_server<A: Admin>(admin: Arc<A>) -> AdminServer<AdminService<A>> {
     AdminServer::new(AdminService { admin }).max_decoding_message_size(bounds::ADMIN_MESSAGE_BYTES_MAX)
@@ -54,11 +54,11 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         &self,
         request: tonic::Request<v1::PutRulesRequest>,
     ) -> Result<Response<v1::PutRulesResponse>, Status> {
-        let by = by(&request);
+        let actor = actor(&request);
         let message = request.into_inner();
-        within_bounds(&message.text)?;
+        check_rules_size(&message.text)?;
         let expected = message.expected_version.map(RulesVersion);
-        let put = self.admin.rules_put(&message.text, expected, &by).await;
+        let put = self.admin.rules_put(&message.text, expected, &actor).await;
         let version = put.map_err(|error| admin_status(&error))?;
         Ok(Response::new(v1::PutRulesResponse { version: version.0 }))
     }
@@ -67,10 +67,10 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         &self,
         request: tonic::Request<v1::RemoveRulesRequest>,
     ) -> Result<Response<v1::RemoveRulesResponse>, Status> {
-        let by = by(&request);
+        let actor = actor(&request);
         let v1::RemoveRulesRequest { domain, expected_version } = request.into_inner();
         bounds::any_domain(&domain).map_err(|error| check_status(&error))?;
-        let removed = self.admin.rules_remove(&domain, expected_version.map(RulesVersion), &by).await;
+        let removed = self.admin.rules_remove(&domain, expected_version.map(RulesVersion), &actor).await;
         let version = removed.map_err(|error| admin_status(&error))?;
         Ok(Response::new(v1::RemoveRulesResponse { version: version.0 }))
     }
@@ -81,9 +81,9 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
     ) -> Result<Response<v1::LeasesResponse>, Status> {
         let v1::LeasesRequest { domain, limit } = request.into_inner();
         let domain = usage::domain(&domain)?;
-        let most = usage::limit(limit, LEASES_DEFAULT, LEASES_MAX)?;
-        let told = self.admin.leases(domain, most).await.map_err(|error| admin_status(&error))?;
-        Ok(Response::new(usage::leases(told)))
+        let limit = usage::limit(limit, LEASES_DEFAULT, LEASES_MAX)?;
+        let result = self.admin.leases(domain, limit).await.map_err(|error| admin_status(&error))?;
+        Ok(Response::new(usage::leases(result)))
     }
 
     async fn top_keys(
@@ -96,9 +96,9 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
             may_see_values(extensions.get()).map_err(|error| check_status(&error))?;
         }
         let domain = usage::domain(&domain)?;
-        let most = usage::limit(limit, TOP_KEYS_DEFAULT, TOP_KEYS_MAX)?;
-        let told = self.admin.top_keys(TopKeysQuery { domain, most, show_values, this_node }).await;
-        Ok(Response::new(told.map_err(|error| admin_status(&error))?.into()))
+        let limit = usage::limit(limit, TOP_KEYS_DEFAULT, TOP_KEYS_MAX)?;
+        let result = self.admin.top_keys(TopKeysQuery { domain, most: limit, show_values, this_node }).await;
+        Ok(Response::new(result.map_err(|error| admin_status(&error))?.into()))
     }
 
     async fn validate_rules(
@@ -106,7 +106,7 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         request: tonic::Request<v1::ValidateRulesRequest>,
     ) -> Result<Response<v1::ValidateRulesResponse>, Status> {
         let text = request.into_inner().text;
-        within_bounds(&text)?;
+        check_rules_size(&text)?;
         Ok(Response::new(match self.admin.rules_validate(&text) {
             Ok(domain) => v1::ValidateRulesResponse { domain, errors: Vec::new() },
             Err(errors) => v1::ValidateRulesResponse { domain: String::new(), errors: rule_errors(&errors) },
@@ -187,11 +187,11 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         &self,
         request: tonic::Request<v1::SetStandingRequest>,
     ) -> Result<Response<v1::SetStandingResponse>, Status> {
-        let by = by(&request);
+        let actor = actor(&request);
         let message = request.into_inner();
         let standing = cluster::standing(message.standing())
             .ok_or_else(|| status::invalid("standing", "name active, draining, leaving or dead"))?;
-        let set = self.admin.set_standing(&message.member, standing, &by).await;
+        let set = self.admin.set_standing(&message.member, standing, &actor).await;
         set.map_err(|error| admin_status(&error))?;
         Ok(Response::new(v1::SetStandingResponse {}))
     }
@@ -200,8 +200,8 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         &self,
         request: tonic::Request<v1::ForceDeadRequest>,
     ) -> Result<Response<v1::ForceDeadResponse>, Status> {
-        let by = by(&request);
-        let declared = self.admin.force_dead(&request.into_inner().member, &by).await;
+        let actor = actor(&request);
+        let declared = self.admin.force_dead(&request.into_inner().member, &actor).await;
         declared.map_err(|error| admin_status(&error))?;
         Ok(Response::new(v1::ForceDeadResponse {}))
     }
@@ -210,8 +210,8 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         &self,
         request: tonic::Request<v1::ForgetRequest>,
     ) -> Result<Response<v1::ForgetResponse>, Status> {
-        let by = by(&request);
-        let forgotten = self.admin.forget(&request.into_inner().member, &by).await;
+        let actor = actor(&request);
+        let forgotten = self.admin.forget(&request.into_inner().member, &actor).await;
         forgotten.map_err(|error| admin_status(&error))?;
         Ok(Response::new(v1::ForgetResponse {}))
     }
@@ -220,8 +220,8 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         &self,
         request: tonic::Request<v1::RetireRegionRequest>,
     ) -> Result<Response<v1::RetireRegionResponse>, Status> {
-        let (by, message) = (by(&request), request.into_inner());
-        let retired = self.admin.retire_region(&message.region, message.confirm.then_some(&*by)).await;
+        let (actor, message) = (actor(&request), request.into_inner());
+        let retired = self.admin.retire_region(&message.region, message.confirm.then_some(&*actor)).await;
         let retired = retired.map_err(|error| admin_status(&error))?;
         Ok(Response::new(v1::RetireRegionResponse {
             nodes: retired.nodes.iter().map(ToString::to_string).collect(),
@@ -234,9 +234,9 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         &self,
         request: tonic::Request<v1::RaiseFeatureLevelRequest>,
     ) -> Result<Response<v1::RaiseFeatureLevelResponse>, Status> {
-        let by = by(&request);
+        let actor = actor(&request);
         let level = request.into_inner().level;
-        let raised = self.admin.raise_feature_level((level != 0).then_some(level), &by).await;
+        let raised = self.admin.raise_feature_level((level != 0).then_some(level), &actor).await;
         let level = raised.map_err(|error| admin_status(&error))?;
         Ok(Response::new(v1::RaiseFeatureLevelResponse { level }))
     }
@@ -248,20 +248,20 @@ impl<A: Admin> v1::admin_server::Admin for AdminService<A> {
         _request: tonic::Request<v1::SaveSnapshotRequest>,
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
         let stream = self.admin.save_snapshot().map_err(|error| admin_status(&error))?;
-        let told = stream.map(|told| match told {
+        let result = stream.map(|result| match result {
             Ok(data) => Ok(v1::SaveSnapshotResponse { data }),
             Err(error) => Err(admin_status(&error)),
         });
-        Ok(Response::new(Box::pin(told)))
+        Ok(Response::new(Box::pin(result)))
     }
 }
 
-/// Who asks, for the audit.
-fn by<T>(request: &tonic::Request<T>) -> String {
-    crate::http::who(request.extensions())
+/// The caller's name for the audit log.
+fn actor<T>(request: &tonic::Request<T>) -> String {
+    crate::http::actor(request.extensions())
 }
 
-fn within_bounds(text: &str) -> Result<(), Status> {
+fn check_rules_size(text: &str) -> Result<(), Status> {
     bounds::at_most("text", text.len(), bounds::RULES_BYTES_MAX, "bytes")
         .map_err(|error| check_status(&error))
 }

@@ -1,7 +1,7 @@
-//! `grpc.health.v1`: serving while the process behind the doors says it is ready.
+//! `grpc.health.v1`: reports `SERVING` while the process is ready.
 //!
-//! A check reads readiness at that moment. A watcher looks every [`WATCH_PERIOD`], and its stream ends once a server that
-//! was ready no longer is: so a drain doesn't wait for watchers.
+//! A watch polls readiness every [`WATCH_PERIOD`]. Its stream ends when the process stops being ready, so that a drain does
+//! not wait for watchers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,19 +18,18 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::{Decider, Readiness};
 
-/// How often a watcher looks.
 const WATCH_PERIOD: Duration = Duration::from_millis(250);
 /// Bytes of a health request: the name of a service. Longer: refused by the decoder.
 const HEALTH_MESSAGE_BYTES_MAX: usize = 1024;
 
-/// The service over a decider, for these service names and the empty one (the server as a whole).
+/// Reports health for the given service names, and for the empty name, which means the whole server.
 #[derive(Debug)]
 pub struct HealthService<D> {
     decider: Arc<D>,
     services: &'static [&'static str],
 }
 
-/// The service as the listener serves it; it knows the services of its own port.
+/// The tonic server for a listener that offers `services`.
 #[must_use]
 pub fn health_server<D: Decider>(
     decider: Arc<D>,
@@ -40,7 +39,7 @@ pub fn health_server<D: Decider>(
 }
 
 impl<D: Decider> HealthService<D> {
-    fn known(&self, service: &str) -> Result<(), Status> {
+    fn check_service(&self, service: &str) -> Result<(), Status> {
         // The name under which envoyproxy/ratelimit reports its health.
         let service = if service == "ratelimit" { rate_limit_service_server::SERVICE_NAME } else { service };
         if service.is_empty() || self.services.contains(&service) {
@@ -56,27 +55,32 @@ impl<D: Decider> Health for HealthService<D> {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        self.known(&request.into_inner().service)?;
+        self.check_service(&request.into_inner().service)?;
         Ok(Response::new(response(serving(&*self.decider))))
     }
 
     type WatchStream = Watch<D>;
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Watch<D>>, Status> {
-        self.known(&request.into_inner().service)?;
+        self.check_service(&request.into_inner().service)?;
         let mut interval = tokio::time::interval(WATCH_PERIOD);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Ok(Response::new(Watch { decider: Arc::clone(&self.decider), interval, told: None, ends: false }))
+        Ok(Response::new(Watch {
+            decider: Arc::clone(&self.decider),
+            interval,
+            last_sent: None,
+            is_finished: false,
+        }))
     }
 }
 
-/// Tells a watcher of every change.
+/// A stream of health changes.
 #[derive(Debug)]
 pub struct Watch<D> {
     decider: Arc<D>,
     interval: Interval,
-    told: Option<ServingStatus>,
-    ends: bool,
+    last_sent: Option<ServingStatus>,
+    is_finished: bool,
 }
 
 impl<D: Decider> Stream for Watch<D> {
@@ -85,16 +89,16 @@ impl<D: Decider> Stream for Watch<D> {
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         loop {
-            if this.ends {
+            if this.is_finished {
                 return Poll::Ready(None);
             }
             if this.interval.poll_tick(cx).is_pending() {
                 return Poll::Pending;
             }
             let now = serving(&*this.decider);
-            let told = this.told.replace(now);
-            if told != Some(now) {
-                this.ends = told == Some(ServingStatus::Serving);
+            let last_sent = this.last_sent.replace(now);
+            if last_sent != Some(now) {
+                this.is_finished = last_sent == Some(ServingStatus::Serving);
                 return Poll::Ready(Some(Ok(response(now))));
             }
         }

@@ -1,4 +1,4 @@
-//! `leasehold.v1.Limiter`: check, batch, peek, reset, report and refund. Where callers may not reset, that is `PERMISSION_DENIED`.
+//! The gRPC service `leasehold.v1.Limiter`: check, batch, peek, reset, report and refund.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,18 +20,18 @@ use tonic::{Code, Extensions, Response, Status};
 
 use super::metadata::{budget, wants_status_errors};
 use super::{check_status, unary};
-use crate::caller::{may_ask, may_reset};
+use crate::access::caller::{may_reset, may_use_domain};
 use crate::http::RESET_OFF;
 use crate::{CheckError, Decider, ResetTarget, bounds, is_unknown_domain};
 
-/// The service over a decider.
+/// Serves a [`Decider`] over gRPC.
 #[derive(Debug)]
 pub struct LimiterService<D> {
     decider: Arc<D>,
     reset: bool,
 }
 
-/// The service as the listener serves it. `reset`: whether callers may make counters fresh.
+/// The tonic server. Unless `reset` is set, a reset gets `PERMISSION_DENIED`.
 #[must_use]
 pub fn limiter_server<D: Decider>(decider: Arc<D>, reset: bool) -> LimiterServer<LimiterService<D>> {
     LimiterServer::new(LimiterService::new(decider, reset))
@@ -65,8 +65,8 @@ impl<D: Decider> Limiter for LimiterService<D> {
     ) -> Result<Response<v1::CheckResponse>, Status> {
         let (metadata, extensions, message) = request.into_parts();
         let headers = metadata.into_headers();
-        let asked = self.request(&message.domain, &extensions, peek_descriptor(&message), "");
-        self.decide(asked, budget(&headers), wants_status_errors(&headers)).await.map(Response::new)
+        let validated = self.request(&message.domain, &extensions, peek_descriptor(&message), "");
+        self.decide(validated, budget(&headers), wants_status_errors(&headers)).await.map(Response::new)
     }
 
     async fn reset(
@@ -79,7 +79,7 @@ impl<D: Decider> Limiter for LimiterService<D> {
         let (_, extensions, message) = request.into_parts();
         let attributes = attributes(&message.attributes);
         bounds::domain(&message.domain).map_err(|error| check_status(&error))?;
-        may_ask(&extensions, &message.domain).map_err(|error| check_status(&error))?;
+        may_use_domain(&extensions, &message.domain).map_err(|error| check_status(&error))?;
         bounds::some_attributes("attributes", &attributes).map_err(|error| check_status(&error))?;
         bounds::attributes("attributes", &attributes).map_err(|error| check_status(&error))?;
         let rule = (!message.rule.is_empty()).then_some(message.rule.as_str());
@@ -154,8 +154,8 @@ impl<D: Decider> LimiterService<D> {
         budget: Option<Duration>,
         status_errors: bool,
     ) -> Result<v1::CheckResponse, Status> {
-        let asked = self.request(&message.domain, extensions, descriptor(message), &message.request_id);
-        self.decide(asked, budget, status_errors).await
+        let validated = self.request(&message.domain, extensions, descriptor(message), &message.request_id);
+        self.decide(validated, budget, status_errors).await
     }
 
     async fn batch(
@@ -175,22 +175,23 @@ impl<D: Decider> LimiterService<D> {
             let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             self.check_one(check, extensions, left, status_errors).await
         });
-        let told = |decided: &Result<v1::CheckResponse, Status>| {
+        let count_limits = |decided: &Result<v1::CheckResponse, Status>| {
             decided.as_ref().map_or(0, |response| response.matched.len())
         };
         let full = || Err(Status::out_of_range(bounds::BATCH_FULL));
-        let results = crate::batch::decide(items, told, full).await.into_iter().map(|decided| {
-            let result = match decided {
-                Ok(response) => v1::batch_result::Result::Response(response),
-                Err(error) => v1::batch_result::Result::Error(status::to_proto(&error)),
-            };
-            v1::BatchResult { result: Some(result) }
-        });
+        let results =
+            crate::request::batch::decide(items, count_limits, full).await.into_iter().map(|decided| {
+                let result = match decided {
+                    Ok(response) => v1::batch_result::Result::Response(response),
+                    Err(error) => v1::batch_result::Result::Error(status::to_proto(&error)),
+                };
+                v1::BatchResult { result: Some(result) }
+            });
         let results = results.collect();
         Ok(v1::CheckBatchResponse { results })
     }
 
-    /// The request, if what it carries is within bounds. An empty request id is none.
+    /// Validates and authorizes a request. An empty request id counts as absent.
     fn request<'a>(
         &self,
         domain: &'a str,
@@ -199,7 +200,7 @@ impl<D: Decider> LimiterService<D> {
         request_id: &str,
     ) -> Result<Request<'a>, CheckError> {
         bounds::domain(domain)?;
-        may_ask(extensions, domain)?;
+        may_use_domain(extensions, domain)?;
         bounds::some_attributes("attributes", &descriptor.attributes)?;
         bounds::attributes("attributes", &descriptor.attributes)?;
         let request_id = match request_id {
@@ -214,11 +215,11 @@ impl<D: Decider> LimiterService<D> {
 
     async fn decide(
         &self,
-        asked: Result<Request<'_>, CheckError>,
+        validated: Result<Request<'_>, CheckError>,
         budget: Option<Duration>,
         status_errors: bool,
     ) -> Result<v1::CheckResponse, Status> {
-        let request = asked.map_err(|error| check_status(&error))?;
+        let request = validated.map_err(|error| check_status(&error))?;
         let answer = self.decider.check(&request, budget).await.map_err(|error| check_status(&error))?;
         match refusal(&answer) {
             Some(refusal) if status_errors => Err(refusal),

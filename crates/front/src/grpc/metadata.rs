@@ -1,4 +1,4 @@
-//! What a caller says in metadata: its deadline, and how it likes refusals.
+//! Reads request metadata: the deadline, and whether denials should be error statuses.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ const TIMEOUT_DIGITS_MAX: usize = 8;
 /// `true`: being over the limit is a status, not a response.
 const STATUS_ERRORS: HeaderName = HeaderName::from_static("leasehold-status-errors");
 
-/// What is left of the caller's deadline; `None` when it sent none that can be read.
+/// The caller's timeout, capped at the listener's. `None` if it is absent or malformed.
 #[must_use]
 pub fn budget(headers: &HeaderMap) -> Option<Duration> {
     let value = headers.get(TIMEOUT)?.as_bytes();
@@ -28,7 +28,7 @@ pub fn budget(headers: &HeaderMap) -> Option<Duration> {
         b'n' => Some(Duration::from_nanos(number)),
         _ => None,
     };
-    timeout.map(crate::timeout::capped)
+    timeout.map(crate::request::timeout::capped)
 }
 
 /// Whether the caller wants a status when it is over the limit.

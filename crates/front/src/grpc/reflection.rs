@@ -5,7 +5,7 @@ use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
 
 use crate::bounds;
 
-/// Reflection that lists these services and health, and nothing else: a port does not tell of what it doesn't offer.
+/// Lists only `services` and health, so that a listener does not advertise another's services.
 pub(super) fn reflection_server(services: &[&str]) -> ServerReflectionServer<impl ServerReflection> {
     let mut builder = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(DESCRIPTORS)

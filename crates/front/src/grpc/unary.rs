@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 use crate::bounds::MESSAGE_BYTES_MAX;
-use crate::chunks::Chunks;
+use crate::request::chunks::Chunks;
 
 /// A message starts with a compression flag and its length.
 const PREFIX_BYTES: usize = 5;

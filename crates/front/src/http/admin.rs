@@ -1,4 +1,4 @@
-//! Routes for operators: rules, status, metrics and the cluster, on a port of their own.
+//! The HTTP admin API: rules, status, metrics and cluster operations.
 //!
 //! A rule file is YAML as on disk. `GET /v1/rules/{domain}` sends its version as `ETag`; a `PUT` with that in `If-Match`
 //! changes the rules only if nobody else did meanwhile (412 otherwise), and so does a `DELETE`.
@@ -29,16 +29,16 @@ use leasehold_model::RulesVersion;
 use serde_json::json;
 
 use super::problem::{Problem, RuleErrors};
-use super::routes::{get_only, json, live, named, not_found, peek_at, post_only, readiness};
+use super::routes::{admin_peek, get_only, json, live, not_found, post_only, readiness, with_request_id};
 use super::{body, page};
-use crate::caller::Caller;
+use crate::access::caller::Caller;
 use crate::{Admin, Decider, Readiness, bounds};
 
 const OPENMETRICS: HeaderValue =
     HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
 const YAML: HeaderValue = HeaderValue::from_static("application/yaml");
 
-/// Routes for operators. Whoever reaches them can change every limit: they belong on a port that callers don't reach.
+/// The admin routes. They can change every limit, so serve them on a listener that clients cannot reach.
 pub fn admin_routes<D: Decider + Admin>(admin: Arc<D>) -> Router {
     let streams = stream::Streams::default();
     Router::new()
@@ -71,9 +71,9 @@ fn index(headers: HeaderMap) -> Ready<Response> {
     future::ready(page::index(&headers, endpoints::text))
 }
 
-/// `POST /v1/peek`: as at the clients' port, for the page that tries a request.
+/// `POST /v1/peek`, as on the client listener. The status page uses it to try a request.
 async fn peek<D: Decider>(State(admin): State<Arc<D>>, request: Request) -> Response {
-    peek_at(admin, request).await
+    admin_peek(admin, request).await
 }
 
 fn ready<D: Decider>(State(admin): State<Arc<D>>) -> Ready<Response> {
@@ -126,11 +126,11 @@ fn rules_of<D: Admin>(
 ) -> Ready<Result<Response, Problem>> {
     future::ready(domain_of(domain).and_then(|domain| match admin.rules_get(&domain) {
         Some((text, version)) => Ok(([(CONTENT_TYPE, YAML), (ETAG, etag(version))], text).into_response()),
-        None => Err(unknown(&*admin, &domain)),
+        None => Err(unknown_domain(&*admin, &domain)),
     }))
 }
 
-fn unknown<D: Admin>(admin: &D, domain: &str) -> Problem {
+fn unknown_domain<D: Admin>(admin: &D, domain: &str) -> Problem {
     let names: Vec<_> = admin.rules_status().domains.into_iter().map(|domain| domain.name).collect();
     let detail = format!("there is no domain {domain:?}; there are: {}", names.join(", "));
     Problem::new(StatusCode::NOT_FOUND, detail)
@@ -153,17 +153,17 @@ async fn put_rules<D: Admin>(
         let expected = expected(&parts.headers)?;
         let body = body::read(&parts.headers, body, bounds::RULES_BYTES_MAX).await?;
         let text = text(&body)?;
-        let named = admin.rules_validate(text).map_err(Problem::rules)?;
-        if named != domain {
-            let fix = format!("the file is for domain {named:?}; send it to /v1/rules/{named}");
+        let declared = admin.rules_validate(text).map_err(Problem::rules)?;
+        if declared != domain {
+            let fix = format!("the file is for domain {declared:?}; send it to /v1/rules/{declared}");
             return Err(Problem::field("domain", &fix));
         }
-        let version = admin.rules_put(text, expected, &who(&parts.extensions)).await?;
+        let version = admin.rules_put(text, expected, &actor(&parts.extensions)).await?;
         let mut response = json(&json!({ "domain": domain, "version": version.0 }));
         response.headers_mut().insert(ETAG, etag(version));
         Ok(response)
     };
-    named(&parts.headers, work).await
+    with_request_id(&parts.headers, work).await
 }
 
 async fn remove_rules<D: Admin>(
@@ -175,12 +175,12 @@ async fn remove_rules<D: Admin>(
     let work = async {
         let domain = domain_of(domain)?;
         let expected = expected(&parts.headers)?;
-        let version = admin.rules_remove(&domain, expected, &who(&parts.extensions)).await?;
+        let version = admin.rules_remove(&domain, expected, &actor(&parts.extensions)).await?;
         let mut response = json(&json!({ "domain": domain, "removed": true, "version": version.0 }));
         response.headers_mut().insert(ETAG, etag(version));
         Ok(response)
     };
-    named(&parts.headers, work).await
+    with_request_id(&parts.headers, work).await
 }
 
 async fn validate<D: Admin>(State(admin): State<Arc<D>>, request: Request) -> Result<Response, Problem> {
@@ -190,12 +190,12 @@ async fn validate<D: Admin>(State(admin): State<Arc<D>>, request: Request) -> Re
     Ok(json(&json!({ "domain": domain, "valid": true })))
 }
 
-/// Who asks, for the audit: whose certificate they showed, where the door asks for one, and where they come from.
-pub(crate) fn who(extensions: &Extensions) -> String {
-    let who = extensions.get::<Caller>().map_or_else(|| "operator".to_owned(), Caller::who);
+/// The caller's name for the audit log: its identity, if authenticated, and its address.
+pub(crate) fn actor(extensions: &Extensions) -> String {
+    let actor = extensions.get::<Caller>().map_or_else(|| "operator".to_owned(), Caller::who);
     match extensions.get::<ConnectInfo<SocketAddr>>() {
-        Some(ConnectInfo(peer)) => format!("{who} at {}", peer.ip()),
-        None => who,
+        Some(ConnectInfo(peer)) => format!("{actor} at {}", peer.ip()),
+        None => actor,
     }
 }
 

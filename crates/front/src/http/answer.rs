@@ -1,4 +1,4 @@
-//! JSON out: what the limits said, as the body of a decision.
+//! Renders a check's answer as JSON.
 //!
 //! An allowed request is answered with 200 and
 //!
@@ -13,8 +13,8 @@
 //! - `wait_ms`: only with shapers, the time to wait before going ahead.
 //! - `matched`: every rule that applied, in rule order; `descriptor` is there when the request had several. Buckets add
 //!   `burst`, shapers `queue`; a refused one adds `retry_after_ms` and `retry_after_ns`, or `"retryable": false`.
-//!   `source` says who decided: the counter's `owner`, an edge by a `lease` or its `deny_cache`, or, when the owner could
-//!   not be asked, the `fallback` that is set aside for that. Instead `outcome` is there when nobody did: `unavailable`,
+//!   `source` says who decided: the counter's `owner`, a sidecar's `lease` or its `deny_cache`, or, when the owner could
+//!   not be reached, the `fallback` reserve. An undecided rule has `outcome` instead: `unavailable`,
 //!   `unidentified`, or `not_asked` because another limit had refused.
 //! - `unknown_domain`: present and true when no rules are loaded for the domain.
 //! - `shadow_denied`: shadow rules that would have refused.
@@ -45,14 +45,13 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// Bytes that a body with one or two rules takes; a guess that saves growing the buffer.
 const BODY_BYTES: usize = 512;
 
-/// What a refused caller may do.
+/// Whether and when the caller should retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Retry {
-    /// Nothing: it was allowed.
-    NoNeed,
-    /// Come back after this long.
+    /// The request was allowed.
+    NotNeeded,
     After(Nanos),
-    /// Not this request: send one that costs no more than this, or that names what the rule counts by.
+    /// The request can never pass: its cost is too high, or it lacks an attribute that the rule counts by.
     Never {
         /// The largest cost that every limit could ever admit, where cost was the reason.
         max_cost: Option<u64>,
@@ -62,14 +61,14 @@ pub(super) enum Retry {
 impl Retry {
     pub(super) fn of(answer: &Answer) -> Self {
         match answer.retry_after() {
-            None => Self::NoNeed,
+            None => Self::NotNeeded,
             Some(RetryAfter::In(wait)) => Self::After(wait),
             Some(RetryAfter::Never) => Self::Never { max_cost: max_cost(answer) },
         }
     }
 }
 
-/// What the limits that will never admit this request could admit at most; `None` if cost isn't their reason.
+/// The smallest capacity among the limits that the request's cost exceeds, if there are any.
 fn max_cost(answer: &Answer) -> Option<u64> {
     let never = |matched: &&RuleAnswer| {
         matched.decision().is_some_and(|decision| decision.retry_after == Some(RetryAfter::Never))
@@ -77,7 +76,7 @@ fn max_cost(answer: &Answer) -> Option<u64> {
     answer.violated().filter(never).map(|matched| matched.limit.cap()).min()
 }
 
-/// Adds what headers say of an answer.
+/// Adds the configured rate limit headers.
 pub(super) fn insert_headers(answer: &Answer, config: &HttpConfig, headers: &mut HeaderMap) {
     headers::insert(answer, config.rate_limit, &config.x_rate_limit, headers);
 }
@@ -100,12 +99,12 @@ pub(super) struct DecisionBody<'a> {
     pub(super) unknown_domain: bool,
     /// Items of a batch carry their status also when allowed.
     pub(super) in_batch: bool,
-    /// What the problem gives as its status.
+    /// The value of the `status` member.
     pub(super) status: StatusCode,
 }
 
 impl<'a> DecisionBody<'a> {
-    /// The body of a response of its own, with the verdict's status.
+    /// The body for a single check, outside a batch.
     pub(super) const fn new(answer: &'a Answer, is_peek: bool) -> Self {
         Self { answer, is_peek, unknown_domain: false, in_batch: false, status: status(answer.verdict) }
     }
@@ -124,7 +123,7 @@ impl<'a> DecisionBody<'a> {
         map.member("status", &self.status.as_u16());
         map.member("detail", &Text(Detail { answer, retry }));
         match retry {
-            Retry::NoNeed => {}
+            Retry::NotNeeded => {}
             Retry::After(wait) => map.member("retry_after_ms", &wait.millis_ceil()),
             Retry::Never { max_cost } => {
                 map.member("retryable", &false);
@@ -133,7 +132,7 @@ impl<'a> DecisionBody<'a> {
                 }
             }
         }
-        map.member("violated-policies", &Names { answer, of: RuleAnswer::violated });
+        map.member("violated-policies", &RuleNames { answer, of: RuleAnswer::violated });
     }
 
     pub(super) fn to_json(&self) -> Vec<u8> {
@@ -162,7 +161,7 @@ impl<'a> DecisionBody<'a> {
             map.member("unknown_domain", &true);
         }
         matched(map, answer);
-        map.member("shadow_denied", &Names { answer, of: |m| m.rule.shadow && m.refused() });
+        map.member("shadow_denied", &RuleNames { answer, of: |m| m.rule.shadow && m.refused() });
         map.member("degraded", &answer.degraded);
         map.member("rules_version", &answer.rules_version.0);
     }
@@ -175,12 +174,12 @@ fn wait(answer: &Answer) -> Option<Nanos> {
 }
 
 /// Names of the rules that a condition holds for, each once.
-struct Names<'a> {
+struct RuleNames<'a> {
     answer: &'a Answer,
     of: fn(&RuleAnswer) -> bool,
 }
 
-impl<'a> Names<'a> {
+impl<'a> RuleNames<'a> {
     fn iter(&self) -> impl Iterator<Item = &'a str> {
         let matched = || self.answer.matched().filter(|matched| (self.of)(matched));
         matched()
@@ -192,7 +191,7 @@ impl<'a> Names<'a> {
     }
 }
 
-impl Serialize for Names<'_> {
+impl Serialize for RuleNames<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.iter())
     }
@@ -220,13 +219,13 @@ impl Rule<'_> {
         if let Some(descriptor) = self.descriptor {
             map.member("descriptor", &descriptor);
         }
-        numbers(map, limit);
+        limit_members(map, limit);
         map.member("allowed", &!self.matched.refused());
         match outcome {
             Outcome::Decided(_) if self.matched.decision().is_none() => map.member("outcome", "not_asked"),
             Outcome::Decided(decision) => {
                 map.member("source", source.name());
-                decided(map, decision);
+                decision_members(map, decision);
             }
             Outcome::Unavailable => {
                 map.member("outcome", "unavailable");
@@ -240,7 +239,7 @@ impl Rule<'_> {
     }
 }
 
-fn numbers(map: &mut Object<'_>, limit: &Limit) {
+fn limit_members(map: &mut Object<'_>, limit: &Limit) {
     map.member("limit", &describe(limit));
     map.member("algorithm", limit.algorithm().name());
     map.member("n", &limit.n());
@@ -253,7 +252,7 @@ fn numbers(map: &mut Object<'_>, limit: &Limit) {
     }
 }
 
-fn decided(map: &mut Object<'_>, decision: &leasehold_limit::Decision) {
+fn decision_members(map: &mut Object<'_>, decision: &leasehold_limit::Decision) {
     map.member("remaining", &decision.remaining);
     match decision.retry_after {
         None => {}
@@ -287,7 +286,7 @@ impl<T: fmt::Display> Serialize for Text<T> {
     }
 }
 
-/// A refusal in words.
+/// The human-readable `detail` of a denial.
 struct Detail<'a> {
     answer: &'a Answer,
     retry: Retry,
@@ -299,12 +298,12 @@ impl fmt::Display for Detail<'_> {
             Verdict::Unavailable => "the owner of a counter can't be reached and its rule refuses then: ",
             Verdict::Allowed | Verdict::OverLimit => "over the limit of ",
         })?;
-        let names = Names { answer: self.answer, of: RuleAnswer::violated };
+        let names = RuleNames { answer: self.answer, of: RuleAnswer::violated };
         for (index, name) in names.iter().enumerate() {
             write!(f, "{}{name}", if index == 0 { "" } else { ", " })?;
         }
         match self.retry {
-            Retry::NoNeed => Ok(()),
+            Retry::NotNeeded => Ok(()),
             Retry::After(wait) => write!(f, "; retry in {} ms", wait.millis_ceil()),
             Retry::Never { max_cost: Some(max) } => {
                 write!(f, "; it costs more than the limit ever admits, at most {max}")

@@ -29,66 +29,67 @@ use super::answer::{self, DecisionBody};
 use super::config::{AuthorizeConfig, ForwardedBy};
 use super::json::echo;
 use super::problem::{NO_STORE, PROBLEM_JSON, Problem};
-use super::routes::{Door, Shared, named};
-use crate::caller::may_ask;
-use crate::{CheckError, Decider, bounds, is_unknown_domain, timeout};
+use super::routes::{JsonApi, Shared, with_request_id};
+use crate::access::caller::may_use_domain;
+use crate::request::timeout;
+use crate::{CheckError, Decider, bounds, is_unknown_domain};
 
 const VERDICT: HeaderName = HeaderName::from_static("x-leasehold-verdict");
 const UNKNOWN_DOMAIN: HeaderName = HeaderName::from_static("x-leasehold-unknown-domain");
 const PREFIX: &str = "/v1/authorize";
 
-/// Headers that tell an original request: method, target and host.
-struct Names {
+/// The headers in which a proxy forwards the original request's method, target and host.
+struct ForwardedHeaders {
     method: HeaderName,
     target: HeaderName,
     host: Option<HeaderName>,
 }
 
-static X_FORWARDED: Names = Names {
+static X_FORWARDED: ForwardedHeaders = ForwardedHeaders {
     method: HeaderName::from_static("x-forwarded-method"),
     target: HeaderName::from_static("x-forwarded-uri"),
     host: Some(HeaderName::from_static("x-forwarded-host")),
 };
-static X_ORIGINAL: Names = Names {
+static X_ORIGINAL: ForwardedHeaders = ForwardedHeaders {
     method: HeaderName::from_static("x-original-method"),
     target: HeaderName::from_static("x-original-uri"),
     host: None,
 };
 
 /// Any method at `/v1/authorize`.
-pub(super) async fn authorize<D: Decider>(State(door): Shared<D>, request: Request) -> Response {
+pub(super) async fn authorize<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
     let (parts, _) = request.into_parts();
     let work = async {
-        let asked = Asked::from_query(&parts.uri, &door.config.authorize)?;
+        let parameters = Parameters::from_query(&parts.uri, &api.config.authorize)?;
         // The client may have caused this error, so the proxy has to take it as a refusal.
-        let original = Original::told(&parts, door.config.authorize.forwarded_by)
-            .map_err(|problem| problem.status(asked.deny_status))?;
-        pass(&door, &parts, &asked, &original).await
+        let original = Original::forwarded(&parts, api.config.authorize.forwarded_by)
+            .map_err(|problem| problem.status(parameters.deny_status))?;
+        decide(&api, &parts, &parameters, &original).await
     };
-    named(&parts.headers, work).await
+    with_request_id(&parts.headers, work).await
 }
 
 /// Any method below `/v1/authorize/`.
-pub(super) async fn authorize_below<D: Decider>(State(door): Shared<D>, request: Request) -> Response {
+pub(super) async fn authorize_below<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
     let (parts, _) = request.into_parts();
     let work = async {
-        let asked = Asked::from_config(&door.config.authorize);
+        let parameters = Parameters::from_config(&api.config.authorize);
         let path = parts.uri.path().strip_prefix(PREFIX).unwrap_or_default();
         let original = Original { path: path.as_bytes(), ..Original::own(&parts) };
-        pass(&door, &parts, &asked, &original).await
+        decide(&api, &parts, &parameters, &original).await
     };
-    named(&parts.headers, work).await
+    with_request_id(&parts.headers, work).await
 }
 
-/// What the proxy asks for.
-struct Asked<'a> {
+/// The proxy's query parameters, with defaults from the configuration.
+struct Parameters<'a> {
     domain: Option<Cow<'a, str>>,
     cost: u64,
     deny_status: Option<StatusCode>,
     timeout: Option<Duration>,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> Parameters<'a> {
     fn from_config(config: &'a AuthorizeConfig) -> Self {
         Self {
             domain: config.domain.as_deref().map(Cow::Borrowed),
@@ -99,26 +100,26 @@ impl<'a> Asked<'a> {
     }
 
     fn from_query(uri: &Uri, config: &'a AuthorizeConfig) -> Result<Self, Problem> {
-        let mut asked = Self::from_config(config);
+        let mut parameters = Self::from_config(config);
         if uri.query().is_none() {
-            return Ok(asked);
+            return Ok(parameters);
         }
         let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|_| {
             Problem::field("query", "it can't be read; send name=value pairs, percent-encoded")
         })?;
-        let mut seen = Vec::with_capacity(pairs.len().min(KNOWN.len()));
+        let mut seen = Vec::with_capacity(pairs.len().min(PARAMETER_NAMES.len()));
         for (name, value) in pairs {
-            let Some(known) = KNOWN.iter().find(|known| **known == name) else {
-                let fix = format!("it is not a parameter here; there are {}", KNOWN.join(", "));
+            let Some(known) = PARAMETER_NAMES.iter().find(|known| **known == name) else {
+                let fix = format!("it is not a parameter here; there are {}", PARAMETER_NAMES.join(", "));
                 return Err(Problem::field(echo(&name), &fix));
             };
             if seen.contains(known) {
                 return Err(Problem::field(*known, "it is there twice; send it once"));
             }
             seen.push(known);
-            asked.set(known, value)?;
+            parameters.set(known, value)?;
         }
-        Ok(asked)
+        Ok(parameters)
     }
 
     fn set(&mut self, name: &str, value: String) -> Result<(), Problem> {
@@ -145,7 +146,7 @@ impl<'a> Asked<'a> {
     }
 }
 
-const KNOWN: [&str; 4] = ["domain", "cost", "deny_status", "timeout_ms"];
+const PARAMETER_NAMES: [&str; 4] = ["domain", "cost", "deny_status", "timeout_ms"];
 
 /// Digits alone: `str::parse` would also take a plus sign.
 fn decimal<T: std::str::FromStr>(text: &str) -> Option<T> {
@@ -171,25 +172,26 @@ impl<'a> Original<'a> {
         }
     }
 
-    /// As the proxy tells it, and this request itself where it doesn't.
-    fn told(parts: &'a Parts, by: ForwardedBy) -> Result<Self, Problem> {
+    /// Reads the forwarded headers, and takes any missing part from this request itself.
+    fn forwarded(parts: &'a Parts, by: ForwardedBy) -> Result<Self, Problem> {
         let own = Self::own(parts);
-        match Names::of(&parts.headers, by)? {
+        match ForwardedHeaders::of(&parts.headers, by)? {
             Some(names) => names.read(&parts.headers, own),
             None => Ok(own),
         }
     }
 }
 
-impl Names {
-    /// The headers to believe.
+impl ForwardedHeaders {
+    /// Selects the set of headers to trust.
     fn of(headers: &HeaderMap, by: ForwardedBy) -> Result<Option<&'static Self>, Problem> {
-        let told = |names: &Self| headers.contains_key(&names.target) || headers.contains_key(&names.method);
+        let forwarded =
+            |names: &Self| headers.contains_key(&names.target) || headers.contains_key(&names.method);
         match by {
             ForwardedBy::Own => Ok(None),
             ForwardedBy::XForwarded => Ok(Some(&X_FORWARDED)),
             ForwardedBy::XOriginal => Ok(Some(&X_ORIGINAL)),
-            ForwardedBy::Either => match (told(&X_FORWARDED), told(&X_ORIGINAL)) {
+            ForwardedBy::Either => match (forwarded(&X_FORWARDED), forwarded(&X_ORIGINAL)) {
                 (true, true) => Err(Problem::field(
                     "X-Forwarded-Uri",
                     "it came beside X-Original-URI, and one of them may be the client's; have the proxy remove one, or \
@@ -203,23 +205,25 @@ impl Names {
     }
 
     fn read<'a>(&self, headers: &'a HeaderMap, own: Original<'a>) -> Result<Original<'a>, Problem> {
-        let path = match once(headers, &self.target)? {
+        let path = match single_header(headers, &self.target)? {
             Some(target) => path_of(target.as_bytes()).ok_or_else(|| {
                 Problem::field(self.target.as_str(), "it is not a URI; send the path or the whole URI")
             })?,
             None => own.path,
         };
         let host = match &self.host {
-            Some(name) => once(headers, name)?.map(HeaderValue::as_bytes).and_then(host_name).or(own.host),
+            Some(name) => {
+                single_header(headers, name)?.map(HeaderValue::as_bytes).and_then(host_name).or(own.host)
+            }
             None => own.host,
         };
-        let method = once(headers, &self.method)?.map_or(own.method, HeaderValue::as_bytes);
+        let method = single_header(headers, &self.method)?.map_or(own.method, HeaderValue::as_bytes);
         Ok(Original { method, path, host })
     }
 }
 
-/// A header that a proxy sets once: of two, one is the client's.
-fn once<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a HeaderValue>, Problem> {
+/// Rejects a repeated header: the proxy sets it once, so the other value came from the client.
+fn single_header<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a HeaderValue>, Problem> {
     let mut values = headers.get_all(name).iter();
     match (values.next(), values.next()) {
         (value, None) => Ok(value),
@@ -252,27 +256,26 @@ fn host_name(authority: &[u8]) -> Option<Vec<u8>> {
     (!authority.is_empty()).then(|| host.strip_suffix(b".").unwrap_or(host).to_ascii_lowercase())
 }
 
-/// Decides and renders.
-async fn pass<D: Decider>(
-    door: &Door<D>,
+async fn decide<D: Decider>(
+    api: &JsonApi<D>,
     parts: &Parts,
-    asked: &Asked<'_>,
+    parameters: &Parameters<'_>,
     original: &Original<'_>,
 ) -> Result<Response, Problem> {
-    let config = &door.config.authorize;
+    let config = &api.config.authorize;
     let missing = "no domain is named; send ?domain=NAME or configure one";
-    let domain = asked.domain.as_deref().ok_or_else(|| Problem::field("domain", missing))?;
+    let domain = parameters.domain.as_deref().ok_or_else(|| Problem::field("domain", missing))?;
     bounds::domain(domain)?;
-    may_ask(&parts.extensions, domain)?;
+    may_use_domain(&parts.extensions, domain)?;
     let ip = client(parts, config);
     let attributes = attributes(original, ip.as_deref(), &parts.headers, config);
-    let descriptors = vec![Descriptor { attributes, cost: asked.cost, limit_override: None }];
+    let descriptors = vec![Descriptor { attributes, cost: parameters.cost, limit_override: None }];
     let request = Checked { domain, descriptors, request_id: None };
     // A deadline header here may be the client's own, forwarded: with it the client would choose how the limit fails.
-    match door.decider.check_with(&request, timeout::for_proxy(asked.timeout)).await {
+    match api.decider.check_with(&request, timeout::for_proxy(parameters.timeout)).await {
         Ok(answer) => {
-            let unknown_domain = is_unknown_domain(&*door.decider, domain, &answer);
-            let mut response = respond(door, asked, &without_shadow_rules(answer));
+            let unknown_domain = is_unknown_domain(&*api.decider, domain, &answer);
+            let mut response = respond(api, parameters, &without_shadow_rules(answer));
             if unknown_domain {
                 response.headers_mut().insert(UNKNOWN_DOMAIN, HeaderValue::from_static("true"));
             }
@@ -280,9 +283,9 @@ async fn pass<D: Decider>(
         }
         Err(error @ CheckError::Overloaded { .. }) => {
             let verdict = HeaderValue::from_static(Verdict::Unavailable.name());
-            Err(Problem::from(error).header(VERDICT, verdict).status(asked.deny_status))
+            Err(Problem::from(error).header(VERDICT, verdict).status(parameters.deny_status))
         }
-        Err(error) => Err(Problem::from(error).status(asked.deny_status)),
+        Err(error) => Err(Problem::from(error).status(parameters.deny_status)),
     }
 }
 
@@ -324,20 +327,20 @@ fn without_shadow_rules(mut answer: Answer) -> Answer {
     Answer { degraded, ..answer }
 }
 
-fn respond<D>(door: &Door<D>, asked: &Asked<'_>, answer: &Answer) -> Response {
+fn respond<D>(api: &JsonApi<D>, parameters: &Parameters<'_>, answer: &Answer) -> Response {
     let mut response = match answer.verdict {
         Verdict::Allowed => Response::new(Body::empty()),
-        Verdict::OverLimit | Verdict::Unavailable => refuse(asked, answer),
+        Verdict::OverLimit | Verdict::Unavailable => refuse(parameters, answer),
     };
     let headers = response.headers_mut();
-    answer::insert_headers(answer, &door.config, headers);
+    answer::insert_headers(answer, &api.config, headers);
     headers.insert(VERDICT, HeaderValue::from_static(answer.verdict.name()));
     headers.insert(CACHE_CONTROL, NO_STORE);
     response
 }
 
-fn refuse(asked: &Asked<'_>, answer: &Answer) -> Response {
-    let status = asked.deny_status.unwrap_or(headers::status(answer.verdict));
-    let body = DecisionBody { status, ..DecisionBody::new(answer, asked.cost == 0) };
+fn refuse(parameters: &Parameters<'_>, answer: &Answer) -> Response {
+    let status = parameters.deny_status.unwrap_or(headers::status(answer.verdict));
+    let body = DecisionBody { status, ..DecisionBody::new(answer, parameters.cost == 0) };
     (status, [(CONTENT_TYPE, PROBLEM_JSON)], body.to_json()).into_response()
 }

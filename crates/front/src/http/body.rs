@@ -1,7 +1,6 @@
 //! Reads a request's body and headers within their bounds.
 //!
-//! Every refusal happens before the bytes are looked at: a wrong content type (415), too many bytes (413), a body that
-//! comes too slowly (408).
+//! A wrong content type (415), an oversized body (413) and a slow body (408) are refused before parsing.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -12,8 +11,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt;
 
 use super::problem::Problem;
-use crate::chunks::Chunks;
-use crate::timeout::within;
+use crate::request::chunks::Chunks;
+use crate::request::timeout::within;
 
 /// A request's body, from the router or straight from the listener.
 pub(crate) trait Body: hyper::body::Body<Data = Bytes, Error: Send> + Unpin + Send {}
@@ -23,31 +22,31 @@ impl<B: hyper::body::Body<Data = Bytes, Error: Send> + Unpin + Send> Body for B 
 /// The caller's deadline in milliseconds, for the whole request. What is not decided within it ends in the rules' declared
 /// failure behaviour. Absent: the server's own bound. `/v1/authorize` ignores it: there it would be the client's.
 pub(super) const BUDGET: HeaderName = HeaderName::from_static("x-request-timeout-ms");
-/// The request's name in logs; it is put into the tracing span and sent back.
+/// The correlation id. It is added to the tracing span and echoed in the response.
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// A retry under the same value is charged once, as `request_id` in the body.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// The longest deadline that is believed; a longer one counts as this, so that adding it to any clock is safe.
+/// Longer timeouts are capped at this, so that adding one to a clock cannot overflow.
 const BUDGET_MAX: Duration = Duration::from_secs(3600);
 
-/// Bytes of `x-request-id` that are taken over; a longer one is ignored.
+/// A longer `x-request-id` is ignored.
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
 /// How long a body may take to arrive. Longer: 408, so that slow senders hold no memory.
 const BODY_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Bytes of a refused body that are read and dropped. Beyond: the connection is closed on the rest.
+/// Bytes of a refused body that are read and discarded before the connection is closed.
 const DISCARDED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// How long that may take.
+/// The time limit for discarding a body.
 const DISCARD_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Reads a body of at most `max` bytes.
 pub(super) async fn read(headers: &HeaderMap, body: impl Body, max: usize) -> Result<Bytes, Problem> {
     let announced = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
     if announced.is_some_and(|bytes| bytes > max) {
-        // Who waits for a word before sending has sent nothing yet.
+        // A client that waits for `100 Continue` has sent no body yet.
         if !headers.contains_key(EXPECT) {
             Box::pin(discard(body)).await;
         }
@@ -72,8 +71,8 @@ async fn collect(mut body: impl Body, max: usize) -> Result<Bytes, Problem> {
     Ok(chunks.into_bytes())
 }
 
-/// Reads on without keeping anything: a caller that writes all before it reads would find its connection reset in place
-/// of the answer.
+/// Drains the body. Otherwise a client that writes everything before it reads would see a connection reset, not the
+/// response.
 async fn discard(mut body: impl Body) {
     let mut left = DISCARDED_BYTES_MAX;
     let reading = async {
@@ -84,13 +83,13 @@ async fn discard(mut body: impl Body) {
             };
         }
     };
-    // At either bound the connection is closed on the rest.
+    // At either limit the rest stays unread, and the connection is closed.
     drop(tokio::time::timeout(DISCARD_WAIT_MAX, reading).await);
 }
 
 /// Reads a JSON body of at most `max` bytes.
 ///
-/// The content type must say JSON: a browser sends that across sites only with the target's consent.
+/// Requires a JSON content type, which a browser sends cross-site only after a CORS preflight.
 pub(super) async fn read_json(headers: &HeaderMap, body: impl Body, max: usize) -> Result<Bytes, Problem> {
     if !headers.get(CONTENT_TYPE).is_some_and(is_json) {
         let detail = "the body must be JSON: send the header Content-Type: application/json";
@@ -118,7 +117,9 @@ pub(super) fn budget(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     let Some(value) = headers.get(BUDGET) else { return Ok(None) };
     let millis = value.to_str().ok().and_then(|text| text.parse().ok()).filter(|millis| *millis > 0);
     match millis {
-        Some(millis) => Ok(Some(crate::timeout::capped(Duration::from_millis(millis).min(BUDGET_MAX)))),
+        Some(millis) => {
+            Ok(Some(crate::request::timeout::capped(Duration::from_millis(millis).min(BUDGET_MAX))))
+        }
         None => Err(Problem::field(BUDGET.as_str(), "it is not a number of milliseconds from 1 up")),
     }
 }
@@ -130,7 +131,7 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Probl
     Ok(Some(text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text)))
 }
 
-/// `x-request-id`, if it is short and visible ASCII; anything else is no name that a log should carry.
+/// `x-request-id`, if it is safe to log: short and visible ASCII.
 pub(super) fn request_id(headers: &HeaderMap) -> Option<&HeaderValue> {
     let value = headers.get(REQUEST_ID)?;
     let bytes = value.as_bytes();

@@ -1,4 +1,4 @@
-//! What an operator can choose about the HTTP door. Plain values, checked by whoever reads the configuration.
+//! Settings of the HTTP API. The code that loads the configuration validates them.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use leasehold_limit::address::TrustedProxies;
 /// Bytes of a single check's body. Larger: 413.
 const CHECK_BYTES_MAX: usize = 64 * 1024;
 
-/// The answer to a reset (403, PERMISSION_DENIED) where callers may not. It names the setting as a node's file spells it.
+/// The error (403, `PERMISSION_DENIED`) for a reset when resets are disabled.
 pub(crate) const RESET_OFF: &str =
     "resetting counters is switched off by this server's configuration (http.reset: false)";
 
-/// The HTTP door's settings.
+/// Settings of the HTTP API.
 #[derive(Clone, Debug)]
 pub struct HttpConfig {
     /// Bytes of a single check's body. Larger: 413.
     pub check_bytes_max: usize,
     /// Bytes of a batch's body. Larger: 413.
     pub batch_bytes_max: usize,
-    /// Whether callers may make counters fresh, over HTTP and gRPC alike; if not, they are told so.
+    /// Whether callers may reset counters. Also applies to gRPC.
     pub reset: bool,
     /// `RateLimit` and `RateLimit-Policy`.
     pub rate_limit: RateLimitFields,
@@ -55,14 +55,13 @@ pub struct AuthorizeConfig {
     pub timeout: Option<Duration>,
     /// Request headers that become attributes: (header, attribute's name). The first line of a header counts.
     pub headers: Vec<(HeaderName, String)>,
-    /// Whose word on the original method, URI and host counts.
+    /// Which headers are trusted for the original method, URI and host.
     pub forwarded_by: ForwardedBy,
-    /// Proxies whose word on the client's address counts, and the header that they write.
+    /// The proxies that are trusted to report the client's address, and the header that they use.
     ///
-    /// The default is `X-Forwarded-For` from the machine itself, where a proxy beside the node runs. With nobody trusted
-    /// the peer is the client.
+    /// The default trusts `X-Forwarded-For` from loopback. Without a trusted proxy, the peer is the client.
     pub proxies: TrustedProxies,
-    /// IPv6 clients are told apart by this many leading bits.
+    /// The prefix length that identifies an IPv6 client.
     pub v6_prefix: u8,
 }
 
@@ -81,13 +80,13 @@ impl Default for AuthorizeConfig {
     }
 }
 
-/// Which headers tell the original request.
+/// Which headers describe the original request.
 ///
-/// A proxy sets one pair and passes what the client sent of the other. So only one pair may count: else a client could
-/// name another path than the one it is after.
+/// A proxy sets one set of headers, and passes the other through from the client. Trusting both would let a client spoof
+/// its path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ForwardedBy {
-    /// Whichever pair is there; a request with both is refused (400) rather than guessed at.
+    /// Whichever set is present. A request with both gets 400.
     #[default]
     Either,
     /// `X-Forwarded-Method`, `X-Forwarded-Uri` and `X-Forwarded-Host` (Traefik, Caddy).

@@ -1,5 +1,5 @@
-//! A JSON value as it was sent, judged only afterwards: so an error can name the field by its path, an object keeps its
-//! order, and a number keeps what was wrong with it.
+//! A JSON tree that is validated after parsing. This lets errors name a field by its path and say why a number is invalid,
+//! and keeps the order of an object's members.
 //!
 //! Text is borrowed from the body where it holds no escapes. Depth is bounded by `serde_json`'s recursion limit (128),
 //! size by the body's. It knows no field of any request.
@@ -11,11 +11,11 @@ use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor}
 
 use crate::{CheckError, bounds};
 
-/// What was sent.
+/// A JSON value. Numbers that no field accepts keep only their kind.
 pub(super) enum Json<'a> {
     Null,
     Bool(bool),
-    Whole(u64),
+    Unsigned(u64),
     Negative(i64),
     Fraction,
     TooLarge,
@@ -38,12 +38,12 @@ impl<'a> Json<'a> {
         })
     }
 
-    /// The value in words, for errors.
+    /// The value's type, for error messages.
     pub(super) const fn kind(&self) -> &'static str {
         match self {
             Self::Null => "null",
             Self::Bool(_) => "a boolean",
-            Self::Whole(_) => "a number",
+            Self::Unsigned(_) => "a number",
             Self::Negative(_) => "a negative number",
             Self::Fraction => "a number with a fraction or exponent",
             Self::TooLarge => "a number beyond 64 bits",
@@ -64,7 +64,7 @@ impl<'a> Json<'a> {
             || matches!(self, Self::List(items) if items.is_empty())
     }
 
-    /// The text it must be.
+    /// Requires a string.
     pub(super) fn text(self, at: &Path<'_>) -> Result<Cow<'a, str>, CheckError> {
         let kind = self.kind();
         let Self::Text(text) = self else { return Err(at.wrong("a string", kind)) };
@@ -76,7 +76,7 @@ impl<'a> Json<'a> {
         match self {
             Self::Text(text) => Ok(text),
             Self::Bool(flag) => Ok(flag.to_string().into()),
-            Self::Whole(number) => Ok(number.to_string().into()),
+            Self::Unsigned(number) => Ok(number.to_string().into()),
             Self::Negative(number) => Ok(number.to_string().into()),
             Self::Null | Self::Fraction | Self::TooLarge | Self::List(_) | Self::Object(_) => {
                 Err(at.wrong("a string, an integer or a boolean", self.kind()))
@@ -84,7 +84,7 @@ impl<'a> Json<'a> {
         }
     }
 
-    /// The list it must be.
+    /// Requires a list of at most `max` items.
     pub(super) fn list(self, at: &Path<'_>, max: usize, unit: &str) -> Result<Vec<Self>, CheckError> {
         let kind = self.kind();
         let Self::List(items) = self else { return Err(at.wrong("a list", kind)) };
@@ -94,22 +94,22 @@ impl<'a> Json<'a> {
         Ok(items)
     }
 
-    /// The two items of a list of two; anything else comes back.
+    /// Splits a list of two items. Any other value is returned as the error.
     pub(super) fn pair(self) -> Result<[Self; 2], Self> {
         let Self::List(items) = self else { return Err(self) };
         items.try_into().map_err(Self::List)
     }
 
-    /// The whole number it must be.
-    pub(super) fn whole(self, at: &Path<'_>) -> Result<u64, CheckError> {
+    /// Requires an unsigned integer.
+    pub(super) fn unsigned(self, at: &Path<'_>) -> Result<u64, CheckError> {
         let kind = self.kind();
-        let Self::Whole(number) = self else {
+        let Self::Unsigned(number) = self else {
             return Err(at.wrong("a whole number from 0 to 18446744073709551615", kind));
         };
         Ok(number)
     }
 
-    /// The object it must be, taken apart into its known fields; `null` counts as absent.
+    /// Requires an object, and returns its fields in the order of `known`. `null` counts as absent.
     ///
     /// # Errors
     /// [`CheckError::Invalid`] for another kind of value, an unknown field, or a field that is there twice.
@@ -142,7 +142,7 @@ impl<'a> Json<'a> {
     }
 }
 
-/// A caller's own text in an error: short, and without control characters.
+/// Makes input safe to quote in an error: truncates it and replaces control characters.
 pub(super) fn echo(text: &str) -> String {
     text.chars().take(ECHO_CHARS_MAX).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
@@ -217,15 +217,15 @@ impl<'de> Visitor<'de> for AnyVisitor {
     }
 
     fn visit_u64<E: Error>(self, number: u64) -> Result<Self::Value, E> {
-        Ok(Json::Whole(number))
+        Ok(Json::Unsigned(number))
     }
 
     fn visit_i64<E: Error>(self, number: i64) -> Result<Self::Value, E> {
-        Ok(u64::try_from(number).map_or(Json::Negative(number), Json::Whole))
+        Ok(u64::try_from(number).map_or(Json::Negative(number), Json::Unsigned))
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Self::Value, E> {
-        // serde_json reads whole numbers beyond 64 bits as floats; only what is said about them hangs on this.
+        // serde_json reads integers beyond 64 bits as floats. The distinction affects only the error message.
         const BEYOND: f64 = 18_446_744_073_709_551_616.0;
         Ok(match number {
             n if n >= BEYOND || n <= -BEYOND / 2.0 => Json::TooLarge,

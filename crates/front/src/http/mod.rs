@@ -5,9 +5,9 @@
 //! | allowed | 200 | `RateLimit`, `RateLimit-Policy` | the decision |
 //! | over the limit | 429 | those, `Retry-After`, `Cache-Control: no-store` | problem with the decision |
 //! | over, and no wait helps | 429 | those, no `Retry-After` | problem with `"retryable": false` |
-//! | undecided, declared `allow` | 200 | `x-leasehold-degraded: true` | the decision |
-//! | undecided, declared `deny` | 503 | that, `Retry-After` | problem with the decision |
-//! | not known, or not allowed | 401, 403 | `WWW-Authenticate` with 401 | problem |
+//! | owner unavailable, fail open | 200 | `x-leasehold-degraded: true` | the decision |
+//! | owner unavailable, fail closed | 503 | that, `Retry-After` | problem with the decision |
+//! | unauthenticated or unauthorized | 401, 403 | `WWW-Authenticate` with 401 | problem |
 //! | bad request | 400, 404, 405, 408, 413, 415, 422 | | problem; 400 names the field |
 //!
 //! Nothing here decides or counts. Whoever serves the routes puts the peer's address into each request's
@@ -28,12 +28,12 @@ mod request;
 mod routes;
 mod usage;
 
+pub(crate) use admin::actor;
 pub use admin::admin_routes;
-pub(crate) use admin::who;
 pub(crate) use config::RESET_OFF;
 pub use config::{AuthorizeConfig, ForwardedBy, HttpConfig};
 pub use leasehold_decide::headers::{RateLimitFields, XRateLimit};
-pub(crate) use origin::refuse_other_sites;
+pub(crate) use origin::refuse_cross_site;
 pub(crate) use problem::Problem;
-pub(crate) use routes::Door as JsonApi;
+pub(crate) use routes::JsonApi;
 pub use routes::client_routes;

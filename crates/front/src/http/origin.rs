@@ -1,7 +1,7 @@
-//! Keeps pages in a browser away from the operators' port.
+//! Protects against cross-site request forgery.
 //!
-//! A page of any site can have its visitor's browser send requests to an address that only the visitor reaches. The browser
-//! says so in `Origin` with everything but a plain `GET`. This is no authentication.
+//! Any web page can make its visitor's browser send requests to a private address. Browsers add `Origin` to all of them
+//! except a plain `GET`. This check does not replace authentication.
 
 use std::net::IpAddr;
 
@@ -13,15 +13,15 @@ use http::uri::Authority;
 use http::{HeaderValue, Method, StatusCode, Uri};
 
 use super::problem::Problem;
-use crate::caller::Caller;
+use crate::access::caller::Caller;
 
 /// Answers 403 to a request whose `Origin` is not this server.
 ///
-/// A site can point its own name at this server's address. So under a name other than loopback's, the same origin may do more
-/// than `GET`, which it could without the header, only over TLS, where the browser has held the name against the certificate.
-pub(crate) async fn refuse_other_sites(request: Request, next: Next) -> Response {
+/// With DNS rebinding, another site can appear to be the same origin. So under a host name other than `localhost`, methods
+/// other than `GET` require TLS, where the browser has verified the name. A `GET` could omit the header anyway.
+pub(crate) async fn refuse_cross_site(request: Request, next: Next) -> Response {
     match request.headers().get(ORIGIN) {
-        Some(origin) if !is_own(origin, &request) => {
+        Some(origin) if !is_same_origin(origin, &request) => {
             let detail = "a page of another site sent this; without TLS, open the status page by its address, not by a name";
             Problem::new(StatusCode::FORBIDDEN, detail).into_response()
         }
@@ -29,7 +29,7 @@ pub(crate) async fn refuse_other_sites(request: Request, next: Next) -> Response
     }
 }
 
-fn is_own(origin: &HeaderValue, request: &Request) -> bool {
+fn is_same_origin(origin: &HeaderValue, request: &Request) -> bool {
     let Some(origin) = Uri::try_from(origin.as_bytes()).ok().and_then(|uri| uri.into_parts().authority)
     else {
         return false;
@@ -56,7 +56,7 @@ mod tests {
 
     fn check(origin: &str, host: &str, expected: bool) {
         let request = Request::put("/v1/rules/api").header(HOST, host).body(Body::empty()).unwrap();
-        assert_eq!(is_own(&origin.parse().unwrap(), &request), expected, "{origin} at {host}");
+        assert_eq!(is_same_origin(&origin.parse().unwrap(), &request), expected, "{origin} at {host}");
     }
 
     #[test]
@@ -82,7 +82,7 @@ mod tests {
         let admin = Caller::Certified(std::sync::Arc::new("leasehold://prod/admin/alice".parse().unwrap()));
         for request in [Request::get("/page/main.js"), Request::put("/v1/rules/api").extension(admin)] {
             let request = request.header(HOST, "limits-1:7602").body(Body::empty()).unwrap();
-            assert!(is_own(&own, &request) && !is_own(&other, &request), "{request:?}");
+            assert!(is_same_origin(&own, &request) && !is_same_origin(&other, &request), "{request:?}");
         }
     }
 }

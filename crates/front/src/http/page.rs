@@ -1,8 +1,7 @@
-//! The status page: a few files in the binary, shown to a browser that asks the operators' port for `/`.
+//! The status page: static files embedded in the binary, served at `/` on the admin listener.
 //!
-//! Everything that it shows comes over `GET /v1/live` and is answered by a route of its own as well; `GET /v1/admin` lists
-//! them. It asks no other server for anything, and its policy has the browser refuse that too: no inline script or style, no
-//! frame. What it can do is look: the request that it tries is a peek (`POST /v1/peek`).
+//! Its data arrives over `GET /v1/live`, and each panel also has a route of its own. Its content security policy forbids
+//! other servers, inline scripts and styles, and framing. The page is read-only: "try a request" sends a peek.
 //!
 //! | panel | message of the stream | route |
 //! |---|---|---|
@@ -15,7 +14,7 @@
 //! | events | `event` | `/v1/events` |
 //! | try a request | – | `/v1/rules` for the domains, `/v1/peek` |
 //!
-//! What the node that serves it can't learn of the others it shows as it was, under a line that says so.
+//! When the node cannot reach its peers, the page keeps their last known state and marks it as stale.
 
 use std::future::{self, Ready};
 
@@ -91,7 +90,7 @@ fn served(kind: &'static str, text: &'static str) -> Response {
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
         (REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
-        // A page of another build would not understand what this one says.
+        // A cached page from another version might not understand this server's responses.
         (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
     ];
     (headers, text).into_response()

@@ -20,10 +20,10 @@ pub(super) const QUOTA_EXCEEDED: &str = "https://iana.org/assignments/http-probl
 /// Problem type of a server that can't serve for now, from the same draft.
 pub(super) const REDUCED_CAPACITY: &str =
     "https://iana.org/assignments/http-problem-types#temporary-reduced-capacity";
-/// A problem that its status says all about.
+/// Problem type of an error that its status code fully describes.
 const BLANK: &str = "about:blank";
 
-/// An error on its way to the caller.
+/// An error response.
 pub(crate) struct Problem(Box<Inner>);
 
 struct Inner {
@@ -50,7 +50,7 @@ impl Problem {
         }))
     }
 
-    /// 503, with the time after which there may be room again.
+    /// 503 with `Retry-After`.
     pub(crate) fn overloaded(detail: impl Into<String>, retry_after: Nanos) -> Self {
         let mut problem = Self::new(StatusCode::SERVICE_UNAVAILABLE, detail);
         problem.0.kind = REDUCED_CAPACITY;
@@ -66,19 +66,19 @@ impl Problem {
         problem
     }
 
-    /// With a header that belongs to the status.
+    /// Adds a response header.
     pub(crate) fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.0.header = Some((name, value));
         self
     }
 
-    /// Under another status, where the caller asked for one.
+    /// Overrides the status, if one is given.
     pub(super) fn status(mut self, status: Option<StatusCode>) -> Self {
         self.0.status = status.unwrap_or(self.0.status);
         self
     }
 
-    /// 400 for a rule file, with every mistake.
+    /// 400 with every error in a rule file.
     pub(super) fn rules(errors: Vec<RuleError>) -> Self {
         let detail = format!("{} mistakes in the rules; those in force stay as they are", errors.len());
         let mut problem = Self::new(StatusCode::BAD_REQUEST, detail);
@@ -143,7 +143,7 @@ impl Serialize for Problem {
     }
 }
 
-/// Mistakes in a rule file as JSON.
+/// Serializes the errors in a rule file.
 pub(super) struct RuleErrors<'a>(pub(super) &'a [RuleError]);
 
 impl Serialize for RuleErrors<'_> {

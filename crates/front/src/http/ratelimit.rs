@@ -26,8 +26,8 @@ use crate::rls::RlsService;
 use crate::{CheckError, Decider, Readiness};
 
 /// `GET /healthcheck`: 200 `OK` when ready, else 500.
-pub(super) fn healthcheck<D: Decider>(State(door): Shared<D>) -> Ready<(StatusCode, &'static str)> {
-    future::ready(match door.decider.readiness() {
+pub(super) fn healthcheck<D: Decider>(State(api): Shared<D>) -> Ready<(StatusCode, &'static str)> {
+    future::ready(match api.decider.readiness() {
         Readiness::Ready => (StatusCode::OK, "OK"),
         Readiness::NotReady(_) => (StatusCode::INTERNAL_SERVER_ERROR, ""),
     })
@@ -35,14 +35,14 @@ pub(super) fn healthcheck<D: Decider>(State(door): Shared<D>) -> Ready<(StatusCo
 
 /// `/json`, with any method and content type: 200 or 429 with the response.
 pub(super) async fn should_rate_limit<D: Decider>(
-    State(door): Shared<D>,
+    State(api): Shared<D>,
     request: Request,
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     let budget = body::budget(&parts.headers)?;
-    let bytes = body::read(&parts.headers, body, door.config.batch_bytes_max).await?;
+    let bytes = body::read(&parts.headers, body, api.config.batch_bytes_max).await?;
     let call = parse(&bytes)?.into();
-    let service = RlsService::new(Arc::clone(&door.decider), door.config.reset);
+    let service = RlsService::new(Arc::clone(&api.decider), api.config.reset);
     let response = service.decide(&call, &parts.extensions, budget).await?;
     let is_over = response.overall_code() == Code::OverLimit;
     let status = if is_over { StatusCode::TOO_MANY_REQUESTS } else { StatusCode::OK };

@@ -1,4 +1,4 @@
-//! JSON in: bodies of `/v1/check`, `/v1/peek` and `/v1/reset` become checked requests.
+//! Parses and validates the JSON bodies of the client API.
 //!
 //! ```json
 //! {"domain": "api", "attributes": {"path": "/login", "ip": "203.0.113.7"}, "cost": 1, "request_id": "7f3a"}
@@ -11,7 +11,7 @@
 //! A value is a string, an integer or a boolean: `7` and `"7"` name the same counter. An attribute whose value is
 //! `null` is absent.
 //!
-//! What is wrong is an error that names the field; nothing is guessed, cut or ignored.
+//! Invalid input is an error that names the field. Nothing is guessed, truncated or ignored.
 
 use std::borrow::Cow;
 
@@ -22,7 +22,7 @@ use leasehold_limit::check::{Attribute, Descriptor, Request};
 use super::json::{Json, Path};
 use crate::{CheckError, Decider, bounds};
 
-/// One check, with its text still where the caller's body has it.
+/// One check, borrowing its strings from the request body.
 pub(super) struct Check<'a> {
     domain: Cow<'a, str>,
     parts: Vec<Part<'a>>,
@@ -41,7 +41,7 @@ type Attributes<'a> = Vec<Pair<'a>>;
 /// A body of `/v1/check` or `/v1/peek`.
 pub(super) enum Body<'a> {
     One(Check<'a>),
-    /// A mistake in one item is that item's own answer.
+    /// An invalid item does not fail the other items.
     Batch(Vec<Result<Check<'a>, CheckError>>),
 }
 
@@ -52,12 +52,12 @@ pub(super) struct Reset<'a> {
     attributes: Attributes<'a>,
 }
 
-/// Whether a request takes units or only looks.
+/// Whether a request consumes tokens.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Takes them; a cost of 0 looks.
+    /// Consumes tokens, unless the cost is 0.
     Check,
-    /// Only looks; a cost other than 0 is refused.
+    /// Consumes nothing. A cost other than 0 is refused.
     Peek,
 }
 
@@ -118,11 +118,11 @@ impl<'a> Check<'a> {
         Ok(Self { domain, parts, request_id })
     }
 
-    /// Gives it the id from a header, unless it has the same one already.
+    /// Sets the request id from the `Idempotency-Key` header.
     ///
     /// # Errors
-    /// Two different ids.
-    pub(super) fn identify(&mut self, id: &'a str) -> Result<(), CheckError> {
+    /// The id is invalid, or the body has a different one.
+    pub(super) fn set_request_id(&mut self, id: &'a str) -> Result<(), CheckError> {
         bounds::request_id(id)?;
         match &self.request_id {
             Some(own) if own != id => Err(bounds::invalid(
@@ -137,7 +137,6 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Whether it takes nothing.
     pub(super) fn is_peek(&self) -> bool {
         self.parts.iter().all(|part| part.cost == 0)
     }
@@ -145,7 +144,7 @@ impl<'a> Check<'a> {
     /// The request to decide.
     ///
     /// # Errors
-    /// A bound on attributes.
+    /// The attributes exceed a size limit.
     pub(super) fn request<D: Decider>(&self, decider: &D) -> Result<Request<'_>, CheckError> {
         let several = self.parts.len() > 1;
         let mut descriptors = Vec::with_capacity(self.parts.len());
@@ -158,7 +157,7 @@ impl<'a> Check<'a> {
             }
             descriptors.push(Descriptor { attributes, cost: part.cost, limit_override: None });
         }
-        // A peek takes nothing: there is nothing to remember under an id.
+        // A peek charges nothing, so it needs no deduplication.
         let request_id = match &self.request_id {
             Some(id) if !self.is_peek() => Some(decider.request_id(&self.domain, id)),
             Some(_) | None => None,
@@ -180,7 +179,7 @@ impl<'a> Part<'a> {
     ) -> Result<Self, CheckError> {
         let attributes = attributes_of(attributes, &at.field("attributes"))?;
         let at_cost = at.field("cost");
-        let cost = cost.map(|cost| cost.whole(&at_cost)).transpose()?;
+        let cost = cost.map(|cost| cost.unsigned(&at_cost)).transpose()?;
         let cost = match (mode, cost) {
             (Mode::Check, cost) => cost.unwrap_or(1),
             (Mode::Peek, None | Some(0)) => 0,

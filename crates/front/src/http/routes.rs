@@ -1,4 +1,4 @@
-//! Routes for callers: check, peek, reset, and whether the process serves.
+//! The HTTP client API: its router, and the handlers for check, peek, reset and the probes.
 
 use std::future::{self, Future, Ready};
 use std::pin::pin;
@@ -24,17 +24,17 @@ use super::json::echo;
 use super::object::{Object, write_value};
 use super::problem::Problem;
 use super::request::{self, Body, Check, Mode, Reset};
-use super::{body, ratelimit, refuse_other_sites, usage};
-use crate::caller::may_ask;
+use super::{body, ratelimit, refuse_cross_site, usage};
+use crate::access::caller::may_use_domain;
 use crate::{CheckError, Decider, Readiness, ResetTarget, bounds, is_unknown_domain};
 
-/// What every route needs.
-pub(crate) struct Door<D> {
+/// The state shared by all handlers.
+pub(crate) struct JsonApi<D> {
     pub(super) decider: Arc<D>,
     pub(super) config: HttpConfig,
 }
 
-impl<D: Decider> Door<D> {
+impl<D: Decider> JsonApi<D> {
     pub(crate) const CHECK_PATH: &str = "/v1/check";
 
     pub(crate) const fn new(decider: Arc<D>, config: HttpConfig) -> Self {
@@ -43,11 +43,11 @@ impl<D: Decider> Door<D> {
 
     /// Answers a `POST` to [`Self::CHECK_PATH`].
     pub(crate) async fn check(&self, parts: &Parts, body: impl body::Body) -> Response {
-        named(&parts.headers, pin!(decide(self, Mode::Check, parts, body))).await
+        with_request_id(&parts.headers, pin!(decide(self, Mode::Check, parts, body))).await
     }
 }
 
-pub(super) type Shared<D> = State<Arc<Door<D>>>;
+pub(super) type Shared<D> = State<Arc<JsonApi<D>>>;
 
 /// Routes for callers and proxies. See [the module](crate::http) for statuses and headers.
 pub fn client_routes<D: Decider>(decider: Arc<D>, config: HttpConfig) -> Router {
@@ -61,44 +61,44 @@ pub fn client_routes<D: Decider>(decider: Arc<D>, config: HttpConfig) -> Router 
         .route("/v1/report", on(MethodFilter::POST, usage::report::<D>).fallback(post_only))
         .route("/v1/refund", on(MethodFilter::POST, usage::refund::<D>).fallback(post_only))
         .route("/healthcheck", get(ratelimit::healthcheck::<D>).fallback(get_only))
-        // It takes any content type, which a browser sends across sites without asking.
-        .route("/json", any(ratelimit::should_rate_limit::<D>).layer(from_fn(refuse_other_sites)))
+        // It accepts any content type, so a browser can call it cross-site without a preflight.
+        .route("/json", any(ratelimit::should_rate_limit::<D>).layer(from_fn(refuse_cross_site)))
         .route("/v1/authorize", any(authorize::<D>))
         .route("/v1/authorize/", any(authorize_below::<D>))
         .route("/v1/authorize/{*rest}", any(authorize_below::<D>))
         .fallback(not_found)
-        .with_state(Arc::new(Door { decider, config }))
+        .with_state(Arc::new(JsonApi { decider, config }))
 }
 
 /// `POST /v1/check`.
-async fn check<D: Decider>(State(door): Shared<D>, request: Request) -> Response {
+async fn check<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    door.check(&parts, body).await
+    api.check(&parts, body).await
 }
 
 /// `POST /v1/peek`.
-async fn peek<D: Decider>(State(door): Shared<D>, request: Request) -> Response {
-    look(&door, request).await
+async fn peek<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+    serve_peek(&api, request).await
 }
 
-async fn look<D: Decider>(door: &Door<D>, request: Request) -> Response {
+async fn serve_peek<D: Decider>(api: &JsonApi<D>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    named(&parts.headers, decide(door, Mode::Peek, &parts, body)).await
+    with_request_id(&parts.headers, decide(api, Mode::Peek, &parts, body)).await
 }
 
-/// A peek at whatever this process decides, beside the clients' port.
-pub(super) async fn peek_at<D: Decider>(decider: Arc<D>, request: Request) -> Response {
-    look(&Door { decider, config: HttpConfig::default() }, request).await
+/// Serves a peek with default settings, for the admin listener.
+pub(super) async fn admin_peek<D: Decider>(decider: Arc<D>, request: Request) -> Response {
+    serve_peek(&JsonApi { decider, config: HttpConfig::default() }, request).await
 }
 
 /// `POST /v1/reset`.
-async fn reset<D: Decider>(State(door): Shared<D>, request: Request) -> Response {
+async fn reset<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    named(&parts.headers, make_fresh(&door, &parts, body)).await
+    with_request_id(&parts.headers, reset_counters(&api, &parts, body)).await
 }
 
-/// Does the work under the name that the caller gave the request, if any, and sends the name back.
-pub(super) async fn named(
+/// Runs `work` in a span with the caller's `x-request-id`, if any, and echoes that header.
+pub(super) async fn with_request_id(
     headers: &HeaderMap,
     work: impl Future<Output = Result<Response, Problem>>,
 ) -> Response {
@@ -110,7 +110,7 @@ pub(super) async fn named(
 }
 
 async fn decide<D: Decider>(
-    door: &Door<D>,
+    api: &JsonApi<D>,
     mode: Mode,
     parts: &Parts,
     body: impl body::Body,
@@ -118,24 +118,24 @@ async fn decide<D: Decider>(
     let headers = &parts.headers;
     let budget = body::budget(headers)?;
     let key = body::idempotency_key(headers)?;
-    let bytes = body::read_json(headers, body, door.config.batch_bytes_max).await?;
+    let bytes = body::read_json(headers, body, api.config.batch_bytes_max).await?;
     match request::parse(&bytes, mode)? {
-        Body::One(_) if bytes.len() > door.config.check_bytes_max => {
-            Err(body::too_large(door.config.check_bytes_max))
+        Body::One(_) if bytes.len() > api.config.check_bytes_max => {
+            Err(body::too_large(api.config.check_bytes_max))
         }
         Body::One(mut check) => {
             if let Some(key) = key {
-                check.identify(key)?;
+                check.set_request_id(key)?;
             }
-            let decided = Decided::of(door, &parts.extensions, &check, budget).await?;
-            Ok(answer::respond(&decided.body(), &door.config))
+            let decided = Decided::of(api, &parts.extensions, &check, budget).await?;
+            Ok(answer::respond(&decided.body(), &api.config))
         }
         Body::Batch(_) if key.is_some() => Err(Problem::field(
             "Idempotency-Key",
             "it names one check; send request_id in each item of a batch",
         )),
         // Boxed, so that a single check's future doesn't carry its size.
-        Body::Batch(checks) => Ok(Box::pin(batch(door, &parts.extensions, checks, budget)).await),
+        Body::Batch(checks) => Ok(Box::pin(batch(api, &parts.extensions, checks, budget)).await),
     }
 }
 
@@ -143,7 +143,7 @@ async fn decide<D: Decider>(
 ///
 /// Its items share the caller's deadline: each gets what is left when it begins.
 async fn batch<D: Decider>(
-    door: &Door<D>,
+    api: &JsonApi<D>,
     extensions: &Extensions,
     checks: Vec<Result<Check<'_>, CheckError>>,
     budget: Option<Duration>,
@@ -151,25 +151,25 @@ async fn batch<D: Decider>(
     let deadline = budget.map(|budget| Instant::now() + budget);
     let items = checks.into_iter().map(|check| async move {
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        item(door, extensions, check, left).await
+        item(api, extensions, check, left).await
     });
     let full = || Item::Refused(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, bounds::BATCH_FULL));
-    let results = crate::batch::decide(items, Item::limits_told, full).await;
+    let results = crate::request::batch::decide(items, Item::count_limits, full).await;
     json_object(|map| map.list("results", &results, Item::write))
 }
 
-/// One item of a batch: what went wrong with it is its own answer.
+/// Decides one item of a batch. An error becomes that item's result.
 async fn item<D: Decider>(
-    door: &Door<D>,
+    api: &JsonApi<D>,
     extensions: &Extensions,
     check: Result<Check<'_>, CheckError>,
     budget: Option<Duration>,
 ) -> Item {
-    let decided = async { Decided::of(door, extensions, &check?, budget).await };
+    let decided = async { Decided::of(api, extensions, &check?, budget).await };
     decided.await.map_or_else(|error| Item::Refused(error.into()), Item::Decided)
 }
 
-/// The answer to one check, with what its body says besides.
+/// The answer to one check, with the flags that its response body needs.
 struct Decided {
     answer: leasehold_limit::check::Answer,
     is_peek: bool,
@@ -178,15 +178,15 @@ struct Decided {
 
 impl Decided {
     async fn of<D: Decider>(
-        door: &Door<D>,
+        api: &JsonApi<D>,
         extensions: &Extensions,
         check: &Check<'_>,
         budget: Option<Duration>,
     ) -> Result<Self, CheckError> {
-        let request = check.request(&*door.decider)?;
-        may_ask(extensions, request.domain)?;
-        let answer = door.decider.check(&request, budget).await?;
-        let unknown_domain = is_unknown_domain(&*door.decider, request.domain, &answer);
+        let request = check.request(&*api.decider)?;
+        may_use_domain(extensions, request.domain)?;
+        let answer = api.decider.check(&request, budget).await?;
+        let unknown_domain = is_unknown_domain(&*api.decider, request.domain, &answer);
         Ok(Self { answer, is_peek: check.is_peek(), unknown_domain })
     }
 
@@ -201,7 +201,7 @@ enum Item {
 }
 
 impl Item {
-    fn limits_told(&self) -> usize {
+    fn count_limits(&self) -> usize {
         match self {
             Self::Decided(decided) => decided.answer.matched().count(),
             Self::Refused(_) => 0,
@@ -218,20 +218,20 @@ impl Item {
     }
 }
 
-async fn make_fresh<D: Decider>(
-    door: &Door<D>,
+async fn reset_counters<D: Decider>(
+    api: &JsonApi<D>,
     parts: &Parts,
     body: axum::body::Body,
 ) -> Result<Response, Problem> {
-    if !door.config.reset {
+    if !api.config.reset {
         return Err(Problem::new(StatusCode::FORBIDDEN, RESET_OFF));
     }
-    let bytes = body::read_json(&parts.headers, body, door.config.check_bytes_max).await?;
+    let bytes = body::read_json(&parts.headers, body, api.config.check_bytes_max).await?;
     let reset = Reset::parse(&bytes)?;
-    may_ask(&parts.extensions, &reset.domain)?;
+    may_use_domain(&parts.extensions, &reset.domain)?;
     let attributes = reset.attributes();
     let target = ResetTarget { domain: &reset.domain, attributes: &attributes, rule: reset.rule.as_deref() };
-    let count = door.decider.reset(target).await?;
+    let count = api.decider.reset(target).await?;
     Ok(json(&serde_json::json!({ "reset": count })))
 }
 
@@ -258,7 +258,7 @@ leasehold: rate limits. This port answers callers and proxies.
 
 POST /v1/check      decide one request, or a batch
 POST /v1/peek       what a check would answer, without taking anything
-POST /v1/reset      make counters fresh again
+POST /v1/reset      reset counters
 POST /v1/report     record usage that has happened
 POST /v1/refund     credit usage back
 POST /json          ShouldRateLimit as JSON, as in envoyproxy/ratelimit
@@ -277,8 +277,8 @@ pub(super) fn live() -> Ready<&'static str> {
     future::ready("ok\n")
 }
 
-fn ready<D: Decider>(State(door): Shared<D>) -> Ready<Response> {
-    future::ready(readiness(&*door.decider))
+fn ready<D: Decider>(State(api): Shared<D>) -> Ready<Response> {
+    future::ready(readiness(&*api.decider))
 }
 
 /// 200 or 503 with the reason in words.

@@ -7,43 +7,43 @@ use axum::response::Response;
 use leasehold_decide::{CheckOptions, Usage};
 
 use super::request::Check;
-use super::routes::{Door, Shared, json_object, named};
+use super::routes::{JsonApi, Shared, json_object, with_request_id};
 use super::{answer, body};
-use crate::caller::{may_ask, may_reset};
+use crate::access::caller::{may_reset, may_use_domain};
 use crate::{Decider, is_unknown_domain};
 
 /// `POST /v1/report`.
-pub(super) async fn report<D: Decider>(State(door): Shared<D>, request: Request) -> Response {
-    record(&door, Usage::Report, request).await
+pub(super) async fn report<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+    record(&api, Usage::Report, request).await
 }
 
 /// `POST /v1/refund`.
-pub(super) async fn refund<D: Decider>(State(door): Shared<D>, request: Request) -> Response {
-    record(&door, Usage::Refund, request).await
+pub(super) async fn refund<D: Decider>(State(api): Shared<D>, request: Request) -> Response {
+    record(&api, Usage::Refund, request).await
 }
 
-async fn record<D: Decider>(door: &Door<D>, usage: Usage, request: Request) -> Response {
+async fn record<D: Decider>(api: &JsonApi<D>, usage: Usage, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let work = async {
         let budget = body::budget(&parts.headers)?;
-        let bytes = body::read_json(&parts.headers, body, door.config.check_bytes_max).await?;
+        let bytes = body::read_json(&parts.headers, body, api.config.check_bytes_max).await?;
         let (mut check, rule) = Check::parse_usage(&bytes)?;
         if let Some(key) = body::idempotency_key(&parts.headers)? {
-            check.identify(key)?;
+            check.set_request_id(key)?;
         }
-        let request = check.request(&*door.decider)?;
-        may_ask(&parts.extensions, request.domain)?;
-        let may_reset = door.config.reset && may_reset(&parts.extensions);
+        let request = check.request(&*api.decider)?;
+        may_use_domain(&parts.extensions, request.domain)?;
+        let may_reset = api.config.reset && may_reset(&parts.extensions);
         let options = CheckOptions::within(budget).recording(usage, rule.as_deref()).may_reset(may_reset);
-        let answer = door.decider.check_with(&request, options).await?;
+        let answer = api.decider.check_with(&request, options).await?;
         Ok(json_object(|map| {
             answer::matched(map, &answer);
             map.member("degraded", &answer.degraded);
             map.member("rules_version", &answer.rules_version.0);
-            if is_unknown_domain(&*door.decider, request.domain, &answer) {
+            if is_unknown_domain(&*api.decider, request.domain, &answer) {
                 map.member("unknown_domain", &true);
             }
         }))
     };
-    named(&parts.headers, work).await
+    with_request_id(&parts.headers, work).await
 }

@@ -1,4 +1,4 @@
-//! What Envoy is answered, and what is refused before anything is asked.
+//! The responses to Envoy, and the validation of its requests.
 
 use leasehold_limit::RetryAfter;
 use leasehold_limit::check::{Answer, Outcome, Verdict};
@@ -50,7 +50,7 @@ async fn the_verdict_is_the_overall_code() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_asked_is_refused_by_its_field() {
+async fn an_invalid_request_is_refused_with_its_field() {
     let one = || vec![descriptor("a")];
     check_invalid(RateLimitRequest { domain: String::new(), ..message(one()) }, "domain: it is empty").await;
     check_invalid(message(Vec::new()), "descriptors: it is empty").await;
@@ -69,8 +69,11 @@ async fn envoys_deadline_is_the_budget() {
     let mut request = tonic::Request::new(message(vec![descriptor("a"), descriptor("b")]));
     request.set_timeout(Duration::from_millis(20));
     service.should_rate_limit(request).await.unwrap();
-    let asked = service.decider.asked.lock().clone();
-    assert_eq!((asked[0].budget, asked[0].costs.as_slice()), (Some(Duration::from_millis(20)), &[1, 1][..]));
+    let received = service.decider.received.lock().clone();
+    assert_eq!(
+        (received[0].budget, received[0].costs.as_slice()),
+        (Some(Duration::from_millis(20)), &[1, 1][..])
+    );
 }
 
 /// Any text that a protobuf string may hold: none, some, and one byte past the bound.
@@ -78,12 +81,12 @@ fn text(bytes_max: usize) -> impl Strategy<Value = String> {
     prop_oneof![6 => ".{0,9}", 1 => Just(String::new()), 1 => Just("x".repeat(bytes_max + 1))]
 }
 
-/// A number of a few that matter, or any.
-fn wild(known: std::ops::Range<i32>) -> impl Strategy<Value = i32> {
+/// A number from `known`, or any other.
+fn arbitrary_number(known: std::ops::Range<i32>) -> impl Strategy<Value = i32> {
     prop_oneof![3 => known, 1 => any::<i32>()]
 }
 
-fn wild_entries() -> impl Strategy<Value = Vec<Entry>> {
+fn arbitrary_entries() -> impl Strategy<Value = Vec<Entry>> {
     let entry = (text(bounds::ATTRIBUTE_NAME_BYTES_MAX), text(bounds::ATTRIBUTE_VALUE_BYTES_MAX))
         .prop_map(|(key, value)| Entry { key, value });
     let one = Entry { key: "k".into(), value: "v".into() };
@@ -91,9 +94,9 @@ fn wild_entries() -> impl Strategy<Value = Vec<Entry>> {
     prop_oneof![8 => proptest::collection::vec(entry, 0..4), 1 => many]
 }
 
-fn wild_limit() -> impl Strategy<Value = Option<RateLimitOverride>> {
+fn arbitrary_limit() -> impl Strategy<Value = Option<RateLimitOverride>> {
     let times = proptest::option::of(prop_oneof![0..3_u32, any::<u32>()]);
-    let limit = (any::<u32>(), wild(-1..9), times);
+    let limit = (any::<u32>(), arbitrary_number(-1..9), times);
     proptest::option::of(limit.prop_map(|(requests_per_unit, unit, unit_multiplier)| RateLimitOverride {
         requests_per_unit,
         unit,
@@ -101,24 +104,29 @@ fn wild_limit() -> impl Strategy<Value = Option<RateLimitOverride>> {
     }))
 }
 
-fn wild_descriptor() -> impl Strategy<Value = RateLimitDescriptor> {
+fn arbitrary_descriptor() -> impl Strategy<Value = RateLimitDescriptor> {
     let hits = proptest::option::of(prop_oneof![0..3_u64, any::<u64>()]);
     let flags = proptest::bool::weighted(0.1);
-    (wild_entries(), wild_limit(), hits, flags).prop_map(|(entries, limit, hits_addend, is_negative_hits)| {
-        RateLimitDescriptor { entries, limit, hits_addend, is_negative_hits }
-    })
+    (arbitrary_entries(), arbitrary_limit(), hits, flags).prop_map(
+        |(entries, limit, hits_addend, is_negative_hits)| RateLimitDescriptor {
+            entries,
+            limit,
+            hits_addend,
+            is_negative_hits,
+        },
+    )
 }
 
 /// Messages that decode, with every field at, in and past what it may hold.
-fn wild_message() -> impl Strategy<Value = RateLimitRequest> {
-    let few = proptest::collection::vec(wild_descriptor(), 0..5);
-    let many = wild_descriptor().prop_map(|descriptor| vec![descriptor; bounds::DESCRIPTORS_MAX + 1]);
+fn arbitrary_message() -> impl Strategy<Value = RateLimitRequest> {
+    let few = proptest::collection::vec(arbitrary_descriptor(), 0..5);
+    let many = arbitrary_descriptor().prop_map(|descriptor| vec![descriptor; bounds::DESCRIPTORS_MAX + 1]);
     let descriptors = prop_oneof![9 => few, 1 => many];
     (text(bounds::DOMAIN_BYTES_MAX), descriptors, any::<u32>())
         .prop_map(|(domain, descriptors, hits_addend)| RateLimitRequest { domain, descriptors, hits_addend })
 }
 
-/// Any message is either asked about as it stands or refused by a field that it has.
+/// A message either reaches the decider unchanged, or is refused with one of its fields.
 fn check_any(message: &RateLimitRequest) -> Result<(), TestCaseError> {
     let call = Call::decode(message.encode_to_vec().as_slice()).unwrap();
     prop_assert_eq!(call.message(), message);
@@ -126,10 +134,10 @@ fn check_any(message: &RateLimitRequest) -> Result<(), TestCaseError> {
         Ok(request) => {
             prop_assert_eq!(request.domain, &message.domain);
             prop_assert_eq!(request.descriptors.len(), message.descriptors.len());
-            for (asked, sent) in request.descriptors.iter().zip(&message.descriptors) {
-                prop_assert_eq!(asked.attributes.len(), sent.entries.len());
-                prop_assert_eq!(asked.limit_override.is_some(), sent.limit.is_some());
-                prop_assert_eq!(asked.cost, sent.hits_addend.unwrap_or(message.hits_addend.max(1).into()));
+            for (received, sent) in request.descriptors.iter().zip(&message.descriptors) {
+                prop_assert_eq!(received.attributes.len(), sent.entries.len());
+                prop_assert_eq!(received.limit_override.is_some(), sent.limit.is_some());
+                prop_assert_eq!(received.cost, sent.hits_addend.unwrap_or(message.hits_addend.max(1).into()));
             }
         }
         Err(CheckError::Invalid { field, message }) => {
@@ -143,22 +151,22 @@ fn check_any(message: &RateLimitRequest) -> Result<(), TestCaseError> {
 
 proptest! {
     #[test]
-    fn any_message_is_asked_as_it_stands_or_refused_by_its_field(message in wild_message()) {
+    fn any_message_is_decided_unchanged_or_refused_with_its_field(message in arbitrary_message()) {
         check_any(&message)?;
     }
 
     #[test]
-    fn any_message_broken_on_its_way_never_panics(
-        message in wild_message(),
+    fn a_corrupted_message_never_panics(
+        message in arbitrary_message(),
         breaks in proptest::collection::vec((any::<proptest::sample::Index>(), any::<u8>()), 1..4),
         kept in any::<proptest::sample::Index>(),
         cut in any::<bool>(),
     ) {
         let mut bytes = message.encode_to_vec();
         if !bytes.is_empty() {
-            for (place, byte) in breaks {
-                let place = place.index(bytes.len());
-                bytes[place] = byte;
+            for (index, byte) in breaks {
+                let index = index.index(bytes.len());
+                bytes[index] = byte;
             }
             if cut {
                 bytes.truncate(kept.index(bytes.len()));

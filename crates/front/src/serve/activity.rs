@@ -1,4 +1,4 @@
-//! What a connection is busy with, and the end of one whose peer takes nothing of what it asked for.
+//! Tracks a connection's requests and writes, and times out a peer that stops reading.
 
 use std::io;
 use std::pin::Pin;
@@ -11,7 +11,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// Counts of one connection.
+/// One connection's activity, which a drain uses to tell whether it is idle.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     requests: AtomicUsize,
@@ -20,18 +20,18 @@ pub(super) struct Activity {
 }
 
 impl Activity {
-    /// A request is in flight until what this gives is dropped.
+    /// Counts a request as in flight until the returned guard is dropped.
     pub(super) fn begin(self: &Arc<Self>) -> InFlight {
         self.requests.fetch_add(1, Ordering::Relaxed);
         InFlight(Arc::clone(self))
     }
 
-    /// Whether a request is not answered to its end, or bytes wait for the peer to take them.
+    /// Whether a response is unfinished or a write is blocked.
     pub(super) fn is_busy(&self) -> bool {
         self.requests.load(Ordering::Relaxed) > 0 || self.is_stalled()
     }
 
-    /// Whether bytes wait for the peer to take them.
+    /// Whether a write is blocked because the peer is not reading.
     pub(super) fn is_stalled(&self) -> bool {
         self.is_stalled.load(Ordering::Relaxed)
     }
@@ -53,18 +53,18 @@ impl Drop for InFlight {
 
 /// A response's body, whose request is in flight until it has been sent.
 #[derive(Debug)]
-pub(super) struct Answering<B> {
+pub(super) struct TrackedBody<B> {
     body: B,
     _request: InFlight,
 }
 
-impl<B> Answering<B> {
+impl<B> TrackedBody<B> {
     pub(super) const fn new(body: B, request: InFlight) -> Self {
         Self { body, _request: request }
     }
 }
 
-impl<B: Body + Unpin> Body for Answering<B> {
+impl<B: Body + Unpin> Body for TrackedBody<B> {
     type Data = B::Data;
     type Error = B::Error;
 
@@ -84,21 +84,21 @@ impl<B: Body + Unpin> Body for Answering<B> {
     }
 }
 
-/// A stream whose writes fail once the peer has taken nothing for `write_timeout`. Time counts only while bytes wait.
+/// A stream whose writes fail after being blocked for `write_timeout`.
 #[derive(Debug)]
-pub(super) struct Watched<S> {
+pub(super) struct WriteTimeout<S> {
     stream: S,
     write_timeout: Duration,
     stalled: Option<Pin<Box<Sleep>>>,
     activity: Arc<Activity>,
 }
 
-impl<S> Watched<S> {
+impl<S> WriteTimeout<S> {
     pub(super) const fn new(stream: S, write_timeout: Duration, activity: Arc<Activity>) -> Self {
         Self { stream, write_timeout, stalled: None, activity }
     }
 
-    fn note(&mut self, written: Poll<io::Result<usize>>, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn record(&mut self, written: Poll<io::Result<usize>>, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(written) = written {
             if self.stalled.take().is_some() {
                 self.activity.is_stalled.store(false, Ordering::Relaxed);
@@ -111,11 +111,11 @@ impl<S> Watched<S> {
         let timeout = self.write_timeout;
         let stalled = self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
         ready!(stalled.as_mut().poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer takes none of its answers")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer is not reading its responses")))
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -125,10 +125,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.note(written, cx)
+        self.record(written, cx)
     }
 
     fn poll_write_vectored(
@@ -137,7 +137,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.note(written, cx)
+        self.record(written, cx)
     }
 
     fn is_write_vectored(&self) -> bool {

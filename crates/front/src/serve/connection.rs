@@ -1,4 +1,4 @@
-//! One connection: which protocol it speaks, what it may do, and how it ends.
+//! Serves one connection: TLS handshake or protocol detection, HTTP settings, and graceful shutdown.
 
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::activity::{Activity, Answering, Watched};
+use super::activity::{Activity, TrackedBody, WriteTimeout};
 use super::guard::Guard;
 use super::http2::Http2Stream;
 use super::limits::ServerLimits;
@@ -24,8 +24,7 @@ use super::timer::ReusedTimer;
 
 /// What every HTTP/2 client sends first.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// How long to wait for the rest of a preface that came in pieces; doubled each time, so that a peer that never sends it
-/// costs a dozen looks, not thousands.
+/// The initial wait for the rest of a partial preface. It doubles each time, so a stalled peer costs only a dozen polls.
 const PREFACE_PAUSE: Duration = Duration::from_millis(2);
 /// Bytes buffered of an HTTP/1 connection beyond its header bound: read-ahead of the body.
 const HTTP1_BUFFER_EXTRA_BYTES: usize = 64 * 1024;
@@ -35,15 +34,14 @@ const HYPER_HEADERS_MAX: usize = 100;
 const PENDING_RESET_STREAMS_MAX: usize = 200;
 /// HTTP/2 streams that we reset because of a peer's errors. Beyond: GOAWAY.
 const LOCAL_ERROR_RESETS_MAX: usize = 1024;
-/// Bytes of bodies a peer may send ahead, a stream and a connection: so much one connection can make us hold.
+/// HTTP/2 flow control windows. They bound the request bytes that one connection can make the server buffer.
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Bytes of a response held for a stream whose peer doesn't read. Beyond: the response's body waits.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
-/// How often a drain looks whether a connection is still busy. One that wasn't in all that time, because it idles or never
-/// ended its headers, is closed.
-const QUIET_PERIOD: Duration = Duration::from_millis(500);
+/// During a drain, a connection is closed after being idle this long. Incomplete headers count as idle.
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
 
 /// A connection with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -55,7 +53,7 @@ enum Protocol {
     Http2,
 }
 
-/// Serves one connection to its end, or until `draining` and what was in flight is done. `false`: that had to be cut off.
+/// Serves a connection until it closes or has drained. Returns `false` if requests in flight were cut off.
 pub(super) async fn run(
     stream: Box<dyn DynConnection>,
     peer: SocketAddr,
@@ -68,34 +66,45 @@ pub(super) async fn run(
         tracing::debug!(%error, %peer, "socket options");
     }
     let activity = Arc::new(Activity::default());
-    let watched = |stream| Watched::new(stream, limits.write_timeout, Arc::clone(&activity));
-    let (stream, visitor): (Box<dyn Stream>, _) = match (guard.entrance().tls.clone(), options.tls) {
+    let with_write_timeout = |stream| WriteTimeout::new(stream, limits.write_timeout, Arc::clone(&activity));
+    let (stream, session): (Box<dyn Stream>, _) = match (guard.authenticator().tls.clone(), options.tls) {
         (None, None) => {
-            let Some(protocol) = in_time(protocol(&*stream), limits, &draining).await else {
-                tracing::debug!(%peer, "connection closed before it showed its protocol");
+            let Some(protocol) = with_handshake_timeout(protocol(&*stream), limits, &draining).await else {
+                tracing::debug!(%peer, "connection closed before its protocol was detected");
                 return true;
             };
-            (Box::new(watched(stream)), Visitor { peer, shown: None, protocol, valid_for: None })
+            (
+                Box::new(with_write_timeout(stream)),
+                Session { peer, certificate: None, protocol, valid_for: None },
+            )
         }
         (None, Some(acceptor)) => {
-            let accepting = async { acceptor.accept(peer, watched(stream)).await.ok() };
-            let Some(stream) = in_time(accepting, limits, &draining).await else { return true };
-            (Box::new(stream), Visitor { peer, shown: None, protocol: Protocol::Http2, valid_for: None })
+            let accepting = async { acceptor.accept(peer, with_write_timeout(stream)).await.ok() };
+            let Some(stream) = with_handshake_timeout(accepting, limits, &draining).await else {
+                return true;
+            };
+            (
+                Box::new(stream),
+                Session { peer, certificate: None, protocol: Protocol::Http2, valid_for: None },
+            )
         }
-        (Some((credentials, door)), _) => {
+        (Some((credentials, kind)), _) => {
             // The credentials report failures and timeouts to their observer.
-            let accepting = async { credentials.accept_from(door, Some(peer), watched(stream)).await.ok() };
-            let Some(accepted) = in_time(accepting, limits, &draining).await else { return true };
-            let (stream, visitor) = Visitor::accepted(accepted, peer);
-            (Box::new(stream), visitor)
+            let accepting =
+                async { credentials.accept_from(kind, Some(peer), with_write_timeout(stream)).await.ok() };
+            let Some(accepted) = with_handshake_timeout(accepting, limits, &draining).await else {
+                return true;
+            };
+            let (stream, session) = Session::accepted(accepted, peer);
+            (Box::new(stream), session)
         }
     };
     let expiry = options.connection_age_max.and_then(|age| expiry(age, peer));
-    match converse(stream, visitor, guard, &activity, limits, expiry, &draining).await {
-        Ended::Done | Ended::Quiet => true,
+    match serve_http(stream, session, guard, &activity, limits, expiry, &draining).await {
+        Ended::Done | Ended::Idle => true,
         Ended::Broken(error) => {
             tracing::debug!(%peer, %error, "connection ended with an error");
-            // What the peer broke off was not cut off by us; what it never took was.
+            // An error counts as a cut-off only if a drain left response bytes unsent.
             !(draining.is_cancelled() && activity.is_stalled())
         }
         Ended::CutOff => {
@@ -110,61 +119,62 @@ fn expiry(age: Duration, peer: SocketAddr) -> Option<Instant> {
     Instant::now().checked_add((age / 100).checked_mul(90 + u32::from(peer.port() % 21))?)
 }
 
-/// Who is at the other end, and how they talk.
-struct Visitor {
+/// The result of a connection's handshake.
+struct Session {
     peer: SocketAddr,
-    /// None where nobody is asked.
-    shown: Option<Arc<Shown>>,
+    /// `None` unless the listener authenticates by certificate.
+    certificate: Option<Arc<Shown>>,
     protocol: Protocol,
-    /// How long their certificate holds yet.
+    /// The time until the client certificate expires.
     valid_for: Option<Duration>,
 }
 
-impl Visitor {
+impl Session {
     fn accepted<S>(accepted: Accepted<S>, peer: SocketAddr) -> (ServerStream<S>, Self) {
-        let Accepted { stream, shown, is_http2, valid_for } = accepted;
+        let Accepted { stream, shown: certificate, is_http2, valid_for } = accepted;
         let protocol = if is_http2 { Protocol::Http2 } else { Protocol::Http1 };
-        (stream, Self { peer, shown: Some(Arc::new(shown)), protocol, valid_for })
+        (stream, Self { peer, certificate: Some(Arc::new(certificate)), protocol, valid_for })
     }
 }
 
-/// What a beginning connection shows, if it does in time and the door isn't closing.
-async fn in_time<T>(
-    shown: impl Future<Output = Option<T>>,
+/// Returns `None` if the handshake fails or times out, or if a drain starts first.
+async fn with_handshake_timeout<T>(
+    handshake: impl Future<Output = Option<T>>,
     limits: &ServerLimits,
     draining: &CancellationToken,
 ) -> Option<T> {
     tokio::select! {
         biased;
         () = draining.cancelled() => None,
-        shown = tokio::time::timeout(limits.first_bytes_timeout, shown) => shown.ok().flatten(),
+        result = tokio::time::timeout(limits.first_bytes_timeout, handshake) => result.ok().flatten(),
     }
 }
 
-async fn converse(
+async fn serve_http(
     stream: Box<dyn Stream>,
-    visitor: Visitor,
+    session: Session,
     guard: Arc<Guard>,
     activity: &Arc<Activity>,
     limits: &ServerLimits,
     expiry: Option<Instant>,
     draining: &CancellationToken,
 ) -> Ended {
-    let Visitor { peer, shown, protocol, valid_for } = visitor;
+    let Session { peer, certificate, protocol, valid_for } = session;
     // Closing an idle HTTP/1 connection could lose a request that is on its way, so a response announces the close.
     let close_after = expiry.filter(|_| matches!(protocol, Protocol::Http1));
     let counted = Arc::clone(activity);
     let service = hyper::service::service_fn(move |request| {
-        let (guard, in_flight, shown) = (Arc::clone(&guard), counted.begin(), shown.clone());
+        let (guard, in_flight, certificate) = (Arc::clone(&guard), counted.begin(), certificate.clone());
         async move {
-            let mut answer = guard.answer(request, peer, shown.as_deref().unwrap_or(&Shown::Nothing)).await;
+            let mut answer =
+                guard.answer(request, peer, certificate.as_deref().unwrap_or(&Shown::Nothing)).await;
             if close_after.is_some_and(|expiry| expiry <= Instant::now()) {
                 answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            Ok::<_, std::convert::Infallible>(answer.map(|body| Answering::new(body, in_flight)))
+            Ok::<_, std::convert::Infallible>(answer.map(|body| TrackedBody::new(body, in_flight)))
         }
     });
-    // Whoever was let in by a certificate is not longer than it holds.
+    // A connection must not outlive its client certificate.
     let ending = async {
         match valid_for {
             Some(valid_for) => drop(tokio::time::timeout(valid_for, draining.cancelled()).await),
@@ -176,18 +186,18 @@ async fn converse(
         Protocol::Http1 => {
             let connection = pin!(http1(limits).serve_connection(TokioIo::new(stream), service));
             let shutdown = http1::Connection::graceful_shutdown;
-            streams.run(pin!(finish(connection, shutdown, activity, None, ending, limits))).await
+            streams.run(pin!(drive(connection, shutdown, activity, None, ending, limits))).await
         }
         Protocol::Http2 => {
             let io = TokioIo::new(Http2Stream::new(stream, peer));
             let connection = pin!(http2(limits, streams.clone()).serve_connection(io, service));
             let shutdown = http2::Connection::graceful_shutdown;
-            streams.run(pin!(finish(connection, shutdown, activity, expiry, ending, limits))).await
+            streams.run(pin!(drive(connection, shutdown, activity, expiry, ending, limits))).await
         }
     }
 }
 
-/// Looks at the first bytes without taking them. `None`: the peer hung up.
+/// Detects the protocol by peeking at the first bytes. `None` if the peer hung up.
 async fn protocol(stream: &dyn DynConnection) -> Option<Protocol> {
     let mut first = [0; PREFACE.len()];
     let mut pause = PREFACE_PAUSE;
@@ -247,7 +257,7 @@ enum Ended {
     Done,
     Broken(hyper::Error),
     /// Closed by a drain with nothing in flight.
-    Quiet,
+    Idle,
     /// Closed by a drain at its timeout, with something in flight.
     CutOff,
 }
@@ -258,9 +268,9 @@ impl From<hyper::Result<()>> for Ended {
     }
 }
 
-/// Drives a connection to its end. When it is `ending` it takes no new requests and has so long to end those it has.
-/// After its `expiry` it takes none either, but those it has, such as a sidecar's stream, may last.
-async fn finish<C: Future<Output = hyper::Result<()>>>(
+/// Drives a connection until it closes. After `ending`, it accepts no new requests and has `drain_timeout` to finish. After
+/// `expiry` it accepts none either, but open ones, such as a sidecar's stream, have no time limit.
+async fn drive<C: Future<Output = hyper::Result<()>>>(
     mut connection: Pin<&mut C>,
     graceful_shutdown: impl Fn(Pin<&mut C>),
     activity: &Activity,
@@ -286,15 +296,15 @@ async fn finish<C: Future<Output = hyper::Result<()>>>(
     let draining = async {
         let mut written_bytes = activity.written_bytes();
         loop {
-            if let Ok(ended) = tokio::time::timeout(QUIET_PERIOD, connection.as_mut()).await {
+            if let Ok(ended) = tokio::time::timeout(IDLE_PERIOD, connection.as_mut()).await {
                 return ended.into();
             }
             let before = std::mem::replace(&mut written_bytes, activity.written_bytes());
             if before == written_bytes && !activity.is_busy() {
-                return Ended::Quiet;
+                return Ended::Idle;
             }
         }
     };
     let ended = tokio::time::timeout(limits.drain_timeout, draining).await;
-    ended.unwrap_or(if activity.is_busy() { Ended::CutOff } else { Ended::Quiet })
+    ended.unwrap_or(if activity.is_busy() { Ended::CutOff } else { Ended::Idle })
 }

@@ -1,4 +1,4 @@
-//! Around every request: what a browser can't be made to send, a place among those in flight, a deadline, and who asks.
+//! Middleware around every request: the gRPC content type check, authentication, load shedding, the timeout and tracing.
 
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
@@ -17,67 +17,70 @@ use tokio::sync::Semaphore;
 use tonic::Code;
 use tracing::Instrument as _;
 
-use super::door::{DoorBody, DynDoor};
-use super::entrance::{Entrance, Turned};
+use super::handler::{DynHandler, ResponseBody};
 use super::limits::ServerLimits;
-use super::place::{Place, RequestBody};
+use super::permit::{Permit, RequestBody};
 use super::traced;
+use crate::access::authenticator::{Authenticator, Rejection};
 use crate::grpc;
 use crate::http::Problem;
-use crate::timeout::{LISTENER, Listener, within};
+use crate::request::timeout::{LISTENER, Listener, within};
 
-/// Routes that answer even when no place is left: an orchestrator that hears nothing would end a process for being busy.
+/// Exempt from load shedding, or an orchestrator would restart a process for being busy.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/healthcheck"];
 
 const SHED: &str = "too many requests are in flight; retry later";
-const LATE: &str = "the request was not answered in time; retry later";
+const TIMED_OUT: &str = "the request was not answered in time; retry later";
 
-/// A request as its door gets it, with its place among those in flight if it needs one.
-type Admitted = (Request<RequestBody>, Option<Arc<Place>>);
+/// An accepted request, with its in-flight permit unless it is exempt.
+type Admitted = (Request<RequestBody>, Option<Arc<Permit>>);
 
-/// A door behind its guard.
+/// Wraps a handler in the middleware.
 pub(super) struct Guard {
-    door: Box<dyn DynDoor>,
-    entrance: Entrance,
+    handler: Box<dyn DynHandler>,
+    authenticator: Authenticator,
     in_flight: Arc<Semaphore>,
     listener: Listener,
 }
 
 impl Guard {
-    pub(super) fn new(door: Box<dyn DynDoor>, entrance: Entrance, limits: &ServerLimits) -> Self {
+    pub(super) fn new(
+        handler: Box<dyn DynHandler>,
+        authenticator: Authenticator,
+        limits: &ServerLimits,
+    ) -> Self {
         // The semaphore's own bound is far beyond any number of requests.
         let in_flight = Arc::new(Semaphore::new(limits.in_flight_max.min(Semaphore::MAX_PERMITS)));
         let listener =
             Listener { request_timeout: limits.request_timeout, in_flight_max: limits.in_flight_max };
-        Self { door, entrance, in_flight, listener }
+        Self { handler, authenticator, in_flight, listener }
     }
 
-    /// What is asked of whoever comes.
-    pub(super) const fn entrance(&self) -> &Entrance {
-        &self.entrance
+    pub(super) const fn authenticator(&self) -> &Authenticator {
+        &self.authenticator
     }
 
-    /// Answers one request of whoever showed that: within its deadline, or with a status that says why not.
+    /// Responds within the request timeout, with an error status if necessary.
     pub(super) async fn answer(
         &self,
         request: Request<Incoming>,
         peer: SocketAddr,
-        shown: &Shown,
-    ) -> Response<DoorBody> {
+        certificate: &Shown,
+    ) -> Response<ResponseBody> {
         let trace = Trace::begin(&request);
         let span = traced::span(request.uri().path(), request.headers());
         let is_grpc = grpc::is_service(request.uri().path());
-        let response = match self.admit(request, is_grpc, peer, shown) {
+        let response = match self.admit(request, is_grpc, peer, certificate) {
             ControlFlow::Break(refusal) => refusal,
-            ControlFlow::Continue((request, place)) => {
-                let answer = self.door.answer_boxed(request);
+            ControlFlow::Continue((request, permit)) => {
+                let answer = self.handler.answer_boxed(request);
                 let answer = pin!(LISTENER.scope(self.listener, answer).instrument(span.clone()));
                 match within(answer, self.listener.request_timeout).await {
-                    _ if place.is_some_and(|place| place.is_shed()) => {
+                    _ if permit.is_some_and(|permit| permit.is_shed()) => {
                         refuse(is_grpc, Code::Unavailable, SHED)
                     }
                     Some(response) => response,
-                    None => refuse(is_grpc, Code::DeadlineExceeded, LATE),
+                    None => refuse(is_grpc, Code::DeadlineExceeded, TIMED_OUT),
                 }
             }
         };
@@ -92,43 +95,43 @@ impl Guard {
         mut request: Request<Incoming>,
         is_grpc: bool,
         peer: SocketAddr,
-        shown: &Shown,
-    ) -> ControlFlow<Response<DoorBody>, Admitted> {
+        certificate: &Shown,
+    ) -> ControlFlow<Response<ResponseBody>, Admitted> {
         if is_grpc && !speaks_grpc(&request) {
             return ControlFlow::Break(not_grpc());
         }
-        if self.entrance.asks() {
-            match self.entrance.admit(&request, shown) {
+        if self.authenticator.is_enabled() {
+            match self.authenticator.admit(&request, certificate) {
                 Ok(Some(caller)) => drop(request.extensions_mut().insert(caller)),
                 Ok(None) => {}
-                Err(turned) => return ControlFlow::Break(turn_away(is_grpc, turned)),
+                Err(rejection) => return ControlFlow::Break(reject(is_grpc, rejection)),
             }
         }
         let path = request.uri().path();
-        let place = if PROBES.contains(&path) || is_lease_stream(path) {
+        let permit = if PROBES.contains(&path) || is_lease_stream(path) {
             None
-        } else if let Some(place) = Place::take(&self.in_flight) {
-            Some(place)
+        } else if let Some(permit) = Permit::take(&self.in_flight) {
+            Some(permit)
         } else {
             return ControlFlow::Break(refuse(is_grpc, Code::Unavailable, SHED));
         };
-        let mut request = request.map(|body| RequestBody::new(body, place.clone()));
+        let mut request = request.map(|body| RequestBody::new(body, permit.clone()));
         if !is_grpc {
             request.extensions_mut().insert(ConnectInfo(peer));
         }
-        ControlFlow::Continue((request, place))
+        ControlFlow::Continue((request, permit))
     }
 }
 
-/// Whether the request begins a stream of an edge: it lasts, and its service bounds what it may do.
+/// Lease streams need no permit: they are long-lived, and their service has its own limits.
 fn is_lease_stream(path: &str) -> bool {
     path.strip_prefix('/')
         .and_then(|path| path.strip_prefix(grpc::LEASE_SERVICE))
         .is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Whether the request is one that a gRPC client sends. A page in a browser can have a `POST` of plain text sent to any
-/// address without asking; this content type it can't.
+/// Whether the request is well-formed gRPC. This blocks cross-site requests: a web page can `POST` plain text anywhere, but
+/// needs a CORS preflight for this content type.
 fn speaks_grpc<B>(request: &Request<B>) -> bool {
     request.method() == Method::POST
         && request.version() == Version::HTTP_2
@@ -141,26 +144,26 @@ fn has_grpc_content(headers: &HeaderMap) -> bool {
         .is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-fn refuse(is_grpc: bool, code: Code, message: &'static str) -> Response<DoorBody> {
+fn refuse(is_grpc: bool, code: Code, message: &'static str) -> Response<ResponseBody> {
     if is_grpc {
         return tonic::Status::new(code, message).into_http().map(Either::Left);
     }
     Problem::overloaded(message, RETRY_UNDECIDED).into_response().map(Either::Right)
 }
 
-fn turn_away(is_grpc: bool, turned: Turned) -> Response<DoorBody> {
+fn reject(is_grpc: bool, rejection: Rejection) -> Response<ResponseBody> {
     if is_grpc {
-        return tonic::Status::new(turned.code(), turned.message).into_http().map(Either::Left);
+        return tonic::Status::new(rejection.code(), rejection.message).into_http().map(Either::Left);
     }
-    turned.problem().into_response().map(Either::Right)
+    rejection.problem().into_response().map(Either::Right)
 }
 
-fn not_grpc() -> Response<DoorBody> {
+fn not_grpc() -> Response<ResponseBody> {
     let detail = "a gRPC service is here; send a POST over HTTP/2 with Content-Type: application/grpc";
     Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail).into_response().map(Either::Right)
 }
 
-/// A line for every request at the level that shows all. Its path may hold a caller's own values, as keys do.
+/// Logs each request. Only at TRACE, because a path may contain attribute values.
 struct Trace(Option<(Method, String)>);
 
 impl Trace {

@@ -1,34 +1,33 @@
-//! What one listener lets its peers make it hold, and what happens at each bound.
+//! The resource limits and timeouts of a listener.
 
 use std::time::Duration;
 
-/// Bounds of one listener. Each says what happens at it.
+/// The limits of one listener. "Beyond" describes what happens when one is exceeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerLimits {
     /// Connections at once. Beyond: accepted and closed at once, so that the caller notices and turns elsewhere.
     pub connections_max: usize,
-    /// Connections at once from one IPv4 address or one IPv6 network of 64 bits. Beyond: the same; others still get in.
+    /// Connections from one IPv4 address or IPv6 /64. Beyond: closed at once, without affecting other sources.
     pub connections_per_source_max: usize,
-    /// Requests being answered at once, over all connections. Beyond: 503 with `Retry-After`, or `UNAVAILABLE`. One whose
-    /// body is still under way doesn't count, and `/livez` and `/readyz` are always answered.
+    /// Requests in flight across all connections. Beyond: 503 with `Retry-After`, or `UNAVAILABLE`. Probes, and requests
+    /// that are waiting for their body, do not count.
     pub in_flight_max: usize,
-    /// HTTP/2 streams at once on one connection. Beyond: refused by the protocol; clients wait for a free one. A peer that
-    /// answers pings but gives its streams no window keeps so many answers waiting.
+    /// Concurrent HTTP/2 streams per connection. Beyond: clients wait for a free stream. This also bounds the responses
+    /// buffered for a peer that answers pings but grants no flow control window.
     pub streams_per_connection_max: u32,
-    /// Bytes of a request's line and headers (HTTP/2: of the decoded list). Beyond: 431; an HTTP/2 list that is longer by
-    /// so much that its undecoded rest doesn't fit either ends the connection with `COMPRESSION_ERROR`, because skipping it
-    /// would leave the two sides' compression tables apart.
+    /// Bytes of a request's line and headers, after decoding in HTTP/2. Beyond: 431. If even the undecoded rest of an
+    /// HTTP/2 header list is too large, the connection ends with `COMPRESSION_ERROR`, because skipping it would
+    /// desynchronize the HPACK tables.
     pub header_bytes_max: u32,
     /// Headers of an HTTP/1 request. Beyond: 431.
     pub headers_max: usize,
-    /// Time for a new connection to show which protocol it speaks. Beyond: closed.
+    /// Time for a new connection's TLS handshake or first bytes. Beyond: closed.
     pub first_bytes_timeout: Duration,
     /// HTTP/1: time for a request's headers, and so for an idle connection too. Beyond: closed.
     pub header_timeout: Duration,
     /// Time for one request, its body included, until its response begins. Beyond: 503, or `DEADLINE_EXCEEDED`.
     pub request_timeout: Duration,
-    /// Time in which a peer must take something of what is written to it. Beyond: closed, so that callers who never read
-    /// their answers hold no memory.
+    /// Time that a write may stay blocked. Beyond: closed, so that a peer that never reads cannot hold memory.
     pub write_timeout: Duration,
     /// HTTP/2: how often a silent peer is pinged.
     pub ping_interval: Duration,

@@ -1,4 +1,4 @@
-//! Where connections come from: a port, or a socket of this machine.
+//! The [`Listener`] and [`Connection`] traits, which cover TCP and Unix sockets, and their TCP implementation.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,12 +10,12 @@ use leasehold_identity::HostAcceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-/// When the kernel asks a silent peer whether it is there.
+/// The idle time before the kernel sends keep-alive probes.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(60);
 
 /// Accepts connections.
 pub trait Listener: Send + Sync + 'static {
-    /// What it accepts.
+    /// The connection type.
     type Connection: Connection;
 
     /// The next connection, with the address of its peer. Nothing is lost if the future is dropped.
@@ -66,13 +66,13 @@ impl<L: Listener> Listener for WithOptions<L> {
 
 /// One accepted connection.
 pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static {
-    /// Sets what a connection of this kind needs.
+    /// Sets the socket options.
     ///
     /// # Errors
-    /// What the system says; the connection can be served all the same.
+    /// The operating system's error. The connection is still usable.
     fn set_options(&self) -> io::Result<()>;
 
-    /// Waits for bytes and looks at the first without taking them; how many there are. 0: the peer hung up.
+    /// Waits for bytes and copies them without consuming them. Returns their count, or 0 if the peer hung up.
     fn peek(&self, first: &mut [u8]) -> impl Future<Output = io::Result<usize>> + Send;
 }
 

@@ -1,7 +1,7 @@
-//! A socket file of this machine, for callers beside the process.
+//! A listener on a Unix domain socket.
 //!
-//! Invariants: a file is replaced only if it is a socket that nobody listens on; it has its permissions before anybody can
-//! connect; at the end it is removed only if it is still this listener's.
+//! Invariants: only a stale socket file is replaced. The file has its permissions before anyone can connect. On drop it is
+//! removed only if it still belongs to this listener.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -15,7 +15,7 @@ use tokio::net::{UnixListener, UnixStream};
 
 use super::listener::{Connection, Listener};
 
-/// Whoever connects runs on this machine.
+/// Unix socket peers are reported as loopback.
 const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Listens on a socket file.
@@ -26,7 +26,7 @@ pub struct SocketListener {
     file: FileId,
 }
 
-/// A socket that can't be listened on.
+/// Why binding a socket failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
     /// Choose another path, or stop the other process.
@@ -35,7 +35,7 @@ pub enum SocketError {
     /// Choose another path, or remove the file.
     #[error("there is a file of this name that is not a socket")]
     NoSocket,
-    /// The system refuses it.
+    /// An operating system error.
     #[error(transparent)]
     System(#[from] io::Error),
 }
@@ -53,25 +53,25 @@ impl SocketListener {
     /// [`SocketError`].
     pub async fn bind(path: &Path, mode: u32) -> Result<Self, SocketError> {
         check_free(path).await?;
-        // Named otherwise until its permissions are set; it then takes the place of a stale one at once.
-        let mut first = path.as_os_str().to_owned();
-        first.push(format!(".{}", std::process::id()));
-        let first = PathBuf::from(first);
-        remove(&first)?;
-        let listener = UnixListener::bind(&first)?;
-        let named = fs::set_permissions(&first, Permissions::from_mode(mode))
-            .and_then(|()| FileId::of(&first))
-            .and_then(|file| fs::rename(&first, path).map(|()| file));
-        match named {
+        // Binds under a temporary name and sets the permissions. The rename then replaces any stale socket atomically.
+        let mut temporary = path.as_os_str().to_owned();
+        temporary.push(format!(".{}", std::process::id()));
+        let temporary = PathBuf::from(temporary);
+        remove(&temporary)?;
+        let listener = UnixListener::bind(&temporary)?;
+        let renamed = fs::set_permissions(&temporary, Permissions::from_mode(mode))
+            .and_then(|()| FileId::of(&temporary))
+            .and_then(|file| fs::rename(&temporary, path).map(|()| file));
+        match renamed {
             Ok(file) => Ok(Self { listener, path: path.to_owned(), file }),
             Err(error) => {
-                remove(&first)?;
+                remove(&temporary)?;
                 Err(error.into())
             }
         }
     }
 
-    /// Where it is.
+    /// The socket file's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -83,12 +83,12 @@ impl Drop for SocketListener {
         if FileId::of(&self.path).ok() == Some(self.file)
             && let Err(error) = remove(&self.path)
         {
-            tracing::debug!(%error, path = %self.path.display(), "the socket's file stays");
+            tracing::debug!(%error, path = %self.path.display(), "cannot remove the socket file");
         }
     }
 }
 
-/// Whether nobody listens there, and no other file is in the way.
+/// Succeeds if the path is unused or a stale socket.
 async fn check_free(path: &Path) -> Result<(), SocketError> {
     match fs::symlink_metadata(path) {
         Ok(found) if !found.file_type().is_socket() => return Err(SocketError::NoSocket),
@@ -100,7 +100,7 @@ async fn check_free(path: &Path) -> Result<(), SocketError> {
         Err(error) if matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound) => {
             Ok(())
         }
-        // A queue that is full is somebody's as well.
+        // `WouldBlock` means a full backlog, so there is a listener in that case too.
         Ok(_) => Err(SocketError::InUse),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(SocketError::InUse),
         Err(error) => Err(error.into()),

@@ -1,10 +1,10 @@
 //! Every bound of a listener, over real sockets, and how it drains.
 
+mod authentication;
 mod cost;
+mod cross_site;
 mod drain;
-mod foreign;
 mod http2;
-mod secure;
 
 use std::net::SocketAddr;
 
@@ -29,7 +29,7 @@ use crate::testing::Fake;
 use tokio::net::TcpListener;
 
 /// Longer than anything here may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK: &str = "POST /v1/check HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\n";
 
 struct Server {
@@ -39,19 +39,19 @@ struct Server {
 }
 
 impl Server {
-    async fn of(door: impl Door, limits: ServerLimits) -> Self {
-        Self::with(Entrance::open(), door, limits).await
+    async fn of(handler: impl Handler, limits: ServerLimits) -> Self {
+        Self::with(Authenticator::open(), handler, limits).await
     }
 
-    /// One that asks who is there.
-    async fn behind(entrance: Entrance, door: impl Door) -> Self {
-        Self::with(entrance, door, ServerLimits::default()).await
+    /// A server that authenticates.
+    async fn behind(authenticator: Authenticator, handler: impl Handler) -> Self {
+        Self::with(authenticator, handler, ServerLimits::default()).await
     }
 
-    async fn with(entrance: Entrance, door: impl Door, limits: ServerLimits) -> Self {
+    async fn with(authenticator: Authenticator, handler: impl Handler, limits: ServerLimits) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, shutdown) = (listener.local_addr().unwrap(), CancellationToken::new());
-        let ended = tokio::spawn(serve(listener, door, entrance, limits, shutdown.clone()));
+        let ended = tokio::spawn(serve(listener, handler, authenticator, limits, shutdown.clone()));
         Self { address, shutdown, ended }
     }
 
@@ -59,10 +59,10 @@ impl Server {
         Self::taking(Duration::ZERO, limits).await
     }
 
-    /// One whose checks take so long.
-    async fn taking(takes: Duration, limits: ServerLimits) -> Self {
-        let fake = Arc::new(Fake { takes, ..Fake::allowing() });
-        Self::of(ClientDoor::new(fake, HttpConfig::default()), limits).await
+    /// A server whose checks take the given time.
+    async fn taking(delay: Duration, limits: ServerLimits) -> Self {
+        let fake = Arc::new(Fake { delay, ..Fake::allowing() });
+        Self::of(ClientHandler::new(fake, HttpConfig::default()), limits).await
     }
 
     async fn connect(&self) -> TcpStream {
@@ -83,8 +83,8 @@ impl Server {
 
 async fn all(stream: &mut TcpStream) -> String {
     let mut got = Vec::new();
-    // A reset instead of an end is an end, too.
-    let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut got)).await.expect("it should be closed");
+    // A connection reset counts as closed.
+    let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut got)).await.expect("it should be closed");
     String::from_utf8_lossy(&got).into_owned()
 }
 
@@ -122,17 +122,17 @@ async fn one_port_speaks_http_grpc_and_envoys_protocol() {
 }
 
 #[tokio::test]
-async fn health_and_reflection_tell_of_what_the_port_offers() {
+async fn health_and_reflection_list_the_listeners_services() {
     use tonic_reflection::pb::v1 as reflection;
     let channel = Server::start(ServerLimits::default()).await.channel().await;
     let mut health = tonic_health::pb::health_client::HealthClient::new(channel.clone());
-    let asked = tonic_health::pb::HealthCheckRequest { service: "leasehold.v1.Limiter".into() };
-    assert_eq!(health.check(asked).await.unwrap().get_ref().status, 1);
+    let request = tonic_health::pb::HealthCheckRequest { service: "leasehold.v1.Limiter".into() };
+    assert_eq!(health.check(request).await.unwrap().get_ref().status, 1);
 
-    let asked = reflection::server_reflection_request::MessageRequest::ListServices(String::new());
-    let asked = reflection::ServerReflectionRequest { host: String::new(), message_request: Some(asked) };
+    let request = reflection::server_reflection_request::MessageRequest::ListServices(String::new());
+    let request = reflection::ServerReflectionRequest { host: String::new(), message_request: Some(request) };
     let mut client = reflection::server_reflection_client::ServerReflectionClient::new(channel);
-    let mut answers = client.server_reflection_info(tokio_stream::once(asked)).await.unwrap().into_inner();
+    let mut answers = client.server_reflection_info(tokio_stream::once(request)).await.unwrap().into_inner();
     let answer = answers.message().await.unwrap().unwrap().message_response.unwrap();
     let reflection::server_reflection_response::MessageResponse::ListServicesResponse(list) = answer else {
         panic!("no list: {answer:?}");
@@ -153,14 +153,14 @@ async fn handlers_know_the_peer() {
 }
 
 #[tokio::test]
-async fn a_connection_past_the_cap_is_closed_at_once_and_a_freed_place_is_taken() {
+async fn a_connection_past_the_cap_is_closed_and_a_freed_slot_is_reused() {
     let server = Server::start(ServerLimits { connections_max: 1, ..ServerLimits::default() }).await;
     let mut first = server.connect().await;
     first.write_all(b"GET").await.unwrap();
     assert_eq!(all(&mut server.connect().await).await, "");
     drop(first);
     let served = async { while status(&server.exchange(&get_request("/livez")).await) != "200" {} };
-    tokio::time::timeout(PATIENCE, served).await.unwrap();
+    tokio::time::timeout(TIMEOUT, served).await.unwrap();
 }
 
 #[tokio::test]
@@ -206,7 +206,7 @@ async fn a_message_past_its_bound_is_refused() {
 }
 
 #[tokio::test]
-async fn requests_past_those_in_flight_are_shed_with_a_time_to_return() {
+async fn requests_past_the_in_flight_limit_are_shed_with_retry_after() {
     let limits = ServerLimits { in_flight_max: 1, ..ServerLimits::default() };
     let server = Server::taking(Duration::from_millis(300), limits).await;
     let channel = server.channel().await;
@@ -223,9 +223,9 @@ async fn requests_past_those_in_flight_are_shed_with_a_time_to_return() {
 }
 
 #[tokio::test]
-async fn a_request_that_takes_too_long_is_answered_so() {
+async fn a_slow_request_gets_a_timeout_status() {
     let limits = ServerLimits { request_timeout: Duration::from_millis(50), ..ServerLimits::default() };
-    let server = Server::taking(PATIENCE, limits).await;
+    let server = Server::taking(TIMEOUT, limits).await;
     let slow = LimiterClient::new(server.channel().await).check(message()).await.unwrap_err();
     assert_eq!(slow.code(), Code::DeadlineExceeded);
     let body_missing = format!("{CHECK}connection: close\r\ncontent-length: 10\r\n\r\n");
@@ -233,10 +233,10 @@ async fn a_request_that_takes_too_long_is_answered_so() {
     assert!(["408", "503"].contains(&status(&answer)), "{answer}");
 }
 
-struct PanicsAtReset(ClientDoor<Fake>);
+struct PanicsAtReset(ClientHandler<Fake>);
 
-impl Door for PanicsAtReset {
-    async fn answer(&self, request: http::Request<RequestBody>) -> http::Response<DoorBody> {
+impl Handler for PanicsAtReset {
+    async fn answer(&self, request: http::Request<RequestBody>) -> http::Response<ResponseBody> {
         assert!(!request.uri().path().ends_with("/Reset"), "as the test wants it");
         self.0.answer(request).await
     }
@@ -244,9 +244,9 @@ impl Door for PanicsAtReset {
 
 #[tokio::test]
 async fn a_panic_ends_its_own_stream_only() {
-    let slow = Arc::new(Fake { takes: Duration::from_millis(200), ..Fake::allowing() });
-    let door = PanicsAtReset(ClientDoor::new(slow, HttpConfig::default()));
-    let mut client = LimiterClient::new(Server::of(door, ServerLimits::default()).await.channel().await);
+    let slow = Arc::new(Fake { delay: Duration::from_millis(200), ..Fake::allowing() });
+    let handler = PanicsAtReset(ClientHandler::new(slow, HttpConfig::default()));
+    let mut client = LimiterClient::new(Server::of(handler, ServerLimits::default()).await.channel().await);
     let mut neighbour = client.clone();
     let held = tokio::spawn(async move { neighbour.check(message()).await });
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -254,8 +254,8 @@ async fn a_panic_ends_its_own_stream_only() {
     held.await.unwrap().expect("the neighbour on the same connection is answered");
 }
 
-/// Answers with more than the kernel buffers, so that somebody has to read.
-async fn talkative(limits: ServerLimits) -> Server {
+/// A server whose response exceeds the kernel's buffers, so that writes block until the peer reads.
+async fn with_large_response(limits: ServerLimits) -> Server {
     let router = axum::Router::new().route("/", get(async || vec![b'x'; LONG]));
     Server::of(router, limits).await
 }
@@ -265,7 +265,7 @@ const LONG: usize = 32 * 1024 * 1024;
 #[tokio::test]
 async fn a_peer_that_never_reads_its_answers_is_cut() {
     let limits = ServerLimits { write_timeout: Duration::from_millis(100), ..ServerLimits::default() };
-    let mut stream = talkative(limits).await.connect().await;
+    let mut stream = with_large_response(limits).await.connect().await;
     stream.write_all(get_request("/").as_bytes()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(600)).await;
     assert!(all(&mut stream).await.len() < LONG);
@@ -274,7 +274,7 @@ async fn a_peer_that_never_reads_its_answers_is_cut() {
 #[tokio::test]
 async fn a_peer_that_reads_slowly_gets_all_of_its_answer() {
     let write_timeout = Duration::from_millis(500);
-    let server = talkative(ServerLimits { write_timeout, ..ServerLimits::default() }).await;
+    let server = with_large_response(ServerLimits { write_timeout, ..ServerLimits::default() }).await;
     let mut stream = server.connect().await;
     stream.write_all(get_request("/").as_bytes()).await.unwrap();
     let (started, mut chunk, mut total) = (Instant::now(), vec![0; 256 * 1024], 0);
@@ -290,17 +290,17 @@ async fn a_peer_that_reads_slowly_gets_all_of_its_answer() {
 }
 
 #[tokio::test]
-async fn every_refused_connection_is_told_of_in_time() {
+async fn every_refused_connection_is_logged_in_time() {
     let mut refusals = Refusals::of(&ServerLimits::default());
-    refusals.note(Full::Listener);
-    assert_eq!(refusals.unsaid, 0, "the first is told of at once");
-    refusals.note(Full::Source);
-    refusals.note(Full::Listener);
-    assert_eq!(refusals.unsaid, 2);
+    refusals.record(Full::Listener);
+    assert_eq!(refusals.unlogged, 0, "the first is logged at once");
+    refusals.record(Full::Source);
+    refusals.record(Full::Listener);
+    assert_eq!(refusals.unlogged, 2);
     let due = tokio::time::timeout(Duration::from_millis(20), refusals.due()).await;
     assert!(due.is_err(), "the next line has to wait");
-    refusals.said_at = Instant::now().checked_sub(REFUSAL_LOG_PERIOD);
-    tokio::time::timeout(PATIENCE, refusals.due()).await.expect("the rest is told of although no more come");
-    refusals.say();
-    assert_eq!(refusals.unsaid, 0);
+    refusals.logged_at = Instant::now().checked_sub(REFUSAL_LOG_PERIOD);
+    tokio::time::timeout(TIMEOUT, refusals.due()).await.expect("the rest is logged although no more come");
+    refusals.log();
+    assert_eq!(refusals.unlogged, 0);
 }

@@ -1,4 +1,4 @@
-//! Which requests begin a span, and how it is called: only what a table names, since a path may hold a caller's own values.
+//! Starts the tracing span of a request. Span names come from a table, because a path may contain attribute values.
 
 use http::HeaderMap;
 use leasehold_observe::trace::door;
@@ -7,7 +7,7 @@ use tracing::Span;
 /// W3C Trace Context, in HTTP headers and gRPC metadata alike.
 const TRACEPARENT: &str = "traceparent";
 
-/// Paths of requests that are decided, and how their spans are called.
+/// The traced paths and their span names.
 const NAMES: [(&str, &str); 13] = [
     ("/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit", "rls ShouldRateLimit"),
     ("/leasehold.v1.Limiter/Check", "grpc Check"),
@@ -23,7 +23,7 @@ const NAMES: [(&str, &str); 13] = [
     ("/v1/peek", "http peek"),
     ("/v1/reset", "http reset"),
 ];
-/// The door for proxies, which takes any path below it.
+/// Matched as a prefix.
 const AUTHORIZE: (&str, &str) = ("/v1/authorize", "http authorize");
 
 /// The request's span: none, unless it is traced.
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_span_is_called_by_its_door_never_by_what_a_caller_sent() {
+    fn a_span_is_named_after_its_route_and_contains_no_input() {
         assert_eq!(name("/v1/check"), Some("http check"));
         assert_eq!(name("/v1/authorize/secret/of/alice"), Some("http authorize"));
         for path in ["/", "/livez", "/metrics", "/v1/checks", "/leasehold.v1.LeaseService/Lease", "/alice"] {

@@ -1,4 +1,4 @@
-//! The operators' routes over a test double.
+//! The admin routes over a test double.
 
 mod cluster;
 mod events;
@@ -11,12 +11,12 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use http::{Method, Request};
-use leasehold_front::cluster::{AuditEntry, ClusterStatus, Standing};
+use leasehold_front::cluster::{AuditEntry, ClusterStatus, NodeState};
 use leasehold_front::events::EventsStatus;
 use leasehold_front::http::admin_routes;
 use leasehold_front::leases::LeasesStatus;
 use leasehold_front::overview::{Overview, RegionsStatus};
-use leasehold_front::recall::RecallStatus;
+use leasehold_front::request_status::RequestStatus;
 use leasehold_front::top_keys::{TopKeysQuery, TopKeysStatus};
 use leasehold_front::traffic::TrafficStatus;
 use leasehold_front::{
@@ -30,16 +30,16 @@ use tokio::sync::watch;
 
 use crate::double::{Reply, send};
 
-/// A process with one domain, `api`, at version 3; what it is told to put in force ends as `put` says.
-struct Operated {
+/// A process with one domain, `api`, at version 3. Applying rules returns `put`.
+struct FakeAdmin {
     put: Result<RulesVersion, AdminError>,
-    told: Mutex<Vec<(String, Option<RulesVersion>)>>,
+    calls: Mutex<Vec<(String, Option<RulesVersion>)>>,
     cluster: Result<ClusterStatus, AdminError>,
     operations: Mutex<Vec<String>>,
-    happened: events::Happened,
+    event_log: events::EventLog,
 }
 
-fn mistake() -> RuleError {
+fn rule_error() -> RuleError {
     RuleError {
         file: "api.yaml".into(),
         line: 4,
@@ -50,7 +50,7 @@ fn mistake() -> RuleError {
     }
 }
 
-impl Decider for Operated {
+impl Decider for FakeAdmin {
     async fn check(&self, _: &Checked<'_>, _: Option<Duration>) -> Result<Answer, CheckError> {
         std::future::ready(Err(CheckError::RequestIdReused)).await
     }
@@ -68,7 +68,7 @@ impl Decider for Operated {
     }
 }
 
-impl Admin for Operated {
+impl Admin for FakeAdmin {
     fn rules_get(&self, domain: &str) -> Option<(String, RulesVersion)> {
         (domain == "api").then(|| ("domain: api\n".to_owned(), RulesVersion(3)))
     }
@@ -79,7 +79,7 @@ impl Admin for Operated {
         expected: Option<RulesVersion>,
         _: &str,
     ) -> Result<RulesVersion, AdminError> {
-        self.told.lock().unwrap().push((text.to_owned(), expected));
+        self.calls.lock().unwrap().push((text.to_owned(), expected));
         std::future::ready(self.put.clone()).await
     }
 
@@ -89,12 +89,12 @@ impl Admin for Operated {
         expected: Option<RulesVersion>,
         by: &str,
     ) -> Result<RulesVersion, AdminError> {
-        self.told.lock().unwrap().push((format!("{domain} removed by {by}"), expected));
+        self.calls.lock().unwrap().push((format!("{domain} removed by {by}"), expected));
         std::future::ready(self.put.clone()).await
     }
 
     fn rules_validate(&self, text: &str) -> Result<String, Vec<RuleError>> {
-        text.strip_prefix("domain: ").map(|rest| rest.trim().to_owned()).ok_or_else(|| vec![mistake()])
+        text.strip_prefix("domain: ").map(|rest| rest.trim().to_owned()).ok_or_else(|| vec![rule_error()])
     }
 
     fn rules_status(&self) -> RulesStatus {
@@ -102,7 +102,7 @@ impl Admin for Operated {
             version: RulesVersion(3),
             source: "api.yaml".into(),
             domains: vec![DomainStatus { name: "api".into(), rules: 2, overrides: 1 }],
-            errors: vec![mistake()],
+            errors: vec![rule_error()],
             reloads_accepted: 5,
             reloads_refused: 1,
         }
@@ -122,19 +122,19 @@ impl Admin for Operated {
         }
     }
 
-    async fn leases(&self, domain: Option<&str>, most: u32) -> Result<LeasesStatus, AdminError> {
-        self.operations.lock().unwrap().push(format!("{most} leases of {domain:?}"));
+    async fn leases(&self, domain: Option<&str>, limit: u32) -> Result<LeasesStatus, AdminError> {
+        self.operations.lock().unwrap().push(format!("{limit} leases of {domain:?}"));
         std::future::ready(Ok(usage::leases())).await
     }
 
     async fn top_keys<'a>(&'a self, query: TopKeysQuery<'a>) -> Result<TopKeysStatus, AdminError> {
-        let TopKeysQuery { domain, most, show_values, this_node } = query;
-        let told = format!("{most} keys of {domain:?}, {show_values}, {this_node}");
-        self.operations.lock().unwrap().push(told);
+        let TopKeysQuery { domain, most: limit, show_values, this_node } = query;
+        let call = format!("{limit} keys of {domain:?}, {show_values}, {this_node}");
+        self.operations.lock().unwrap().push(call);
         std::future::ready(Ok(usage::top_keys())).await
     }
 
-    async fn recall(&self, id: RequestId) -> Result<RecallStatus, AdminError> {
+    async fn recall(&self, id: RequestId) -> Result<RequestStatus, AdminError> {
         self.operations.lock().unwrap().push(format!("request {}-{}", id.session, id.seq));
         std::future::ready(self.cluster.clone().map(|_| usage::recalled())).await
     }
@@ -143,8 +143,8 @@ impl Admin for Operated {
         std::future::ready(panels::overview(self.status().await)).await
     }
 
-    async fn traffic(&self, most: u32, this_node: bool) -> TrafficStatus {
-        self.operations.lock().unwrap().push(format!("traffic of {most} rules, {this_node}"));
+    async fn traffic(&self, limit: u32, this_node: bool) -> TrafficStatus {
+        self.operations.lock().unwrap().push(format!("traffic of {limit} rules, {this_node}"));
         std::future::ready(panels::traffic()).await
     }
 
@@ -152,12 +152,12 @@ impl Admin for Operated {
         std::future::ready(self.cluster.clone().map(|_| panels::regions())).await
     }
 
-    fn events(&self, after: u64, most: u32) -> EventsStatus {
-        self.happened.after(after, most)
+    fn events(&self, after: u64, limit: u32) -> EventsStatus {
+        self.event_log.after(after, limit)
     }
 
     fn event_news(&self) -> watch::Receiver<u64> {
-        self.happened.news()
+        self.event_log.news()
     }
 
     fn metrics(&self) -> String {
@@ -178,7 +178,7 @@ impl Admin for Operated {
         self.operate(format!("shard {} to {to}", shard.0)).await
     }
 
-    async fn set_standing(&self, member: &str, standing: Standing, by: &str) -> Result<(), AdminError> {
+    async fn set_standing(&self, member: &str, standing: NodeState, by: &str) -> Result<(), AdminError> {
         self.operate(format!("{member} {} by {by}", standing.name())).await
     }
 
@@ -187,23 +187,23 @@ impl Admin for Operated {
     }
 }
 
-impl Operated {
+impl FakeAdmin {
     async fn operate(&self, what: String) -> Result<(), AdminError> {
         self.operations.lock().unwrap().push(what);
         std::future::ready(self.cluster.clone().map(drop)).await
     }
 }
 
-fn routes(put: Result<RulesVersion, AdminError>) -> (Arc<Operated>, Router) {
-    operated(put, Err(AdminError::Alone))
+fn routes(put: Result<RulesVersion, AdminError>) -> (Arc<FakeAdmin>, Router) {
+    fake_admin(put, Err(AdminError::Alone))
 }
 
-fn operated(
+fn fake_admin(
     put: Result<RulesVersion, AdminError>,
     cluster: Result<ClusterStatus, AdminError>,
-) -> (Arc<Operated>, Router) {
-    let (told, operations, happened) = (Mutex::default(), Mutex::default(), events::Happened::default());
-    let admin = Arc::new(Operated { put, told, cluster, operations, happened });
+) -> (Arc<FakeAdmin>, Router) {
+    let (calls, operations, event_log) = (Mutex::default(), Mutex::default(), events::EventLog::default());
+    let admin = Arc::new(FakeAdmin { put, calls, cluster, operations, event_log });
     (Arc::clone(&admin), admin_routes(admin))
 }
 
@@ -223,7 +223,7 @@ async fn metrics_are_openmetrics() {
 }
 
 #[tokio::test]
-async fn rules_are_told_as_a_whole_and_by_domain() {
+async fn rules_are_reported_in_summary_and_by_domain() {
     assert_eq!(
         get("/v1/rules").await.json(),
         json!({
@@ -247,7 +247,7 @@ async fn rules_are_told_as_a_whole_and_by_domain() {
 }
 
 #[tokio::test]
-async fn status_is_told_with_the_reason_for_being_away() {
+async fn status_includes_the_reason_for_not_being_ready() {
     let status = get("/v1/status").await.json();
     assert_eq!((&status["ready"], &status["reason"]), (&json!(false), &json!("starting")));
     assert_eq!((&status["uptime_ms"], &status["keys"]), (&json!(1501), &json!(7)));
@@ -261,7 +261,7 @@ async fn status_is_told_with_the_reason_for_being_away() {
 }
 
 #[tokio::test]
-async fn rules_are_put_in_force_under_the_version_that_was_expected() {
+async fn rules_are_applied_with_the_expected_version() {
     for (if_match, expected) in [
         (None, None),
         (Some("*"), None),
@@ -276,18 +276,18 @@ async fn rules_are_put_in_force_under_the_version_that_was_expected() {
         let reply = send(&router, request.body(Body::from("domain: api")).unwrap()).await;
         assert_eq!((reply.status.as_u16(), reply.header("etag")), (200, Some("\"4\"")));
         assert_eq!(reply.json(), json!({ "domain": "api", "version": 4 }));
-        assert_eq!(*admin.told.lock().unwrap(), [("domain: api".to_owned(), expected)]);
+        assert_eq!(*admin.calls.lock().unwrap(), [("domain: api".to_owned(), expected)]);
     }
 }
 
 #[tokio::test]
-async fn rules_that_cannot_be_put_in_force_say_why() {
+async fn a_failed_rules_update_gives_its_reason() {
     let conflict = AdminError::Conflict { expected: RulesVersion(2), current: RulesVersion(3) };
     for (error, status, field) in [
         (conflict, 412, ""),
         (AdminError::ReadOnly("the folder is read-only".into()), 403, ""),
         (AdminError::Failed("the disk is full".into()), 500, ""),
-        (AdminError::Invalid(vec![mistake()]), 400, "limits[0].burst"),
+        (AdminError::Invalid(vec![rule_error()]), 400, "limits[0].burst"),
     ] {
         let (_, router) = routes(Err(error));
         let reply = ask(&router, Method::PUT, "/v1/rules/api", "domain: api").await;
@@ -297,7 +297,7 @@ async fn rules_that_cannot_be_put_in_force_say_why() {
 }
 
 #[tokio::test]
-async fn a_wrong_file_never_reaches_the_rules_in_force() {
+async fn an_invalid_file_is_never_applied() {
     let (admin, router) = routes(Ok(RulesVersion(4)));
     ask(&router, Method::PUT, "/v1/rules/other", "domain: api").await.is_problem(400, "domain");
     let reply = ask(&router, Method::PUT, "/v1/rules/api", "limits: []").await;
@@ -309,17 +309,17 @@ async fn a_wrong_file_never_reaches_the_rules_in_force() {
     let request = Request::put("/v1/rules/api").header("if-match", "\"x\"").body(Body::empty()).unwrap();
     send(&router, request).await.is_problem(400, "If-Match");
     ask(&router, Method::PUT, "/v1/rules/%ff", "domain: api").await.is_problem(400, "domain");
-    assert!(admin.told.lock().unwrap().is_empty());
+    assert!(admin.calls.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn rules_can_be_validated_without_putting_them_in_force() {
+async fn rules_can_be_validated_without_applying_them() {
     let (admin, router) = routes(Ok(RulesVersion(4)));
     let reply = ask(&router, Method::POST, "/v1/rules:validate", "domain: new").await;
     assert_eq!(reply.json(), json!({ "domain": "new", "valid": true }));
     let reply = ask(&router, Method::POST, "/v1/rules:validate", "x").await;
     assert_eq!((reply.status.as_u16(), &reply.json()["errors"][0]["fix"]), (400, &json!("leave it out")));
-    assert!(admin.told.lock().unwrap().is_empty());
+    assert!(admin.calls.lock().unwrap().is_empty());
     let wrong = ask(&router, Method::POST, "/v1/rules/api", "").await;
     assert_eq!((wrong.status.as_u16(), wrong.header("allow")), (405, Some("GET, HEAD, PUT, DELETE")));
 }
@@ -331,8 +331,8 @@ async fn rules_are_removed_under_the_version_that_was_expected() {
     let reply = send(&router, request).await;
     assert_eq!((reply.status.as_u16(), reply.header("etag")), (200, Some("\"4\"")));
     assert_eq!(reply.json(), json!({ "domain": "api", "removed": true, "version": 4 }));
-    let told = ("api removed by operator".to_owned(), Some(RulesVersion(3)));
-    assert_eq!(*admin.told.lock().unwrap(), [told]);
+    let call = ("api removed by operator".to_owned(), Some(RulesVersion(3)));
+    assert_eq!(*admin.calls.lock().unwrap(), [call]);
     for (error, status) in [
         (AdminError::NotFound("no such domain".into()), 404),
         (AdminError::ReadOnly("the rules are built in".into()), 403),

@@ -1,4 +1,4 @@
-//! What proxies ask, what becomes of their headers, and what a client behind them can't choose.
+//! `/v1/authorize`: how a proxy's headers become attributes, and that its clients cannot spoof them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use leasehold_limit::address::TrustedProxies;
 use leasehold_limit::check::{Answer, Outcome, Verdict};
 use leasehold_model::Nanos;
 
-use crate::double::{Asked, Double, Reply, SECOND, allowed, answer, refused, retry, send};
+use crate::double::{Double, ReceivedCheck, Reply, SECOND, allowed, answer, refused, retry, send};
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
 
-/// A question of a proxy on this machine.
+/// A request from a proxy on loopback.
 fn request(method: Method, target: &str, headers: Headers<'_>) -> Request<Body> {
     let mut request = Request::builder().method(method).uri(target);
     for (name, value) in headers {
@@ -36,35 +36,41 @@ async fn reply_to(authorize: AuthorizeConfig, target: &str, headers: Headers<'_>
     send(&client_routes(double, config(authorize)), request(Method::GET, target, headers)).await
 }
 
-/// What the decider is asked.
-async fn asked_by(authorize: AuthorizeConfig, method: Method, target: &str, headers: Headers<'_>) -> Asked {
+/// The check that the decider receives.
+async fn received_with(
+    authorize: AuthorizeConfig,
+    method: Method,
+    target: &str,
+    headers: Headers<'_>,
+) -> ReceivedCheck {
     let double = Arc::new(Double::new(|_| Ok(answer(Verdict::Allowed, &[]))));
     let router = client_routes(Arc::clone(&double), config(authorize));
     let reply = send(&router, request(method, target, headers)).await;
     assert_eq!((reply.status.as_u16(), reply.body.as_str()), (200, ""));
-    let asked = double.asked.lock().unwrap();
-    asked.first().expect("it was asked").clone()
+    let received = double.received.lock().unwrap();
+    received.first().expect("it was asked").clone()
 }
 
 /// The attributes as text: `path=/x method=GET ...`.
-fn attributes(asked: &Asked) -> String {
+fn attributes(received: &ReceivedCheck) -> String {
     let pair = |(name, value): &(String, Vec<u8>)| format!("{name}={}", String::from_utf8_lossy(value));
-    asked.descriptors[0].0.iter().map(pair).collect::<Vec<_>>().join(" ")
+    received.descriptors[0].0.iter().map(pair).collect::<Vec<_>>().join(" ")
 }
 
 async fn check(headers: Headers<'_>, expected: &str) {
-    let asked = asked_by(AuthorizeConfig::default(), Method::GET, "/v1/authorize?domain=api", headers).await;
-    assert_eq!(attributes(&asked), expected);
-    assert_eq!((asked.domain.as_str(), asked.descriptors[0].1), ("api", 1));
+    let received =
+        received_with(AuthorizeConfig::default(), Method::GET, "/v1/authorize?domain=api", headers).await;
+    assert_eq!(attributes(&received), expected);
+    assert_eq!((received.domain.as_str(), received.descriptors[0].1), ("api", 1));
 }
 
 async fn refuses(authorize: AuthorizeConfig, target: &str, headers: Headers<'_>, field: &str) {
-    let told = answer(Verdict::Allowed, &[]);
-    reply_to(authorize, target, headers, told).await.is_problem(400, field);
+    let given = answer(Verdict::Allowed, &[]);
+    reply_to(authorize, target, headers, given).await.is_problem(400, field);
 }
 
 #[tokio::test]
-async fn nginx_tells_the_original_request() {
+async fn nginx_headers_give_the_original_request() {
     let headers = [
         ("x-original-method", "POST"),
         ("x-original-uri", "/login?next=%2F"),
@@ -75,7 +81,7 @@ async fn nginx_tells_the_original_request() {
 }
 
 #[tokio::test]
-async fn traefik_and_caddy_tell_the_original_request() {
+async fn traefik_and_caddy_headers_give_the_original_request() {
     let headers = [
         ("x-forwarded-method", "PUT"),
         ("x-forwarded-uri", "/a%20b/#x"),
@@ -92,7 +98,7 @@ async fn a_whole_uri_gives_its_path() {
 }
 
 #[tokio::test]
-async fn without_a_proxys_word_the_request_speaks_for_itself() {
+async fn without_forwarded_headers_the_request_itself_is_used() {
     check(&[("host", "[::1]:7600")], "path=/v1/authorize method=GET host=[::1] ip=127.0.0.1").await;
 }
 
@@ -106,13 +112,13 @@ async fn a_forwarded_host_counts_only_beside_a_forwarded_method_or_uri() {
 async fn below_the_endpoint_the_url_is_the_clients_and_the_configuration_decides() {
     let authorize = AuthorizeConfig { domain: Some("edge".into()), ..AuthorizeConfig::default() };
     let target = "/v1/authorize/api/login?domain=other&cost=0&deny_status=403";
-    let asked = asked_by(authorize, Method::DELETE, target, &[("x-forwarded-uri", "/free")]).await;
-    assert_eq!(attributes(&asked), "path=/api/login method=DELETE ip=127.0.0.1");
-    assert_eq!((asked.domain.as_str(), asked.descriptors[0].1), ("edge", 1));
+    let received = received_with(authorize, Method::DELETE, target, &[("x-forwarded-uri", "/free")]).await;
+    assert_eq!(attributes(&received), "path=/api/login method=DELETE ip=127.0.0.1");
+    assert_eq!((received.domain.as_str(), received.descriptors[0].1), ("edge", 1));
 }
 
 #[tokio::test]
-async fn two_stories_about_one_request_are_refused_unless_the_configuration_knows_whom_to_believe() {
+async fn conflicting_forwarded_headers_are_refused_unless_one_set_is_configured() {
     let headers = [("x-original-uri", "/nginx"), ("x-forwarded-uri", "/traefik")];
     let target = "/v1/authorize?domain=api";
     refuses(AuthorizeConfig::default(), target, &headers, "X-Forwarded-Uri").await;
@@ -122,8 +128,8 @@ async fn two_stories_about_one_request_are_refused_unless_the_configuration_know
         (ForwardedBy::Own, "/v1/authorize"),
     ] {
         let authorize = AuthorizeConfig { forwarded_by, ..AuthorizeConfig::default() };
-        let asked = asked_by(authorize, Method::GET, target, &headers).await;
-        assert_eq!(attributes(&asked), format!("path={path} method=GET ip=127.0.0.1"));
+        let received = received_with(authorize, Method::GET, target, &headers).await;
+        assert_eq!(attributes(&received), format!("path={path} method=GET ip=127.0.0.1"));
     }
     let twice = [("x-original-uri", "/nginx"), ("x-original-uri", "/client")];
     refuses(AuthorizeConfig::default(), target, &twice, "x-original-uri").await;
@@ -139,8 +145,8 @@ async fn a_client_address_counts_only_from_proxies_that_are_trusted() {
         (TrustedProxies::new(loopback(), "x-forwarded-for"), "203.0.113.7"),
         (TrustedProxies::new(loopback(), "forwarded"), "203.0.113.9"),
     ] {
-        let asked = asked_by(of(proxies), Method::GET, "/v1/authorize?domain=api", &headers).await;
-        assert_eq!(attributes(&asked), format!("path=/v1/authorize method=GET ip={ip}"));
+        let received = received_with(of(proxies), Method::GET, "/v1/authorize?domain=api", &headers).await;
+        assert_eq!(attributes(&received), format!("path=/v1/authorize method=GET ip={ip}"));
     }
 }
 
@@ -149,16 +155,16 @@ async fn configured_headers_become_attributes_as_they_are() {
     let headers = vec![("x-api-key".parse().unwrap(), "api_key".to_owned())];
     let authorize = AuthorizeConfig { headers, ..AuthorizeConfig::default() };
     let sent = [("x-api-key", "Alpha "), ("x-api-key", "beta"), ("x-other", "no")];
-    let asked = asked_by(authorize, Method::GET, "/v1/authorize?domain=api&cost=3", &sent).await;
-    assert_eq!(attributes(&asked), "path=/v1/authorize method=GET ip=127.0.0.1 api_key=Alpha ");
-    assert_eq!(asked.descriptors[0].1, 3);
+    let received = received_with(authorize, Method::GET, "/v1/authorize?domain=api&cost=3", &sent).await;
+    assert_eq!(attributes(&received), "path=/v1/authorize method=GET ip=127.0.0.1 api_key=Alpha ");
+    assert_eq!(received.descriptors[0].1, 3);
 }
 
 #[tokio::test]
 async fn allowed_is_exactly_200_without_a_body_for_every_method() {
     for method in ["GET", "HEAD", "POST", "OPTIONS", "PROPFIND"] {
-        let told = answer(Verdict::Allowed, &[("login", allowed(4, 60 * SECOND, 0))]);
-        let double = Arc::new(Double::new(move |_| Ok(told.clone())));
+        let given = answer(Verdict::Allowed, &[("login", allowed(4, 60 * SECOND, 0))]);
+        let double = Arc::new(Double::new(move |_| Ok(given.clone())));
         let router = client_routes(double, HttpConfig::default());
         let reply = send(&router, request(method.parse().unwrap(), "/v1/authorize?domain=api", &[])).await;
         assert_eq!((reply.status, reply.body.as_str()), (StatusCode::OK, ""), "{method}");
@@ -174,7 +180,7 @@ async fn a_refusal_has_the_status_that_was_asked_for_and_names_its_verdict() {
     let undecided = || answer(Verdict::Unavailable, &[("closed", Outcome::Unavailable)]);
     let forbidden =
         || AuthorizeConfig { deny_status: Some(StatusCode::FORBIDDEN), ..AuthorizeConfig::default() };
-    for (authorize, query, told, status, verdict) in [
+    for (authorize, query, given, status, verdict) in [
         (AuthorizeConfig::default(), "", over(), 429, "over_limit"),
         (AuthorizeConfig::default(), "&deny_status=403", over(), 403, "over_limit"),
         (forbidden(), "", over(), 403, "over_limit"),
@@ -182,7 +188,7 @@ async fn a_refusal_has_the_status_that_was_asked_for_and_names_its_verdict() {
         (AuthorizeConfig::default(), "", undecided(), 503, "unavailable"),
         (AuthorizeConfig::default(), "&deny_status=403", undecided(), 403, "unavailable"),
     ] {
-        let reply = reply_to(authorize, &format!("/v1/authorize?domain=api{query}"), &[], told).await;
+        let reply = reply_to(authorize, &format!("/v1/authorize?domain=api{query}"), &[], given).await;
         assert_eq!((reply.status.as_u16(), reply.header("x-leasehold-verdict")), (status, Some(verdict)));
         assert_eq!(reply.header("cache-control"), Some("no-store"));
         assert!(reply.header("retry-after").is_some());
@@ -211,7 +217,7 @@ async fn an_overloaded_server_refuses_with_the_status_that_was_asked_for() {
 }
 
 #[tokio::test]
-async fn a_wrong_question_is_400_and_names_the_parameter() {
+async fn an_invalid_query_is_400_and_names_the_parameter() {
     for (query, field) in [
         ("", "domain"),
         ("?domain=", "domain"),
@@ -233,7 +239,7 @@ async fn a_wrong_question_is_400_and_names_the_parameter() {
 async fn a_forwarded_deadline_is_the_clients_and_does_not_count() {
     for sent in ["1", "x"] {
         let (config, target) = (AuthorizeConfig::default(), "/v1/authorize?domain=api");
-        let asked = asked_by(config, Method::GET, target, &[("x-request-timeout-ms", sent)]).await;
-        assert_eq!(asked.budget, None);
+        let received = received_with(config, Method::GET, target, &[("x-request-timeout-ms", sent)]).await;
+        assert_eq!(received.budget, None);
     }
 }

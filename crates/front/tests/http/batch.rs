@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_front::CheckError;
-use leasehold_front::bounds::BATCH_LIMITS_TOLD_MAX;
+use leasehold_front::bounds::BATCH_RESPONSE_LIMITS_MAX;
 use leasehold_front::http::{HttpConfig, client_routes};
 use leasehold_limit::check::Verdict;
 use serde_json::json;
@@ -37,7 +37,7 @@ async fn each_item_has_its_own_status_in_order() {
     let fields: Vec<_> = results.iter().map(|result| result["field"].as_str().unwrap_or_default()).collect();
     assert_eq!(fields, ["", "attributes", "cots", "", "body", "request_id"]);
     assert_eq!((&results[0]["retry_after_ms"], &results[3]["allowed"]), (&json!(1000), &json!(true)));
-    assert_eq!(double.asked.lock().unwrap().len(), 3);
+    assert_eq!(double.received.lock().unwrap().len(), 3);
 }
 
 #[tokio::test]
@@ -46,11 +46,11 @@ async fn a_batch_of_peeks_takes_nothing() {
     let body = r#"{"checks": [{"domain": "api", "attributes": {"a": "1"}}]}"#;
     let reply = send(&router, json_request("/v1/peek", body)).await;
     assert_eq!(reply.json()["results"][0]["would_allow"], true);
-    assert_eq!(double.asked.lock().unwrap()[0].descriptors[0].1, 0);
+    assert_eq!(double.received.lock().unwrap()[0].descriptors[0].1, 0);
 }
 
 #[tokio::test]
-async fn a_batch_that_is_none_is_refused_as_a_whole() {
+async fn a_malformed_batch_is_refused_as_a_whole() {
     let (double, router) = admitting();
     let check = r#"{"domain":"api","attributes":{"a":"1"}}"#;
     for (body, field) in [
@@ -64,12 +64,12 @@ async fn a_batch_that_is_none_is_refused_as_a_whole() {
     let mut request = json_request("/v1/check", format!(r#"{{"checks": [{check}]}}"#));
     request.headers_mut().insert("idempotency-key", "one".parse().unwrap());
     send(&router, request).await.is_problem(400, "Idempotency-Key");
-    assert!(double.asked.lock().unwrap().is_empty());
+    assert!(double.received.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
 async fn items_past_a_full_answer_are_refused_undecided() {
-    let many = vec![("login", allowed(4, SECOND, 0)); BATCH_LIMITS_TOLD_MAX / 2];
+    let many = vec![("login", allowed(4, SECOND, 0)); BATCH_RESPONSE_LIMITS_MAX / 2];
     let double = Arc::new(Double::new(move |_| Ok(answer(Verdict::Allowed, &many))));
     let checks = [r#"{"domain":"api","attributes":{"a":"1"}}"#; 4].join(",");
     let request = json_request("/v1/check", format!(r#"{{"checks": [{checks}]}}"#));
@@ -77,7 +77,7 @@ async fn items_past_a_full_answer_are_refused_undecided() {
     let results = reply.json()["results"].as_array().unwrap().clone();
     let statuses: Vec<_> = results.iter().map(|result| result["status"].clone()).collect();
     assert_eq!(statuses, [200, 200, 413, 413]);
-    assert_eq!(double.asked.lock().unwrap().len(), 2);
+    assert_eq!(double.received.lock().unwrap().len(), 2);
 }
 
 #[tokio::test]
@@ -91,7 +91,8 @@ async fn the_items_of_a_batch_share_the_callers_deadline() {
     let mut request = json_request("/v1/check", format!(r#"{{"checks": [{check}, {check}]}}"#));
     request.headers_mut().insert("x-request-timeout-ms", "18446744073709551615".parse().unwrap());
     send(&client_routes(Arc::clone(&double), HttpConfig::default()), request).await;
-    let budgets: Vec<_> = double.asked.lock().unwrap().iter().map(|asked| asked.budget.unwrap()).collect();
+    let budgets: Vec<_> =
+        double.received.lock().unwrap().iter().map(|received| received.budget.unwrap()).collect();
     assert!(budgets[0] <= Duration::from_secs(3600), "no deadline is further than any clock can tell");
     assert!(budgets[1] <= budgets[0] - pause, "{budgets:?}");
 }

@@ -1,4 +1,4 @@
-//! A `Decider` that answers what the test says and remembers what it was asked, and a client of the routes over it.
+//! A fake `Decider` that returns preset answers and records its calls, and helpers that send requests to its routes.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(crate) fn rule(name: &str) -> Arc<Rule> {
 
 pub(crate) const SECOND: u64 = 1_000_000_000;
 
-/// An admitted ask: what remains, and when the counter is fresh and has another unit.
+/// An allowing decision. Times are in nanoseconds.
 pub(crate) fn allowed(remaining: u64, reset_after: u64, next_unit_after: u64) -> Outcome {
     Outcome::Decided(Decision {
         allowed: true,
@@ -47,7 +47,7 @@ pub(crate) fn allowed(remaining: u64, reset_after: u64, next_unit_after: u64) ->
     })
 }
 
-/// A refused ask.
+/// A denying decision.
 pub(crate) fn refused(remaining: u64, retry: RetryAfter, reset_after: u64, next_unit_after: u64) -> Outcome {
     Outcome::Decided(Decision {
         allowed: false,
@@ -83,9 +83,9 @@ type Decide = Box<dyn Fn(&Request<'_>) -> Result<Answer, CheckError> + Send + Sy
 /// Names and values in order.
 pub(crate) type Attributes = Vec<(String, Vec<u8>)>;
 
-/// What a front door handed over, owned.
+/// An owned copy of a check that the decider received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Asked {
+pub(crate) struct ReceivedCheck {
     pub(crate) domain: String,
     /// Attributes and cost of each descriptor.
     pub(crate) descriptors: Vec<(Attributes, u64)>,
@@ -96,7 +96,7 @@ pub(crate) struct Asked {
 pub(crate) struct Double {
     pub(crate) decide: Decide,
     pub(crate) readiness: Readiness,
-    pub(crate) asked: Mutex<Vec<Asked>>,
+    pub(crate) received: Mutex<Vec<ReceivedCheck>>,
     pub(crate) resets: Mutex<Vec<(String, usize, Option<String>)>>,
 }
 
@@ -107,7 +107,7 @@ impl Double {
         Self {
             decide: Box::new(decide),
             readiness: Readiness::Ready,
-            asked: Mutex::default(),
+            received: Mutex::default(),
             resets: Mutex::default(),
         }
     }
@@ -119,7 +119,7 @@ impl Decider for Double {
             let attributes = descriptor.attributes.iter().map(|a| (a.name.to_owned(), a.value.to_vec()));
             (attributes.collect(), descriptor.cost)
         });
-        self.asked.lock().unwrap().push(Asked {
+        self.received.lock().unwrap().push(ReceivedCheck {
             domain: request.domain.to_owned(),
             descriptors: descriptors.collect(),
             request_id: request.request_id,
@@ -199,7 +199,7 @@ pub(crate) async fn ask(config: HttpConfig, path: &str, body: &'static str, answ
     send(&client_routes(double, config), json_request(path, body)).await
 }
 
-/// A door that admits everything, with what it was asked.
+/// Routes that allow everything, and the fake that records their checks.
 pub(crate) fn admitting() -> (Arc<Double>, Router) {
     let double = Arc::new(Double::new(|_| Ok(answer(Verdict::Allowed, &[]))));
     let router = client_routes(Arc::clone(&double), HttpConfig::default());

@@ -1,4 +1,4 @@
-//! What callers send: every way to say it right, and what is said about every way to get it wrong.
+//! Every valid form of a request, and the error for every invalid one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use leasehold_limit::check::Verdict;
 use leasehold_model::Nanos;
 use serde_json::json;
 
-use crate::double::{Asked, BODY, Double, Reply, admitting, answer, json_request, send};
+use crate::double::{BODY, Double, ReceivedCheck, Reply, admitting, answer, json_request, send};
 
-/// What the decider is asked for a body that is right.
-async fn asked(body: &str) -> Asked {
+/// The check that the decider receives for a valid body.
+async fn received(body: &str) -> ReceivedCheck {
     let (double, router) = admitting();
     let reply = send(&router, json_request("/v1/check", body.to_owned())).await;
     assert_eq!(reply.status, 200, "{}", reply.body);
-    let asked = double.asked.lock().unwrap();
-    asked.first().expect("it was asked").clone()
+    let received = double.received.lock().unwrap();
+    received.first().expect("it was asked").clone()
 }
 
 /// Asserts that a body is refused for this field, and that nothing was decided.
@@ -30,7 +30,7 @@ async fn refuses(body: impl Into<Vec<u8>>, field: &str) {
 async fn refuses_at(path: &str, body: impl Into<Vec<u8>>, field: &str) {
     let (double, router) = admitting();
     send(&router, json_request(path, body.into())).await.is_problem(400, field);
-    assert!(double.asked.lock().unwrap().is_empty() && double.resets.lock().unwrap().is_empty());
+    assert!(double.received.lock().unwrap().is_empty() && double.resets.lock().unwrap().is_empty());
 }
 
 fn attribute(name: &str, value: &[u8]) -> (String, Vec<u8>) {
@@ -39,10 +39,10 @@ fn attribute(name: &str, value: &[u8]) -> (String, Vec<u8>) {
 
 #[tokio::test]
 async fn attributes_keep_their_order_and_cost_is_1_unless_said() {
-    let asked = asked(r#"{"attributes": {"z": "1", "a": "\u00e9\n"}, "domain": "api"}"#).await;
-    assert_eq!(asked.domain, "api");
-    assert_eq!(asked.descriptors, [(vec![attribute("z", b"1"), attribute("a", "é\n".as_bytes())], 1)]);
-    assert_eq!((asked.request_id, asked.budget), (None, None));
+    let received = received(r#"{"attributes": {"z": "1", "a": "\u00e9\n"}, "domain": "api"}"#).await;
+    assert_eq!(received.domain, "api");
+    assert_eq!(received.descriptors, [(vec![attribute("z", b"1"), attribute("a", "é\n".as_bytes())], 1)]);
+    assert_eq!((received.request_id, received.budget), (None, None));
 }
 
 #[tokio::test]
@@ -50,7 +50,7 @@ async fn a_list_of_attributes_carries_repeated_names_and_raw_bytes() {
     let body = r#"{"domain": "api", "cost": 7, "attributes":
         [["a", "1"], {"name": "a", "value": ""}, {"name": "b", "value_base64": "AP8="}]}"#;
     let attributes = vec![attribute("a", b"1"), attribute("a", b""), attribute("b", &[0, 255])];
-    assert_eq!(asked(body).await.descriptors, [(attributes, 7)]);
+    assert_eq!(received(body).await.descriptors, [(attributes, 7)]);
 }
 
 #[tokio::test]
@@ -58,14 +58,14 @@ async fn several_descriptors_are_one_request() {
     let body = r#"{"domain": "api", "descriptors": [
         {"attributes": {"a": "1"}}, {"attributes": {"b": "2"}, "cost": 18446744073709551615}]}"#;
     let descriptors = [(vec![attribute("a", b"1")], 1), (vec![attribute("b", b"2")], u64::MAX)];
-    assert_eq!(asked(body).await.descriptors, descriptors);
+    assert_eq!(received(body).await.descriptors, descriptors);
 }
 
 #[tokio::test]
 async fn null_is_absent() {
-    let asked =
-        asked(r#"{"domain": "api", "attributes": {"a": "1"}, "cost": null, "request_id": null}"#).await;
-    assert_eq!((asked.descriptors[0].1, asked.request_id), (1, None));
+    let received =
+        received(r#"{"domain": "api", "attributes": {"a": "1"}, "cost": null, "request_id": null}"#).await;
+    assert_eq!((received.descriptors[0].1, received.request_id), (1, None));
 }
 
 #[tokio::test]
@@ -77,14 +77,14 @@ async fn a_null_attribute_is_absent_in_every_form() {
         json!([{"name": "a", "value_base64": null}, ["b", "1"]]),
     ] {
         let body = json!({"domain": "api", "attributes": attributes}).to_string();
-        assert_eq!(asked(&body).await.descriptors, [(vec![attribute("b", b"1")], 1)], "{body}");
+        assert_eq!(received(&body).await.descriptors, [(vec![attribute("b", b"1")], 1)], "{body}");
     }
 }
 
 #[tokio::test]
 async fn only_null_attributes_make_a_check_but_not_a_reset() {
     let body = r#"{"domain": "api", "attributes": {"a": null}}"#;
-    assert_eq!(asked(body).await.descriptors, [(vec![], 1)]);
+    assert_eq!(received(body).await.descriptors, [(vec![], 1)]);
     refuses_at("/v1/reset", body, "attributes").await;
 }
 
@@ -102,7 +102,7 @@ async fn a_request_id_comes_in_the_body_or_as_idempotency_key() {
         }
         assert_eq!(send(&router, request).await.status, 200);
     }
-    assert!(double.asked.lock().unwrap().iter().all(|asked| asked.request_id == Some(expected)));
+    assert!(double.received.lock().unwrap().iter().all(|received| received.request_id == Some(expected)));
 
     let mut request = json_request("/v1/check", with_id);
     request.headers_mut().insert("idempotency-key", "another".parse().unwrap());
@@ -110,12 +110,12 @@ async fn a_request_id_comes_in_the_body_or_as_idempotency_key() {
 }
 
 #[tokio::test]
-async fn a_peek_is_asked_as_cost_0_and_remembers_no_id() {
+async fn a_peek_has_cost_0_and_no_request_id() {
     let (double, router) = admitting();
     let body = r#"{"domain":"api","attributes":{"path":"/x"},"request_id":"7f3a"}"#;
     assert_eq!(send(&router, json_request("/v1/peek", body)).await.status, 200);
-    let asked = double.asked.lock().unwrap()[0].clone();
-    assert_eq!((asked.descriptors[0].1, asked.request_id), (0, None));
+    let received = double.received.lock().unwrap()[0].clone();
+    assert_eq!((received.descriptors[0].1, received.request_id), (0, None));
 }
 
 #[tokio::test]
@@ -124,7 +124,7 @@ async fn the_callers_deadline_becomes_the_budget() {
     let mut request = json_request("/v1/check", BODY);
     request.headers_mut().insert("x-request-timeout-ms", "20".parse().unwrap());
     send(&router, request).await;
-    assert_eq!(double.asked.lock().unwrap()[0].budget, Some(Duration::from_millis(20)));
+    assert_eq!(double.received.lock().unwrap()[0].budget, Some(Duration::from_millis(20)));
     for wrong in ["0", "-1", "1.5", "soon", "99999999999999999999"] {
         let mut request = json_request("/v1/check", BODY);
         request.headers_mut().insert("x-request-timeout-ms", wrong.parse().unwrap());
@@ -307,7 +307,7 @@ async fn what_the_decider_refuses_has_its_own_status() {
 }
 
 #[tokio::test]
-async fn a_reset_tells_how_many_counters_are_fresh_again() {
+async fn a_reset_returns_the_number_of_counters() {
     let (double, router) = admitting();
     let body = r#"{"domain":"api","attributes":{"a":"1","b":"2"},"rule":"login"}"#;
     let reply = send(&router, json_request("/v1/reset", body)).await;
@@ -333,7 +333,7 @@ async fn a_reset_can_be_switched_off() {
 }
 
 #[tokio::test]
-async fn a_request_id_for_logs_comes_back_if_it_is_one() {
+async fn a_valid_correlation_id_is_echoed() {
     let (_, router) = admitting();
     let long = "x".repeat(129);
     for (path, id, back) in [

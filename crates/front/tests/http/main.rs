@@ -1,4 +1,4 @@
-//! The HTTP door over a test double: every status, header and member that it promises.
+//! The HTTP API over a test double: every documented status, header and member.
 
 #![expect(clippy::unwrap_used, reason = "a helper of a test fails as the test does")]
 

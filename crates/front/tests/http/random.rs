@@ -1,4 +1,4 @@
-//! Anything at all in: no panic, a documented status, and an answer of the documented kind.
+//! Arbitrary input causes no panic, and gets a documented status and body.
 
 use std::sync::Arc;
 
@@ -104,9 +104,9 @@ fn any_answer() -> impl Strategy<Value = Answer> {
     some.prop_flat_map(|names| (Just(names.clone()), vec(outcome(), names.len()))).prop_map(
         |(names, outcomes)| {
             let matched: Vec<_> = names.into_iter().zip(outcomes).collect();
-            let told = answer(Verdict::Allowed, &matched);
-            let over = told.matched().any(|matched| matched.violated());
-            Answer { verdict: if over { Verdict::OverLimit } else { Verdict::Allowed }, ..told }
+            let given = answer(Verdict::Allowed, &matched);
+            let over = given.matched().any(|matched| matched.violated());
+            Answer { verdict: if over { Verdict::OverLimit } else { Verdict::Allowed }, ..given }
         },
     )
 }
@@ -163,12 +163,12 @@ proptest! {
     }
 
     #[test]
-    fn rate_limit_fields_are_structured_lists_that_agree_with_retry_after(told in any_answer()) {
+    fn rate_limit_fields_are_structured_lists_that_agree_with_retry_after(given in any_answer()) {
         let config = HttpConfig { x_rate_limit: XRateLimit::DeltaSeconds, ..HttpConfig::default() };
         let violated: Vec<_> =
-            told.matched().filter(|m| m.violated()).map(|m| m.rule.name.to_string()).collect();
-        let rules: Vec<_> = told.matched().map(|matched| matched.rule.name.to_string()).collect();
-        let reply = block(ask(config, "/v1/check", BODY, told));
+            given.matched().filter(|m| m.violated()).map(|m| m.rule.name.to_string()).collect();
+        let rules: Vec<_> = given.matched().map(|matched| matched.rule.name.to_string()).collect();
+        let reply = block(ask(config, "/v1/check", BODY, given));
 
         let limits = list(reply.header("ratelimit").unwrap()).expect("RateLimit is a list");
         let policies = list(reply.header("ratelimit-policy").unwrap()).expect("RateLimit-Policy is a list");
@@ -194,8 +194,8 @@ proptest! {
     }
 
     #[test]
-    fn a_refusal_without_retry_after_is_one_that_is_not_retryable(told in any_answer()) {
-        let reply = block(ask(HttpConfig::default(), "/v1/check", BODY, told));
+    fn a_refusal_without_retry_after_is_one_that_is_not_retryable(given in any_answer()) {
+        let reply = block(ask(HttpConfig::default(), "/v1/check", BODY, given));
         if reply.status == 429 {
             prop_assert_eq!(reply.header("retry-after").is_none(), reply.json()["retryable"] == false);
             prop_assert_eq!(reply.header("retry-after").is_some(), reply.json()["retry_after_ms"].is_u64());

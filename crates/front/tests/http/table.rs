@@ -13,9 +13,9 @@ use crate::double::{BODY, Reply, SECOND, allowed, answer, ask, check, descriptor
 
 const PEEK: &str = r#"{"domain":"api","attributes":{"path":"/x"},"cost":0}"#;
 
-/// Asserts that no limit is told.
+/// Asserts that there are no rate limit headers.
 #[track_caller]
-fn tells_no_limit(reply: &Reply) {
+fn assert_no_limit_headers(reply: &Reply) {
     for name in ["ratelimit", "ratelimit-policy", "retry-after", "x-ratelimit-limit"] {
         assert_eq!(reply.header(name), None, "{name}");
     }
@@ -97,7 +97,7 @@ async fn a_cost_above_the_cap_is_429_without_retry_after_and_names_the_largest_c
 }
 
 #[tokio::test]
-async fn several_limits_are_all_told_and_the_longest_wait_counts() {
+async fn all_limits_are_reported_and_the_longest_wait_counts() {
     let reply = check(
         Verdict::OverLimit,
         &[
@@ -118,12 +118,12 @@ async fn several_limits_are_all_told_and_the_longest_wait_counts() {
 }
 
 #[tokio::test]
-async fn no_limit_tells_of_a_time_past_the_retry() {
+async fn no_limit_reports_a_time_past_retry_after() {
     let waits = [("login", refused(0, retry(2 * SECOND), 60 * SECOND, 2 * SECOND))];
     let full_later = [("daily", allowed(9, 3600 * SECOND, 0))];
     let reply = check(Verdict::OverLimit, &[waits, full_later].concat()).await;
-    let told = r#""login";r=0;t=2, "daily";r=9;t=2"#;
-    headers(&reply, r#""login";q=5;w=60, "daily";q=1000;w=86400"#, told, Some("2"));
+    let expected = r#""login";r=0;t=2, "daily";r=9;t=2"#;
+    headers(&reply, r#""login";q=5;w=60, "daily";q=1000;w=86400"#, expected, Some("2"));
 }
 
 #[tokio::test]
@@ -144,7 +144,7 @@ async fn one_limit_that_can_never_be_met_makes_the_whole_never() {
 async fn declared_fail_open_is_200_marked_degraded() {
     let reply = check(Verdict::Allowed, &[("login", Outcome::Unavailable)]).await;
     assert_eq!(reply.status, StatusCode::OK);
-    tells_no_limit(&reply);
+    assert_no_limit_headers(&reply);
     assert_eq!(reply.header("x-leasehold-degraded"), Some("true"));
     let body = reply.json();
     assert_eq!((&body["degraded"], &body["allowed"]), (&json!(true), &json!(true)));
@@ -170,7 +170,7 @@ async fn a_shadow_rule_never_refuses_and_appears_only_in_the_body() {
     let outcome = refused(0, retry(12 * SECOND), 60 * SECOND, 12 * SECOND);
     let reply = check(Verdict::Allowed, &[("tried", outcome)]).await;
     assert_eq!(reply.status, StatusCode::OK);
-    tells_no_limit(&reply);
+    assert_no_limit_headers(&reply);
     assert_eq!(reply.json()["shadow_denied"], json!(["tried"]));
     assert_eq!(reply.json()["matched"][0]["shadow"], true);
 }
@@ -179,15 +179,15 @@ async fn a_shadow_rule_never_refuses_and_appears_only_in_the_body() {
 async fn no_rule_is_200_without_headers() {
     let reply = check(Verdict::Allowed, &[]).await;
     assert_eq!(reply.status, StatusCode::OK);
-    tells_no_limit(&reply);
+    assert_no_limit_headers(&reply);
     assert_eq!(reply.json()["matched"], json!([]));
 }
 
 #[tokio::test]
 async fn a_peek_says_what_one_unit_would_get() {
     for (path, body) in [("/v1/peek", BODY), ("/v1/check", PEEK)] {
-        let told = answer(Verdict::Allowed, &[("login", allowed(5, 0, 0))]);
-        let reply = ask(HttpConfig::default(), path, body, told).await;
+        let given = answer(Verdict::Allowed, &[("login", allowed(5, 0, 0))]);
+        let reply = ask(HttpConfig::default(), path, body, given).await;
         assert_eq!((reply.status, &reply.json()["would_allow"]), (StatusCode::OK, &json!(true)));
         headers(&reply, r#""login";q=5;w=60"#, r#""login";r=5;t=0"#, None);
 
@@ -201,10 +201,10 @@ async fn a_peek_says_what_one_unit_would_get() {
 }
 
 #[tokio::test]
-async fn a_request_that_cannot_be_told_apart_is_refused_for_good() {
+async fn an_unidentified_request_is_refused_as_not_retryable() {
     let reply = check(Verdict::OverLimit, &[("login", Outcome::Unidentified)]).await;
     assert_eq!(reply.status, StatusCode::TOO_MANY_REQUESTS);
-    tells_no_limit(&reply);
+    assert_no_limit_headers(&reply);
     assert_eq!(reply.json()["retryable"], false);
     assert_eq!(reply.json()["max_cost"], json!(null));
     assert_eq!(reply.json()["matched"][0]["outcome"], "unidentified");
@@ -225,14 +225,14 @@ async fn a_shaper_says_how_long_to_wait() {
 }
 
 #[tokio::test]
-async fn a_rule_met_by_several_descriptors_is_told_once_by_its_fullest_counter() {
-    let told = Answer {
+async fn a_rule_matched_by_several_descriptors_is_reported_once_by_its_fullest_counter() {
+    let given = Answer {
         verdict: Verdict::Allowed,
         descriptors: [3, 1, 2].map(|left| descriptor(&[("login", allowed(left, 60 * SECOND, 0))])).into(),
         degraded: false,
         rules_version: RulesVersion(3),
     };
-    let reply = ask(HttpConfig::default(), "/v1/check", BODY, told).await;
+    let reply = ask(HttpConfig::default(), "/v1/check", BODY, given).await;
     headers(&reply, r#""login";q=5;w=60"#, r#""login";r=1;t=60"#, None);
     let matched = reply.json()["matched"].clone();
     assert_eq!(
@@ -256,18 +256,18 @@ async fn a_limit_that_never_has_another_unit_gives_no_time() {
 
 #[tokio::test]
 async fn the_old_headers_are_off_until_asked_for_and_tell_the_tightest_limit() {
-    let told = || {
+    let given = || {
         answer(
             Verdict::Allowed,
             &[("daily", allowed(999, 60 * SECOND, 0)), ("login", allowed(4, 59 * SECOND + 1, 0))],
         )
     };
-    let reply = ask(HttpConfig::default(), "/v1/check", BODY, told()).await;
+    let reply = ask(HttpConfig::default(), "/v1/check", BODY, given()).await;
     assert_eq!(reply.header("x-ratelimit-limit"), None);
     let clock = XRateLimit::EpochSeconds(Arc::new(|| 1_800_000_000));
     for (x_rate_limit, reset) in [(XRateLimit::DeltaSeconds, "60"), (clock, "1800000060")] {
         let config = HttpConfig { x_rate_limit, rate_limit: RateLimitFields::Off, ..HttpConfig::default() };
-        let reply = ask(config, "/v1/check", BODY, told()).await;
+        let reply = ask(config, "/v1/check", BODY, given()).await;
         assert_eq!(reply.header("x-ratelimit-limit"), Some("5"));
         assert_eq!(reply.header("x-ratelimit-remaining"), Some("4"));
         assert_eq!(reply.header("x-ratelimit-reset"), Some(reset));

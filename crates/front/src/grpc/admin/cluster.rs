@@ -1,10 +1,10 @@
-//! A cluster's status as messages.
+//! Converts a cluster's status to protobuf.
 
 use leasehold_model::NodeId;
 use leasehold_wire::proto::leasehold::v1;
 
 use crate::cluster::{
-    AuditEntry, ClusterStatus, GroupStatus, MemberStatus, ReplicaStatus, Role, Standing, StateHash,
+    AuditEntry, ClusterStatus, GroupStatus, MemberStatus, NodeState, ReplicaStatus, Role, StateHash,
 };
 
 pub(super) fn response(status: ClusterStatus) -> v1::ClusterResponse {
@@ -28,22 +28,22 @@ pub(super) fn audit_entry(entry: AuditEntry) -> v1::AuditEntry {
 }
 
 /// `None`: unspecified.
-pub(super) fn standing(standing: v1::Standing) -> Option<Standing> {
+pub(super) fn standing(standing: v1::Standing) -> Option<NodeState> {
     match standing {
         v1::Standing::Unspecified => None,
-        v1::Standing::Active => Some(Standing::Active),
-        v1::Standing::Draining => Some(Standing::Draining),
-        v1::Standing::Leaving => Some(Standing::Leaving),
-        v1::Standing::Dead => Some(Standing::Dead),
+        v1::Standing::Active => Some(NodeState::Active),
+        v1::Standing::Draining => Some(NodeState::Draining),
+        v1::Standing::Leaving => Some(NodeState::Leaving),
+        v1::Standing::Dead => Some(NodeState::Dead),
     }
 }
 
 fn member(member: MemberStatus) -> v1::Member {
     let standing = match member.standing {
-        Standing::Active => v1::Standing::Active,
-        Standing::Draining => v1::Standing::Draining,
-        Standing::Leaving => v1::Standing::Leaving,
-        Standing::Dead => v1::Standing::Dead,
+        NodeState::Active => v1::Standing::Active,
+        NodeState::Draining => v1::Standing::Draining,
+        NodeState::Leaving => v1::Standing::Leaving,
+        NodeState::Dead => v1::Standing::Dead,
     };
     let round_trip_micros = member.round_trip_micros();
     v1::Member {

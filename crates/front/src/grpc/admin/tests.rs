@@ -1,4 +1,4 @@
-//! What an operator is told, and each way to refuse rules.
+//! The responses and error statuses of the gRPC admin service.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use axum::extract::ConnectInfo;
 use tonic::Code;
 
 use super::*;
-use crate::testing::{Fake, mistake};
+use crate::testing::{Fake, rule_error};
 use v1::admin_server::Admin as _;
 
 fn service(put: Result<RulesVersion, AdminError>) -> AdminService<Fake> {
@@ -23,7 +23,7 @@ async fn check_put_refused(given: AdminError, expected: Code) {
 }
 
 #[tokio::test]
-async fn each_way_to_refuse_rules_has_its_status() {
+async fn each_rules_error_has_its_status() {
     assert_eq!(put(Ok(RulesVersion(8)), "rules").await.unwrap(), 8);
     check_put_refused(AdminError::ReadOnly("files".into()), Code::FailedPrecondition).await;
     check_put_refused(AdminError::Failed("disk".into()), Code::Internal).await;
@@ -33,7 +33,7 @@ async fn each_way_to_refuse_rules_has_its_status() {
 
 #[tokio::test]
 async fn wrong_rules_are_refused_with_every_mistake() {
-    let status = put(Err(AdminError::Invalid(vec![mistake(), mistake()])), "rules").await.unwrap_err();
+    let status = put(Err(AdminError::Invalid(vec![rule_error(), rule_error()])), "rules").await.unwrap_err();
     assert_eq!((status.code(), status::rule_errors(&status).len()), (Code::InvalidArgument, 2));
 }
 
@@ -44,7 +44,7 @@ async fn rules_past_their_bound_are_refused() {
 }
 
 #[tokio::test]
-async fn mistakes_are_the_answer_of_a_validation() {
+async fn validation_returns_rule_errors_in_its_response() {
     for (text, domain, errors) in [("", "", 1), ("domain: api", "api", 0)] {
         let request = tonic::Request::new(v1::ValidateRulesRequest { text: text.into() });
         let response = service(Ok(RulesVersion(8))).validate_rules(request).await.unwrap().into_inner();
@@ -64,7 +64,7 @@ async fn rules_of_an_unknown_domain_are_not_found() {
 }
 
 #[tokio::test]
-async fn status_tells_readiness_and_the_state_hash() {
+async fn status_reports_readiness_and_the_state_hash() {
     let service = service(Ok(RulesVersion(8)));
     *service.admin.readiness.lock() = Readiness::NotReady("starting".into());
     let status = service.status(tonic::Request::new(v1::StatusRequest {})).await.unwrap().into_inner();
@@ -76,18 +76,18 @@ async fn status_tells_readiness_and_the_state_hash() {
 }
 
 #[tokio::test]
-async fn a_node_that_runs_alone_has_no_cluster_to_operate() {
+async fn a_standalone_node_refuses_cluster_operations() {
     let service = service(Ok(RulesVersion(8)));
-    let told = service.cluster(tonic::Request::new(v1::ClusterRequest { hashes: false })).await;
-    assert_eq!(told.expect_err("alone").code(), Code::FailedPrecondition);
+    let result = service.cluster(tonic::Request::new(v1::ClusterRequest { hashes: false })).await;
+    assert_eq!(result.expect_err("alone").code(), Code::FailedPrecondition);
     let moved = v1::MoveLeaderRequest { shard: 3, to: "b".into() };
     let moved = service.move_leader(tonic::Request::new(moved)).await;
     assert_eq!(moved.expect_err("alone").code(), Code::FailedPrecondition);
-    assert_eq!(*service.admin.told.lock(), ["shard 3 to b"]);
+    assert_eq!(*service.admin.calls.lock(), ["shard 3 to b"]);
 }
 
 #[tokio::test]
-async fn a_standing_is_named_and_the_caller_known_by_where_it_calls_from() {
+async fn a_node_state_change_needs_a_state_and_records_the_caller() {
     let service = service(Ok(RulesVersion(8)));
     let set = |standing: v1::Standing| {
         let message = v1::SetStandingRequest { member: "b".into(), standing: standing.into() };
@@ -98,7 +98,7 @@ async fn a_standing_is_named_and_the_caller_known_by_where_it_calls_from() {
     let unnamed = service.set_standing(set(v1::Standing::Unspecified)).await;
     assert_eq!(unnamed.expect_err("no standing").code(), Code::InvalidArgument);
     drop(service.set_standing(set(v1::Standing::Draining)).await);
-    assert_eq!(*service.admin.told.lock(), ["b draining by operator at 127.0.0.1"]);
+    assert_eq!(*service.admin.calls.lock(), ["b draining by operator at 127.0.0.1"]);
 }
 
 #[tokio::test]
@@ -109,7 +109,7 @@ async fn rules_are_removed_by_domain_and_version_and_each_refusal_has_its_status
     };
     let removing = service(Ok(RulesVersion(8)));
     assert_eq!(removing.remove_rules(remove("api")).await.unwrap().get_ref().version, 8);
-    assert_eq!(*removing.admin.told.lock(), ["api removed by operator"]);
+    assert_eq!(*removing.admin.calls.lock(), ["api removed by operator"]);
     assert_eq!(removing.remove_rules(remove("")).await.unwrap_err().code(), Code::InvalidArgument);
     for (error, code) in [
         (AdminError::NotFound("no such domain".into()), Code::NotFound),
@@ -121,13 +121,13 @@ async fn rules_are_removed_by_domain_and_version_and_each_refusal_has_its_status
 }
 
 #[tokio::test]
-async fn what_is_used_is_asked_for_within_bounds_and_values_only_where_they_are_kept() {
+async fn usage_queries_are_bounded_and_show_values_only_if_recorded() {
     let service = service(Ok(RulesVersion(8)));
     let leases =
         |domain: &str, limit| tonic::Request::new(v1::LeasesRequest { domain: domain.to_owned(), limit });
     assert_eq!(service.leases(leases("", 0)).await.unwrap().get_ref().shards_unanswered, 2);
     drop(service.leases(leases("api", 7)).await.unwrap());
-    assert_eq!(*service.admin.told.lock(), ["50 leases of None", r#"7 leases of Some("api")"#]);
+    assert_eq!(*service.admin.calls.lock(), ["50 leases of None", r#"7 leases of Some("api")"#]);
     let beyond = service.leases(leases("", 1_001)).await;
     assert_eq!(beyond.expect_err("too many").code(), Code::InvalidArgument);
     let top = |show_values| {

@@ -1,4 +1,4 @@
-//! What is used, as messages: units lent to edges, and the keys that are asked for most often.
+//! Converts leases and top keys to and from protobuf.
 
 use leasehold_model::Key;
 use leasehold_shard::LeaseNumbers;
@@ -12,16 +12,16 @@ use crate::bounds;
 use crate::leases::{LeaseStatus, LeasesStatus};
 use crate::top_keys::{TopKey, TopKeysStatus};
 
-/// The domain that is meant, if any.
-pub(super) fn domain(named: &str) -> Result<Option<&str>, Status> {
-    if named.is_empty() {
+/// Validates a domain filter. An empty one means all domains.
+pub(super) fn domain(name: &str) -> Result<Option<&str>, Status> {
+    if name.is_empty() {
         return Ok(None);
     }
-    bounds::domain(named).map_err(|error| check_status(&error))?;
-    Ok(Some(named))
+    bounds::domain(name).map_err(|error| check_status(&error))?;
+    Ok(Some(name))
 }
 
-/// How many are wanted; 0 is `default`.
+/// Validates a result limit. 0 means `default`.
 pub(super) fn limit(wanted: u32, default: u32, max: u32) -> Result<u32, Status> {
     match wanted {
         0 => Ok(default),
@@ -64,17 +64,17 @@ impl From<TopKeysStatus> for v1::TopKeysResponse {
     }
 }
 
-/// As another node tells it. What can't be read of it is left out.
+/// Reads another node's response, and skips malformed entries.
 impl From<v1::TopKeysResponse> for TopKeysStatus {
-    fn from(told: v1::TopKeysResponse) -> Self {
-        let v1::TopKeysResponse { keys, window, sampled_one_in, nodes, nodes_unanswered } = told;
+    fn from(response: v1::TopKeysResponse) -> Self {
+        let v1::TopKeysResponse { keys, window, sampled_one_in, nodes, nodes_unanswered } = response;
         let window = window.and_then(|window| duration::from_proto(window).ok()).unwrap_or_default();
-        let keys = keys.into_iter().filter_map(heard_top_key).collect();
+        let keys = keys.into_iter().filter_map(parse_top_key).collect();
         Self { keys, window, sampled_one_in, nodes, nodes_unanswered }
     }
 }
 
-fn heard_top_key(key: v1::TopKey) -> Option<TopKey> {
+fn parse_top_key(key: v1::TopKey) -> Option<TopKey> {
     let v1::TopKey { domain, rule, key, values, requests, error, refused, rule_requests, unlisted_max } = key;
     let key = Key::from_u128(u128::from_str_radix(&key, 16).ok()?);
     let values = values.into_iter().map(|pair| (pair.name, pair.value)).collect();

@@ -31,7 +31,7 @@ async fn health_follows_readiness_for_each_service_offered() {
 }
 
 #[tokio::test]
-async fn a_watcher_hears_of_each_change_once_and_is_let_go_at_a_drain() {
+async fn a_watch_reports_each_change_once_and_ends_at_a_drain() {
     let health = service();
     *health.decider.readiness.lock() = Readiness::NotReady("starting".into());
     let mut watch = health.watch(request("")).await.unwrap().into_inner();

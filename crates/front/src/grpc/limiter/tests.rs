@@ -1,4 +1,4 @@
-//! Each row of the table in `grpc`, and what reaches the process behind the service.
+//! Each row of the status table in `grpc`, and the requests that reach the decider.
 
 use leasehold_limit::check::{Outcome, RETRY_UNDECIDED};
 use leasehold_model::Nanos;
@@ -16,7 +16,7 @@ fn message() -> v1::CheckRequest {
     v1::CheckRequest { domain: "api".into(), attributes, ..v1::CheckRequest::default() }
 }
 
-/// A check against a process that answers so: code of the status, or the verdict.
+/// Asserts the status code or verdict that the decider's result is turned into.
 async fn check(
     given: Result<Answer, CheckError>,
     status_errors: &'static str,
@@ -34,7 +34,7 @@ async fn check_invalid(message: v1::CheckRequest, expected: &str) {
     let status = service.check(tonic::Request::new(message)).await.expect_err("it should be refused");
     assert_eq!(status.code(), Code::InvalidArgument);
     assert!(status.message().contains(expected), "{:?} lacks {expected:?}", status.message());
-    assert!(service.decider.asked.lock().is_empty());
+    assert!(service.decider.received.lock().is_empty());
 }
 
 #[tokio::test]
@@ -48,14 +48,14 @@ async fn over_the_limit_is_a_response_unless_asked_otherwise() {
 }
 
 #[tokio::test]
-async fn a_limit_that_could_not_be_asked_is_a_response_unless_asked_otherwise() {
+async fn an_unavailable_owner_is_a_response_unless_status_errors_are_on() {
     let away = || Ok(answer(Verdict::Unavailable, Outcome::Unavailable));
     assert_eq!(check(away(), "").await, Ok(v1::Verdict::Unavailable));
     assert_eq!(check(away(), "true").await, Err((Code::Unavailable, Some(RETRY_UNDECIDED))));
 }
 
 #[tokio::test]
-async fn what_was_not_decided_is_a_status() {
+async fn a_check_error_is_a_status() {
     assert_eq!(check(Err(bounds::invalid("cost", "")), "").await, Err((Code::InvalidArgument, None)));
     assert_eq!(check(Err(CheckError::RequestIdReused), "").await, Err((Code::AlreadyExists, None)));
     let overloaded = CheckError::Overloaded { reason: "keys".into(), retry_after: Nanos(9) };
@@ -80,7 +80,7 @@ async fn no_attributes_are_a_mistake_as_over_http() {
 }
 
 #[tokio::test]
-async fn a_callers_deadline_is_the_budget_and_its_id_the_domains_own() {
+async fn the_deadline_is_passed_on_and_the_request_id_is_scoped_to_its_domain() {
     let service = service(Fake::allowing());
     let mut request = tonic::Request::new(v1::CheckRequest { request_id: "abc".into(), ..message() });
     request.set_timeout(Duration::from_millis(20));
@@ -89,11 +89,11 @@ async fn a_callers_deadline_is_the_budget_and_its_id_the_domains_own() {
         .peek(tonic::Request::new(v1::PeekRequest { domain: "api".into(), attributes: message().attributes }))
         .await
         .unwrap();
-    let asked = service.decider.asked.lock().clone();
-    assert_eq!(asked[0].budget, Some(Duration::from_millis(20)));
-    assert_eq!(asked[0].request_id, Some(service.decider.request_id("api", "abc")));
-    assert_eq!((asked[0].costs.as_slice(), asked[1].costs.as_slice()), (&[1][..], &[0][..]));
-    assert_eq!((asked[1].budget, asked[1].request_id), (None, None));
+    let received = service.decider.received.lock().clone();
+    assert_eq!(received[0].budget, Some(Duration::from_millis(20)));
+    assert_eq!(received[0].request_id, Some(service.decider.request_id("api", "abc")));
+    assert_eq!((received[0].costs.as_slice(), received[1].costs.as_slice()), (&[1][..], &[0][..]));
+    assert_eq!((received[1].budget, received[1].request_id), (None, None));
 }
 
 #[tokio::test]
@@ -112,7 +112,7 @@ async fn one_bad_check_does_not_spoil_its_batch() {
 async fn checks_past_a_full_answer_are_refused_undecided() {
     let mut many = answer(Verdict::Allowed, passed());
     let matched = many.descriptors[0].matched[0].clone();
-    many.descriptors[0].matched = vec![matched; bounds::BATCH_LIMITS_TOLD_MAX];
+    many.descriptors[0].matched = vec![matched; bounds::BATCH_RESPONSE_LIMITS_MAX];
     let service = service(Fake::answering(Ok(many)));
     let request = tonic::Request::new(v1::CheckBatchRequest { checks: vec![message(); 2] });
     let mut results = service.check_batch(request).await.unwrap().into_inner().results;
@@ -120,7 +120,7 @@ async fn checks_past_a_full_answer_are_refused_undecided() {
         panic!("the second is answered");
     };
     assert_eq!(refused.code, i32::from(Code::OutOfRange));
-    assert_eq!(service.decider.asked.lock().len(), 1);
+    assert_eq!(service.decider.received.lock().len(), 1);
 }
 
 #[tokio::test]

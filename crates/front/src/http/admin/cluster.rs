@@ -1,4 +1,4 @@
-//! Routes for operators of a cluster: members, shards, audit, and what can be done with them.
+//! Admin routes for members, shards and the audit log.
 //!
 //! `GET /v1/cluster` answers
 //!
@@ -22,10 +22,10 @@
 //! ```
 //!
 //! With `?hashes=true` a replica also has `"hash": { "applied": 4711, "hash": "16 hexadecimal digits" }`; that reads all
-//! counters. `standing` is active, draining or dead; `role` is learner, follower, candidate or leader.
+//! counters. `standing` is the node's state; `role` is learner, follower, candidate or leader.
 //!
-//! Nodes are named by their ids there: names are unique only among those that are not dead. What is not known is `null`.
-//! Elsewhere a node may be named by its id or its name.
+//! This response refers to nodes by id, because a dead node's name can be reused. Unknown values are `null`. Requests
+//! accept an id or a name.
 
 use std::future::{self, Ready};
 use std::sync::Arc;
@@ -42,20 +42,19 @@ use serde_json::{Value, json};
 
 use super::super::body;
 use super::super::problem::Problem;
-use super::super::routes::{get_only, json, named, post_only};
-use super::who;
-use crate::cluster::{ClusterStatus, GroupStatus, MemberStatus, ReplicaStatus, Role, Standing, StateHash};
+use super::super::routes::{get_only, json, post_only, with_request_id};
+use super::actor;
+use crate::cluster::{ClusterStatus, GroupStatus, MemberStatus, NodeState, ReplicaStatus, Role, StateHash};
 use crate::{Admin, Decider};
 
-/// Bytes of a body that names a node or a standing. Larger: 413.
+/// A larger request body gets 413.
 const BODY_BYTES_MAX: usize = 4_096;
 
-/// The routes.
 pub(super) fn routes<D: Decider + Admin>() -> Router<Arc<D>> {
     Router::new()
         .route("/v1/cluster", get(cluster::<D>).fallback(get_only))
         .route("/v1/audit", get(audit::<D>).fallback(get_only))
-        .route("/v1/shards/{shard}/leader", on(MethodFilter::POST, lead::<D>).fallback(post_only))
+        .route("/v1/shards/{shard}/leader", on(MethodFilter::POST, move_leader::<D>).fallback(post_only))
         .route(
             "/v1/members/{member}",
             delete(forget::<D>).on(MethodFilter::POST, set_standing::<D>).fallback(post_or_delete),
@@ -83,7 +82,7 @@ fn audit<D: Admin>(State(admin): State<Arc<D>>) -> Ready<Result<Response, Proble
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Lead {
+struct MoveLeaderBody {
     to: NodeName,
 }
 
@@ -97,14 +96,14 @@ enum NodeName {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct NewStanding {
+struct NodeStateBody {
     standing: String,
     /// Skips the quorum check of `dead`.
     #[serde(default)]
     force: bool,
 }
 
-async fn lead<D: Admin>(
+async fn move_leader<D: Admin>(
     State(admin): State<Arc<D>>,
     shard: Result<Path<u32>, PathRejection>,
     request: Request,
@@ -114,7 +113,7 @@ async fn lead<D: Admin>(
         let Path(shard) =
             shard.map_err(|_| Problem::field("shard", "it is not a number; see GET /v1/cluster"))?;
         let body = body::read_json(&parts.headers, body, BODY_BYTES_MAX).await?;
-        let Lead { to } = serde_json::from_slice(&body)
+        let MoveLeaderBody { to } = serde_json::from_slice(&body)
             .map_err(|_| Problem::field("to", r#"name the node that shall lead it: {"to": "NODE"}"#))?;
         let to = match to {
             NodeName::Text(name) => name,
@@ -123,7 +122,7 @@ async fn lead<D: Admin>(
         admin.move_leader(ShardId(shard), &to).await?;
         Ok(json(&json!({ "shard": shard, "leader": to })))
     };
-    named(&parts.headers, work).await
+    with_request_id(&parts.headers, work).await
 }
 
 async fn set_standing<D: Admin>(
@@ -136,17 +135,18 @@ async fn set_standing<D: Admin>(
         let member = member_of(member)?;
         let body = body::read_json(&parts.headers, body, BODY_BYTES_MAX).await?;
         let fix = r#"send {"standing": "draining"}, "leaving", "active" or "dead""#;
-        let new: NewStanding = serde_json::from_slice(&body).map_err(|_| Problem::field("standing", fix))?;
-        let standing = Standing::named(&new.standing).ok_or_else(|| Problem::field("standing", fix))?;
-        let by = who(&parts.extensions);
-        match (new.force, standing == Standing::Dead) {
-            (false, _) => admin.set_standing(&member, standing, &by).await?,
-            (true, true) => admin.force_dead(&member, &by).await?,
+        let new: NodeStateBody =
+            serde_json::from_slice(&body).map_err(|_| Problem::field("standing", fix))?;
+        let standing = NodeState::named(&new.standing).ok_or_else(|| Problem::field("standing", fix))?;
+        let caller = actor(&parts.extensions);
+        match (new.force, standing == NodeState::Dead) {
+            (false, _) => admin.set_standing(&member, standing, &caller).await?,
+            (true, true) => admin.force_dead(&member, &caller).await?,
             (true, false) => return Err(Problem::field("force", r#"it applies only to "dead"; remove it"#)),
         }
         Ok(json(&json!({ "member": member, "standing": standing.name() })))
     };
-    named(&parts.headers, work).await
+    with_request_id(&parts.headers, work).await
 }
 
 async fn forget<D: Admin>(
@@ -157,10 +157,10 @@ async fn forget<D: Admin>(
     let (parts, _) = request.into_parts();
     let work = async {
         let member = member_of(member)?;
-        admin.forget(&member, &who(&parts.extensions)).await?;
+        admin.forget(&member, &actor(&parts.extensions)).await?;
         Ok(json(&json!({ "member": member, "forgotten": true })))
     };
-    named(&parts.headers, work).await
+    with_request_id(&parts.headers, work).await
 }
 
 fn member_of(member: Result<Path<String>, PathRejection>) -> Result<String, Problem> {

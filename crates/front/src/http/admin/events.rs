@@ -1,6 +1,6 @@
-//! Routes for operators about what happened of late: a list, and a stream that goes on.
+//! Admin routes that list and stream events.
 //!
-//! `GET /v1/events?after=SEQ&limit=100` answers what happened after that number, oldest first:
+//! `GET /v1/events?after=SEQ&limit=100` returns the events after that sequence number, oldest first:
 //!
 //! ```json
 //! {
@@ -12,17 +12,17 @@
 //! }
 //! ```
 //!
-//! - `seq` rises by one with each event, and over restarts. Without `after` the answer begins at the oldest event that is
-//!   kept; the last 2,000 are. Who asked for `after` below `oldest - 1` has missed some. Both are 0 while there is none.
-//! - `kind` is one of [`EventKind`](crate::events::EventKind); `severity` is `info` or `warn`.
-//! - `node` is the name of the node that it is about, `took_ms` how long that took which ended with it; what it isn't
-//!   about is `null`. No event names a key or a value.
+//! - `seq` increases by one per event, and also increases across restarts. The last 2,000 events are retained, so a caller
+//!   whose `after` is below `oldest - 1` has missed some. Without events, `oldest` and `newest` are 0.
+//! - `kind` is an [`EventKind`](crate::events::EventKind), and `severity` is `info` or `warn`.
+//! - `node` and `shard` name what is affected, and `took_ms` is the duration of the condition that the event ends. Each is
+//!   `null` if it does not apply. No event contains a counter key or attribute value.
 //!
-//! An event is what this node saw: other nodes tell their own.
+//! Each node reports only the events that it observed.
 //!
-//! `GET /v1/events/stream?after=SEQ` sends the same objects as server-sent events, each with its number as `id`, and goes on
-//! as they happen. Without `after`, and without the header `Last-Event-ID`, which counts before it, it begins with what
-//! happens next. A comment comes every 10 s. It ends when the process stops.
+//! `GET /v1/events/stream?after=SEQ` sends the same objects as server-sent events, with `seq` as their `id`. The
+//! `Last-Event-ID` header overrides `after`; with neither, only new events are sent. A keep-alive comment is sent every 10
+//! s, and the stream ends when the process stops.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -47,10 +47,9 @@ use super::stream::{Streams, stream};
 use crate::events::{EVENTS_DEFAULT, EVENTS_MAX, Event, EventsStatus};
 use crate::{Admin, Decider};
 
-/// Events that a stream takes from the ring at a time.
+/// Events that a stream reads from the event log at a time.
 const BATCH: u32 = 100;
 
-/// The routes.
 pub(super) fn routes<D: Decider + Admin>(streams: &Streams) -> Router<Arc<D>> {
     let streams = streams.clone();
     let follow =
@@ -77,13 +76,13 @@ fn events<D: Admin>(
     State(admin): State<Arc<D>>,
     query: Result<Query<EventsQuery>, QueryRejection>,
 ) -> Ready<Result<Response, Problem>> {
-    let told = query.map_err(|_| Problem::field("query", "it takes after=NUMBER and limit=NUMBER")).and_then(
-        |Query(EventsQuery { after, limit })| {
-            let most = super::usage::within(limit, EVENTS_DEFAULT, EVENTS_MAX)?;
-            Ok(json(&events_json(&admin.events(after.unwrap_or_default(), most))))
-        },
-    );
-    future::ready(told)
+    let response = query
+        .map_err(|_| Problem::field("query", "it takes after=NUMBER and limit=NUMBER"))
+        .and_then(|Query(EventsQuery { after, limit })| {
+            let limit = super::usage::check_limit(limit, EVENTS_DEFAULT, EVENTS_MAX)?;
+            Ok(json(&events_json(&admin.events(after.unwrap_or_default(), limit))))
+        });
+    future::ready(response)
 }
 
 fn follow<D: Admin>(
@@ -97,18 +96,18 @@ fn follow<D: Admin>(
     Ok(stream(streams, feed(admin, after))?.into_response())
 }
 
-/// What a client that lost its stream has seen.
+/// The last event that a reconnecting client received.
 pub(super) fn last_event_id(headers: &HeaderMap) -> Option<u64> {
     headers.get("last-event-id")?.to_str().ok()?.trim().parse().ok()
 }
 
-/// All events after a number, as they come.
+/// Streams all past and future events with a sequence number above `after`.
 pub(super) fn feed<D: Admin>(
     admin: Arc<D>,
     after: u64,
 ) -> impl Stream<Item = Result<sse::Event, Infallible>> + Send + use<D> {
-    let news = admin.event_news();
-    let feed = Feed { admin, news, after, waiting: VecDeque::new() };
+    let newest = admin.event_news();
+    let feed = Feed { admin, newest, after, buffered: VecDeque::new() };
     stream::unfold(feed, |mut feed| async move {
         let event = feed.next().await?;
         let id = event.seq.to_string();
@@ -118,23 +117,23 @@ pub(super) fn feed<D: Admin>(
 
 struct Feed<D> {
     admin: Arc<D>,
-    news: watch::Receiver<u64>,
+    newest: watch::Receiver<u64>,
     after: u64,
-    waiting: VecDeque<Event>,
+    buffered: VecDeque<Event>,
 }
 
 impl<D: Admin> Feed<D> {
-    /// The next one; `None`: the process stops.
+    /// Returns `None` when the process stops.
     async fn next(&mut self) -> Option<Event> {
         loop {
-            if let Some(event) = self.waiting.pop_front() {
+            if let Some(event) = self.buffered.pop_front() {
                 self.after = event.seq;
                 return Some(event);
             }
-            self.news.mark_unchanged();
-            self.waiting = self.admin.events(self.after, BATCH).events.into();
-            if self.waiting.is_empty() {
-                self.news.changed().await.ok()?;
+            self.newest.mark_unchanged();
+            self.buffered = self.admin.events(self.after, BATCH).events.into();
+            if self.buffered.is_empty() {
+                self.newest.changed().await.ok()?;
             }
         }
     }
@@ -148,7 +147,6 @@ fn events_json(status: &EventsStatus) -> Value {
     })
 }
 
-/// One event, as lists and streams have it.
 pub(super) fn event_json(event: &Event) -> Value {
     json!({
         "seq": event.seq,

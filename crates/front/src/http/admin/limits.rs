@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 use crate::Admin;
 use crate::traffic::RuleTraffic;
 
-/// The domains that were last asked for. Each is parsed again only when its text has changed.
+/// A cache of the most recently requested domains. Each is parsed again only when its text changes.
 #[derive(Default)]
 pub(super) struct Limits(Mutex<BTreeMap<String, Parsed>>);
 
@@ -21,7 +21,7 @@ struct Parsed {
 }
 
 impl Limits {
-    /// One for each rule; `None` if it is not in force in this process.
+    /// The limit of each rule, or `None` if this process does not have the rule.
     pub(super) async fn of(&self, admin: &impl Admin, rules: &[RuleTraffic]) -> Vec<Option<String>> {
         let domains: BTreeSet<&str> = rules.iter().map(|rule| &*rule.domain).collect();
         let mut cache = self.0.lock().await;

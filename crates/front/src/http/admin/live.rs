@@ -1,10 +1,11 @@
 //! The stream behind the status page: every panel as it changes, and every event as it happens.
 //!
-//! `GET /v1/live` sends server-sent events. A message named `overview`, `cluster`, `traffic`, `regions`, `leases` or `keys`
-//! carries what the route of that name answers, and comes at first and whenever that has changed, as often as [`PANELS`]
-//! says at most; where the route answers a problem, it carries that as `{"problem": {...}}`. A message named `event` carries
-//! one event, with its number as `id`: the last 100 at first, or those after `Last-Event-ID`. `overview` changes every
-//! second, so that who hears nothing for some seconds has lost the stream.
+//! `GET /v1/live` sends server-sent events:
+//! - `overview`, `cluster`, `traffic`, `regions`, `leases` and `keys` carry the response of the matching route, or
+//!   `{"problem": {...}}` if it fails. Each is sent at the start and on change, at most as often as [`PANELS`] allows.
+//!   `overview` changes every second, so it doubles as a heartbeat.
+//! - `event` carries one event, with its sequence number as `id`. The stream starts with the last 100 events, or with those
+//!   after `Last-Event-ID`.
 
 use std::convert::Infallible;
 use std::future;
@@ -47,7 +48,7 @@ enum Panel {
     Keys,
 }
 
-/// Each with how often it is looked at. Those that ask other nodes for more are looked at less often.
+/// Refresh intervals. Panels that cost other nodes more work refresh less often.
 const PANELS: [(Panel, Duration); 6] = [
     (Panel::Overview, Duration::from_secs(1)),
     (Panel::Cluster, Duration::from_secs(1)),
@@ -57,11 +58,10 @@ const PANELS: [(Panel, Duration); 6] = [
     (Panel::Keys, Duration::from_secs(5)),
 ];
 
-/// The route.
 pub(super) fn routes<D: Decider + Admin>(streams: &Streams) -> Router<Arc<D>> {
-    let (streams, told) = (streams.clone(), Arc::default());
+    let (streams, cache) = (streams.clone(), Arc::default());
     let live = move |State(admin): State<Arc<D>>, headers: HeaderMap| {
-        future::ready(live(&streams, &told, &admin, &headers))
+        future::ready(live(&streams, &cache, &admin, &headers))
     };
     Router::new().route("/v1/live", get(live).fallback(get_only))
 }
@@ -70,7 +70,7 @@ type Messages = Pin<Box<dyn Stream<Item = Result<Event, Infallible>> + Send>>;
 
 fn live<D: Admin>(
     streams: &Streams,
-    told: &Arc<Told>,
+    cache: &Arc<PanelCache>,
     admin: &Arc<D>,
     headers: &HeaderMap,
 ) -> Result<Response, Problem> {
@@ -78,34 +78,34 @@ fn live<D: Admin>(
     let after = last_event_id(headers).unwrap_or_else(|| newest.saturating_sub(EVENTS_DEFAULT.into()));
     let events: Messages = Box::pin(feed(Arc::clone(admin), after));
     let panels = (0..PANELS.len())
-        .map(|place| -> Messages { Box::pin(watch(Arc::clone(admin), Arc::clone(told), place)) });
+        .map(|index| -> Messages { Box::pin(watch(Arc::clone(admin), Arc::clone(cache), index)) });
     let all = stream::select_all(panels.chain([events]));
     Ok(stream(streams, all.take_until(ended(admin.event_news())))?.into_response())
 }
 
 /// Ends when the process stops.
-async fn ended(mut news: watch::Receiver<u64>) {
-    while news.changed().await.is_ok() {}
+async fn ended(mut newest: watch::Receiver<u64>) {
+    while newest.changed().await.is_ok() {}
 }
 
-/// What was told last of each panel, for all streams: a page more asks other nodes for nothing more.
+/// The latest JSON of each panel. All streams share it, so another open page adds no load on other nodes.
 #[derive(Default)]
-struct Told {
-    panels: [Mutex<Last>; PANELS.len()],
+struct PanelCache {
+    panels: [Mutex<CachedPanel>; PANELS.len()],
     limits: Limits,
 }
 
-/// A message's text, and when it was made.
-type Last = Option<(Instant, Arc<str>)>;
+/// When a panel was rendered, and its JSON.
+type CachedPanel = Option<(Instant, Arc<str>)>;
 
-impl Told {
-    /// What is told now of the panel at this place.
-    async fn now<D: Admin>(&self, place: usize, admin: &D) -> Arc<str> {
-        let (panel, every) = PANELS[place];
-        let mut last = self.panels[place].lock().await;
-        // A little less than a tick, so that a stream alone has something new at each.
+impl PanelCache {
+    /// The JSON of `PANELS[index]`, rendered again if it is stale.
+    async fn get<D: Admin>(&self, index: usize, admin: &D) -> Arc<str> {
+        let (panel, period) = PANELS[index];
+        let mut last = self.panels[index].lock().await;
+        // Expires slightly early, so that a single stream gets fresh data at every tick.
         if let Some((at, text)) = &*last
-            && at.elapsed() < every.mul_f32(0.9)
+            && at.elapsed() < period.mul_f32(0.9)
         {
             return Arc::clone(text);
         }
@@ -117,8 +117,8 @@ impl Told {
 
 struct Watch<D> {
     admin: Arc<D>,
-    told: Arc<Told>,
-    place: usize,
+    cache: Arc<PanelCache>,
+    index: usize,
     tick: Interval,
     sent: Arc<str>,
 }
@@ -126,17 +126,17 @@ struct Watch<D> {
 /// A panel's message now, and whenever it has changed.
 fn watch<D: Admin>(
     admin: Arc<D>,
-    told: Arc<Told>,
-    place: usize,
+    cache: Arc<PanelCache>,
+    index: usize,
 ) -> impl Stream<Item = Result<Event, Infallible>> + Send {
-    let (panel, every) = PANELS[place];
-    let mut tick = interval(every);
+    let (panel, period) = PANELS[index];
+    let mut tick = interval(period);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let watch = Watch { admin, told, place, tick, sent: Arc::from("") };
+    let watch = Watch { admin, cache, index, tick, sent: Arc::from("") };
     stream::unfold(watch, move |mut watch| async move {
         loop {
             watch.tick.tick().await;
-            let text = watch.told.now(watch.place, &*watch.admin).await;
+            let text = watch.cache.get(watch.index, &*watch.admin).await;
             if text != watch.sent {
                 let message = Event::default().event(panel.name()).data(&text);
                 watch.sent = text;
@@ -158,9 +158,9 @@ impl Panel {
         }
     }
 
-    /// What its route answers.
+    /// The response of the matching route.
     async fn json<D: Admin>(self, admin: &D, limits: &Limits) -> Value {
-        let told = match self {
+        let result = match self {
             Self::Overview => Ok(panels::overview_of(admin).await),
             Self::Cluster => admin.cluster(false).await.map(|status| cluster::status_json(&status)),
             Self::Traffic => Ok(panels::traffic_of(admin, limits, TRAFFIC_DEFAULT, false).await),
@@ -174,6 +174,6 @@ impl Panel {
                 admin.top_keys(query).await.map(|status| usage::top_keys_json(&status, false))
             }
         };
-        told.unwrap_or_else(|error| json!({ "problem": Problem::from(error) }))
+        result.unwrap_or_else(|error| json!({ "problem": Problem::from(error) }))
     }
 }

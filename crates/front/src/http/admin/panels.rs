@@ -1,6 +1,6 @@
-//! Routes for operators that answer how things stand at a glance, over time, and by region.
+//! Admin routes for the overview, the traffic per rule, and the regions.
 //!
-//! `GET /v1/overview` answers, without a walk over counters:
+//! `GET /v1/overview` does not scan counters, and returns:
 //!
 //! ```json
 //! {
@@ -15,14 +15,12 @@
 //! }
 //! ```
 //!
-//! - `role` is `node` (of a cluster), `alone`, or `edge`; `name` is empty where the process has none of its own.
-//! - `nodes` are those of the cluster that aren't dead, the answering one among them, as it finds them now. `clock_offset_us`
-//!   is how far a node's wall clock is ahead of the answering one's, give or take `clock_error_us`, as of the last look: there
-//!   is one every two seconds.
-//! - `last_leader_change` is an event as [`events`](super::events) has them.
+//! - `role` is `node` (in a cluster), `alone` (standalone) or `edge` (sidecar). `name` is empty for an unnamed process.
+//! - `nodes` lists the members that are not dead, including the responding node. `clock_offset_us` is how far a node's wall
+//!   clock is ahead of the responding node's, within `clock_error_us`. It is measured every two seconds.
+//! - `last_leader_change` has the format of [`events`](super::events).
 //!
-//! `GET /v1/traffic?limit=20&this_node=true` answers what each rule said of requests, peeks aside, those with the most
-//! requests of late first:
+//! `GET /v1/traffic?limit=20&this_node=true` returns each rule's decision counts without peeks, busiest rule first:
 //!
 //! ```json
 //! {
@@ -35,10 +33,10 @@
 //! }
 //! ```
 //!
-//! of all nodes, or with `this_node=true` of the one that answers. Steps are oldest first, up to the last whole one; all
-//! other counts are since each node started. A node's counts include those of the sidecars connected to it.
+//! The counts cover all nodes, or only the responding one with `this_node=true`, and include their sidecars. Steps are time
+//! buckets, from the oldest to the last complete one. The other counts are totals since each node started.
 //!
-//! `GET /v1/regions` answers what the nodes of each region hold of counters that others lead, and what they lend of it:
+//! `GET /v1/regions` returns each region's statistics on tokens that its nodes lease from other leaders:
 //!
 //! ```json
 //! {
@@ -52,8 +50,9 @@
 //! }
 //! ```
 //!
-//! Units lent to them, returned by them, lent on by them to edges, and of those never heard of; `far_messages` are messages
-//! with asks that they sent to leaders in other regions. `round_trip_us` is that to the nearest node. What is not known is
+//! `granted` and `returned` count the tokens that its nodes leased and gave back. `lent` counts those subleased to
+//! sidecars, and `stranded` the subleased ones that were never reported. `asks` counts lease requests, and `far_messages`
+//! the messages sent to leaders in other regions. `round_trip_us` is to the region's nearest node. Unknown values are
 //! `null`.
 
 use std::collections::BTreeMap;
@@ -71,13 +70,12 @@ use super::super::problem::Problem;
 use super::super::routes::{get_only, json};
 use super::events::event_json;
 use super::limits::Limits;
-use super::usage::within;
+use super::usage::check_limit;
 use crate::AdminError;
-use crate::overview::{NodeGlance, Overview, RegionStatus, RegionsStatus};
+use crate::overview::{NodeSummary, Overview, RegionStatus, RegionsStatus};
 use crate::traffic::{RuleTraffic, TRAFFIC_DEFAULT, TRAFFIC_MAX, TRAFFIC_STEP, TRAFFIC_STEPS};
 use crate::{Admin, Decider, Readiness, Status};
 
-/// The routes.
 pub(super) fn routes<D: Decider + Admin>() -> Router<Arc<D>> {
     let limits = Arc::<Limits>::default();
     let traffic = move |admin, query| traffic::<D>(admin, query, Arc::clone(&limits));
@@ -114,8 +112,8 @@ async fn traffic<D: Admin>(
 ) -> Result<Response, Problem> {
     let Query(TrafficQuery { limit, this_node }) =
         query.map_err(|_| Problem::field("query", "it takes limit=NUMBER and this_node=true"))?;
-    let most = within(limit, TRAFFIC_DEFAULT, TRAFFIC_MAX)?;
-    Ok(json(&traffic_of(&*admin, &limits, most, this_node).await))
+    let limit = check_limit(limit, TRAFFIC_DEFAULT, TRAFFIC_MAX)?;
+    Ok(json(&traffic_of(&*admin, &limits, limit, this_node).await))
 }
 
 async fn regions<D: Admin>(State(admin): State<Arc<D>>) -> Result<Response, Problem> {
@@ -148,7 +146,7 @@ fn overview_json(overview: &Overview) -> Value {
     })
 }
 
-fn node_json(node: &NodeGlance) -> Value {
+fn node_json(node: &NodeSummary) -> Value {
     json!({
         "id": node.id.0,
         "name": node.name,
@@ -159,8 +157,8 @@ fn node_json(node: &NodeGlance) -> Value {
     })
 }
 
-pub(super) async fn traffic_of(admin: &impl Admin, limits: &Limits, most: u32, this_node: bool) -> Value {
-    let traffic = admin.traffic(most, this_node).await;
+pub(super) async fn traffic_of(admin: &impl Admin, limits: &Limits, limit: u32, this_node: bool) -> Value {
+    let traffic = admin.traffic(limit, this_node).await;
     let limits = limits.of(admin, &traffic.rules).await;
     json!({
         "step_ms": TRAFFIC_STEP.millis_ceil(),

@@ -1,5 +1,4 @@
-//! What became of a request whose answer was lost, for operators. Asking changes nothing: a request that is sent again under its
-//! id is charged if it wasn't.
+//! The admin route that looks up the outcome of a request whose response was lost. Unlike a retry, it never charges.
 //!
 //! `GET /v1/requests/ID?domain=DOMAIN` answers
 //!
@@ -7,9 +6,9 @@
 //! { "parts": [{ "shard": 3, "admitted": true, "counters": 2, "ago_ms": 4200 }], "shards_unanswered": 0 }
 //! ```
 //!
-//! A request has a part on each shard that holds some of its counters. All admitted: these counters were charged. One refused:
-//! the request was, and what others had charged was given back. No parts, and all shards answered: nothing was charged, or it
-//! is longer ago than `counters.retry_window_seconds`.
+//! There is one part for each shard that holds some of the request's counters. If all are admitted, the counters were
+//! charged. If one is refused, the request was denied and the other shards were refunded. If there are no parts and all
+//! shards responded, nothing was charged, or the request is older than `counters.retry_window_seconds`.
 
 use std::sync::Arc;
 
@@ -23,33 +22,32 @@ use serde_json::{Value, json};
 
 use super::super::problem::Problem;
 use super::super::routes::{get_only, json};
-use crate::recall::PartStatus;
+use crate::request_status::PartStatus;
 use crate::{Admin, Decider, bounds};
 
-/// The route.
 pub(super) fn routes<D: Decider + Admin>() -> Router<Arc<D>> {
-    Router::new().route("/v1/requests/{id}", get(recall::<D>).fallback(get_only))
+    Router::new().route("/v1/requests/{id}", get(lookup::<D>).fallback(get_only))
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RecallQuery {
+struct LookupQuery {
     domain: String,
 }
 
-async fn recall<D: Decider + Admin>(
+async fn lookup<D: Decider + Admin>(
     State(admin): State<Arc<D>>,
     id: Result<Path<String>, PathRejection>,
-    query: Result<Query<RecallQuery>, QueryRejection>,
+    query: Result<Query<LookupQuery>, QueryRejection>,
 ) -> Result<Response, Problem> {
     let Path(id) = id.map_err(|_| Problem::field("request_id", "it can't be read from the path"))?;
-    let Query(RecallQuery { domain }) =
+    let Query(LookupQuery { domain }) =
         query.map_err(|_| Problem::field("domain", "name the request's domain: ?domain=DOMAIN"))?;
     bounds::request_id(&id)?;
     bounds::domain(&domain)?;
-    let recalled = admin.recall(admin.request_id(&domain, &id)).await?;
-    let parts: Vec<Value> = recalled.parts.iter().map(part_json).collect();
-    Ok(json(&json!({ "parts": parts, "shards_unanswered": recalled.shards_unanswered })))
+    let status = admin.recall(admin.request_id(&domain, &id)).await?;
+    let parts: Vec<Value> = status.parts.iter().map(part_json).collect();
+    Ok(json(&json!({ "parts": parts, "shards_unanswered": status.shards_unanswered })))
 }
 
 fn part_json(part: &PartStatus) -> Value {

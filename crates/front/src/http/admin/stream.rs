@@ -1,4 +1,4 @@
-//! Streams of server-sent events: how many there may be, and how one is kept open.
+//! The concurrency limit and keep-alive of server-sent event streams.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -13,14 +13,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::super::problem::Problem;
 
-/// Streams at once, of pages and of those who follow events. Beyond: 503. Each costs a look at the cluster every second or two,
-/// and operators are few.
+/// Open streams, of status pages and event subscribers together. Further ones get 503. Streams poll the cluster every
+/// second or two, and operators are few.
 const STREAMS_MAX: usize = 32;
 
-/// How often a silent stream says that it is there: proxies and clients give up those that don't.
-const ALIVE_EVERY: Duration = Duration::from_secs(10);
+/// Proxies and clients close streams that stay silent.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Places for streams. Clones share them.
+/// Permits for open streams, shared between clones.
 #[derive(Clone)]
 pub(super) struct Streams(Arc<Semaphore>);
 
@@ -30,7 +30,7 @@ impl Default for Streams {
     }
 }
 
-/// Answers with a stream, if there is a place for one.
+/// Responds with `events`, or with 503 if no permit is free.
 pub(super) fn stream<S>(
     streams: &Streams,
     events: S,
@@ -38,22 +38,21 @@ pub(super) fn stream<S>(
 where
     S: Stream<Item = Result<Event, Infallible>> + Send + 'static,
 {
-    let place = Arc::clone(&streams.0).try_acquire_owned().map_err(|_| {
-        let detail =
-            "as many streams are open as may be: close a status page, or a command that follows events";
+    let permit = Arc::clone(&streams.0).try_acquire_owned().map_err(|_| {
+        let detail = "too many streams are open: close a status page, or a command that follows events";
         Problem::overloaded(detail, RETRY_UNDECIDED)
     })?;
-    let placed = Placed { events: Box::pin(events), _place: place };
-    Ok(Sse::new(placed).keep_alive(KeepAlive::new().interval(ALIVE_EVERY)))
+    let events = WithPermit { events: Box::pin(events), _permit: permit };
+    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))
 }
 
-/// A stream that holds its place until it is dropped.
-struct Placed<S> {
+/// A stream that holds its permit until it is dropped.
+struct WithPermit<S> {
     events: Pin<Box<S>>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl<S: Stream> Stream for Placed<S> {
+impl<S: Stream> Stream for WithPermit<S> {
     type Item = S::Item;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<S::Item>> {

@@ -1,4 +1,4 @@
-//! Routes for operators about what is used: units lent to edges, and the keys that are asked for most often.
+//! Admin routes for the leases of sidecars and the most requested keys.
 //!
 //! `GET /v1/leases?domain=DOMAIN&limit=50` answers
 //!
@@ -29,7 +29,8 @@
 //! }
 //! ```
 //!
-//! of all nodes, or with `&this_node=true` of the one that answers. With `&show_values=true`, where the node keeps them, `values` is `{ "user": "ann" }`. What is not known is `null`.
+//! Top keys cover all nodes, or only the responding one with `&this_node=true`. With `&show_values=true`, on a node that
+//! records them, `values` is an object such as `{ "user": "ann" }`. Unknown values are `null`.
 
 use std::sync::Arc;
 
@@ -43,12 +44,11 @@ use serde_json::{Map, Value, json};
 
 use super::super::problem::Problem;
 use super::super::routes::{get_only, json};
-use crate::caller::{Caller, may_see_values};
+use crate::access::caller::{Caller, may_see_values};
 use crate::leases::{LEASES_DEFAULT, LEASES_MAX, LeaseStatus, LeasesStatus};
 use crate::top_keys::{TOP_KEYS_DEFAULT, TOP_KEYS_MAX, TopKey, TopKeysQuery, TopKeysStatus};
 use crate::{Admin, Decider, bounds};
 
-/// The routes.
 pub(super) fn routes<D: Decider + Admin>() -> Router<Arc<D>> {
     Router::new()
         .route("/v1/leases", get(leases::<D>).fallback(get_only))
@@ -79,8 +79,8 @@ async fn leases<D: Admin>(
 ) -> Result<Response, Problem> {
     let Query(LeasesQuery { domain, limit }) =
         query.map_err(|_| Problem::field("query", "it takes domain=DOMAIN and limit=NUMBER"))?;
-    let domain = named(domain.as_deref())?;
-    let most = within(limit, LEASES_DEFAULT, LEASES_MAX)?;
+    let domain = check_domain(domain.as_deref())?;
+    let most = check_limit(limit, LEASES_DEFAULT, LEASES_MAX)?;
     Ok(json(&leases_json(&admin.leases(domain, most).await?)))
 }
 
@@ -89,25 +89,25 @@ async fn top_keys<D: Admin>(
     caller: Option<Extension<Caller>>,
     query: Result<Query<KeysQuery>, QueryRejection>,
 ) -> Result<Response, Problem> {
-    let takes = "it takes domain=DOMAIN, limit=NUMBER, show_values=true and this_node=true";
+    let usage = "it takes domain=DOMAIN, limit=NUMBER, show_values=true and this_node=true";
     let Query(KeysQuery { domain, limit, show_values, this_node }) =
-        query.map_err(|_| Problem::field("query", takes))?;
+        query.map_err(|_| Problem::field("query", usage))?;
     if show_values {
         may_see_values(caller.as_deref())?;
     }
-    let domain = named(domain.as_deref())?;
-    let most = within(limit, TOP_KEYS_DEFAULT, TOP_KEYS_MAX)?;
-    let told = admin.top_keys(TopKeysQuery { domain, most, show_values, this_node }).await?;
-    Ok(json(&top_keys_json(&told, show_values)))
+    let domain = check_domain(domain.as_deref())?;
+    let most = check_limit(limit, TOP_KEYS_DEFAULT, TOP_KEYS_MAX)?;
+    let status = admin.top_keys(TopKeysQuery { domain, most, show_values, this_node }).await?;
+    Ok(json(&top_keys_json(&status, show_values)))
 }
 
-fn named(domain: Option<&str>) -> Result<Option<&str>, Problem> {
+fn check_domain(domain: Option<&str>) -> Result<Option<&str>, Problem> {
     let domain = domain.filter(|domain| !domain.is_empty());
     domain.map(bounds::domain).transpose()?;
     Ok(domain)
 }
 
-pub(super) fn within(limit: Option<u32>, default: u32, max: u32) -> Result<u32, Problem> {
+pub(super) fn check_limit(limit: Option<u32>, default: u32, max: u32) -> Result<u32, Problem> {
     match limit.unwrap_or(default) {
         limit if (1..=max).contains(&limit) => Ok(limit),
         _ => Err(Problem::field("limit", &format!("use 1 to {max}"))),

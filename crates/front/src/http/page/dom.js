@@ -1,4 +1,4 @@
-// Elements from values. Text is only ever set as text: nothing that comes from a node or a caller becomes markup.
+// DOM helpers. Data is only ever set as text, so nothing from a node or a caller becomes markup.
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -10,7 +10,7 @@ export function element(tag, attributes = {}, ...children) {
   return filled(made, attributes, children);
 }
 
-/** The same of a drawing. */
+/** An SVG element with attributes and children. */
 export function drawn(tag, attributes = {}, ...children) {
   const made = document.createElementNS(SVG, tag);
   return filled(made, attributes, children);
@@ -24,13 +24,13 @@ function filled(made, attributes, children) {
   return made;
 }
 
-/** Sets a text, if it is another: what somebody has selected or focused stays as it is. */
+/** Sets the text only if it changed, which preserves selection and focus. */
 export function setText(node, text) {
   if (node.textContent !== text) node.textContent = text;
 }
 
 /**
- * Has a parent hold one child an item, in their order: kept by key, made where it is new, told of its item each time.
+ * Reconciles a parent's children with a list of items, in order. Existing children are reused by key.
  * `make(item)` makes a child, `update(child, item)` shows the item in it.
  */
 export function keyed(parent, items, key, make, update) {
@@ -57,7 +57,7 @@ export function keyed(parent, items, key, make, update) {
 
 /**
  * Shows rows in a table's body. A row is `{ key, cells }`, a cell `{ text, kind, title, node }`: `node` in place of `text`
- * is a drawing.
+ * is an SVG element.
  */
 export function rows(body, items, empty) {
   const columns = body.closest("table").querySelectorAll("thead th");

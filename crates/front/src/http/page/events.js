@@ -6,7 +6,7 @@ import { moment } from "./format.js";
 /** Lines that are kept; the node keeps more. */
 const LINES_MAX = 100;
 
-/** Numbers that are shown: a stream that was lost tells its last ones again. */
+/** The sequence numbers on display. A reconnected stream repeats its last events. */
 const seen = new Set();
 
 export function showEvent(event) {

@@ -1,4 +1,4 @@
-// Numbers and times for people. Columns line up: one number of digits after the point a unit.
+// Formats numbers and times. Each unit has a fixed number of decimals, so that columns line up.
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const tenths = new Intl.NumberFormat("en", { minimumFractionDigits: 1, maximumFractionDigits: 1 });
@@ -8,7 +8,7 @@ export const count = (number) => (number === null || number === undefined ? "–
 /** An estimate, to two significant digits. */
 export const about = (number) => `≈ ${whole.format(Number(number.toPrecision(2)))}`;
 
-/** A number a second: tenths below 100, where they say something. */
+/** A rate per second, with one decimal below 100. */
 export const rate = (number) => (number === 0 || number >= 100 ? whole.format(number) : tenths.format(number));
 
 export const percent = (part, all) => (all === 0 ? "–" : `${tenths.format((part * 100) / all)} %`);
@@ -35,7 +35,7 @@ export function span(ms) {
   return `${Math.floor(hours / 24)} d ${hours % 24} h`;
 }
 
-/** A short time to its end. */
+/** A short remaining time. */
 export const left = (ms) => (ms < 10000 ? `${tenths.format(ms / 1000)} s` : `${whole.format(ms / 1000)} s`);
 
 const clock = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
@@ -43,14 +43,14 @@ const day = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" })
 
 export const time = (unixMs) => clock.format(new Date(unixMs));
 
-/** With its day, where that isn't today. */
+/** A time of day, with the date unless it is today. */
 export function moment(unixMs) {
   const at = new Date(unixMs);
   const today = at.toDateString() === new Date().toDateString();
   return today ? clock.format(at) : `${day.format(at)} ${clock.format(at)}`;
 }
 
-/** A key's hash, as much as tells keys apart at a glance. */
+/** A key's hash, shortened for display. */
 export const shortKey = (key) => key.slice(0, 12);
 
 export const names = (list) => (list.length < 4 ? list.join(", ") : `${list.slice(0, 3).join(", ")} and ${list.length - 3} more`);

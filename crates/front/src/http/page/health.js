@@ -1,9 +1,9 @@
-// The strip at the top: is anything wrong, in six figures.
+// The health summary at the top of the page.
 
 import { byId, setText, terms } from "./dom.js";
 import { count, names, offset, rate, span } from "./format.js";
 
-/** Clocks further apart than this are worth a look: windows of calendar limits begin by them. */
+/** More clock skew than this gets a warning, because calendar windows follow the wall clock. */
 const CLOCK_APART_US = 500_000;
 
 export function showHealth({ overview, cluster, traffic }) {
@@ -64,11 +64,11 @@ function rules({ rules_version, nodes }) {
 
 function clocks({ role, nodes }) {
   if (role !== "node") return null;
-  const told = nodes.filter((node) => node.clock_offset_us !== null);
-  const far = told.reduce((a, b) => (Math.abs(b.clock_offset_us) > Math.abs(a.clock_offset_us) ? b : a), told[0]);
+  const measured = nodes.filter((node) => node.clock_offset_us !== null);
+  const far = measured.reduce((a, b) => (Math.abs(b.clock_offset_us) > Math.abs(a.clock_offset_us) ? b : a), measured[0]);
   if (!far) return null;
   const apart = Math.abs(far.clock_offset_us) > CLOCK_APART_US;
-  return { term: "Clocks", text: offset(far.clock_offset_us), kind: apart ? "warn" : "", more: told.length > 1 ? "the furthest from this node's" : "of this node only" };
+  return { term: "Clocks", text: offset(far.clock_offset_us), kind: apart ? "warn" : "", more: measured.length > 1 ? "the furthest from this node's" : "of this node only" };
 }
 
 function failover({ role, last_leader_change: change, now_unix_ms }) {

@@ -1,4 +1,4 @@
-// Puts what comes over the stream into the panels, and says how old it is.
+// Dispatches the stream's messages to the panels, and marks stale data.
 
 import { byId, setText } from "./dom.js";
 import { showEvent } from "./events.js";
@@ -10,12 +10,12 @@ import { listen } from "./stream.js";
 import { prepareTry } from "./try.js";
 import { showKeys, showLeases } from "./usage.js";
 
-/** What was told last, by panel, and when; `problem` is why it couldn't be told since. */
+/** Each panel's latest data and its arrival time. `problem` says why later updates failed. */
 const last = {};
 let live = null;
-let heardAt = null;
+let receivedAt = null;
 
-/** Who shows what. Several may need the same. */
+/** The renderers of each message. Several may use the same one. */
 const SHOWN_BY = {
   overview: [showHealth, showNodes],
   cluster: [showHealth, showNodes],
@@ -25,10 +25,10 @@ const SHOWN_BY = {
   keys: [showKeys],
 };
 
-/** Which panel has its note from which message. */
+/** The message behind each panel's status note. */
 const NOTE_OF = { cluster: "nodes", traffic: "rules", regions: "regions", leases: "leases", keys: "keys" };
 
-function told(name, value) {
+function onMessage(name, value) {
   if (name === "event") return showEvent(value);
   if (value.problem) {
     last[name] = { ...last[name], problem: value.problem.detail };
@@ -42,7 +42,7 @@ function told(name, value) {
 
 const values = () => Object.fromEntries(Object.entries(last).map(([name, { value }]) => [name, value]));
 
-/** Says beside a panel's title how old it is, or what is missing in it. */
+/** Shows beside a panel's title whether its data is stale or incomplete. */
 function note(name) {
   const panel = NOTE_OF[name];
   if (!panel) return;
@@ -55,11 +55,11 @@ function note(name) {
   else if (silent.length > 0) text = `without ${names(silent)}, which did not answer`;
   setText(line, text || (line.dataset.usual ?? ""));
   line.classList.toggle("stale", text !== "" && Boolean(value));
-  // What was never told isn't shown as nothing.
+  // Data that never arrived must not look like an empty result.
   line.parentElement.classList.toggle("empty", Boolean(problem) && !value);
 }
 
-/** One line above everything, where what follows isn't the whole of what is. */
+/** The banner that warns when the page is stale or incomplete. */
 function banner() {
   const line = byId("banner");
   const text = trouble();
@@ -70,7 +70,7 @@ function banner() {
 
 function trouble() {
   if (live === false) {
-    const since = heardAt ? `since ${time(heardAt)}: what follows is as it was then` : "yet";
+    const since = receivedAt ? `since ${time(receivedAt)}: what follows is as it was then` : "yet";
     return `This page has had no update from its node ${since}. It keeps trying.`;
   }
   const overview = last.overview?.value;
@@ -84,7 +84,7 @@ function trouble() {
 
 function state(now, at) {
   live = now;
-  heardAt = at;
+  receivedAt = at;
   const shown = byId("state");
   shown.dataset.state = live ? "live" : "lost";
   setText(shown, live ? "live" : "disconnected");
@@ -93,4 +93,4 @@ function state(now, at) {
 }
 
 prepareTry();
-listen(told, state);
+listen(onMessage, state);

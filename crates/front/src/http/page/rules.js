@@ -1,4 +1,4 @@
-// What each rule said over the last minutes.
+// Each rule's decisions over the last minutes.
 
 import { byId, drawn, rows } from "./dom.js";
 import { count, percent, rate } from "./format.js";

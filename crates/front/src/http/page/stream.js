@@ -1,4 +1,4 @@
-// The stream from the node, and whether it is still heard. `overview` comes every second: silence means that it is lost.
+// The event stream from the node. `overview` arrives every second, so silence means that the connection is lost.
 
 const SILENT_MAX_MS = 5000;
 const AGAIN_AFTER_MS = 2000;
@@ -7,24 +7,24 @@ const AGAIN_AFTER_MS = 2000;
 const PANELS = ["overview", "cluster", "traffic", "regions", "leases", "keys"];
 
 /**
- * Listens for as long as the page is looked at. `told(name, value)` gets each message, `state(live, heardAt)` whether the
- * stream is heard, whenever that has changed.
+ * Listens while the page is visible. Calls `onMessage(name, value)` for each message, and `state(live, receivedAt)` when the
+ * connection is lost or restored.
  */
-export function listen(told, state) {
+export function listen(onMessage, state) {
   let source = null;
-  let heardAt = null;
+  let receivedAt = null;
   let live = null;
   let again = null;
 
   const say = (now) => {
     if (now === live) return;
     live = now;
-    state(live, heardAt);
+    state(live, receivedAt);
   };
 
   const hear = (name, message) => {
-    heardAt = Date.now();
-    told(name, JSON.parse(message.data));
+    receivedAt = Date.now();
+    onMessage(name, JSON.parse(message.data));
     say(true);
   };
 
@@ -46,7 +46,7 @@ export function listen(told, state) {
   };
 
   setInterval(() => {
-    if (source && heardAt !== null && Date.now() - heardAt > SILENT_MAX_MS) say(false);
+    if (source && receivedAt !== null && Date.now() - receivedAt > SILENT_MAX_MS) say(false);
   }, 500);
   document.addEventListener("visibilitychange", () => (document.hidden ? close() : open()));
   open();

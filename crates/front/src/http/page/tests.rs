@@ -1,4 +1,4 @@
-//! What a browser gets, and what it may do with it.
+//! The status page's assets and content security policy.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use tower::ServiceExt;
 
 use super::*;
 
-/// All of it together, so that a page over a slow line is there at once.
+/// The total size of all assets, so that the page loads quickly over a slow link.
 const BYTES_MAX: usize = 150 * 1024;
 
 async fn get(path: &str) -> (Response, String) {
@@ -64,7 +64,7 @@ async fn every_file_has_its_type_and_the_policy() {
     assert_eq!(missing.status().as_u16(), 404);
 }
 
-/// What the policy refuses would only show in a browser.
+/// A policy violation would otherwise show only in a browser.
 #[test]
 fn nothing_is_inline_and_nothing_comes_from_elsewhere() {
     let all: String = FILES.iter().map(|(_, _, text)| *text).chain([INDEX]).collect();
@@ -73,7 +73,7 @@ fn nothing_is_inline_and_nothing_comes_from_elsewhere() {
     {
         assert!(!all.contains(refused), "{refused}");
     }
-    // The name of a vocabulary is no address.
+    // An XML namespace is not fetched.
     let drawings = all.matches("http://").count();
     assert_eq!(drawings, all.matches("http://www.w3.org/2000/svg").count());
     assert!(
@@ -85,13 +85,13 @@ fn nothing_is_inline_and_nothing_comes_from_elsewhere() {
 }
 
 #[test]
-fn every_file_that_is_asked_for_is_there_and_no_other() {
+fn exactly_the_referenced_files_are_embedded() {
     let names: BTreeSet<&str> = FILES.iter().map(|(name, ..)| *name).collect();
-    let mut asked = BTreeSet::new();
+    let mut referenced = BTreeSet::new();
     for text in FILES.iter().map(|(_, _, text)| *text).chain([INDEX]) {
         for begin in ["\"/page/", "from \"./"] {
-            asked.extend(text.split(begin).skip(1).filter_map(|rest| rest.split('"').next()));
+            referenced.extend(text.split(begin).skip(1).filter_map(|rest| rest.split('"').next()));
         }
     }
-    assert_eq!(asked, names);
+    assert_eq!(referenced, names);
 }

@@ -1,4 +1,4 @@
-// Tries a request: which rules match, and what they would say. A peek, so nothing is taken.
+// Tries a request, and shows the matching rules and their decisions. It is a peek, so nothing is charged.
 
 import { byId, element, rows } from "./dom.js";
 import { count, left } from "./format.js";

@@ -1,4 +1,4 @@
-// Hot keys, leases, and whether all that was lent is accounted for.
+// Hot keys, leases, and whether all leased tokens are accounted for.
 
 import { byId, element, keyed, rows, setText, terms } from "./dom.js";
 import { about, count, left, shortKey, span } from "./format.js";
@@ -36,7 +36,7 @@ export function showLeases({ leases }) {
   rows(byId("leases-rows"), leases.leases.map(row), "no tokens are leased");
 }
 
-/** The proof says what can't be; the counters say whether it was. They count units, not what callers were let do. */
+/** Shows the runtime check of the lease invariant. It counts tokens, not admitted requests. */
 function showBound({ totals, shards_unanswered }) {
   const missing = totals.granted - totals.spent - totals.returned - totals.lapsed - totals.out;
   const unheard = shards_unanswered > 0 ? `; ${count(shards_unanswered)} shards did not answer` : "";

@@ -1,4 +1,4 @@
-//! Whose file a socket's is.
+//! Creating, replacing and removing socket files.
 
 use super::*;
 
@@ -31,7 +31,7 @@ async fn a_socket_that_somebody_listens_on_is_not_taken() {
 async fn a_stale_socket_is_replaced() {
     let folder = folder();
     let path = folder.path().join("s");
-    // As a process leaves it that is killed.
+    // A killed process leaves such a file behind.
     drop(std::os::unix::net::UnixListener::bind(&path).expect("bound"));
     assert!(path.exists());
     let listener = SocketListener::bind(&path, 0o600).await.expect("bound again");
@@ -49,7 +49,7 @@ async fn a_file_that_is_no_socket_stays() {
 }
 
 #[tokio::test]
-async fn a_file_that_became_anothers_is_left_to_it() {
+async fn a_file_replaced_by_another_listener_is_not_removed() {
     let folder = folder();
     let path = folder.path().join("s");
     let listener = SocketListener::bind(&path, 0o600).await.expect("bound");

@@ -69,10 +69,15 @@ async fn requests_that_arrive_together_are_answered_in_few_writes() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, shutdown) = (listener.local_addr().unwrap(), CancellationToken::new());
     let writes = Arc::new(AtomicUsize::new(0));
-    let door = ClientDoor::new(Arc::new(Fake::allowing()), HttpConfig::default());
+    let handler = ClientHandler::new(Arc::new(Fake::allowing()), HttpConfig::default());
     let listener = Counting(listener, Arc::clone(&writes));
-    let ended =
-        tokio::spawn(serve(listener, door, Entrance::open(), ServerLimits::default(), shutdown.clone()));
+    let ended = tokio::spawn(serve(
+        listener,
+        handler,
+        Authenticator::open(),
+        ServerLimits::default(),
+        shutdown.clone(),
+    ));
     let server = Server { address, shutdown, ended };
 
     let (requests, connection) = h2::client::handshake(server.connect().await).await.unwrap();
@@ -128,18 +133,18 @@ where
     let request = http::Request::post("/").header("content-type", "application/json").body(()).unwrap();
     let future = serve(request.into_parts().0, Full::new(body));
     let future_bytes = size_of_val(&future);
-    fake.asked.lock().reserve(2);
+    fake.received.lock().reserve(2);
     let served = allocation_counter::measure(|| {
         let mut response = future.now_or_never().expect("it does not wait");
         while let Some(frame) = response.body_mut().frame().now_or_never().expect("it does not wait") {
             frame.unwrap();
         }
     });
-    assert_eq!(fake.asked.lock().len(), 1, "the request was decided");
+    assert_eq!(fake.received.lock().len(), 1, "the request was decided");
     let descriptors = vec![Descriptor { attributes: Vec::new(), cost: 1, limit_override: None }];
     let request = Request { domain: "api", descriptors, request_id: None };
     let decided = allocation_counter::measure(|| drop(fake.check(&request, None).now_or_never()));
-    fake.asked.lock().clear();
+    fake.received.lock().clear();
     (served.count_total - decided.count_total, future_bytes)
 }
 

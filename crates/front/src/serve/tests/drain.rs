@@ -1,10 +1,10 @@
-//! How a listener drains: what it waits for, what not, and what it says of it.
+//! Which connections a drain waits for, and which it reports as cut off.
 
 use super::*;
 
 /// How many connections were cut off.
 async fn ended(task: JoinHandle<usize>) -> usize {
-    tokio::time::timeout(PATIENCE, task).await.expect("it should end").unwrap()
+    tokio::time::timeout(TIMEOUT, task).await.expect("it should end").unwrap()
 }
 
 #[tokio::test]
@@ -27,7 +27,7 @@ async fn a_drain_lets_what_is_in_flight_finish() {
 #[tokio::test]
 async fn a_drain_ends_at_its_timeout_and_says_that_it_cut_something() {
     let limits = ServerLimits { drain_timeout: Duration::from_millis(50), ..ServerLimits::default() };
-    let server = Server::taking(PATIENCE * 2, limits).await;
+    let server = Server::taking(TIMEOUT * 2, limits).await;
     let mut http = server.connect().await;
     http.write_all(check_request("").as_bytes()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -38,14 +38,14 @@ async fn a_drain_ends_at_its_timeout_and_says_that_it_cut_something() {
 
 /// A peer that has sent this and then keeps silent doesn't hold a drain.
 async fn check_not_waited_for(sent: &[u8]) {
-    let limits = ServerLimits { drain_timeout: PATIENCE * 2, ..ServerLimits::default() };
+    let limits = ServerLimits { drain_timeout: TIMEOUT * 2, ..ServerLimits::default() };
     let server = Server::start(limits).await;
     let mut stream = server.connect().await;
     stream.write_all(sent).await.unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
     server.shutdown.cancel();
     let said = String::from_utf8_lossy(sent);
-    let cut_off = tokio::time::timeout(PATIENCE / 2, server.ended).await.expect(&said).unwrap();
+    let cut_off = tokio::time::timeout(TIMEOUT / 2, server.ended).await.expect(&said).unwrap();
     assert_eq!(cut_off, 0, "{said}");
 }
 
@@ -59,9 +59,9 @@ async fn a_connection_with_nothing_in_flight_does_not_hold_a_drain() {
 }
 
 #[tokio::test]
-async fn a_drain_that_leaves_an_answer_untaken_is_not_clean() {
+async fn a_drain_that_leaves_a_response_unread_is_not_clean() {
     let limits = ServerLimits { drain_timeout: Duration::from_millis(50), ..ServerLimits::default() };
-    let server = talkative(limits).await;
+    let server = with_large_response(limits).await;
     let mut stream = server.connect().await;
     stream.write_all(get_request("/").as_bytes()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(200)).await;

@@ -1,4 +1,4 @@
-//! What an HTTP/2 peer may do, and that no bytes at all harm a server.
+//! The limits on an HTTP/2 peer, and robustness against arbitrary bytes.
 
 use h2::client::{self, SendRequest};
 use proptest::prelude::*;
@@ -45,7 +45,7 @@ async fn a_peer_that_opens_and_resets_streams_in_a_row_is_cut() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, resets).await.expect("it should be cut");
+    tokio::time::timeout(TIMEOUT, resets).await.expect("it should be cut");
     // Its GOAWAY may be lost to a reset of the connection, because the peer is still sending.
     assert!(connection.await.unwrap().is_err());
 }
@@ -64,7 +64,7 @@ async fn headers_past_their_bound_are_answered_431_on_their_stream_only() {
 }
 
 #[tokio::test]
-async fn bodies_that_never_come_hold_no_place_and_one_that_comes_late_is_answered() {
+async fn pending_bodies_hold_no_permit_and_a_late_one_is_answered() {
     let server = Server::start(ServerLimits { in_flight_max: 1, ..ServerLimits::default() }).await;
     let (mut requests, _connection) = connect(&server).await;
     let mut stalled = Vec::new();
@@ -80,10 +80,10 @@ async fn bodies_that_never_come_hold_no_place_and_one_that_comes_late_is_answere
 }
 
 #[tokio::test]
-async fn a_body_that_comes_when_no_place_is_left_is_shed_undecided() {
-    let fake = Arc::new(Fake { takes: Duration::from_millis(300), ..Fake::allowing() });
+async fn a_body_that_arrives_without_a_free_permit_is_shed() {
+    let fake = Arc::new(Fake { delay: Duration::from_millis(300), ..Fake::allowing() });
     let limits = ServerLimits { in_flight_max: 1, ..ServerLimits::default() };
-    let server = Server::of(ClientDoor::new(Arc::clone(&fake), HttpConfig::default()), limits).await;
+    let server = Server::of(ClientHandler::new(Arc::clone(&fake), HttpConfig::default()), limits).await;
     let (mut requests, _connection) = connect(&server).await;
     let request = http::Request::post("http://a/v1/check").header("content-type", "application/json");
     let (answer, mut body) = requests.send_request(request.body(()).unwrap(), false).unwrap();
@@ -93,9 +93,9 @@ async fn a_body_that_comes_when_no_place_is_left_is_shed_undecided() {
     tokio::time::sleep(Duration::from_millis(100)).await;
     body.send_data(Bytes::from_static(br#"{"domain":"api","attributes":{"ip":"a"}}"#), true).unwrap();
     assert_eq!(answer.await.unwrap().status(), 503);
-    assert_eq!(livez(&requests).await, 200, "probes need no place");
+    assert_eq!(livez(&requests).await, 200, "probes need no permit");
     assert_eq!(status(&all(&mut held).await), "200");
-    assert_eq!(fake.asked.lock().len(), 1);
+    assert_eq!(fake.received.lock().len(), 1);
 }
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn headers_far_past_their_bound_end_their_connection_only() {
     request.headers_mut().insert("x", "y".repeat(100 * 1024).parse().unwrap());
     let mut ready = requests.clone().ready().await.unwrap();
     assert!(ready.send_request(request, true).unwrap().0.await.is_err());
-    let ended = tokio::time::timeout(PATIENCE, connection).await.unwrap().unwrap();
+    let ended = tokio::time::timeout(TIMEOUT, connection).await.unwrap().unwrap();
     // Its reason may be lost to a reset of the connection, because the peer is still sending.
     assert!(ended.is_err());
     assert_eq!(status(&server.exchange(&get_request("/livez")).await), "200");

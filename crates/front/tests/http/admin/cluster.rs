@@ -16,7 +16,7 @@ pub(super) fn status() -> ClusterStatus {
         zone: "z".into(),
         region: String::new(),
         weight: 100,
-        standing: Standing::Draining,
+        standing: NodeState::Draining,
         answers: true,
         live: true,
         votes: false,
@@ -58,21 +58,21 @@ fn post(path: &str, body: &'static str) -> Request<Body> {
     json_request(path, body)
 }
 
-/// What a cluster that answers `cluster` makes of a request: the status, and what the operator was understood to want.
+/// Sends a request to a fake that returns `cluster`. Returns the status and the admin calls made.
 async fn operate(cluster: Result<ClusterStatus, AdminError>, request: Request<Body>) -> (u16, Vec<String>) {
-    let (admin, router) = operated(Ok(RulesVersion(4)), cluster);
+    let (admin, router) = fake_admin(Ok(RulesVersion(4)), cluster);
     let status = send(&router, request).await.status.as_u16();
-    let told = admin.operations.lock().unwrap().clone();
-    (status, told)
+    let calls = admin.operations.lock().unwrap().clone();
+    (status, calls)
 }
 
 #[tokio::test]
-async fn members_and_shards_are_told_in_the_shape_that_is_documented() {
-    let (_, router) = operated(Ok(RulesVersion(4)), Ok(status()));
-    let told = ask(&router, Method::GET, "/v1/cluster", "").await.json();
+async fn members_and_shards_have_the_documented_format() {
+    let (_, router) = fake_admin(Ok(RulesVersion(4)), Ok(status()));
+    let body = ask(&router, Method::GET, "/v1/cluster", "").await.json();
     let id = 81_985_529_216_486_u64;
     assert_eq!(
-        told,
+        body,
         json!({
             "id": "000000000000000000000000000000ff", "name": "example", "node": id, "epoch": 3, "rules_version": 2,
             "replicas": 3, "feature_level": 1, "feature_level_max": 2,
@@ -93,26 +93,26 @@ async fn members_and_shards_are_told_in_the_shape_that_is_documented() {
             }],
         })
     );
-    let told = ask(&router, Method::GET, "/v1/audit", "").await.json();
+    let body = ask(&router, Method::GET, "/v1/audit", "").await.json();
     let entry = json!({ "at_unix_ms": 1500, "by": "ann", "what": "node 1 is draining" });
-    assert_eq!(told, json!({ "entries": [entry] }));
+    assert_eq!(body, json!({ "entries": [entry] }));
 }
 
 #[tokio::test]
 async fn an_operator_moves_leaders_and_drains_and_forgets_nodes() {
-    for (request, told) in [
+    for (request, call) in [
         (post("/v1/shards/3/leader", r#"{"to": "b"}"#), "shard 3 to b"),
         (post("/v1/shards/3/leader", r#"{"to": 17}"#), "shard 3 to 17"),
         (post("/v1/members/b", r#"{"standing": "draining"}"#), "b draining by operator"),
         (post("/v1/members/17", r#"{"standing": "dead"}"#), "17 dead by operator"),
         (Request::delete("/v1/members/b").body(Body::empty()).unwrap(), "b forgotten by operator"),
     ] {
-        assert_eq!(operate(Ok(status()), request).await, (200, vec![told.to_owned()]));
+        assert_eq!(operate(Ok(status()), request).await, (200, vec![call.to_owned()]));
     }
 }
 
 #[tokio::test]
-async fn what_is_asked_wrongly_reaches_no_cluster() {
+async fn an_invalid_request_does_not_reach_the_cluster() {
     for (request, status) in [
         (post("/v1/shards/three/leader", r#"{"to": "b"}"#), 400),
         (post("/v1/shards/3/leader", "{}"), 400),
@@ -125,7 +125,7 @@ async fn what_is_asked_wrongly_reaches_no_cluster() {
 }
 
 #[tokio::test]
-async fn each_way_not_to_be_carried_out_has_its_status() {
+async fn each_admin_error_has_its_status() {
     for (error, status) in [
         (AdminError::Alone, 404),
         (AdminError::NotFound("no such node".into()), 404),
@@ -143,8 +143,8 @@ async fn each_way_not_to_be_carried_out_has_its_status() {
 }
 
 #[tokio::test]
-async fn the_page_of_another_site_operates_nothing() {
-    let (admin, _) = operated(Ok(RulesVersion(4)), Ok(status()));
+async fn cross_site_requests_cannot_change_the_cluster() {
+    let (admin, _) = fake_admin(Ok(RulesVersion(4)), Ok(status()));
     let router = leasehold_front::admin_router(Arc::clone(&admin));
     let request = Request::delete("/v1/members/b").header("host", "127.0.0.1:7602");
     let request = request.header("origin", "http://evil.example").body(Body::empty()).unwrap();

@@ -1,4 +1,4 @@
-//! The routes about what happened of late.
+//! The event list and the event stream.
 
 use http_body_util::BodyExt;
 use leasehold_front::events::{Event, EventKind};
@@ -7,24 +7,24 @@ use tower::ServiceExt;
 
 use super::*;
 
-/// What the process says that happened: events 11 and 12 at first.
-pub(super) struct Happened {
+/// Starts with events 11 and 12.
+pub(super) struct EventLog {
     events: Mutex<Vec<Event>>,
     news: Mutex<Option<watch::Sender<u64>>>,
 }
 
-impl Default for Happened {
+impl Default for EventLog {
     fn default() -> Self {
         let events = Mutex::new(vec![event(11), event(12)]);
         Self { events, news: Mutex::new(Some(watch::Sender::new(12))) }
     }
 }
 
-impl Happened {
-    pub(super) fn after(&self, after: u64, most: u32) -> EventsStatus {
+impl EventLog {
+    pub(super) fn after(&self, after: u64, limit: u32) -> EventsStatus {
         let events = self.events.lock().unwrap();
-        let told = events.iter().filter(|event| event.seq > after).take(usize::try_from(most).unwrap());
-        EventsStatus { events: told.cloned().collect(), oldest: 11, newest: events.last().unwrap().seq }
+        let page = events.iter().filter(|event| event.seq > after).take(usize::try_from(limit).unwrap());
+        EventsStatus { events: page.cloned().collect(), oldest: 11, newest: events.last().unwrap().seq }
     }
 
     pub(super) fn news(&self) -> watch::Receiver<u64> {
@@ -61,9 +61,9 @@ fn shape(seq: u64) -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn events_are_told_in_the_shape_that_is_documented() {
-    let told = get("/v1/events").await.json();
-    assert_eq!(told, json!({ "events": [shape(11), shape(12)], "oldest": 11, "newest": 12 }));
+async fn events_have_the_documented_format() {
+    let body = get("/v1/events").await.json();
+    assert_eq!(body, json!({ "events": [shape(11), shape(12)], "oldest": 11, "newest": 12 }));
     for (path, expected) in [
         ("/v1/events?after=11", json!([shape(12)])),
         ("/v1/events?after=12", json!([])),
@@ -80,7 +80,7 @@ async fn events_are_told_in_the_shape_that_is_documented() {
     }
 }
 
-/// Opens a stream; its body goes on.
+/// Opens an event stream.
 pub(super) async fn open(router: &Router, path: &str, last_event_id: Option<&str>) -> Body {
     let mut request = Request::get(path);
     if let Some(id) = last_event_id {
@@ -109,24 +109,24 @@ async fn next_id(stream: &mut Body) -> u64 {
 }
 
 #[tokio::test]
-async fn a_stream_goes_on_from_where_it_was_lost_and_ends_with_the_process() {
+async fn a_stream_resumes_after_the_last_event_and_ends_with_the_process() {
     let (admin, router) = routes(Ok(RulesVersion(4)));
     let mut from_now = open(&router, "/v1/events/stream", None).await;
     let mut after = open(&router, "/v1/events/stream?after=11", None).await;
     let mut again = open(&router, "/v1/events/stream?after=0", Some("12")).await;
     assert_eq!(next_id(&mut after).await, 12);
-    admin.happened.add(13);
+    admin.event_log.add(13);
     for stream in [&mut from_now, &mut after, &mut again] {
         assert_eq!(next_id(stream).await, 13);
     }
-    admin.happened.close();
+    admin.event_log.close();
     for stream in [&mut from_now, &mut after, &mut again] {
         assert_eq!(message(stream).await, None);
     }
 }
 
 #[tokio::test]
-async fn no_more_streams_are_opened_than_may_be_and_a_closed_one_makes_room() {
+async fn open_streams_are_limited_and_closing_one_frees_its_permit() {
     let (_admin, router) = routes(Ok(RulesVersion(4)));
     let mut open = Vec::new();
     for _ in 0..32 {

@@ -1,7 +1,7 @@
 //! The routes behind the status page, its stream, and the request that it tries.
 
 use leasehold_front::events::{Event, EventKind};
-use leasehold_front::overview::{ClockOffset, LeaseFlow, NodeGlance, ProcessRole, RegionStatus};
+use leasehold_front::overview::{ClockOffset, LeaseFlow, NodeSummary, ProcessRole, RegionStatus};
 use leasehold_front::traffic::{RuleTraffic, Step};
 use leasehold_model::{NodeId, WallTime};
 use tower::ServiceExt;
@@ -11,7 +11,7 @@ use super::*;
 use crate::double::json_request;
 
 pub(super) fn overview(status: Status) -> Overview {
-    let node = |id, name: &str, clock| NodeGlance {
+    let node = |id, name: &str, clock| NodeSummary {
         id: NodeId(id),
         name: name.into(),
         answers: clock,
@@ -69,7 +69,7 @@ pub(super) fn regions() -> RegionsStatus {
 }
 
 #[tokio::test]
-async fn the_overview_is_told_in_the_shape_that_is_documented() {
+async fn the_overview_has_the_documented_format() {
     let node = json!({
         "id": 1, "name": "a", "answers": true, "rules_version": 3, "clock_offset_us": -120, "clock_error_us": 310,
     });
@@ -91,11 +91,11 @@ async fn the_overview_is_told_in_the_shape_that_is_documented() {
 }
 
 #[tokio::test]
-async fn traffic_is_told_in_the_shape_that_is_documented() {
+async fn traffic_has_the_documented_format() {
     let (admin, router) = routes(Ok(RulesVersion(4)));
-    let told = ask(&router, Method::GET, "/v1/traffic", "").await.json();
+    let body = ask(&router, Method::GET, "/v1/traffic", "").await.json();
     assert_eq!(
-        told,
+        body,
         json!({
             "step_ms": 5000, "steps_max": 120,
             "rules": [{
@@ -109,13 +109,13 @@ async fn traffic_is_told_in_the_shape_that_is_documented() {
     for (path, field) in [("/v1/traffic?limit=201", "limit"), ("/v1/traffic?x=1", "query")] {
         ask(&router, Method::GET, path, "").await.is_problem(400, field);
     }
-    let told = admin.operations.lock().unwrap().clone();
-    assert_eq!(told, ["traffic of 20 rules, false", "traffic of 3 rules, true"]);
+    let calls = admin.operations.lock().unwrap().clone();
+    assert_eq!(calls, ["traffic of 20 rules, false", "traffic of 3 rules, true"]);
 }
 
 #[tokio::test]
-async fn regions_are_told_in_the_shape_that_is_documented() {
-    let (_, router) = operated(Ok(RulesVersion(4)), Ok(cluster::status()));
+async fn regions_have_the_documented_format() {
+    let (_, router) = fake_admin(Ok(RulesVersion(4)), Ok(cluster::status()));
     assert_eq!(
         ask(&router, Method::GET, "/v1/regions", "").await.json(),
         json!({
@@ -133,14 +133,14 @@ async fn regions_are_told_in_the_shape_that_is_documented() {
 
 #[tokio::test]
 async fn the_stream_sends_every_panel_as_its_route_answers_and_every_event() {
-    let (admin, router) = operated(Ok(RulesVersion(4)), Ok(cluster::status()));
+    let (admin, router) = fake_admin(Ok(RulesVersion(4)), Ok(cluster::status()));
     let mut stream = open(&router, "/v1/live", None).await;
-    let mut told = std::collections::BTreeMap::new();
+    let mut panels = std::collections::BTreeMap::new();
     // Six panels and two events that were there.
     for _ in 0..8 {
         let text = message(&mut stream).await.expect("the stream goes on");
         let line = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-        told.insert(line("event:").unwrap().to_owned(), line("data:").unwrap().to_owned());
+        panels.insert(line("event:").unwrap().to_owned(), line("data:").unwrap().to_owned());
     }
     let routes = [
         ("overview", "/v1/overview"),
@@ -151,18 +151,18 @@ async fn the_stream_sends_every_panel_as_its_route_answers_and_every_event() {
         ("keys", "/v1/keys/top"),
     ];
     for (name, route) in routes {
-        let sent: serde_json::Value = serde_json::from_str(&told[name]).unwrap();
+        let sent: serde_json::Value = serde_json::from_str(&panels[name]).unwrap();
         assert_eq!(sent, ask(&router, Method::GET, route, "").await.json(), "{name}");
     }
-    admin.happened.add(13);
+    admin.event_log.add(13);
     let text = message(&mut stream).await.expect("nothing else has changed");
     assert!(text.contains("id: 13") && text.contains("event: event"), "{text}");
-    admin.happened.close();
+    admin.event_log.close();
     assert_eq!(message(&mut stream).await, None);
 }
 
 #[tokio::test]
-async fn a_panel_that_can_not_be_told_says_why() {
+async fn a_failing_panel_reports_its_problem() {
     let (_admin, router) = routes(Ok(RulesVersion(4)));
     let mut stream = open(&router, "/v1/live", None).await;
     let text = loop {
@@ -175,10 +175,10 @@ async fn a_panel_that_can_not_be_told_says_why() {
 }
 
 #[tokio::test]
-async fn a_request_can_be_tried_and_only_tried() {
+async fn the_admin_listener_serves_peeks_but_not_checks() {
     let (_, router) = routes(Ok(RulesVersion(4)));
     let body = r#"{"domain":"api","attributes":{"path":"/x"}}"#;
-    // The process answers so whatever it is asked: the request reached it.
+    // This is the fake's fixed response, so the request reached it.
     send(&router, json_request("/v1/peek", body)).await.is_problem(422, "request_id");
     let costs = r#"{"domain":"api","attributes":{"path":"/x"},"cost":1}"#;
     send(&router, json_request("/v1/peek", costs)).await.is_problem(400, "cost");
@@ -196,7 +196,7 @@ async fn every_route_that_is_listed_is_served() {
         assert!(text.contains(path), "{path} is not in the list for people");
         for path in path.split(", ") {
             let path = path.replace("DOMAIN", "api").replace("NODE", "b").replace('N', "1");
-            let (_, router) = operated(Ok(RulesVersion(4)), Ok(cluster::status()));
+            let (_, router) = fake_admin(Ok(RulesVersion(4)), Ok(cluster::status()));
             let request = Request::builder().method(method).uri(&path).body(Body::empty()).unwrap();
             let status = router.oneshot(request).await.unwrap().status().as_u16();
             assert!(![404, 405].contains(&status), "{method} {path}: {status}");

@@ -1,7 +1,7 @@
-//! The routes about what is used.
+//! The routes for leases, top keys and request lookup.
 
 use leasehold_front::leases::LeaseStatus;
-use leasehold_front::recall::PartStatus;
+use leasehold_front::request_status::PartStatus;
 use leasehold_front::top_keys::TopKey;
 use leasehold_model::Key;
 use leasehold_shard::LeaseNumbers;
@@ -24,9 +24,9 @@ pub(super) fn leases() -> LeasesStatus {
     LeasesStatus { leases: vec![lease], more: true, totals, shards_unanswered: 4 }
 }
 
-pub(super) fn recalled() -> RecallStatus {
+pub(super) fn recalled() -> RequestStatus {
     let part = PartStatus { shard: ShardId(3), admitted: true, counters: 2, ago: Nanos(4_200_000_000) };
-    RecallStatus { parts: vec![part], shards_unanswered: 1 }
+    RequestStatus { parts: vec![part], shards_unanswered: 1 }
 }
 
 pub(super) fn top_keys() -> TopKeysStatus {
@@ -46,11 +46,11 @@ pub(super) fn top_keys() -> TopKeysStatus {
 }
 
 #[tokio::test]
-async fn leases_are_told_in_the_shape_that_is_documented() {
+async fn leases_have_the_documented_format() {
     let (admin, router) = routes(Ok(RulesVersion(4)));
-    let told = ask(&router, Method::GET, "/v1/leases", "").await.json();
+    let body = ask(&router, Method::GET, "/v1/leases", "").await.json();
     assert_eq!(
-        told,
+        body,
         json!({
             "leases": [{
                 "key": "00000000000000010000000000000002", "domain": "api", "shard": 3,
@@ -66,16 +66,16 @@ async fn leases_are_told_in_the_shape_that_is_documented() {
         })
     );
     ask(&router, Method::GET, "/v1/leases?domain=api&limit=7", "").await.json();
-    let told = admin.operations.lock().unwrap().clone();
-    assert_eq!(told, ["50 leases of None", r#"7 leases of Some("api")"#]);
+    let calls = admin.operations.lock().unwrap().clone();
+    assert_eq!(calls, ["50 leases of None", r#"7 leases of Some("api")"#]);
 }
 
 #[tokio::test]
-async fn top_keys_are_told_with_values_only_where_those_are_asked_for() {
+async fn top_keys_include_values_only_on_request() {
     let (admin, router) = routes(Ok(RulesVersion(4)));
-    let told = ask(&router, Method::GET, "/v1/keys/top?limit=3", "").await.json();
+    let body = ask(&router, Method::GET, "/v1/keys/top?limit=3", "").await.json();
     assert_eq!(
-        told,
+        body,
         json!({
             "keys": [{
                 "domain": "api", "rule": "per-user", "key": "00000000000000010000000000000002", "values": null,
@@ -84,15 +84,15 @@ async fn top_keys_are_told_with_values_only_where_those_are_asked_for() {
             "window_ms": 90_000, "sampled_one_in": 64, "nodes": 2, "nodes_unanswered": ["us-2"],
         })
     );
-    let told =
+    let body =
         ask(&router, Method::GET, "/v1/keys/top?domain=api&show_values=true&this_node=true", "").await.json();
-    assert_eq!(told["keys"][0]["values"], json!({ "user": "ann" }));
-    let told = admin.operations.lock().unwrap().clone();
-    assert_eq!(told, ["3 keys of None, false, false", r#"20 keys of Some("api"), true, true"#]);
+    assert_eq!(body["keys"][0]["values"], json!({ "user": "ann" }));
+    let calls = admin.operations.lock().unwrap().clone();
+    assert_eq!(calls, ["3 keys of None, false, false", r#"20 keys of Some("api"), true, true"#]);
 }
 
 #[tokio::test]
-async fn what_is_asked_for_beyond_its_bounds_is_refused() {
+async fn an_out_of_range_query_is_refused() {
     let (admin, router) = routes(Ok(RulesVersion(4)));
     for (path, field) in [
         ("/v1/leases?limit=0", "limit"),
@@ -106,11 +106,11 @@ async fn what_is_asked_for_beyond_its_bounds_is_refused() {
 }
 
 #[tokio::test]
-async fn what_became_of_a_request_is_told_by_shards() {
-    let (admin, router) = operated(Ok(RulesVersion(4)), Ok(cluster::status()));
-    let told = ask(&router, Method::GET, "/v1/requests/order%2F7?domain=api", "").await.json();
+async fn a_requests_outcome_is_reported_per_shard() {
+    let (admin, router) = fake_admin(Ok(RulesVersion(4)), Ok(cluster::status()));
+    let body = ask(&router, Method::GET, "/v1/requests/order%2F7?domain=api", "").await.json();
     let part = json!({ "shard": 3, "admitted": true, "counters": 2, "ago_ms": 4_200 });
-    assert_eq!(told, json!({ "parts": [part], "shards_unanswered": 1 }));
+    assert_eq!(body, json!({ "parts": [part], "shards_unanswered": 1 }));
     assert_eq!(*admin.operations.lock().unwrap(), ["request 0-0"]);
     ask(&router, Method::GET, "/v1/requests/7", "").await.is_problem(400, "domain");
     let long = format!("/v1/requests/{}?domain=api", "x".repeat(129));

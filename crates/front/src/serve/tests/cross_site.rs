@@ -1,4 +1,4 @@
-//! What a page in a browser can have sent, and what it doesn't get done.
+//! Cross-site requests from a browser are refused.
 
 use h2::client;
 use leasehold_wire::proto::leasehold::v1::admin_client::AdminClient;
@@ -50,7 +50,7 @@ async fn check_http2(server: &Server, kind: Option<&str>, expected: u16) {
 }
 
 #[tokio::test]
-async fn grpc_is_served_only_as_the_content_that_it_is() {
+async fn grpc_requires_its_content_type() {
     let server = admin().await;
     for kind in ["application/grpc", "application/grpc+proto", "application/grpc;a=b"] {
         check_http2(&server, Some(kind), 200).await;
@@ -62,7 +62,7 @@ async fn grpc_is_served_only_as_the_content_that_it_is() {
 }
 
 #[tokio::test]
-async fn a_page_of_another_site_changes_and_reads_nothing_at_the_operators_port() {
+async fn the_admin_listener_refuses_cross_site_requests() {
     let server = admin().await;
     for line in ["PUT /v1/rules/api", "POST /v1/rules:validate", "GET /v1/status"] {
         let answer = server.exchange(&request_of(line, "origin: https://evil.example\r\n", "")).await;
@@ -72,7 +72,7 @@ async fn a_page_of_another_site_changes_and_reads_nothing_at_the_operators_port(
 }
 
 #[tokio::test]
-async fn a_clients_content_type_does_not_hide_its_address_from_a_proxys_question() {
+async fn a_forwarded_content_type_does_not_hide_the_client_address_from_authorize() {
     let router = axum::Router::new()
         .route("/", get(async |ConnectInfo(peer): ConnectInfo<SocketAddr>| peer.ip().to_string()));
     let server = Server::of(router, ServerLimits::default()).await;

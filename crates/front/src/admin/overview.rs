@@ -1,4 +1,4 @@
-//! How a process and its nodes stand at a glance, and how regions exchange leases, as operators see it. Plain values.
+//! Admin API types that summarize a process, its cluster's nodes, and the regions.
 
 use std::time::Duration;
 
@@ -8,29 +8,29 @@ pub use leasehold_wire::peer::LeaseFlow;
 use crate::Status;
 use crate::events::Event;
 
-/// A process at a glance: what a health strip shows.
+/// A summary of a process, for the status page's health panel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Overview {
-    /// What people call it; its machine's name where it has none of its own.
+    /// Its configured name, or else its host name.
     pub name: String,
-    /// What it is.
+    /// The kind of process.
     pub role: ProcessRole,
     /// Its wall clock.
     pub now: WallTime,
-    /// The rules by which it decides.
+    /// Its active rules version.
     pub rules_version: RulesVersion,
-    /// In numbers, without what takes a walk over all counters.
+    /// Its statistics, without those that need a scan of all counters.
     pub status: Status,
     /// The cluster's nodes that aren't dead; none where there is no cluster.
-    pub nodes: Vec<NodeGlance>,
-    /// The newest change of a leader that is kept.
+    pub nodes: Vec<NodeSummary>,
+    /// The most recent leader change in the event log.
     pub last_leader_change: Option<Event>,
 }
 
-/// What a process is.
+/// The kind of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessRole {
-    /// A node that runs alone.
+    /// A standalone node.
     Alone,
     /// A node of a cluster.
     Node,
@@ -38,19 +38,18 @@ pub enum ProcessRole {
     Edge,
 }
 
-/// One node, as the one that answers finds it now.
+/// One node, as the responding node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeGlance {
+pub struct NodeSummary {
     /// Its id.
     pub id: NodeId,
     /// Its name.
     pub name: String,
     /// Whether it answered.
     pub answers: bool,
-    /// The rules by which it decides. `None`: it didn't say.
+    /// Its active rules version. `None` if it did not respond.
     pub rules_version: Option<RulesVersion>,
-    /// How far its wall clock is from that of the node that answers, as of the last comparison. `None`: it took no part in
-    /// that.
+    /// Its wall clock's offset from the responding node's. `None` if it missed the last measurement.
     pub clock: Option<ClockOffset>,
 }
 
@@ -59,7 +58,7 @@ pub struct NodeGlance {
 pub struct ClockOffset {
     /// In microseconds; below 0 where it is behind.
     pub micros: i64,
-    /// The offset may be wrong by as much.
+    /// The uncertainty of the offset.
     pub error_micros: u64,
 }
 
@@ -70,7 +69,7 @@ pub struct RegionsStatus {
     pub here: String,
     /// By name.
     pub regions: Vec<RegionStatus>,
-    /// Names of nodes that didn't answer: what they count is missing.
+    /// The nodes that did not respond. Their counts are missing.
     pub nodes_unanswered: Vec<String>,
 }
 
@@ -83,14 +82,14 @@ pub struct RegionStatus {
     pub nodes: u32,
     /// Those of them that answered.
     pub answered: u32,
-    /// How long a message to the nearest of them and back takes. `None`: it isn't known.
+    /// The round-trip time to its nearest node, if known.
     pub round_trip: Option<Duration>,
-    /// What its nodes hold of counters that others lead, and lend of it.
+    /// The tokens that its nodes lease from other leaders and sublease to sidecars.
     pub flow: LeaseFlow,
 }
 
 impl ProcessRole {
-    /// The word for it.
+    /// The name in the API.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -100,3 +99,6 @@ impl ProcessRole {
         }
     }
 }
+
+/// The former name of [`NodeSummary`].
+pub type NodeGlance = NodeSummary;

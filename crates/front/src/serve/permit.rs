@@ -1,8 +1,7 @@
-//! A request's place among those in flight, which it holds only while its body has arrived.
+//! A request's permit under the listener's in-flight limit.
 //!
-//! A body that is still under way holds no place: a few peers that announce bodies and never send them would otherwise
-//! shut out everybody. What such a request may hold is bounded by its connection's streams and windows, and by the
-//! request's own deadline.
+//! A request releases its permit while it waits for body bytes. Otherwise a few peers that never send their bodies could
+//! lock everyone out. Waiting requests are bounded by their connection's stream limit and windows, and by the timeout.
 
 use std::fmt;
 use std::pin::Pin;
@@ -15,50 +14,50 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A place, held or given back for now.
-pub(super) struct Place {
-    places: Arc<Semaphore>,
+/// A permit that can be released and reacquired.
+pub(super) struct Permit {
+    semaphore: Arc<Semaphore>,
     held: Mutex<Option<OwnedSemaphorePermit>>,
     is_shed: AtomicBool,
 }
 
-impl Place {
-    /// One of `places`, if there is one left.
-    pub(super) fn take(places: &Arc<Semaphore>) -> Option<Arc<Self>> {
-        let held = Arc::clone(places).try_acquire_owned().ok()?;
+impl Permit {
+    /// Returns `None` if no permit is free.
+    pub(super) fn take(semaphore: &Arc<Semaphore>) -> Option<Arc<Self>> {
+        let held = Arc::clone(semaphore).try_acquire_owned().ok()?;
         Some(Arc::new(Self {
-            places: Arc::clone(places),
+            semaphore: Arc::clone(semaphore),
             held: Mutex::new(Some(held)),
             is_shed: AtomicBool::new(false),
         }))
     }
 
-    /// Whether the request's body came when no place was left, so that it was cut off before anything was decided.
+    /// Whether the request was shed undecided, because no permit was free when its body arrived.
     pub(super) fn is_shed(&self) -> bool {
         self.is_shed.load(Ordering::Relaxed)
     }
 
-    fn give_back(&self) {
+    fn release(&self) {
         drop(self.held.lock().take());
     }
 
-    fn take_again(&self) -> Result<(), BodyError> {
+    fn reacquire(&self) -> Result<(), BodyError> {
         let mut held = self.held.lock();
         if held.is_none() {
-            let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+            let Ok(permit) = Arc::clone(&self.semaphore).try_acquire_owned() else {
                 self.is_shed.store(true, Ordering::Relaxed);
                 return Err(BodyError::Shed);
             };
-            *held = Some(place);
+            *held = Some(permit);
         }
         Ok(())
     }
 }
 
-/// A request's body as a [`Door`](super::Door) reads it.
+/// A request's body as a [`Handler`](super::Handler) reads it.
 pub struct RequestBody {
     incoming: Incoming,
-    place: Option<Arc<Place>>,
+    permit: Option<Arc<Permit>>,
 }
 
 /// A body that can't be read to its end.
@@ -73,8 +72,8 @@ pub enum BodyError {
 }
 
 impl RequestBody {
-    pub(super) fn new(incoming: Incoming, place: Option<Arc<Place>>) -> Self {
-        Self { incoming, place }
+    pub(super) fn new(incoming: Incoming, permit: Option<Arc<Permit>>) -> Self {
+        Self { incoming, permit }
     }
 }
 
@@ -93,10 +92,10 @@ impl Body for RequestBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let polled = Pin::new(&mut self.incoming).poll_frame(cx);
-        if let Some(place) = &self.place {
+        if let Some(permit) = &self.permit {
             if polled.is_pending() {
-                place.give_back();
-            } else if let Err(shed) = place.take_again() {
+                permit.release();
+            } else if let Err(shed) = permit.reacquire() {
                 return Poll::Ready(Some(Err(shed)));
             }
         }

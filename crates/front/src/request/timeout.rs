@@ -34,7 +34,7 @@ pub(crate) fn for_proxy<'a>(timeout: Option<Duration>) -> leasehold_decide::Chec
     LISTENER.try_with(|listener| options.holding_at_most(listener.in_flight_max / 2)).unwrap_or(options)
 }
 
-/// What the future gives, if it does within `limit`. A future that is ready at once costs no timer.
+/// Awaits the future for at most `limit`. A future that is ready at once costs no timer.
 pub(crate) async fn within<F: Future>(mut future: Pin<&mut F>, limit: Duration) -> Option<F::Output> {
     let mut timer = None;
     poll_fn(|cx| {

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use self::metrics::Metrics;
 use crate::http::HttpConfig;
-use crate::{CheckError, Decider, Door, DoorBody, RequestBody, RulesStatus, client_router};
+use crate::{CheckError, Decider, Handler, RequestBody, ResponseBody, RulesStatus, client_router};
 
 const RLS_PATH: &str = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
 const OTHER_PATHS: [&str; 4] =
@@ -48,7 +48,7 @@ struct Shared {
 }
 
 impl Backend {
-    /// Of a decider, and a function that reports its rules.
+    /// Wraps a decider and a function that reports its rules.
     pub fn new<D: Decider>(decider: Arc<D>, rules: impl Fn() -> RulesStatus + Send + Sync + 'static) -> Self {
         let routes =
             move || client_router(Arc::clone(&decider), HttpConfig { reset: false, ..HttpConfig::default() });
@@ -72,7 +72,7 @@ impl std::fmt::Debug for Backend {
 impl Emulation {
     /// Answers on the Prometheus port, at `path`.
     #[must_use]
-    pub fn prometheus(&self, path: String) -> impl Door + use<> {
+    pub fn prometheus(&self, path: String) -> impl Handler + use<> {
         let shared = Arc::clone(&self.shared);
         Router::<()>::new().fallback(move |uri: Uri| {
             let page = (uri.path() == path).then(|| shared.metrics.render(&(shared.backend.rules)()));
@@ -82,16 +82,19 @@ impl Emulation {
     }
 }
 
-impl Door for Emulation {
+impl Handler for Emulation {
     /// Boxed, so that it is compiled here, optimised, and not in the binary's crate.
     #[inline(never)]
-    fn answer(&self, request: http::Request<RequestBody>) -> impl Future<Output = Response<DoorBody>> + Send {
+    fn answer(
+        &self,
+        request: http::Request<RequestBody>,
+    ) -> impl Future<Output = Response<ResponseBody>> + Send {
         self.route(request).boxed()
     }
 }
 
 impl Emulation {
-    async fn route(&self, mut request: http::Request<RequestBody>) -> Response<DoorBody> {
+    async fn route(&self, mut request: http::Request<RequestBody>) -> Response<ResponseBody> {
         let (is_rls, started) = (request.uri().path() == RLS_PATH, Instant::now());
         if request.uri().path() == "/healthcheck" {
             return self.healthcheck().into_response().map(Either::Right);

@@ -1,4 +1,4 @@
-//! A cluster as operators see it: members, shards, audit. Plain values; whoever serves them knows no cluster.
+//! Admin API types for members, shards and the audit log. They are plain data, so this crate does not depend on `cluster`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,14 +6,14 @@ use std::time::Duration;
 use leasehold_model::{Epoch, NodeId, RulesVersion, ShardId, Stamp};
 pub use leasehold_wire::peer::{Role, StateHash};
 
-/// A cluster, as the node that answers has gathered it from the others.
+/// A cluster's status, which the responding node collects from its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterStatus {
-    /// Drawn when it was created.
+    /// A random id, generated at bootstrap.
     pub id: u128,
-    /// As configured.
+    /// The configured cluster name.
     pub name: String,
-    /// Who answers.
+    /// The responding node.
     pub node: NodeId,
     /// Version of the shard map.
     pub epoch: Epoch,
@@ -29,7 +29,7 @@ pub struct ClusterStatus {
     pub control: GroupStatus,
     /// Ascending by name, dead ones last.
     pub members: Vec<MemberStatus>,
-    /// By their numbers.
+    /// In order of shard id.
     pub shards: Vec<GroupStatus>,
 }
 
@@ -38,23 +38,23 @@ pub struct ClusterStatus {
 pub struct MemberStatus {
     /// Its id.
     pub id: NodeId,
-    /// What people call it.
+    /// Its name.
     pub name: String,
     /// Where peers reach it.
     pub peer_address: String,
     /// Where clients reach it.
     pub client_address: String,
-    /// What fails together.
+    /// Its failure domain, such as an availability zone.
     pub zone: String,
-    /// What is near each other.
+    /// Its region.
     pub region: String,
     /// Share of the work.
     pub weight: u32,
-    /// Whether it may hold replicas.
-    pub standing: Standing,
-    /// Whether it answered when it was asked for this.
+    /// Its lifecycle state.
+    pub standing: NodeState,
+    /// Whether it responded to this status request.
     pub answers: bool,
-    /// Whether gossip hears it.
+    /// Whether gossip considers it alive.
     pub live: bool,
     /// Whether it votes in the control group.
     pub votes: bool,
@@ -62,80 +62,80 @@ pub struct MemberStatus {
     pub replicas: u32,
     /// Shards that it leads.
     pub leads: u32,
-    /// Counters that it holds, those of followers included. `None`: it didn't say.
+    /// Counters in all its replicas, including followers. `None` if it did not respond.
     pub keys: Option<u64>,
-    /// The rules by which it decides. `None`: it didn't say.
+    /// Its active rules version. `None` if it did not respond.
     pub rules_version: Option<RulesVersion>,
-    /// How long a message from the node that answers to it and back takes. `None`: it isn't known.
+    /// The round-trip time from the responding node, if known.
     pub round_trip: Option<Duration>,
     /// The lowest and the highest feature level that its program supports.
     pub feature_levels: (u32, u32),
-    /// What is worth a look there, in words. Empty also when it didn't answer.
+    /// Its warnings for operators. Empty if it did not respond.
     pub warnings: Vec<String>,
 }
 
-/// Whether a node may hold replicas, and lead any.
+/// A node's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// It may.
+pub enum NodeState {
+    /// It may hold replicas and lead shards.
     Active,
-    /// It keeps what it holds, leads nothing, and isn't ready.
+    /// It keeps its replicas, leads no shard, and reports that it is not ready.
     Draining,
-    /// It is decommissioned: it keeps serving what it holds until that has moved elsewhere.
+    /// It is being decommissioned, and serves its replicas until they have moved.
     Leaving,
-    /// It was away for too long: what it held is replaced.
+    /// It was unreachable for too long, and its replicas are rebuilt elsewhere.
     Dead,
 }
 
 /// The replicas of a shard, or of the control group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// Who leads it. `None`: nobody that answered.
+    /// The leader, if it responded.
     pub leader: Option<NodeId>,
-    /// Who should, while it can.
+    /// The preferred leader.
     pub preferred: Option<NodeId>,
-    /// The region whose nodes hold it. `None`: it is at home nowhere.
+    /// The region that holds its replicas, if it is pinned to one.
     pub home: Option<String>,
-    /// Counters, as its leader has them. `None`: nobody leads.
+    /// The number of counters on the leader, if there is one.
     pub keys: Option<u64>,
     /// Ascending by node.
     pub replicas: Vec<ReplicaStatus>,
-    /// The replica on its way, if there is one.
+    /// The replica move in progress, if any.
     pub moving: Option<MoveStatus>,
 }
 
 /// One replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
-    /// Where it is.
+    /// The node that holds it.
     pub node: NodeId,
-    /// What it is to its group. `None`: its node didn't say, or has none.
+    /// Its Raft role. `None` if the node did not respond or lacks the replica.
     pub role: Option<Role>,
-    /// The last entry that it has applied. `None`: its node didn't say.
+    /// The index of its last applied entry, if the node reported it.
     pub applied: Option<u64>,
-    /// Entries by which it is behind what its leader has committed. `None`: nobody leads.
+    /// How many entries it lags behind the leader's commit index. `None` without a leader.
     pub behind: Option<u64>,
-    /// Hash of its state. `None`: it wasn't asked for, or its node didn't say.
+    /// Its state hash, if that was requested and reported.
     pub hash: Option<StateHash>,
 }
 
-/// A replica on its way.
+/// A replica move in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MoveStatus {
-    /// Where to.
+    /// The destination node.
     pub to: Option<NodeId>,
-    /// Where from.
+    /// The source node.
     pub from: Option<NodeId>,
-    /// How far it is: learning, changing or retiring.
+    /// `learning` (catching up), `changing` (changing the voters) or `retiring` (removing the old replica).
     pub phase: &'static str,
 }
 
-/// Who changed what and when.
+/// An entry of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditEntry {
-    /// On the cluster's time line, which follows wall time.
+    /// The timestamp on the cluster's clock, which follows wall time.
     pub at: Stamp,
-    /// Who asked for it, as the door knew them.
+    /// The caller, as the listener identified it.
     pub by: Arc<str>,
     /// What changed.
     pub what: Arc<str>,
@@ -149,8 +149,8 @@ impl MemberStatus {
     }
 }
 
-impl Standing {
-    /// The word for it.
+impl NodeState {
+    /// The name in the API.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -161,7 +161,7 @@ impl Standing {
         }
     }
 
-    /// What a word stands for.
+    /// The inverse of [`Self::name`].
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         [Self::Active, Self::Draining, Self::Leaving, Self::Dead]
@@ -170,13 +170,16 @@ impl Standing {
     }
 }
 
-/// What retiring a region gives up.
+/// What is lost when a region is retired.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Retired {
     /// The names of its nodes.
     pub nodes: Vec<Arc<str>>,
     /// The shards that start again empty.
     pub lost_shards: Vec<ShardId>,
-    /// Shards in all.
+    /// The cluster's shard count.
     pub shards: usize,
 }
+
+/// The former name of [`NodeState`].
+pub use NodeState as Standing;

@@ -1,51 +1,51 @@
-//! What is out on leases, as operators see it. Plain values; counters are named by hashes, and values are not known.
+//! Admin API types for outstanding leases. Counters appear as hashes, without attribute values.
 
 use leasehold_model::{Key, Nanos, ShardId};
 use leasehold_shard::LeaseNumbers;
 
-/// Leases shown when nobody says how many.
+/// The default number of leases in a response.
 pub const LEASES_DEFAULT: u32 = 50;
-/// Leases of one answer. More can't be asked for.
+/// The maximum number of leases in a response.
 pub const LEASES_MAX: u32 = 1_000;
 
-/// What is out on leases.
+/// The outstanding leases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeasesStatus {
-    /// Those with the most units out first.
+    /// In descending order of outstanding tokens.
     pub leases: Vec<LeaseStatus>,
     /// Whether there are more.
     pub more: bool,
     /// All leases together, whatever their domain.
     pub totals: LeaseNumbers,
-    /// Shards that no leader answered for: what they lend is missing.
+    /// Shards whose leader did not respond. Their leases are missing.
     pub shards_unanswered: u64,
 }
 
 /// One lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseStatus {
-    /// Of which counter.
+    /// The counter's key.
     pub key: Key,
-    /// Whose counter that is; `None`: a domain without rules on this node.
+    /// The counter's domain. `None` if this node has no rules for it.
     pub domain: Option<String>,
-    /// Where the counter is.
+    /// The counter's shard.
     pub shard: ShardId,
-    /// Who holds it: drawn when its process started.
+    /// The holder's id, chosen at random when its process started.
     pub edge: u128,
-    /// What people call it, where that is known.
+    /// The holder's name, if known.
     pub edge_name: Option<String>,
-    /// Units lent.
+    /// Tokens granted.
     pub granted: u64,
-    /// Of those, units known to be spent.
+    /// Tokens reported as spent.
     pub spent: u64,
-    /// Of those, units that came back. What is neither is out.
+    /// Tokens returned unused.
     pub returned: u64,
-    /// When what is out counts as spent.
+    /// The time until expiry, when the outstanding tokens count as spent.
     pub expires_in: Nanos,
 }
 
 impl LeaseStatus {
-    /// Units out.
+    /// The outstanding tokens: neither spent nor returned.
     #[must_use]
     pub const fn out(&self) -> u64 {
         self.granted.saturating_sub(self.spent).saturating_sub(self.returned)

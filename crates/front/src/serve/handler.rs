@@ -1,4 +1,4 @@
-//! What answers at a port: routes, with a short way past them for what is asked most.
+//! The request handlers of the client and admin listeners, with a fast path that bypasses the router for single checks.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use http_body_util::Either;
 use leasehold_wire::proto::leasehold::v1::lease_service_server::LeaseService;
 use tower::ServiceExt;
 
-use super::place::RequestBody;
+use super::permit::RequestBody;
 use crate::erased::{AnyAdmin, AnyDecider};
 use crate::grpc::LimiterService;
 use crate::http::{HttpConfig, JsonApi};
@@ -19,58 +19,63 @@ use crate::rls::RlsService;
 use crate::{Admin, Decider, grpc, http as json};
 
 /// Body of a response: a gRPC service's own, or a route's.
-pub type DoorBody = Either<tonic::body::Body, axum::body::Body>;
+pub type ResponseBody = Either<tonic::body::Body, axum::body::Body>;
 
-/// What answers the requests of a port. It always answers: what goes wrong is a status.
-pub trait Door: Send + Sync + 'static {
+/// Handles a listener's requests. It cannot fail: errors are responses.
+pub trait Handler: Send + Sync + 'static {
     /// Answers one request.
-    fn answer(&self, request: Request<RequestBody>) -> impl Future<Output = Response<DoorBody>> + Send;
+    fn answer(&self, request: Request<RequestBody>) -> impl Future<Output = Response<ResponseBody>> + Send;
 }
 
-/// A [`Door`] as a trait object, so that the HTTP server is compiled once for all of them.
-pub(super) trait DynDoor: Send + Sync {
-    fn answer_boxed(&self, request: Request<RequestBody>) -> BoxFuture<'_, Response<DoorBody>>;
+/// A [`Handler`] as a trait object, so that the HTTP server is compiled once for all of them.
+pub(super) trait DynHandler: Send + Sync {
+    fn answer_boxed(&self, request: Request<RequestBody>) -> BoxFuture<'_, Response<ResponseBody>>;
 }
 
-impl<D: Door> DynDoor for D {
-    fn answer_boxed(&self, request: Request<RequestBody>) -> BoxFuture<'_, Response<DoorBody>> {
+impl<D: Handler> DynHandler for D {
+    fn answer_boxed(&self, request: Request<RequestBody>) -> BoxFuture<'_, Response<ResponseBody>> {
         Box::pin(self.answer(request))
     }
 }
 
-impl Door for Router {
+impl Handler for Router {
     /// Boxed, so that the future of a check does not carry its size.
     #[inline(never)]
-    fn answer(&self, request: Request<RequestBody>) -> impl Future<Output = Response<DoorBody>> + Send {
-        let routed = async { always(self.clone().oneshot(request).await).map(Either::Right) };
+    fn answer(&self, request: Request<RequestBody>) -> impl Future<Output = Response<ResponseBody>> + Send {
+        let routed = async { into_ok(self.clone().oneshot(request).await).map(Either::Right) };
         routed.boxed()
     }
 }
 
-/// The clients' port: [`client_router`], with single checks answered without a walk through the routes.
-pub struct ClientDoor<D> {
+/// The client listener's handler: [`client_router`], with a fast path for single checks.
+pub struct ClientHandler<D> {
     rls: RlsService<D>,
     limiter: LimiterService<D>,
     json: JsonApi<D>,
     router: Router,
 }
 
-impl<D: Decider> ClientDoor<D> {
-    /// Over this decider.
+impl<D: Decider> ClientHandler<D> {
+    /// A handler without the lease service.
     pub fn new(decider: Arc<D>, http: HttpConfig) -> Self {
         let router = client_router(Arc::clone(&decider), http.clone());
-        Self::over(decider, http, router)
+        Self::with_router(decider, http, router)
     }
 
-    /// Over this decider, with a service that lends tokens to edges.
-    pub fn lending<L: LeaseService>(decider: Arc<D>, http: HttpConfig, leases: L) -> Self {
+    /// A handler that also leases tokens to sidecars.
+    pub fn with_leases<L: LeaseService>(decider: Arc<D>, http: HttpConfig, leases: L) -> Self {
         let routes =
-            client_routes(AnyDecider::new(Arc::clone(&decider)), http.clone(), &grpc::LENDING_SERVICES);
+            client_routes(AnyDecider::new(Arc::clone(&decider)), http.clone(), &grpc::LEASING_SERVICES);
         let router = grpc::add_leases(routes, leases);
-        Self::over(decider, http, router)
+        Self::with_router(decider, http, router)
     }
 
-    fn over(decider: Arc<D>, http: HttpConfig, router: Router) -> Self {
+    /// The former name of [`Self::with_leases`].
+    pub fn lending<L: LeaseService>(decider: Arc<D>, http: HttpConfig, leases: L) -> Self {
+        Self::with_leases(decider, http, leases)
+    }
+
+    fn with_router(decider: Arc<D>, http: HttpConfig, router: Router) -> Self {
         Self {
             rls: RlsService::new(Arc::clone(&decider), http.reset),
             limiter: LimiterService::new(Arc::clone(&decider), http.reset),
@@ -80,8 +85,8 @@ impl<D: Decider> ClientDoor<D> {
     }
 }
 
-impl<D: Decider> Door for ClientDoor<D> {
-    async fn answer(&self, request: Request<RequestBody>) -> Response<DoorBody> {
+impl<D: Decider> Handler for ClientHandler<D> {
+    async fn answer(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
         let (parts, body) = request.into_parts();
         let path = parts.uri.path();
         if path == RlsService::<D>::PATH {
@@ -96,7 +101,7 @@ impl<D: Decider> Door for ClientDoor<D> {
     }
 }
 
-/// Every route of the clients' port: HTTP and JSON, `leasehold.v1.Limiter`, Envoy's rate limit service, health, reflection.
+/// Every route of the client listener: HTTP and JSON, `leasehold.v1.Limiter`, Envoy's rate limit service, health, reflection.
 pub fn client_router<D: Decider>(decider: Arc<D>, http: HttpConfig) -> Router {
     client_routes(AnyDecider::new(decider), http, &grpc::CLIENT_SERVICES)
 }
@@ -105,18 +110,18 @@ fn client_routes(decider: Arc<AnyDecider>, http: HttpConfig, services: &'static 
     grpc::routes(&decider, http.reset, services).merge(json::client_routes(decider, http))
 }
 
-/// Every route of the operators' port: HTTP and JSON, metrics, `leasehold.v1.Admin`, health, reflection. What a browser
-/// sends for another site's page is refused.
+/// Every route of the admin listener: HTTP and JSON, metrics, `leasehold.v1.Admin`, health, reflection. Cross-site browser
+/// requests are refused.
 pub fn admin_router<A: Decider + Admin>(admin: Arc<A>) -> Router {
     admin_routes(AnyAdmin::new(admin))
 }
 
 fn admin_routes(admin: Arc<AnyAdmin>) -> Router {
     let routes = grpc::admin_routes(&admin).merge(json::admin_routes(admin));
-    routes.layer(axum::middleware::from_fn(json::refuse_other_sites))
+    routes.layer(axum::middleware::from_fn(json::refuse_cross_site))
 }
 
-fn always<T>(answered: Result<T, Infallible>) -> T {
+fn into_ok<T>(answered: Result<T, Infallible>) -> T {
     match answered {
         Ok(response) => response,
         Err(never) => match never {},

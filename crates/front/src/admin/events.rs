@@ -1,49 +1,49 @@
-//! What happened to a process and its cluster of late, as operators see it. Plain values.
+//! Admin API types for the log of recent events.
 
 use leasehold_model::{Nanos, WallTime};
 
-/// Events of one answer when nobody says how many.
+/// The default number of events in a response.
 pub const EVENTS_DEFAULT: u32 = 100;
-/// Events of one answer. More can't be asked for; those after them are asked for next.
+/// The maximum number of events in a response. Callers page through the rest.
 pub const EVENTS_MAX: u32 = 1_000;
 
-/// One thing that happened, as one process saw it.
+/// An event, as one process observed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Rises by one with each event. A process begins at its start in milliseconds since 1970: numbers rise over restarts
-    /// too, so that who follows a process that was restarted misses nothing it tells and sees nothing twice.
+    /// The sequence number. It starts at the process's start time in Unix milliseconds, so it also increases across
+    /// restarts, and a subscriber that resumes neither misses nor repeats an event.
     pub seq: u64,
     /// When, by this machine's wall clock.
     pub at: WallTime,
-    /// What.
+    /// The kind of event.
     pub kind: EventKind,
-    /// The name of the node that it is about, if it is about one.
+    /// The name of the affected node, if any.
     pub node: Option<String>,
-    /// The shard that it is about, if it is about one.
+    /// The affected shard, if any.
     pub shard: Option<u32>,
-    /// How long that took which has ended with it.
+    /// The duration of the condition that this event ends, such as a shard having no leader.
     pub took: Option<Nanos>,
-    /// The same in words, without any key or value.
+    /// A description. It contains no counter key or attribute value.
     pub text: String,
 }
 
-/// The events after a number, oldest first.
+/// A page of events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventsStatus {
-    /// Up to as many as were asked for.
+    /// Oldest first.
     pub events: Vec<Event>,
-    /// The number of the oldest one that is kept; 0 while there is none.
+    /// The sequence number of the oldest retained event, or 0.
     pub oldest: u64,
-    /// The number of the newest one; 0 while there is none.
+    /// The sequence number of the newest event, or 0.
     pub newest: u64,
 }
 
-/// Whether somebody should look.
+/// Whether an event needs attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
-    /// It belongs in a timeline.
+    /// A normal state change.
     Info,
-    /// Look today.
+    /// An operator should investigate.
     Warn,
 }
 
@@ -52,43 +52,43 @@ pub enum Severity {
 pub enum EventKind {
     /// The process started.
     Started,
-    /// Traffic should come here.
+    /// The process became ready for traffic.
     Ready,
-    /// Traffic should go elsewhere.
+    /// The process is no longer ready.
     NotReady,
-    /// The process stops when what is in flight is done.
+    /// The process is finishing its requests before it stops.
     Draining,
-    /// A shard, or the control group, is led by another node than before.
+    /// A shard or the control group has a new leader.
     LeaderChanged,
     /// A node registered for the first time.
     NodeJoined,
-    /// A node was forgotten.
+    /// A node was removed from the member list.
     NodeLeft,
-    /// A node is drained, brought back, or declared dead.
+    /// A node's state changed: it was drained, reactivated or declared dead.
     NodeStanding,
     /// A node is connected.
     NodeReached,
     /// The connection with a node is gone.
     NodeLost,
-    /// Rules came into force.
+    /// New rules were applied.
     RulesApplied,
     /// Rules were refused; the old ones stay.
     RulesRefused,
     /// A replica of a shard begins to move.
     ShardMoving,
-    /// It has arrived, or the move was given up.
+    /// A replica move finished or was abandoned.
     ShardMoved,
     /// The disk is full.
     DiskFull,
-    /// The disk fills up.
+    /// Disk space is low.
     DiskLow,
-    /// There is room again.
+    /// Disk space has recovered.
     DiskRoom,
-    /// The wall clock is apart from others', or stepped.
+    /// The wall clock jumped, or is skewed against other nodes.
     Clock,
-    /// Some answers are what stands in for counters that can't be asked.
+    /// Some checks are answered by their failure mode, because their owner is unavailable.
     FallbackBegan,
-    /// None have been for a while.
+    /// No check has used its failure mode for a while.
     FallbackEnded,
     /// Certificates were read again, and the new ones are in use.
     CertificatesReloaded,
@@ -123,7 +123,7 @@ impl EventKind {
         Self::CertificatesRefused,
     ];
 
-    /// The word for it.
+    /// The name in the API.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -152,7 +152,7 @@ impl EventKind {
         }
     }
 
-    /// Whether somebody should look.
+    /// Whether this kind of event needs attention.
     #[must_use]
     pub const fn severity(self) -> Severity {
         match self {
@@ -183,7 +183,7 @@ impl EventKind {
 }
 
 impl Severity {
-    /// The word for it.
+    /// The name in the API.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -1,7 +1,7 @@
-//! Who asks, where a door knows it: what their certificate or key says, and whose limits they may spend.
+//! The authenticated caller of a request, and the authorization checks that depend on the request's content.
 //!
-//! Invariant: it stands in a request's extensions only if the door asked who is there. A door without certificates and keys
-//! knows nobody and refuses nobody.
+//! Invariant: a request has a [`Caller`] extension only if its listener authenticates. Without one, every check here
+//! passes.
 
 use std::sync::Arc;
 
@@ -11,19 +11,18 @@ use leasehold_identity::{ApiKey, Domains, Name, Role};
 use crate::CheckError;
 use crate::access::{RESETTERS, Roles};
 
-/// Somebody who was let in.
+/// The identity of an accepted caller.
 #[derive(Clone, Debug)]
 pub enum Caller {
-    /// By certificate.
+    /// Authenticated by a client certificate.
     Certified(Arc<Name>),
-    /// By API key.
+    /// Authenticated by an API key.
     Keyed(Arc<ApiKey>),
-    /// Unknown, where the configuration lets such in.
+    /// Without credentials, on a listener that allows this.
     Anonymous,
 }
 
 impl Caller {
-    /// What they count as.
     pub(crate) fn roles(&self) -> Roles {
         match self {
             Self::Certified(name) => Roles::of(name.role),
@@ -31,7 +30,7 @@ impl Caller {
         }
     }
 
-    /// Whose limits they may spend.
+    /// The domains that the caller may use.
     #[must_use]
     pub fn domains(&self) -> &Domains {
         match self {
@@ -41,7 +40,7 @@ impl Caller {
         }
     }
 
-    /// For a sentence.
+    /// The caller's name for error messages and the audit log.
     #[must_use]
     pub fn who(&self) -> String {
         match self {
@@ -52,13 +51,13 @@ impl Caller {
     }
 }
 
-/// Whether whoever sent the request may see whose keys were asked for, rather than hashes.
+/// Checks that the caller may see the attribute values behind hashed counter keys.
 ///
 /// # Errors
-/// [`CheckError::Forbidden`] names the role that it takes.
+/// [`CheckError::Forbidden`] names the required role.
 pub(crate) fn may_see_values(caller: Option<&Caller>) -> Result<(), CheckError> {
     match caller {
-        Some(caller) if !caller.roles().meets(Roles::of(Role::Admin)) => {
+        Some(caller) if !caller.roles().intersects(Roles::of(Role::Admin)) => {
             let text = format!("show_values: {} may not see values of keys; it takes admin", caller.who());
             Err(CheckError::Forbidden(text))
         }
@@ -68,14 +67,14 @@ pub(crate) fn may_see_values(caller: Option<&Caller>) -> Result<(), CheckError> 
 
 /// Whether the caller's role allows resetting counters.
 pub(crate) fn may_reset(extensions: &Extensions) -> bool {
-    extensions.get::<Caller>().is_none_or(|caller| caller.roles().meets(RESETTERS))
+    extensions.get::<Caller>().is_none_or(|caller| caller.roles().intersects(RESETTERS))
 }
 
-/// Whether whoever sent the request may ask about a domain.
+/// Checks that the caller may use a domain.
 ///
 /// # Errors
-/// [`CheckError::Forbidden`] says whose limits they may spend.
-pub(crate) fn may_ask(extensions: &Extensions, domain: &str) -> Result<(), CheckError> {
+/// [`CheckError::Forbidden`] lists the caller's domains.
+pub(crate) fn may_use_domain(extensions: &Extensions, domain: &str) -> Result<(), CheckError> {
     match extensions.get::<Caller>() {
         Some(caller) if !caller.domains().has(domain) => Err(CheckError::Forbidden(format!(
             "domain: {} may use {}, not {domain:?}",

@@ -1,35 +1,35 @@
-//! The keys that a process was asked for most often, as operators see them. Plain values.
+//! Admin API types for the most requested keys.
 
 use leasehold_model::{Key, Nanos};
 
-/// Keys shown when nobody says how many.
+/// The default number of keys in a response.
 pub const TOP_KEYS_DEFAULT: u32 = 20;
-/// Keys of one answer. More can't be asked for.
+/// The maximum number of keys in a response.
 pub const TOP_KEYS_MAX: u32 = 1_000;
 
-/// What is wanted of them.
+/// A query for the most requested keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TopKeysQuery<'a> {
     /// Only keys of this domain.
     pub domain: Option<&'a str>,
-    /// At most so many.
+    /// The maximum number of keys to return.
     pub most: u32,
-    /// With the values that the keys are of.
+    /// Whether to include each key's attribute values.
     pub show_values: bool,
-    /// Only what this node was asked.
+    /// Whether to count only this node's requests.
     pub this_node: bool,
 }
 
-/// The keys asked for most often of late.
+/// The most requested keys in a recent window.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopKeysStatus {
-    /// Those asked for most often first.
+    /// In descending order of requests.
     pub keys: Vec<TopKey>,
-    /// What was looked at: the time up to now.
+    /// The length of the window, which ends now.
     pub window: Nanos,
-    /// One of so many requests was looked at.
+    /// One in this many requests was sampled.
     pub sampled_one_in: u32,
-    /// How many nodes this is of.
+    /// The number of nodes covered.
     pub nodes: u32,
     /// Names of those that didn't answer.
     pub nodes_unanswered: Vec<String>,
@@ -44,7 +44,7 @@ pub struct TopKey {
     pub rule: String,
     /// The counter.
     pub key: Key,
-    /// What it is the hash of: names and values. Empty unless it was asked for.
+    /// The attribute names and values behind the key. Empty without `show_values`.
     pub values: Vec<(String, String)>,
     /// Requests.
     pub requests: u64,
@@ -54,6 +54,6 @@ pub struct TopKey {
     pub refused: u64,
     /// Requests that the rule applied to, all keys together.
     pub rule_requests: u64,
-    /// What a key of the rule may have at most that isn't tracked.
+    /// An upper bound on the requests of any untracked key of the rule.
     pub unlisted_max: u64,
 }

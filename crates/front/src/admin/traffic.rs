@@ -1,25 +1,25 @@
-//! What each rule said of requests, in all and over the last minutes, as operators see it. Plain values.
+//! Admin API types for each rule's decision counts, in total and over the last minutes.
 
 use leasehold_model::Nanos;
 pub use leasehold_wire::peer::{RuleTraffic, Step};
 
-/// Rules shown when nobody says how many.
+/// The default number of rules in a response.
 pub const TRAFFIC_DEFAULT: u32 = 20;
-/// Rules of one answer. More can't be asked for.
+/// The maximum number of rules in a response.
 pub const TRAFFIC_MAX: u32 = 200;
-/// Requests are counted by steps of this length, each a [`Step`].
+/// The length of a [`Step`], the time bucket in which requests are counted.
 pub const TRAFFIC_STEP: Nanos = Nanos::from_secs(5);
 /// Steps that are kept: ten minutes.
 pub const TRAFFIC_STEPS: usize = 120;
 
-/// What the rules said, those with the most requests of late first.
+/// Decision counts per rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrafficStatus {
-    /// As many as were asked for.
+    /// The rules with the most recent requests come first.
     pub rules: Vec<RuleTraffic>,
     /// Whether there are more.
     pub more: bool,
-    /// How many nodes this is of.
+    /// The number of nodes covered.
     pub nodes: u32,
     /// Names of those that didn't answer.
     pub nodes_unanswered: Vec<String>,

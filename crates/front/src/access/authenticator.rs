@@ -1,75 +1,78 @@
-//! What a door asks of whoever comes: a certificate, a key, or nothing.
+//! Authenticates a request by client certificate or API key, and authorizes it against the [access table](crate::access).
 //!
-//! Invariant: where it asks, what isn't in the table of [`access`](crate::access) is refused, and so is whoever isn't known.
-//! A key or a certificate is never repeated in an answer.
+//! Invariant: when authentication is enabled, unknown callers and unlisted routes are refused. A response never echoes a
+//! key or certificate.
 
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
-use leasehold_identity::{ApiKeys, Credentials, Door as Doorway, Shown};
+use leasehold_identity::{ApiKeys, Credentials, Door as ListenerKind, Shown};
 use tonic::Code;
 
-use crate::access::{Right, Roles, right};
-use crate::caller::Caller;
+use crate::access::caller::Caller;
+use crate::access::{Access, Roles, lookup};
 use crate::http::Problem;
 
-/// The API key of a caller that has no certificate. It goes before `Authorization`, which a proxy may have from its client.
+/// Carries an API key. It takes precedence over `Authorization`, which a proxy may have forwarded from its client.
 const KEY: HeaderName = HeaderName::from_static("x-leasehold-key");
 const BEARER: &[u8] = b"bearer ";
 
-/// Keys that are known, replaced while they are in use.
+/// The valid API keys, which can be reloaded while in use.
 pub type SharedKeys = Arc<ArcSwap<ApiKeys>>;
 
-/// See the module.
+/// A listener's TLS and authentication settings.
 #[derive(Clone, Debug, Default)]
-pub struct Entrance {
-    /// Speaks TLS with these, as this door. `None`: plaintext.
-    pub tls: Option<(Credentials, Doorway)>,
-    /// Keys that let in. `None`: there are none.
+pub struct Authenticator {
+    /// The TLS credentials and the kind of listener. `None` means plaintext.
+    pub tls: Option<(Credentials, ListenerKind)>,
+    /// The accepted API keys, if any.
     pub keys: Option<SharedKeys>,
-    /// Lets in who shows neither certificate nor key.
+    /// Whether to accept callers with neither a certificate nor a key.
     pub anonymous: bool,
 }
 
-/// Why a request goes no further.
+/// Why a request failed authentication or authorization.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Turned {
-    pub(super) status: StatusCode,
-    pub(super) message: String,
+pub(crate) struct Rejection {
+    pub(crate) status: StatusCode,
+    pub(crate) message: String,
 }
 
-impl Entrance {
-    /// Plaintext, for everybody: doors of a machine's own, and where the configuration says so.
+impl Authenticator {
+    /// Plaintext without authentication, for local listeners and those configured that way.
     #[must_use]
     pub fn open() -> Self {
         Self::default()
     }
 
-    /// Whether anybody is asked for anything.
-    pub(super) const fn asks(&self) -> bool {
+    pub(crate) const fn is_enabled(&self) -> bool {
         self.tls.is_some() || self.keys.is_some()
     }
 
-    /// Whether a request may go on, and whose it is. `shown`: what its connection showed.
-    pub(super) fn admit<B>(&self, request: &Request<B>, shown: &Shown) -> Result<Option<Caller>, Turned> {
-        let right = right(request.method(), request.uri().path());
-        if right == Right::Of(Roles::ANYONE) {
+    /// Authenticates and authorizes a request. Returns `None` for a probe, which needs no caller.
+    pub(crate) fn admit<B>(
+        &self,
+        request: &Request<B>,
+        certificate: &Shown,
+    ) -> Result<Option<Caller>, Rejection> {
+        let access = lookup(request.method(), request.uri().path());
+        if access == Access::Requires(Roles::ANYONE) {
             return Ok(None);
         }
-        let caller = self.caller(self.key(request), shown)?;
-        match right {
-            Right::Of(who) if who.meets(caller.roles()) => Ok(Some(caller)),
-            Right::Of(who) => Err(Turned {
+        let caller = self.caller(self.key(request), certificate)?;
+        match access {
+            Access::Requires(roles) if roles.intersects(caller.roles()) => Ok(Some(caller)),
+            Access::Requires(roles) => Err(Rejection {
                 status: StatusCode::FORBIDDEN,
-                message: format!("{} is not authorized; this needs {who}", caller.who()),
+                message: format!("{} is not authorized; this needs {roles}", caller.who()),
             }),
-            Right::OtherMethod => Err(Turned {
+            Access::OtherMethod => Err(Rejection {
                 status: StatusCode::METHOD_NOT_ALLOWED,
                 message: "this method is not allowed here".to_owned(),
             }),
-            Right::None => Err(Turned {
+            Access::None => Err(Rejection {
                 status: StatusCode::NOT_FOUND,
                 message: "nothing is served here; GET / lists what is".to_owned(),
             }),
@@ -84,28 +87,30 @@ impl Entrance {
         headers.get(KEY).map(HeaderValue::as_bytes).or_else(|| bearer(headers).filter(|_| !is_end_users))
     }
 
-    fn caller(&self, key: Option<&[u8]>, shown: &Shown) -> Result<Caller, Turned> {
-        if let Shown::Name(name) = shown {
+    fn caller(&self, key: Option<&[u8]>, certificate: &Shown) -> Result<Caller, Rejection> {
+        if let Shown::Name(name) = certificate {
             return Ok(Caller::Certified(Arc::clone(name)));
         }
-        let unknown = |message: String| Turned { status: StatusCode::UNAUTHORIZED, message };
+        let unauthenticated = |message: String| Rejection { status: StatusCode::UNAUTHORIZED, message };
         if let Some(keys) = &self.keys
             && let Some(key) = key
         {
             let known = keys.load().find(key).map(Arc::clone);
-            return known.map(Caller::Keyed).ok_or_else(|| unknown("the API key is not known".to_owned()));
+            return known
+                .map(Caller::Keyed)
+                .ok_or_else(|| unauthenticated("the API key is not known".to_owned()));
         }
         if self.anonymous {
             return Ok(Caller::Anonymous);
         }
-        let why = match shown {
+        let why = match certificate {
             Shown::Other(why) => format!("{why}; "),
             Shown::Nothing | Shown::Name(_) => String::new(),
         };
-        Err(unknown(format!("{why}{}", self.wanted())))
+        Err(unauthenticated(format!("{why}{}", self.credentials_hint())))
     }
 
-    const fn wanted(&self) -> &'static str {
+    const fn credentials_hint(&self) -> &'static str {
         match (&self.tls, &self.keys) {
             (Some(_), Some(_)) => {
                 "present a client certificate of this cluster, or send an API key in x-leasehold-key or Authorization: Bearer"
@@ -122,9 +127,9 @@ fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(BEARER).then_some(key)
 }
 
-impl Turned {
+impl Rejection {
     /// For a gRPC client.
-    pub(super) fn code(&self) -> Code {
+    pub(crate) fn code(&self) -> Code {
         match self.status {
             StatusCode::UNAUTHORIZED => Code::Unauthenticated,
             StatusCode::FORBIDDEN => Code::PermissionDenied,
@@ -133,10 +138,10 @@ impl Turned {
     }
 
     /// For an HTTP client.
-    pub(super) fn problem(self) -> Problem {
-        let is_unknown = self.status == StatusCode::UNAUTHORIZED;
+    pub(crate) fn problem(self) -> Problem {
+        let is_unauthenticated = self.status == StatusCode::UNAUTHORIZED;
         let problem = Problem::new(self.status, self.message);
-        if is_unknown {
+        if is_unauthenticated {
             return problem.header(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         problem

@@ -1,0 +1,87 @@
+//! Decides the items of a batch concurrently, with bounded concurrency.
+//!
+//! Invariant: items start in order, so checks of one counter keep their order, and results are in item order. An item that
+//! is ready at once finishes before the next starts. An item's own timeout runs only once it has started.
+
+use std::future::Future;
+use std::task::Poll;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
+
+use crate::bounds::BATCH_RESPONSE_LIMITS_MAX;
+
+/// Items of one batch in flight at once; the rest wait. High enough that a batch takes only a few commits, and low enough
+/// that one caller cannot fill a shard's queue.
+const IN_FLIGHT_MAX: usize = 256;
+/// Items in flight across all batches of the process, which share the shard queues. Without this bound, the items of many
+/// large batches would time out in those queues and be retried, and few would ever be answered.
+const TOTAL_IN_FLIGHT_MAX: usize = 512;
+
+static PERMITS: Semaphore = Semaphore::const_new(TOTAL_IN_FLIGHT_MAX);
+
+/// Decides items until their results report [`BATCH_RESPONSE_LIMITS_MAX`] limits in total. Items in flight then still finish,
+/// and each remaining item gets the result of `full`.
+pub(crate) async fn decide<T, F: Future<Output = T>>(
+    items: impl ExactSizeIterator<Item = F>,
+    count_limits: impl Fn(&T) -> usize,
+    full: impl Fn() -> T,
+) -> Vec<T> {
+    decide_within(&PERMITS, items, count_limits, full).await
+}
+
+async fn decide_within<T, F: Future<Output = T>>(
+    permits: &Semaphore,
+    items: impl ExactSizeIterator<Item = F>,
+    count_limits: impl Fn(&T) -> usize,
+    full: impl Fn() -> T,
+) -> Vec<T> {
+    let mut results: Vec<Option<T>> = Vec::with_capacity(items.len());
+    let mut in_flight = FuturesUnordered::new();
+    let mut limits = 0;
+    for (index, item) in items.enumerate() {
+        let permit = loop {
+            if limits >= BATCH_RESPONSE_LIMITS_MAX {
+                break None;
+            }
+            if in_flight.len() < IN_FLIGHT_MAX
+                && let Ok(permit) = permits.try_acquire()
+            {
+                break Some(permit);
+            }
+            match in_flight.next().await {
+                Some((index, result)) => {
+                    limits += count_limits(&result);
+                    results[index] = Some(result);
+                }
+                None => break Some(permits.acquire().await.expect("the semaphore is never closed")),
+            }
+        };
+        let Some(permit) = permit else {
+            results.push(Some(full()));
+            continue;
+        };
+        let mut item = Box::pin(item);
+        match futures_util::poll!(item.as_mut()) {
+            Poll::Ready(result) => {
+                limits += count_limits(&result);
+                results.push(Some(result));
+            }
+            Poll::Pending => {
+                results.push(None);
+                in_flight.push(async move {
+                    let _permit = permit;
+                    (index, item.await)
+                });
+            }
+        }
+    }
+    while let Some((index, result)) = in_flight.next().await {
+        results[index] = Some(result);
+    }
+    results.into_iter().map(|result| result.expect("every item has begun and ended")).collect()
+}
+
+#[cfg(test)]
+mod tests;
