@@ -1,4 +1,4 @@
-//! What the command line shows a server, and whom it takes for one: `--ca`, `--cert`, `--key`, `--api-key`.
+//! The credential flags: `--ca`, `--cert`, `--key` and `--api-key`.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ use leasehold_service::files::read_text;
 
 use crate::failure::Failure;
 
-/// Bytes of a PEM file.
+/// A larger PEM file is refused.
 pub(crate) const PEM_BYTES_MAX: usize = 256 << 10;
 
-/// Certificates.
+/// A client's TLS flags.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct Certificates {
     /// Connect over TLS and trust this CA (PEM).
@@ -28,7 +28,7 @@ pub(crate) struct Certificates {
     key: Option<PathBuf>,
 }
 
-/// Certificates of a process that serves. They never come from the environment, where those of its operator stand.
+/// A server's TLS flags. They ignore the environment, which holds the operator's own certificate.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct OwnCertificates {
     /// The CA to trust (PEM). Turns on TLS for upstreams and listeners; see --plaintext.
@@ -43,7 +43,7 @@ pub(crate) struct OwnCertificates {
 }
 
 impl OwnCertificates {
-    /// As a configuration names them: all three or none.
+    /// Requires all three flags or none.
     pub(crate) fn tls(&self) -> Result<Option<TlsConfig>, Failure> {
         match self.clone() {
             Self { ca: None, cert: None, key: None } => Ok(None),
@@ -63,7 +63,7 @@ pub(crate) struct ApiKey {
     pub(crate) api_key: Option<Secret>,
 }
 
-/// A text that nothing prints.
+/// A string that `Debug` redacts.
 #[derive(Clone)]
 pub(crate) struct Secret(pub(crate) String);
 
@@ -82,7 +82,7 @@ impl fmt::Debug for Secret {
 }
 
 impl Certificates {
-    /// Those that a process's configuration names.
+    /// The certificates in a server's configuration.
     pub(crate) fn of(tls: Option<&TlsConfig>) -> Self {
         tls.map_or_else(Self::default, |tls| {
             let TlsConfig { ca, certificate, key } = tls.clone();
@@ -90,12 +90,12 @@ impl Certificates {
         })
     }
 
-    /// Whether servers are reached over TLS where nothing else is said.
+    /// Whether an address without a scheme uses TLS.
     pub(crate) const fn are_given(&self) -> bool {
         self.ca.is_some()
     }
 
-    /// What to connect with; none without a CA.
+    /// Loads the files. Returns `None` without a CA.
     pub(crate) fn credentials(&self) -> Result<Option<Credentials>, Failure> {
         let Some(ca) = &self.ca else { return Ok(None) };
         let read = |flag: &str, path: Option<&Path>| match path {

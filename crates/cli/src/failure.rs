@@ -7,11 +7,11 @@ use std::process::ExitCode;
 pub(crate) enum Outcome {
     /// It did what was asked.
     Done,
-    /// It asked, and the answer was no.
+    /// The check was denied.
     Denied,
-    /// It looked for mistakes or differences and printed those it found.
+    /// It found and printed errors or differences.
     MistakesFound,
-    /// It looked at a server or a cluster, and all is not well.
+    /// The server or cluster is unhealthy.
     Unhealthy,
     /// A child process did the work, and ended with this code.
     Exit(ExitCode),
@@ -38,19 +38,19 @@ pub(crate) struct Failure {
     pub(crate) next_step: Option<String>,
     /// The exit code: 1 for an error, 2 for usage and configuration.
     pub(crate) code: u8,
-    /// What a server answered, when that was it.
-    pub(crate) code_of_server: Option<tonic::Code>,
+    /// The gRPC status, if a server refused the call.
+    pub(crate) grpc_code: Option<tonic::Code>,
 }
 
 impl Failure {
     /// The arguments or the configuration are wrong: exit code 2.
     pub(crate) fn usage(error: impl Into<anyhow::Error>) -> Self {
-        Self { error: error.into(), next_step: None, code: 2, code_of_server: None }
+        Self { error: error.into(), next_step: None, code: 2, grpc_code: None }
     }
 
     /// Something else went wrong: exit code 1.
     pub(crate) fn error(error: impl Into<anyhow::Error>) -> Self {
-        Self { error: error.into(), next_step: None, code: 1, code_of_server: None }
+        Self { error: error.into(), next_step: None, code: 1, grpc_code: None }
     }
 
     /// With another exit code.

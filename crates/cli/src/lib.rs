@@ -47,7 +47,7 @@ fn arguments() -> Vec<OsString> {
     arguments
 }
 
-/// Puts back the bug that the environment names.
+/// Enables the deliberate bug that `LEASEHOLD_PLANT` names, to test the chaos harness.
 #[cfg(feature = "planted")]
 fn plant() -> Result<(), leasehold_model::planted::UnknownBug> {
     if let Ok(name) = std::env::var("LEASEHOLD_PLANT") {

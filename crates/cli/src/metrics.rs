@@ -1,15 +1,14 @@
-//! A server's metrics page, read: OpenMetrics text, of which only names, labels and values matter here.
+//! A minimal parser of OpenMetrics text: names, labels and values.
 //!
-//! For showing and warning only: values are as the page has them, and what can't be read is left out.
+//! Used only for display and warnings, so malformed lines are skipped.
 
 /// One line of a page.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Sample {
     /// With the suffix that its kind adds: `_total`, `_seconds`.
     pub(crate) name: String,
-    /// As they stand between the braces; empty without.
+    /// The raw text between the braces, if any.
     pub(crate) labels: String,
-    /// Its value.
     pub(crate) value: f64,
 }
 
@@ -18,7 +17,6 @@ pub(crate) struct Sample {
 pub(crate) struct Page(Vec<Sample>);
 
 impl Page {
-    /// Reads a page.
     pub(crate) fn read(text: &str) -> Self {
         Self(text.lines().filter(|line| !line.starts_with('#')).filter_map(sample).collect())
     }

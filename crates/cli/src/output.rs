@@ -1,4 +1,4 @@
-//! The only place that prints: answers to stdout, errors to stderr, tables, JSON and lengths of time for people.
+//! All printing: results to stdout and errors to stderr, with helpers for tables, JSON and durations.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -29,12 +29,12 @@ pub(crate) enum Format {
     Svg,
 }
 
-/// The first answer that could not be written, for [`finish`]: printing goes on meanwhile, to no avail.
-static UNWRITTEN: OnceLock<io::Error> = OnceLock::new();
+/// The first error in writing to stdout, which [`finish`] reports.
+static WRITE_ERROR: OnceLock<io::Error> = OnceLock::new();
 
 /// Prints one line.
 pub(crate) fn line(text: impl Display) {
-    note_unwritten(writeln!(io::stdout().lock(), "{text}"));
+    record_write_error(writeln!(io::stdout().lock(), "{text}"));
 }
 
 /// Prints text as it is.
@@ -42,14 +42,14 @@ pub(crate) fn raw(text: &str) {
     bytes(text.as_bytes());
 }
 
-/// Writes what is no text.
+/// Writes binary data to stdout.
 pub(crate) fn bytes(bytes: &[u8]) {
-    note_unwritten(io::stdout().lock().write_all(bytes));
+    record_write_error(io::stdout().lock().write_all(bytes));
 }
 
-fn note_unwritten(written: io::Result<()>) {
+fn record_write_error(written: io::Result<()>) {
     if let Err(error) = written {
-        let _earlier = UNWRITTEN.set(error);
+        let _earlier = WRITE_ERROR.set(error);
     }
 }
 
@@ -58,8 +58,8 @@ fn note_unwritten(written: io::Result<()>) {
 /// # Errors
 /// Some of the answers could not be written. A reader that went away (`| head`) is no error.
 pub(crate) fn finish() -> Result<(), Failure> {
-    note_unwritten(io::stdout().lock().flush());
-    match UNWRITTEN.get() {
+    record_write_error(io::stdout().lock().flush());
+    match WRITE_ERROR.get() {
         Some(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure::error(anyhow!("writing to standard output: {error}")))
         }
@@ -67,14 +67,14 @@ pub(crate) fn finish() -> Result<(), Failure> {
     }
 }
 
-/// Whether what was printed could not be written: nobody reads any more.
+/// Whether a write to stdout has failed, usually because the pipe was closed.
 pub(crate) fn is_broken() -> bool {
-    UNWRITTEN.get().is_some()
+    WRITE_ERROR.get().is_some()
 }
 
-/// Prints one line about what goes on, where it doesn't mix with answers.
+/// Prints one line to stderr.
 pub(crate) fn note(text: impl Display) {
-    let _gone = writeln!(io::stderr().lock(), "{text}");
+    let _ignored = writeln!(io::stderr().lock(), "{text}");
 }
 
 /// Prints `value` as indented JSON.
@@ -82,7 +82,7 @@ pub(crate) fn json(value: &impl Serialize) {
     raw(&json_text(value));
 }
 
-/// `value` as indented JSON, with a line's end.
+/// `value` as indented JSON, with a trailing newline.
 pub(crate) fn json_text(value: &impl Serialize) -> String {
     serde_json::to_string_pretty(value).expect("plain structs with string keys always serialize") + "\n"
 }
@@ -91,30 +91,30 @@ pub(crate) fn json_text(value: &impl Serialize) -> String {
 /// than a line stays whole.
 pub(crate) fn wrapped(first: &str, text: &str) -> String {
     let indent = first.chars().count();
-    let (mut told, mut column) = (first.to_owned(), indent);
+    let (mut lines, mut column) = (first.to_owned(), indent);
     for word in visible(text).split_whitespace() {
         let width = word.chars().count();
         if column > indent && column + 1 + width > COLUMNS {
-            told.push_str(&format!("\n{:indent$}", ""));
+            lines.push_str(&format!("\n{:indent$}", ""));
             column = indent;
         } else if column > indent {
-            told.push(' ');
+            lines.push(' ');
             column += 1;
         }
-        told.push_str(word);
+        lines.push_str(word);
         column += width;
     }
-    told.push('\n');
-    told
+    lines.push('\n');
+    lines
 }
 
-/// Prints a command line that can't be understood, or the help that was asked for.
+/// Prints a usage error or the requested help.
 pub(crate) fn usage(error: &clap::Error) -> ExitCode {
     let printed = error.print();
     if error.use_stderr() {
         return ExitCode::from(2);
     }
-    note_unwritten(printed);
+    record_write_error(printed);
     finish().map_or_else(|unwritten| failure(&unwritten), |()| ExitCode::SUCCESS)
 }
 
@@ -130,12 +130,12 @@ pub(crate) fn failure(failure: &Failure) -> ExitCode {
 pub(crate) fn describe(failure: &Failure, bold: bool) -> String {
     let label = if bold { "\x1b[1;31merror:\x1b[0m" } else { "error:" };
     let mut text = format!("{label} {}", visible(&failure.error.to_string()));
-    let mut said = failure.error.to_string();
+    let mut message = failure.error.to_string();
     for cause in failure.error.chain().skip(1) {
         let cause = cause.to_string();
-        if !said.contains(&cause) {
+        if !message.contains(&cause) {
             text.push_str(&format!("\n  caused by: {}", visible(&cause)));
-            said = cause;
+            message = cause;
         }
     }
     if let Some(step) = &failure.next_step {
@@ -144,24 +144,23 @@ pub(crate) fn describe(failure: &Failure, bold: bool) -> String {
     text
 }
 
-/// A length of time for people in whole seconds, where less than one would only flicker.
+/// Formats a duration in whole seconds, for displays where fractions would flicker.
 pub(crate) fn seconds(nanos: u64) -> String {
     const SECOND: u64 = 1_000_000_000;
     duration(nanos / SECOND * SECOND)
 }
 
-/// Why something failed, with its causes, in one line: each is said once.
+/// An error and its distinct causes on one line.
 pub(crate) fn in_one_line(error: &anyhow::Error) -> String {
-    let mut said = error.to_string();
+    let mut message = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
-        if !said.contains(&cause) {
-            said.push_str(&format!(": {cause}"));
+        if !message.contains(&cause) {
+            message.push_str(&format!(": {cause}"));
         }
     }
-    visible(&said).replace('\n', " ")
+    visible(&message).replace('\n', " ")
 }
 
-/// When to come back, for people.
 pub(crate) fn retry_after(retry: Option<RetryAfter>) -> String {
     match retry {
         None => "-".to_owned(),

@@ -1,4 +1,4 @@
-//! A connection to a running server, and its refusals in words a person can act on.
+//! Connects to a running server, and turns its error statuses into messages with a next step.
 
 mod fetch;
 
@@ -32,10 +32,10 @@ pub(crate) struct Server {
     #[command(flatten)]
     api_key: ApiKey,
     #[command(flatten)]
-    patience: Patience,
+    wait: TimeoutArg,
 }
 
-/// Where a server's operators' port is and how long to wait for it.
+/// The flags for connecting to an admin listener.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct AdminServer {
     /// The server's admin address.
@@ -50,55 +50,53 @@ pub(crate) struct AdminServer {
     #[command(flatten)]
     certificates: Certificates,
     #[command(flatten)]
-    patience: Patience,
+    wait: TimeoutArg,
 }
 
 /// How long to wait for a server.
 #[derive(Clone, Copy, Debug, clap::Args)]
-struct Patience {
+struct TimeoutArg {
     /// The total timeout, such as 500ms or 2s.
     #[arg(long, default_value = "5s", value_parser = parse_duration, value_name = "TIME")]
     timeout: Duration,
 }
 
-/// A server that answers, and how long each answer may take.
+/// An open connection, with its request timeout and API key.
 pub(crate) struct Remote {
-    /// The open connection.
     pub(crate) channel: Channel,
     url: String,
     timeout: Duration,
     authorization: Option<MetadataValue<Ascii>>,
 }
 
-/// How to get to a server.
-pub(crate) struct Way<'a> {
+/// The arguments of [`Remote::connect`].
+pub(crate) struct ConnectOptions<'a> {
     /// Its URL; without a scheme it is `https` where there are certificates.
     pub(crate) url: &'a str,
     /// The flag that named it.
     pub(crate) flag: &'a str,
-    /// What is shown to it.
+    /// The client's credentials.
     pub(crate) certificates: &'a Certificates,
     /// How long to wait for it.
     pub(crate) timeout: Duration,
 }
 
 impl Server {
-    /// Connects.
     pub(crate) async fn connect(&self) -> Result<Remote, Failure> {
         let (url, flag, certificates) = (&*self.server, "--server", &self.certificates);
-        let remote = Remote::connect(Way { url, flag, certificates, timeout: self.patience.timeout }).await?;
+        let remote =
+            Remote::connect(ConnectOptions { url, flag, certificates, timeout: self.wait.timeout }).await?;
         remote.with_key(&self.api_key)
     }
 }
 
 impl AdminServer {
-    /// Connects.
     pub(crate) async fn connect(&self) -> Result<Remote, Failure> {
         let (url, flag, certificates) = (&*self.admin, "--admin", &self.certificates);
-        Remote::connect(Way { url, flag, certificates, timeout: self.patience.timeout }).await
+        Remote::connect(ConnectOptions { url, flag, certificates, timeout: self.wait.timeout }).await
     }
 
-    /// Connects, asks one thing on this thread, and returns the answer.
+    /// Connects and makes one blocking call.
     pub(crate) fn ask<T, R>(
         &self,
         message: T,
@@ -114,9 +112,8 @@ impl AdminServer {
 }
 
 impl Remote {
-    /// Connects.
-    pub(crate) async fn connect(way: Way<'_>) -> Result<Self, Failure> {
-        let Way { url, flag, certificates, timeout } = way;
+    pub(crate) async fn connect(options: ConnectOptions<'_>) -> Result<Self, Failure> {
+        let ConnectOptions { url, flag, certificates, timeout } = options;
         let full = server_url(url, flag, certificates.are_given()).map_err(Failure::usage)?;
         let endpoint = Endpoint::from_shared(full.clone())
             .with_context(|| {
@@ -150,7 +147,7 @@ impl Remote {
         Ok(Self { channel, url: full, timeout, authorization: None })
     }
 
-    /// Says whose key the requests are sent with.
+    /// Sends the API key, if there is one, with every request.
     pub(crate) fn with_key(self, key: &ApiKey) -> Result<Self, Failure> {
         let Some(Secret(key)) = &key.api_key else { return Ok(self) };
         let value = MetadataValue::try_from(format!("Bearer {key}"));
@@ -169,14 +166,14 @@ impl Remote {
         request
     }
 
-    /// A refusal in words.
+    /// Converts an error status to a failure with a next step.
     pub(crate) fn refused(&self, status: &Status) -> Failure {
         let message =
             if status.message().is_empty() { status.code().description() } else { status.message() };
         let failure = Failure::error(anyhow!("{message}").context(format!("{} refused", self.url)));
-        let failure = Failure { code_of_server: Some(status.code()), ..failure };
+        let failure = Failure { grpc_code: Some(status.code()), ..failure };
         match status.code() {
-            _ if is_no_grpc(status) => failure.next(
+            _ if is_not_grpc(status) => failure.next(
                 "use the other port (checks go to --server, everything else to --admin), or https://HOST:PORT with --ca if the server uses TLS",
             ),
             Code::Unimplemented => {
@@ -209,16 +206,16 @@ impl Remote {
     }
 }
 
-/// Whether what came back is no answer of this protocol, so that it is another door, or one that is encrypted. Tonic says so in
-/// words alone.
-fn is_no_grpc(status: &Status) -> bool {
+/// Whether the response was not gRPC, which suggests the wrong port or a TLS listener. Tonic shows this only in the
+/// message.
+fn is_not_grpc(status: &Status) -> bool {
     ["compression flag", "transport error"].iter().any(|words| status.message().contains(words))
 }
 
 /// The URL of a server that `flag` named, with its scheme: `https` by default where there are certificates.
 ///
 /// # Errors
-/// It asks for another protocol, or tells who is calling. Credentials are not repeated.
+/// The URL has another scheme, or contains credentials. The error does not repeat them.
 pub(crate) fn server_url(url: &str, flag: &str, has_certificates: bool) -> anyhow::Result<String> {
     let rest = url.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("https"));
     if let Some((_, rest)) =
@@ -230,7 +227,7 @@ pub(crate) fn server_url(url: &str, flag: &str, has_certificates: bool) -> anyho
     http_url(url, flag)
 }
 
-/// Runs a conversation with a server on this thread.
+/// Runs a future on a single-threaded runtime.
 pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -56,7 +56,7 @@ async fn of_10_seven_are_spent_and_saved_and_exactly_three_are_left_in_a_cluster
     }
     let file = save(&old, "archive");
     let mode = fs::metadata(&file).expect("it was written").permissions().mode();
-    assert_eq!(mode & 0o777, 0o600, "it names counters");
+    assert_eq!(mode & 0o777, 0o600, "it contains counter keys");
     let saved = status(&file);
     assert_eq!((&saved["shards"], &saved["name"]), (&8.into(), &"test".into()));
     let mut new = unmade(2).await;

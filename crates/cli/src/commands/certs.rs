@@ -1,4 +1,4 @@
-//! `leasehold certs`: a CA of one's own, certificates from it, and API keys, for people who have no other.
+//! `leasehold certs`: creates a CA, certificates and API keys, for users without their own PKI.
 
 mod files;
 mod key;
@@ -18,7 +18,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
 use files::{Mode, write_new};
 
-/// Bytes of a PEM file.
+/// A larger PEM file is refused.
 const PEM_BYTES_MAX: usize = 256 << 10;
 
 const CA_CERTIFICATE: &str = "ca.pem";
@@ -107,9 +107,9 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
 }
 
 fn init(args: &InitArgs, format: Format) -> Result<Outcome, Failure> {
-    let made = issue::ca(&args.cluster, term(args.days)).map_err(Failure::error)?;
+    let issued = issue::ca(&args.cluster, validity(args.days)).map_err(Failure::error)?;
     let (certificate, key) = (args.dir.join(CA_CERTIFICATE), args.dir.join(CA_KEY));
-    write(&args.dir, [(&certificate, &made.certificate), (&key, &made.key)], args.force)?;
+    write(&args.dir, [(&certificate, &issued.certificate), (&key, &issued.key)], args.force)?;
     let next = format!(
         "keep {} to yourself: anyone who has it can issue certificates\n\
          next: leasehold certs issue node NAME --dir {}",
@@ -117,7 +117,7 @@ fn init(args: &InitArgs, format: Format) -> Result<Outcome, Failure> {
         args.dir.display()
     );
     let what = format!("a CA for cluster {}, for {} days", args.cluster, args.days);
-    told(format, &what, &[certificate, key], &next);
+    report(format, &what, &[certificate, key], &next);
     Ok(Outcome::Done)
 }
 
@@ -125,20 +125,20 @@ fn issue(args: &IssueArgs, format: Format) -> Result<Outcome, Failure> {
     let ca =
         Issued { certificate: read(&args.dir.join(CA_CERTIFICATE))?, key: read(&args.dir.join(CA_KEY))? };
     let name = name(args, issue::cluster_of(&ca.certificate))?;
-    let made = issue::issue(&ca, &name, &args.addresses, term(args.days)).map_err(Failure::usage)?;
+    let issued = issue::issue(&ca, &name, &args.addresses, validity(args.days)).map_err(Failure::usage)?;
     let file = |extension: &str| args.dir.join(format!("{}-{}.{extension}", name.role, name.name));
     let (certificate, key) = (file("pem"), file("key"));
-    write(&args.dir, [(&certificate, &made.certificate), (&key, &made.key)], args.force)?;
+    write(&args.dir, [(&certificate, &issued.certificate), (&key, &issued.key)], args.force)?;
     let what = match name.role {
         Role::Edge => format!("{}, which may spend {}", name.who(), name.domains),
         Role::Node | Role::Admin | Role::Observer => name.who(),
     };
     let what = format!("a certificate for {what}, of cluster {}, for {} days", name.cluster, args.days);
-    told(format, &what, &[certificate.clone(), key.clone()], &next(&name, &args.dir, &certificate, &key));
+    report(format, &what, &[certificate.clone(), key.clone()], &next(&name, &args.dir, &certificate, &key));
     Ok(Outcome::Done)
 }
 
-/// Whose certificate it will be.
+/// The identity to put into the certificate.
 fn name(args: &IssueArgs, cluster: Option<String>) -> Result<Name, Failure> {
     let unknown =
         || Failure::usage(anyhow!("the CA doesn't say which cluster it is for; give --cluster NAME"));
@@ -190,7 +190,7 @@ fn file_name(path: &Path) -> std::borrow::Cow<'_, str> {
     path.file_name().unwrap_or_default().to_string_lossy()
 }
 
-/// Certificates for everybody, keys for their owner.
+/// Writes a world-readable certificate and an owner-only key.
 fn write(dir: &Path, files: [(&PathBuf, &String); 2], force: bool) -> Result<(), Failure> {
     let [(certificate, text), (key, secret)] = files;
     let files = [(certificate, text.as_str(), Mode::Public), (key, secret.as_str(), Mode::Secret)];
@@ -206,7 +206,7 @@ fn read(path: &Path) -> Result<String, Failure> {
     )
 }
 
-fn told(format: Format, what: &str, files: &[PathBuf], next: &str) {
+fn report(format: Format, what: &str, files: &[PathBuf], next: &str) {
     match format {
         Format::Json => output::json(&json!({ "files": files })),
         Format::Table | Format::Svg => {
@@ -217,7 +217,7 @@ fn told(format: Format, what: &str, files: &[PathBuf], next: &str) {
     }
 }
 
-fn term(days: u32) -> Term {
+fn validity(days: u32) -> Term {
     Term { now: leasehold_node::clock::wall().0 / 1_000_000_000, days }
 }
 

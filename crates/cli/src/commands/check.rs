@@ -1,4 +1,4 @@
-//! `leasehold check`, `peek` and `reset`: one conversation with a running server over gRPC.
+//! `leasehold check`, `peek` and `reset`: each makes one gRPC call to a running server.
 
 use clap::builder::NonEmptyStringValueParser;
 use leasehold_limit::Limit;
@@ -74,7 +74,7 @@ impl Descriptor {
     }
 }
 
-/// Takes from every limit that applies, or from none.
+/// Charges every matching limit, or none.
 pub(super) fn check(args: &CheckArgs, format: Format) -> Result<Outcome, Failure> {
     let request = pb::CheckRequest {
         domain: args.descriptor.domain.clone(),
@@ -85,24 +85,23 @@ pub(super) fn check(args: &CheckArgs, format: Format) -> Result<Outcome, Failure
     let answer = block_on(async {
         let remote = args.descriptor.server.connect().await?;
         let answer = LimiterClient::new(remote.channel.clone()).check(remote.request(request)).await;
-        answered(&remote, answer)
+        into_message(&remote, answer)
     })?;
     Ok(show(&answer, args.cost == 0, format))
 }
 
-/// Looks, and takes nothing.
+/// Reports what a check would answer, without charging.
 pub(super) fn peek(args: &PeekArgs, format: Format) -> Result<Outcome, Failure> {
     let request =
         pb::PeekRequest { domain: args.descriptor.domain.clone(), attributes: args.descriptor.attributes() };
     let answer = block_on(async {
         let remote = args.descriptor.server.connect().await?;
         let answer = LimiterClient::new(remote.channel.clone()).peek(remote.request(request)).await;
-        answered(&remote, answer)
+        into_message(&remote, answer)
     })?;
     Ok(show(&answer, true, format))
 }
 
-/// Makes counters fresh.
 pub(super) fn reset(args: &ResetArgs, format: Format) -> Result<Outcome, Failure> {
     let request = pb::ResetRequest {
         domain: args.descriptor.domain.clone(),
@@ -112,24 +111,24 @@ pub(super) fn reset(args: &ResetArgs, format: Format) -> Result<Outcome, Failure
     let answer = block_on(async {
         let remote = args.descriptor.server.connect().await?;
         let answer = LimiterClient::new(remote.channel.clone()).reset(remote.request(request)).await;
-        answered(&remote, answer)
+        into_message(&remote, answer)
     })?;
     match format {
         Format::Json => output::json(&json!({ "reset": answer.reset })),
         Format::Table | Format::Svg => output::line(match answer.reset {
             0 => "nothing to reset: no counter held anything".to_owned(),
-            1 => "1 counter is fresh again".to_owned(),
-            more => format!("{more} counters are fresh again"),
+            1 => "1 counter was reset".to_owned(),
+            more => format!("{more} counters were reset"),
         }),
     }
     Ok(Outcome::Done)
 }
 
-fn answered<T>(remote: &Remote, answer: Result<tonic::Response<T>, tonic::Status>) -> Result<T, Failure> {
+fn into_message<T>(remote: &Remote, answer: Result<tonic::Response<T>, tonic::Status>) -> Result<T, Failure> {
     answer.map(tonic::Response::into_inner).map_err(|status| remote.refused(&status))
 }
 
-/// Prints an answer; a peek speaks of what would be.
+/// Prints an answer. With `peek`, it is worded as hypothetical.
 pub(super) fn show(answer: &pb::CheckResponse, peek: bool, format: Format) -> Outcome {
     match format {
         Format::Json => output::json(&to_json(answer)),
@@ -169,13 +168,13 @@ fn to_table(answer: &pb::CheckResponse, peek: bool) -> String {
         number("reset after"),
         text("source"),
     ];
-    let turn =
-        turn(answer).map_or_else(String::new, |wait| format!(" after waiting {}", output::duration(wait)));
-    format!("{verdict}{turn}{degraded}\n\n") + &output::table(&columns, answer.matched.iter().map(row))
+    let shaper_wait = shaper_wait(answer)
+        .map_or_else(String::new, |wait| format!(" after waiting {}", output::duration(wait)));
+    format!("{verdict}{shaper_wait}{degraded}\n\n") + &output::table(&columns, answer.matched.iter().map(row))
 }
 
 /// How long an admitted caller must wait for its turn, in nanoseconds: the longest of the enforced shapers' waits.
-fn turn(answer: &pb::CheckResponse) -> Option<u64> {
+fn shaper_wait(answer: &pb::CheckResponse) -> Option<u64> {
     let enforced = answer.matched.iter().filter(|matched| !matched.shadow);
     enforced.filter_map(|matched| matched.wait.as_ref()).map(nanos).max().filter(|wait| *wait > 0)
 }
@@ -189,7 +188,7 @@ fn row(matched: &pb::MatchedRule) -> Vec<String> {
     ];
     row.extend(match matched.outcome() {
         pb::Outcome::Decided => {
-            [matched.remaining.to_string(), retry(matched), span(matched.reset_after.as_ref())]
+            [matched.remaining.to_string(), retry(matched), duration_text(matched.reset_after.as_ref())]
         }
         pb::Outcome::Unavailable => ["unavailable".to_owned(), "-".to_owned(), "-".to_owned()],
         pb::Outcome::Unidentified => ["no attribute".to_owned(), "-".to_owned(), "-".to_owned()],
@@ -199,7 +198,7 @@ fn row(matched: &pb::MatchedRule) -> Vec<String> {
     row
 }
 
-/// Who decided; `None` when nobody did, or an older server doesn't say.
+/// The decision's source. `None` if the rule was undecided, or an older server does not report it.
 fn source(matched: &pb::MatchedRule) -> Option<&'static str> {
     match matched.source() {
         pb::Source::Owner => Some(Source::Owner.name()),
@@ -210,12 +209,11 @@ fn source(matched: &pb::MatchedRule) -> Option<&'static str> {
     }
 }
 
-/// A length of time for people; a dash when there is none.
-fn span(length: Option<&Duration>) -> String {
+fn duration_text(length: Option<&Duration>) -> String {
     length.map_or_else(|| "-".to_owned(), |length| output::duration(nanos(length)))
 }
 
-/// A length of time in nanoseconds; a malformed one, which no server sends, is none.
+/// A malformed duration counts as 0.
 fn nanos(length: &Duration) -> u64 {
     duration::from_proto(*length).map_or(0, |length| length.0)
 }
@@ -223,17 +221,16 @@ fn nanos(length: &Duration) -> u64 {
 fn retry(matched: &pb::MatchedRule) -> String {
     match &matched.retry {
         None => "-".to_owned(),
-        Some(pb::matched_rule::Retry::RetryAfter(wait)) => span(Some(wait)),
+        Some(pb::matched_rule::Retry::RetryAfter(wait)) => duration_text(Some(wait)),
         Some(pb::matched_rule::Retry::Never(_)) => "never".to_owned(),
     }
 }
 
-/// The numbers of a limit; a dash for one of a newer server that this program doesn't know.
+/// Returns a dash for a limit of a newer server that this version cannot read.
 fn describe_limit(limit: &pb::Limit) -> String {
     Limit::try_from(limit).map_or_else(|_| "-".to_owned(), |limit| describe(&limit))
 }
 
-/// An answer as JSON.
 pub(super) fn to_json(answer: &pb::CheckResponse) -> Value {
     let verdict = match answer.verdict() {
         pb::Verdict::Allowed => Verdict::Allowed.name(),

@@ -1,7 +1,7 @@
-//! `leasehold config print`: a configuration as it takes effect, with every default, for nodes and for edges.
+//! `leasehold config print`: the effective configuration of a node or sidecar, with all defaults.
 //!
-//! Invariant: no secret is printed. Configurations name files with secrets; should a field ever hold one itself, its name
-//! gives it away and its value is left out.
+//! Invariant: no secret is printed. Configurations only name files with secrets. As a safeguard, a field whose name
+//! suggests an inline secret is redacted.
 
 mod redact;
 #[cfg(test)]
@@ -36,29 +36,29 @@ pub(crate) struct PrintArgs {
     kind: Option<Kind>,
 }
 
-/// Whose a configuration is.
+/// The kind of process that a configuration is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Kind {
     Node,
     Edge,
 }
 
-/// A configuration that was read.
+/// A parsed configuration.
 #[derive(Debug)]
-pub(super) enum Read {
+pub(super) enum ProcessConfig {
     Node(Box<leasehold_node::Config>),
     Edge(Box<leasehold_edge::Config>),
 }
 
-/// Fields that only an edge has.
-const OF_EDGES: [&str; 3] = ["upstreams", "wallet", "name"];
+/// Fields that only a sidecar's configuration has.
+const SIDECAR_FIELDS: [&str; 3] = ["upstreams", "wallet", "name"];
 
 /// Runs the command.
 pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure> {
     let Command::Print(args) = command;
     let read = match &args.file {
         Some(file) => read(file, args.kind)?,
-        None => Read::default_of(args.kind.unwrap_or(Kind::Node)),
+        None => ProcessConfig::default_of(args.kind.unwrap_or(Kind::Node)),
     };
     match format {
         Format::Json => output::json(&read.to_json()),
@@ -77,12 +77,12 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
 }
 
 /// Reads a configuration of a node or a sidecar.
-pub(super) fn read(file: &Path, kind: Option<Kind>) -> Result<Read, Failure> {
+pub(super) fn read(file: &Path, kind: Option<Kind>) -> Result<ProcessConfig, Failure> {
     let name = file.display().to_string();
     let text = read_text(file, CONFIG_BYTES_MAX).with_context(|| format!("cannot read {name}")).map_err(
         |error| Failure::usage(error).next("print one to start from: leasehold node --print-default-config"),
     )?;
-    from_text(&name, &text, kind).map_err(|mistake| Failure::usage(anyhow!(mistake)))
+    from_text(&name, &text, kind).map_err(|error| Failure::usage(anyhow!(error)))
 }
 
 /// Reads the text of a configuration.
@@ -90,29 +90,28 @@ pub(super) fn from_text(
     name: &str,
     text: &str,
     kind: Option<Kind>,
-) -> Result<Read, leasehold_service::config::ConfigError> {
+) -> Result<ProcessConfig, leasehold_service::config::ConfigError> {
     Ok(match kind.unwrap_or_else(|| kind_of(text)) {
-        Kind::Node => Read::Node(Box::new(leasehold_node::Config::from_yaml(name, text)?)),
-        Kind::Edge => Read::Edge(Box::new(leasehold_edge::Config::from_yaml(name, text)?)),
+        Kind::Node => ProcessConfig::Node(Box::new(leasehold_node::Config::from_yaml(name, text)?)),
+        Kind::Edge => ProcessConfig::Edge(Box::new(leasehold_edge::Config::from_yaml(name, text)?)),
     })
 }
 
-/// Whose a configuration is, by the fields it has.
+/// Detects the kind of a configuration from its fields.
 fn kind_of(text: &str) -> Kind {
-    let fields: serde_json::Map<String, Value> = leasehold_service::config::read::places(text);
+    let fields: serde_json::Map<String, Value> = leasehold_service::config::read::locations(text);
     // A file with a syntax error has no fields, so its lines decide.
     let begins_line = |field: &str| text.lines().any(|line| line.split(':').next() == Some(field));
     let has = |field: &&str| fields.contains_key(*field) || begins_line(field);
-    if OF_EDGES.iter().any(has) { Kind::Edge } else { Kind::Node }
+    if SIDECAR_FIELDS.iter().any(has) { Kind::Edge } else { Kind::Node }
 }
 
-fn heading(read: &Read, file: Option<&Path>) -> String {
+fn heading(read: &ProcessConfig, file: Option<&Path>) -> String {
     let from = file.map_or_else(|| "the defaults".to_owned(), |file| file.display().to_string());
     format!("# {} as it takes effect, from {from}; leasehold {}\n", read.process(), env!("CARGO_PKG_VERSION"))
 }
 
-impl Read {
-    /// That of nobody who said anything.
+impl ProcessConfig {
     pub(super) fn default_of(kind: Kind) -> Self {
         match kind {
             Kind::Node => Self::Node(Box::default()),
@@ -120,7 +119,7 @@ impl Read {
         }
     }
 
-    /// Whose it is.
+    /// The subcommand that runs this configuration.
     pub(super) const fn process(&self) -> &'static str {
         match self {
             Self::Node(_) => "node",
@@ -128,7 +127,7 @@ impl Read {
         }
     }
 
-    /// As a file would have it.
+    /// As YAML, with secrets redacted.
     pub(super) fn to_yaml(&self) -> String {
         let text = match self {
             Self::Node(config) => serde_saphyr::to_string(config),
@@ -137,7 +136,7 @@ impl Read {
         redact::yaml(&text.expect("plain structs with string keys always serialize"))
     }
 
-    /// The same as JSON.
+    /// As JSON, with secrets redacted.
     pub(super) fn to_json(&self) -> Value {
         let json = match self {
             Self::Node(config) => serde_json::to_value(config),

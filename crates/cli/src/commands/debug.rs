@@ -1,7 +1,7 @@
-//! `leasehold debug bundle`: what somebody needs who helps from afar, in one file that can be shown to them.
+//! `leasehold debug bundle`: collects diagnostics into one archive that is safe to share.
 //!
-//! Invariant: no key, no secret and no attribute's value is in it, unless it was asked for by its own flag. It is bounded in
-//! size and time, and made of whatever answers.
+//! Invariant: it contains no counter key, secret or attribute value unless a flag asks for them. Its size and collection
+//! time are bounded, and servers that do not respond are skipped.
 
 mod archive;
 mod collect;
@@ -74,7 +74,7 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
             Failure::usage(anyhow!("-: a bundle is binary; name a file or use a pipe")).next("name a file")
         );
     }
-    // Before anybody is asked: a file that can't be made should not cost a minute.
+    // Create the file first, so that a bad path fails before the slow collection.
     let file = if to_stdout { None } else { Some(create(&args.out, args.force)?) };
     let (bundle, unanswered) = gather(args);
     let packed = archive::pack(&bundle).context("packing the bundle")?;
@@ -85,15 +85,15 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
             .with_context(|| format!("writing {}", args.out.display()))?,
         None => output::bytes(&packed),
     }
-    let asked = 1 + args.also.len();
+    let servers = 1 + args.also.len();
     if to_stdout {
         output::note(summary(args, &bundle, packed.len(), &unanswered));
     } else {
         report(args, format, &bundle, packed.len(), &unanswered);
     }
-    if unanswered.len() == asked {
+    if unanswered.len() == servers {
         return Err(Failure::error(anyhow!("no node answered: the bundle covers only this machine"))
-            .next("name the operators' port of a node with --admin"));
+            .next("give a node's admin address with --admin"));
     }
     Ok(Outcome::Done)
 }
@@ -108,12 +108,12 @@ fn create(path: &Path, force: bool) -> Result<std::fs::File, Failure> {
     }
     options.open(path).map_err(|error| {
         let taken = error.kind() == io::ErrorKind::AlreadyExists;
-        let failure = Failure::error(anyhow!(error).context(format!("cannot make {}", path.display())));
+        let failure = Failure::error(anyhow!(error).context(format!("cannot create {}", path.display())));
         if taken { failure.next("name another file, or write over it with --force") } else { failure }
     })
 }
 
-/// Everything that answers in time; and who didn't, and why.
+/// Returns the bundle, and the address and error of each server that did not respond in time.
 fn gather(args: &BundleArgs) -> (Bundle, Vec<(String, String)>) {
     let mut bundle = Bundle::default();
     machine::add(&mut bundle);
@@ -124,25 +124,26 @@ fn gather(args: &BundleArgs) -> (Bundle, Vec<(String, String)>) {
         logs::add(log, &mut bundle);
     }
     let servers = std::iter::once(args.server.clone()).chain(args.also.iter().map(|url| args.server.at(url)));
-    let asked = collect::Asked { rules_as_written: args.rules_as_written };
+    let options = collect::Options { rules_as_written: args.rules_as_written };
     let mut unanswered = Vec::new();
     let deadline = leasehold_loadgen::clock::now() + args.within;
     for server in servers {
         let left = deadline.saturating_duration_since(leasehold_loadgen::clock::now());
-        let told = block_on(async {
-            let told = tokio::time::timeout(left, collect::server(&server, asked, &mut bundle)).await;
-            told.unwrap_or_else(|_| Err(Failure::error(anyhow!("no answer within {:?} in all", args.within))))
+        let result = block_on(async {
+            let result = tokio::time::timeout(left, collect::server(&server, options, &mut bundle)).await;
+            result
+                .unwrap_or_else(|_| Err(Failure::error(anyhow!("no answer within {:?} in all", args.within))))
         });
-        if let Err(failure) = told {
+        if let Err(failure) = result {
             let why = output::in_one_line(&failure.error);
-            unanswered.push((server.named().to_owned(), why));
+            unanswered.push((server.address().to_owned(), why));
         }
     }
     bundle.add("summary.txt", contents(&bundle, &unanswered));
     (bundle, unanswered)
 }
 
-/// The first thing to read.
+/// The text of `summary.txt`.
 fn contents(bundle: &Bundle, unanswered: &[(String, String)]) -> String {
     let mut text = format!(
         "Made by leasehold {} on {}.\n\nLeft out: keys, secrets, values of attributes, log lines below INFO.\n\n",

@@ -1,10 +1,10 @@
-//! `leasehold dev`: a node, or a whole cluster, to try things out on, in this process, with example rules.
+//! `leasehold dev`: runs a node or a whole cluster in this process, with example rules.
 
 mod cluster;
-mod edges;
 mod load;
 mod regions;
 mod sample;
+mod sidecars;
 mod watch;
 
 use std::net::SocketAddr;
@@ -59,14 +59,14 @@ pub(crate) struct Args {
 pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     if args.http == args.admin && args.http.port() != 0 {
         let failure = Failure::usage(anyhow!("--admin: {} is the clients' address already", args.admin));
-        return Err(failure.next("give operators a port of their own, for example --admin 127.0.0.1:7602"));
+        return Err(failure.next("give the admin listener its own port, for example --admin 127.0.0.1:7602"));
     }
     let regions = Regions::read(&args.regions, &args.rtt)?;
     let is_cluster = regions.is_some() || args.nodes.is_some_and(|nodes| nodes > 1);
     let level = match args.verbose {
-        // That gossip is as good as open is as it should be here.
+        // Hides the warning about the built-in gossip key, which is expected here.
         0 if is_cluster => "warn,leasehold_node::boot=error",
-        // What became of an edited rule file belongs into the terminal it is watched from.
+        // Shows rule reloads, so that the user sees the result of editing a file.
         0 => "warn,leasehold_node::rules=info,leasehold_node::durability=off",
         1 => "info",
         2 => "debug",

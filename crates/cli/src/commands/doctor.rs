@@ -1,14 +1,14 @@
-//! `leasehold doctor`: checks what a process needs of its machine and its neighbours, and says what to do.
+//! `leasehold doctor`: checks a process's configuration, machine and peers, and suggests fixes.
 //!
-//! Invariant: it changes nothing. It opens ports only to see whether they are free, writes one file into the data directory
-//! that is gone when it ends, and asks others only what anybody may ask.
+//! Invariant: it changes nothing. It binds ports only to test them, removes the one file that it writes to the data
+//! directory, and sends only read-only requests.
 
 mod certificates;
 mod data;
 mod files;
 mod finding;
 mod machine;
-mod neighbours;
+mod peers;
 mod ports;
 #[cfg(test)]
 mod tests;
@@ -19,14 +19,14 @@ use std::time::Duration;
 use anyhow::anyhow;
 use leasehold_node::ClusterConfig;
 
-use super::config::{self, Kind, Read};
+use super::config::{self, Kind, ProcessConfig};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
 use crate::remote::{block_on, parse_duration};
 use finding::Findings;
 
-/// How long to wait for each neighbour where nobody says.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// The timeout for each peer.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of `leasehold doctor`.
 #[derive(Debug, clap::Args)]
@@ -57,7 +57,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     let mut findings = Findings::default();
     let process = match read(args) {
         Ok(read) => {
-            findings.ok("config", said_of(&read, args));
+            findings.ok("config", describe(&read, args));
             examine(&read, args.timeout, &mut findings)?;
             Some(read.process())
         }
@@ -77,45 +77,45 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     Ok(if findings.is_ok() { Outcome::Done } else { Outcome::MistakesFound })
 }
 
-/// What is found of a configuration, for whoever helps from afar.
-pub(super) fn findings_of(read: &Read) -> String {
+/// The report as text, for a debug bundle.
+pub(super) fn findings_of(read: &ProcessConfig) -> String {
     let mut findings = Findings::default();
-    match examine(read, PATIENCE, &mut findings) {
+    match examine(read, DEFAULT_TIMEOUT, &mut findings) {
         Ok(()) => findings.to_text(),
         Err(failure) => output::in_one_line(&failure.error) + "\n",
     }
 }
 
-fn read(args: &Args) -> Result<Read, Failure> {
+fn read(args: &Args) -> Result<ProcessConfig, Failure> {
     let read = match &args.file {
         Some(file) => config::read(file, args.kind)?,
-        None => Read::default_of(args.kind.unwrap_or(Kind::Node)),
+        None => ProcessConfig::default_of(args.kind.unwrap_or(Kind::Node)),
     };
     Ok(match read {
-        Read::Node(node) => {
+        ProcessConfig::Node(node) => {
             let node = node.on_this_machine(args.node.clone(), args.data.clone());
-            Read::Node(Box::new(node.map_err(|message| Failure::usage(anyhow!(message)))?))
+            ProcessConfig::Node(Box::new(node.map_err(|message| Failure::usage(anyhow!(message)))?))
         }
-        edge @ Read::Edge(_) => edge,
+        edge @ ProcessConfig::Edge(_) => edge,
     })
 }
 
-fn said_of(read: &Read, args: &Args) -> String {
+fn describe(read: &ProcessConfig, args: &Args) -> String {
     let file = args.file.as_ref().map_or_else(|| "defaults".to_owned(), |file| file.display().to_string());
-    let whose = match read {
-        Read::Node(node) => match &node.cluster {
+    let role = match read {
+        ProcessConfig::Node(node) => match &node.cluster {
             Some(ClusterConfig { name, .. }) => format!("a node of the cluster {name}"),
             None => "a standalone node".to_owned(),
         },
-        Read::Edge(edge) => format!("the sidecar {}", edge.name),
+        ProcessConfig::Edge(edge) => format!("the sidecar {}", edge.name),
     };
-    format!("{file}: no mistakes; {whose}")
+    format!("{file}: no mistakes; {role}")
 }
 
-fn examine(read: &Read, patience: Duration, findings: &mut Findings) -> Result<(), Failure> {
+fn examine(read: &ProcessConfig, timeout: Duration, findings: &mut Findings) -> Result<(), Failure> {
     machine::clock(findings);
     machine::descriptors(read, findings);
-    if let Read::Node(node) = read {
+    if let ProcessConfig::Node(node) = read {
         files::rules(node, findings);
         if let Some(path) = &node.data {
             data::directory(path, findings);
@@ -127,8 +127,8 @@ fn examine(read: &Read, patience: Duration, findings: &mut Findings) -> Result<(
     }
     block_on(async {
         let credentials = certificates::examine(read, findings).await;
-        let ours = ports::examine(read, patience, findings).await;
-        neighbours::examine(read, ours, credentials.as_ref(), patience, findings).await;
+        let running = ports::examine(read, timeout, findings).await;
+        peers::examine(read, running, credentials.as_ref(), timeout, findings).await;
         Ok(())
     })
 }

@@ -1,4 +1,4 @@
-//! `leasehold edge`: a sidecar that decides from leases, until it is told to stop.
+//! `leasehold edge`: runs a sidecar until it receives a stop signal.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use leasehold_service::files::{CONFIG_BYTES_MAX, read_text};
 use leasehold_service::traces::Origin;
 use leasehold_service::{descriptors, logging};
 
-use super::serving::{bind_step, until_stopped};
+use super::serving::{bind_hint, until_stopped};
 use crate::certificates::OwnCertificates;
 use crate::failure::{Failure, Outcome};
 use crate::output;
@@ -98,7 +98,7 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
         config.admin.plaintext |= config.admin.listen.ip().is_loopback();
     }
     if args.check_config {
-        output::line(super::CONFIG_IS_RIGHT);
+        output::line(super::CONFIG_IS_VALID);
         return Ok(Outcome::Done);
     }
     let name = config.name.clone();
@@ -107,7 +107,7 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     descriptors::raise(descriptors::needed(config.intake.connections_max, false));
     let mut options = StartOptions::default();
     options.connection_age_max = args.max_connection_age;
-    let start = async { Edge::start_with(config, options).await.map_err(not_started) };
+    let start = async { Edge::start_with(config, options).await.map_err(start_failure) };
     let outcome = until_stopped(start, Edge::drain);
     if let Some(traces) = traces {
         traces.finish();
@@ -123,11 +123,11 @@ fn read_config(path: &Path) -> Result<Config, Failure> {
     Config::from_yaml(&name, &text).map_err(Failure::usage)
 }
 
-/// Why an edge did not start, and what to do about it.
-pub(super) fn not_started(error: StartError) -> Failure {
+/// Adds the exit code and next step to a sidecar's start error.
+pub(super) fn start_failure(error: StartError) -> Failure {
     match error {
         StartError::Bind { field, addr, ref source } => {
-            let next = bind_step(field, &[("clients.listen", "--http"), ("admin.listen", "--admin")], source);
+            let next = bind_hint(field, &[("clients.listen", "--http"), ("admin.listen", "--admin")], source);
             Failure::error(anyhow::Error::new(error).context(format!("cannot listen on {addr}"))).next(next)
         }
         StartError::File(_) | StartError::Certificate(_) => Failure::usage(error),

@@ -1,4 +1,4 @@
-//! `leasehold events`: what happened at a node of late, and what happens next.
+//! `leasehold events`: prints a node's recent events, and optionally follows new ones.
 
 use std::thread;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
 use crate::remote::{AdminServer, Remote, block_on};
 
-/// Between two looks while following: soon enough for who watches, seldom enough for who is watched.
-const EVERY: Duration = Duration::from_millis(500);
+/// Responsive for the user, and cheap for the server.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `leasehold events`.
 #[derive(Debug, clap::Args)]
@@ -27,7 +27,7 @@ pub(crate) struct Args {
     server: AdminServer,
 }
 
-/// Something that happened.
+/// An event of `GET /v1/events`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Event {
     pub(super) seq: u64,
@@ -44,17 +44,17 @@ pub(super) struct Event {
     pub(super) text: String,
 }
 
-/// Some of what happened, oldest first.
+/// A page of events, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Feed {
     pub(super) events: Vec<Event>,
-    /// Numbers of the oldest and the newest that are kept.
+    /// The sequence numbers of the oldest and newest retained events.
     pub(super) oldest: u64,
     pub(super) newest: u64,
 }
 
-/// Events that a server gives at most in one answer.
-const ANSWER_MAX: u32 = 1_000;
+/// The server's maximum page size.
+const PAGE_MAX: u32 = 1_000;
 
 /// Runs the command.
 pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
@@ -66,7 +66,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     }
     if !args.follow {
         if feed.events.is_empty() && format == Format::Table {
-            output::note("nothing happened since the node started, or all that did is forgotten");
+            output::note("the node has no recent events");
         }
         return Ok(Outcome::Done);
     }
@@ -74,9 +74,9 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     Ok(Outcome::Done)
 }
 
-/// The latest `most`.
-pub(super) async fn latest(remote: &Remote, most: u32) -> Result<Feed, Failure> {
-    // What comes after a number is told oldest first: so all that is kept is looked through.
+/// The newest `limit` events.
+pub(super) async fn latest(remote: &Remote, limit: u32) -> Result<Feed, Failure> {
+    // The API pages oldest first, so read all retained events.
     let mut feed = after(remote, 0).await?;
     while feed.events.last().is_some_and(|last| last.seq < feed.newest) {
         let last = feed.events.last().map_or(0, |event| event.seq);
@@ -87,33 +87,33 @@ pub(super) async fn latest(remote: &Remote, most: u32) -> Result<Feed, Failure> 
         feed.newest = more.newest;
         feed.events.extend(more.events);
     }
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
-    feed.events.drain(..feed.events.len().saturating_sub(most));
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    feed.events.drain(..feed.events.len().saturating_sub(limit));
     Ok(feed)
 }
 
-/// What came after number `seq`.
+/// One page of the events after `seq`.
 pub(super) async fn after(remote: &Remote, seq: u64) -> Result<Feed, Failure> {
-    let json = remote.get_json(&format!("/v1/events?after={seq}&limit={ANSWER_MAX}")).await?;
+    let json = remote.get_json(&format!("/v1/events?after={seq}&limit={PAGE_MAX}")).await?;
     serde_json::from_value(json).map_err(|error| {
         Failure::error(error).next("the server's events are of another version than this program")
     })
 }
 
-/// Prints what happens, until nobody reads any more. A server that doesn't answer is asked again.
-fn follow(server: &AdminServer, mut seen: u64, format: Format) {
-    let mut lost = false;
+/// Prints new events until stdout is closed. Connection errors are retried.
+fn follow(server: &AdminServer, mut last_seq: u64, format: Format) {
+    let mut disconnected = false;
     while !output::is_broken() {
-        thread::sleep(EVERY);
-        let news = block_on(async { after(&server.connect().await?, seen).await });
-        match news {
+        thread::sleep(POLL_INTERVAL);
+        let result = block_on(async { after(&server.connect().await?, last_seq).await });
+        match result {
             Ok(feed) => {
-                if lost {
+                if disconnected {
                     output::note("it answers again");
                 }
-                lost = false;
-                if feed.oldest > seen.saturating_add(1) && seen > 0 {
-                    output::note("some events in between are forgotten");
+                disconnected = false;
+                if feed.oldest > last_seq.saturating_add(1) && last_seq > 0 {
+                    output::note("some events were missed: the node no longer retains them");
                 }
                 for event in &feed.events {
                     match format {
@@ -121,11 +121,11 @@ fn follow(server: &AdminServer, mut seen: u64, format: Format) {
                         Format::Table | Format::Svg => output::raw(&to_text(event)),
                     }
                 }
-                // A feed that begins anew, with smaller numbers, is another node's at the same address.
-                seen = feed.events.last().map_or(seen.min(feed.newest), |last| last.seq);
+                // Lower sequence numbers mean that another node now has this address.
+                last_seq = feed.events.last().map_or(last_seq.min(feed.newest), |last| last.seq);
             }
-            Err(failure) if !lost => {
-                lost = true;
+            Err(failure) if !disconnected => {
+                disconnected = true;
                 output::note(format!("{}; retrying", output::describe(&failure, false)));
             }
             Err(_) => {}
@@ -168,15 +168,15 @@ pub(super) mod tests {
 
     #[test]
     fn an_event_is_a_line_with_its_time_or_a_few_that_fit() {
-        let told = to_text(&event(1, "warn", "node-3 is lost"));
-        assert_eq!(told, "2026-12-01 00:00:15  warn  node-3 is lost\n");
-        let told = to_text(&event(1, "info", &"word ".repeat(40)));
-        assert!(told.lines().count() > 2 && told.lines().all(|line| line.chars().count() <= 80), "{told}");
+        let text = to_text(&event(1, "warn", "node-3 is lost"));
+        assert_eq!(text, "2026-12-01 00:00:15  warn  node-3 is lost\n");
+        let text = to_text(&event(1, "info", &"word ".repeat(40)));
+        assert!(text.lines().count() > 2 && text.lines().all(|line| line.chars().count() <= 80), "{text}");
         assert!(!to_text(&event(1, "info", "\x1b[2J")).contains('\x1b'));
     }
 
     #[test]
-    fn a_feed_is_read_as_servers_write_it_and_fields_that_are_new_are_passed_over() {
+    fn a_feed_is_parsed_and_unknown_fields_are_ignored() {
         let feed: Feed = serde_json::from_str(
             r#"{"events": [{"seq": 7, "at_unix_ms": 1, "kind": "clock", "severity": "warn", "node": null, "shard": null,
                 "took_ms": null, "text": "t", "new": 1}], "oldest": 1, "newest": 7}"#,

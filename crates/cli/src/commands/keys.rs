@@ -1,4 +1,4 @@
-//! `leasehold keys`: which keys nodes are asked for most often.
+//! `leasehold keys`: lists the most requested keys.
 
 use clap::Subcommand;
 use leasehold_wire::duration;
@@ -12,7 +12,7 @@ use crate::remote::AdminServer;
 /// Digits of a key's hash that a table shows: enough to tell rows apart. JSON has all 32.
 const DIGITS: usize = 8;
 
-/// In nanoseconds. A window that is shorter has only begun.
+/// In nanoseconds. A shorter window means that sampling has just started.
 const SECOND: u64 = 1_000_000_000;
 
 /// What can be done with keys.
@@ -50,37 +50,39 @@ pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure>
         show_values: args.show_values,
         this_node: args.this_node,
     };
-    let told = args.server.ask(request, async |client, request| client.top_keys(request).await)?;
+    let response = args.server.ask(request, async |client, request| client.top_keys(request).await)?;
     match format {
-        Format::Json => output::json(&as_json(&told, args.show_values)),
-        Format::Table | Format::Svg => output::raw(&as_text(&told, args.show_values)),
+        Format::Json => output::json(&as_json(&response, args.show_values)),
+        Format::Table | Format::Svg => output::raw(&as_text(&response, args.show_values)),
     }
     Ok(Outcome::Done)
 }
 
-fn as_text(told: &pb::TopKeysResponse, show_values: bool) -> String {
-    let window = told.window.and_then(|window| duration::from_proto(window).ok()).unwrap_or_default();
-    let place = match told.nodes {
+fn as_text(response: &pb::TopKeysResponse, show_values: bool) -> String {
+    let window = response.window.and_then(|window| duration::from_proto(window).ok()).unwrap_or_default();
+    let scope = match response.nodes {
         0 | 1 => "this node".to_owned(),
         nodes => format!("{nodes} nodes"),
     };
-    let looked_at = format!(
-        "in the last {}, at {place}, from one request in {}",
+    let sampling = format!(
+        "in the last {}, at {scope}, from one request in {}",
         output::seconds(window.0),
-        told.sampled_one_in
+        response.sampled_one_in
     );
-    let missing = match &*told.nodes_unanswered {
+    let missing = match &*response.nodes_unanswered {
         [] => String::new(),
-        silent => format!("missing, as they did not answer: {}\n", output::visible(&silent.join(", "))),
+        unreachable => {
+            format!("missing, as they did not answer: {}\n", output::visible(&unreachable.join(", ")))
+        }
     };
-    if told.keys.is_empty() && window.0 < SECOND {
+    if response.keys.is_empty() && window.0 < SECOND {
         return format!(
-            "no key has been sampled yet at {place}, from one request in {}\n{missing}",
-            told.sampled_one_in
+            "no key has been sampled yet at {scope}, from one request in {}\n{missing}",
+            response.sampled_one_in
         );
     }
-    if told.keys.is_empty() {
-        return format!("no key was sampled {looked_at}\n{missing}");
+    if response.keys.is_empty() {
+        return format!("no key was sampled {sampling}\n{missing}");
     }
     let columns = [
         text("domain"),
@@ -91,7 +93,7 @@ fn as_text(told: &pb::TopKeysResponse, show_values: bool) -> String {
         number("refused"),
         number("share"),
     ];
-    let rows = told.keys.iter().map(|key| {
+    let rows = response.keys.iter().map(|key| {
         vec![
             key.domain.clone(),
             key.rule.clone(),
@@ -102,9 +104,9 @@ fn as_text(told: &pb::TopKeysResponse, show_values: bool) -> String {
             share(key),
         ]
     });
-    let unlisted = told.keys.iter().map(|key| key.unlisted_max).max().unwrap_or_default();
+    let unlisted = response.keys.iter().map(|key| key.unlisted_max).max().unwrap_or_default();
     format!(
-        "{}{looked_at}\nrequests are estimates, ± error (95 %); an untracked key had {} at most\n{missing}",
+        "{}{sampling}\nrequests are estimates, ± error (95 %); an untracked key had {} at most\n{missing}",
         table(&columns, rows),
         count(unlisted)
     )
@@ -118,15 +120,15 @@ fn values(key: &pb::TopKey) -> String {
     pairs.collect::<Vec<_>>().join(" ")
 }
 
-/// Of its rule's requests.
+/// The key's share of its rule's requests.
 fn share(key: &pb::TopKey) -> String {
     let percent = key.requests.saturating_mul(100) / key.rule_requests.max(1);
     format!("{percent}%")
 }
 
 /// In the shape of `GET /v1/keys/top`.
-fn as_json(told: &pb::TopKeysResponse, show_values: bool) -> Value {
-    let keys = told.keys.iter().map(|key| {
+fn as_json(response: &pb::TopKeysResponse, show_values: bool) -> Value {
+    let keys = response.keys.iter().map(|key| {
         let values = key.values.iter().map(|pair| (pair.name.clone(), Value::from(pair.value.as_str())));
         json!({
             "domain": key.domain,
@@ -140,13 +142,13 @@ fn as_json(told: &pb::TopKeysResponse, show_values: bool) -> Value {
             "unlisted_max": key.unlisted_max,
         })
     });
-    let window = told.window.and_then(|window| duration::from_proto(window).ok()).unwrap_or_default();
+    let window = response.window.and_then(|window| duration::from_proto(window).ok()).unwrap_or_default();
     json!({
         "keys": keys.collect::<Vec<_>>(),
         "window_ms": window.millis_ceil(),
-        "sampled_one_in": told.sampled_one_in,
-        "nodes": told.nodes,
-        "nodes_unanswered": told.nodes_unanswered,
+        "sampled_one_in": response.sampled_one_in,
+        "nodes": response.nodes,
+        "nodes_unanswered": response.nodes_unanswered,
     })
 }
 
@@ -154,7 +156,7 @@ fn as_json(told: &pb::TopKeysResponse, show_values: bool) -> Value {
 mod tests {
     use super::*;
 
-    fn told() -> pb::TopKeysResponse {
+    fn response() -> pb::TopKeysResponse {
         let pair = |name: &str, value: &str| pb::KeyValue { name: name.to_owned(), value: value.to_owned() };
         let key = pb::TopKey {
             domain: "checkout".to_owned(),
@@ -174,8 +176,8 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_told_by_their_hashes_with_the_error_of_every_count() {
-        let text = as_text(&told(), false);
+    fn keys_are_listed_by_hash_with_their_error_margin() {
+        let text = as_text(&response(), false);
         assert_eq!(
             text,
             "\
@@ -188,18 +190,18 @@ missing, as they did not answer: us-2
 "
         );
         assert!(text.lines().all(|line| line.chars().count() <= 80));
-        assert_eq!(as_json(&told(), false)["keys"][0]["values"], Value::Null);
+        assert_eq!(as_json(&response(), false)["keys"][0]["values"], Value::Null);
     }
 
     #[test]
-    fn values_are_shown_where_they_were_asked_for_and_move_no_cursor() {
-        let text = as_text(&told(), true);
+    fn values_are_shown_on_request_without_control_characters() {
+        let text = as_text(&response(), true);
         assert!(text.contains("user=ann zone=\u{fffd}[2J") && text.contains("(all)"), "{text}");
-        assert_eq!(as_json(&told(), true)["keys"][0]["values"]["user"], "ann");
+        assert_eq!(as_json(&response(), true)["keys"][0]["values"]["user"], "ann");
     }
 
     #[test]
-    fn nothing_seen_is_said_so() {
+    fn an_empty_sample_is_reported() {
         let none = pb::TopKeysResponse { sampled_one_in: 64, ..Default::default() };
         assert_eq!(
             as_text(&none, false),

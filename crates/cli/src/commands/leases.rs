@@ -1,4 +1,4 @@
-//! `leasehold leases`: what is lent to edges, by which shard of which counter.
+//! `leasehold leases`: lists the tokens leased to sidecars and clients.
 
 use clap::Subcommand;
 use leasehold_wire::duration;
@@ -36,15 +36,15 @@ pub(crate) struct LsArgs {
 pub(super) fn run(command: &Command, format: Format) -> Result<Outcome, Failure> {
     let Command::Ls(args) = command;
     let request = pb::LeasesRequest { domain: args.domain.clone().unwrap_or_default(), limit: args.limit };
-    let told = args.server.ask(request, async |client, request| client.leases(request).await)?;
+    let response = args.server.ask(request, async |client, request| client.leases(request).await)?;
     match format {
-        Format::Json => output::json(&as_json(&told)),
-        Format::Table | Format::Svg => output::raw(&as_text(&told)),
+        Format::Json => output::json(&as_json(&response)),
+        Format::Table | Format::Svg => output::raw(&as_text(&response)),
     }
     Ok(Outcome::Done)
 }
 
-fn as_text(told: &pb::LeasesResponse) -> String {
+fn as_text(response: &pb::LeasesResponse) -> String {
     let columns = [
         text("key"),
         text("domain"),
@@ -57,10 +57,10 @@ fn as_text(told: &pb::LeasesResponse) -> String {
         number("ttl"),
     ];
     let mut shown = String::new();
-    if !told.leases.is_empty() {
-        shown.push_str(&table(&columns, told.leases.iter().map(row)));
+    if !response.leases.is_empty() {
+        shown.push_str(&table(&columns, response.leases.iter().map(row)));
     }
-    for line in summary(told) {
+    for line in summary(response) {
         shown.push_str(&line);
         shown.push('\n');
     }
@@ -78,14 +78,14 @@ fn row(lease: &pb::Lease) -> Vec<String> {
         count(lease.granted),
         count(lease.spent),
         count(lease.returned),
-        count(out(lease)),
+        count(outstanding(lease)),
         output::duration(expires_in_nanos(lease)),
     ]
 }
 
-/// All leases in numbers, and what is not shown.
-fn summary(told: &pb::LeasesResponse) -> Vec<String> {
-    let totals = told.totals.unwrap_or_default();
+/// The totals, and notes on what is missing from the table.
+fn summary(response: &pb::LeasesResponse) -> Vec<String> {
+    let totals = response.totals.unwrap_or_default();
     let leases = usize::try_from(totals.leases).unwrap_or(usize::MAX);
     let mut lines = vec![
         format!("{} with {} outstanding tokens", plural(leases, "lease"), count(totals.out)),
@@ -97,11 +97,11 @@ fn summary(told: &pb::LeasesResponse) -> Vec<String> {
             count(totals.lapsed)
         ),
     ];
-    if told.more {
+    if response.more {
         lines.push("there are more than are shown: list more with --limit N".to_owned());
     }
-    if told.shards_unanswered > 0 {
-        let shards = plural(usize::try_from(told.shards_unanswered).unwrap_or(usize::MAX), "shard");
+    if response.shards_unanswered > 0 {
+        let shards = plural(usize::try_from(response.shards_unanswered).unwrap_or(usize::MAX), "shard");
         lines.push(format!("{shards} without a reachable leader: their leases are missing"));
     }
     if totals.violations > 0 {
@@ -114,7 +114,7 @@ fn short(hash: &str) -> String {
     hash.chars().take(DIGITS).collect()
 }
 
-fn out(lease: &pb::Lease) -> u64 {
+fn outstanding(lease: &pb::Lease) -> u64 {
     lease.granted.saturating_sub(lease.spent).saturating_sub(lease.returned)
 }
 
@@ -123,9 +123,9 @@ fn expires_in_nanos(lease: &pb::Lease) -> u64 {
 }
 
 /// In the shape of `GET /v1/leases`.
-fn as_json(told: &pb::LeasesResponse) -> Value {
+fn as_json(response: &pb::LeasesResponse) -> Value {
     let known = |text: &String| (!text.is_empty()).then(|| text.clone());
-    let leases = told.leases.iter().map(|lease| {
+    let leases = response.leases.iter().map(|lease| {
         json!({
             "key": lease.key,
             "domain": known(&lease.domain),
@@ -135,19 +135,19 @@ fn as_json(told: &pb::LeasesResponse) -> Value {
             "granted": lease.granted,
             "spent": lease.spent,
             "returned": lease.returned,
-            "out": out(lease),
+            "out": outstanding(lease),
             "expires_in_ms": expires_in_nanos(lease).div_ceil(1_000_000),
         })
     });
-    let mut json = totals_json(told);
+    let mut json = totals_json(response);
     json["leases"] = leases.collect::<Vec<_>>().into();
-    json["more"] = told.more.into();
+    json["more"] = response.more.into();
     json
 }
 
-/// The same without the leases themselves: each names a counter.
-pub(super) fn totals_json(told: &pb::LeasesResponse) -> Value {
-    let totals = told.totals.unwrap_or_default();
+/// The totals without the individual leases, which contain counter keys.
+pub(super) fn totals_json(response: &pb::LeasesResponse) -> Value {
+    let totals = response.totals.unwrap_or_default();
     json!({
         "totals": {
             "leases": totals.leases,
@@ -161,7 +161,7 @@ pub(super) fn totals_json(told: &pb::LeasesResponse) -> Value {
             "violations": totals.violations,
             "excess_max": totals.excess_max,
         },
-        "shards_unanswered": told.shards_unanswered,
+        "shards_unanswered": response.shards_unanswered,
     })
 }
 
@@ -169,7 +169,7 @@ pub(super) fn totals_json(told: &pb::LeasesResponse) -> Value {
 mod tests {
     use super::*;
 
-    fn told() -> pb::LeasesResponse {
+    fn response() -> pb::LeasesResponse {
         let lease = pb::Lease {
             key: "00112233445566778899aabbccddeeff".to_owned(),
             domain: "checkout".to_owned(),
@@ -192,9 +192,9 @@ mod tests {
     }
 
     #[test]
-    fn leases_are_listed_with_all_of_them_in_numbers_below() {
+    fn leases_are_listed_with_totals_below() {
         assert_eq!(
-            as_text(&told()),
+            as_text(&response()),
             "\
 KEY       DOMAIN    SHARD  HOLDER    GRANTED  SPENT  RETURNED  OUTSTANDING   TTL
 00112233  checkout     12  ffeeddcc   12,000  7,000       500        4,500  4.2s
@@ -205,7 +205,7 @@ there are more than are shown: list more with --limit N
 1 shard without a reachable leader: their leases are missing
 "
         );
-        assert!(as_text(&told()).lines().all(|line| line.chars().count() <= 80));
+        assert!(as_text(&response()).lines().all(|line| line.chars().count() <= 80));
     }
 
     #[test]
@@ -213,6 +213,6 @@ there are more than are shown: list more with --limit N
         let none = pb::LeasesResponse::default();
         let text = "0 leases with 0 outstanding tokens\ntotal: 0 granted, 0 spent, 0 returned, 0 expired\n";
         assert_eq!(as_text(&none), text);
-        assert_eq!(as_json(&told())["leases"][0]["out"], 4_500);
+        assert_eq!(as_json(&response())["leases"][0]["out"], 4_500);
     }
 }

@@ -1,4 +1,4 @@
-//! The command line: what can be said, and which function does it.
+//! Defines the subcommands and dispatches to them.
 
 mod bench;
 mod certs;
@@ -31,9 +31,9 @@ use clap_complete::Shell;
 use crate::failure::{Failure, Outcome};
 use crate::output::Format;
 
-/// What `--check-config` says of a file without mistakes, and what it didn't look at.
-const CONFIG_IS_RIGHT: &str =
-    "ok: every field is right; leasehold doctor looks at files, ports and neighbours as well";
+/// The output of `--check-config` for a valid file.
+const CONFIG_IS_VALID: &str =
+    "ok: the configuration is valid; leasehold doctor also checks files, ports and peers";
 
 #[cfg(test)]
 mod tests;
@@ -137,7 +137,7 @@ enum Command {
 /// Runs one command to its end.
 ///
 /// # Errors
-/// What kept it from doing its work.
+/// The command's failure, with its exit code.
 pub(crate) fn run(cli: Cli) -> Result<Outcome, Failure> {
     let format = cli.output;
     if format == Format::Svg && !matches!(cli.command, Command::Simulate(_)) {

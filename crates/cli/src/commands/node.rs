@@ -1,4 +1,4 @@
-//! `leasehold node`: a node from a configuration file, until it is told to stop.
+//! `leasehold node`: runs a node from a configuration file until it receives a stop signal.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use leasehold_service::{descriptors, logging};
 use tokio::task::JoinSet;
 
 use crate::commands::rules::show_mistakes;
-use crate::commands::serving::{bind_step, until_stopped_or};
+use crate::commands::serving::{bind_hint, until_stopped_or};
 use crate::failure::{Failure, Outcome};
 use crate::output;
 
@@ -51,7 +51,7 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
         .on_this_machine(args.node.clone(), args.data.clone())
         .map_err(|message| Failure::usage(anyhow!("--node, --data: {message}")))?;
     if args.check_config {
-        output::line(super::CONFIG_IS_RIGHT);
+        output::line(super::CONFIG_IS_VALID);
         return Ok(Outcome::Done);
     }
     let mut options = StartOptions::default();
@@ -59,14 +59,14 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     if args.follow_rules {
         (options.follow_rules, options.rule_source) = (true, RuleSource::Tree);
     }
-    observed(config, |config| {
-        let start = async { Node::start_with(config, options).await.map_err(not_started) };
+    with_telemetry(config, |config| {
+        let start = async { Node::start_with(config, options).await.map_err(start_failure) };
         until_stopped_or(start, Node::left, Node::drain)
     })
 }
 
 /// Runs `serve` with the configuration's logs, traces and file limit in place.
-pub(super) fn observed(
+pub(super) fn with_telemetry(
     config: Config,
     serve: impl FnOnce(Config) -> Result<Outcome, Failure>,
 ) -> Result<Outcome, Failure> {
@@ -102,7 +102,7 @@ impl From<Config> for Planned {
     }
 }
 
-/// Starts a node, says so, and serves until SIGTERM or Ctrl-C; then lets what is in flight finish.
+/// Starts a node, calls `started`, serves until SIGTERM or Ctrl-C, and then drains.
 pub(super) fn serve(config: Config, started: impl FnMut(&Node)) -> Result<Outcome, Failure> {
     let start = async {
         let nodes = start(vec![config.into()]).await?;
@@ -116,16 +116,15 @@ pub(super) fn serve(config: Config, started: impl FnMut(&Node)) -> Result<Outcom
     until_stopped_or(start, left, drain)
 }
 
-/// Starts nodes.
 pub(super) async fn start(planned: Vec<Planned>) -> Result<Vec<Node>, Failure> {
     let mut nodes = Vec::with_capacity(planned.len());
     for Planned { config, peers } in planned {
-        nodes.push(Node::start_on(config, peers).await.map_err(not_started)?);
+        nodes.push(Node::start_on(config, peers).await.map_err(start_failure)?);
     }
     Ok(nodes)
 }
 
-/// Drains all at once; whether everything finished in time.
+/// Drains all concurrently. Returns whether they finished in time.
 pub(super) async fn drain(nodes: Vec<Node>) -> bool {
     let mut draining: JoinSet<bool> = nodes.into_iter().map(Node::drain).collect();
     let mut finished = true;
@@ -135,7 +134,7 @@ pub(super) async fn drain(nodes: Vec<Node>) -> bool {
     finished
 }
 
-pub(super) fn not_started(error: StartError) -> Failure {
+pub(super) fn start_failure(error: StartError) -> Failure {
     match error {
         StartError::Rules(mistakes) => {
             show_mistakes(&mistakes);
@@ -143,7 +142,7 @@ pub(super) fn not_started(error: StartError) -> Failure {
                 .next("fix them and try again; `leasehold rules lint` finds them without starting a node")
         }
         StartError::Bind { field, addr, ref source } => {
-            let next = bind_step(field, &[("clients.listen", "--http"), ("admin.listen", "--admin")], source);
+            let next = bind_hint(field, &[("clients.listen", "--http"), ("admin.listen", "--admin")], source);
             Failure::error(anyhow::Error::new(error).context(format!("cannot listen on {addr}"))).next(next)
         }
         StartError::ReadRules { .. }

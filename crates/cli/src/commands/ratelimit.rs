@@ -14,7 +14,6 @@ use std::time::Duration;
 use anyhow::anyhow;
 use leasehold_front::AdminError;
 use leasehold_node::{Config, Node, RuleSource, StartOptions};
-use leasehold_service::doors;
 use tokio::task::JoinSet;
 
 use self::environment::Settings;
@@ -55,7 +54,7 @@ enum Server {
 struct Running {
     server: Arc<Server>,
     listeners: Listeners,
-    /// They follow the rules and the certificates.
+    /// The tasks that reload rules and certificates.
     tasks: JoinSet<()>,
 }
 
@@ -64,7 +63,7 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     let variables =
         std::env::vars_os().map(|(name, value)| (name.display().to_string(), value.display().to_string()));
     let settings = Settings::read(variables).map_err(Failure::usage)?;
-    node::observed(config(args, &settings)?, |config| {
+    node::with_telemetry(config(args, &settings)?, |config| {
         settings.warn_of_ignored();
         let left = async |running: &Running| match &*running.server {
             Server::Node(node) => node.left().await,
@@ -98,7 +97,8 @@ fn config(args: &Args, settings: &Settings) -> Result<Config, Failure> {
 }
 
 async fn start(args: &Args, config: Config, settings: &Settings) -> Result<Running, Failure> {
-    let (limits, mut tasks) = (doors::client_limits(&config.intake, config.drain_seconds), JoinSet::new());
+    let (limits, mut tasks) =
+        (leasehold_service::listeners::client_limits(&config.intake, config.drain_seconds), JoinSet::new());
     let (backend, server) = if let Some(upstream) = &settings.upstream {
         let replica = Replica::start(upstream, config.admin.listen).await?;
         if settings.xds.is_none() {
@@ -121,8 +121,8 @@ async fn start(args: &Args, config: Config, settings: &Settings) -> Result<Runni
 }
 
 async fn start_node(args: &Args, config: Config, settings: &Settings) -> Result<Node, Failure> {
-    let is_alone = config.cluster.is_none();
-    if is_alone {
+    let is_standalone = config.cluster.is_none();
+    if is_standalone {
         tracing::warn!(
             "this process counts by itself: to run several replicas, name a cluster in LEASEHOLD_UPSTREAM"
         );
@@ -130,8 +130,8 @@ async fn start_node(args: &Args, config: Config, settings: &Settings) -> Result<
     let mut options = StartOptions::default();
     options.follow_rules = args.follow_rules;
     options.rule_source = if settings.xds.is_some() { RuleSource::Pushed } else { RuleSource::Tree };
-    let node = Node::start_with(config, options).await.map_err(node::not_started)?;
-    if is_alone && settings.xds.is_none() && node.rules().domains.is_empty() {
+    let node = Node::start_with(config, options).await.map_err(node::start_failure)?;
+    if is_standalone && settings.xds.is_none() && node.rules().domains.is_empty() {
         tracing::warn!(folder = node.rules_status().source, "there are no rules: all requests pass");
     }
     Ok(node)
@@ -155,7 +155,7 @@ impl Server {
         }
     }
 
-    /// The error is the first mistake.
+    /// Returns only the first rule error.
     async fn replace_rules(&self, files: Files) -> Result<(), String> {
         let replaced = match self {
             Self::Node(node) => node.replace_rules(files).await,

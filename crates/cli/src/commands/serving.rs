@@ -1,4 +1,4 @@
-//! What commands that serve have in common: they run until they are told to stop, and then finish what they began.
+//! The run loop shared by the server commands: start, wait for a stop signal, drain.
 
 use std::sync::Arc;
 
@@ -9,31 +9,31 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::failure::{Failure, Outcome};
 use crate::output;
 
-/// Starts, serves until SIGTERM or Ctrl-C, and lets `drain` finish what is in flight; it says whether all of it did.
+/// Starts, serves until SIGTERM or Ctrl-C, and then calls `drain`, which returns whether everything finished.
 pub(super) fn until_stopped<T>(
     start: impl Future<Output = Result<T, Failure>>,
     drain: impl AsyncFnOnce(T) -> bool,
 ) -> Result<Outcome, Failure> {
-    doing_until_stopped(start, async |_| {}, drain)
+    until_stopped_with(start, async |_| {}, drain)
 }
 
-/// The same, with something to do as long as it serves.
-pub(super) fn doing_until_stopped<T>(
+/// Like [`until_stopped`], and runs `background` while serving.
+pub(super) fn until_stopped_with<T>(
     start: impl Future<Output = Result<T, Failure>>,
-    meanwhile: impl AsyncFnOnce(&T),
+    background: impl AsyncFnOnce(&T),
     drain: impl AsyncFnOnce(T) -> bool,
 ) -> Result<Outcome, Failure> {
     let forever = async |started: &T| {
-        meanwhile(started).await;
+        background(started).await;
         std::future::pending().await
     };
     until_stopped_or(start, forever, drain)
 }
 
-/// The same, until it is told to stop or `over` ends.
+/// Like [`until_stopped`], but also stops when `exit` completes.
 pub(super) fn until_stopped_or<T>(
     start: impl Future<Output = Result<T, Failure>>,
-    over: impl AsyncFnOnce(&T),
+    exit: impl AsyncFnOnce(&T),
     drain: impl AsyncFnOnce(T) -> bool,
 ) -> Result<Outcome, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -47,8 +47,8 @@ pub(super) fn until_stopped_or<T>(
         let _hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
         let started = tokio::select! {
             started = start => started?,
-            // Reading the rules can take as long as a disk that doesn't answer, and a cluster as long as another node.
-            () = told_to_stop(&mut terminate, &mut interrupt) => {
+            // Starting can block indefinitely on a stuck disk or a missing peer.
+            () = stop_signal(&mut terminate, &mut interrupt) => {
                 output::note("stopped before it was ready");
                 return Ok(Outcome::Done);
             }
@@ -60,16 +60,16 @@ pub(super) fn until_stopped_or<T>(
             tokio::spawn(async move { alive.keep_alive().await });
         }
         tokio::select! {
-            () = told_to_stop(&mut terminate, &mut interrupt) => {}
-            () = over(&started) => {}
+            () = stop_signal(&mut terminate, &mut interrupt) => {}
+            () = exit(&started) => {}
         }
         if let Some(supervisor) = &supervisor {
             supervisor.stopping();
         }
         let finished = tokio::select! {
             finished = drain(started) => finished,
-            // Whoever asks twice doesn't want to wait.
-            () = told_to_stop(&mut terminate, &mut interrupt) => false,
+            // A second signal aborts the drain.
+            () = stop_signal(&mut terminate, &mut interrupt) => false,
         };
         if finished {
             return Ok(Outcome::Done);
@@ -77,20 +77,20 @@ pub(super) fn until_stopped_or<T>(
         Err(Failure::error(anyhow!("stopped before everything in flight had finished"))
             .next("give it longer with drain_seconds"))
     });
-    // What is still in flight had its time; nothing may keep the process from ending.
+    // The drain is over, so no remaining task may delay the exit.
     runtime.shutdown_background();
     outcome
 }
 
-async fn told_to_stop(terminate: &mut Signal, interrupt: &mut Signal) {
+async fn stop_signal(terminate: &mut Signal, interrupt: &mut Signal) {
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
 }
 
-/// What to do about a port that can't be bound. `flags`: of fields of the configuration that have one.
-pub(super) fn bind_step(field: &str, flags: &[(&str, &str)], source: &std::io::Error) -> String {
+/// The next step after a bind error. `flags` maps configuration fields to their command-line flags.
+pub(super) fn bind_hint(field: &str, flags: &[(&str, &str)], source: &std::io::Error) -> String {
     let Some((_, flag)) = flags.iter().find(|(named, _)| *named == field) else {
         return format!("choose another address with {field} in the configuration");
     };

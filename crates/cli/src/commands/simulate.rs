@@ -128,7 +128,7 @@ fn step_row(step: &Step) -> Vec<String> {
     }
 }
 
-/// A stamp in seconds, without the zeros at its end.
+/// A timestamp in seconds, without trailing zeros.
 fn seconds(nanos: u64) -> String {
     let (whole, rest) = (nanos / 1_000_000_000, nanos % 1_000_000_000);
     if rest == 0 {

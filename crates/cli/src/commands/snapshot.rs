@@ -1,7 +1,7 @@
-//! `leasehold snapshot`: a whole cluster in one file.
+//! `leasehold snapshot`: backs up a cluster to one file, and inspects or restores such a file.
 //!
-//! Invariant: a file with its final name was read back and is good. It is the owner's alone to read, since it names
-//! counters.
+//! Invariant: a file gets its final name only after it was read back and verified. Only its owner can read it, because it
+//! contains counter keys.
 
 mod save;
 
@@ -97,7 +97,7 @@ fn restore(args: &RestoreArgs, format: Format) -> Result<Outcome, Failure> {
         })),
         Format::Table | Format::Svg => {
             output::line(format!("cluster {cluster} begins with node {node}"));
-            output::line(format!("restored from {}", what(&restored.archive)));
+            output::line(format!("restored from {}", headline(&restored.archive)));
             output::line("now start this node, then the others with empty data directories: they join it");
         }
     }
@@ -118,18 +118,18 @@ fn show(file: &Path, summary: &ArchiveSummary, format: Format) {
     match format {
         Format::Json => output::json(&summary_json(summary)),
         Format::Table | Format::Svg => {
-            output::line(format!("{}: {}", file.display(), what(summary)));
+            output::line(format!("{}: {}", file.display(), headline(summary)));
             let columns =
                 [text("part"), text("from node"), number("bytes"), number("counters"), number("leases")];
             output::raw(&table(&columns, summary.parts.iter().map(part_row)));
             output::line(format!("sha256 {}", hex(&summary.hash)));
-            output::line("good; it names counters, so only its owner may read it");
+            output::line("good; it contains counter keys, so only its owner may read it");
         }
     }
 }
 
 /// One line about a file.
-fn what(summary: &ArchiveSummary) -> String {
+fn headline(summary: &ArchiveSummary) -> String {
     let head = &summary.head;
     let counters: u64 =
         summary.parts.iter().filter(|part| part.shard.is_some()).map(|part| part.entries).sum();

@@ -22,7 +22,7 @@ fn the_command_line_is_consistent() {
 }
 
 #[test]
-fn output_may_stand_before_or_after_the_command() {
+fn the_output_flag_may_come_before_or_after_the_command() {
     check_accepts("leasehold --output json check api");
     check_accepts("leasehold check api ip=1.2.3.4 --output json");
 }
@@ -55,14 +55,14 @@ fn a_node_needs_a_configuration_or_prints_one() {
 }
 
 #[test]
-fn what_is_given_empty_is_not_taken_for_left_out() {
+fn an_empty_value_is_not_treated_as_absent() {
     let refused = |line: &[&str]| Cli::try_parse_from(line).expect_err("empty").to_string();
     assert!(refused(&["leasehold", "check", "api", "--request-id", ""]).contains("--request-id"));
     assert!(refused(&["leasehold", "reset", "api", "--rule", ""]).contains("--rule"));
     check_refuses("leasehold simulate --compare events.jsonl --limit 0/min", "--limit");
 }
 
-/// Every command that does something, by its whole name.
+/// The full name of every runnable command.
 fn leaves(command: &clap::Command, named: &str) -> Vec<String> {
     let named = format!("{named}{}", command.get_name());
     let below: Vec<_> = command.get_subcommands().filter(|below| below.get_name() != "help").collect();

@@ -1,6 +1,6 @@
-//! `leasehold top`: what a node and its cluster do, again and again on one screen, or as lines where there is no terminal.
+//! `leasehold top`: a live view of a node and its cluster, full screen on a terminal and as lines elsewhere.
 //!
-//! Invariant: however it ends, the terminal is as it was. What is shown is a function of what was asked; see [`Model`].
+//! Invariant: the terminal is restored however the command ends. The display depends only on the [`Model`].
 
 mod model;
 mod poll;
@@ -21,8 +21,8 @@ use crate::output::{self, Format};
 use crate::remote::{AdminServer, parse_duration};
 use model::{Model, Update};
 
-/// How long a key may wait for its effect.
-const KEY_WITHIN: Duration = Duration::from_millis(100);
+/// The longest delay before a key press takes effect.
+const INPUT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Arguments of `leasehold top`.
 #[derive(Debug, clap::Args)]
@@ -50,7 +50,7 @@ pub(crate) struct Args {
     server: AdminServer,
 }
 
-/// Often enough for eyes, seldom enough for a node with a million counters, which it counts for each look.
+/// Enforces a minimum interval, because each refresh costs the node work.
 fn parse_every(text: &str) -> Result<Duration, String> {
     let every = parse_duration(text)?;
     if every < Duration::from_millis(200) { Err("use at least 200ms".to_owned()) } else { Ok(every) }
@@ -60,10 +60,10 @@ fn parse_every(text: &str) -> Result<Duration, String> {
 pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     let servers = std::iter::once(args.server.clone()).chain(args.also.iter().map(|url| args.server.at(url)));
     let servers: Vec<_> = servers.collect();
-    // A first look before the screen is taken: who can't be reached is told of in the usual words.
-    poll::first(&servers[0])?;
-    let updates = poll::start(servers, poll::Wanted { every: args.every, show_values: args.show_values });
-    let mut model = Model::new(args.server.named(), args.show_values);
+    // Connect before taking over the screen, so that an unreachable server gives the usual error.
+    poll::check_reachable(&servers[0])?;
+    let updates = poll::start(servers, poll::Options { every: args.every, show_values: args.show_values });
+    let mut model = Model::new(args.server.address(), args.show_values);
     if format == Format::Json || args.plain || !io::stdout().is_terminal() || !io::stdin().is_terminal() {
         lines(&updates, &mut model, args.count, format);
         return Ok(Outcome::Done);
@@ -77,15 +77,15 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     Ok(Outcome::Done)
 }
 
-/// Prints each look until nobody reads any more.
+/// Prints each sample until stdout is closed.
 fn lines(updates: &Receiver<Update>, model: &mut Model, count: Option<u64>, format: Format) {
-    let mut looks = 0;
+    let mut refreshes = 0;
     while let Ok(update) = updates.recv() {
         if matches!(update, Update::Stop) {
             return;
         }
         model.take(update);
-        // Rates take two looks.
+        // Rates need two samples.
         if model.is_first() {
             continue;
         }
@@ -93,14 +93,14 @@ fn lines(updates: &Receiver<Update>, model: &mut Model, count: Option<u64>, form
             Format::Json => output::line(view::json(model)),
             Format::Table | Format::Svg => output::raw(&view::plain(model)),
         }
-        looks += 1;
-        if output::is_broken() || count.is_some_and(|count| looks >= count) {
+        refreshes += 1;
+        if output::is_broken() || count.is_some_and(|count| refreshes >= count) {
             return;
         }
     }
 }
 
-/// Draws each look until a key ends it.
+/// Draws each sample until the user quits.
 fn screen(
     terminal: &mut DefaultTerminal,
     updates: &Receiver<Update>,
@@ -108,23 +108,23 @@ fn screen(
     count: Option<u64>,
 ) -> io::Result<()> {
     let colours = view::Colours::of_environment();
-    let mut looks = 0;
+    let mut refreshes = 0;
     loop {
-        match updates.recv_timeout(KEY_WITHIN) {
+        match updates.recv_timeout(INPUT_POLL_INTERVAL) {
             Ok(Update::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
             Ok(update) => {
                 model.take(update);
-                looks += 1;
+                refreshes += 1;
             }
             Err(RecvTimeoutError::Timeout) => {}
         }
         terminal.draw(|frame| view::draw(frame, model, colours))?;
-        if count.is_some_and(|count| looks > count) {
+        if count.is_some_and(|count| refreshes > count) {
             return Ok(());
         }
         while event::poll(Duration::ZERO)? {
             if let Event::Key(key) = event::read()?
-                && ends(key)
+                && is_quit_key(key)
             {
                 return Ok(());
             }
@@ -132,8 +132,8 @@ fn screen(
     }
 }
 
-/// Whether a key ends it. In raw mode Ctrl-C is a key as others are.
-fn ends(key: KeyEvent) -> bool {
+/// In raw mode, Ctrl-C arrives as an ordinary key.
+fn is_quit_key(key: KeyEvent) -> bool {
     let control = key.modifiers.contains(KeyModifiers::CONTROL);
     matches!(key.code, KeyCode::Char('q' | 'Q') | KeyCode::Esc)
         || (control && matches!(key.code, KeyCode::Char('c' | 'd')))

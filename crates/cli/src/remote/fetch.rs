@@ -1,5 +1,4 @@
-//! Pages of a server that are no calls: metrics, events. They go over the same connection as calls do, so that whatever
-//! that connection is protected by protects them.
+//! Plain HTTP requests, such as for metrics and events. They share the gRPC connection, and so its TLS settings.
 
 use std::future::poll_fn;
 
@@ -14,26 +13,27 @@ use tower_service::Service;
 use super::{AdminServer, Remote};
 use crate::failure::Failure;
 
-/// Bytes of a page. A node's metrics take some hundred thousand; a larger page is refused.
+/// A larger response is refused. A node's metrics take a few hundred kilobytes.
 pub(crate) const PAGE_BYTES_MAX: usize = 16 << 20;
 
-/// What to do about a connection that ends before the answer: TLS is spoken at the other end alone, or a certificate is missed.
-const HUNG_UP: &str = "a server with TLS needs https://HOST:PORT and --ca; for mTLS, add --cert and --key";
+/// A connection that closes before the response usually means that the server expects TLS or a client certificate.
+const CLOSED_HINT: &str =
+    "a server with TLS needs https://HOST:PORT and --ca; for mTLS, add --cert and --key";
 
 impl AdminServer {
-    /// Another server, to be reached as this one is.
+    /// The same settings with another address.
     pub(crate) fn at(&self, url: &str) -> Self {
         Self { admin: url.to_owned(), ..self.clone() }
     }
 
-    /// Where it is, as it was named.
-    pub(crate) fn named(&self) -> &str {
+    /// The address as the user gave it.
+    pub(crate) fn address(&self) -> &str {
         &self.admin
     }
 }
 
 impl Remote {
-    /// What `GET path` answers.
+    /// The body of a successful `GET`.
     pub(crate) async fn get(&self, path: &str) -> Result<Bytes, Failure> {
         let answered = tokio::time::timeout(self.timeout, self.page(path)).await;
         let failed = |error: anyhow::Error| {
@@ -41,18 +41,18 @@ impl Remote {
         };
         let (status, body) = answered
             .map_err(|_| failed(anyhow!("no answer in time")).next("give it longer with --timeout"))?
-            .map_err(|error| failed(error).next(HUNG_UP))?;
+            .map_err(|error| failed(error).next(CLOSED_HINT))?;
         if status == StatusCode::OK {
             return Ok(body);
         }
-        let refused = failed(anyhow!("{}", said(status, &body)));
+        let refused = failed(anyhow!("{}", error_message(status, &body)));
         Err(match status {
             StatusCode::NOT_FOUND => refused.next("is it an older server, or the port for clients?"),
             _ => refused,
         })
     }
 
-    /// What `GET path` answers, which is JSON.
+    /// Like [`Self::get`], and parses the body as JSON.
     pub(crate) async fn get_json(&self, path: &str) -> Result<Value, Failure> {
         let body = self.get(path).await?;
         serde_json::from_slice(&body).map_err(|error| {
@@ -88,8 +88,8 @@ impl Remote {
     }
 }
 
-/// What a refusal says: its `detail`, where it has one.
-fn said(status: StatusCode, body: &Bytes) -> String {
+/// The status, and the `detail` of a problem response if there is one.
+fn error_message(status: StatusCode, body: &Bytes) -> String {
     let problem: Option<Value> = serde_json::from_slice(body).ok();
     let detail = problem.as_ref().and_then(|problem| problem["detail"].as_str());
     detail.map_or_else(|| status.to_string(), |detail| format!("{status}: {detail}"))
@@ -100,10 +100,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_told_in_the_servers_words() {
-        let told =
-            said(StatusCode::NOT_FOUND, &Bytes::from_static(b"{\"detail\": \"there is no such page\"}"));
-        assert_eq!(told, "404 Not Found: there is no such page");
-        assert_eq!(said(StatusCode::BAD_GATEWAY, &Bytes::from_static(b"<html>")), "502 Bad Gateway");
+    fn an_error_includes_the_servers_detail() {
+        let message = error_message(
+            StatusCode::NOT_FOUND,
+            &Bytes::from_static(b"{\"detail\": \"there is no such page\"}"),
+        );
+        assert_eq!(message, "404 Not Found: there is no such page");
+        assert_eq!(error_message(StatusCode::BAD_GATEWAY, &Bytes::from_static(b"<html>")), "502 Bad Gateway");
     }
 }

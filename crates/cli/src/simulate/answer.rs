@@ -1,28 +1,26 @@
-//! What came of one event, as JSON with the field names that people's own tools can read.
+//! The result of one simulated event, and its JSON form.
 
 use leasehold_limit::{Decision, RetryAfter};
 use leasehold_model::Stamp;
 use serde_json::{Map, Value, json};
 
-/// One event and what came of it.
+/// One event's time and result.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step {
-    /// When it arrived; it was decided then, or at the latest stamp before it.
+    /// The event's timestamp. An out-of-order event is decided at the latest earlier event's time.
     pub(crate) at: Stamp,
-    /// What came of it.
     pub(crate) answer: Answer,
 }
 
-/// What came of one event.
+/// The result of one event.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Answer {
     /// The counter answered.
     Decided {
-        /// Units asked; 0 only looked.
+        /// Tokens requested. 0 is a peek.
         cost: u64,
-        /// The answer.
         decision: Decision,
-        /// Whether a queue answered: then a wait belongs to the answer, even when there is none.
+        /// A shaper's JSON always has `wait_ns`, even without a wait.
         shaper: bool,
     },
     /// A negative cost, or one beyond 2^64 - 1. Nothing changed, time included.
@@ -30,12 +28,12 @@ pub(crate) enum Answer {
         /// As given.
         cost: i128,
     },
-    /// The limit has new numbers; what was used stays used.
+    /// The limit changed, and the usage was carried over.
     PolicySet,
 }
 
 impl Answer {
-    /// Whether units were taken.
+    /// The tokens admitted, if any.
     pub(crate) fn taken(&self) -> Option<u64> {
         match self {
             Self::Decided { cost, decision, .. } if *cost > 0 && decision.allowed => Some(*cost),
@@ -43,7 +41,7 @@ impl Answer {
         }
     }
 
-    /// Whether units were refused.
+    /// The tokens denied, if any.
     pub(crate) fn refused(&self) -> Option<u64> {
         match self {
             Self::Decided { cost, decision, .. } if *cost > 0 && !decision.allowed => Some(*cost),
@@ -51,7 +49,6 @@ impl Answer {
         }
     }
 
-    /// What the counter said, if it was asked.
     pub(crate) fn decision(&self) -> Option<&Decision> {
         match self {
             Self::Decided { decision, .. } => Some(decision),

@@ -7,17 +7,15 @@ use super::answer::Step;
 use super::events::Event;
 use super::replay;
 
-/// One limit's answers to all events.
+/// One limit's answers to all events. The chart draws it as a horizontal lane.
 pub(crate) struct Lane {
-    /// How the lane is called.
     pub(crate) title: String,
-    /// One step an event.
+    /// One per event.
     pub(crate) steps: Vec<Step>,
-    /// The steps, counted.
     pub(crate) totals: Totals,
 }
 
-/// A replay in numbers. Looks (cost 0) are in none of them.
+/// The totals of a replay, without peeks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Totals {
     /// As policies spell it.
@@ -26,11 +24,11 @@ pub(crate) struct Totals {
     pub(crate) allowed: u64,
     /// Requests refused.
     pub(crate) denied: u64,
-    /// Units admitted.
+    /// Tokens admitted.
     pub(crate) allowed_units: u64,
-    /// Units refused.
+    /// Tokens denied.
     pub(crate) denied_units: u64,
-    /// The longest that an admitted request was told to wait for its turn; only a shaper makes anybody wait.
+    /// The longest delay that a shaper imposed.
     pub(crate) wait_ns_max: u64,
 }
 

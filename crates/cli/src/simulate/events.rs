@@ -21,14 +21,12 @@ const LINE_BYTES_MAX: usize = 64 * 1024;
 pub(crate) struct Event {
     /// When it arrives.
     pub(crate) at: Stamp,
-    /// What arrives.
-    pub(crate) what: What,
+    pub(crate) action: Action,
 }
 
-/// What happens.
 #[derive(Clone, Debug)]
-pub(crate) enum What {
-    /// A request for so many units; 0 looks, a negative cost is answered with an error.
+pub(crate) enum Action {
+    /// A request with this cost. 0 is a peek, and a negative cost gets an error.
     Take(i128),
     /// The limit's numbers change.
     SetPolicy(Limit),
@@ -40,7 +38,7 @@ struct Line {
     t_ns: u64,
     cost: Option<Number>,
     set_policy: Option<PolicyFile>,
-    /// Files that carry right answers carry them here; they are not read.
+    /// The expected result in a golden file. Ignored here.
     #[serde(rename = "expect")]
     _expect: Option<IgnoredAny>,
 }
@@ -75,14 +73,14 @@ pub(crate) fn read(mut source: impl BufRead) -> Result<Vec<Event>> {
 
 fn parse(text: &[u8]) -> Result<Event> {
     let line: Line = serde_json::from_slice(text)?;
-    let what = match (line.cost, line.set_policy) {
-        (Some(cost), None) => What::Take(
+    let action = match (line.cost, line.set_policy) {
+        (Some(cost), None) => Action::Take(
             cost.as_i128()
                 .with_context(|| format!("cost: {cost} is not a whole number from -2^63 to 2^64 - 1"))?,
         ),
-        (None, Some(policy)) => What::SetPolicy(policy.limit().context("set_policy")?),
+        (None, Some(policy)) => Action::SetPolicy(policy.limit().context("set_policy")?),
         (Some(_), Some(_)) => bail!("cost: an event has a cost or a set_policy, not both"),
         (None, None) => bail!("cost: missing; for example {{\"t_ns\": {}, \"cost\": 1}}", line.t_ns),
     };
-    Ok(Event { at: Stamp(line.t_ns), what })
+    Ok(Event { at: Stamp(line.t_ns), action })
 }

@@ -46,7 +46,7 @@ enum Unit {
     Year,
 }
 
-/// Why a policy can't be.
+/// Why a policy is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PolicyError {
     /// A field that this algorithm has no use for.
@@ -68,10 +68,10 @@ pub(crate) enum PolicyError {
     /// A zone without a calendar.
     #[error("zone: only calendar windows have one; give a unit in place of p")]
     ZoneWithoutUnit,
-    /// Numbers that don't make a limit.
+    /// The values do not form a valid limit.
     #[error("{field}: {source}")]
     Numbers {
-        /// The field to mend.
+        /// The field to fix.
         field: &'static str,
         /// What is wrong with it.
         source: LimitError,

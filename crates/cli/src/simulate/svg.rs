@@ -1,4 +1,4 @@
-//! A drawing of one or more replays: a lane each, time to the right, admitted and refused units as stacked bars.
+//! Charts replays as SVG: one lane each, with allowed and denied tokens as stacked bars over time.
 //!
 //! It stands alone: no script, no outside font, colours for light and dark, shapes as well as colours.
 //! Coordinates are floats; no decision comes from here.
@@ -30,7 +30,7 @@ const HEADROOM: f64 = 12.0;
 /// Bars narrower or lower than this carry no number.
 const NUMBER_FITS: (f64, f64) = (12.0, 14.0);
 
-/// Refused units are striped: a shape as well as a colour.
+/// Denied tokens are striped, so that the chart does not rely on colour.
 const DEFS: &str = "\
 <pattern id=\"denied\" width=\"6\" height=\"6\" patternUnits=\"userSpaceOnUse\" patternTransform=\"rotate(45)\">\
 <rect class=\"no\" width=\"6\" height=\"6\"/><line class=\"stripe\" x1=\"0\" x2=\"0\" y1=\"0\" y2=\"6\"/></pattern>";
@@ -124,7 +124,7 @@ fn names(svg: &mut String, lane: &Lane, middle: f64) {
     }
 }
 
-/// Admitted units stand on the lane's floor, refused ones on top of them.
+/// Stacks denied tokens on top of allowed ones.
 fn draw_bar(svg: &mut String, bar: &Bar, width: f64, floor: f64, scale: f64) {
     let (allowed, denied) = (bars::as_units(bar.allowed) * scale, bars::as_units(bar.denied) * scale);
     put(svg, format_args!("<g><title>{}: {} allowed, {} denied</title>", bar.label, bar.allowed, bar.denied));
@@ -158,13 +158,13 @@ fn draw_bar(svg: &mut String, bar: &Bar, width: f64, floor: f64, scale: f64) {
     svg.push_str("</g>\n");
 }
 
-fn segment(svg: &mut String, look: &str, middle: f64, width: f64, y: f64, height: f64) {
+fn segment(svg: &mut String, style: &str, middle: f64, width: f64, y: f64, height: f64) {
     if height > 0.0 {
         let x = middle - width / 2.0;
         put(
             svg,
             format_args!(
-                "<rect {look} x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\"/>"
+                "<rect {style} x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\"/>"
             ),
         );
     }

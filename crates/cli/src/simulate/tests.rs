@@ -91,7 +91,7 @@ fn check_policy_error(policy_text: &str, expected: &str) {
 }
 
 #[test]
-fn a_policy_that_cannot_be_names_its_field() {
+fn an_invalid_policy_names_its_field() {
     check_policy_error(r#"{"algorithm": "token_bucket", "n": 5, "p": 0}"#, "p: ");
     check_policy_error(r#"{"algorithm": "token_bucket", "n": 5}"#, "p: ");
     check_policy_error(r#"{"algorithm": "token_bucket", "n": 0, "p": 1}"#, "n: ");

@@ -36,7 +36,7 @@ fn stderr(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).unwrap()
 }
 
-/// Runs a command that must end with `code`, with nothing on stdout and `said` on stderr.
+/// Runs a command that must exit with `code`, print nothing to stdout, and print `said` to stderr.
 fn check_fails(args: &[&str], code: i32, said: &str) {
     let output = run(args);
     assert_eq!(output.status.code(), Some(code), "{args:?}: {output:?}");
@@ -84,7 +84,7 @@ fn a_command_line_that_cannot_be_understood_exits_2() {
 }
 
 #[test]
-fn a_bad_configuration_exits_2_and_names_the_place() {
+fn a_bad_configuration_exits_2_with_the_location() {
     let folder = tempfile::tempdir().unwrap();
     let config = file(&folder, "node.yaml", "clients:\n  lissten: 127.0.0.1:0\n");
     check_fails(&["node", "--config", &config], 2, "node.yaml:2:3");
@@ -109,7 +109,7 @@ fn a_server_that_is_not_there_exits_1_and_says_what_to_do() {
 }
 
 #[test]
-fn a_server_that_hangs_up_may_be_one_with_certificates() {
+fn a_closed_connection_suggests_tls() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || listener.incoming().for_each(drop));
@@ -117,7 +117,7 @@ fn a_server_that_hangs_up_may_be_one_with_certificates() {
 }
 
 #[test]
-fn an_edge_shows_its_own_certificate_and_not_that_of_whoever_starts_it() {
+fn a_sidecar_uses_its_own_certificate_and_not_the_operators() {
     let mut edge = leasehold(&["edge", "--check-config", "--upstream", "https://127.0.0.1:7600"]);
     for of_operator in ["LEASEHOLD_CA", "LEASEHOLD_CERT", "LEASEHOLD_KEY"] {
         edge.env(of_operator, "admin.pem");
@@ -244,14 +244,14 @@ impl Dev {
     }
 }
 
-/// Fails with what a process said that closed its output before it was ready.
+/// Panics with the stderr of a process that exited before it was ready.
 fn ended_early(mut process: Child) -> ! {
     let mut said = String::new();
     process.stderr.take().unwrap().read_to_string(&mut said).unwrap();
     panic!("`leasehold dev` ended before it was ready, {}: {said}", process.wait().unwrap());
 }
 
-/// `leasehold dev --nodes 3` on free ports: the operators' addresses and the clients' of each node.
+/// Starts `leasehold dev --nodes 3` on free ports. Returns each node's addresses.
 fn dev_cluster(rules: &str, data: Option<&str>) -> (Dev, Vec<(String, String)>) {
     let mut args =
         vec!["dev", "--nodes", "3", "--http", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--rules", rules];
@@ -275,13 +275,13 @@ fn dev_cluster(rules: &str, data: Option<&str>) -> (Dev, Vec<(String, String)>) 
     (Dev { process, clients, admin }, nodes)
 }
 
-/// Runs a command against a cluster's node; its exit code and what it said.
+/// Runs a command against a node. Returns its exit code and output.
 fn operate(admin: &str, args: &[&str]) -> (i32, String) {
     let output = leasehold(args).env("LEASEHOLD_ADMIN", admin).output().unwrap();
     (output.status.code().unwrap(), stdout(&output) + &stderr(&output))
 }
 
-/// What is said once it is as it should be: what one node decided, another says a moment later.
+/// Polls until the output satisfies `holds`, because a change reaches other nodes with a delay.
 fn soon(ask: &dyn Fn() -> String, holds: &dyn Fn(&str) -> bool) -> String {
     for _ in 0..200 {
         let said = ask();
@@ -311,14 +311,14 @@ fn a_cluster_in_one_process_is_shown_and_operated() {
     assert!(code == 0 && members.lines().count() == 4 && members.contains("node-3"), "{members}");
     let shards = soon(&|| on(2, &["shards"]).1, &|shards| shards.lines().count() == 17);
     assert!(shards.contains("node-1 node-2 node-3"), "{shards}");
-    for told in [&status, &members, &shards] {
-        assert!(told.lines().all(|line| line.chars().count() <= 80), "{told}");
+    for actual in [&status, &members, &shards] {
+        assert!(actual.lines().all(|line| line.chars().count() <= 80), "{actual}");
     }
     let (_, json) = on(2, &["shards", "--output", "json", "--hashes"]);
     let shards: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(shards.as_array().unwrap().len(), 16);
 
-    // On a busy machine a shard may change its leader by itself in between: whoever asks then is told, and asks again.
+    // On a busy machine an election may intervene. The command then fails and is retried.
     soon(&|| on(0, &["shards", "move-leader", "5", "node-2"]).1, &|said| {
         said.contains("node-2 leads shard 5")
     });
@@ -353,7 +353,7 @@ fn a_cluster_in_one_process_is_shown_and_operated() {
 fn a_cluster_with_a_directory_comes_back_with_what_was_spent() {
     let folder = tempfile::tempdir().unwrap();
     let rules = file(&folder, "rules.yaml", RULES);
-    // Ports are others the next time: the nodes find each other anew.
+    // The ports change on restart, so the nodes must rediscover each other.
     let data = folder.path().join("data");
     let check = ["check", "api", "user=ann"];
     let (dev, _) = dev_cluster(&rules, Some(data.to_str().unwrap()));
@@ -364,7 +364,7 @@ fn a_cluster_with_a_directory_comes_back_with_what_was_spent() {
 }
 
 #[test]
-fn a_node_that_runs_alone_has_no_members() {
+fn a_standalone_node_has_no_members() {
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&file(&folder, "rules.yaml", RULES));
     let (code, status) = operate(&dev.admin, &["status"]);
@@ -423,7 +423,7 @@ fn an_operator_reads_and_replaces_rules() {
 }
 
 #[test]
-fn an_operator_removes_a_domains_rules_and_is_told_where_that_cannot_be() {
+fn rules_remove_works_or_explains_why_not() {
     let folder = tempfile::tempdir().unwrap();
     for domain in ["api", "web"] {
         file(&folder, &format!("{domain}.yaml"), &RULES.replace("domain: api", &format!("domain: {domain}")));
@@ -442,7 +442,7 @@ fn an_operator_removes_a_domains_rules_and_is_told_where_that_cannot_be() {
 }
 
 #[test]
-fn an_operator_sees_what_is_lent_and_which_keys_are_asked_for_most_often() {
+fn leases_and_top_keys_are_listed() {
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&file(&folder, "rules.yaml", RULES));
     let (code, said) = operate(&dev.admin, &["leases", "ls", "--domain", "api"]);
@@ -459,8 +459,8 @@ fn an_operator_sees_what_is_lent_and_which_keys_are_asked_for_most_often() {
     let (code, said) = operate(&dev.admin, &["keys", "top", "--show-values"]);
     assert!(code == 0 && said.contains("user=ann"), "{said}");
     let (_, json) = operate(&dev.admin, &["keys", "top", "--output", "json"]);
-    let told: Value = serde_json::from_str(&json).unwrap();
-    assert_eq!((&told["sampled_one_in"], &told["keys"][0]["values"]), (&64.into(), &Value::Null));
+    let actual: Value = serde_json::from_str(&json).unwrap();
+    assert_eq!((&actual["sampled_one_in"], &actual["keys"][0]["values"]), (&64.into(), &Value::Null));
 }
 
 #[test]
@@ -511,7 +511,7 @@ fn a_node_ends_cleanly_on_either_signal() {
 }
 
 #[test]
-fn what_is_no_file_is_refused_at_once_wherever_a_file_is_named() {
+fn a_path_that_is_not_a_regular_file_is_refused_at_once() {
     let folder = tempfile::tempdir().unwrap();
     let pipe = folder.path().join("pipe.yaml");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
@@ -526,7 +526,7 @@ fn what_is_no_file_is_refused_at_once_wherever_a_file_is_named() {
 }
 
 #[test]
-fn a_server_is_spoken_to_in_plain_http_or_not_at_all_and_credentials_are_not_repeated() {
+fn unsupported_server_urls_are_refused_without_echoing_credentials() {
     for (command, flag) in [(&["check", "api"][..], "--server"), (&["rules", "status"], "--admin")] {
         for url in ["https://127.0.0.1:1", "ftp://127.0.0.1:1"] {
             check_fails(&[command, &[flag, url]].concat(), 2, &format!("{flag}: "));
@@ -540,12 +540,12 @@ fn a_server_is_spoken_to_in_plain_http_or_not_at_all_and_credentials_are_not_rep
 }
 
 #[test]
-fn one_address_for_both_doors_is_refused() {
+fn one_address_for_both_listeners_is_refused() {
     check_fails(&["dev", "--http", "127.0.0.1:7999", "--admin", "127.0.0.1:7999"], 2, "--admin");
 }
 
 #[test]
-fn answers_that_cannot_be_written_are_an_error_and_a_reader_that_left_is_none() {
+fn a_stdout_write_error_fails_but_a_closed_pipe_does_not() {
     for args in [&["node", "--print-default-config"][..], &["--help"]] {
         let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
         let output = leasehold(args).stdout(full).stderr(Stdio::piped()).output().unwrap();

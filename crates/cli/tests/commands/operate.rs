@@ -1,18 +1,18 @@
-//! What operators do day by day, against real processes: health, differences of rules, events, a bundle, a doctor.
+//! The operator commands against real processes: `health`, `rules diff`, `events`, `debug bundle` and `doctor`.
 
 use std::io::{Read as _, Write as _};
 use std::time::Instant;
 
 use super::*;
 
-/// The test's own waiting; nothing is decided by it.
+/// Used only for the test's own timeouts.
 #[expect(clippy::disallowed_methods, reason = "a test waits in real time")]
 fn now() -> Instant {
     Instant::now()
 }
 
 /// A configuration of a cluster of which this node is the only one that runs.
-fn lonely(folder: &tempfile::TempDir) -> String {
+fn config_without_peers(folder: &tempfile::TempDir) -> String {
     let ports: Vec<_> = (0..4)
         .map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
         .collect::<Vec<_>>()
@@ -33,7 +33,7 @@ fn lonely(folder: &tempfile::TempDir) -> String {
     file(folder, "node.yaml", &yaml)
 }
 
-/// The value of `field: { listen: ADDRESS }` in a configuration that [`lonely`] made.
+/// The value of `field: { listen: ADDRESS }` in a configuration that [`config_without_peers`] made.
 fn listens(config: &str, field: &str) -> String {
     let text = std::fs::read_to_string(config).unwrap();
     let line = text.lines().find(|line| line.starts_with(field)).unwrap().to_owned();
@@ -41,9 +41,9 @@ fn listens(config: &str, field: &str) -> String {
 }
 
 /// A process that is killed when dropped.
-struct Killed(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ended = self.0.kill();
         let _code = self.0.wait();
@@ -53,10 +53,10 @@ impl Drop for Killed {
 #[test]
 fn a_node_that_waits_for_others_is_unhealthy_and_the_doctor_says_for_whom() {
     let folder = tempfile::tempdir().unwrap();
-    let config = lonely(&folder);
+    let config = config_without_peers(&folder);
     let admin = listens(&config, "admin");
     let node = leasehold(&["node", "--config", &config]).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-    let _node = Killed(node.unwrap());
+    let _node = KillOnDrop(node.unwrap());
     let said = soon(&|| operate(&admin, &["health"]).1, &|said| said.starts_with("unhealthy"));
     assert!(said.contains("FAIL  ready") && said.lines().all(|line| line.chars().count() <= 80), "{said}");
     assert_eq!(operate(&admin, &["health"]).0, 10);
@@ -85,16 +85,16 @@ fn a_node_that_waits_for_others_is_unhealthy_and_the_doctor_says_for_whom() {
 #[test]
 fn the_doctor_finds_what_is_wrong_before_a_node_starts() {
     let folder = tempfile::tempdir().unwrap();
-    let config = lonely(&folder);
+    let config = config_without_peers(&folder);
     let before = run(&["doctor", &config, "--output", "json"]);
-    let told: Value = serde_json::from_str(&stdout(&before)).unwrap();
+    let actual: Value = serde_json::from_str(&stdout(&before)).unwrap();
     let of = |check: &str| -> Vec<String> {
-        let checks = told["checks"].as_array().unwrap().iter().filter(|found| found["check"] == check);
+        let checks = actual["checks"].as_array().unwrap().iter().filter(|found| found["check"] == check);
         checks.map(|found| found["result"].as_str().unwrap().to_owned()).collect()
     };
-    assert_eq!(of("ports"), ["ok"; 4], "{told:#}");
-    assert_eq!((of("config"), of("data")), (vec!["ok".to_owned()], vec!["ok".to_owned()]), "{told:#}");
-    assert!(of("peers").contains(&"warn".to_owned()), "{told:#}");
+    assert_eq!(of("ports"), ["ok"; 4], "{actual:#}");
+    assert_eq!((of("config"), of("data")), (vec!["ok".to_owned()], vec!["ok".to_owned()]), "{actual:#}");
+    assert!(of("peers").contains(&"warn".to_owned()), "{actual:#}");
     let broken = file(&folder, "broken.yaml", "clientz: {}\n");
     let output = run(&["doctor", &broken]);
     assert_eq!(output.status.code(), Some(1));
@@ -115,11 +115,11 @@ fn a_cluster_is_healthy_and_watched_line_by_line() {
 
     let mut follows = leasehold(&["events", "--follow", "-n", "0"]);
     let follows = follows.env("LEASEHOLD_ADMIN", admin).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut follows = Killed(follows.spawn().unwrap());
+    let mut follows = KillOnDrop(follows.spawn().unwrap());
     let new = file(&folder, "new.yaml", &RULES.replace("2/hour", "3/hour"));
     let (code, said) = operate(admin, &["rules", "diff", &new]);
     assert!(code == 1 && said.contains("~ two") && said.contains("limit: 2/hour -> 3/hour"), "{said}");
-    // A moment, so that who follows has begun.
+    // Gives `events --follow` time to start.
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(operate(admin, &["rules", "apply", &new]).0, 0);
     let seen = BufReader::new(follows.0.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
@@ -266,16 +266,16 @@ fn has_script() -> bool {
     false
 }
 
-/// What a program writes to a terminal of 80 by 24 until it ends, which `key` makes it do once it shows `begun`, and its code.
-/// `begun` is one word: blanks are skipped where they are on the screen already.
-fn on_a_terminal(command: &str, begun: &str, key: &[u8]) -> (String, Option<i32>) {
+/// Runs a command on an 80 by 24 terminal, and presses `key` once `marker` appears. Returns the output and exit code.
+/// `marker` must be one word, because a redraw skips unchanged spaces.
+fn on_a_terminal(command: &str, marker: &str, key: &[u8]) -> (String, Option<i32>) {
     let line = format!("stty cols 80 rows 24; exec {command}");
     let mut script = Command::new("script");
     script
         .args(["-q", "-f", "-e", "-c", &line, "/dev/null"])
         .env("TERM", "xterm-256color")
         .env_remove("NO_COLOR");
-    let mut script = Killed(script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+    let mut script = KillOnDrop(script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
     let (mut keys, mut screen) = (script.0.stdin.take(), script.0.stdout.take().unwrap());
     let (mut seen, mut buffer) = (Vec::new(), [0; 4_096]);
     loop {
@@ -283,7 +283,7 @@ fn on_a_terminal(command: &str, begun: &str, key: &[u8]) -> (String, Option<i32>
             0 => break,
             read => seen.extend(&buffer[..read]),
         }
-        if String::from_utf8_lossy(&seen).contains(begun)
+        if String::from_utf8_lossy(&seen).contains(marker)
             && let Some(mut keys) = keys.take()
         {
             keys.write_all(key).unwrap();

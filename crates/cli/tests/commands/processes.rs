@@ -65,7 +65,7 @@ fn any_node_counts_a_sidecars_decisions_and_new_rules_are_no_fault() {
     assert_eq!(admitted(&sidecar, 5), 3);
     let other = &nodes[1].0;
     let counts = |path: &str, fields: [&str; 2]| {
-        let body = endpoints::asked(other, "GET", path, "");
+        let body = endpoints::request_json(other, "GET", path, "");
         fields.map(|field| body.pointer(field).map(Value::to_string).unwrap_or_default()).join(" ")
     };
     let is_exact = |counts: &str| counts == "3 2";

@@ -1,4 +1,4 @@
-//! What `--output json` prints has the shape that `OUTPUT.md` documents: no field more, none less, no other kind of value.
+//! `--output json` has exactly the fields and types that `OUTPUT.md` documents.
 
 use serde_json::Value;
 
@@ -60,7 +60,7 @@ fn differences(shape: &Value, value: &Value, place: &str, found: &mut Vec<String
                 }
             }
         }
-        // An object that is told to be absent in some cases by the words below the shape.
+        // The text below the format documents when such an object is absent.
         (Value::Object(_), Value::Null) => {}
         _ => found.push(format!("{place} is {value}, documented as {shape}")),
     }

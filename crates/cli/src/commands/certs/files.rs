@@ -1,4 +1,4 @@
-//! Files that are written whole, with their permissions from the first byte on, and over nothing that is there.
+//! Writes files atomically, with their permissions set at creation.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
@@ -27,34 +27,34 @@ impl Mode {
     }
 }
 
-/// Writes files into a folder, which is made if need be. None is written when one of them is there, unless `force`.
+/// Creates `dir` if needed and writes the files. If any of them exists, writes nothing unless `force` is set.
 pub(super) fn write_new(dir: &Path, files: &[(&PathBuf, &str, Mode)], force: bool) -> Result<(), Failure> {
-    let there = files.iter().find(|(path, ..)| fs::symlink_metadata(path).is_ok());
-    if let (Some((path, ..)), false) = (there, force) {
-        return Err(Failure::error(anyhow!("{} is there already; nothing was written", path.display()))
+    let existing = files.iter().find(|(path, ..)| fs::symlink_metadata(path).is_ok());
+    if let (Some((path, ..)), false) = (existing, force) {
+        return Err(Failure::error(anyhow!("{} already exists; nothing was written", path.display()))
             .next("--force replaces it"));
     }
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.with_context(|| format!("cannot make the folder {}", dir.display()))?;
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.with_context(|| format!("cannot create the folder {}", dir.display()))?;
     for (path, text, mode) in files {
         replace(path, text, *mode).with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())
 }
 
-/// Puts a file in place of another, if there is one. A reader sees the one or the other.
+/// Creates or atomically replaces a file.
 pub(super) fn replace(path: &Path, text: &str, mode: Mode) -> io::Result<()> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(format!(".{}", std::process::id()));
-    let beside = PathBuf::from(beside);
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(format!(".{}", std::process::id()));
+    let temporary = PathBuf::from(temporary);
     let written = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode.bits())
-        .open(&beside)
+        .open(&temporary)
         .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
-    written.and_then(|()| fs::rename(&beside, path)).inspect_err(|_| {
-        // It may never have been made.
-        let _ = fs::remove_file(&beside);
+    written.and_then(|()| fs::rename(&temporary, path)).inspect_err(|_| {
+        // The temporary file may not exist.
+        let _ = fs::remove_file(&temporary);
     })
 }

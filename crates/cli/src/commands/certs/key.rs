@@ -1,4 +1,4 @@
-//! `leasehold certs key`: an API key, shown once, and its hash in a file.
+//! `leasehold certs key`: prints a new API key once, and stores its hash in the key file.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use super::parse_name;
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
 
-/// Bytes of a file of keys.
+/// A larger key file is refused.
 const FILE_BYTES_MAX: usize = 4 << 20;
 
 /// Arguments of `leasehold certs key`.
@@ -41,7 +41,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         Err(error) => return Err(Failure::error(anyhow!(error).context(format!("cannot read {file}")))),
     };
-    let new = NewKey::draw(&args.name, &domains).context("cannot draw a key")?;
+    let new = NewKey::draw(&args.name, &domains).context("cannot generate a key")?;
     let after = added(&file, &before, &key_entry(&new.record))?;
     replace(&args.file, &after, Mode::Secret).with_context(|| format!("cannot write {file}"))?;
     match format {

@@ -1,4 +1,4 @@
-//! Files as they are written, and what is in them.
+//! The contents and permissions of the files that `certs` writes.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -28,7 +28,7 @@ fn credentials(dir: &Path, file: &str) -> Credentials {
 }
 
 #[test]
-fn what_is_issued_is_what_doors_take() {
+fn listeners_accept_the_issued_certificates() {
     let folder = tempfile::tempdir().unwrap();
     let dir = &folder.path().join("made");
     certs(dir, "init --cluster prod --dir DIR").unwrap();
@@ -42,7 +42,7 @@ fn what_is_issued_is_what_doors_take() {
 }
 
 #[test]
-fn keys_are_their_owners_alone_and_nothing_is_overwritten() {
+fn keys_are_owner_only_and_nothing_is_overwritten() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
     certs(dir, "init --cluster prod --dir DIR").unwrap();
@@ -61,7 +61,7 @@ fn keys_are_their_owners_alone_and_nothing_is_overwritten() {
 }
 
 #[test]
-fn what_cannot_be_issued_is_said_before_anything_is_written() {
+fn an_invalid_request_fails_before_anything_is_written() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
     let refused = |words: &str| format!("{:#}", certs(dir, words).unwrap_err().error);

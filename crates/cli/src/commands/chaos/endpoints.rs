@@ -10,7 +10,7 @@ use leasehold_chaos::{Endpoint, Response, Transport};
 
 use crate::certificates::{ApiKey, Certificates};
 use crate::failure::Failure;
-use crate::remote::{Remote, Way, server_url};
+use crate::remote::{ConnectOptions, Remote, server_url};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
@@ -55,8 +55,12 @@ impl Args {
                 let error = anyhow!("--endpoint: {full} is not a loopback address");
                 return Err(Failure::usage(error).next("add --allow-remote if you mean to put load on it"));
             }
-            let way =
-                Way { url, flag: "--endpoint", certificates: &self.certificates, timeout: CONNECT_WITHIN };
+            let way = ConnectOptions {
+                url,
+                flag: "--endpoint",
+                certificates: &self.certificates,
+                timeout: CONNECT_WITHIN,
+            };
             let remote = Remote::connect(way).await?.with_key(&self.api_key)?;
             endpoints.push(Endpoint::new(full, region.map(str::to_owned), Box::new(remote)));
         }

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output;
 use crate::remote::parse_duration;
 
-/// That of `/v1/authorize`. Four round trips between regions are added.
+/// The default timeout of `/v1/authorize`. Four round trips between regions are added.
 const TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A server caps a caller's timeout at this.
@@ -77,7 +77,7 @@ impl Args {
         workload.finish(self.pace()).map(Some).map_err(|error| Failure::usage(error).next(next))
     }
 
-    /// From one request of a log to the next.
+    /// The interval between two requests of a log.
     fn pace(&self) -> Duration {
         Duration::from_secs(1) / self.rate.unwrap_or(LOG_RATE)
     }

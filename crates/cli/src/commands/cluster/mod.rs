@@ -1,7 +1,7 @@
-//! `leasehold status`, `health`, `members` and `shards`: an operator's view of a cluster, and what can be done to it.
+//! `leasehold status`, `health`, `members` and `shards`: commands that inspect and change a cluster.
 
 pub(super) mod health;
-mod life;
+mod lifecycle;
 pub(super) mod names;
 mod retire;
 pub(super) mod show;
@@ -15,10 +15,10 @@ use tonic::Code;
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
 use crate::remote::{AdminServer, block_on};
-use health::{is_healthy, judge};
-use watch::{Seen, Watch, watched};
+use health::{find_problems, is_healthy};
+use watch::{Rendered, Watch, watched};
 
-pub(super) use life::{DecommissionArgs, DrainArgs, LevelCommand, decommission, drain, feature_level};
+pub(super) use lifecycle::{DecommissionArgs, DrainArgs, LevelCommand, decommission, drain, feature_level};
 
 /// Arguments of `leasehold status`.
 #[derive(Debug, clap::Args)]
@@ -65,7 +65,7 @@ pub(crate) struct MemberArgs {
     server: AdminServer,
 }
 
-/// One node, taken for dead.
+/// Arguments of `leasehold members dead`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DeadArgs {
     /// Declare it dead even if it is running. It then exits.
@@ -111,17 +111,17 @@ pub(crate) enum ShardsChange {
 /// Shows a node, and its cluster if it has one.
 pub(super) fn status(args: &StatusArgs, format: Format) -> Result<Outcome, Failure> {
     args.watch.run(|| {
-        let told = block_on(async { health::ask(&args.server.connect().await?).await })?;
-        let reasons = judge(&told);
+        let report = block_on(async { health::fetch(&args.server.connect().await?).await })?;
+        let reasons = find_problems(&report);
         let healthy = is_healthy(&reasons);
-        let cluster = told.cluster.as_ref();
+        let cluster = report.cluster.as_ref();
         let text = match format {
-            Format::Json => output::json_text(&show::status_json(&told.overview, cluster, healthy)),
+            Format::Json => output::json_text(&show::status_json(&report.overview, cluster, healthy)),
             Format::Table | Format::Svg => {
-                show::status_text(&told.overview, cluster, &health::summary(&reasons))
+                show::status_text(&report.overview, cluster, &health::summary(&reasons))
             }
         };
-        Ok(Seen { text, healthy, why: health::why(&reasons) })
+        Ok(Rendered { text, healthy, why: health::why(&reasons) })
     })
 }
 
@@ -136,7 +136,7 @@ pub(super) fn members(args: &MembersArgs, format: Format) -> Result<Outcome, Fai
             })
         }),
         Some(MembersChange::Activate(member)) => {
-            ask_standing(member, pb::Standing::Active)?;
+            set_node_state(member, pb::Standing::Active)?;
             Ok(done(format, &member.node, "may hold replicas and lead them"))
         }
         Some(MembersChange::Dead(args)) => declare_dead(args, format),
@@ -167,7 +167,7 @@ pub(super) fn shards(args: &ShardsArgs, format: Format) -> Result<Outcome, Failu
     }
 }
 
-fn ask_standing(member: &MemberArgs, standing: pb::Standing) -> Result<(), Failure> {
+fn set_node_state(member: &MemberArgs, standing: pb::Standing) -> Result<(), Failure> {
     let request = pb::SetStandingRequest { member: member.node.clone(), standing: standing.into() };
     member.server.ask(request, async |client, request| client.set_standing(request).await).map(drop)
 }
@@ -176,17 +176,17 @@ fn declare_dead(args: &DeadArgs, format: Format) -> Result<Outcome, Failure> {
     let member = &args.member;
     let before = cluster(&member.server, false)?;
     if !args.although_it_answers {
-        check_silent(&before, member)?;
+        check_unreachable(&before, member)?;
     }
     if args.force {
         let request = pb::ForceDeadRequest { member: member.node.clone() };
         member.server.ask(request, async |client, request| client.force_dead(request).await)?;
     } else {
-        ask_standing(member, pb::Standing::Dead)?;
+        set_node_state(member, pb::Standing::Dead)?;
     }
     let outcome = if health::lacks_quorum(&before) {
         "no replica is rebuilt while a shard has no quorum; keep its data directory"
-    } else if life::check_room(&before, member).is_err() {
+    } else if lifecycle::check_capacity(&before, member).is_err() {
         "its replicas are rebuilt when another node joins"
     } else {
         "its replicas are being rebuilt on other nodes"
@@ -194,16 +194,16 @@ fn declare_dead(args: &DeadArgs, format: Format) -> Result<Outcome, Failure> {
     Ok(done(format, &member.node, &format!("is declared dead: {outcome}")))
 }
 
-/// Whoever answers lives: to declare it dead is rarely what is meant.
-fn check_silent(cluster: &pb::ClusterResponse, named: &MemberArgs) -> Result<(), Failure> {
+/// Declaring a responsive node dead is usually a mistake.
+fn check_unreachable(cluster: &pb::ClusterResponse, target: &MemberArgs) -> Result<(), Failure> {
     let answers = |member: &pb::Member| {
-        member.answers && (member.name == named.node || member.id.to_string() == named.node)
+        member.answers && (member.name == target.node || member.id.to_string() == target.node)
     };
     if !cluster.members.iter().any(answers) {
         return Ok(());
     }
-    Err(Failure::error(anyhow!("{} answers: it isn't dead", output::visible(&named.node)))
-        .next("take it out with `leasehold decommission`, or say --although-it-answers"))
+    Err(Failure::error(anyhow!("{} answers: it isn't dead", output::visible(&target.node)))
+        .next("take it out with `leasehold decommission`, or pass --although-it-answers"))
 }
 
 fn done(format: Format, node: &str, what: &str) -> Outcome {
@@ -218,9 +218,9 @@ fn cluster(server: &AdminServer, hashes: bool) -> Result<pb::ClusterResponse, Fa
     server.ask(pb::ClusterRequest { hashes }, async |client, request| client.cluster(request).await)
 }
 
-/// Whether a node said that it is part of no cluster.
-fn is_alone(failure: &Failure) -> bool {
-    failure.code_of_server == Some(Code::FailedPrecondition)
+/// Whether the server refused because it is not part of a cluster.
+fn is_standalone(failure: &Failure) -> bool {
+    failure.grpc_code == Some(Code::FailedPrecondition)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What people call nodes: their names, with the id beside it where a name says too little.
+//! Display names for node ids.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use leasehold_wire::proto::leasehold::v1 as pb;
 pub(in crate::commands) struct Names(BTreeMap<u64, String>);
 
 impl Names {
-    /// Of the nodes of a cluster. Names of the dead may be used again, so that they show their ids.
+    /// A dead node's name can be reused, so it is shown with its id.
     pub(in crate::commands) fn of(cluster: &pb::ClusterResponse) -> Self {
         let name = |member: &pb::Member| match member.standing() {
             pb::Standing::Dead => format!("{} ({})", member.name, member.id),

@@ -9,7 +9,7 @@ use super::health::Overview;
 use super::names::Names;
 use crate::output::{count, number, plural, table, text};
 
-/// What is shown where nothing is known.
+/// The placeholder for an unknown value.
 const UNKNOWN: &str = "?";
 
 pub(in crate::commands) fn status_text(
@@ -87,7 +87,7 @@ fn cluster_lines(cluster: &pb::ClusterResponse) -> Vec<(&'static str, String)> {
     lines
 }
 
-/// What to do about nodes that are decommissioned and can't become empty: too few others may hold what they have.
+/// The problem and its fix, if a decommission is stuck because too few other nodes can take the replicas.
 pub(in crate::commands) fn stalled_leave(
     cluster: &pb::ClusterResponse,
     names: &Names,
@@ -112,13 +112,13 @@ pub(in crate::commands) fn stalled_leave(
     ])
 }
 
-/// What matters most of how a node is.
+/// A node's lifecycle state combined with its reachability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::commands) enum State {
     Active,
     Drained,
     Leaving,
-    Away,
+    Unreachable,
     Dead,
 }
 
@@ -128,7 +128,7 @@ impl State {
             Self::Active => "active",
             Self::Drained => "drained",
             Self::Leaving => "leaving",
-            Self::Away => "away",
+            Self::Unreachable => "away",
             Self::Dead => "dead",
         }
     }
@@ -141,14 +141,14 @@ pub(in crate::commands) fn state(member: &pb::Member) -> State {
         pb::Standing::Leaving if member.answers => State::Leaving,
         pb::Standing::Unspecified | pb::Standing::Active if member.answers => State::Active,
         pb::Standing::Unspecified | pb::Standing::Active | pb::Standing::Draining | pb::Standing::Leaving => {
-            State::Away
+            State::Unreachable
         }
     }
 }
 
 pub(in crate::commands) fn members_text(cluster: &pb::ClusterResponse) -> String {
     let names = Names::of(cluster);
-    // Without regions nodes are next to each other, and a terminal has no room to spare.
+    // Without regions, round trips are negligible and not worth two columns.
     let regions = cluster.members.iter().any(|member| !member.region.is_empty());
     let mut columns = vec![text("node"), text("state"), text("zone")];
     if regions {
@@ -171,11 +171,11 @@ pub(in crate::commands) fn members_text(cluster: &pb::ClusterResponse) -> String
         ]);
         row
     });
-    let mut told = table(&columns, rows);
+    let mut rendered = table(&columns, rows);
     for line in stalled_leave(cluster, &names).into_iter().flatten() {
-        told.push_str(&format!("{line}\n"));
+        rendered.push_str(&format!("{line}\n"));
     }
-    told
+    rendered
 }
 
 /// In milliseconds, to a tenth.
@@ -211,12 +211,12 @@ pub(in crate::commands) fn shards_text(cluster: &pb::ClusterResponse, hashes: bo
         }
         row
     });
-    let unled = cluster.shards.iter().filter(|shard| shard.leader == 0).count();
-    let mut told = table(&columns, rows);
-    if unled > 0 {
-        told.push_str(&format!("{} without a leader that answers\n", plural(unled, "shard")));
+    let leaderless = cluster.shards.iter().filter(|shard| shard.leader == 0).count();
+    let mut rendered = table(&columns, rows);
+    if leaderless > 0 {
+        rendered.push_str(&format!("{} without a leader that answers\n", plural(leaderless, "shard")));
     }
-    told
+    rendered
 }
 
 fn shard_row(shard: &pb::ShardStatus, names: &Names) -> Vec<String> {
@@ -235,7 +235,7 @@ fn shard_row(shard: &pb::ShardStatus, names: &Names) -> Vec<String> {
     ]
 }
 
-/// `a`, `a+` while it learns, `a?` when its node doesn't say.
+/// `a` for a voter, `a+` for a learner, and `a?` if the node did not report its role.
 fn replica_text(replica: &pb::ReplicaStatus, names: &Names) -> String {
     let mark = match replica.role() {
         pb::Role::Unspecified => "?",
@@ -257,12 +257,12 @@ fn move_text(moving: &pb::ReplicaMove, names: &Names) -> String {
 /// Whether replicas that have applied the same entries have the same state.
 fn agreement(shard: &pb::ShardStatus) -> &'static str {
     let hashes: Vec<_> = shard.replicas.iter().filter_map(|replica| replica.hash).collect();
-    let apart = |a: &pb::StateHash| hashes.iter().any(|b| a.applied == b.applied && a.hash != b.hash);
+    let diverged = |a: &pb::StateHash| hashes.iter().any(|b| a.applied == b.applied && a.hash != b.hash);
     let compared = |a: &pb::StateHash| hashes.iter().filter(|b| a.applied == b.applied).count() > 1;
-    match (hashes.iter().any(apart), hashes.iter().any(compared)) {
+    match (hashes.iter().any(diverged), hashes.iter().any(compared)) {
         (true, _) => "DIFFER",
         (false, true) => "agree",
-        // Entries were applied meanwhile, or one replica only answered.
+        // No two replicas reported a hash at the same log index.
         (false, false) => UNKNOWN,
     }
 }

@@ -1,4 +1,4 @@
-//! A cluster as operators see it.
+//! The tables and JSON of `status`, `members` and `shards`.
 
 use super::health::Overview;
 use super::*;
@@ -24,7 +24,7 @@ fn replica(node: u64, role: pb::Role, hash: u64) -> pb::ReplicaStatus {
     pb::ReplicaStatus { node, role: role.into(), behind: Some(node % 10), hash, ..Default::default() }
 }
 
-/// Three nodes, one of them away, and one that is dead; one shard that moves and one without a leader.
+/// Three nodes, one of them unreachable, plus a dead one. One shard is moving and one has no leader.
 fn cluster() -> pb::ClusterResponse {
     use pb::{Role, Standing};
     let moving = pb::ReplicaMove { to: 104, from: 103, phase: "learning".to_owned() };
@@ -71,7 +71,7 @@ fn cluster() -> pb::ClusterResponse {
     }
 }
 
-/// Three nodes as they should be, with two shards.
+/// Three healthy nodes with two shards.
 pub(in crate::commands) fn three_nodes() -> pb::ClusterResponse {
     let mut cluster = cluster();
     cluster.members.truncate(3);
@@ -94,7 +94,7 @@ pub(in crate::commands) fn three_nodes() -> pb::ClusterResponse {
 }
 
 #[test]
-fn members_are_told_by_name_and_state() {
+fn members_are_listed_with_name_and_state() {
     assert_eq!(
         show::members_text(&cluster()),
         "\
@@ -110,7 +110,7 @@ add nodes, or end it: leasehold members activate NODE
 }
 
 #[test]
-fn shards_are_told_by_leader_replicas_and_moves() {
+fn shards_are_listed_with_leader_replicas_and_moves() {
     assert_eq!(
         show::shards_text(&cluster(), false),
         "\
@@ -131,7 +131,7 @@ SHARD  LEADER  PREFERRED  KEYS  REPLICAS       BEHIND  MOVE
 }
 
 #[test]
-fn regions_are_told_where_there_are_any() {
+fn region_columns_appear_only_with_regions() {
     let mut cluster = cluster();
     cluster.members.truncate(2);
     for (member, round_trip) in cluster.members.iter_mut().zip([None, Some(80_350)]) {
@@ -139,13 +139,13 @@ fn regions_are_told_where_there_are_any() {
     }
     cluster.shards[1].home = "eu".to_owned();
     cluster.shards.remove(0);
-    let told = show::members_text(&cluster);
-    let told: Vec<_> = told
+    let report = show::members_text(&cluster);
+    let report: Vec<_> = report
         .lines()
         .take(3)
         .map(|line| line.split("  ").filter(|word| !word.is_empty()).map(str::trim).nth(4).unwrap())
         .collect();
-    assert_eq!(told, ["ROUND TRIP", "-", "80.3 ms"]);
+    assert_eq!(report, ["ROUND TRIP", "-", "80.3 ms"]);
     let shards = show::shards_text(&cluster, false);
     assert!(shards.starts_with("SHARD  HOME  LEADER") && shards.contains("1  eu    nobody"), "{shards}");
 }
@@ -165,18 +165,18 @@ fn a_terminal_of_80_columns_has_room_for_the_widest_names_and_numbers() {
             (16_383, "northamerica-northeast1".into(), Some(1_234_567_890));
         shard.replicas[0].behind = Some(1_234_567_890);
     }
-    for told in [show::members_text(&cluster), show::shards_text(&cluster, true)] {
-        assert!(told.lines().all(|line| line.chars().count() <= 80), "{told}");
+    for report in [show::members_text(&cluster), show::shards_text(&cluster, true)] {
+        assert!(report.lines().all(|line| line.chars().count() <= 80), "{report}");
         for word in ["leasehold-101", "northamerica-northeast1", "1,234,567,890"] {
-            assert!(told.split_whitespace().any(|shown| shown == word), "{word} is broken:\n{told}");
+            assert!(report.split_whitespace().any(|shown| shown == word), "{word} is broken:\n{report}");
         }
     }
 }
 
 #[test]
-fn a_status_tells_the_cluster_or_that_there_is_none() {
+fn status_shows_the_cluster_or_that_there_is_none() {
     let status = Overview { version: "0.1.0".to_owned(), ready: true, keys: 7, ..Default::default() };
-    let told = show::status_text(&status, Some(&cluster()), "healthy");
+    let report = show::status_text(&status, Some(&cluster()), "healthy");
     for line in [
         "traffic    ready\n",
         "health     healthy\n",
@@ -189,32 +189,32 @@ fn a_status_tells_the_cluster_or_that_there_is_none() {
         "level      feature level 1, every node supports 2\n",
         "warning    node-1: little room\n",
     ] {
-        assert!(told.contains(line), "{line} in\n{told}");
+        assert!(report.contains(line), "{line} in\n{report}");
     }
     assert!(
         show::status_text(&status, None, "healthy").ends_with("cluster    none: this node is standalone\n")
     );
     let waiting = Overview { ready: false, reason: Some("waiting for b".to_owned()), ..status };
-    let told = show::status_text(&waiting, None, "healthy");
-    assert!(told.contains("not ready: waiting for b") && !told.contains("alone"), "{told}");
+    let report = show::status_text(&waiting, None, "healthy");
+    assert!(report.contains("not ready: waiting for b") && !report.contains("alone"), "{report}");
 }
 
-/// What is said of the decommissioning of node-2 with so many replicas to place and so many active nodes.
+/// Asserts whether the decommission of node-2 is reported as stalled.
 fn check_leave(replicas: u32, active: usize, held: u32, stalled: bool) {
     let mut cluster = pb::ClusterResponse { replicas, ..cluster() };
     cluster.members = vec![pb::Member { replicas: held, ..cluster.members[1].clone() }];
     let more =
         (0..active).map(|id| member(200 + u64::try_from(id).unwrap(), "x", pb::Standing::Active, true));
     cluster.members.extend(more);
-    for told in
+    for report in
         [show::status_text(&Overview::default(), Some(&cluster), "healthy"), show::members_text(&cluster)]
     {
-        assert_eq!(told.contains("node-2 can't become empty"), stalled, "{told}");
+        assert_eq!(report.contains("node-2 can't become empty"), stalled, "{report}");
     }
 }
 
 #[test]
-fn a_decommissioning_that_too_few_others_could_take_over_from_is_told() {
+fn a_decommission_with_too_few_remaining_nodes_is_reported() {
     check_leave(3, 2, 16, true);
     check_leave(3, 3, 16, false);
     check_leave(3, 2, 0, false);
@@ -222,7 +222,7 @@ fn a_decommissioning_that_too_few_others_could_take_over_from_is_told() {
 }
 
 #[test]
-fn json_has_the_shape_of_the_operators_port() {
+fn json_has_the_format_of_the_admin_api() {
     let status = Overview { ready: true, ..Default::default() };
     let json = show::status_json(&status, Some(&cluster()), true);
     let shard = &json["cluster"]["shards"][0];

@@ -1,5 +1,5 @@
-//! `--watch`: the same again every second, over itself on a terminal and one below the other elsewhere.
-//! `--exit-when-healthy`: again until all is well.
+//! Repeats a command every second. `--watch` redraws on a terminal and appends elsewhere, and `--exit-when-healthy` stops
+//! at the first healthy result.
 
 use std::io::{self, IsTerminal};
 use std::thread;
@@ -12,12 +12,12 @@ use crate::output;
 use crate::remote::parse_duration;
 use leasehold_loadgen::clock::now;
 
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Moves to the upper left and clears the rest.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
-/// How often to look, and until when.
+/// The flags that repeat a command.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Watch {
     /// Refresh every second until Ctrl-C.
@@ -31,43 +31,43 @@ pub(crate) struct Watch {
     within: Option<Duration>,
 }
 
-/// What was seen: as it is printed, whether all is well, and in one line why not.
-pub(super) struct Seen {
+/// The result of one poll: its output, and a one-line reason if it is unhealthy.
+pub(super) struct Rendered {
     pub(super) text: String,
     pub(super) healthy: bool,
     pub(super) why: String,
 }
 
-/// Prints what `look` sees, once or until the process is told to stop or nobody reads any more.
+/// Prints the result of `poll`. With `repeat`, continues until the process is interrupted or stdout is closed.
 ///
-/// While watching, a server that doesn't answer is shown and asked again.
-pub(super) fn watched(again: bool, look: impl Fn() -> Result<String, Failure>) -> Result<Outcome, Failure> {
-    let watch = Watch { watch: again, exit_when_healthy: false, within: None };
-    watch.run(|| look().map(|text| Seen { text, healthy: true, why: String::new() }))
+/// While repeating, connection errors are printed and retried.
+pub(super) fn watched(repeat: bool, poll: impl Fn() -> Result<String, Failure>) -> Result<Outcome, Failure> {
+    let watch = Watch { watch: repeat, exit_when_healthy: false, within: None };
+    watch.run(|| poll().map(|text| Rendered { text, healthy: true, why: String::new() }))
 }
 
 impl Watch {
-    /// Prints what `look` sees, as often as was asked for.
-    pub(super) fn run(&self, look: impl Fn() -> Result<Seen, Failure>) -> Result<Outcome, Failure> {
+    /// Prints the result of `poll` once or repeatedly, according to the flags.
+    pub(super) fn run(&self, poll: impl Fn() -> Result<Rendered, Failure>) -> Result<Outcome, Failure> {
         if !self.watch && !self.exit_when_healthy {
-            let seen = look()?;
-            output::raw(&seen.text);
-            return Ok(outcome(&seen));
+            let rendered = poll()?;
+            output::raw(&rendered.text);
+            return Ok(outcome(&rendered));
         }
         let clear = if io::stdout().is_terminal() { CLEAR } else { "" };
         let began = now();
-        let mut told = String::new();
+        let mut last_printed = String::new();
         loop {
-            let looked = look();
-            let healthy = looked.as_ref().is_ok_and(|seen| seen.healthy);
+            let result = poll();
+            let healthy = result.as_ref().is_ok_and(|rendered| rendered.healthy);
             let ends = self.exit_when_healthy && healthy;
-            let given_up = self.within.is_some_and(|within| began.elapsed() >= within);
-            match &looked {
-                Ok(seen) if self.watch || ends || given_up => {
-                    output::raw(&format!("{}{}", if self.watch { clear } else { "" }, seen.text))
+            let timed_out = self.within.is_some_and(|within| began.elapsed() >= within);
+            match &result {
+                Ok(rendered) if self.watch || ends || timed_out => {
+                    output::raw(&format!("{}{}", if self.watch { clear } else { "" }, rendered.text))
                 }
                 Ok(_) => {}
-                Err(failure) if failure.code != 1 => return looked.map(|_| Outcome::Unhealthy),
+                Err(failure) if failure.code != 1 => return result.map(|_| Outcome::Unhealthy),
                 Err(failure) if self.watch => {
                     output::raw(&format!("{clear}{}\n", output::describe(failure, false)));
                 }
@@ -76,11 +76,11 @@ impl Watch {
             if ends || output::is_broken() {
                 return Ok(Outcome::Done);
             }
-            if !self.watch && !given_up {
-                told = tell_once(told, waits_for(&looked));
+            if !self.watch && !timed_out {
+                last_printed = print_if_changed(last_printed, wait_reason(&result));
             }
-            if given_up {
-                return match looked {
+            if timed_out {
+                return match result {
                     Ok(_) => Ok(Outcome::Unhealthy),
                     Err(failure) => {
                         Err(Failure::error(anyhow!("gave up: {}", output::in_one_line(&failure.error)))
@@ -89,27 +89,26 @@ impl Watch {
                     }
                 };
             }
-            thread::sleep(EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
-/// Why it isn't over yet.
-fn waits_for(looked: &Result<Seen, Failure>) -> String {
-    match looked {
-        Ok(seen) => seen.why.clone(),
+fn wait_reason(result: &Result<Rendered, Failure>) -> String {
+    match result {
+        Ok(rendered) => rendered.why.clone(),
         Err(failure) => output::in_one_line(&failure.error),
     }
 }
 
-/// Says it beside the output, unless it is what was said last.
-fn tell_once(told: String, why: String) -> String {
-    if why != told {
+/// Prints `why` to stderr unless it was the last message, and returns it.
+fn print_if_changed(last_printed: String, why: String) -> String {
+    if why != last_printed {
         output::note(format!("waiting: {why}"));
     }
     why
 }
 
-fn outcome(seen: &Seen) -> Outcome {
-    if seen.healthy { Outcome::Done } else { Outcome::Unhealthy }
+fn outcome(rendered: &Rendered) -> Outcome {
+    if rendered.healthy { Outcome::Done } else { Outcome::Unhealthy }
 }

@@ -1,24 +1,22 @@
-//! Leaves out what a field's name says is a secret.
+//! Redacts the values of fields whose names suggest a secret.
 
 use serde_json::Value;
 
-/// What stands instead.
 const REDACTED: &str = "(redacted)";
 
-/// Last words of names of fields that hold secrets, unless they name a file.
+/// A field whose name ends in one of these words is a secret, unless its value is a file path.
 const SECRET_WORDS: [&str; 8] = ["secret", "secrets", "password", "token", "tokens", "key", "keys", "hash"];
 
-/// Whose fields are headers and attributes, named by users: what they hold is names.
-const NAMED_BY_USERS: &str = "headers";
+/// Never redacted: its keys are header names such as `x-api-key`, and its values are attribute names.
+const USER_MAP: &str = "headers";
 
-/// Ends of names of files: a field may name the file with a secret.
-const FILE_ENDS: [&str; 6] = [".pem", ".key", ".crt", ".yaml", ".yml", ".txt"];
+const FILE_EXTENSIONS: [&str; 6] = [".pem", ".key", ".crt", ".yaml", ".yml", ".txt"];
 
-/// Whether a value names a file. It begins where paths do, or ends as files do.
+/// Whether a value looks like a file path.
 fn is_file(value: &str) -> bool {
     let value = value.trim_matches(['"', '\'']);
     ["/", "./", "../"].iter().any(|begin| value.starts_with(begin))
-        || FILE_ENDS.iter().any(|end| value.ends_with(end))
+        || FILE_EXTENSIONS.iter().any(|end| value.ends_with(end))
 }
 
 /// Whether a field of that name holds a secret.
@@ -27,16 +25,15 @@ fn is_secret(name: &str) -> bool {
     SECRET_WORDS.contains(&last.to_ascii_lowercase().as_str())
 }
 
-/// Without secrets.
 pub(super) fn json(value: Value) -> Value {
     match value {
         Value::Object(fields) => Value::Object(
             fields
                 .into_iter()
                 .map(|(name, value)| {
-                    let may_be =
+                    let may_be_secret =
                         value.as_str().map_or(value.is_array() || value.is_object(), |text| !is_file(text));
-                    if !may_be || name == NAMED_BY_USERS {
+                    if !may_be_secret || name == USER_MAP {
                         return (name, value);
                     }
                     let value = if is_secret(&name) { REDACTED.into() } else { json(value) };
@@ -49,29 +46,29 @@ pub(super) fn json(value: Value) -> Value {
     }
 }
 
-/// The same, of YAML with a field a line.
+/// Requires block-style YAML, with one field per line.
 pub(super) fn yaml(text: &str) -> String {
-    let mut told = String::with_capacity(text.len());
-    // Lines that are further in than this belong to a field that is left out, or whose names are users'.
-    let (mut left_out, mut users) = (None, None);
+    let mut output = String::with_capacity(text.len());
+    // Lines indented further than these belong to a redacted field or to `USER_MAP`.
+    let (mut redacted_indent, mut user_map_indent) = (None, None);
     for line in text.lines() {
         let indent = line.len() - line.trim_start().len();
         let inside =
             |of: Option<usize>| of.is_some_and(|outer| indent > outer || (indent == outer && is_item(line)));
-        if inside(left_out) {
+        if inside(redacted_indent) {
             continue;
         }
-        left_out = None;
-        if !inside(users) {
-            users = None;
+        redacted_indent = None;
+        if !inside(user_map_indent) {
+            user_map_indent = None;
             let field = line.trim_start().trim_start_matches("- ");
             match field.split_once(':') {
-                Some((NAMED_BY_USERS, _)) => users = Some(indent),
+                Some((USER_MAP, _)) => user_map_indent = Some(indent),
                 Some((name, value))
                     if is_secret(name) && !is_plain(value.trim()) && !is_file(value.trim()) =>
                 {
-                    left_out = Some(indent);
-                    told.push_str(&format!(
+                    redacted_indent = Some(indent);
+                    output.push_str(&format!(
                         "{}: {REDACTED:?}\n",
                         &line[..line.len() - field.len() + name.len()]
                     ));
@@ -80,17 +77,17 @@ pub(super) fn yaml(text: &str) -> String {
                 Some(_) | None => {}
             }
         }
-        told.push_str(line);
-        told.push('\n');
+        output.push_str(line);
+        output.push('\n');
     }
-    told
+    output
 }
 
 fn is_item(line: &str) -> bool {
     line.trim_start().starts_with("- ")
 }
 
-/// No value, a truth or a number: none of them is a secret.
+/// Null, booleans, numbers and empty collections cannot be secrets.
 fn is_plain(value: &str) -> bool {
     matches!(value, "null" | "true" | "false" | "[]" | "{}") || value.parse::<u64>().is_ok()
 }

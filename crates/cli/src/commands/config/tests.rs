@@ -1,4 +1,4 @@
-//! What is printed of a configuration.
+//! The output of `config print`.
 
 use super::*;
 
@@ -10,8 +10,8 @@ fn check_reads_back(yaml: &str, kind: Kind) {
     let again =
         from_text("printed.yaml", &printed, Some(kind)).unwrap_or_else(|error| panic!("{error}\n{printed}"));
     match (read, again) {
-        (Read::Node(given), Read::Node(again)) => assert_eq!(given, again, "{printed}"),
-        (Read::Edge(given), Read::Edge(again)) => assert_eq!(given, again, "{printed}"),
+        (ProcessConfig::Node(given), ProcessConfig::Node(again)) => assert_eq!(given, again, "{printed}"),
+        (ProcessConfig::Edge(given), ProcessConfig::Edge(again)) => assert_eq!(given, again, "{printed}"),
         _ => panic!("another process's"),
     }
 }
@@ -54,7 +54,7 @@ fn defaults_are_printed_and_files_with_secrets_are_named() {
 }
 
 #[test]
-fn whose_a_configuration_is_shows_in_its_fields() {
+fn the_kind_of_a_configuration_is_detected_from_its_fields() {
     for (text, kind) in
         [("", Kind::Node), ("cluster:\n  name: a\n", Kind::Node), ("wallet: {}\n", Kind::Edge)]
     {

@@ -1,13 +1,13 @@
-//! What goes into a bundle, and the bundle as one file.
+//! A debug bundle in memory, and its encoding as a `.tar.gz`.
 
 use std::io;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-/// Bytes of one part. A longer one is cut, and said to be.
+/// A larger file is truncated, with a note.
 const PART_BYTES_MAX: usize = 8 << 20;
-/// Bytes of all parts, before they are compressed. Whatever comes beyond is left out, and said to be.
+/// The total uncompressed size. Files that do not fit are omitted, with a note.
 const BUNDLE_BYTES_MAX: usize = 64 << 20;
 
 /// The folder in the archive.
@@ -21,7 +21,7 @@ pub(super) struct Part {
     pub(super) bytes: Vec<u8>,
 }
 
-/// All files of a bundle, and what is to be said of them.
+/// The files of a bundle, and notes on what is missing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Bundle {
     pub(super) parts: Vec<Part>,
@@ -43,7 +43,7 @@ impl Bundle {
         self.parts.push(Part { name, bytes });
     }
 
-    /// Adds what is to be known beside the files.
+    /// Adds a note to the summary.
     pub(super) fn note(&mut self, note: impl Into<String>) {
         self.notes.push(note.into());
     }
@@ -52,7 +52,7 @@ impl Bundle {
 /// The bundle as a compressed archive.
 ///
 /// # Errors
-/// Memory only: nothing is written anywhere.
+/// An encoding error. Nothing is written to disk.
 pub(super) fn pack(bundle: &Bundle) -> io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     let written_at = leasehold_node::clock::wall().0 / 1_000_000_000;

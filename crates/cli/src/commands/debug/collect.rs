@@ -1,4 +1,4 @@
-//! What servers and configurations tell for a bundle.
+//! Collects a bundle's files from servers and configurations.
 
 use std::path::Path;
 
@@ -19,45 +19,49 @@ use crate::failure::Failure;
 use crate::output;
 use crate::remote::{AdminServer, Remote};
 
-/// What was asked for beyond the usual.
+/// Opt-ins for sensitive content.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked {
+pub(super) struct Options {
     pub(super) rules_as_written: bool,
 }
 
-/// A process's configuration, and what is found about it.
+/// Adds a redacted configuration and the `doctor` report on it.
 pub(super) fn configuration(file: &Path, bundle: &mut Bundle) {
     match config::read(file, None) {
         Ok(read) => {
             bundle.add("config.yaml", read.to_yaml());
             bundle.add("doctor.txt", doctor::findings_of(&read));
         }
-        // What is wrong with it may quote it.
+        // The parse error is omitted, because it may quote a secret.
         Err(_) => {
             bundle.note(format!("{} is not a configuration: leasehold doctor {0} says why", file.display()))
         }
     }
 }
 
-/// All that a server tells.
-pub(super) async fn server(server: &AdminServer, asked: Asked, bundle: &mut Bundle) -> Result<(), Failure> {
+/// Adds one server's diagnostics.
+pub(super) async fn server(
+    server: &AdminServer,
+    options: Options,
+    bundle: &mut Bundle,
+) -> Result<(), Failure> {
     let remote = server.connect().await?;
-    let told = health::ask(&remote).await?;
-    let folder = folder(server, &told);
-    let reasons = health::judge(&told);
+    let report = health::fetch(&remote).await?;
+    let folder = folder(server, &report);
+    let reasons = health::find_problems(&report);
     let healthy = health::is_healthy(&reasons);
-    let cluster = told.cluster.as_ref();
+    let cluster = report.cluster.as_ref();
     let mut add = |name: &str, bytes: Vec<u8>| bundle.add(format!("{folder}/{name}"), bytes);
-    add("status.json", output::json_text(&show::status_json(&told.overview, cluster, healthy)).into());
-    add("health.txt", health::to_text(&told, &reasons).into());
+    add("status.json", output::json_text(&show::status_json(&report.overview, cluster, healthy)).into());
+    add("health.txt", health::to_text(&report, &reasons).into());
     if let Some(cluster) = cluster {
         add("members.txt", show::members_text(cluster).into());
         add("shards.txt", show::shards_text(cluster, false).into());
-        let silent: Vec<_> = cluster.members.iter().filter(|member| !member.answers).collect();
-        if !silent.is_empty() {
+        let unreachable: Vec<_> = cluster.members.iter().filter(|member| !member.answers).collect();
+        if !unreachable.is_empty() {
             let names = Names::of(cluster);
-            let silent: Vec<_> = silent.iter().map(|member| names.or_dash(member.id)).collect();
-            bundle.note(format!("{folder} has no answer from {}", silent.join(", ")));
+            let unreachable: Vec<_> = unreachable.iter().map(|member| names.or_dash(member.id)).collect();
+            bundle.note(format!("{folder} has no answer from {}", unreachable.join(", ")));
         }
     }
     for (name, path) in [
@@ -69,40 +73,45 @@ pub(super) async fn server(server: &AdminServer, asked: Asked, bundle: &mut Bund
     ] {
         match remote.get(path).await {
             Ok(page) => bundle.add(format!("{folder}/{name}"), page.to_vec()),
-            // Only a cluster has an audit, only a newer server an overview.
+            // A standalone node has no audit log, and an older server has no overview.
             Err(failure) => bundle.note(format!("{folder}/{name}: {}", output::in_one_line(&failure.error))),
         }
     }
     lease_totals(&remote, &folder, bundle).await;
-    rules_of(&remote, &folder, asked, bundle).await
+    rules_of(&remote, &folder, options, bundle).await
 }
 
-/// One for each server: what people call it, and where it was asked.
-fn folder(server: &AdminServer, told: &health::Told) -> String {
-    let name = told
+/// A server's folder in the bundle, named after its node and address.
+fn folder(server: &AdminServer, report: &health::ServerReport) -> String {
+    let name = report
         .cluster
         .as_ref()
         .map_or_else(|| "node".to_owned(), |cluster| Names::of(cluster).or_dash(cluster.node));
-    let plain = |text: &str| -> String {
+    let sanitize = |text: &str| -> String {
         text.chars().map(|c| if c.is_ascii_alphanumeric() || ".-_".contains(c) { c } else { '-' }).collect()
     };
-    let address = server.named().rsplit("://").next().unwrap_or_default();
-    format!("{}-{}", plain(&name), plain(address))
+    let address = server.address().rsplit("://").next().unwrap_or_default();
+    format!("{}-{}", sanitize(&name), sanitize(address))
 }
 
-/// Leases in numbers: each by itself names a counter.
+/// Adds only the totals, because individual leases contain counter keys.
 async fn lease_totals(remote: &Remote, folder: &str, bundle: &mut Bundle) {
     let request = remote.request(pb::LeasesRequest { limit: 1, ..Default::default() });
     match AdminClient::new(remote.channel.clone()).leases(request).await {
-        Ok(told) => {
-            let json = leases::totals_json(&told.into_inner());
+        Ok(report) => {
+            let json = leases::totals_json(&report.into_inner());
             bundle.add(format!("{folder}/leases.json"), output::json_text(&json));
         }
         Err(status) => bundle.note(format!("{folder}/leases.json: {}", status.message())),
     }
 }
 
-async fn rules_of(remote: &Remote, folder: &str, asked: Asked, bundle: &mut Bundle) -> Result<(), Failure> {
+async fn rules_of(
+    remote: &Remote,
+    folder: &str,
+    options: Options,
+    bundle: &mut Bundle,
+) -> Result<(), Failure> {
     let mut client: AdminClient<Channel> = AdminClient::new(remote.channel.clone());
     let status = client.rules_status(remote.request(pb::RulesStatusRequest {})).await;
     let status = status.map_err(|status| remote.refused(&status))?.into_inner();
@@ -111,7 +120,7 @@ async fn rules_of(remote: &Remote, folder: &str, asked: Asked, bundle: &mut Bund
         let text =
             client.get_rules(request).await.map_err(|status| remote.refused(&status))?.into_inner().text;
         let file = domain.name.replace(['/', ':'], "-");
-        if asked.rules_as_written {
+        if options.rules_as_written {
             bundle.add(format!("{folder}/rules/{file}.yaml"), text);
             continue;
         }
@@ -127,7 +136,7 @@ async fn rules_of(remote: &Remote, folder: &str, asked: Asked, bundle: &mut Bund
     Ok(())
 }
 
-/// Rules as they are understood, without the values that they compare with and without comments.
+/// The parsed rules, without attribute values and comments.
 pub(super) fn without_values(domain: &Domain) -> Value {
     let rules = domain.rules.iter().map(|rule| {
         let facts =

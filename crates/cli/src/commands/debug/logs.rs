@@ -1,4 +1,4 @@
-//! The end of a log file, without the lines that keys may be in.
+//! Adds the tail of a log file to a bundle, without lines that may contain keys.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::archive::Bundle;
 
-/// Bytes from the end that are looked at: some ten thousand lines.
+/// The size of the tail: tens of thousands of lines.
 const LOG_BYTES_MAX: u64 = 4 << 20;
 
 /// Keys and values are never logged at these levels.
@@ -37,7 +37,7 @@ fn end_of(file: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Whether a line says that its level is one of those. What doesn't (the rest of a message, a line that was cut) is left out.
+/// Whether a line has one of [`LEVELS`]. Continuation lines and truncated lines have none, and are dropped.
 pub(super) fn is_kept(line: &str) -> bool {
     if line.starts_with('{') {
         let event: Option<Value> = serde_json::from_str(line).ok();

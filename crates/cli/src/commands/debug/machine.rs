@@ -1,4 +1,4 @@
-//! This machine in numbers, as the system tells them.
+//! Adds system and process statistics from `/proc` and `/sys` to a bundle.
 
 use std::fs;
 
@@ -16,20 +16,18 @@ const FILES: [(&str, &str); 5] = [
 ];
 
 /// Lines of `/proc/meminfo` that matter.
-const MEMORY: [&str; 4] = ["MemTotal:", "MemAvailable:", "SwapTotal:", "SwapFree:"];
+const MEMORY_FIELDS: [&str; 4] = ["MemTotal:", "MemAvailable:", "SwapTotal:", "SwapFree:"];
 
 /// Lines of `/proc/PID/status` that matter.
-const OF_PROCESS: [&str; 5] = ["Threads:", "VmRSS:", "VmHWM:", "VmSize:", "voluntary_ctxt_switches:"];
+const PROCESS_FIELDS: [&str; 5] = ["Threads:", "VmRSS:", "VmHWM:", "VmSize:", "voluntary_ctxt_switches:"];
 
-/// Adds what is known.
 pub(super) fn add(bundle: &mut Bundle) {
-    of_machine(bundle);
-    bundle.add("processes.txt", of_processes());
+    add_machine(bundle);
+    bundle.add("processes.txt", describe_processes());
 }
 
-/// Threads, memory and descriptors of every process of this program on this machine, as far as this user may see them. Not
-/// its command line: what is written there is anybody's guess.
-fn of_processes() -> String {
+/// Threads, memory and file descriptors of every visible Leasehold process. Omits command lines, which may contain secrets.
+fn describe_processes() -> String {
     let program = std::env::current_exe().ok().and_then(|path| path.file_name().map(ToOwned::to_owned));
     let mut text = String::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -41,7 +39,8 @@ fn of_processes() -> String {
         }
         text.push_str(&format!("process {id}\n"));
         let status = fs::read_to_string(path.join("status")).unwrap_or_default();
-        for line in status.lines().filter(|line| OF_PROCESS.iter().any(|wanted| line.starts_with(wanted))) {
+        for line in status.lines().filter(|line| PROCESS_FIELDS.iter().any(|wanted| line.starts_with(wanted)))
+        {
             text.push_str(&format!("  {line}\n"));
         }
         if let Ok(open) = fs::read_dir(path.join("fd")) {
@@ -55,7 +54,7 @@ fn of_processes() -> String {
     if text.is_empty() { "none on this machine, or none that this user may see\n".to_owned() } else { text }
 }
 
-fn of_machine(bundle: &mut Bundle) {
+fn add_machine(bundle: &mut Bundle) {
     let mut text = format!(
         "program: leasehold {}\nbuilt for: {} {}\n",
         crate::commands::version(),
@@ -73,7 +72,7 @@ fn of_machine(bundle: &mut Bundle) {
         }
     }
     let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    for line in memory.lines().filter(|line| MEMORY.iter().any(|wanted| line.starts_with(wanted))) {
+    for line in memory.lines().filter(|line| MEMORY_FIELDS.iter().any(|wanted| line.starts_with(wanted))) {
         text.push_str(&format!("{line}\n"));
     }
     bundle.add("machine.txt", text);

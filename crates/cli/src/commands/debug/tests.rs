@@ -20,7 +20,7 @@ fn a_bundle_unpacks_to_what_was_put_in() {
 }
 
 #[test]
-fn what_is_too_large_is_cut_or_left_out_and_said_to_be() {
+fn oversized_files_are_truncated_or_omitted_with_a_note() {
     let mut bundle = Bundle::default();
     for part in 0..9 {
         bundle.add(part.to_string(), vec![b'x'; (8 << 20) + 1]);
@@ -31,7 +31,7 @@ fn what_is_too_large_is_cut_or_left_out_and_said_to_be() {
 }
 
 #[test]
-fn rules_are_told_without_the_values_that_they_compare_with() {
+fn rules_are_included_without_attribute_values() {
     let text = "\
 # customer: hush
 domain: api
@@ -41,10 +41,10 @@ overrides:
   - { limit: a, values: [hush5], set: { limit: 9/min } }
 ";
     let domain = rules::parse("f", text, &OFFLINE_SECRET).expect("valid rules");
-    let told = collect::without_values(&domain).to_string();
-    assert!(!told.contains("hush") && !told.contains("10.9.8"), "{told}");
+    let actual = collect::without_values(&domain).to_string();
+    assert!(!actual.contains("hush") && !actual.contains("10.9.8"), "{actual}");
     for kept in ["\"name\":\"a\"", "plan: (value)", "5/min", "9/min", "\"per\":\"user\""] {
-        assert!(told.contains(kept), "{kept} in {told}");
+        assert!(actual.contains(kept), "{kept} in {actual}");
     }
 }
 
@@ -66,7 +66,7 @@ fn log_lines_that_may_hold_keys_are_left_out() {
 }
 
 #[test]
-fn who_did_not_answer_is_named() {
+fn unreachable_servers_are_listed() {
     let silent = [("http://10.0.0.3:7602".to_owned(), "connection refused".to_owned())];
     let bundle = Bundle::default();
     assert!(contents(&bundle, &silent).contains("NOT ANSWERED: http://10.0.0.3:7602: connection refused\n"));

@@ -1,4 +1,4 @@
-//! `--load`: checks for the edge of each region to decide, so that there is something to watch.
+//! `dev --load`: generates checks for each region's sidecar.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::sample;
 use leasehold_loadgen::clock::now;
 
-/// A rule with room for any load, for when no rules were named: what is asked is decided, not refused.
+/// Used without `--rules`. The limit is high enough to allow any generated load.
 pub(super) const RULES_YAML: &str = "\
 # What `leasehold dev --load` asks for.
 domain: load
@@ -24,18 +24,17 @@ limits:
   - { name: busy, per: [key], limit: 10000/second }
 ";
 
-/// Counters that are asked for: busy ones, of which each region leads some.
+/// Few keys, so that each is hot, but enough that several regions own some.
 const KEYS: u32 = 4;
-/// How often checks are sent; what is due by then goes at once.
-const EVERY: Duration = Duration::from_millis(20);
-/// Checks of one region without an answer. At the bound those that are due are left out: the edge is slower than the load.
-const UNDER_WAY_MAX: usize = 64;
-/// Between attempts to reach an edge.
-const PAUSE: Duration = Duration::from_millis(100);
-/// The longest time that is told apart.
+/// Each tick sends all checks that are due.
+const SEND_INTERVAL: Duration = Duration::from_millis(20);
+/// Checks in flight per region. Further ones are skipped, because the sidecar cannot keep up.
+const IN_FLIGHT_MAX: usize = 64;
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+/// The histogram's upper bound.
 const MICROS_MAX: u64 = 60_000_000;
 
-/// How long answers took since it was last looked at.
+/// A shared histogram of latencies.
 #[derive(Clone, Debug)]
 pub(super) struct Latencies(Arc<Mutex<Histogram<u64>>>);
 
@@ -47,12 +46,12 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    fn note(&self, took: Duration) {
+    fn record(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(MICROS_MAX);
         self.0.lock().unwrap_or_else(PoisonError::into_inner).saturating_record(micros);
     }
 
-    /// The median in microseconds, of what came since the last look; `None`: nothing did.
+    /// Returns the median, if there are samples, and resets the histogram.
     pub(super) fn take_p50_us(&self) -> Option<u64> {
         let mut histogram = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let p50 = (!histogram.is_empty()).then(|| histogram.value_at_quantile(0.5));
@@ -61,7 +60,7 @@ impl Latencies {
     }
 }
 
-/// What is asked.
+/// The requests to send and their rate.
 #[derive(Clone, Debug)]
 pub(super) struct Load {
     requests: Arc<[pb::CheckRequest]>,
@@ -69,56 +68,57 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Checks that the rule with the most room applies to. `None`: there is no rule that is leased.
+    /// Targets the leased rule with the highest rate. `None` if no rule is leased.
     pub(super) fn new(book: &RuleBook, per_second: u32) -> Option<Self> {
         let rules = book.domains.values().flat_map(|domain| &domain.rules);
         let leased = rules.filter(|rule| rule.lease == Lease::Auto);
-        let rule = leased.max_by_key(|rule| units_per_day(rule))?;
+        let rule = leased.max_by_key(|rule| tokens_per_day(rule))?;
         Some(Self { requests: (1..=KEYS).map(|key| request(rule, key)).collect(), per_second })
     }
 
-    /// Asks an edge until dropped.
+    /// Sends checks to a sidecar until dropped.
     pub(super) async fn run(self, edge: SocketAddr, latencies: Latencies) {
         let client = connect(edge).await;
-        let mut tick = interval(EVERY);
+        let mut tick = interval(SEND_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let began = now();
-        let (mut sent, mut under_way) = (0, JoinSet::new());
+        let (mut sent, mut in_flight) = (0, JoinSet::new());
         loop {
             tick.tick().await;
-            while under_way.try_join_next().is_some() {}
+            while in_flight.try_join_next().is_some() {}
             let due = began.elapsed().as_millis() * u128::from(self.per_second) / 1_000;
             while sent < due {
                 sent += 1;
-                if under_way.len() < UNDER_WAY_MAX {
-                    under_way.spawn(self.clone().ask(client.clone(), latencies.clone()));
+                if in_flight.len() < IN_FLIGHT_MAX {
+                    in_flight.spawn(self.clone().send(client.clone(), latencies.clone()));
                 }
             }
         }
     }
 
-    async fn ask(self, mut client: LimiterClient<Channel>, latencies: Latencies) {
-        let place = rand::rng().random_range(0..self.requests.len());
-        let asked = now();
-        // What an edge can't decide shows in what it counts.
-        if client.check(self.requests[place].clone()).await.is_ok() {
-            latencies.note(asked.elapsed());
+    async fn send(self, mut client: LimiterClient<Channel>, latencies: Latencies) {
+        let index = rand::rng().random_range(0..self.requests.len());
+        let started = now();
+        // Failures show in the sidecar's own statistics.
+        if client.check(self.requests[index].clone()).await.is_ok() {
+            latencies.record(started.elapsed());
         }
     }
 }
 
 async fn connect(edge: SocketAddr) -> LimiterClient<Channel> {
-    let endpoint = Endpoint::from_shared(format!("http://{edge}")).expect("an address is a URL's");
+    let endpoint =
+        Endpoint::from_shared(format!("http://{edge}")).expect("a socket address forms a valid URL");
     let endpoint = endpoint.tcp_nodelay(true);
     loop {
         match endpoint.connect().await {
             Ok(channel) => return LimiterClient::new(channel),
-            Err(_) => sleep(PAUSE).await,
+            Err(_) => sleep(RECONNECT_PAUSE).await,
         }
     }
 }
 
-fn units_per_day(rule: &Rule) -> u128 {
+fn tokens_per_day(rule: &Rule) -> u128 {
     const DAY_NS: u128 = 86_400_000_000_000;
     u128::from(rule.limit.n()) * DAY_NS / u128::from(rule.limit.period().0).max(1)
 }
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rule_with_the_most_room_that_is_leased_is_asked_for() {
+    fn the_load_targets_the_leased_rule_with_the_highest_rate() {
         let text = "
 domain: d
 limits:
@@ -159,11 +159,11 @@ limits:
     }
 
     #[test]
-    fn a_median_is_that_of_what_came_since_the_last_look() {
+    fn taking_the_median_resets_the_histogram() {
         let latencies = Latencies::default();
         assert_eq!(latencies.take_p50_us(), None);
         for micros in [40, 50, 60] {
-            latencies.note(Duration::from_micros(micros));
+            latencies.record(Duration::from_micros(micros));
         }
         assert_eq!(latencies.take_p50_us(), Some(50));
         assert_eq!(latencies.take_p50_us(), None);

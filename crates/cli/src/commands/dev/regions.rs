@@ -10,14 +10,14 @@ use anyhow::anyhow;
 use crate::commands::round_trips::RoundTrips;
 use crate::failure::Failure;
 
-/// Regions of one process. Further ones are refused: the nodes would only wait for each other's turn on the processor.
+/// More are refused: their nodes would only compete for the CPU.
 const REGIONS_MAX: usize = 5;
-/// The longest round trip. The control group's leader, whose voters are in all regions, keeps its lease up to that.
+/// The longest round trip at which the control group's leader, with voters in all regions, keeps its Raft lease.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(400);
 /// Bytes of a region's name, which is also the beginning of its nodes' names.
 const NAME_BYTES_MAX: usize = 32;
 
-/// See the module.
+/// Validated region names and round trips.
 #[derive(Debug)]
 pub(super) struct Regions {
     names: Vec<String>,
@@ -33,7 +33,7 @@ impl Regions {
         if names.is_empty() {
             return match rtt.first() {
                 None => Ok(None),
-                Some(_) => Err(wrong("--rtt: there are no regions", "add --regions eu,us,ap")),
+                Some(_) => Err(usage_error("--rtt: there are no regions", "add --regions eu,us,ap")),
             };
         }
         check_names(names)?;
@@ -45,7 +45,7 @@ impl Regions {
         &self.names
     }
 
-    /// How long what a region's node sends is held back on its way to each other region: half of the round trip.
+    /// The one-way delay from a region to each other one: half the round trip.
     pub(super) fn delays(&self, from: &str) -> BTreeMap<String, Duration> {
         let Some(own) = self.names.iter().position(|name| name == from) else { return BTreeMap::new() };
         let delay =
@@ -71,7 +71,7 @@ fn check_names(names: &[String]) -> Result<(), Failure> {
     let example = "for example --regions eu,us,ap";
     if names.len() < 2 || names.len() > REGIONS_MAX {
         let message = format!("--regions: {} named", crate::output::plural(names.len(), "region"));
-        return Err(wrong(message, format!("name 2 to {REGIONS_MAX}, {example}")));
+        return Err(usage_error(message, format!("name 2 to {REGIONS_MAX}, {example}")));
     }
     let good = |name: &str| {
         let starts = name.bytes().next().is_some_and(|byte| byte.is_ascii_alphanumeric());
@@ -81,16 +81,18 @@ fn check_names(names: &[String]) -> Result<(), Failure> {
     };
     if let Some(bad) = names.iter().find(|name| !good(name)) {
         let fix = format!("use letters, digits, - and _, at most {NAME_BYTES_MAX}, {example}");
-        return Err(wrong(format!("--regions: {bad:?} is not a name of a region"), fix));
+        return Err(usage_error(format!("--regions: {bad:?} is not a name of a region"), fix));
     }
     let mut seen = BTreeSet::new();
     match names.iter().find(|name| !seen.insert(*name)) {
-        Some(twice) => Err(wrong(format!("--regions: {twice} is named twice"), "name each region once")),
+        Some(twice) => {
+            Err(usage_error(format!("--regions: {twice} is named twice"), "name each region once"))
+        }
         None => Ok(()),
     }
 }
 
-fn wrong(message: impl Into<String>, fix: impl Into<String>) -> Failure {
+fn usage_error(message: impl Into<String>, fix: impl Into<String>) -> Failure {
     Failure::usage(anyhow!(message.into())).next(fix)
 }
 

@@ -1,11 +1,11 @@
-//! Requests that a rule applies to, made up from the rule.
+//! Generates a sample request that matches a rule.
 
 use std::collections::BTreeMap;
 
 use leasehold_limit::rules::{Pattern, Rule};
 
-/// What a request says that `rule` applies to: what its conditions want, and of what tells its counters apart `ip` for
-/// addresses and `other` for the rest.
+/// Attributes that satisfy the rule's conditions. Of its remaining key attributes, `ip` gets the value `ip`, and the rest
+/// `other`.
 pub(super) fn attributes(rule: &Rule, ip: &str, other: &str) -> BTreeMap<String, String> {
     let mut attributes = BTreeMap::new();
     for condition in &rule.when {

@@ -1,4 +1,4 @@
-//! What the edges of a cluster in this process decide by, a line a second and region, as it goes.
+//! Prints live sidecar statistics for a development cluster: one line per region per second.
 
 use std::time::Duration;
 
@@ -6,9 +6,9 @@ use leasehold_client::Counts;
 use leasehold_node::Node;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::cluster::Seat;
-use super::edges::Beside;
+use super::cluster::NodeSpec;
 use super::load::Latencies;
+use super::sidecars::Sidecar;
 use crate::output;
 
 /// Lines between two headings.
@@ -16,7 +16,6 @@ const HEADING_EVERY: u64 = 24;
 /// Characters of a region's name; more are cut off.
 const REGION_WIDTH: usize = 10;
 
-/// What stands above the lines, and what they say.
 const LEGEND: &str = "\
 Sidecar decisions per second, by source: the counter's owner, a lease, the
 deny cache (deny), the fallback reserve (fallb); late: undecided.
@@ -27,27 +26,27 @@ far/k: requests from those nodes to other regions.
 
 /// The counts of a region at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Seen {
+struct Sample {
     edge: Counts,
-    /// Of the region's nodes.
+    /// Calls from the region's nodes to other regions.
     far_calls: u64,
 }
 
-/// A second of a region.
+/// The growth of a region's counts in one second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Second {
+struct Delta {
     owner: u64,
     lease: u64,
     deny_cache: u64,
     fallback: u64,
-    /// Nobody could be asked in time: what its rule declares was the answer.
+    /// Checks answered by their failure mode, because the owner did not respond in time.
     undecided: u64,
     hops: u64,
     far_calls: u64,
 }
 
-impl Second {
-    fn between(before: &Seen, after: &Seen) -> Self {
+impl Delta {
+    fn between(before: &Sample, after: &Sample) -> Self {
         let since = |read: fn(&Counts) -> u64| read(&after.edge).saturating_sub(read(&before.edge));
         Self {
             owner: since(|counts| counts.by_owner),
@@ -88,7 +87,7 @@ impl Second {
     }
 }
 
-/// Two digits where they matter.
+/// Milliseconds, with two decimals below 100.
 fn millis(micros: u64) -> String {
     match micros {
         0..100_000 => format!("{:.2}ms", micros as f64 / 1_000.0),
@@ -103,11 +102,14 @@ fn heading() -> String {
     )
 }
 
-/// Prints until nobody reads any more.
-pub(super) async fn watch(seats: &[Seat], nodes: &[Node], edges: &[Beside], latencies: &[Latencies]) {
+/// Prints until stdout is closed.
+pub(super) async fn watch(specs: &[NodeSpec], nodes: &[Node], sidecars: &[Sidecar], latencies: &[Latencies]) {
     output::raw(LEGEND);
-    let see = |beside: &Beside| Seen { edge: beside.edge.counts(), far_calls: far(beside, seats, nodes) };
-    let mut before: Vec<Seen> = edges.iter().map(see).collect();
+    let sample = |sidecar: &Sidecar| Sample {
+        edge: sidecar.edge.counts(),
+        far_calls: cross_region_calls(sidecar, specs, nodes),
+    };
+    let mut before: Vec<Sample> = sidecars.iter().map(sample).collect();
     let mut tick = interval(Duration::from_secs(1));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     tick.tick().await;
@@ -116,10 +118,10 @@ pub(super) async fn watch(seats: &[Seat], nodes: &[Node], edges: &[Beside], late
         if second % HEADING_EVERY == 1 {
             output::line(heading());
         }
-        for ((beside, before), latencies) in edges.iter().zip(&mut before).zip(latencies) {
-            let after = see(beside);
-            let passed = Second::between(before, &after);
-            output::line(passed.line(second, &beside.region, latencies.take_p50_us()));
+        for ((sidecar, before), latencies) in sidecars.iter().zip(&mut before).zip(latencies) {
+            let after = sample(sidecar);
+            let delta = Delta::between(before, &after);
+            output::line(delta.line(second, &sidecar.region, latencies.take_p50_us()));
             *before = after;
         }
         if output::is_broken() {
@@ -128,10 +130,10 @@ pub(super) async fn watch(seats: &[Seat], nodes: &[Node], edges: &[Beside], late
     }
 }
 
-/// What the nodes of an edge's region asked nodes of others.
-fn far(beside: &Beside, seats: &[Seat], nodes: &[Node]) -> u64 {
-    let of_region = |seat: &Seat| seat.region.as_ref() == Some(&beside.region);
-    seats.iter().zip(nodes).filter(|(seat, _)| of_region(seat)).map(|(_, node)| node.far_calls()).sum()
+/// The calls that the nodes in a sidecar's region have made to other regions.
+fn cross_region_calls(sidecar: &Sidecar, specs: &[NodeSpec], nodes: &[Node]) -> u64 {
+    let of_region = |spec: &NodeSpec| spec.region.as_ref() == Some(&sidecar.region);
+    specs.iter().zip(nodes).filter(|(spec, _)| of_region(spec)).map(|(_, node)| node.far_calls()).sum()
 }
 
 #[cfg(test)]
@@ -141,9 +143,9 @@ mod tests {
     #[test]
     fn a_line_shows_what_decided_in_a_second_and_stands_under_its_heading() {
         let counts = |by_owner, by_lease, hops| Counts { by_owner, by_lease, hops, ..Counts::default() };
-        let before = Seen { edge: counts(10, 100, 20), far_calls: 5 };
-        let after = Seen { edge: counts(12, 298, 30), far_calls: 6 };
-        let line = Second::between(&before, &after).line(3, "eu-west-1-long", Some(1_234));
+        let before = Sample { edge: counts(10, 100, 20), far_calls: 5 };
+        let after = Sample { edge: counts(12, 298, 30), far_calls: 6 };
+        let line = Delta::between(&before, &after).line(3, "eu-west-1-long", Some(1_234));
         let expected = [
             " SEC  REGION     DECIDED  OWNER  LEASE  DENY FALLB  LATE  HOPS/K  FAR/K     P50",
             "   3  eu-west-1-     200      2    198     0     0     0    50.0    5.0  1.23ms",
@@ -154,7 +156,7 @@ mod tests {
 
     #[test]
     fn where_nothing_was_decided_there_is_no_ratio() {
-        let line = Second::default().line(1, "us", None);
+        let line = Delta::default().line(1, "us", None);
         assert!(line.ends_with("       -      -       -"), "{line:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Certificates and API keys: whether they can be read and fit each other, whose they are, and until when.
+//! Checks that certificates and API keys load, match each other, have the right identity, and are not about to expire.
 
 use std::net::SocketAddr;
 
@@ -8,30 +8,29 @@ use leasehold_node::security::Security;
 use leasehold_service::config::{AccessConfig, TlsConfig};
 
 use super::{Findings, files};
-use crate::commands::config::Read;
+use crate::commands::config::ProcessConfig;
 use crate::commands::events::at;
 
-/// In seconds. Whoever renews by hand needs some of it.
-const ENDS_SOON_SECS: u64 = 14 * 86_400;
+/// Long enough for a manual renewal.
+const EXPIRY_WARNING_SECS: u64 = 14 * 86_400;
 
-/// Bytes on their way in a handshake of a process with itself.
+/// The buffer size of the in-memory handshake.
 const HANDSHAKE_BYTES: usize = 64 << 10;
 
-/// Whose certificate a process should have.
-struct Wanted<'a> {
+struct ExpectedIdentity<'a> {
     role: Role,
-    /// `None`: of any.
+    /// `None` accepts any cluster.
     cluster: Option<&'a str>,
 }
 
-/// Looks at what a configuration names; what others are connected to with, if it can be used.
-pub(super) async fn examine(read: &Read, findings: &mut Findings) -> Option<Credentials> {
+/// Returns the credentials for connecting to peers, if they load.
+pub(super) async fn examine(read: &ProcessConfig, findings: &mut Findings) -> Option<Credentials> {
     let (tls, access) = match read {
-        Read::Node(node) => (node.tls.as_ref(), &node.access),
-        Read::Edge(edge) => (edge.tls.as_ref(), &edge.access),
+        ProcessConfig::Node(node) => (node.tls.as_ref(), &node.access),
+        ProcessConfig::Edge(edge) => (edge.tls.as_ref(), &edge.access),
     };
     let Some(tls) = tls else {
-        none(read, findings);
+        check_without_tls(read, findings);
         keys(None, access, findings);
         return None;
     };
@@ -44,95 +43,101 @@ pub(super) async fn examine(read: &Read, findings: &mut Findings) -> Option<Cred
             return None;
         }
     };
-    files::rights("certs", &tls.key, findings);
-    let wanted = match read {
-        Read::Node(node) => {
-            Wanted { role: Role::Node, cluster: node.cluster.as_ref().map(|cluster| &*cluster.name) }
-        }
-        Read::Edge(_) => Wanted { role: Role::Edge, cluster: None },
+    files::check_permissions("certs", &tls.key, findings);
+    let expected = match read {
+        ProcessConfig::Node(node) => ExpectedIdentity {
+            role: Role::Node,
+            cluster: node.cluster.as_ref().map(|cluster| &*cluster.name),
+        },
+        ProcessConfig::Edge(_) => ExpectedIdentity { role: Role::Edge, cluster: None },
     };
     if let Some(name) = credentials.name() {
-        judge_name(&name, &wanted, findings);
+        check_identity(&name, &expected, findings);
     }
     let now = clock::wall().0 / 1_000_000_000;
-    if let Some(ends) = credentials.not_after() {
-        judge_end("the certificate", ends, now, findings);
+    if let Some(expiry) = credentials.not_after() {
+        check_expiry("the certificate", expiry, now, findings);
     }
-    judge_end("the CA", credentials.ca_not_after(), now, findings);
-    itself(&credentials, &wanted, findings).await;
+    check_expiry("the CA", credentials.ca_not_after(), now, findings);
+    check_self_handshake(&credentials, &expected, findings).await;
     Some(credentials)
 }
 
-/// Without certificates.
-fn none(read: &Read, findings: &mut Findings) {
+fn check_without_tls(read: &ProcessConfig, findings: &mut Findings) {
     let listens: Vec<SocketAddr> = match read {
-        Read::Node(node) => {
+        ProcessConfig::Node(node) => {
             let peers = node.cluster.as_ref().map(|cluster| cluster.peers.listen);
             [node.clients.listen, node.admin.listen].into_iter().chain(peers).collect()
         }
-        Read::Edge(edge) => edge.clients.listen.into_iter().chain([edge.admin.listen]).collect(),
+        ProcessConfig::Edge(edge) => edge.clients.listen.into_iter().chain([edge.admin.listen]).collect(),
     };
     if listens.iter().all(|listen| listen.ip().is_loopback()) {
         return findings.ok("certs", "none: nothing is encrypted, and everything listens on loopback");
     }
-    let says = "none: other machines can reach it without TLS or authentication";
-    findings.warn("certs", says, "make some with leasehold certs init, and name them under tls:");
+    let message = "none: other machines can reach it without TLS or authentication";
+    findings.warn("certs", message, "make some with leasehold certs init, and name them under tls:");
 }
 
-/// API keys.
 fn keys(tls: Option<&TlsConfig>, access: &AccessConfig, findings: &mut Findings) {
     let Some(path) = &access.api_keys else { return };
     match Security::load(None, access) {
         Ok(_) if tls.is_some() => findings.ok("keys", format!("{}: API keys", path.display())),
         Ok(_) => findings.warn(
             "keys",
-            format!("{}: API keys, which can be read on the way: nothing is encrypted", path.display()),
+            format!("{}: API keys, which are sent unencrypted", path.display()),
             "make certificates with leasehold certs init, and name them under tls:",
         ),
         Err(error) => findings.fail("keys", error.to_string(), "leasehold certs key makes one"),
     }
 }
 
-fn judge_name(name: &Name, wanted: &Wanted<'_>, findings: &mut Findings) {
-    if name.role != wanted.role {
-        let says = format!("the certificate is for {}, and {} is wanted", name.who(), wanted.role);
-        return findings.fail("certs", says, format!("leasehold certs issue {} NAME", wanted.role));
+fn check_identity(name: &Name, expected: &ExpectedIdentity<'_>, findings: &mut Findings) {
+    if name.role != expected.role {
+        let message = format!("the certificate is for {}, and {} is wanted", name.who(), expected.role);
+        return findings.fail("certs", message, format!("leasehold certs issue {} NAME", expected.role));
     }
-    if let Some(cluster) = wanted.cluster.filter(|cluster| **cluster != name.cluster) {
-        let says = format!("the certificate is of the cluster {:?}, and this is {cluster:?}", name.cluster);
-        return findings.fail("certs", says, "issue one by this cluster's CA");
+    if let Some(cluster) = expected.cluster.filter(|cluster| **cluster != name.cluster) {
+        let message =
+            format!("the certificate is of the cluster {:?}, and this is {cluster:?}", name.cluster);
+        return findings.fail("certs", message, "issue one by this cluster's CA");
     }
     findings.ok("certs", format!("the certificate is for {}, of the cluster {}", name.who(), name.cluster));
 }
 
-/// Both in seconds since 1970.
-pub(super) fn judge_end(whose: &str, ends: u64, now: u64, findings: &mut Findings) {
-    let day = at(ends.saturating_mul(1_000), "%Y-%m-%d");
-    let next = "issue another with leasehold certs: it is taken up without a restart";
-    match ends.checked_sub(now) {
-        None => findings.fail("certs", format!("{whose} ended on {day}"), next),
-        Some(left) if left < ENDS_SOON_SECS => {
+/// `expiry` and `now` are in Unix seconds.
+pub(super) fn check_expiry(subject: &str, expiry: u64, now: u64, findings: &mut Findings) {
+    let day = at(expiry.saturating_mul(1_000), "%Y-%m-%d");
+    let next = "issue another with leasehold certs: it is reloaded without a restart";
+    match expiry.checked_sub(now) {
+        None => findings.fail("certs", format!("{subject} expired on {day}"), next),
+        Some(left) if left < EXPIRY_WARNING_SECS => {
             let days = left / 86_400;
-            findings.warn("certs", format!("{whose} ends on {day}, in {days} days"), next);
+            findings.warn("certs", format!("{subject} expires on {day}, in {days} days"), next);
         }
-        Some(_) => findings.ok("certs", format!("{whose} holds until {day}")),
+        Some(_) => findings.ok("certs", format!("{subject} is valid until {day}")),
     }
 }
 
-/// A handshake of the process with itself: whether the chain leads to the CA, and others would take it.
-async fn itself(credentials: &Credentials, wanted: &Wanted<'_>, findings: &mut Findings) {
-    let (callee, door) = match wanted.role {
+/// Performs a handshake with the same credentials at both ends, which shows whether peers would accept the chain.
+async fn check_self_handshake(
+    credentials: &Credentials,
+    expected: &ExpectedIdentity<'_>,
+    findings: &mut Findings,
+) {
+    let (callee, listener) = match expected.role {
         Role::Node => (Callee::Peer, Door::Peers),
         Role::Edge | Role::Admin | Role::Observer => (Callee::Server, Door::Clients),
     };
-    let (ours, theirs) = tokio::io::duplex(HANDSHAKE_BYTES);
-    let (called, taken) = tokio::join!(credentials.connect(callee, ours), credentials.accept(door, theirs));
-    let failed = called.err().map(|error| error.to_string()).or(taken.err().map(|error| error.to_string()));
+    let (client, server) = tokio::io::duplex(HANDSHAKE_BYTES);
+    let (connected, accepted) =
+        tokio::join!(credentials.connect(callee, client), credentials.accept(listener, server));
+    let failed =
+        connected.err().map(|error| error.to_string()).or(accepted.err().map(|error| error.to_string()));
     match failed {
-        None => findings.ok("certs", "a handshake of it with itself: the chain leads to the CA"),
+        None => findings.ok("certs", "a test handshake succeeded: the chain leads to the CA"),
         Some(why) => {
             let next = "have ca.pem and the certificate from one CA; openssl verify -CAfile CA CERTIFICATE";
-            findings.fail("certs", format!("others would not take it: {why}"), next);
+            findings.fail("certs", format!("peers would reject it: {why}"), next);
         }
     }
 }

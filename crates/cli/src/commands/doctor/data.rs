@@ -1,4 +1,4 @@
-//! The data directory: whether it can be written, how long a write takes to be safe, and how much room there is.
+//! Checks the data directory: write access, fsync latency, free space and file system type.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -13,30 +13,30 @@ use super::Findings;
 use crate::output;
 use leasehold_loadgen::clock::now;
 
-/// Writes whose time is taken: some, so that one slow one shows as the worst and not as the usual.
+/// Enough timed writes that one outlier does not move the median.
 const WRITES: usize = 40;
-/// Bytes of each: what an entry of a busy shard takes.
+/// About the size of a busy shard's log entry.
 const WRITE_BYTES: usize = 4_096;
 
 /// Every exact check waits for such a write on two of three nodes.
 const SYNC_SLOW: Duration = Duration::from_millis(10);
-/// Followers that take longer miss heartbeats, and leaders change for nothing.
+/// Slower followers miss heartbeats, which causes needless elections.
 const SYNC_TOO_SLOW: Duration = Duration::from_millis(100);
 
-/// Room for log segments and a snapshot beside its successor at a million counters.
-const FREE_LITTLE: u64 = 2 << 30;
+/// Room for the log segments and two snapshots of a million counters.
+const FREE_BYTES_WARN: u64 = 2 << 30;
 /// Less, and the log is full within minutes.
-const FREE_TOO_LITTLE: u64 = 256 << 20;
+const FREE_BYTES_MIN: u64 = 256 << 20;
 
-/// File systems by their magic numbers, and what is wrong with keeping votes there.
+/// File systems that are unsafe for Raft state: magic number, name and reason.
 const UNSAFE: [(u64, &str, &str); 4] = [
-    (0x0102_1994, "tmpfs", "it is gone with the machine's power"),
-    (0x8584_58f6, "ramfs", "it is gone with the machine's power"),
-    (0x794c_7630, "overlay", "in a container it is gone with it"),
+    (0x0102_1994, "tmpfs", "data is lost on reboot"),
+    (0x8584_58f6, "ramfs", "data is lost on reboot"),
+    (0x794c_7630, "overlay", "data is lost with the container"),
     (0x6969, "nfs", "a write may take as long as the network, and a lock may not hold"),
 ];
 
-/// How it is with a directory.
+/// The file system that holds a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Disk {
     pub(super) free_bytes: u64,
@@ -45,46 +45,50 @@ pub(super) struct Disk {
     pub(super) kind: u64,
 }
 
-/// How long writes took to be on the disk.
+/// The latency of a write plus fsync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SyncTimes {
     pub(super) median: Duration,
     pub(super) worst: Duration,
 }
 
-/// Looks at a data directory, or where it will be made.
+/// Checks the directory, or its nearest existing ancestor.
 pub(super) fn directory(path: &Path, findings: &mut Findings) {
     let working = path.is_relative().then_some(Path::new("."));
-    let Some(there) = path.ancestors().chain(working).find(|ancestor| ancestor.exists()) else {
-        let says = format!("{}: neither it nor a folder above it is there", path.display());
-        return findings.fail("data", says, "name another with cluster.data, or --data");
+    let Some(existing) = path.ancestors().chain(working).find(|ancestor| ancestor.exists()) else {
+        let message = format!("{}: neither it nor a folder above it is there", path.display());
+        return findings.fail("data", message, "name another with cluster.data, or --data");
     };
-    let will_be_made = if there == path { "" } else { ", to be made" };
-    match write_times(there) {
+    let will_be_made = if existing == path { "" } else { ", to be made" };
+    match write_times(existing) {
         Ok(times) => {
             findings.ok("data", format!("{}{will_be_made}: can be written", path.display()));
-            owner(there, findings);
-            judge_sync(times, findings);
+            owner(existing, findings);
+            check_fsync(times, findings);
         }
         Err(error) => {
-            let says =
-                format!("{}{will_be_made}: {} can't be written: {error}", path.display(), there.display());
+            let message =
+                format!("{}{will_be_made}: {} can't be written: {error}", path.display(), existing.display());
             let next = format!("as root: install -d -o USER -m 750 {}", path.display());
-            findings.fail("data", says, next);
+            findings.fail("data", message, next);
         }
     }
-    match disk(there) {
-        Ok(disk) => judge_disk(disk, findings),
-        Err(error) => findings.warn("disk", format!("{}: {error}", there.display()), ""),
+    match disk(existing) {
+        Ok(disk) => check_disk(disk, findings),
+        Err(error) => findings.warn("disk", format!("{}: {error}", existing.display()), ""),
     }
 }
 
-/// Whoever looks may be another than whoever runs.
+/// Warns if another user owns the directory, because the write test then says little about the node.
 fn owner(path: &Path, findings: &mut Findings) {
     let (Ok(metadata), user) = (fs::metadata(path), geteuid().as_raw()) else { return };
     if metadata.uid() != user {
-        let says = format!("it belongs to user {}, and this is user {user}", metadata.uid());
-        findings.warn("data", says, "run this as the user that the node runs as: its rights are what counts");
+        let message = format!("it belongs to user {}, and this is user {user}", metadata.uid());
+        findings.warn(
+            "data",
+            message,
+            "run this as the user that the node runs as: its permissions are the ones that matter",
+        );
     }
 }
 
@@ -114,19 +118,19 @@ fn disk(folder: &Path) -> io::Result<Disk> {
     })
 }
 
-pub(super) fn judge_sync(SyncTimes { median, worst }: SyncTimes, findings: &mut Findings) {
+pub(super) fn check_fsync(SyncTimes { median, worst }: SyncTimes, findings: &mut Findings) {
     let (usual, slowest) = (nanos(median), nanos(worst));
-    let says = format!("a write is on the disk within {usual}, the worst of {WRITES} within {slowest}");
+    let message = format!("median {usual}, slowest of {WRITES} writes {slowest}");
     if median >= SYNC_TOO_SLOW {
-        findings.fail("fsync", says, "use another disk: leaders would change for nothing");
+        findings.fail("fsync", message, "use a faster disk: this one would cause needless elections");
     } else if median >= SYNC_SLOW {
         findings.warn(
             "fsync",
-            says,
+            message,
             "exact checks wait that long; use an SSD, or one with a power-safe cache",
         );
     } else {
-        findings.ok("fsync", says);
+        findings.ok("fsync", message);
     }
 }
 
@@ -134,15 +138,15 @@ fn nanos(time: Duration) -> String {
     output::duration(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX))
 }
 
-pub(super) fn judge_disk(disk: Disk, findings: &mut Findings) {
-    let says = format!("{} of {} free", gib(disk.free_bytes), gib(disk.total_bytes));
-    let next = "free or add space: a node with a full disk takes part in nothing that is written";
-    if disk.free_bytes < FREE_TOO_LITTLE {
-        findings.fail("disk", says, next);
-    } else if disk.free_bytes < FREE_LITTLE {
-        findings.warn("disk", says, next);
+pub(super) fn check_disk(disk: Disk, findings: &mut Findings) {
+    let message = format!("{} of {} free", gib(disk.free_bytes), gib(disk.total_bytes));
+    let next = "free or add space: a node with a full disk cannot accept writes";
+    if disk.free_bytes < FREE_BYTES_MIN {
+        findings.fail("disk", message, next);
+    } else if disk.free_bytes < FREE_BYTES_WARN {
+        findings.warn("disk", message, next);
     } else {
-        findings.ok("disk", says);
+        findings.ok("disk", message);
     }
     if let Some((_, name, why)) = UNSAFE.iter().find(|(kind, ..)| *kind == disk.kind) {
         let next = "keep a node's data on a local disk of its own: a volume, not the container's layer";
@@ -150,7 +154,7 @@ pub(super) fn judge_disk(disk: Disk, findings: &mut Findings) {
     }
 }
 
-/// To a tenth.
+/// With one decimal.
 fn gib(bytes: u64) -> String {
     let tenths = bytes.saturating_mul(10) >> 30;
     format!("{}.{} GiB", tenths / 10, tenths % 10)

@@ -1,4 +1,4 @@
-//! Files that a configuration names: rules, keys.
+//! Checks the rule files and the gossip key that a configuration names.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,8 +10,7 @@ use super::Findings;
 use crate::commands::rules::lint;
 use crate::output::plural;
 
-/// Rights of group and others.
-const NOT_THE_OWNERS: u32 = 0o077;
+const GROUP_AND_OTHER_BITS: u32 = 0o077;
 
 /// The rules that a node starts with.
 pub(super) fn rules(config: &Config, findings: &mut Findings) {
@@ -34,8 +33,7 @@ pub(super) fn rules(config: &Config, findings: &mut Findings) {
         Ok((0, _)) => findings.fail("rules", format!("{name}: there is no *.yaml file in it"), "add one"),
         Ok((_, (domains, mistakes))) if mistakes.is_empty() => {
             let rules = domains.iter().map(|(_, domain)| domain.rules.len()).sum();
-            let only =
-                if in_cluster { "; they count when the cluster is created, and not after" } else { "" };
+            let only = if in_cluster { "; they apply only when the cluster is created" } else { "" };
             findings.ok(
                 "rules",
                 format!("{name}: {} in {}{only}", plural(rules, "rule"), plural(domains.len(), "domain")),
@@ -47,7 +45,7 @@ pub(super) fn rules(config: &Config, findings: &mut Findings) {
     }
 }
 
-/// The key that gossip is sealed with.
+/// The key that encrypts gossip.
 pub(super) fn gossip_key(cluster: &ClusterConfig, findings: &mut Findings) {
     let Some(path) = &cluster.gossip.key_file else {
         return findings.ok("key", "gossip uses the built-in public key, which is safe on one machine only");
@@ -55,18 +53,18 @@ pub(super) fn gossip_key(cluster: &ClusterConfig, findings: &mut Findings) {
     match gossip_keys_of(cluster) {
         Ok(_) => {
             findings.ok("key", format!("{}: a gossip key", path.display()));
-            rights("key", path, findings);
+            check_permissions("key", path, findings);
         }
         Err(error) => findings.fail("key", error.to_string(), "the same file belongs on every node"),
     }
 }
 
-/// Who else may read a secret.
-pub(super) fn rights(check: &'static str, path: &Path, findings: &mut Findings) {
+/// Warns if a secret file is accessible to other users.
+pub(super) fn check_permissions(check: &'static str, path: &Path, findings: &mut Findings) {
     let Ok(metadata) = fs::metadata(path) else { return };
     let mode = metadata.permissions().mode();
-    if mode & NOT_THE_OWNERS != 0 {
-        let says = format!("{}: others may read it (mode {:03o})", path.display(), mode & 0o777);
-        findings.warn(check, says, format!("chmod 600 {}", path.display()));
+    if mode & GROUP_AND_OTHER_BITS != 0 {
+        let message = format!("{}: others may read it (mode {:03o})", path.display(), mode & 0o777);
+        findings.warn(check, message, format!("chmod 600 {}", path.display()));
     }
 }

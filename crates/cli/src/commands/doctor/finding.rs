@@ -1,31 +1,31 @@
-//! What was found, and how it is shown.
+//! The results of `doctor`'s checks, and their rendering.
 
 use serde_json::{Value, json};
 
 use crate::output::{self, plural};
 
-/// How bad it is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Grade {
     Ok,
-    /// It works, or may yet.
+    /// The process can run, but something needs attention.
     Warn,
-    /// It won't work.
+    /// The process will not work.
     Fail,
 }
 
 /// What one check found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Finding {
-    /// One word: what was looked at.
+    /// The name of the check.
     pub(super) check: &'static str,
     pub(super) grade: Grade,
-    pub(super) says: String,
-    /// What to do. Empty where there is nothing to do, or it says so itself.
+    pub(super) message: String,
+    /// The next step. Empty if there is none, or the message includes it.
     pub(super) next: String,
 }
 
-/// All that was found, in the order of looking.
+/// All findings, in the order of the checks.
 #[derive(Debug, Default)]
 pub(super) struct Findings(pub(super) Vec<Finding>);
 
@@ -38,7 +38,7 @@ impl Grade {
         }
     }
 
-    /// As it stands at a line's beginning: what matters catches the eye without colours.
+    /// The prefix of a line. Failures are upper case, to stand out without colour.
     const fn label(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -49,23 +49,26 @@ impl Grade {
 }
 
 impl Findings {
-    /// It is as it should be.
-    pub(super) fn ok(&mut self, check: &'static str, says: impl Into<String>) {
-        self.add(check, Grade::Ok, says, "");
+    pub(super) fn ok(&mut self, check: &'static str, message: impl Into<String>) {
+        self.add(check, Grade::Ok, message, "");
     }
 
-    /// Worth a look.
-    pub(super) fn warn(&mut self, check: &'static str, says: impl Into<String>, next: impl Into<String>) {
-        self.add(check, Grade::Warn, says, next);
+    pub(super) fn warn(&mut self, check: &'static str, message: impl Into<String>, next: impl Into<String>) {
+        self.add(check, Grade::Warn, message, next);
     }
 
-    /// It won't work so.
-    pub(super) fn fail(&mut self, check: &'static str, says: impl Into<String>, next: impl Into<String>) {
-        self.add(check, Grade::Fail, says, next);
+    pub(super) fn fail(&mut self, check: &'static str, message: impl Into<String>, next: impl Into<String>) {
+        self.add(check, Grade::Fail, message, next);
     }
 
-    fn add(&mut self, check: &'static str, grade: Grade, says: impl Into<String>, next: impl Into<String>) {
-        self.0.push(Finding { check, grade, says: says.into(), next: next.into() });
+    fn add(
+        &mut self,
+        check: &'static str,
+        grade: Grade,
+        message: impl Into<String>,
+        next: impl Into<String>,
+    ) {
+        self.0.push(Finding { check, grade, message: message.into(), next: next.into() });
     }
 
     /// Whether nothing is wrong.
@@ -81,7 +84,7 @@ impl Findings {
         let mut text = String::new();
         for finding in &self.0 {
             let first = format!("{:<6}{:<9}", finding.grade.label(), finding.check);
-            text.push_str(&output::wrapped(&first, &finding.says));
+            text.push_str(&output::wrapped(&first, &finding.message));
             if !finding.next.is_empty() {
                 text.push_str(&output::wrapped(&format!("{:15}next: ", ""), &finding.next));
             }
@@ -95,13 +98,13 @@ impl Findings {
         text
     }
 
-    /// `process`: whose configuration it was. `None`: it could not be read.
+    /// `process` is `node` or `edge`, or `None` if the configuration could not be read.
     pub(super) fn to_json(&self, process: Option<&str>) -> Value {
         let checks = self.0.iter().map(|finding| {
             json!({
                 "check": finding.check,
                 "result": finding.grade.name(),
-                "says": finding.says,
+                "says": finding.message,
                 "next": (!finding.next.is_empty()).then_some(&finding.next),
             })
         });

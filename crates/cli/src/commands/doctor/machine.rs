@@ -1,4 +1,4 @@
-//! The machine: its clocks and how many files a process may have open.
+//! Checks the machine's clock and file descriptor limit.
 
 use std::fs;
 
@@ -7,30 +7,28 @@ use leasehold_service::descriptors::needed;
 use rustix::process::{Resource, getrlimit};
 
 use super::Findings;
-use crate::commands::config::Read;
+use crate::commands::config::ProcessConfig;
 
-/// Where Linux says what it reads time from.
 const CLOCK_SOURCE: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
 
-/// Sources that are read by a device or an interrupt: each reading takes a microsecond, not some twenty nanoseconds, and a
-/// decision reads a clock.
+/// Reading these takes about a microsecond instead of 20 ns, and every decision reads the clock.
 const SLOW_SOURCES: [&str; 3] = ["hpet", "acpi_pm", "jiffies"];
 
 /// The first of January 2025: a wall clock before it was never set.
 const EARLIEST_UNIX_SECS: u64 = 1_735_689_600;
 
-/// Clocks, as far as one machine can tell.
+/// Checks the local clock. Skew is checked with the peers.
 pub(super) fn clock(findings: &mut Findings) {
     let source = fs::read_to_string(CLOCK_SOURCE).ok();
-    judge_clock(source.as_deref().map(str::trim), clock::wall().0 / 1_000_000_000, findings);
+    check_clock(source.as_deref().map(str::trim), clock::wall().0 / 1_000_000_000, findings);
 }
 
-pub(super) fn judge_clock(source: Option<&str>, unix_secs: u64, findings: &mut Findings) {
+pub(super) fn check_clock(source: Option<&str>, unix_secs: u64, findings: &mut Findings) {
     if unix_secs < EARLIEST_UNIX_SECS {
-        let says = format!("the wall clock was never set: it is {unix_secs} s after 1970");
+        let message = format!("the wall clock was never set: it is {unix_secs} s after 1970");
         findings.fail(
             "clock",
-            says,
+            message,
             "start a time service, such as chrony; calendar windows count by this clock",
         );
     }
@@ -46,27 +44,27 @@ pub(super) fn judge_clock(source: Option<&str>, unix_secs: u64, findings: &mut F
 }
 
 /// Whether there are descriptors for all connections that the configuration lets in.
-pub(super) fn descriptors(read: &Read, findings: &mut Findings) {
+pub(super) fn descriptors(read: &ProcessConfig, findings: &mut Findings) {
     let (connections, has_peers) = match read {
-        Read::Node(node) => (node.intake.connections_max, node.cluster.is_some()),
-        Read::Edge(edge) => (edge.intake.connections_max, false),
+        ProcessConfig::Node(node) => (node.intake.connections_max, node.cluster.is_some()),
+        ProcessConfig::Edge(edge) => (edge.intake.connections_max, false),
     };
-    // What serves raises its limit as far as it may.
+    // A server raises its soft limit to the hard limit.
     let limit = getrlimit(Resource::Nofile).maximum;
-    judge_descriptors(limit, connections, needed(connections, has_peers), findings);
+    check_descriptors(limit, connections, needed(connections, has_peers), findings);
 }
 
-/// `limit`: `None` is without one.
-pub(super) fn judge_descriptors(limit: Option<u64>, connections: u32, needed: u64, findings: &mut Findings) {
+/// A `limit` of `None` is unlimited.
+pub(super) fn check_descriptors(limit: Option<u64>, connections: u32, needed: u64, findings: &mut Findings) {
     let Some(limit) = limit.filter(|limit| *limit < needed) else {
         let limit = limit.map_or_else(|| "no limit".to_owned(), |limit| limit.to_string());
         return findings.ok("files", format!("{limit} open files, {needed} needed at most"));
     };
-    let says = format!(
+    let message = format!(
         "{limit} files may be open, and {connections} connections plus other files need {needed}: further connections are closed immediately"
     );
     let next = format!(
         "LimitNOFILE={needed} in its unit, ulimit -Hn {needed} in a shell, or lower intake.connections_max"
     );
-    findings.warn("files", says, next);
+    findings.warn("files", message, next);
 }

@@ -1,4 +1,4 @@
-//! The addresses that a configuration listens on: free, or held by the very process that it is for.
+//! Checks that each listen address is free, or held by the process that the configuration belongs to.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use super::Findings;
 use crate::certificates::Certificates;
-use crate::commands::config::Read;
+use crate::commands::config::ProcessConfig;
 use crate::failure::Failure;
-use crate::remote::{Remote, Way};
+use crate::remote::{ConnectOptions, Remote};
 
-/// A process of this configuration that runs.
+/// A process that is already running with this configuration.
 #[derive(Clone, Debug)]
-pub(super) struct Ours {
-    /// Its operators' port.
+pub(super) struct RunningProcess {
+    /// The URL of its admin listener.
     pub(super) admin: String,
-    /// What it shows others, which shows this program to it as well.
+    /// Its own certificates, which `doctor` also uses to authenticate to it.
     pub(super) certificates: Certificates,
 }
 
-/// Where a door of a process with these certificates is reached.
+/// The URL of a listener, with the scheme that its TLS settings imply.
 fn url(address: impl std::fmt::Display, plaintext: bool, certificates: &Certificates) -> String {
     let scheme = if certificates.are_given() && !plaintext { "https" } else { "http" };
     format!("{scheme}://{address}")
@@ -33,98 +33,101 @@ enum Protocol {
     Udp,
 }
 
-/// An address to listen on.
-struct Place {
+struct ListenAddress {
     field: &'static str,
     address: SocketAddr,
     protocol: Protocol,
 }
 
-/// Looks at all addresses; says whether the process runs.
-pub(super) async fn examine(read: &Read, patience: Duration, findings: &mut Findings) -> Option<Ours> {
+/// Checks all addresses, and returns the process if it is already running.
+pub(super) async fn examine(
+    read: &ProcessConfig,
+    timeout: Duration,
+    findings: &mut Findings,
+) -> Option<RunningProcess> {
     let (tls, plaintext) = match read {
-        Read::Node(node) => (node.tls.as_ref(), node.admin.plaintext),
-        Read::Edge(edge) => (edge.tls.as_ref(), edge.admin.plaintext),
+        ProcessConfig::Node(node) => (node.tls.as_ref(), node.admin.plaintext),
+        ProcessConfig::Edge(edge) => (edge.tls.as_ref(), edge.admin.plaintext),
     };
     let certificates = Certificates::of(tls);
-    let (admin, places, socket) = match read {
-        Read::Node(node) => {
-            let mut places = vec![tcp("clients.listen", node.clients.listen)];
+    let (admin, listeners, socket) = match read {
+        ProcessConfig::Node(node) => {
+            let mut listeners = vec![tcp("clients.listen", node.clients.listen)];
             if let Some(cluster) = &node.cluster {
-                places.push(tcp("cluster.peers.listen", cluster.peers.listen));
-                places.push(Place {
+                listeners.push(tcp("cluster.peers.listen", cluster.peers.listen));
+                listeners.push(ListenAddress {
                     protocol: Protocol::Udp,
                     ..tcp("cluster.gossip.listen", cluster.gossip.listen)
                 });
             }
-            (node.admin.listen, places, None)
+            (node.admin.listen, listeners, None)
         }
-        Read::Edge(edge) => {
+        ProcessConfig::Edge(edge) => {
             let clients = edge.clients.listen.map(|listen| tcp("clients.listen", listen));
             (edge.admin.listen, clients.into_iter().collect(), edge.clients.unix.as_deref())
         }
     };
-    let url = url(reached(admin), plaintext, &certificates);
-    let ours = admin_port(admin, Ours { admin: url, certificates }, patience, findings).await;
-    for place in places {
-        judge(&place, bind(&place), ours.as_ref(), findings);
+    let url = url(connect_address(admin), plaintext, &certificates);
+    let running = admin_port(admin, RunningProcess { admin: url, certificates }, timeout, findings).await;
+    for listener in listeners {
+        report_bind(&listener, bind(&listener), running.as_ref(), findings);
     }
     if let Some(path) = socket {
-        socket_file(path, ours.as_ref(), findings);
+        socket_file(path, running.as_ref(), findings);
     }
-    ours
+    running
 }
 
-const fn tcp(field: &'static str, address: SocketAddr) -> Place {
-    Place { field, address, protocol: Protocol::Tcp }
+const fn tcp(field: &'static str, address: SocketAddr) -> ListenAddress {
+    ListenAddress { field, address, protocol: Protocol::Tcp }
 }
 
-/// The operators' port first: whoever answers there says what it is.
+/// Checked first, because its response shows whether Leasehold holds the ports.
 async fn admin_port(
     address: SocketAddr,
-    ours: Ours,
-    patience: Duration,
+    running: RunningProcess,
+    timeout: Duration,
     findings: &mut Findings,
-) -> Option<Ours> {
-    let place = tcp("admin.listen", address);
-    match bind(&place) {
+) -> Option<RunningProcess> {
+    let listener = tcp("admin.listen", address);
+    match bind(&listener) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
         bound => {
-            judge(&place, bound, None, findings);
+            report_bind(&listener, bound, None, findings);
             return None;
         }
     }
-    let asked = async {
-        let remote = ours.connect(patience).await?;
+    let request = async {
+        let remote = running.connect(timeout).await?;
         remote.get_json("/v1/status").await
     };
-    let Ok(status) = asked.await else {
-        judge(&place, Err(io::ErrorKind::AddrInUse.into()), None, findings);
+    let Ok(status) = request.await else {
+        report_bind(&listener, Err(io::ErrorKind::AddrInUse.into()), None, findings);
         return None;
     };
     let version = status["version"].as_str().unwrap_or("unknown");
     let uptime = status["uptime_ms"].as_u64().unwrap_or_default().saturating_mul(1_000_000);
-    let says = format!("{address}: leasehold {version} runs here, up {}", crate::output::seconds(uptime));
+    let message = format!("{address}: leasehold {version} runs here, up {}", crate::output::seconds(uptime));
     match (status["ready"].as_bool(), status["reason"].as_str()) {
-        (Some(true), _) => findings.ok("ports", format!("{says}, ready")),
+        (Some(true), _) => findings.ok("ports", format!("{message}, ready")),
         (_, reason) => {
-            let says = format!("{says}, not ready: {}", reason.unwrap_or("it does not say why"));
-            findings.warn("ports", says, format!("leasehold health --admin {}", ours.admin));
+            let message = format!("{message}, not ready: {}", reason.unwrap_or("it does not say why"));
+            findings.warn("ports", message, format!("leasehold health --admin {}", running.admin));
         }
     }
-    Some(ours)
+    Some(running)
 }
 
-impl Ours {
-    /// Connects to its operators' port.
+impl RunningProcess {
+    /// Connects to its admin listener.
     pub(super) async fn connect(&self, timeout: Duration) -> Result<Remote, Failure> {
         let (url, flag, certificates) = (&*self.admin, "admin.listen", &self.certificates);
-        Remote::connect(Way { url, flag, certificates, timeout }).await
+        Remote::connect(ConnectOptions { url, flag, certificates, timeout }).await
     }
 }
 
-/// Where a listener is reached from its own machine.
-fn reached(mut address: SocketAddr) -> SocketAddr {
+/// Replaces a wildcard address with loopback.
+fn connect_address(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         let loopback: std::net::IpAddr = match address {
             SocketAddr::V4(_) => std::net::Ipv4Addr::LOCALHOST.into(),
@@ -135,20 +138,25 @@ fn reached(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-fn bind(place: &Place) -> io::Result<()> {
-    match place.protocol {
-        Protocol::Tcp => TcpListener::bind(place.address).map(drop),
-        Protocol::Udp => UdpSocket::bind(place.address).map(drop),
+fn bind(listener: &ListenAddress) -> io::Result<()> {
+    match listener.protocol {
+        Protocol::Tcp => TcpListener::bind(listener.address).map(drop),
+        Protocol::Udp => UdpSocket::bind(listener.address).map(drop),
     }
 }
 
-fn judge(place: &Place, bound: io::Result<()>, ours: Option<&Ours>, findings: &mut Findings) {
-    let Place { field, address, protocol } = place;
+fn report_bind(
+    listener: &ListenAddress,
+    bound: io::Result<()>,
+    running: Option<&RunningProcess>,
+    findings: &mut Findings,
+) {
+    let ListenAddress { field, address, protocol } = listener;
     let Err(error) = bound else {
         return findings.ok("ports", format!("{address} is free ({field})"));
     };
     let kind = error.kind();
-    if kind == io::ErrorKind::AddrInUse && ours.is_some() {
+    if kind == io::ErrorKind::AddrInUse && running.is_some() {
         return findings.ok("ports", format!("{address} is in use, as the process runs ({field})"));
     }
     if kind == io::ErrorKind::AddrInUse {
@@ -165,14 +173,14 @@ fn judge(place: &Place, bound: io::Result<()>, ours: Option<&Ours>, findings: &m
     } else {
         format!("choose another address with {field}")
     };
-    findings.fail("ports", format!("{address} can't be had ({field}): {error}"), next);
+    findings.fail("ports", format!("{address} cannot be bound ({field}): {error}"), next);
 }
 
-/// An edge's socket file.
-fn socket_file(path: &Path, ours: Option<&Ours>, findings: &mut Findings) {
+/// Checks a sidecar's Unix socket.
+fn socket_file(path: &Path, running: Option<&RunningProcess>, findings: &mut Findings) {
     let name = path.display();
     let folder = path.parent().filter(|folder| folder.is_dir());
-    match (path.exists(), UnixStream::connect(path), ours) {
+    match (path.exists(), UnixStream::connect(path), running) {
         (true, Ok(_), Some(_)) => {
             findings.ok("ports", format!("{name}: the process serves it (clients.unix)"))
         }

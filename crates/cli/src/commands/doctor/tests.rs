@@ -1,4 +1,4 @@
-//! What is judged well, doubtful and wrong.
+//! The grade of each `doctor` check.
 
 use std::io;
 use std::net::{TcpListener, UdpSocket};
@@ -14,19 +14,19 @@ use super::*;
 use crate::commands::config::from_text;
 
 /// What was found, as lines of `grade check`.
-fn lines(look: impl FnOnce(&mut Findings)) -> Vec<String> {
+fn lines(run: impl FnOnce(&mut Findings)) -> Vec<String> {
     let mut findings = Findings::default();
-    look(&mut findings);
+    run(&mut findings);
     for line in findings.to_text().lines() {
         assert!(line.chars().count() <= 80, "{line}");
     }
-    for Finding { grade, next, says, .. } in &findings.0 {
-        assert!(*grade == Grade::Ok || !next.is_empty(), "{says}: and what is to be done?");
+    for Finding { grade, next, message, .. } in &findings.0 {
+        assert!(*grade == Grade::Ok || !next.is_empty(), "{message}: and what is to be done?");
     }
     findings.0.iter().map(|finding| format!("{:?} {}", finding.grade, finding.check)).collect()
 }
 
-/// What all checks but those that are named find, of a configuration.
+/// The findings of the port checks for a configuration.
 async fn ports(yaml: &str) -> Findings {
     let read = from_text("given.yaml", yaml, None).expect("a valid configuration");
     let mut findings = Findings::default();
@@ -35,40 +35,40 @@ async fn ports(yaml: &str) -> Findings {
 }
 
 #[test]
-fn a_disk_that_is_slow_or_full_is_told_by_how_much() {
+fn a_slow_or_full_disk_is_reported_with_figures() {
     let sync = |millis| SyncTimes { median: Duration::from_millis(millis), worst: Duration::from_secs(1) };
     for (millis, expected) in [(2, "Ok fsync"), (10, "Warn fsync"), (100, "Fail fsync")] {
-        assert_eq!(lines(|findings| data::judge_sync(sync(millis), findings)), [expected]);
+        assert_eq!(lines(|findings| data::check_fsync(sync(millis), findings)), [expected]);
     }
     let disk = |free_bytes| Disk { free_bytes, total_bytes: 100 << 30, kind: 0xef53 };
     for (free, expected) in [(10 << 30, "Ok disk"), (1 << 30, "Warn disk"), (1 << 20, "Fail disk")] {
-        assert_eq!(lines(|findings| data::judge_disk(disk(free), findings)), [expected]);
+        assert_eq!(lines(|findings| data::check_disk(disk(free), findings)), [expected]);
     }
     let tmpfs = Disk { kind: 0x0102_1994, ..disk(10 << 30) };
-    assert_eq!(lines(|findings| data::judge_disk(tmpfs, findings)), ["Ok disk", "Warn disk"]);
+    assert_eq!(lines(|findings| data::check_disk(tmpfs, findings)), ["Ok disk", "Warn disk"]);
 }
 
 #[test]
-fn clocks_that_are_slow_to_read_never_set_or_apart_are_told() {
+fn slow_unset_and_skewed_clocks_are_reported() {
     let now = 1_796_083_215;
-    assert_eq!(lines(|findings| machine::judge_clock(Some("tsc"), now, findings)), ["Ok clock"]);
-    assert_eq!(lines(|findings| machine::judge_clock(Some("hpet"), now, findings)), ["Warn clock"]);
-    assert_eq!(lines(|findings| machine::judge_clock(None, 12, findings)), ["Fail clock", "Ok clock"]);
+    assert_eq!(lines(|findings| machine::check_clock(Some("tsc"), now, findings)), ["Ok clock"]);
+    assert_eq!(lines(|findings| machine::check_clock(Some("hpet"), now, findings)), ["Warn clock"]);
+    assert_eq!(lines(|findings| machine::check_clock(None, 12, findings)), ["Fail clock", "Ok clock"]);
     for (ahead_us, expected) in [(500_300, "Ok clock"), (501_000, "Warn clock"), (-60_000_000, "Warn clock")]
     {
-        assert_eq!(lines(|findings| neighbours::judge_clock_of("b", ahead_us, 310, findings)), [expected]);
+        assert_eq!(lines(|findings| peers::check_clock_skew("b", ahead_us, 310, findings)), [expected]);
     }
 }
 
 #[test]
 fn descriptors_must_suffice_for_the_connections_that_are_let_in() {
-    let judged = |limit| lines(|findings| machine::judge_descriptors(limit, 8_192, 8_448, findings));
+    let judged = |limit| lines(|findings| machine::check_descriptors(limit, 8_192, 8_448, findings));
     assert_eq!(judged(Some(1_024)), ["Warn files"]);
     assert_eq!([judged(Some(8_448)), judged(None)].concat(), ["Ok files", "Ok files"]);
 }
 
 #[test]
-fn a_data_directory_is_looked_at_where_it_is_or_will_be() {
+fn a_data_directory_or_its_nearest_ancestor_is_checked() {
     let folder = tempfile::tempdir().unwrap();
     let found = lines(|findings| data::directory(&folder.path().join("not/yet"), findings));
     assert_eq!(found[0], "Ok data");
@@ -79,7 +79,7 @@ fn a_data_directory_is_looked_at_where_it_is_or_will_be() {
 }
 
 #[tokio::test]
-async fn a_port_is_free_or_anothers() {
+async fn a_port_is_free_or_in_use_by_another_process() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let datagrams = UdpSocket::bind("127.0.0.1:0").unwrap();
     let yaml = format!(
@@ -96,7 +96,7 @@ async fn a_port_is_free_or_anothers() {
 }
 
 #[tokio::test]
-async fn who_holds_the_operators_port_and_is_no_leasehold_is_another() {
+async fn another_program_on_the_admin_port_is_a_conflict() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let findings = ports(&format!("admin: {{ listen: {} }}\n", taken.local_addr().unwrap())).await;
     assert_eq!((findings.0[0].grade, findings.0[0].check), (Grade::Fail, "ports"), "{findings:?}");
@@ -105,7 +105,7 @@ async fn who_holds_the_operators_port_and_is_no_leasehold_is_another() {
 #[test]
 fn gossip_that_is_silent_or_refused_is_a_warning_with_what_to_look_at() {
     let to = "127.0.0.1:7603".parse().unwrap();
-    let judged = |probed| lines(|findings| neighbours::judge_gossip(to, probed, findings));
+    let judged = |probed| lines(|findings| peers::report_gossip(to, probed, findings));
     assert_eq!(judged(Ok(Probed::Answered(Duration::from_millis(1)))), ["Ok gossip"]);
     assert_eq!(judged(Ok(Probed::Silent)), ["Warn gossip"]);
     assert_eq!(judged(Err(io::ErrorKind::ConnectionRefused.into())), ["Warn gossip"]);
@@ -144,7 +144,7 @@ fn rules_and_keys_are_read_before_the_node_reads_them() {
     assert_eq!(key(good), ["Ok key"]);
 }
 
-/// A node's configuration with a certificate of `ca`, issued for `role` and so many days, beside `trusted`.
+/// A node's configuration that trusts `trusted`, and has a certificate from `ca`.
 fn with_tls(folder: &tempfile::TempDir, trusted: &Issued, ca: &Issued, role: Role, term: Term) -> String {
     let name = Name {
         cluster: "prod".to_owned(),
@@ -169,16 +169,16 @@ fn with_tls(folder: &tempfile::TempDir, trusted: &Issued, ca: &Issued, role: Rol
     )
 }
 
-/// What is found of certificates, as lines of `grade says`.
+/// The certificate findings, as lines of `grade message`.
 async fn certificates(yaml: &str) -> Vec<String> {
     let read = from_text("given.yaml", yaml, None).expect("a valid configuration");
     let mut findings = Findings::default();
     certificates::examine(&read, &mut findings).await;
-    findings.0.iter().map(|finding| format!("{:?} {}", finding.grade, finding.says)).collect()
+    findings.0.iter().map(|finding| format!("{:?} {}", finding.grade, finding.message)).collect()
 }
 
 #[tokio::test]
-async fn certificates_are_read_named_timed_and_tried() {
+async fn certificates_are_checked_for_identity_expiry_and_chain() {
     let folder = tempfile::tempdir().unwrap();
     let now = leasehold_node::clock::wall().0 / 1_000_000_000;
     let term = |days| Term { now, days };
@@ -187,14 +187,14 @@ async fn certificates_are_read_named_timed_and_tried() {
     assert!(good.iter().all(|line| line.starts_with("Ok")) && good.len() == 4, "{good:?}");
 
     let soon = certificates(&with_tls(&folder, &ca, &ca, Role::Node, term(5))).await;
-    assert!(soon.iter().any(|line| line.starts_with("Warn the certificate ends on")), "{soon:?}");
+    assert!(soon.iter().any(|line| line.starts_with("Warn the certificate expires on")), "{soon:?}");
     let role = certificates(&with_tls(&folder, &ca, &ca, Role::Observer, term(90))).await;
     assert!(role.iter().any(|line| line.starts_with("Fail the certificate is for observer n1")), "{role:?}");
     let chain = certificates(&with_tls(&folder, &other, &ca, Role::Node, term(90))).await;
-    assert!(chain.iter().any(|line| line.starts_with("Fail others would not take it")), "{chain:?}");
+    assert!(chain.iter().any(|line| line.starts_with("Fail peers would reject it")), "{chain:?}");
     let past = Term { now: now - 30 * 86_400, days: 10 };
     let ended = certificates(&with_tls(&folder, &ca, &ca, Role::Node, past)).await;
-    assert!(ended.iter().any(|line| line.starts_with("Fail the certificate ended on")), "{ended:?}");
+    assert!(ended.iter().any(|line| line.starts_with("Fail the certificate expired on")), "{ended:?}");
 
     let yaml = with_tls(&folder, &ca, &ca, Role::Node, term(90));
     std::fs::write(folder.path().join("n1.key"), "nonsense").unwrap();

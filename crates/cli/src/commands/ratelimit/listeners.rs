@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use leasehold_front::emulation::Backend;
 use leasehold_front::{ListenerOptions, ServerLimits, SocketListener};
-use leasehold_service::doors::{self, CUT_OFF_WITHIN, Served};
+use leasehold_service::listeners::{self, CLOSE_GRACE, RunningListener};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -17,7 +17,7 @@ use crate::failure::Failure;
 const SOCKET_MODE: u32 = 0o660;
 
 pub(super) struct Listeners {
-    all: Vec<Served<()>>,
+    all: Vec<RunningListener<()>>,
     close_within: Duration,
 }
 
@@ -29,23 +29,27 @@ impl Listeners {
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, Failure> {
         let emulation = backend.emulate(settings.responses.clone(), settings.near_limit_ratio);
-        let (mut all, close_within) = (Vec::new(), limits.drain_timeout + CUT_OFF_WITHIN);
+        let (mut all, close_within) = (Vec::new(), limits.drain_timeout + CLOSE_GRACE);
         if let Some((address, path)) = settings.prometheus.clone() {
             let port = bind("PROMETHEUS_ADDR", address).await?;
-            all.push(Served::plaintext((port, ()), emulation.prometheus(path), doors::admin_limits()));
+            all.push(RunningListener::plaintext(
+                (port, ()),
+                emulation.prometheus(path),
+                listeners::admin_limits(),
+            ));
         }
         let mut grpc = ListenerOptions::with_age_max(Some(settings.connection_age_max));
         grpc.tls = settings.tls.clone().map(|tls| tls.acceptor(tasks)).transpose().map_err(Failure::usage)?;
         all.push(if let Some(path) = &settings.grpc_socket {
             let socket = SocketListener::bind(path, SOCKET_MODE).await;
             let socket = socket.with_context(|| format!("GRPC_UDS: cannot listen on {}", path.display()))?;
-            Served::plaintext((grpc.apply(socket), ()), emulation.clone(), limits.clone())
+            RunningListener::plaintext((grpc.apply(socket), ()), emulation.clone(), limits.clone())
         } else {
             let port = bind("GRPC_PORT", settings.grpc).await?;
-            Served::plaintext((grpc.apply(port), ()), emulation.clone(), limits.clone())
+            RunningListener::plaintext((grpc.apply(port), ()), emulation.clone(), limits.clone())
         });
         // The port of /healthcheck opens last.
-        all.push(Served::plaintext((bind("PORT", settings.http).await?, ()), emulation, limits));
+        all.push(RunningListener::plaintext((bind("PORT", settings.http).await?, ()), emulation, limits));
         Ok(Self { all, close_within })
     }
 
@@ -58,7 +62,7 @@ impl Listeners {
 }
 
 async fn bind(variable: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
-    let bound = doors::bind(address).await.with_context(|| format!("cannot listen on {address}"));
+    let bound = listeners::bind(address).await.with_context(|| format!("cannot listen on {address}"));
     let (listener, address) =
         bound.map_err(|error| Failure::error(error).next(format!("choose another port with {variable}")))?;
     tracing::info!(variable, %address, "listening");

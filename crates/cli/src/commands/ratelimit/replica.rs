@@ -47,7 +47,7 @@ struct Loader {
 struct Loads {
     accepted: u64,
     refused: u64,
-    /// Of the last load.
+    /// The errors of the last load.
     mistakes: Vec<RuleError>,
 }
 
@@ -59,7 +59,7 @@ impl Replica {
         config.name = format!("ratelimit {}", leasehold_platform::host_name().trim());
         let (loader, mut options) = (Loader::default(), StartOptions::default());
         options.own_rules = Some(OwnRules::new(loader.books.subscribe(), upstream.key_prefix.clone()));
-        Ok(Self { edge: Edge::start_with(config, options).await.map_err(edge::not_started)?, loader })
+        Ok(Self { edge: Edge::start_with(config, options).await.map_err(edge::start_failure)?, loader })
     }
 
     pub(super) fn backend(&self) -> Backend {
@@ -74,7 +74,7 @@ impl Replica {
     /// Loads the folder, and returns the task that loads its changes.
     pub(super) fn follow_files(&self, folder: PathBuf) -> Result<impl Future<Output = ()> + use<>, Failure> {
         let (loader, mut loaded) = (self.loader.clone(), read_rule_tree(&folder));
-        loader.load(&loaded).map_err(|mistakes| node::not_started(StartError::Rules(mistakes)))?;
+        loader.load(&loaded).map_err(|mistakes| node::start_failure(StartError::Rules(mistakes)))?;
         Ok(async move {
             let mut previous = loaded.clone();
             loop {

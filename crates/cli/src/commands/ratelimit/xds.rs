@@ -1,6 +1,6 @@
 //! Follows the rules of an xDS server, such as Envoy Gateway.
 //!
-//! Invariant: each response replaces all rules, or is refused whole. The last accepted rules stay while the server is away.
+//! Invariant: each response replaces all rules, or is refused whole. The last accepted rules stay while the server is unreachable.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! `leasehold rules diff`: what would change if rule files were applied, as text and rule by rule.
 //!
-//! Exit codes are those of `diff`: 0 the same, 1 they differ, 2 it could not be found out.
+//! Exit codes are those of `diff`: 0 identical, 1 different, 2 error.
 
 mod compare;
 #[cfg(test)]
@@ -19,10 +19,10 @@ use super::lint::{self, OFFLINE_SECRET};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, plural};
 use crate::remote::{AdminServer, Remote, block_on};
-use compare::{Change, Compared};
+use compare::{Change, DomainDiff};
 
-/// The exit code of trouble, as `diff` has it: 1 says that something differs.
-const TROUBLE: u8 = 2;
+/// As in `diff`, where 1 means that something differs.
+const ERROR_EXIT_CODE: u8 = 2;
 
 /// Arguments of `leasehold rules diff`.
 #[derive(Debug, clap::Args)]
@@ -40,18 +40,18 @@ pub(crate) struct Args {
     server: AdminServer,
 }
 
-/// What files and server have.
-struct Found {
-    /// In force.
+/// The differences between the files and the server.
+struct Diff {
+    /// The server's rules version.
     version: u64,
-    domains: Vec<Compared>,
-    /// Domains that the server has and no file, where files stand for all.
-    only_there: Vec<String>,
+    domains: Vec<DomainDiff>,
+    /// Domains without a local file. Filled only when a folder was given.
+    only_on_server: Vec<String>,
 }
 
 /// Runs the command.
 pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
-    let found = find(args).map_err(|failure| failure.with_code(TROUBLE))?;
+    let found = find(args).map_err(|failure| failure.with_code(ERROR_EXIT_CODE))?;
     match format {
         Format::Json => output::json(&to_json(&found)),
         Format::Table | Format::Svg => output::raw(&output::visible(&to_text(&found, args.brief))),
@@ -59,7 +59,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
     Ok(if is_same(&found) { Outcome::Done } else { Outcome::MistakesFound })
 }
 
-fn find(args: &Args) -> Result<Found, Failure> {
+fn find(args: &Args) -> Result<Diff, Failure> {
     let files = lint::rule_files(&args.paths)?;
     let (domains, mistakes) = lint::read(&files)?;
     if !mistakes.is_empty() {
@@ -72,17 +72,17 @@ fn find(args: &Args) -> Result<Found, Failure> {
         let mut compared = Vec::new();
         for (file, ours) in domains {
             let theirs = domain_of(&remote, &ours.name).await?;
-            compared.push(Compared::new(file, &ours, theirs.as_ref()));
+            compared.push(DomainDiff::new(file, &ours, theirs.as_ref()));
         }
         let status = AdminClient::new(remote.channel.clone())
             .rules_status(remote.request(pb::RulesStatusRequest {}))
             .await
             .map_err(|status| remote.refused(&status))?
             .into_inner();
-        let missing = |name: &String| !compared.iter().any(|domain: &Compared| domain.domain == *name);
+        let missing = |name: &String| !compared.iter().any(|domain: &DomainDiff| domain.domain == *name);
         let names = status.domains.into_iter().map(|domain| domain.name);
-        let only_there = if complete { names.filter(missing).collect() } else { Vec::new() };
-        Ok(Found { version: status.version, domains: compared, only_there })
+        let only_on_server = if complete { names.filter(missing).collect() } else { Vec::new() };
+        Ok(Diff { version: status.version, domains: compared, only_on_server })
     })
 }
 
@@ -95,17 +95,17 @@ async fn domain_of(remote: &Remote, name: &str) -> Result<Option<Domain>, Failur
         Err(status) => return Err(remote.refused(&status)),
     };
     rules::parse("the server's rules", &text, &OFFLINE_SECRET).map(Some).map_err(|mistakes| {
-        let said = lint::describe(&mistakes, |_| text.clone());
-        Failure::error(anyhow!("the server's rules for {name} can't be read by this program:\n{said}"))
-            .next("use the program of the server's version")
+        let errors_text = lint::describe(&mistakes, |_| text.clone());
+        Failure::error(anyhow!("the server's rules for {name} can't be read by this program:\n{errors_text}"))
+            .next("use the same version of leasehold as the server")
     })
 }
 
-fn is_same(found: &Found) -> bool {
-    found.only_there.is_empty() && found.domains.iter().all(Compared::is_same)
+fn is_same(found: &Diff) -> bool {
+    found.only_on_server.is_empty() && found.domains.iter().all(DomainDiff::is_same)
 }
 
-fn to_text(found: &Found, brief: bool) -> String {
+fn to_text(found: &Diff, brief: bool) -> String {
     let mut text = String::new();
     for domain in &found.domains {
         if !brief && !domain.unified.is_empty() {
@@ -114,7 +114,7 @@ fn to_text(found: &Found, brief: bool) -> String {
         }
         text.push_str(&domain_text(domain));
     }
-    for domain in &found.only_there {
+    for domain in &found.only_on_server {
         text.push_str(&format!(
             "domain {domain}: only the server has it; `leasehold rules remove {domain}` would take it away\n"
         ));
@@ -125,7 +125,7 @@ fn to_text(found: &Found, brief: bool) -> String {
     text
 }
 
-fn domain_text(domain: &Compared) -> String {
+fn domain_text(domain: &DomainDiff) -> String {
     if domain.is_same() {
         return String::new();
     }
@@ -145,7 +145,7 @@ fn domain_text(domain: &Compared) -> String {
         domain.unchanged
     ));
     if added > 0 && removed > 0 {
-        text.push_str("  a rule under another name counts from nothing\n");
+        text.push_str("  a renamed rule starts with new counters\n");
     }
     for (rule, change) in &domain.changes {
         match change {
@@ -162,16 +162,16 @@ fn domain_text(domain: &Compared) -> String {
     text
 }
 
-fn to_json(found: &Found) -> Value {
+fn to_json(found: &Diff) -> Value {
     json!({
         "same": is_same(found),
         "version": found.version,
         "domains": found.domains.iter().map(domain_json).collect::<Vec<_>>(),
-        "only_on_server": found.only_there,
+        "only_on_server": found.only_on_server,
     })
 }
 
-fn domain_json(domain: &Compared) -> Value {
+fn domain_json(domain: &DomainDiff) -> Value {
     let of = |wanted: fn(&Change) -> bool| -> Vec<&String> {
         domain.changes.iter().filter(|(_, change)| wanted(change)).map(|(rule, _)| rule).collect()
     };

@@ -1,4 +1,4 @@
-//! `leasehold rules explain`: what the rules make of one request, step by step, without a server or against one.
+//! `leasehold rules explain`: shows how each rule treats one request, offline or against a server.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use crate::certificates::Certificates;
 use crate::commands::check;
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format};
-use crate::remote::{Remote, Way, block_on, parse_duration};
+use crate::remote::{ConnectOptions, Remote, block_on, parse_duration};
 
 /// Arguments of `leasehold rules explain`.
 #[derive(Debug, clap::Args)]
@@ -56,7 +56,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
         Failure::error(anyhow!("domain {:?} has no rules in {}", request.domain, args.rules.display()))
             .next(format!("the domains there are: {}", names.join(", ")))
     })?;
-    let verdicts: Vec<_> = domain.rules.iter().map(|rule| judge(rule, &request)).collect();
+    let verdicts: Vec<_> = domain.rules.iter().map(|rule| evaluate(rule, &request)).collect();
     let live = args.server.as_ref().map(|server| peek(server, args, &request)).transpose()?;
     match format {
         Format::Json => output::json(&to_json(&request, &verdicts, live.as_ref())),
@@ -90,19 +90,19 @@ fn peek(url: &str, args: &Args, request: &Request) -> Result<pb::CheckResponse, 
     };
     block_on(async {
         let (certificates, timeout) = (&args.certificates, args.timeout);
-        let remote = Remote::connect(Way { url, flag: "--server", certificates, timeout }).await?;
+        let remote = Remote::connect(ConnectOptions { url, flag: "--server", certificates, timeout }).await?;
         let answer = LimiterClient::new(remote.channel.clone()).peek(remote.request(message)).await;
         answer.map(tonic::Response::into_inner).map_err(|status| remote.refused(&status))
     })
 }
 
-/// What one rule makes of the request.
+/// One rule's match and decision, or the reason that it does not apply.
 struct Verdict<'a> {
     rule: &'a Arc<Rule>,
     result: Result<(Matched, Option<Decision>), String>,
 }
 
-fn judge<'a>(rule: &'a Arc<Rule>, request: &Request) -> Verdict<'a> {
+fn evaluate<'a>(rule: &'a Arc<Rule>, request: &Request) -> Verdict<'a> {
     let attributes: Vec<_> =
         request.attributes.iter().map(|(name, value)| Attribute { name, value }).collect();
     let result = match Rule::explain(rule, &attributes) {
@@ -160,16 +160,15 @@ fn to_text(request: &Request, verdicts: &[Verdict<'_>], fresh: bool) -> String {
                 let shadow = if rule.shadow { " (shadow: recorded, not enforced)" } else { "" };
                 let numbers = describe(&matched.limit);
                 let algorithm = matched.limit.algorithm().name();
-                let special =
-                    if Arc::ptr_eq(&matched.limit, &rule.limit) { "" } else { ", from an override" };
+                let origin = if Arc::ptr_eq(&matched.limit, &rule.limit) { "" } else { ", from an override" };
                 let _ = write!(
                     text,
-                    "\n{} applies{shadow}\n  limit     {numbers}, {algorithm}{special}\n",
+                    "\n{} applies{shadow}\n  limit     {numbers}, {algorithm}{origin}\n",
                     rule.name
                 );
                 let _ = writeln!(text, "  regions   {}", across_regions(matched));
-                if let Some(aside) = set_aside(matched) {
-                    let _ = writeln!(text, "  reserve   {aside}");
+                if let Some(reserve) = describe_reserve(matched) {
+                    let _ = writeln!(text, "  reserve   {reserve}");
                 }
                 match matched.key {
                     Some(key) => {
@@ -204,8 +203,8 @@ fn across_regions(matched: &Matched) -> &'static str {
     }
 }
 
-/// What becomes of a limit under `on_unavailable: local`, in words.
-fn set_aside(matched: &Matched) -> Option<String> {
+/// Describes the fallback reserve of a rule with `on_unavailable: local`.
+fn describe_reserve(matched: &Matched) -> Option<String> {
     let rule = &matched.rule;
     let each = matched.escrow.as_ref().and_then(|Escrow { owner, each }| each.scale(owner));
     match each {
@@ -241,7 +240,7 @@ fn to_json(request: &Request, verdicts: &[Verdict<'_>], live: Option<&pb::CheckR
             "shadow": rule.shadow,
             "limit": describe(&matched.limit),
             "algorithm": matched.limit.algorithm().name(),
-            "set_aside": set_aside(matched),
+            "set_aside": describe_reserve(matched),
             "consistency": rule.consistency(&matched.limit).map_or("regional", Consistency::name),
             "key": matched.key.map(|key| key.to_string()),
             "fresh_counter": decision.map(|decision| json!({

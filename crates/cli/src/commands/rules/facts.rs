@@ -1,22 +1,22 @@
-//! A rule as what it says, field by field: for comparing two, and for showing one without whom it is about.
+//! Renders a rule field by field, for `rules diff` and for the redacted rules in a debug bundle.
 
 use leasehold_limit::rules::rate::describe;
 use leasehold_limit::rules::{Absent, Lease, OnUnavailable, Override, Pattern, Predicate, Rule, Scope};
 
-/// A field of a rule file, and what the rule says there.
+/// A field's name and value.
 pub(in crate::commands) type Fact = (&'static str, String);
 
-/// Whether values of attributes are shown. They say who somebody is; a name of an attribute doesn't.
+/// Whether to show attribute values. Unlike attribute names, they can identify a user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::commands) enum Values {
     Shown,
     Hidden,
 }
 
-/// What stands where a value is hidden.
+/// The placeholder for a hidden value.
 const HIDDEN: &str = "(value)";
 
-/// What a rule says, in the order of a rule file; what it leaves out as the default it has.
+/// A rule's fields in file order, with defaults filled in.
 pub(in crate::commands) fn facts(rule: &Rule, values: Values) -> Vec<Fact> {
     vec![
         ("when", when(rule, values)),
@@ -82,14 +82,14 @@ fn per(rule: &Rule) -> String {
 }
 
 fn overrides(rule: &Rule, values: Values) -> String {
-    let mut listed: Vec<_> = rule.overrides.values().map(|special| override_text(special, values)).collect();
+    let mut listed: Vec<_> = rule.overrides.values().map(|entry| override_text(entry, values)).collect();
     listed.sort();
     if listed.is_empty() { "none".to_owned() } else { listed.join("; ") }
 }
 
-fn override_text(special: &Override, values: Values) -> String {
-    let whose: Vec<_> = special.values.iter().map(|value| shown(value, values)).collect();
-    format!("{}: {}", whose.join(" "), describe(&special.limit))
+fn override_text(entry: &Override, values: Values) -> String {
+    let key: Vec<_> = entry.values.iter().map(|value| shown(value, values)).collect();
+    format!("{}: {}", key.join(" "), describe(&entry.limit))
 }
 
 /// A pattern as rules write it.
@@ -119,7 +119,7 @@ fn shown(value: &[u8], values: Values) -> String {
     }
 }
 
-/// Bytes for people: text as it is, with everything that a terminal would act on escaped.
+/// Escapes control characters and non-ASCII bytes for display.
 pub(super) fn bytes(value: &[u8]) -> String {
     if value.is_empty() { "\"\"".to_owned() } else { value.escape_ascii().to_string() }
 }

@@ -1,4 +1,4 @@
-//! `leasehold rules lint`: every mistake with its place, its line and the fix, in the form compilers use.
+//! `leasehold rules lint`: prints every error with its location, source line and fix, as a compiler does.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ mod tests;
 /// Columns of a source line that are shown, so that a file without line ends doesn't flood the terminal.
 const SOURCE_COLUMNS_MAX: usize = 160;
 
-/// Counter names don't matter to a file on its own, so any secret serves to read one.
+/// Offline commands use no counters, so any key secret will do.
 pub(in crate::commands) const OFFLINE_SECRET: KeySecret = KeySecret::new([0; 16]);
 
 /// Arguments of `leasehold rules lint`.
@@ -33,7 +33,7 @@ pub(crate) struct Args {
     strict: bool,
 }
 
-/// A domain that was read, and how its file is called.
+/// A file name and a domain parsed from that file.
 pub(in crate::commands) type Named = (String, Domain);
 
 /// Runs the command.
@@ -91,7 +91,7 @@ fn report(files: usize, domains: &[Named], mistakes: &[RuleError]) -> String {
     text
 }
 
-/// What is no mistake and yet not what somebody may expect: a share that comes to nothing.
+/// Notes on rules that are valid but surprising: a fallback share that rounds down to zero.
 fn notes(domain: &Domain) -> impl Iterator<Item = String> {
     let without = |rule: &&Arc<Rule>| rule.on_unavailable == OnUnavailable::Local && rule.escrow.is_none();
     domain.rules.iter().filter(without).map(|rule| {
@@ -126,7 +126,6 @@ fn to_json(domains: &[Named], mistakes: &[RuleError]) -> Value {
     })
 }
 
-/// A mistake as JSON.
 pub(super) fn mistake_json(mistake: &RuleError) -> Value {
     json!({
         "file": mistake.file,
@@ -138,24 +137,24 @@ pub(super) fn mistake_json(mistake: &RuleError) -> Value {
     })
 }
 
-/// Prints mistakes in files of this machine to standard error, each with the line it is on where its file can be read.
+/// Prints errors in local files to stderr, with their source lines if the files are readable.
 pub(in crate::commands) fn show_mistakes(mistakes: &[RuleError]) {
     note(&describe(mistakes, local));
 }
 
-/// Prints described mistakes to standard error.
+/// Prints the result of [`describe`] to stderr.
 pub(super) fn note(described: &str) {
     output::note(described.trim_end());
     output::note("");
 }
 
-/// The text of a file of this machine; nothing when it can't be read.
+/// The text of a local file, or an empty string if it is unreadable.
 fn local(file: &str) -> String {
     read_file(Path::new(file)).unwrap_or_default()
 }
 
-/// Mistakes with the lines they are on, as far as `text_of` knows the text of a file. A server's paths say nothing about
-/// the files here, so its mistakes are described without.
+/// Renders errors, with source lines from `text_of`. A server's paths do not refer to local files, so for its errors
+/// `text_of` returns an empty string.
 pub(super) fn describe(mistakes: &[RuleError], text_of: impl Fn(&str) -> String) -> String {
     let mut text = String::new();
     let mut source: Option<(&str, String)> = None;
@@ -170,7 +169,7 @@ pub(super) fn describe(mistakes: &[RuleError], text_of: impl Fn(&str) -> String)
     text
 }
 
-/// One mistake: message, place, line with a caret below the column, and the fix.
+/// Renders one error: message, location, source line with a caret, and fix.
 pub(super) fn render(mistake: &RuleError, source: &str) -> String {
     render_as("error", mistake, source)
 }

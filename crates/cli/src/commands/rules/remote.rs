@@ -1,4 +1,4 @@
-//! `leasehold rules status`, `get`, `apply` and `remove`: an operator's conversation with a running server.
+//! `leasehold rules status`, `get`, `apply` and `remove`, which call a server's admin API.
 
 use std::path::{Path, PathBuf};
 
@@ -56,7 +56,7 @@ pub(crate) struct RemoveArgs {
     server: AdminServer,
 }
 
-/// Shows what is in force and how the last reload went.
+/// Shows the active rules and the result of the last reload.
 pub(super) fn status(args: &StatusArgs, format: Format) -> Result<Outcome, Failure> {
     let status = args
         .server
@@ -111,7 +111,7 @@ pub(super) fn get(args: &GetArgs, format: Format) -> Result<Outcome, Failure> {
     Ok(Outcome::Done)
 }
 
-/// Puts the domains of a file or folder in force, one after the other.
+/// Applies the domains of a file or folder, one at a time.
 pub(super) fn apply(args: &ApplyArgs, format: Format) -> Result<Outcome, Failure> {
     let texts = texts_to_apply(&args.file)?;
     let version = block_on(async {
@@ -183,7 +183,6 @@ fn texts_to_apply(path: &Path) -> Result<Vec<(String, String)>, Failure> {
         .collect())
 }
 
-/// Takes one domain's rules out of force.
 pub(super) fn remove(args: &RemoveArgs, format: Format) -> Result<Outcome, Failure> {
     let request = pb::RemoveRulesRequest { domain: args.domain.clone(), expected_version: args.expect };
     let removed = args.server.ask(request, async |client, request| client.remove_rules(request).await)?;
@@ -198,8 +197,8 @@ pub(super) fn remove(args: &RemoveArgs, format: Format) -> Result<Outcome, Failu
     Ok(Outcome::Done)
 }
 
-/// Shows every mistake that the server found, if that is why it refused: those in the file that was sent, and those in
-/// other files of its folder, which are checked with it.
+/// Prints the rule errors in a refusal. They may also be in the server's other files, which it validates together with
+/// ours.
 fn not_applied(remote: &Remote, file: &str, text: &str, status: &tonic::Status) -> Failure {
     let mistakes: Vec<_> = rule_errors(status).iter().map(|error| renamed(mistake(error), file)).collect();
     if mistakes.is_empty() {
@@ -217,7 +216,7 @@ fn not_applied(remote: &Remote, file: &str, text: &str, status: &tonic::Status) 
     ))
 }
 
-/// The server knows the text only; the file is ours.
+/// Replaces the server's placeholder name for the submitted text with the local file name.
 fn renamed(mistake: RuleError, file: &str) -> RuleError {
     match mistake.file == SENT_TEXT {
         true => RuleError { file: file.to_owned(), ..mistake },

@@ -17,7 +17,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) domain: String,
-    /// What the client counts by; `None` when the file names no peer.
+    /// The client's address or network. `None` if the file names no peer.
     pub(super) client: Option<String>,
     /// In file order; `ip` is the client unless the file gives another.
     pub(super) attributes: Vec<(String, Vec<u8>)>,
@@ -127,7 +127,7 @@ impl Request {
 }
 
 impl File {
-    /// What the client counts by, as a server with these proxies would find it.
+    /// The client's address or network, as a server with these trusted proxies would determine it.
     fn client(&self) -> Result<Option<String>> {
         let Some(peer) = &self.peer else { return Ok(None) };
         let peer = address(peer)

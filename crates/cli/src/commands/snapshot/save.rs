@@ -1,4 +1,4 @@
-//! From a node's stream to a file.
+//! Downloads a backup from a node into a file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -17,13 +17,13 @@ use crate::remote::{AdminServer, Remote, block_on};
 
 /// The owner reads and writes, nobody else.
 const MODE: u32 = 0o600;
-/// The next piece comes within this: longer than a leader is looked for and its state encoded.
-const PIECE_WITHIN: Duration = Duration::from_secs(60);
+/// Long enough for the node to find a shard's leader, and for that to encode its state.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Saves the cluster and reads the file back.
 pub(super) fn save(file: &Path, server: &AdminServer) -> Result<ArchiveSummary, Failure> {
     if file.exists() {
-        return Err(Failure::usage(anyhow!("{} is there already", file.display())).next("name another file"));
+        return Err(Failure::usage(anyhow!("{} already exists", file.display())).next("name another file"));
     }
     let partial = Partial::create(file)?;
     block_on(async {
@@ -31,8 +31,9 @@ pub(super) fn save(file: &Path, server: &AdminServer) -> Result<ArchiveSummary, 
         receive(&remote, &partial.file).await
     })?;
     partial.file.sync_all().with_context(|| format!("cannot write {}", file.display()))?;
-    let summary = snapshot::read(&partial.path)
-        .map_err(|error| Failure::error(anyhow!("what came isn't good: {error}")).next("save again"))?;
+    let summary = snapshot::read(&partial.path).map_err(|error| {
+        Failure::error(anyhow!("the received snapshot is invalid: {error}")).next("save again")
+    })?;
     partial.finish(file).with_context(|| format!("cannot write {}", file.display()))?;
     Ok(summary)
 }
@@ -40,26 +41,26 @@ pub(super) fn save(file: &Path, server: &AdminServer) -> Result<ArchiveSummary, 
 async fn receive(remote: &Remote, mut file: &File) -> Result<(), Failure> {
     let mut client = AdminClient::new(remote.channel.clone());
     let mut request = remote.request(pb::SaveSnapshotRequest {});
-    // It takes as long as the cluster is large: what is bounded is each piece.
+    // The total time grows with the cluster, so only each chunk has a timeout.
     request.metadata_mut().remove("grpc-timeout");
-    let asked = client.save_snapshot(request).await;
-    let mut stream = asked.map_err(|status| remote.refused(&status))?.into_inner();
+    let response = client.save_snapshot(request).await;
+    let mut stream = response.map_err(|status| remote.refused(&status))?.into_inner();
     loop {
-        let next = timeout(PIECE_WITHIN, stream.message()).await;
-        let told =
-            next.map_err(|_| Failure::error(anyhow!("the node stopped telling")).next("save again"))?;
-        match told.map_err(|status| remote.refused(&status))? {
-            Some(piece) => file.write_all(&piece.data).context("cannot write the file")?,
+        let next = timeout(CHUNK_TIMEOUT, stream.message()).await;
+        let message =
+            next.map_err(|_| Failure::error(anyhow!("the node stopped sending data")).next("save again"))?;
+        match message.map_err(|status| remote.refused(&status))? {
+            Some(chunk) => file.write_all(&chunk.data).context("cannot write the file")?,
             None => return Ok(()),
         }
     }
 }
 
-/// A file under another name until it is whole. Dropped before that, it is removed.
+/// A file with a temporary name, which is removed on drop unless it was finished.
 struct Partial {
     path: PathBuf,
     file: File,
-    whole: bool,
+    is_complete: bool,
 }
 
 impl Partial {
@@ -68,16 +69,16 @@ impl Partial {
         name.push(".partial");
         let path = target.with_file_name(name);
         let opened = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&path);
-        let file = opened.with_context(|| format!("cannot make {}", path.display())).map_err(|error| {
+        let file = opened.with_context(|| format!("cannot create {}", path.display())).map_err(|error| {
             Failure::error(error).next("remove what an earlier try left, or name another file")
         })?;
-        Ok(Self { path, file, whole: false })
+        Ok(Self { path, file, is_complete: false })
     }
 
-    /// Gives it its name, durably.
+    /// Renames the file and syncs its directory.
     fn finish(mut self, target: &Path) -> io::Result<()> {
         fs::rename(&self.path, target)?;
-        self.whole = true;
+        self.is_complete = true;
         let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty());
         File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
     }
@@ -85,8 +86,8 @@ impl Partial {
 
 impl Drop for Partial {
     fn drop(&mut self) {
-        if !self.whole {
-            // Half a file is of no use; where it can't be removed the next try says so.
+        if !self.is_complete {
+            // If removal fails, the next attempt reports the leftover file.
             let _ = fs::remove_file(&self.path);
         }
     }

@@ -1,40 +1,40 @@
-//! What is known after some looks: the last one, and how fast what it counts grows.
+//! The state of `top`: the latest sample, and the rates computed from consecutive samples.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use leasehold_wire::proto::leasehold::v1 as pb;
 
-use crate::commands::cluster::health::{Overview, Reason, Told, judge};
+use crate::commands::cluster::health::{Overview, Reason, ServerReport, find_problems};
 use crate::commands::events::Event;
 
-/// Looks whose rates are kept, for the curve.
+/// The number of rates kept for the sparkline.
 const HISTORY: usize = 200;
 
-/// What was seen at one moment.
+/// The result of one poll.
 #[derive(Clone, Debug)]
-pub(super) struct Look {
+pub(super) struct Sample {
     pub(super) taken: Instant,
-    pub(super) told: Told,
-    /// By node. `None`: it didn't answer.
+    pub(super) report: ServerReport,
+    /// Decision counts by node. `None` if it did not respond.
     pub(super) decided: Vec<(String, Option<Overview>)>,
-    /// Or why they are not told.
+    /// The hot keys, or the server's error.
     pub(super) keys: Result<pb::TopKeysResponse, String>,
     pub(super) leases: Option<pb::LeaseTotals>,
     /// Oldest first.
     pub(super) events: Vec<Event>,
 }
 
-/// What the asking thread tells.
+/// A message from the polling thread.
 pub(super) enum Update {
-    Look(Box<Look>),
-    /// Nobody answered, and why.
+    Sample(Box<Sample>),
+    /// The poll failed with this error.
     Failed(String),
-    /// The process is to end.
+    /// The process received SIGTERM.
     Stop,
 }
 
-/// Requests a second.
+/// Requests per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rates {
     pub(super) allowed: u64,
@@ -58,18 +58,18 @@ impl Rates {
 
 /// What is shown.
 pub(super) struct Model {
-    /// Where was asked.
+    /// The admin address.
     pub(super) server: String,
     pub(super) show_values: bool,
-    pub(super) last: Option<Look>,
+    pub(super) last: Option<Sample>,
     pub(super) reasons: Vec<Reason>,
-    /// All nodes that were asked together. `None` before the second look.
+    /// The sum over all nodes. `None` before the second sample.
     pub(super) rates: Option<Rates>,
     /// By node.
     pub(super) by_node: Vec<(String, Option<Rates>)>,
-    /// Decisions a second, oldest first.
+    /// Decisions per second, oldest first.
     pub(super) history: VecDeque<u64>,
-    /// Why the last look failed, if it did.
+    /// The error of the last poll, if it failed.
     pub(super) failed: Option<String>,
 }
 
@@ -87,25 +87,24 @@ impl Model {
         }
     }
 
-    /// Whether nothing can be said of rates yet.
+    /// Whether it is still waiting for the second sample.
     pub(super) fn is_first(&self) -> bool {
         self.rates.is_none() && self.failed.is_none()
     }
 
-    /// Takes what was told.
     pub(super) fn take(&mut self, update: Update) {
         match update {
-            Update::Look(look) => self.look(*look),
+            Update::Sample(sample) => self.sample(*sample),
             Update::Failed(why) => self.failed = Some(why),
             Update::Stop => {}
         }
     }
 
-    fn look(&mut self, look: Look) {
+    fn sample(&mut self, sample: Sample) {
         self.failed = None;
-        self.reasons = judge(&look.told);
+        self.reasons = find_problems(&sample.report);
         if let Some(before) = &self.last {
-            let took = look.taken.saturating_duration_since(before.taken);
+            let took = sample.taken.saturating_duration_since(before.taken);
             let rate = |(node, now): &(String, Option<Overview>)| {
                 let then = before
                     .decided
@@ -114,7 +113,7 @@ impl Model {
                     .and_then(|(_, then)| then.as_ref());
                 (node.clone(), now.as_ref().zip(then).map(|(now, then)| rates(then, now, took)))
             };
-            self.by_node = look.decided.iter().map(rate).collect();
+            self.by_node = sample.decided.iter().map(rate).collect();
             let total =
                 self.by_node.iter().filter_map(|(_, rates)| *rates).fold(Rates::default(), Rates::and);
             self.rates = Some(total);
@@ -123,11 +122,11 @@ impl Model {
             }
             self.history.push_back(total.total());
         }
-        self.last = Some(look);
+        self.last = Some(sample);
     }
 }
 
-/// How fast totals grew. A process that started anew counts from nothing: then what it has counted since is all.
+/// A total that decreased means a restart, so the new total is the growth.
 fn rates(then: &Overview, now: &Overview, took: Duration) -> Rates {
     let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).max(1);
     let rate = |then: u64, now: u64| {

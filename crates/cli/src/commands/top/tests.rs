@@ -1,4 +1,4 @@
-//! Looks, what is made of them, and what stands on the screen.
+//! The rates and the rendering of `top`.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::style::Color;
 
-use super::model::{Look, Rates};
+use super::model::{Rates, Sample};
 use super::*;
-use crate::commands::cluster::health::{Overview, Told};
+use crate::commands::cluster::health::{Overview, ServerReport};
 use crate::commands::cluster::tests::three_nodes;
 use crate::commands::events::tests::event;
 use crate::metrics::Page;
@@ -19,7 +19,7 @@ fn status(allowed: u64, over_limit: u64) -> Overview {
     Overview { ready: true, allowed, over_limit, uptime_ms: 90_700, keys: 1_234, ..Default::default() }
 }
 
-fn look(status: Overview, seconds: u64) -> Look {
+fn sample(status: Overview, seconds: u64) -> Sample {
     let key = pb::TopKey {
         domain: "checkout".to_owned(),
         rule: "per-user".to_owned(),
@@ -29,9 +29,9 @@ fn look(status: Overview, seconds: u64) -> Look {
         ..Default::default()
     };
     let decided = vec![("http://127.0.0.1:7602".to_owned(), Some(status.clone()))];
-    Look {
+    Sample {
         taken: now() + Duration::from_secs(seconds),
-        told: Told { overview: status, cluster: Some(three_nodes()), metrics: Page::default() },
+        report: ServerReport { overview: status, cluster: Some(three_nodes()), metrics: Page::default() },
         decided,
         keys: Ok(pb::TopKeysResponse { keys: vec![key], ..Default::default() }),
         leases: Some(pb::LeaseTotals { leases: 3, out: 9_100, ..Default::default() }),
@@ -39,14 +39,14 @@ fn look(status: Overview, seconds: u64) -> Look {
     }
 }
 
-/// After two looks, ten seconds apart.
+/// A model with two samples, ten seconds apart.
 fn model() -> Model {
     let mut model = Model::new("http://127.0.0.1:7602", false);
-    let first = look(status(1_000, 50), 0);
-    let second = Look { taken: first.taken + Duration::from_secs(10), ..look(status(6_000, 60), 0) };
-    model.take(Update::Look(Box::new(first)));
+    let first = sample(status(1_000, 50), 0);
+    let second = Sample { taken: first.taken + Duration::from_secs(10), ..sample(status(6_000, 60), 0) };
+    model.take(Update::Sample(Box::new(first)));
     assert!(model.is_first());
-    model.take(Update::Look(Box::new(second)));
+    model.take(Update::Sample(Box::new(second)));
     model
 }
 
@@ -61,17 +61,20 @@ fn drawn(model: &Model, width: u16, height: u16, colours: bool) -> (String, bool
 }
 
 #[test]
-fn rates_are_what_totals_grew_by_in_a_second() {
+fn rates_are_the_growth_of_totals_per_second() {
     let model = model();
     assert_eq!(model.rates, Some(Rates { allowed: 500, over_limit: 1, unavailable: 0 }));
     assert_eq!(model.history, [501]);
 }
 
 #[test]
-fn a_node_that_started_anew_counts_from_nothing() {
+fn a_restarted_node_counts_from_zero() {
     let mut model = model();
     let at = model.last.as_ref().unwrap().taken;
-    model.take(Update::Look(Box::new(Look { taken: at + Duration::from_secs(1), ..look(status(7, 0), 0) })));
+    model.take(Update::Sample(Box::new(Sample {
+        taken: at + Duration::from_secs(1),
+        ..sample(status(7, 0), 0)
+    })));
     assert_eq!(model.rates.unwrap().allowed, 7);
 }
 
@@ -96,11 +99,11 @@ fn a_screen_of_80_by_24_shows_decisions_nodes_keys_and_events() {
 }
 
 #[test]
-fn what_is_wrong_stands_at_the_top() {
+fn problems_are_shown_at_the_top() {
     let mut model = model();
-    let mut ill = look(status(1, 1), 20);
-    ill.told.cluster.as_mut().unwrap().members[2].answers = false;
-    model.take(Update::Look(Box::new(ill)));
+    let mut unhealthy = sample(status(1, 1), 20);
+    unhealthy.report.cluster.as_mut().unwrap().members[2].answers = false;
+    model.take(Update::Sample(Box::new(unhealthy)));
     let (screen, _) = drawn(&model, 80, 24, false);
     assert!(screen.contains("UNHEALTHY: node-3 does not answer"), "{screen}");
     model.take(Update::Failed("connection refused".to_owned()));
@@ -119,7 +122,7 @@ fn colours_can_be_turned_off_and_say_nothing_that_words_do_not() {
 }
 
 #[test]
-fn a_screen_of_any_size_is_drawn_before_and_after_the_first_look() {
+fn a_screen_of_any_size_is_drawn_before_and_after_the_first_sample() {
     for (width, height) in [(1, 1), (20, 5), (80, 10), (300, 100)] {
         drawn(&model(), width, height, true);
         drawn(&Model::new("x", true), width, height, true);
@@ -142,7 +145,7 @@ fn without_a_terminal_it_is_a_few_lines_that_fit() {
 
 #[test]
 fn q_escape_and_ctrl_c_end_it_and_other_keys_do_not() {
-    let key = |code, modifiers| ends(KeyEvent::new(code, modifiers));
+    let key = |code, modifiers| is_quit_key(KeyEvent::new(code, modifiers));
     let (none, control) = (KeyModifiers::NONE, KeyModifiers::CONTROL);
     assert!(key(KeyCode::Char('q'), none) && key(KeyCode::Esc, none) && key(KeyCode::Char('c'), control));
     assert!(!key(KeyCode::Char('c'), none) && !key(KeyCode::Up, none));

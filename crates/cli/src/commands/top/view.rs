@@ -1,4 +1,4 @@
-//! A model on a screen, as lines, and as JSON.
+//! Renders the model of `top` as a screen, as lines or as JSON.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,7 @@ use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table};
 use serde_json::{Value, json};
 
-use super::model::{Look, Model};
+use super::model::{Model, Sample};
 use crate::commands::cluster::health::{Level, is_healthy};
 use crate::commands::cluster::{names::Names, show};
 use crate::commands::events;
@@ -22,12 +22,12 @@ const KEYS_SHOWN: usize = 5;
 /// Digits of a key's hash.
 const DIGITS: usize = 8;
 
-/// Whether to use colours. What they say is in words too.
+/// Whether to use colours. They never carry information that the text lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Colours(pub(super) bool);
 
 impl Colours {
-    /// As the environment's `NO_COLOR` wishes.
+    /// Honours `NO_COLOR`.
     pub(super) fn of_environment() -> Self {
         Self(std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()))
     }
@@ -37,9 +37,8 @@ impl Colours {
     }
 }
 
-/// Draws all of it.
 pub(super) fn draw(frame: &mut Frame<'_>, model: &Model, colours: Colours) {
-    let nodes = model.last.as_ref().and_then(|look| look.told.cluster.as_ref());
+    let nodes = model.last.as_ref().and_then(|sample| sample.report.cluster.as_ref());
     let nodes = nodes.map_or(1, |cluster| cluster.members.len()).clamp(1, 8);
     let nodes_height = u16::try_from(nodes).unwrap_or(1) + 2;
     let [top, decisions, nodes, keys, events, bottom] = Layout::vertical([
@@ -53,10 +52,10 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model, colours: Colours) {
     .areas(frame.area());
     draw_top(frame, top, model, colours);
     draw_decisions(frame, decisions, model, colours);
-    let Some(look) = &model.last else { return draw_bottom(frame, bottom, colours) };
-    draw_nodes(frame, nodes, look, colours);
-    draw_keys(frame, keys, model, look);
-    draw_events(frame, events, look, colours);
+    let Some(sample) = &model.last else { return draw_bottom(frame, bottom, colours) };
+    draw_nodes(frame, nodes, sample, colours);
+    draw_keys(frame, keys, model, sample);
+    draw_events(frame, events, sample, colours);
     draw_bottom(frame, bottom, colours);
 }
 
@@ -77,29 +76,29 @@ fn draw_top(frame: &mut Frame<'_>, area: Rect, model: &Model, colours: Colours) 
     frame.render_widget(Paragraph::new(vec![first, second]), area);
 }
 
-/// Whom one looks at.
+/// Names the server and its cluster.
 fn title(model: &Model) -> String {
-    let Some(look) = &model.last else { return format!("{} ...", model.server) };
-    let whose = match &look.told.cluster {
+    let Some(sample) = &model.last else { return format!("{} ...", model.server) };
+    let subject = match &sample.report.cluster {
         Some(cluster) => format!("{} as {} sees it", cluster.name, Names::of(cluster).or_dash(cluster.node)),
-        None if look.told.overview.role == "edge" => "a sidecar".to_owned(),
+        None if sample.report.overview.role == "edge" => "a sidecar".to_owned(),
         None => "a standalone node".to_owned(),
     };
-    visible(&format!("{whose}, {}, up {}", model.server, look.told.overview.uptime()))
+    visible(&format!("{subject}, {}, up {}", model.server, sample.report.overview.uptime()))
 }
 
 /// In one line: the worst reason, and how many more there are.
 fn health(model: &Model) -> String {
     let Some(first) = model.reasons.first() else { return "healthy".to_owned() };
     let verdict = match first.level {
-        Level::Ill => "UNHEALTHY",
+        Level::Failure => "UNHEALTHY",
         Level::Warning => "healthy, warning",
     };
     let more = match model.reasons.len() - 1 {
         0 => String::new(),
         more => format!(" (and {more} more)"),
     };
-    visible(&format!("{verdict}: {}{more}", first.says))
+    visible(&format!("{verdict}: {}{more}", first.message))
 }
 
 fn titled(name: &str) -> Block<'_> {
@@ -117,7 +116,7 @@ fn draw_decisions(frame: &mut Frame<'_>, area: Rect, model: &Model, colours: Col
     frame.render_widget(Sparkline::default().data(&data).style(colours.of(Color::Cyan)), curve);
 }
 
-/// Two lines: how many decisions a second, and what is lent.
+/// Two lines: decisions per second, and counters and leases.
 fn decisions(model: &Model) -> Vec<String> {
     let mut first = match model.rates {
         None => "...".to_owned(),
@@ -157,9 +156,9 @@ fn row<const N: usize>(cells: [String; N], first_number: usize) -> Row<'static> 
     }))
 }
 
-/// Counters, and what is out of them.
-fn held(look: &Look) -> String {
-    let leases = look.leases.map_or_else(
+/// The number of counters and the lease totals.
+fn held(sample: &Sample) -> String {
+    let leases = sample.leases.map_or_else(
         || "leases unknown".to_owned(),
         |totals| {
             format!(
@@ -170,11 +169,11 @@ fn held(look: &Look) -> String {
             )
         },
     );
-    format!("{} here; {leases}", counted(look.told.overview.keys, "counter"))
+    format!("{} here; {leases}", counted(sample.report.overview.keys, "counter"))
 }
 
-fn draw_nodes(frame: &mut Frame<'_>, area: Rect, look: &Look, colours: Colours) {
-    let Some(cluster) = &look.told.cluster else {
+fn draw_nodes(frame: &mut Frame<'_>, area: Rect, sample: &Sample, colours: Colours) {
+    let Some(cluster) = &sample.report.cluster else {
         let text = Paragraph::new("no cluster").block(titled(" nodes "));
         return frame.render_widget(text, area);
     };
@@ -192,7 +191,7 @@ fn draw_nodes(frame: &mut Frame<'_>, area: Rect, look: &Look, colours: Colours) 
         let style = match state {
             show::State::Active => Style::new(),
             show::State::Drained | show::State::Leaving => colours.of(Color::Yellow),
-            show::State::Away | show::State::Dead => colours.of(Color::Red),
+            show::State::Unreachable | show::State::Dead => colours.of(Color::Red),
         };
         let known = |value: Option<u64>| value.map_or_else(|| "?".to_owned(), count);
         let cells = [
@@ -210,8 +209,8 @@ fn draw_nodes(frame: &mut Frame<'_>, area: Rect, look: &Look, colours: Colours) 
     frame.render_widget(Table::new(rows, widths).header(header).block(titled(&visible(&title))), area);
 }
 
-fn draw_keys(frame: &mut Frame<'_>, area: Rect, model: &Model, look: &Look) {
-    let keys = match &look.keys {
+fn draw_keys(frame: &mut Frame<'_>, area: Rect, model: &Model, sample: &Sample) {
+    let keys = match &sample.keys {
         Ok(keys) => keys,
         Err(why) => {
             let text = Paragraph::new(visible(why)).block(titled(" hot keys "));
@@ -247,14 +246,14 @@ fn key_name(key: &pb::TopKey, show_values: bool) -> String {
     visible(&pairs.join(" "))
 }
 
-fn draw_events(frame: &mut Frame<'_>, area: Rect, look: &Look, colours: Colours) {
-    let lines = look.events.iter().rev().take(usize::from(area.height.saturating_sub(1))).map(|event| {
+fn draw_events(frame: &mut Frame<'_>, area: Rect, sample: &Sample, colours: Colours) {
+    let lines = sample.events.iter().rev().take(usize::from(area.height.saturating_sub(1))).map(|event| {
         let text =
             format!("{}  {:<4}  {}", events::at(event.at_unix_ms, "%H:%M:%S"), event.severity, event.text);
         let style = if event.severity == "warn" { colours.of(Color::Yellow) } else { Style::new() };
         Line::styled(visible(&text), style)
     });
-    let lines: Vec<_> = if look.events.is_empty() { vec![Line::raw("none")] } else { lines.collect() };
+    let lines: Vec<_> = if sample.events.is_empty() { vec![Line::raw("none")] } else { lines.collect() };
     frame
         .render_widget(Paragraph::new(lines).block(titled(" events at this node, newest first, UTC ")), area);
 }
@@ -263,27 +262,27 @@ fn draw_bottom(frame: &mut Frame<'_>, area: Rect, colours: Colours) {
     frame.render_widget(Line::styled("q ends it", colours.of(Color::DarkGray)), area);
 }
 
-/// The same as lines.
+/// The model as plain lines.
 pub(super) fn plain(model: &Model) -> String {
     if let Some(why) = &model.failed {
         return output::wrapped("not up to date: ", why);
     }
-    let Some(look) = &model.last else { return String::new() };
+    let Some(sample) = &model.last else { return String::new() };
     let mut text = format!("{}\n{}\n", title(model), health(model));
     for line in decisions(model) {
         text.push_str(&format!("{line}\n"));
     }
-    if let Some(cluster) = &look.told.cluster {
+    if let Some(cluster) = &sample.report.cluster {
         let led = cluster.shards.iter().filter(|shard| shard.leader != 0).count();
-        let answer = cluster.members.iter().filter(|member| member.answers).count();
+        let responding = cluster.members.iter().filter(|member| member.answers).count();
         let _ = writeln!(
             text,
-            "{answer} of {} nodes answer, {led} of {} shards led",
+            "{responding} of {} nodes answer, {led} of {} shards led",
             cluster.members.len(),
             cluster.shards.len()
         );
     }
-    for key in look.keys.iter().flat_map(|keys| &keys.keys).take(KEYS_SHOWN) {
+    for key in sample.keys.iter().flat_map(|keys| &keys.keys).take(KEYS_SHOWN) {
         let name = key_name(key, model.show_values);
         let line = format!(
             "{} {} {name}: {} requests, {} refused",
@@ -297,14 +296,14 @@ pub(super) fn plain(model: &Model) -> String {
     text + "\n"
 }
 
-/// The same as one object.
+/// The model as one JSON object.
 pub(super) fn json(model: &Model) -> Value {
-    let Some(look) = model.last.as_ref().filter(|_| model.failed.is_none()) else {
+    let Some(sample) = model.last.as_ref().filter(|_| model.failed.is_none()) else {
         return json!({ "error": model.failed });
     };
     let rates = model.rates.unwrap_or_default();
-    let cluster = look.told.cluster.as_ref();
-    let keys = look.keys.iter().flat_map(|keys| &keys.keys).map(|key| {
+    let cluster = sample.report.cluster.as_ref();
+    let keys = sample.keys.iter().flat_map(|keys| &keys.keys).map(|key| {
         json!({ "domain": key.domain, "rule": key.rule, "key": key.key, "requests": key.requests, "refused": key.refused })
     });
     json!({
@@ -313,14 +312,14 @@ pub(super) fn json(model: &Model) -> Value {
         "per_second": {
             "allowed": rates.allowed, "over_limit": rates.over_limit, "unavailable": rates.unavailable,
         },
-        "keys_held": look.told.overview.keys,
+        "keys_held": sample.report.overview.keys,
         "nodes": cluster.map(|cluster| cluster.members.len()),
         "nodes_answering": cluster.map(|cluster| cluster.members.iter().filter(|member| member.answers).count()),
         "shards": cluster.map(|cluster| cluster.shards.len()),
         "shards_led": cluster.map(|cluster| cluster.shards.iter().filter(|shard| shard.leader != 0).count()),
-        "leases": look.leases.map(|totals| totals.leases),
-        "units_out": look.leases.map(|totals| totals.out),
+        "leases": sample.leases.map(|totals| totals.leases),
+        "units_out": sample.leases.map(|totals| totals.out),
         "hot_keys": keys.collect::<Vec<_>>(),
-        "last_event": look.events.last().map(|event| event.seq),
+        "last_event": sample.events.last().map(|event| event.seq),
     })
 }

@@ -1,4 +1,4 @@
-//! The time axis: which stamps it spans, where each is drawn, and where its ticks are.
+//! The chart's time axis: its range, scale and ticks.
 
 use leasehold_plot::nice_step;
 
@@ -8,7 +8,7 @@ use super::super::answer::Step;
 const TICKS_MAX: u64 = 10;
 /// Most lines at window boundaries; more would hide the bars, so then none is drawn.
 const BOUNDARIES_MAX: u64 = 40;
-/// Stamps from here on are dates rather than seconds from zero: the axis then counts from the first event.
+/// Later timestamps are taken as dates, and the axis then counts from the first event.
 const DATES_FROM_NANOS: u64 = 10_000_000 * SECOND;
 const SECOND: u64 = 1_000_000_000;
 
@@ -35,7 +35,7 @@ impl Axis {
         Self { start: first.saturating_sub(margin), end: last.saturating_add(margin), origin, left, right }
     }
 
-    /// Where a stamp is drawn.
+    /// The x coordinate of a timestamp.
     pub(super) fn x(&self, at: u64) -> f64 {
         let share = nanos(at.saturating_sub(self.start)) / nanos(self.end - self.start);
         self.left + share * (self.right - self.left)
@@ -67,7 +67,7 @@ impl Axis {
         if self.origin == 0 { "seconds" } else { "seconds after the first event" }
     }
 
-    /// A stamp as the axis counts it.
+    /// A timestamp as text, relative to the axis's origin.
     pub(super) fn label(&self, at: u64) -> String {
         format!("{} s", seconds(at.saturating_sub(self.origin)))
     }

@@ -1,41 +1,39 @@
-//! Steps gathered into bars: one for each moment where moments are far enough apart to be seen, else one for each slice of time.
+//! Groups steps into bars: one per timestamp if they are far enough apart, and otherwise one per time slice.
 
 use std::collections::BTreeMap;
 
 use super::super::compare::Lane;
 use super::axis::Axis;
 
-/// Moments closer than this, in pixels, are drawn as slices of time.
+/// If two timestamps are fewer pixels apart, all are grouped into slices.
 const APART_MIN: f64 = 10.0;
 /// Width of a slice in pixels, with the gap to the next.
 const SLICE: f64 = 8.0;
 /// Widest bar.
 const WIDTH_MAX: f64 = 34.0;
 
-/// What was admitted and refused at one place of the axis.
+/// The tokens allowed and denied at one position.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Bar {
     /// Middle of the bar.
     pub(super) x: f64,
-    /// The first moment it stands for.
+    /// The time of its first event.
     pub(super) label: String,
-    /// Units admitted.
     pub(super) allowed: u64,
-    /// Units refused.
     pub(super) denied: u64,
 }
 
 /// The bars of all lanes on one scale.
 pub(super) struct Bars {
-    /// As the lanes are.
+    /// The bars of each lane.
     pub(super) lanes: Vec<Vec<Bar>>,
-    /// Of every bar.
+    /// The width of every bar.
     pub(super) width: f64,
-    /// Units of the tallest bar; at least 1.
+    /// Tokens in the tallest bar, at least 1.
     pub(super) units_max: u64,
 }
 
-/// Units as a length.
+/// Converts a token count for scaling.
 pub(super) fn as_units(units: u64) -> f64 {
     units as f64
 }
@@ -52,7 +50,7 @@ impl Bars {
     }
 }
 
-/// Pixels between the two nearest moments.
+/// Pixels between the two closest timestamps.
 fn least_distance(lanes: &[Lane], axis: &Axis) -> f64 {
     let mut moments: Vec<_> = lanes.iter().flat_map(|lane| &lane.steps).map(|step| step.at.0).collect();
     moments.sort_unstable();

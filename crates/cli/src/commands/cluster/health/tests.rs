@@ -1,36 +1,36 @@
-//! What is judged healthy, and what not.
+//! The health checks over synthetic reports.
 
 use super::*;
 use crate::commands::cluster::tests::three_nodes;
 
-fn told(change: impl FnOnce(&mut Told)) -> Told {
+fn report(change: impl FnOnce(&mut ServerReport)) -> ServerReport {
     let overview = Overview { ready: true, role: "node".to_owned(), ..Default::default() };
     let mut cluster = three_nodes();
     cluster.members.iter_mut().for_each(|member| member.warnings.clear());
-    let mut told = Told { overview, cluster: Some(cluster), metrics: Page::default() };
-    change(&mut told);
-    told
+    let mut report = ServerReport { overview, cluster: Some(cluster), metrics: Page::default() };
+    change(&mut report);
+    report
 }
 
-/// What is said after a change to a healthy cluster, as lines of `LEVEL check says`.
+/// Applies `change` to a healthy cluster, and asserts the problems as lines of `LEVEL check message`.
 #[track_caller]
 fn check(change: impl FnOnce(&mut pb::ClusterResponse), expected: &[&str]) {
-    let told = told(|told| change(told.cluster.as_mut().unwrap()));
-    let reasons = judge(&told);
+    let report = report(|report| change(report.cluster.as_mut().unwrap()));
+    let reasons = find_problems(&report);
     let lines: Vec<_> = reasons
         .iter()
-        .map(|reason| format!("{:?} {}: {}", reason.level, reason.check, reason.says))
+        .map(|reason| format!("{:?} {}: {}", reason.level, reason.check, reason.message))
         .collect();
     assert_eq!(lines, expected);
-    let ill = expected.iter().any(|line| line.starts_with("Ill"));
-    assert_eq!(is_healthy(&reasons), !ill);
-    assert_eq!(to_json(&told, &reasons)["healthy"], !ill);
-    for line in to_text(&told, &reasons).lines() {
+    let unhealthy = expected.iter().any(|line| line.starts_with("Failure"));
+    assert_eq!(is_healthy(&reasons), !unhealthy);
+    assert_eq!(to_json(&report, &reasons)["healthy"], !unhealthy);
+    for line in to_text(&report, &reasons).lines() {
         assert!(line.chars().count() <= 80, "{line}");
     }
 }
 
-fn away(cluster: &mut pb::ClusterResponse, nodes: &[usize]) {
+fn make_unreachable(cluster: &mut pb::ClusterResponse, nodes: &[usize]) {
     for node in nodes {
         cluster.members[*node].answers = false;
         let id = cluster.members[*node].id;
@@ -46,58 +46,58 @@ fn away(cluster: &mut pb::ClusterResponse, nodes: &[usize]) {
 }
 
 #[test]
-fn a_cluster_that_is_as_it_should_be_is_healthy() {
+fn a_cluster_without_problems_is_healthy() {
     check(|_| {}, &[]);
-    let text = to_text(&told(|_| {}), &[]);
+    let text = to_text(&report(|_| {}), &[]);
     assert_eq!(text, "healthy: example, as node-1 sees it\n3 of 3 nodes answer, 2 of 2 shards led\n");
 }
 
 #[test]
-fn a_node_that_does_not_answer_is_named_and_so_is_what_it_leaves_without_a_spare() {
+fn an_unreachable_node_and_the_shards_without_a_spare_voter_are_reported() {
     check(
-        |cluster| away(cluster, &[2]),
+        |cluster| make_unreachable(cluster, &[2]),
         &[
-            "Ill nodes: node-3 does not answer",
+            "Failure nodes: node-3 does not answer",
             "Warning shards: 2 shards would lose the quorum with one more node: 0, 1",
         ],
     );
 }
 
 #[test]
-fn a_shard_without_a_leader_and_one_without_a_quorum_are_told_apart() {
-    check(|cluster| cluster.shards[1].leader = 0, &["Ill shards: 1 shard without a leader that answers: 1"]);
+fn a_missing_leader_and_a_lost_quorum_are_different_problems() {
+    check(|cluster| cluster.shards[1].leader = 0, &["Failure shards: 1 shard without a leader that answers: 1"]);
     check(
-        |cluster| away(cluster, &[1, 2]),
+        |cluster| make_unreachable(cluster, &[1, 2]),
         &[
-            "Ill nodes: node-2, node-3 do not answer",
-            "Ill shards: 2 shards without a quorum, nothing is granted there: 0, 1",
+            "Failure nodes: node-2, node-3 do not answer",
+            "Failure shards: 2 shards without a quorum, nothing is granted there: 0, 1",
         ],
     );
 }
 
 #[test]
-fn a_cluster_without_a_control_leader_is_ill() {
+fn a_cluster_without_a_control_leader_is_unhealthy() {
     check(
         |cluster| cluster.control = None,
-        &["Ill control: the control group has no reachable leader: rules and members cannot be changed"],
+        &["Failure control: the control group has no reachable leader: rules and members cannot be changed"],
     );
 }
 
 #[test]
-fn rules_that_are_apart_name_who_has_which() {
+fn nodes_with_outdated_rules_are_listed_with_their_version() {
     check(
         |cluster| cluster.members[1].rules_version = Some(3),
-        &["Ill rules: version 4 is in force, node-2 has 3"],
+        &["Failure rules: version 4 is in force, node-2 has 3"],
     );
     check(|cluster| cluster.members[1].rules_version = None, &[]);
 }
 
 #[test]
-fn nodes_that_were_given_up_or_are_drained_are_no_reason() {
+fn dead_and_drained_nodes_are_not_problems() {
     check(
         |cluster| {
             cluster.members[2].set_standing(pb::Standing::Dead);
-            away(cluster, &[2]);
+            make_unreachable(cluster, &[2]);
             for shard in &mut cluster.shards {
                 shard.replicas.truncate(2);
             }
@@ -111,7 +111,7 @@ fn nodes_that_were_given_up_or_are_drained_are_no_reason() {
 }
 
 #[test]
-fn what_nodes_warn_of_is_told_by_their_names() {
+fn warnings_are_reported_with_the_nodes_name() {
     check(
         |cluster| cluster.members[1].warnings = vec!["little room".to_owned()],
         &["Warning warning: node-2: little room"],
@@ -121,11 +121,11 @@ fn what_nodes_warn_of_is_told_by_their_names() {
 #[test]
 fn a_refill_rate_other_than_the_usual_one_is_a_warning() {
     for (percent, why) in [(20, Some("cut off")), (100, None), (140, Some("another region is lost"))] {
-        let told = told(|told| {
-            told.metrics =
+        let report = report(|report| {
+            report.metrics =
                 Page::read(&format!("leasehold_cluster_refill_ratio {}\n", f64::from(percent) / 100.0))
         });
-        let text: String = judge(&told).into_iter().map(|reason| reason.says).collect();
+        let text: String = find_problems(&report).into_iter().map(|reason| reason.message).collect();
         assert_eq!(text.contains("refill"), why.is_some(), "{text}");
         assert!(
             why.is_none_or(|why| text.contains(why) && text.contains(&format!("at {percent} %"))),
@@ -135,33 +135,33 @@ fn a_refill_rate_other_than_the_usual_one_is_a_warning() {
 }
 
 #[test]
-fn a_node_that_is_not_ready_or_whose_disk_is_full_is_ill() {
-    let ill = told(|told| {
-        told.overview.ready = false;
-        told.overview.reason = Some("waiting for b".to_owned());
-        told.cluster = None;
-        told.metrics = Page::read("leasehold_cluster_log_full 1\n");
+fn a_node_that_is_not_ready_or_has_a_full_disk_is_unhealthy() {
+    let unhealthy = report(|report| {
+        report.overview.ready = false;
+        report.overview.reason = Some("waiting for b".to_owned());
+        report.cluster = None;
+        report.metrics = Page::read("leasehold_cluster_log_full 1\n");
     });
-    let text = to_text(&ill, &judge(&ill));
+    let text = to_text(&unhealthy, &find_problems(&unhealthy));
     assert!(text.starts_with("unhealthy, 2 reasons\n"), "{text}");
     assert!(text.contains("FAIL  ready    it is not ready: waiting for b\n"), "{text}");
     assert!(text.contains("FAIL  disk     the disk of this node's log is full"), "{text}");
 }
 
 #[test]
-fn clocks_that_are_surely_apart_and_a_disk_that_fills_up_are_warnings() {
-    let glance = |name: &str, offset, error| Glance {
+fn clock_skew_and_low_disk_space_are_warnings() {
+    let summary = |name: &str, offset, error| NodeSummary {
         name: name.to_owned(),
         clock_offset_us: Some(offset),
         clock_error_us: Some(error),
         ..Default::default()
     };
-    let warned = told(|told| {
-        told.overview.nodes =
-            vec![glance("b", -2_000_000, 310), glance("c", 600_000, 200_000), glance("d", 120, 310)];
-        told.metrics = Page::read("leasehold_disk_low 1\n");
+    let warned = report(|report| {
+        report.overview.nodes =
+            vec![summary("b", -2_000_000, 310), summary("c", 600_000, 200_000), summary("d", 120, 310)];
+        report.metrics = Page::read("leasehold_disk_low 1\n");
     });
-    let reasons = judge(&warned);
+    let reasons = find_problems(&warned);
     assert!(is_healthy(&reasons));
     let text = to_text(&warned, &reasons);
     assert!(text.starts_with("healthy, 2 warnings: example"), "{text}");
@@ -172,47 +172,50 @@ fn clocks_that_are_surely_apart_and_a_disk_that_fills_up_are_warnings() {
 }
 
 #[test]
-fn an_edge_that_answers_for_counters_it_cannot_ask_is_ill() {
-    let edge = told(|told| {
-        told.cluster = None;
-        told.overview.role = "edge".to_owned();
-        told.overview.degraded = Some("no node is reached".to_owned());
+fn a_degraded_sidecar_is_unhealthy() {
+    let edge = report(|report| {
+        report.cluster = None;
+        report.overview.role = "edge".to_owned();
+        report.overview.degraded = Some("no node is reached".to_owned());
     });
-    assert!(to_text(&edge, &judge(&edge)).starts_with("unhealthy, 1 reason: a sidecar\n"));
+    assert!(to_text(&edge, &find_problems(&edge)).starts_with("unhealthy, 1 reason: a sidecar\n"));
 }
 
-/// What is said of the process that was asked alone, after a change to a node whose cluster lost the third one.
+/// Asserts the problems that `--this-node` reports after `change`, in a cluster that has lost its third node.
 #[track_caller]
-fn check_alone(change: impl FnOnce(&mut Told), expected: &[&str]) {
-    let told = told(|told| {
-        away(told.cluster.as_mut().unwrap(), &[2]);
-        told.overview.nodes =
-            [true, true, false].map(|answers| Glance { answers, ..Default::default() }).into();
-        change(told);
+fn check_alone(change: impl FnOnce(&mut ServerReport), expected: &[&str]) {
+    let report = report(|report| {
+        make_unreachable(report.cluster.as_mut().unwrap(), &[2]);
+        report.overview.nodes =
+            [true, true, false].map(|answers| NodeSummary { answers, ..Default::default() }).into();
+        change(report);
     });
-    assert!(!is_healthy(&judge(&told)), "the cluster isn't healthy in any case");
-    let reasons = judge_alone(&told);
+    assert!(!is_healthy(&find_problems(&report)), "the cluster isn't healthy in any case");
+    let reasons = find_own_problems(&report);
     let lines: Vec<_> = reasons.iter().map(|reason| format!("{:?} {}", reason.level, reason.check)).collect();
     assert_eq!(lines, expected);
 }
 
 #[test]
-fn a_process_by_itself_is_ill_only_of_what_a_restart_may_mend() {
-    let not_ready = |told: &mut Told| told.overview.ready = false;
+fn this_node_fails_only_for_problems_that_a_restart_may_fix() {
+    let not_ready = |report: &mut ServerReport| report.overview.ready = false;
     check_alone(|_| {}, &[]);
-    check_alone(not_ready, &["Ill ready"]);
-    check_alone(|told| told.metrics = Page::read("leasehold_cluster_log_full 1\n"), &["Ill disk"]);
-    let left_alone = |told: &mut Told| {
-        not_ready(told);
-        told.overview.nodes[1].answers = false;
+    check_alone(not_ready, &["Failure ready"]);
+    check_alone(|report| report.metrics = Page::read("leasehold_cluster_log_full 1\n"), &["Failure disk"]);
+    let left_alone = |report: &mut ServerReport| {
+        not_ready(report);
+        report.overview.nodes[1].answers = false;
     };
     check_alone(left_alone, &["Warning ready"]);
-    let drained = |told: &mut Told| {
-        not_ready(told);
-        told.cluster.as_mut().unwrap().members[0].set_standing(pb::Standing::Draining);
+    let drained = |report: &mut ServerReport| {
+        not_ready(report);
+        report.cluster.as_mut().unwrap().members[0].set_standing(pb::Standing::Draining);
     };
     check_alone(drained, &["Warning ready"]);
-    check_alone(|told| told.overview.degraded = Some("no node is reached".to_owned()), &["Warning counters"]);
+    check_alone(
+        |report| report.overview.degraded = Some("no node is reached".to_owned()),
+        &["Warning counters"],
+    );
 }
 
 #[test]
@@ -220,12 +223,12 @@ fn many_names_are_counted() {
     let names: Vec<_> = (0..6).map(|name| name.to_string()).collect();
     assert_eq!(summary(&[]), "healthy");
     assert!(
-        judge(&told(|told| {
-            let shard = told.cluster.as_ref().unwrap().shards[0].clone();
-            told.cluster.as_mut().unwrap().shards =
+        find_problems(&report(|report| {
+            let shard = report.cluster.as_ref().unwrap().shards[0].clone();
+            report.cluster.as_mut().unwrap().shards =
                 names.iter().map(|_| pb::ShardStatus { leader: 0, ..shard.clone() }).collect();
         }))[0]
-            .says
+            .message
             .ends_with("0, 0, 0, 0 and 2 more")
     );
 }
@@ -247,7 +250,7 @@ fn health_lists_the_failures_that_the_placement_survives() {
         "survives the loss of: any 1 node, or any 1 zone, or region us\n\
          can lose a quorum with the loss of: 2 nodes, or region eu\n"
     );
-    away(&mut cluster, &[2]);
+    make_unreachable(&mut cluster, &[2]);
     let expected = json!({ "nodes": 0, "zones": { "a": false, "b": false }, "regions": { "eu": false } });
     assert_eq!(json!(Survival::of(&cluster)), expected);
 }
@@ -259,8 +262,8 @@ fn declaring_a_node_dead_is_advised_only_if_its_replicas_can_be_rebuilt() {
         for id in 1..=spare_nodes {
             cluster.members.push(pb::Member { id, votes: false, ..cluster.members[0].clone() });
         }
-        away(&mut cluster, down);
-        judge(&told(|told| told.cluster = Some(cluster)))
+        make_unreachable(&mut cluster, down);
+        find_problems(&report(|report| report.cluster = Some(cluster)))
             .iter()
             .any(|reason| reason.next.contains("members dead"))
     };
@@ -275,6 +278,6 @@ fn an_alarm_names_its_node_and_corruption_is_a_failure() {
         |cluster| {
             cluster.members[1].warnings = vec!["slow: stalls".to_owned(), "corrupt: shard 3".to_owned()]
         },
-        &["Ill corrupt: node-2: shard 3", "Warning slow: node-2: stalls"],
+        &["Failure corrupt: node-2: shard 3", "Warning slow: node-2: stalls"],
     );
 }

@@ -1,4 +1,4 @@
-//! What a cluster in one process is made of, before it runs.
+//! The configurations planned for a development cluster.
 
 use super::*;
 
@@ -19,12 +19,12 @@ fn args(http: &str, nodes: u16) -> Args {
 }
 
 fn planned(args: &Args, regions: Option<&Regions>, data: &Path) -> Vec<Planned> {
-    let seats = seats(args, regions).unwrap_or_else(|failure| panic!("{failure:?}"));
-    plan(args, &seats, regions, data).unwrap_or_else(|failure| panic!("{failure:?}"))
+    let specs = specs(args, regions).unwrap_or_else(|failure| panic!("{failure:?}"));
+    plan(args, &specs, regions, data).unwrap_or_else(|failure| panic!("{failure:?}"))
 }
 
 #[test]
-fn ports_that_the_seeds_name_stay_taken_until_the_nodes_have_them() {
+fn seed_ports_stay_bound_until_the_nodes_take_them_over() {
     let folder = tempfile::tempdir().unwrap();
     let planned = planned(&args("127.0.0.1:0", 3), None, folder.path());
     let seeds = &planned[0].config.cluster.as_ref().unwrap().seeds;
@@ -50,7 +50,7 @@ fn each_region_has_its_nodes_and_knows_how_far_the_others_are() {
     let regions = Regions::read(&names, &rtt).unwrap_or_else(|failure| panic!("{failure:?}"));
     let args = Args { nodes: None, ..args("127.0.0.1:7600", 1) };
     let planned = planned(&args, regions.as_ref(), folder.path());
-    let told: Vec<_> = planned
+    let actual: Vec<_> = planned
         .iter()
         .map(|node| {
             let cluster = node.config.cluster.as_ref().unwrap();
@@ -65,7 +65,7 @@ fn each_region_has_its_nodes_and_knows_how_far_the_others_are() {
         ("us-2", "us", 7641),
         ("us-3", "us", 7651),
     ];
-    assert_eq!(told, expected);
+    assert_eq!(actual, expected);
     let delays = &planned[0].config.cluster.as_ref().unwrap().delays;
     assert_eq!(*delays, [("us".to_owned(), Duration::from_millis(40))].into());
 }
@@ -74,6 +74,6 @@ fn each_region_has_its_nodes_and_knows_how_far_the_others_are() {
 fn more_nodes_than_a_process_should_run_are_refused() {
     let names = ["a", "b", "c"].map(str::to_owned);
     let regions = Regions::read(&names, &[]).unwrap_or_else(|failure| panic!("{failure:?}"));
-    let failure = seats(&args("127.0.0.1:0", 6), regions.as_ref()).expect_err("18 nodes");
+    let failure = specs(&args("127.0.0.1:0", 6), regions.as_ref()).expect_err("18 nodes");
     assert_eq!(failure.error.to_string(), "--nodes: 6 in each region are 18 nodes");
 }

@@ -1,4 +1,4 @@
-//! Regions and ways as they are written.
+//! Parsing of `--regions` and `--rtt`.
 
 use super::*;
 
@@ -23,7 +23,7 @@ fn ms(millis: u64) -> Duration {
 }
 
 #[test]
-fn each_way_takes_half_of_the_round_trip_and_a_pair_that_is_not_named_none() {
+fn the_delay_is_half_the_round_trip_and_zero_for_an_unlisted_pair() {
     let regions = regions("eu,us,ap", "eu-us=80ms,ap-us=120ms");
     let expected = [("ap", 60), ("eu", 40)].map(|(name, millis)| (name.to_owned(), ms(millis)));
     assert_eq!(regions.delays("us"), expected.into());
@@ -50,7 +50,7 @@ fn without_regions_there_are_none() {
 }
 
 #[test]
-fn wrong_flags_are_told_with_what_to_write_instead() {
+fn invalid_flags_are_reported_with_a_fix() {
     check_wrong("", "eu-us=80ms", "--rtt: there are no regions", "add --regions eu,us,ap");
     check_wrong("eu", "", "--regions: 1 region named", "name 2 to 5, for example --regions eu,us,ap");
     check_wrong("eu,eu", "", "--regions: eu is named twice", "name each region once");

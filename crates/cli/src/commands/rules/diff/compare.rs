@@ -11,8 +11,8 @@ use crate::commands::rules::facts::{Values, facts};
 /// Unchanged lines around a change.
 const CONTEXT_LINES: usize = 3;
 
-/// A domain of a file beside what a server has of it.
-pub(super) struct Compared {
+/// The differences between a domain's file and the server's version.
+pub(super) struct DomainDiff {
     pub(super) domain: String,
     pub(super) file: String,
     /// The server has no such domain.
@@ -21,20 +21,20 @@ pub(super) struct Compared {
     pub(super) unified: String,
     /// By rule: those of the file in its order, then those that are gone.
     pub(super) changes: Vec<(String, Change)>,
-    /// Rules that say the same.
+    /// The number of identical rules.
     pub(super) unchanged: usize,
 }
 
-/// What became of a rule.
+/// How a rule differs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// With what it says in short.
+    /// With a summary of the rule.
     Added(String),
     Removed(String),
     Changed(Vec<Field>),
 }
 
-/// What became of a field.
+/// A changed field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Field {
     pub(super) name: &'static str,
@@ -42,8 +42,8 @@ pub(super) struct Field {
     pub(super) to: String,
 }
 
-impl Compared {
-    /// `ours`, of `file`, beside `theirs`.
+impl DomainDiff {
+    /// Compares `ours`, read from `file`, with the server's `theirs`.
     pub(super) fn new(file: String, ours: &Domain, theirs: Option<&Domain>) -> Self {
         let old = theirs.map_or("", |domain| &*domain.source);
         let unified = if *old == *ours.source {
@@ -60,7 +60,7 @@ impl Compared {
         let unchanged = ours.rules.len() - changes.len();
         let new_rules = by_name(Some(ours));
         let gone = old_rules.values().filter(|rule| !new_rules.contains_key(&*rule.name));
-        changes.extend(gone.map(|rule| (rule.name.to_string(), Change::Removed(in_short(rule)))));
+        changes.extend(gone.map(|rule| (rule.name.to_string(), Change::Removed(summary(rule)))));
         Self { domain: ours.name.to_string(), file, is_new: theirs.is_none(), unified, changes, unchanged }
     }
 
@@ -76,7 +76,7 @@ fn by_name(domain: Option<&Domain>) -> BTreeMap<&str, &Arc<Rule>> {
 
 fn changed(old: &BTreeMap<&str, &Arc<Rule>>, rule: &Rule) -> Option<(String, Change)> {
     let Some(before) = old.get(&*rule.name) else {
-        return Some((rule.name.to_string(), Change::Added(in_short(rule))));
+        return Some((rule.name.to_string(), Change::Added(summary(rule))));
     };
     let fields: Vec<_> = facts(before, Values::Shown)
         .into_iter()
@@ -87,8 +87,8 @@ fn changed(old: &BTreeMap<&str, &Arc<Rule>>, rule: &Rule) -> Option<(String, Cha
     (!fields.is_empty()).then(|| (rule.name.to_string(), Change::Changed(fields)))
 }
 
-/// What matters most of a rule.
-fn in_short(rule: &Rule) -> String {
+/// A rule's limit, key and algorithm.
+fn summary(rule: &Rule) -> String {
     let facts: BTreeMap<_, _> = facts(rule, Values::Shown).into_iter().collect();
     format!("{} by {}, {}", facts["limit"], facts["per"], facts["algorithm"])
 }

@@ -1,4 +1,4 @@
-//! What differs between a file and a server, and what is said of it.
+//! The output of `rules diff`.
 
 use super::*;
 
@@ -11,13 +11,13 @@ overrides:
   - { limit: login, values: [10.0.0.1], set: { limit: 50/min } }
 ";
 
-fn compared(new: &str) -> Found {
+fn compared(new: &str) -> Diff {
     let parse = |text: &str| rules::parse("f", text, &OFFLINE_SECRET).expect("valid rules");
-    let domain = Compared::new("new.yaml".to_owned(), &parse(new), Some(&parse(OLD)));
-    Found { version: 4, domains: vec![domain], only_there: Vec::new() }
+    let domain = DomainDiff::new("new.yaml".to_owned(), &parse(new), Some(&parse(OLD)));
+    Diff { version: 4, domains: vec![domain], only_on_server: Vec::new() }
 }
 
-/// What is said, rule by rule, of this text beside [`OLD`].
+/// Asserts the rule-by-rule differences between `new` and [`OLD`].
 #[track_caller]
 fn check(new: &str, expected: &str) {
     let found = compared(new);
@@ -49,7 +49,7 @@ fn rules_are_added_removed_and_changed_field_by_field() {
         &new,
         "\
 domain api, new.yaml: 1 added, 1 removed, 1 changed, 0 as before
-  a rule under another name counts from nothing
+  a renamed rule starts with new counters
   ~ login
       limit: 5/min -> 7/min
       on_unavailable: deny -> allow
@@ -76,10 +76,10 @@ fn lines_are_shown_as_diff_shows_them() {
 }
 
 #[test]
-fn a_domain_that_only_one_side_has_is_told() {
+fn a_domain_on_only_one_side_is_reported() {
     let parse = |text: &str| rules::parse("f", text, &OFFLINE_SECRET).expect("valid rules");
-    let domain = Compared::new("new.yaml".to_owned(), &parse(OLD), None);
-    let found = Found { version: 4, domains: vec![domain], only_there: vec!["web".to_owned()] };
+    let domain = DomainDiff::new("new.yaml".to_owned(), &parse(OLD), None);
+    let found = Diff { version: 4, domains: vec![domain], only_on_server: vec!["web".to_owned()] };
     let text = to_text(&found, true);
     assert!(text.contains("the server has no such domain; 2 added, 0 removed"), "{text}");
     assert!(text.contains("domain web: only the server has it"), "{text}");

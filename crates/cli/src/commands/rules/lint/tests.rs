@@ -23,7 +23,7 @@ fn a_mistake_is_shown_with_its_line_and_a_caret_below_the_column() {
 }
 
 #[test]
-fn a_mistake_whose_line_is_not_at_hand_still_names_its_place() {
+fn an_error_without_its_source_line_still_has_a_location() {
     for line in [0, 9] {
         let text = render(&mistake(line, 1), "");
         assert!(text.contains(&format!("--> api.yaml:{line}:1")), "{text}");
@@ -32,7 +32,7 @@ fn a_mistake_whose_line_is_not_at_hand_still_names_its_place() {
 }
 
 #[test]
-fn of_a_folder_those_files_are_checked_that_a_server_would_read() {
+fn a_folder_is_read_as_a_server_would_read_it() {
     let folder = std::env::temp_dir().join(format!("leasehold-lint-{}", std::process::id()));
     fs::create_dir_all(folder.join("c.yaml")).unwrap();
     for name in ["b.yml", "a.yaml", ".hidden.yaml", "notes.txt"] {
@@ -44,7 +44,7 @@ fn of_a_folder_those_files_are_checked_that_a_server_would_read() {
 }
 
 #[test]
-fn lines_are_shown_of_files_whose_text_is_at_hand_only() {
+fn source_lines_are_shown_only_for_available_files() {
     let text = describe(&[mistake(1, 1)], |_| String::new());
     assert!(text.contains("--> api.yaml:1:1") && !text.contains('^'), "{text}");
     let text = describe(&[mistake(1, 1)], |file| format!("text of {file}"));
@@ -59,7 +59,7 @@ fn a_column_beyond_the_line_or_far_along_it_still_gets_its_caret_in_view() {
 }
 
 #[test]
-fn what_a_terminal_would_act_on_stays_out_of_the_line_that_is_shown() {
+fn control_characters_are_removed_from_the_source_line() {
     let text = render(&mistake(1, 4), "a: \u{1b}]0;x\u{7}\u{202e}");
     assert!(text.contains("1 | a: \u{fffd}]0;x\u{fffd}\u{fffd}\n  |    ^\n"), "{text:?}");
 }

@@ -1,4 +1,4 @@
-//! Who must be reached: a node's seeds, over TCP and by gossip; an edge's nodes; and how far apart clocks are.
+//! Checks connectivity to a node's seeds (TCP, TLS and gossip) or a sidecar's upstreams, and clock skew.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,36 +13,35 @@ use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::time::timeout;
 
 use super::Findings;
-use super::ports::Ours;
+use super::ports::RunningProcess;
 use crate::certificates::Certificates;
-use crate::commands::cluster::health::{self, is_healthy, judge};
-use crate::commands::config::Read;
+use crate::commands::cluster::health::{self, find_problems, is_healthy};
+use crate::commands::config::ProcessConfig;
 use crate::failure::Failure;
 use crate::output;
-use crate::remote::{Remote, Way};
+use crate::remote::{ConnectOptions, Remote};
 use leasehold_loadgen::clock::now;
 
-/// Looks at whom the process needs.
 pub(super) async fn examine(
-    read: &Read,
-    ours: Option<Ours>,
+    read: &ProcessConfig,
+    running: Option<RunningProcess>,
     credentials: Option<&Credentials>,
-    patience: Duration,
+    peer_timeout: Duration,
     findings: &mut Findings,
 ) {
     match read {
-        Read::Node(node) => {
+        ProcessConfig::Node(node) => {
             if let Some(cluster) = &node.cluster {
-                seeds(cluster, credentials, patience, findings).await;
+                seeds(cluster, credentials, peer_timeout, findings).await;
             }
-            if let Some(ours) = ours {
-                running(&ours, patience, findings).await;
+            if let Some(running) = running {
+                check_cluster(&running, peer_timeout, findings).await;
             }
         }
-        Read::Edge(edge) => {
+        ProcessConfig::Edge(edge) => {
             let certificates = Certificates::of(edge.tls.as_ref());
             for upstream in &edge.upstreams {
-                self::upstream(upstream, &certificates, patience, findings).await;
+                self::upstream(upstream, &certificates, peer_timeout, findings).await;
             }
         }
     }
@@ -51,34 +50,32 @@ pub(super) async fn examine(
 /// How long a node may take to refuse a certificate.
 const REFUSED_WITHIN: Duration = Duration::from_millis(300);
 
-/// What came of a connection.
-enum Reached {
-    Yes(Duration),
-    /// The machine is there, and nobody listens.
+enum ConnectResult {
+    Connected(Duration),
+    /// The host is up, but nothing listens on the port.
     Refused,
-    /// Nothing came back.
-    Silence,
-    No(String),
+    TimedOut,
+    Failed(String),
 }
 
-async fn connect(address: &str, patience: Duration) -> Reached {
+async fn connect(address: &str, peer_timeout: Duration) -> ConnectResult {
     let began = now();
-    match timeout(patience, TcpStream::connect(address)).await {
-        Err(_) => Reached::Silence,
-        Ok(Ok(_)) => Reached::Yes(began.elapsed()),
-        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Reached::Refused,
-        Ok(Err(error)) => Reached::No(error.to_string()),
+    match timeout(peer_timeout, TcpStream::connect(address)).await {
+        Err(_) => ConnectResult::TimedOut,
+        Ok(Ok(_)) => ConnectResult::Connected(began.elapsed()),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => ConnectResult::Refused,
+        Ok(Err(error)) => ConnectResult::Failed(error.to_string()),
     }
 }
 
-fn took(time: Duration) -> String {
+fn duration_text(time: Duration) -> String {
     output::duration(u64::try_from(time.as_micros()).unwrap_or(u64::MAX).saturating_mul(1_000))
 }
 
 async fn seeds(
     cluster: &ClusterConfig,
     credentials: Option<&Credentials>,
-    patience: Duration,
+    peer_timeout: Duration,
     findings: &mut Findings,
 ) {
     let ring = gossip_keys_of(cluster)
@@ -89,14 +86,14 @@ async fn seeds(
             findings.ok("peers", format!("{seed} is this node itself"));
             continue;
         }
-        let reached = connect(seed, patience).await;
-        let is_reached = matches!(reached, Reached::Yes(_));
-        judge_seed(seed, reached, findings);
+        let reached = connect(seed, peer_timeout).await;
+        let is_reached = matches!(reached, ConnectResult::Connected(_));
+        report_seed(seed, reached, findings);
         if let (Some(credentials), true) = (credentials, is_reached) {
-            handshake(seed, credentials, patience, findings).await;
+            handshake(seed, credentials, peer_timeout, findings).await;
         }
         if let Some(ring) = &ring {
-            gossip(cluster, ring, seed, patience, findings).await;
+            gossip(cluster, ring, seed, peer_timeout, findings).await;
         }
     }
 }
@@ -115,20 +112,22 @@ async fn is_this_node(cluster: &ClusterConfig, seed: &str) -> bool {
     })
 }
 
-fn judge_seed(seed: &str, reached: Reached, findings: &mut Findings) {
+fn report_seed(seed: &str, reached: ConnectResult, findings: &mut Findings) {
     match reached {
-        Reached::Yes(time) => findings.ok("peers", format!("{seed} reached in {}", took(time))),
-        Reached::Refused => findings.warn(
+        ConnectResult::Connected(time) => {
+            findings.ok("peers", format!("{seed} reached in {}", duration_text(time)))
+        }
+        ConnectResult::Refused => findings.warn(
             "peers",
             format!("{seed} is reachable, but nothing listens"),
             "start that node; a new cluster begins when all its seeds run",
         ),
-        Reached::Silence => findings.fail(
+        ConnectResult::TimedOut => findings.fail(
             "peers",
             format!("{seed} did not answer in time"),
             "let TCP through between nodes; or is the machine down?",
         ),
-        Reached::No(why) => {
+        ConnectResult::Failed(why) => {
             findings.fail(
                 "peers",
                 format!("{seed} can't be reached: {why}"),
@@ -138,19 +137,21 @@ fn judge_seed(seed: &str, reached: Reached, findings: &mut Findings) {
     }
 }
 
-/// Whether a seed is a node of our cluster, and takes this process for one.
-async fn handshake(seed: &str, credentials: &Credentials, patience: Duration, findings: &mut Findings) {
-    let shaken = async {
+/// Checks that a seed and this process accept each other as nodes of the same cluster.
+async fn handshake(seed: &str, credentials: &Credentials, peer_timeout: Duration, findings: &mut Findings) {
+    let attempt = async {
         let mut stream = credentials.connect(Callee::Peer, TcpStream::connect(seed).await?).await?;
-        // Whoever doesn't take our certificate says so only after we took theirs; whoever does waits for us to speak.
+        // In TLS 1.3 a server rejects our certificate only after our handshake completes. One that accepts it stays silent.
         match timeout(REFUSED_WITHIN, stream.read_u8()).await {
             Ok(Err(refused)) => Err(refused),
             Ok(Ok(_)) | Err(_) => Ok(()),
         }
     };
-    let shaken = timeout(patience + REFUSED_WITHIN, shaken).await;
-    match shaken.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-        Ok(()) => findings.ok("certs", format!("{seed}: a node of our cluster, and it takes us for one")),
+    let attempt = timeout(peer_timeout + REFUSED_WITHIN, attempt).await;
+    match attempt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+        Ok(()) => {
+            findings.ok("certs", format!("{seed}: a node of our cluster, and it accepts our certificate"))
+        }
         Err(why) => findings.fail(
             "certs",
             format!("{seed}: {why}"),
@@ -159,42 +160,42 @@ async fn handshake(seed: &str, credentials: &Credentials, patience: Duration, fi
     }
 }
 
-/// Gossip is asked where it is by default: on the seed's host, at the port that this node has.
+/// Assumes that the seed uses the same gossip port as this node.
 async fn gossip(
     cluster: &ClusterConfig,
     ring: &KeyRing,
     seed: &str,
-    patience: Duration,
+    peer_timeout: Duration,
     findings: &mut Findings,
 ) {
     let Some(mut address) = lookup_host(seed).await.ok().and_then(|mut found| found.next()) else { return };
     address.set_port(cluster.gossip.listen.port());
     if address == cluster.gossip.listen {
-        // Several nodes on one machine each have a port of their own, which nobody here knows.
+        // The seed shares this machine, so it must use another port, which is unknown here.
         return;
     }
     let boot = Boot(clock::wall().0 / 1_000_000);
-    judge_gossip(address, probe(ring, address, boot, patience).await, findings);
+    report_gossip(address, probe(ring, address, boot, peer_timeout).await, findings);
 }
 
-pub(super) fn judge_gossip(address: SocketAddr, probed: io::Result<Probed>, findings: &mut Findings) {
+pub(super) fn report_gossip(address: SocketAddr, probed: io::Result<Probed>, findings: &mut Findings) {
     match probed {
         Ok(Probed::Answered(time)) => {
-            findings.ok("gossip", format!("{address}/udp answers with our key in {}", took(time)));
+            findings.ok("gossip", format!("{address}/udp answers with our key in {}", duration_text(time)));
         }
         Ok(Probed::Silent) => findings.warn(
             "gossip",
             format!("{address}/udp does not answer"),
-            "let UDP through both ways, and see that all nodes have the same key and cluster name; is its port another?",
+            "let UDP through both ways, and see that all nodes have the same key and cluster name; does it use another port?",
         ),
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            findings.warn("gossip", format!("{address}/udp: nothing listens"), "start that node; is its port another?");
+            findings.warn("gossip", format!("{address}/udp: nothing listens"), "start that node; does it use another port?");
         }
         Err(error) => findings.warn("gossip", format!("{address}/udp: {error}"), "see the route to it"),
     }
 }
 
-/// An edge's node.
+/// Checks one of a sidecar's upstream nodes.
 async fn upstream(
     address: &Address,
     certificates: &Certificates,
@@ -208,12 +209,13 @@ async fn upstream(
             Err(error) => findings.fail("nodes", format!("{address}: {error}"), next),
         },
         Address::Tls(_) | Address::Tcp(_) => {
-            let asked = async {
+            let readiness = async {
                 let url = &*address.to_string();
-                let remote = Remote::connect(Way { url, flag: "upstreams", certificates, timeout }).await?;
+                let remote =
+                    Remote::connect(ConnectOptions { url, flag: "upstreams", certificates, timeout }).await?;
                 remote.get("/readyz").await
             };
-            match asked.await {
+            match readiness.await {
                 Ok(_) => findings.ok("nodes", format!("{address} answers and is ready")),
                 Err(failure) => findings.fail("nodes", output::in_one_line(&failure.error), next),
             }
@@ -221,43 +223,43 @@ async fn upstream(
     }
 }
 
-/// What a node that runs says of its cluster, and its clock beside the others'.
-async fn running(ours: &Ours, patience: Duration, findings: &mut Findings) {
-    let next = format!("leasehold health --admin {}", ours.admin);
-    let told = async { health::ask(&ours.connect(patience).await?).await };
-    let told = match told.await {
-        Ok(told) => told,
+/// Reports cluster health and clock skew, as the running node sees them.
+async fn check_cluster(running: &RunningProcess, peer_timeout: Duration, findings: &mut Findings) {
+    let next = format!("leasehold health --admin {}", running.admin);
+    let report = async { health::fetch(&running.connect(peer_timeout).await?).await };
+    let report = match report.await {
+        Ok(report) => report,
         Err(Failure { error, .. }) => return findings.warn("cluster", output::in_one_line(&error), next),
     };
-    let reasons = judge(&told);
-    let says = format!("{}, as this node sees it", health::verdict(&reasons));
+    let reasons = find_problems(&report);
+    let message = format!("{}, as this node sees it", health::verdict(&reasons));
     match (is_healthy(&reasons), reasons.is_empty()) {
-        (true, true) => findings.ok("cluster", says),
-        (true, false) => findings.warn("cluster", says, next),
-        (false, _) => findings.fail("cluster", says, next),
+        (true, true) => findings.ok("cluster", message),
+        (true, false) => findings.warn("cluster", message, next),
+        (false, _) => findings.fail("cluster", message, next),
     }
-    for node in &told.overview.nodes {
+    for node in &report.overview.nodes {
         if let (Some(offset), Some(error)) = (node.clock_offset_us, node.clock_error_us)
-            && Some(node.id) != told.cluster.as_ref().map(|cluster| cluster.node)
+            && Some(node.id) != report.cluster.as_ref().map(|cluster| cluster.node)
         {
-            judge_clock_of(&node.name, offset, error, findings);
+            check_clock_skew(&node.name, offset, error, findings);
         }
     }
 }
 
-/// Clocks that are farther apart begin calendar windows at visibly different times.
-const CLOCKS_APART_US: u64 = 500_000;
+/// With more skew, calendar windows start at visibly different times.
+const CLOCK_SKEW_US_MAX: u64 = 500_000;
 
 /// Another node's clock: how far it is ahead of this machine's, give or take the error, in microseconds.
-pub(super) fn judge_clock_of(name: &str, offset_us: i64, error_us: u64, findings: &mut Findings) {
+pub(super) fn check_clock_skew(name: &str, offset_us: i64, error_us: u64, findings: &mut Findings) {
     let by = output::duration(offset_us.unsigned_abs().saturating_mul(1_000));
-    if offset_us.unsigned_abs().saturating_sub(error_us) <= CLOCKS_APART_US {
+    if offset_us.unsigned_abs().saturating_sub(error_us) <= CLOCK_SKEW_US_MAX {
         return findings.ok("clock", format!("{name}'s is {by} from this machine's"));
     }
     let which = if offset_us > 0 { "ahead of" } else { "behind" };
     findings.warn(
         "clock",
         format!("{name}'s is {by} {which} this machine's"),
-        "have one time service set both (chronyc tracking, timedatectl)",
+        "synchronize both with NTP (chronyc tracking, timedatectl)",
     );
 }

@@ -1,4 +1,4 @@
-//! An edge in each region of a cluster in this process, with doors of its own, that leases from its region's nodes.
+//! Runs one sidecar in each region of a development cluster. It leases from that region's nodes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,73 +11,75 @@ use leasehold_node::Node;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::cluster::{Seat, offset};
-use crate::commands::edge::not_started;
+use super::cluster::{NodeSpec, offset};
+use crate::commands::edge::start_failure;
 use crate::failure::Failure;
 use crate::output::{table, text};
 
-/// An edge's doors, counted from the first node of its region: between that node's and the next one's.
-const FROM_CLIENTS: u16 = 5;
-const FROM_ADMIN: u16 = 4;
-/// How long nodes of this process may take to hand their rules to an edge.
+/// Offsets from the ports of the region's first node. They fall in the gap before the next node's ports.
+const CLIENT_PORT_OFFSET: u16 = 5;
+const ADMIN_PORT_OFFSET: u16 = 4;
+/// How long a sidecar may take to receive its rules.
 const READY_WITHIN: Duration = Duration::from_secs(20);
 
-/// A running edge.
-pub(super) struct Beside {
+/// A running sidecar.
+pub(super) struct Sidecar {
     pub(super) region: String,
     pub(super) edge: Edge,
     /// Where it serves clients.
     pub(super) clients: SocketAddr,
 }
 
-/// Where the edges' doors are.
+/// The client and admin addresses of a process.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Doors {
-    /// The first node's, for clients.
+pub(super) struct Addresses {
     pub(super) http: SocketAddr,
-    /// The same for operators.
     pub(super) admin: SocketAddr,
 }
 
-impl Doors {
-    /// Those of the edge beside the node at a place. Port 0 is any.
-    fn beside(self, node: u16) -> Result<Self, Failure> {
+impl Addresses {
+    /// Given the first node's addresses, returns those of the sidecar next to `node`. Port 0 stays 0.
+    fn for_sidecar(self, node: u16) -> Result<Self, Failure> {
         let moved = |mut addr: SocketAddr, more| {
             if addr.port() != 0 {
                 addr.set_port(offset(addr.port(), node, more)?);
             }
             Ok::<_, Failure>(addr)
         };
-        Ok(Self { http: moved(self.http, FROM_CLIENTS)?, admin: moved(self.admin, FROM_ADMIN)? })
+        Ok(Self { http: moved(self.http, CLIENT_PORT_OFFSET)?, admin: moved(self.admin, ADMIN_PORT_OFFSET)? })
     }
 }
 
 /// Starts one for each region, and waits until each has its rules.
-pub(super) async fn start(doors: Doors, seats: &[Seat], nodes: &[Node]) -> Result<Vec<Beside>, Failure> {
-    let mut edges: Vec<Beside> = Vec::new();
-    for (place, seat) in (0..).zip(seats) {
-        let Some(region) = &seat.region else { continue };
-        if edges.iter().any(|beside| beside.region == *region) {
+pub(super) async fn start(
+    addresses: Addresses,
+    specs: &[NodeSpec],
+    nodes: &[Node],
+) -> Result<Vec<Sidecar>, Failure> {
+    let mut sidecars: Vec<Sidecar> = Vec::new();
+    for (index, spec) in (0..).zip(specs) {
+        let Some(region) = &spec.region else { continue };
+        if sidecars.iter().any(|sidecar| sidecar.region == *region) {
             continue;
         }
-        let of_region = seats.iter().zip(nodes).filter(|(seat, _)| seat.region.as_ref() == Some(region));
+        let of_region = specs.iter().zip(nodes).filter(|(spec, _)| spec.region.as_ref() == Some(region));
         let upstreams = of_region.map(|(_, node)| Address::Tcp(node.client_addr().to_string())).collect();
-        let doors = doors.beside(place)?;
+        let addresses = addresses.for_sidecar(index)?;
         let config = Config::default().with(Flags {
             upstreams,
             region: Some(region.clone()),
             name: Some(name(region)),
-            http: Some(doors.http),
+            http: Some(addresses.http),
             unix: None,
-            admin: Some(doors.admin),
+            admin: Some(addresses.admin),
             tls: None,
         });
         let edge = Edge::start(config.map_err(|message| Failure::usage(anyhow!(message)))?);
-        let edge = edge.await.map_err(not_started)?;
-        let clients = edge.clients_addr().unwrap_or(doors.http);
-        edges.push(Beside { region: region.clone(), edge, clients });
+        let edge = edge.await.map_err(start_failure)?;
+        let clients = edge.clients_addr().unwrap_or(addresses.http);
+        sidecars.push(Sidecar { region: region.clone(), edge, clients });
     }
-    let waiting = || edges.iter().filter_map(|beside| beside.edge.not_ready()).collect::<Vec<_>>();
+    let waiting = || sidecars.iter().filter_map(|sidecar| sidecar.edge.not_ready()).collect::<Vec<_>>();
     let ready = async {
         while !waiting().is_empty() {
             sleep(Duration::from_millis(20)).await;
@@ -86,17 +88,17 @@ pub(super) async fn start(doors: Doors, seats: &[Seat], nodes: &[Node]) -> Resul
     timeout(READY_WITHIN, ready)
         .await
         .map_err(|_| Failure::error(anyhow!("the sidecars are not ready: {}", waiting().join("; "))))?;
-    Ok(edges)
+    Ok(sidecars)
 }
 
 fn name(region: &str) -> String {
     format!("{region}-edge")
 }
 
-/// Where they serve.
-pub(super) fn listed(edges: &[Beside]) -> String {
+/// A table of the sidecars' addresses.
+pub(super) fn listed(sidecars: &[Sidecar]) -> String {
     let columns = [text("region"), text("sidecar"), text("clients"), text("admin")];
-    let rows = edges.iter().map(|Beside { region, edge, clients }| {
+    let rows = sidecars.iter().map(|Sidecar { region, edge, clients }| {
         vec![
             region.clone(),
             name(region),
@@ -107,9 +109,9 @@ pub(super) fn listed(edges: &[Beside]) -> String {
     table(&columns, rows)
 }
 
-/// Drains all at once; whether each handed back what it held.
-pub(super) async fn drain(edges: Vec<Beside>) -> bool {
-    let mut draining: JoinSet<bool> = edges.into_iter().map(|beside| beside.edge.drain()).collect();
+/// Drains all concurrently. Returns whether each one returned its leases.
+pub(super) async fn drain(sidecars: Vec<Sidecar>) -> bool {
+    let mut draining: JoinSet<bool> = sidecars.into_iter().map(|sidecar| sidecar.edge.drain()).collect();
     let mut finished = true;
     while let Some(drained) = draining.join_next().await {
         finished &= drained.unwrap_or(false);

@@ -1,6 +1,6 @@
-//! `leasehold drain`, `decommission` and `feature-level`: what is done to a node or a cluster over its life.
+//! `leasehold drain`, `decommission` and `feature-level`.
 //!
-//! Invariant: the cluster carries things out by itself; whoever watches here may stop watching.
+//! Invariant: the cluster completes each operation by itself, so interrupting the command does not cancel it.
 
 use std::thread;
 use std::time::Duration;
@@ -9,13 +9,12 @@ use anyhow::anyhow;
 use clap::Subcommand;
 use leasehold_wire::proto::leasehold::v1 as pb;
 
-use super::{MemberArgs, ask_standing, cluster, done};
+use super::{MemberArgs, cluster, done, set_node_state};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, plural, visible};
 use crate::remote::AdminServer;
 
-/// Between two looks at what has come of it.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `leasehold drain`.
 #[derive(Debug, clap::Args)]
@@ -55,45 +54,46 @@ pub(crate) enum LevelCommand {
     },
 }
 
-/// Has a node lead nothing.
+/// Moves all leadership away from a node.
 pub(in crate::commands) fn drain(args: &DrainArgs, format: Format) -> Result<Outcome, Failure> {
     let member = &args.member;
-    ask_standing(member, pb::Standing::Draining)?;
-    let left = |member: &pb::Member| match member.leads {
+    set_node_state(member, pb::Standing::Draining)?;
+    let remaining = |member: &pb::Member| match member.leads {
         0 => None,
         leads => Some(format!("leads {}", plural(count(leads), "shard"))),
     };
     if !args.no_wait {
-        wait(member, left)?;
+        wait(member, remaining)?;
     }
     Ok(done(format, &member.node, "is drained: not ready, leads nothing, until it is restarted or activated"))
 }
 
-/// Has a node give up all it holds, and end.
+/// Moves a node's replicas elsewhere, after which it exits.
 pub(in crate::commands) fn decommission(args: &DecommissionArgs, format: Format) -> Result<Outcome, Failure> {
     let member = &args.member;
-    check_room(&cluster(&member.server, false)?, member)?;
-    ask_standing(member, pb::Standing::Leaving)?;
+    check_capacity(&cluster(&member.server, false)?, member)?;
+    set_node_state(member, pb::Standing::Leaving)?;
     if args.no_wait {
-        let what = "is leaving: what it holds moves to others; watch it with `leasehold members --watch`";
+        let what =
+            "is leaving: its replicas are moving to other nodes; watch it with `leasehold members --watch`";
         return Ok(done(format, &member.node, what));
     }
-    output::note("what it holds moves to others; to stop watching here stops nothing there");
-    let left = |member: &pb::Member| match (member.standing(), member.replicas) {
+    output::note("its replicas are moving to other nodes; interrupting this command does not stop that");
+    let remaining = |member: &pb::Member| match (member.standing(), member.replicas) {
         (pb::Standing::Dead, 0) => None,
         (_, 0) => Some("holds nothing any more".to_owned()),
         (_, replicas) => Some(format!("holds {}", plural(count(replicas), "replica"))),
     };
-    wait(member, left)?;
+    wait(member, remaining)?;
     Ok(done(format, &member.node, "is gone: its process ends by itself, its data can be removed"))
 }
 
-/// Others must be able to take what it holds, or it would wait for ever.
-pub(super) fn check_room(cluster: &pb::ClusterResponse, member: &MemberArgs) -> Result<(), Failure> {
+/// Fails unless enough active nodes remain to take over the member's replicas. Otherwise the move would never finish.
+pub(super) fn check_capacity(cluster: &pb::ClusterResponse, member: &MemberArgs) -> Result<(), Failure> {
     let others = cluster
         .members
         .iter()
-        .filter(|other| other.standing() == pb::Standing::Active && !is_meant(other, &member.node))
+        .filter(|other| other.standing() == pb::Standing::Active && !has_name_or_id(other, &member.node))
         .count();
     let needed = usize::try_from(cluster.replicas).unwrap_or(usize::MAX);
     if others >= needed {
@@ -108,25 +108,25 @@ pub(super) fn check_room(cluster: &pb::ClusterResponse, member: &MemberArgs) -> 
     Err(Failure::error(anyhow!(what)).next("start another node first; it joins by itself"))
 }
 
-/// Shows what is left to do whenever that changes, until nothing is.
-fn wait(named: &MemberArgs, left: impl Fn(&pb::Member) -> Option<String>) -> Result<(), Failure> {
-    let mut said = String::new();
+/// Polls the member and prints each change in progress, until `remaining` returns `None`.
+fn wait(target: &MemberArgs, remaining: impl Fn(&pb::Member) -> Option<String>) -> Result<(), Failure> {
+    let mut last_printed = String::new();
     loop {
-        // A node that was asked may be the one that goes.
-        let cluster = cluster(&named.server, false)?;
-        let member = cluster.members.iter().find(|member| is_meant(member, &named.node));
-        let Some(text) = member.and_then(&left) else { return Ok(()) };
-        if text != said {
-            output::note(format_args!("{} {text}", visible(&named.node)));
-            said = text;
+        // The queried node may be the one that is leaving.
+        let cluster = cluster(&target.server, false)?;
+        let member = cluster.members.iter().find(|member| has_name_or_id(member, &target.node));
+        let Some(text) = member.and_then(&remaining) else { return Ok(()) };
+        if text != last_printed {
+            output::note(format_args!("{} {text}", visible(&target.node)));
+            last_printed = text;
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// By name or id; of namesakes the dead come last in the list.
-fn is_meant(member: &pb::Member, named: &str) -> bool {
-    member.name == named || member.id.to_string() == named
+/// Dead nodes come last in the member list, so a search finds a live node of the same name first.
+fn has_name_or_id(member: &pb::Member, target: &str) -> bool {
+    member.name == target || member.id.to_string() == target
 }
 
 fn count(many: u32) -> usize {
@@ -175,7 +175,7 @@ fn show(cluster: &pb::ClusterResponse, format: Format) -> Result<Outcome, Failur
     output::raw(&output::table(&[output::text("node"), output::text("supports")], rows));
     if highest > level {
         output::line(format!(
-            "every node supports {highest}: `leasehold feature-level raise` when none is to go back"
+            "every node supports {highest}: `leasehold feature-level raise` once you no longer need to downgrade"
         ));
     }
     Ok(Outcome::Done)

@@ -1,0 +1,299 @@
+//! The health checks: pure functions from a server's report to a list of problems.
+
+use std::cmp::Ordering;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use leasehold_wire::proto::leasehold::v1 as pb;
+
+use super::{ServerReport, lacks_quorum};
+use crate::commands::cluster::names::Names;
+use crate::commands::cluster::show::{State, stalled_leave, state};
+use crate::output::plural;
+
+/// Further names are only counted, to keep a message on one line.
+const LISTED_NAMES_MAX: usize = 4;
+
+/// With more skew, calendar windows start at visibly different times. NTP keeps clocks within a few milliseconds.
+const CLOCK_SKEW_US_MAX: u64 = 500_000;
+
+/// A member's warning that begins with one of these words and a colon is an alarm.
+const ALARMS: [(&str, Level); 6] = [
+    ("corrupt", Level::Failure),
+    ("rebuild", Level::Failure),
+    ("stuck", Level::Failure),
+    ("keys", Level::Failure),
+    ("lagging", Level::Warning),
+    ("slow", Level::Warning),
+];
+
+/// The severity of a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::commands) enum Level {
+    /// Needs action, and gives exit code 10.
+    Failure,
+    /// Reported, but the cluster still counts as healthy.
+    Warning,
+}
+
+/// One problem.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::commands) struct Reason {
+    pub(in crate::commands) level: Level,
+    /// The name of the check that found it.
+    pub(in crate::commands) check: &'static str,
+    pub(in crate::commands) message: String,
+    /// The next step. Empty if the message includes it.
+    pub(in crate::commands) next: String,
+}
+
+impl Reason {
+    fn new(level: Level, check: &'static str, message: impl Into<String>, next: impl Into<String>) -> Self {
+        Self { level, check, message: message.into(), next: next.into() }
+    }
+}
+
+/// All problems, the most severe first.
+pub(in crate::commands) fn find_problems(report: &ServerReport) -> Vec<Reason> {
+    let mut reasons = Vec::new();
+    reasons.extend(ready(report, Level::Failure));
+    reasons.extend(counters(report, Level::Failure));
+    reasons.extend(disk(report));
+    reasons.extend(clocks(report));
+    reasons.extend(refill(report));
+    if let Some(cluster) = &report.cluster {
+        let names = Names::of(cluster);
+        reasons.extend(nodes(cluster, &names));
+        reasons.extend(control(cluster));
+        reasons.extend(shards(cluster));
+        reasons.extend(rules(cluster, &names));
+        reasons.extend(leaving(cluster, &names));
+        reasons.extend(warnings(cluster, &names));
+    }
+    reasons.sort_by_key(|reason| reason.level);
+    reasons
+}
+
+/// The problems of the queried process alone, the most severe first. Failures of other nodes and a deliberate drain are
+/// only warnings, because a restart would not fix them. A node that has not joined yet fails, so that a rolling upgrade
+/// waits for it.
+pub(in crate::commands) fn find_own_problems(report: &ServerReport) -> Vec<Reason> {
+    let level = if is_drained(report) || is_in_minority(report) { Level::Warning } else { Level::Failure };
+    let mut reasons = Vec::new();
+    reasons.extend(ready(report, level));
+    reasons.extend(counters(report, Level::Warning));
+    reasons.extend(disk(report));
+    reasons.sort_by_key(|reason| reason.level);
+    reasons
+}
+
+/// Whether the queried node is draining or being decommissioned.
+fn is_drained(report: &ServerReport) -> bool {
+    report.cluster.iter().any(|cluster| {
+        let this = cluster.members.iter().find(|member| member.id == cluster.node);
+        this.is_some_and(|this| matches!(this.standing(), pb::Standing::Draining | pb::Standing::Leaving))
+    })
+}
+
+/// Whether the queried node cannot reach a majority of its cluster.
+fn is_in_minority(report: &ServerReport) -> bool {
+    let nodes = &report.overview.nodes;
+    let responding = nodes.iter().filter(|node| node.answers).count();
+    !nodes.is_empty() && responding <= nodes.len() / 2
+}
+
+fn ready(report: &ServerReport, level: Level) -> Option<Reason> {
+    let why = report.overview.reason.as_deref().unwrap_or("it doesn't say why");
+    (!report.overview.ready).then(|| Reason::new(level, "ready", format!("it is not ready: {why}"), ""))
+}
+
+/// Counters whose owner is unavailable.
+fn counters(report: &ServerReport, level: Level) -> Option<Reason> {
+    let why = report.overview.degraded.as_ref()?;
+    let message = format!("failure modes decide for some counters: {why}");
+    // A standalone node reaches all its counters, and its reason names the fix.
+    let next = if report.overview.role == "alone" { "" } else { "check which nodes it cannot reach" };
+    Some(Reason::new(level, "counters", message, next))
+}
+
+/// Members that do not respond.
+fn nodes(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
+    let unreachable = cluster.members.iter().filter(|member| state(member) == State::Unreachable);
+    let unreachable: Vec<_> = unreachable.map(|member| names.or_dash(member.id)).collect();
+    let [first, ..] = unreachable.as_slice() else { return None };
+    let message = match unreachable.as_slice() {
+        [one] => format!("{one} does not answer"),
+        many => format!("{} do not answer", name_list(many)),
+    };
+    let it = if unreachable.len() == 1 { "it" } else { "them" };
+    let active =
+        cluster.members.iter().filter(|member| member.answers && member.standing() == pb::Standing::Active);
+    let next = if lacks_quorum(cluster) {
+        format!("start {it} again with the same data: a quorum depends on it")
+    } else if active.count() < usize::try_from(cluster.replicas).unwrap_or(usize::MAX) {
+        format!("start {it} again; a node that lost its disk rejoins under the same name")
+    } else {
+        format!("start {it} again; if a node is gone for good: leasehold members dead {first}")
+    };
+    Some(Reason::new(Level::Failure, "nodes", message, next))
+}
+
+/// A control group without a leader, which blocks changes to rules, members and the shard map.
+fn control(cluster: &pb::ClusterResponse) -> Option<Reason> {
+    let led = cluster.control.as_ref().is_some_and(|control| control.leader != 0);
+    (!led).then(|| {
+        let message = "the control group has no reachable leader: rules and members cannot be changed";
+        Reason::new(Level::Failure, "control", message, "start a majority of its voters (leasehold members)")
+    })
+}
+
+/// Shards that are unavailable, or one failure away from it.
+fn shards(cluster: &pb::ClusterResponse) -> Vec<Reason> {
+    let answering: BTreeSet<_> =
+        cluster.members.iter().filter(|member| member.answers).map(|member| member.id).collect();
+    let mut by_state: BTreeMap<ShardProblem, Vec<String>> = BTreeMap::new();
+    for shard in &cluster.shards {
+        if let Some(problem) = shard_problem(shard, &answering, cluster.replicas) {
+            by_state.entry(problem).or_default().push(shard.shard.to_string());
+        }
+    }
+    let reason = |(problem, shards): (ShardProblem, Vec<String>)| {
+        let count = plural(shards.len(), "shard");
+        let name_list = name_list(&shards);
+        match problem {
+            ShardProblem::NoQuorum => Reason::new(
+                Level::Failure,
+                "shards",
+                format!("{count} without a quorum, nothing is granted there: {name_list}"),
+                "bring back the nodes that hold them (leasehold shards)",
+            ),
+            ShardProblem::NoLeader => Reason::new(
+                Level::Failure,
+                "shards",
+                format!("{count} without a leader that answers: {name_list}"),
+                "usually over within 2 s; if not, look at the nodes that hold them",
+            ),
+            ShardProblem::NoSpareVoter => Reason::new(
+                Level::Warning,
+                "shards",
+                format!("{count} would lose the quorum with one more node: {name_list}"),
+                "",
+            ),
+        }
+    };
+    by_state.into_iter().map(reason).collect()
+}
+
+/// In descending order of severity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum ShardProblem {
+    NoQuorum,
+    NoLeader,
+    NoSpareVoter,
+}
+
+fn shard_problem(shard: &pb::ShardStatus, answering: &BTreeSet<u64>, replicas: u32) -> Option<ShardProblem> {
+    let votes = |replica: &&pb::ReplicaStatus| {
+        matches!(replica.role(), pb::Role::Follower | pb::Role::Candidate | pb::Role::Leader)
+            && answering.contains(&replica.node)
+    };
+    let up = shard.replicas.iter().filter(votes).count();
+    // Learners do not count towards the quorum.
+    let learning = shard.replicas.iter().filter(|replica| replica.role() == pb::Role::Learner).count();
+    let all = shard.replicas.len().saturating_sub(learning).max(1);
+    let majority = all / 2 + 1;
+    if up < majority {
+        return Some(ShardProblem::NoQuorum);
+    }
+    if shard.leader == 0 {
+        return Some(ShardProblem::NoLeader);
+    }
+    // A cluster configured with one or two replicas never has a spare, so that gets no warning.
+    (up == majority && up < usize::try_from(replicas).unwrap_or(usize::MAX))
+        .then_some(ShardProblem::NoSpareVoter)
+}
+
+/// Nodes with outdated rules.
+fn rules(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
+    let differing = cluster.members.iter().filter(|member| {
+        member.answers && member.rules_version.is_some_and(|version| version < cluster.rules_version)
+    });
+    let differing: Vec<_> = differing
+        .map(|member| {
+            format!("{} has {}", names.or_dash(member.id), member.rules_version.unwrap_or_default())
+        })
+        .collect();
+    let message = format!("version {} is in force, {}", cluster.rules_version, name_list(&differing));
+    let next = "run `leasehold rules status` on that node";
+    (!differing.is_empty()).then(|| Reason::new(Level::Failure, "rules", message, next))
+}
+
+/// Decommissions that cannot finish.
+fn leaving(cluster: &pb::ClusterResponse, names: &Names) -> Option<Reason> {
+    let [message, next] = stalled_leave(cluster, names)?;
+    Some(Reason::new(Level::Warning, "leaving", message, next))
+}
+
+/// The warnings that the nodes report about themselves.
+fn warnings(cluster: &pb::ClusterResponse, names: &Names) -> Vec<Reason> {
+    let reasons = cluster.members.iter().flat_map(|member| {
+        member.warnings.iter().map(|warning| {
+            let alarm = ALARMS.iter().find_map(|&(check, level)| {
+                Some((level, check, warning.strip_prefix(check)?.strip_prefix(": ")?))
+            });
+            let (level, check, text) = alarm.unwrap_or((Level::Warning, "warning", warning));
+            Reason::new(level, check, format!("{}: {text}", names.or_dash(member.id)), "")
+        })
+    });
+    reasons.collect()
+}
+
+/// A full or nearly full disk on the queried node.
+fn disk(report: &ServerReport) -> Option<Reason> {
+    let is = |name| report.metrics.value(name).is_some_and(|value| value > 0.0);
+    let next = "free or add space under its data directory";
+    if is("leasehold_cluster_log_full") {
+        let message = "the disk of this node's log is full: it cannot accept writes";
+        return Some(Reason::new(Level::Failure, "disk", message, next));
+    }
+    let message = "free space for this node's data is below the configured minimum";
+    is("leasehold_disk_low").then(|| Reason::new(Level::Warning, "disk", message, next))
+}
+
+/// An unusual refill rate of global limits in the queried node's region.
+fn refill(report: &ServerReport) -> Option<Reason> {
+    let percent = (report.metrics.value("leasehold_cluster_refill_ratio")? * 100.0).round();
+    let (why, next) = match percent.total_cmp(&100.0) {
+        Ordering::Equal => return None,
+        Ordering::Less => {
+            ("it is cut off, or has just returned", "restore the connection to the control group's leader")
+        }
+        Ordering::Greater => {
+            ("another region is lost", "bring that region back, or run `leasehold members retire-region`")
+        }
+    };
+    let message = format!("this region refills global buckets at {percent} % of its share: {why}");
+    Some(Reason::new(Level::Warning, "refill", message, next))
+}
+
+/// Nodes whose wall clock is skewed against the queried node's.
+fn clocks(report: &ServerReport) -> Option<Reason> {
+    let differing = report.overview.nodes.iter().filter_map(|node| {
+        let offset = node.clock_offset_us?;
+        let skew_us_min = offset.unsigned_abs().saturating_sub(node.clock_error_us.unwrap_or_default());
+        let which = if offset > 0 { "ahead" } else { "behind" };
+        let by = crate::output::duration(offset.unsigned_abs().saturating_mul(1_000));
+        (skew_us_min > CLOCK_SKEW_US_MAX).then(|| format!("{} is {by} {which}", node.name))
+    });
+    let differing: Vec<_> = differing.collect();
+    let next = "synchronize them with NTP; calendar windows follow these clocks";
+    (!differing.is_empty()).then(|| Reason::new(Level::Warning, "clocks", name_list(&differing), next))
+}
+
+/// The first few, and how many more.
+fn name_list(names: &[String]) -> String {
+    match names.len().checked_sub(LISTED_NAMES_MAX).filter(|more| *more > 0) {
+        None => names.join(", "),
+        Some(more) => format!("{} and {more} more", names[..LISTED_NAMES_MAX].join(", ")),
+    }
+}
