@@ -1,4 +1,4 @@
-//! Who may change counters: a shard behind a lock, the leader of a key's shard, or leases of it.
+//! The [`Authority`] trait, through which the engine reaches counters: a local shard, a shard's leader, or leased tokens.
 
 use std::future::Future;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-/// Decides commands in one order, and answers.
+/// Executes commands on counters, in a single order.
 pub trait Authority: Send + Sync + 'static {
-    /// How long a caller who names no time is kept waiting at most. `None`: nothing here makes anybody wait.
+    /// The default timeout, for callers without a deadline. `None` if this authority never waits.
     fn patience(&self) -> Option<Duration>;
 
     /// Decides an acquire without a request id at once, if this process can. The engine tries it before [`Self::propose`].
@@ -35,11 +35,10 @@ pub trait Authority: Send + Sync + 'static {
         deadline: Option<Instant>,
     ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send;
 
-    /// What an acquire would be answered now. Takes and records nothing, and ends by `deadline`. `terms[i]` belongs to
-    /// `limits[i]`.
+    /// A dry run of an acquire: charges and records nothing, and ends by `deadline`. `terms[i]` belongs to `limits[i]`.
     ///
     /// # Errors
-    /// Nobody who knows can be asked.
+    /// The owner is unreachable or overloaded.
     fn preview(
         &self,
         limits: &[LimitSpec],
@@ -48,11 +47,10 @@ pub trait Authority: Send + Sync + 'static {
         deadline: Option<Instant>,
     ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send;
 
-    /// Decides an acquire that was just answered with [`ProposeError::Unreachable`] by what was set aside here for that
-    /// case. One for each demand, in order, `None` where nothing is set aside; or empty: nothing is, for any of them.
+    /// Decides an acquire from this process's fallback reserve, after [`ProposeError::Unreachable`]. Returns one entry per
+    /// demand, with `None` for a demand without a reserve. An empty vector means that no demand has one.
     ///
-    /// All or none: where an enforced demand is refused, or has nothing set aside and its terms don't let it pass, nothing
-    /// is taken.
+    /// Charges all or nothing: nothing if an enforced demand is denied, or has no reserve and fails closed.
     fn stand_in(&self, acquire: &Acquire, limits: &[LimitSpec], terms: &[Terms]) -> Vec<Option<Decision>> {
         let _ = (acquire, limits, terms);
         Vec::new()
@@ -70,10 +68,10 @@ pub trait Authority: Send + Sync + 'static {
         false
     }
 
-    /// Why traffic should not come here although the doors are open and the rules are known.
+    /// Whether this authority can serve traffic. It is part of the process's readiness.
     ///
     /// # Errors
-    /// The reason.
+    /// The reason that it cannot.
     fn health(&self) -> Result<(), String>;
 }
 
@@ -86,26 +84,26 @@ pub struct Proposal {
     pub terms: Vec<Terms>,
 }
 
-/// What a rule says of its limit besides numbers: who may decide it, and what stands in when nobody can.
+/// A rule's settings for leasing and fallback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Terms {
-    /// Whether edges may hold tokens.
+    /// Whether tokens may be leased.
     pub lease: Lease,
-    /// Who counts together.
+    /// Whether the limit is global or regional.
     pub scope: Scope,
-    /// What happens when it can't be decided.
+    /// The failure mode.
     pub on_unavailable: OnUnavailable,
-    /// What each of `edges` may spend by itself while it can't reach the owner, as a part of what the owner decides by,
-    /// which is the rest. `None`: nothing is set aside.
+    /// Each sidecar's fallback reserve, as a fraction of the limit that the owner enforces. `None` without a reserve.
     pub local: Option<Share>,
-    /// What each of `edges` may admit on top, as a part of what the owner decides by. `None`: the limit is never exceeded.
+    /// What each sidecar may admit beyond the limit, as a fraction of the limit that the owner enforces. `None` allows no
+    /// overshoot.
     pub overshoot: Option<Share>,
-    /// Among how many edges these are shared out: those whose number is below it.
+    /// The number of fallback slots. Only a sidecar whose slot is below it gets these fractions.
     pub edges: u16,
 }
 
 impl Terms {
-    /// As a rule has them for its numbers.
+    /// The settings of a matched rule.
     #[must_use]
     pub fn of(matched: &Matched) -> Self {
         let Matched { rule, escrow, .. } = matched;
@@ -119,13 +117,13 @@ impl Terms {
         }
     }
 
-    /// Whether something may be set aside for when the counter can't be asked.
+    /// Whether the rule has a fallback reserve or allows overshoot.
     #[must_use]
     pub fn sets_aside(&self) -> bool {
         self.local.is_some() || self.overshoot.is_some()
     }
 
-    /// Whether what could not be asked, and has nothing set aside, lets the request pass.
+    /// Whether the rule fails open when there is no reserve.
     #[must_use]
     pub fn lets_pass(&self) -> bool {
         self.on_unavailable == OnUnavailable::Allow
@@ -150,28 +148,27 @@ impl LocalReply {
 /// The answer to a [`Proposal`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposed {
-    /// What the counters say.
+    /// The shard's reply.
     pub reply: Reply,
-    /// Of an acquire: who decided each demand, in order. Empty: the owner, all of them.
+    /// For an acquire, the source of each decision. Empty if the owner made all of them.
     pub sources: Vec<Source>,
 }
 
 impl Proposed {
-    /// By the owner alone.
+    /// A reply that came entirely from the owner.
     #[must_use]
     pub const fn by_owner(reply: Reply) -> Self {
         Self { reply, sources: Vec::new() }
     }
 }
 
-/// Why the counters have not answered.
+/// Why a proposal got no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Nobody answered in time: what is set aside or declared for each limit stands in.
+    /// The owner did not respond in time, so each rule's failure mode applies.
     #[error("the counters cannot be reached")]
     Unreachable,
-    /// Nothing was done, and the caller should come back: the declared behaviour would let everybody pass who sends
-    /// enough.
+    /// Nothing was done, and the caller should retry. Failing open here would let a caller bypass limits by flooding.
     #[error("{0}")]
     Overloaded(&'static str),
 }

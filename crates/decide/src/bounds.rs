@@ -1,4 +1,4 @@
-//! How much one request may carry, at every front door alike: constants and the checks that apply them.
+//! The size limits of one request, shared by all APIs, and the functions that enforce them.
 //!
 //! At a bound the request is refused with an error that names the field; nothing is cut short or dropped silently.
 

@@ -1,4 +1,4 @@
-//! Until when a caller waits, and what an authority answers by then.
+//! A check's deadline, and calls to an authority under that deadline.
 
 use std::future::Future;
 use std::time::Duration;
@@ -22,23 +22,23 @@ pub fn less_margin(timeout: Duration) -> Duration {
     timeout - (timeout / 4).clamp(MARGIN_MIN, MARGIN_MAX).min(timeout / 2)
 }
 
-/// Until when the caller waits. `None`: as long as it takes.
+/// `None` means no deadline.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline(pub(crate) Option<Instant>);
 
-/// What came of asking an authority.
+/// The result of a call to an authority.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Asked<T> {
+pub(crate) enum CallResult<T> {
     Answered(T),
     /// It could not be reached.
-    Unreached,
-    /// It was not asked, as nobody waits for the answer any more.
+    Unreachable,
+    /// The call was skipped, because the deadline had passed.
     Late,
 }
 
 impl Deadline {
     pub(crate) fn within(now: Instant, budget: Option<Duration>) -> Self {
-        // Beyond what the clock can tell is no deadline.
+        // A deadline that overflows the clock counts as none.
         Self(budget.and_then(|budget| now.checked_add(budget)))
     }
 
@@ -46,21 +46,21 @@ impl Deadline {
         self.0.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(now))
     }
 
-    /// What an authority answers in time. Overload is an error: to let pass by it would be to let everybody pass who sends
-    /// enough.
-    pub(crate) async fn keep<T, A: Future<Output = Result<T, ProposeError>>>(
+    /// Calls the authority unless the deadline has passed. Overload is an error, because failing open would let a caller
+    /// bypass limits by flooding.
+    pub(crate) async fn call<T, A: Future<Output = Result<T, ProposeError>>>(
         self,
         ask: impl FnOnce() -> A,
-    ) -> Result<Asked<T>, CheckError> {
-        // Not worth a counter's time. An answer that nobody waits for must not be charged, so it isn't even begun.
+    ) -> Result<CallResult<T>, CheckError> {
+        // A request whose caller has given up must not be charged.
         if self.0.is_some_and(|deadline| deadline <= Instant::now()) {
-            return Ok(Asked::Late);
+            return Ok(CallResult::Late);
         }
         match ask().await {
-            Ok(answer) => Ok(Asked::Answered(answer)),
+            Ok(answer) => Ok(CallResult::Answered(answer)),
             Err(error @ ProposeError::Unreachable) => {
                 tracing::debug!(%error, "not decided");
-                Ok(Asked::Unreached)
+                Ok(CallResult::Unreachable)
             }
             Err(error @ ProposeError::Overloaded(_)) => Err(overloaded(error)),
         }

@@ -1,4 +1,4 @@
-//! What a front door needs of the process behind it, and how a request can fail that isn't over any limit.
+//! The [`Decider`] trait, which the APIs call, and the errors of a check.
 
 use std::future::Future;
 use std::time::Duration;
@@ -38,20 +38,20 @@ pub trait Decider: Send + Sync + 'static {
         true
     }
 
-    /// Makes counters fresh again; returns how many held anything.
+    /// Resets counters, and returns how many had any usage.
     fn reset<'a>(
         &'a self,
         target: ResetTarget<'a>,
     ) -> impl Future<Output = Result<u32, CheckError>> + Send + 'a;
 
-    /// The id for text that a caller chose, scoped to its domain.
+    /// Hashes a caller's idempotency key into an id that is scoped to its domain.
     fn request_id(&self, domain: &str, text: &str) -> RequestId;
 
-    /// Whether traffic should come here.
+    /// Whether the process is ready for traffic.
     fn readiness(&self) -> Readiness;
 }
 
-/// Which counters to make fresh.
+/// The counters to reset.
 #[derive(Clone, Copy, Debug)]
 pub struct ResetTarget<'a> {
     /// The domain.
@@ -62,19 +62,19 @@ pub struct ResetTarget<'a> {
     pub rule: Option<&'a str>,
 }
 
-/// Whether traffic should come here.
+/// Whether a process is ready for traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Readiness {
-    /// Yes.
+    /// It is ready.
     Ready,
-    /// Not now: starting, draining, or broken, in words for the answer.
+    /// It is starting, draining or broken. The text gives the reason.
     NotReady(String),
 }
 
 /// A request that was not decided.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckError {
-    /// The caller can mend it: the field and the fix.
+    /// The request is malformed.
     #[error("{field}: {message}")]
     Invalid {
         /// The field.
@@ -82,18 +82,18 @@ pub enum CheckError {
         /// What is wrong and what to send instead.
         message: String,
     },
-    /// Whoever asks may not: whose limits they may spend, in words.
+    /// The caller is not authorized. The text says what it may do.
     #[error("{0}")]
     Forbidden(String),
     /// The request id belongs to a different request. Send a new id.
     #[error("request_id: it was used for a different request within the retry window; send a new one")]
     RequestIdReused,
-    /// Too much is going on. Retry after the given time.
+    /// The server is overloaded. Retry after the given time.
     #[error("overloaded: {reason}")]
     Overloaded {
         /// What is full.
         reason: String,
-        /// When to come back.
+        /// When to retry.
         retry_after: Nanos,
     },
 }

@@ -1,7 +1,7 @@
 //! Decides requests: rules → demands → one acquire → an answer.
 //!
-//! Invariant: what a request is charged to is charged in one acquire, or nothing is. A limit that can't be asked is
-//! answered by what is set aside for that or by its own `on_unavailable`, marked degraded and counted, never by an error.
+//! Invariant: one acquire charges all of a request's counters, or none. If an owner is unavailable, the fallback reserve or
+//! the rule's `on_unavailable` decides. The answer is then marked degraded and counted; it is not an error.
 
 mod check;
 mod outage;
@@ -20,7 +20,7 @@ use tracing::{Instrument as _, Span};
 use self::check::Begun;
 use self::outage::Local;
 use crate::breaker::Breaker;
-use crate::deadline::{Asked, Deadline};
+use crate::deadline::{CallResult, Deadline};
 use crate::plan::{Plan, Planner, Told};
 use crate::region::{self, counter};
 use crate::shaping::Holds;
@@ -29,14 +29,14 @@ use crate::{
     Usage, bounds,
 };
 
-/// How often a request is asked anew because the counters it found were dropped before it was charged. Counters are
-/// dropped when they are fresh, so a second time is rare; beyond this it is refused as overload.
+/// Retries of a request whose counters were evicted between the peek and the charge. Only unused counters are evicted, so a
+/// second retry is rare. Beyond this, the request fails as overloaded.
 const ROUNDS_MAX: u32 = 3;
 
 const NO_USAGE: &str = "the counter's owner takes no reports or refunds; they need feature level 4, so upgrade all nodes \
                         and run `leasehold feature-level raise`";
 
-/// Decides by the rules of a host over an authority.
+/// Decides requests with the rules of a [`Host`] and the counters of an [`Authority`].
 #[derive(Debug)]
 pub struct Engine<A, H> {
     host: H,
@@ -60,12 +60,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
     }
 
-    /// What it decides in.
+    /// The host that supplies the rules and records metrics.
     pub const fn host(&self) -> &H {
         &self.host
     }
 
-    /// Whom it asks.
+    /// The authority that holds the counters.
     pub const fn authority(&self) -> &Arc<A> {
         &self.authority
     }
@@ -98,7 +98,7 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
             Err(error) => Err(error),
         };
         if !span.is_none() {
-            self.note(&span, request, &decided);
+            self.record_span(&span, request, &decided);
         }
         decided
     }
@@ -154,7 +154,7 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {
-    /// Settles `plan`. If the domain has no room for a new counter, settles a `rebuilt` one without those that need it.
+    /// Settles `plan`. If the domain is at its key limit, retries with a `rebuilt` plan that omits the new counters.
     async fn settle_within_bounds(
         &self,
         plan: &mut Plan,
@@ -175,12 +175,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 return Err(overloaded("the domain holds as many counters as it may"));
             }
             *plan = rebuilt()?;
-            Box::pin(self.leave_out_what_has_no_room(plan, deadline)).await?;
+            Box::pin(self.omit_new_counters(plan, deadline)).await?;
         }
     }
 
-    /// What a trace says of a decision. A domain is told only where there are rules of it: its name may be anything else.
-    fn note(&self, span: &Span, request: &Request<'_>, decided: &Result<Answer, CheckError>) {
+    /// Records a decision on its span. An unknown domain is omitted, because its name is arbitrary input.
+    fn record_span(&self, span: &Span, request: &Request<'_>, decided: &Result<Answer, CheckError>) {
         if self.knows_domain(request.domain) {
             span.record("leasehold.domain", request.domain);
         }
@@ -202,7 +202,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         span.record("leasehold.verdict", verdict);
     }
 
-    /// Without rules nothing can be decided, not even that nothing applies.
+    /// The error while no rules are loaded. Even "no rule matches" would be a guess then.
     fn without_rules(&self) -> CheckError {
         match self.readiness() {
             Readiness::NotReady(reason) => overloaded(reason),
@@ -210,7 +210,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
     }
 
-    /// Asks the counters. What stays unasked in the plan has its declared failure behaviour stand in.
+    /// Sends the plan's demands to the authority and records the decisions. Undecided demands get their failure mode later.
     async fn settle(
         &self,
         plan: &mut Plan,
@@ -221,30 +221,26 @@ impl<A: Authority, H: Host> Engine<A, H> {
             return Ok(Settled::Done);
         }
         if plan.only_peeks() || (plan.is_refused() && !plan.keep_unconditional()) {
-            // Boxed, as the search for room is, so that the future of a plain check does not carry its size.
-            return Box::pin(self.look(plan, deadline)).await;
+            // Boxed, so that the future of a plain check does not carry its size.
+            return Box::pin(self.evaluate(plan, deadline)).await;
         }
         self.take(plan, id, deadline).await
     }
 
-    /// A flood of new counters must not switch off the limits whose counters are there: only the demands that need a
-    /// new counter count as unavailable, and the rest is charged, unless one of them declares that to be a refusal.
-    async fn leave_out_what_has_no_room(
-        &self,
-        plan: &mut Plan,
-        deadline: Deadline,
-    ) -> Result<(), CheckError> {
-        let looked = told(self.preview(plan, plan.as_peeks(), deadline).await?);
-        let Some(Told { acquired: looked, .. }) = looked else { return Ok(()) };
-        plan.let_go_of_new(&looked.decisions);
-        let asked = self.preview(plan, plan.as_asked(), deadline).await?;
-        if has_no_room(&asked) {
-            plan.give_up_new(&looked.decisions);
+    /// At the key limit, a flood of new keys must not disable existing counters. Only the demands that need a new counter
+    /// count as unavailable. The rest are charged, unless one of the unavailable ones fails closed.
+    async fn omit_new_counters(&self, plan: &mut Plan, deadline: Deadline) -> Result<(), CheckError> {
+        let previewed = decisions_of(self.preview(plan, plan.as_peeks(), deadline).await?);
+        let Some(Told { acquired: previewed, .. }) = previewed else { return Ok(()) };
+        plan.let_go_of_new(&previewed.decisions);
+        let result = self.preview(plan, plan.as_asked(), deadline).await?;
+        if is_at_key_limit(&result) {
+            plan.give_up_new(&previewed.decisions);
         }
         Ok(())
     }
 
-    /// Takes what is planned, and the demands out of the plan.
+    /// Charges the plan's demands, which consumes them.
     async fn take(
         &self,
         plan: &mut Plan,
@@ -253,67 +249,68 @@ impl<A: Authority, H: Host> Engine<A, H> {
     ) -> Result<Settled, CheckError> {
         let records_usage = plan.records_usage();
         let proposal = plan.take_proposal(id);
-        match deadline.keep(|| self.authority.propose(proposal, deadline.0)).await? {
+        match deadline.call(|| self.authority.propose(proposal, deadline.0)).await? {
             // An older node cannot say more than that it does not understand the command. No retry changes that.
-            Asked::Answered(Proposed { reply: Reply::Refused(Refusal::Malformed), .. }) if records_usage => {
+            CallResult::Answered(Proposed { reply: Reply::Refused(Refusal::Malformed), .. })
+                if records_usage =>
+            {
                 Err(bounds::invalid("cost", NO_USAGE))
             }
-            Asked::Answered(proposed) => settle_by(plan, proposed),
-            Asked::Unreached => Ok(Settled::Unreached),
-            Asked::Late => Ok(Settled::Done),
+            CallResult::Answered(proposed) => settle_by(plan, proposed),
+            CallResult::Unreachable => Ok(Settled::Unreachable),
+            CallResult::Late => Ok(Settled::Done),
         }
     }
 
-    /// Asks without taking: for peeks, and for a request that is refused whatever the counters say.
-    async fn look(&self, plan: &mut Plan, deadline: Deadline) -> Result<Settled, CheckError> {
-        let asked = self.preview(plan, plan.as_asked(), deadline).await?;
-        // Of a request that is refused anyway nothing is set against what is set aside.
-        if matches!(asked, Asked::Unreached) && plan.only_peeks() {
-            return Ok(Settled::Unreached);
+    /// Evaluates without charging: for peeks, and for a request that is already refused.
+    async fn evaluate(&self, plan: &mut Plan, deadline: Deadline) -> Result<Settled, CheckError> {
+        let result = self.preview(plan, plan.as_asked(), deadline).await?;
+        // Only a peek falls back to the reserve. A refused request must not spend it.
+        if matches!(result, CallResult::Unreachable) && plan.only_peeks() {
+            return Ok(Settled::Unreachable);
         }
-        let Some(mut looked) = told(asked) else { return Ok(Settled::Done) };
+        let Some(mut previewed) = decisions_of(result) else { return Ok(Settled::Done) };
         if plan.only_peeks() {
-            let no_room = self.without_room(plan, &looked.acquired.decisions, deadline).await?;
-            plan.decided(&looked);
+            let no_room = self.without_room(plan, &previewed.acquired.decisions, deadline).await?;
+            plan.decided(&previewed);
             plan.no_room_for(&no_room);
             return Ok(Settled::Done);
         }
-        if looked.acquired.admitted {
-            // What would be taken isn't: the counters as they are now.
-            let seen = told(self.preview(plan, plan.as_peeks(), deadline).await?);
-            let Some(seen) = seen else { return Ok(Settled::Done) };
-            looked.see(&seen);
+        if previewed.acquired.admitted {
+            // The preview's numbers include a charge that will not happen, so report the counters as they are.
+            let current = decisions_of(self.preview(plan, plan.as_peeks(), deadline).await?);
+            let Some(current) = current else { return Ok(Settled::Done) };
+            previewed.see(&current);
         }
-        plan.decided(&looked);
+        plan.decided(&previewed);
         Ok(Settled::Done)
     }
 
-    /// The demands, by place, that a check instead of this peek would find no room for. `looks` are the counters as they
-    /// are.
+    /// The indices of the demands that would hit the key limit if this peek were a check.
     async fn without_room(
         &self,
         plan: &Plan,
-        looks: &[Decision],
+        peeks: &[Decision],
         deadline: Deadline,
     ) -> Result<Vec<usize>, CheckError> {
-        let new: Vec<_> = (0..looks.len()).filter(|&place| plan.is_new(place, &looks[place])).collect();
+        let new: Vec<_> = (0..peeks.len()).filter(|&index| plan.is_new(index, &peeks[index])).collect();
         if new.is_empty() {
             return Ok(new);
         }
         let mut checks = plan.as_checks();
-        let asked = self.preview(plan, checks.clone(), deadline).await?;
-        if !has_no_room(&asked) {
+        let result = self.preview(plan, checks.clone(), deadline).await?;
+        if !is_at_key_limit(&result) {
             return Ok(Vec::new());
         }
-        plan.let_go_of_new_among(&mut checks, looks);
-        Ok(match told(self.preview(plan, checks, deadline).await?) {
+        plan.let_go_of_new_among(&mut checks, peeks);
+        Ok(match decisions_of(self.preview(plan, checks, deadline).await?) {
             Some(Told { acquired, .. }) if acquired.admitted => {
-                new.into_iter().filter(|&place| acquired.decisions[place].granted == 0).collect()
+                new.into_iter().filter(|&index| acquired.decisions[index].granted == 0).collect()
             }
-            // Refused by a counter that is there: each says what it holds.
+            // An existing counter denies the check, so every counter reports its actual state.
             Some(_) => Vec::new(),
-            // Refused by those that declare it: the others aren't charged, and say what they hold.
-            None => new.into_iter().filter(|&place| !plan.may_go_uncharged(place)).collect(),
+            // The rules that fail closed deny the check. The others are not charged, and report their actual state.
+            None => new.into_iter().filter(|&index| !plan.may_go_uncharged(index)).collect(),
         })
     }
 
@@ -322,34 +319,34 @@ impl<A: Authority, H: Host> Engine<A, H> {
         plan: &Plan,
         acquire: Acquire,
         deadline: Deadline,
-    ) -> Result<Asked<Proposed>, CheckError> {
-        deadline.keep(|| self.authority.preview(plan.limits(), plan.terms(), &acquire, deadline.0)).await
+    ) -> Result<CallResult<Proposed>, CheckError> {
+        deadline.call(|| self.authority.preview(plan.limits(), plan.terms(), &acquire, deadline.0)).await
     }
 }
 
-/// How far asking the counters got.
+/// The result of sending a plan to the authority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Settled {
-    /// What was answered is in the plan.
+    /// The plan holds all decisions that were made.
     Done,
-    /// Nothing was charged: some demand needs a new counter, and there is no room for one.
+    /// Nothing was charged: a demand needs a new counter, and the domain is at its key limit.
     KeysFull,
-    /// Nobody could be asked, or it isn't known what was answered.
-    Unreached,
+    /// The owner was unreachable, or its reply was lost.
+    Unreachable,
 }
 
-/// What was answered of every demand, if that is what was answered.
-fn told(asked: Asked<Proposed>) -> Option<Told> {
-    match asked {
-        Asked::Answered(Proposed { reply: Reply::Acquired(acquired), sources }) => {
+/// The decisions in a reply, if it has any.
+fn decisions_of(result: CallResult<Proposed>) -> Option<Told> {
+    match result {
+        CallResult::Answered(Proposed { reply: Reply::Acquired(acquired), sources }) => {
             Some(Told { acquired, sources })
         }
-        Asked::Answered(_) | Asked::Unreached | Asked::Late => None,
+        CallResult::Answered(_) | CallResult::Unreachable | CallResult::Late => None,
     }
 }
 
-const fn has_no_room(asked: &Asked<Proposed>) -> bool {
-    matches!(asked, Asked::Answered(Proposed { reply: Reply::Refused(Refusal::KeysFull(_)), .. }))
+const fn is_at_key_limit(result: &CallResult<Proposed>) -> bool {
+    matches!(result, CallResult::Answered(Proposed { reply: Reply::Refused(Refusal::KeysFull(_)), .. }))
 }
 
 fn settle_by(plan: &mut Plan, Proposed { reply, sources }: Proposed) -> Result<Settled, CheckError> {
@@ -357,7 +354,7 @@ fn settle_by(plan: &mut Plan, Proposed { reply, sources }: Proposed) -> Result<S
         Reply::Acquired(acquired) => plan.taken(&Told { acquired, sources }),
         Reply::Refused(Refusal::RequestIdReused) => return Err(CheckError::RequestIdReused),
         Reply::Refused(Refusal::KeysFull(_)) => return Ok(Settled::KeysFull),
-        // To let it pass would be to let everybody pass who makes up enough ids.
+        // Failing open would let a caller bypass limits by filling the reply cache with ids.
         Reply::Refused(refusal @ Refusal::RepliesFull(_)) => return Err(overloaded(refusal)),
         Reply::Refused(Refusal::Malformed) | Reply::Refunded(_) | Reply::Reset(_) | Reply::Leased(_) => {
             tracing::error!(?reply, "an acquire was answered with this: please report it");

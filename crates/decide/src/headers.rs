@@ -1,8 +1,7 @@
-//! An answer in response headers, the same from a node's door and from a service's own: `RateLimit` and
-//! `RateLimit-Policy` (IETF draft, RFC 9651 lists), the older `X-RateLimit-*` habit, `Retry-After`.
+//! Renders an answer as response headers, for servers and the client's middleware alike: `RateLimit` and `RateLimit-Policy`
+//! (IETF draft, RFC 9651 lists), the older `X-RateLimit-*`, and `Retry-After`.
 //!
-//! Enforced limits that a counter answered for appear, one item a rule; shadow rules never do. It writes what an answer
-//! says and decides nothing.
+//! There is one item for each enforced rule that has a decision. Shadow rules never appear.
 
 use std::fmt;
 use std::sync::Arc;
@@ -98,8 +97,7 @@ pub const fn status(verdict: Verdict) -> StatusCode {
     }
 }
 
-/// Adds what headers say of an answer: limits as asked for, when to retry, whether it is degraded, and that no cache may
-/// keep a refusal.
+/// Adds the selected rate limit headers, `Retry-After`, the degraded marker, and `Cache-Control: no-store` on a denial.
 pub fn insert(answer: &Answer, fields: RateLimitFields, x: &XRateLimit, headers: &mut HeaderMap) {
     insert_limits(answer, fields, x, headers);
     if let Some(RetryAfter::In(wait)) = answer.retry_after() {
@@ -137,7 +135,7 @@ struct Item<'a> {
     retry_after: Option<RetryAfter>,
 }
 
-/// One item a rule: of several counters of one rule (several descriptors) the one that a caller should mind most.
+/// One item per rule. If several descriptors match a rule, its most restrictive counter is used.
 fn items(answer: &Answer) -> Vec<Item<'_>> {
     let (several, retry_after) = (answer.descriptors.len() > 1, answer.retry_after());
     let mut items: Vec<Item<'_>> =
@@ -159,8 +157,7 @@ impl Item<'_> {
     /// Seconds until more quota: until the next unit when none is left, until full otherwise. `None`: there will never be
     /// any.
     ///
-    /// It exceeds neither the time at which this limit admits the request nor the whole's `Retry-After`: whoever waits as
-    /// long as `t` says would wait too long otherwise.
+    /// It is capped at this limit's and the request's retry time, so that a client that follows `t` does not wait too long.
     fn t(&self) -> Option<u64> {
         let decision = self.decision;
         let natural = if decision.remaining > 0 { decision.reset_after } else { decision.next_unit_after };
@@ -223,8 +220,7 @@ fn insert_text(headers: &mut HeaderMap, name: HeaderName, text: &str) {
     }
 }
 
-/// The old headers know one limit: the one that a caller should mind most. Where no counter answered for it there are no
-/// numbers to send.
+/// `X-RateLimit-*` can describe only one limit, so they use the most restrictive. They are omitted if it has no decision.
 fn insert_x(answer: &Answer, reset: impl Fn(u64) -> u64, headers: &mut HeaderMap) {
     let Some(matched) = answer.binding() else { return };
     let Some(decision) = matched.decision() else { return };

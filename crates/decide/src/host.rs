@@ -1,4 +1,4 @@
-//! What an engine needs of the process that it decides in: the rules in force, and somebody who counts.
+//! The [`Host`] trait: the process that supplies an engine with rules and records its metrics.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,13 +10,13 @@ use leasehold_model::{Key, Nanos, WallTime};
 use crate::engine::nanos;
 use crate::{Readiness, Region, region};
 
-/// The process around an engine. It is on the way of every request: what takes longer than a few atomics is done when the
-/// rules are swapped.
+/// The process around an engine. Its methods run for every request, so anything slower than a few atomic operations belongs
+/// in the rule swap.
 pub trait Host: Send + Sync + 'static {
-    /// What is resolved for a rule set when it comes into force, such as the counters of its rules.
+    /// Data prepared once per rule set, such as the metric handles of its rules.
     type Meters: Send + Sync;
 
-    /// The rule set in force. `None`: it isn't known yet.
+    /// The active rule set. `None` until it is loaded.
     fn active(&self) -> Option<Arc<Active<Self::Meters>>>;
 
     /// The rule set of before a restart. Until [`Self::active`] is known, proxies are answered as it declares, because
@@ -25,7 +25,7 @@ pub trait Host: Send + Sync + 'static {
         None
     }
 
-    /// Whether traffic should come here, whatever the authority says.
+    /// The process's readiness, apart from the authority's health.
     fn readiness(&self) -> Readiness;
 
     /// Whether `book` names counters differently from their owners, so that no owner may be asked under it.
@@ -40,10 +40,10 @@ pub trait Host: Send + Sync + 'static {
         WallTime(nanos(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()).0)
     }
 
-    /// Counts one decided request, peeks aside.
+    /// Records the metrics of one decided request. Not called for peeks.
     fn decided(&self, meters: &Self::Meters, answer: &Answer, took: Nanos);
 
-    /// Sees one decided request, peeks aside, with what it asked for.
+    /// Observes one decided request, for hot key sampling. Not called for peeks.
     fn asked(&self, active: &Active<Self::Meters>, request: &Request<'_>, answer: &Answer) {
         let _ = (active, request, answer);
     }
@@ -51,23 +51,23 @@ pub trait Host: Send + Sync + 'static {
     /// Counts one request that no rule applied to.
     fn unmatched(&self, domain_known: bool);
 
-    /// Notes a request that found no room for a counter.
+    /// Counts a request that hit the domain's key limit.
     fn full(&self, domain: &str);
 }
 
-/// One rule set, with what was resolved when it came into force.
+/// An active rule set, with the data prepared for it.
 #[derive(Debug)]
 pub struct Active<M> {
     /// The rules.
     pub book: Arc<RuleBook>,
-    /// What its host counts by.
+    /// The host's metric handles.
     pub meters: M,
-    /// Where it is decided. `None`: nowhere in particular, and limits with `scope: region` count as one.
+    /// This process's region. Without one, limits with `scope: region` have a single counter.
     pub region: Option<Region>,
 }
 
 impl<M> Active<M> {
-    /// The counter that a matched rule is charged to here. `None`: it refuses what lacks an attribute.
+    /// The counter that a matched rule is charged to here. `None` if the request lacks a required attribute.
     #[must_use]
     pub fn counter(&self, matched: &Matched) -> Option<Key> {
         let key = region::counter(self.region.as_ref(), &matched.rule, matched.key?);

@@ -1,8 +1,7 @@
-//! Decides requests: rules, demands on counters, one ask of whoever may change them, an answer.
+//! The decision engine: matches rules, sends the resulting demands to the counters, and builds the answer.
 //!
-//! A node, a sidecar and a client differ in who may change their counters (an [`Authority`]) and in what the process
-//! around it keeps and counts (a [`Host`]). What becomes of a request between the two is the same code, here: an
-//! [`Engine`], which front doors see as a [`Decider`]. No door, no network, no rule file.
+//! Nodes, sidecars and clients share one [`Engine`], which the APIs see as a [`Decider`]. They differ in how they reach
+//! counters (an [`Authority`]) and in how they keep rules and metrics (a [`Host`]). This crate does no network or file I/O.
 
 mod authority;
 mod best_effort;

@@ -1,7 +1,7 @@
 //! The region that a process decides in: it has its own counters of limits with `scope: region`, and its copies of global ones.
 //!
-//! Invariant: a region's keys follow from a rule's, its name and the shards at home in it, so that its nodes and edges name
-//! the same counters; two regions never name the same one. Where shards are is for others to know: the key says it.
+//! Invariant: a regional key depends only on the rule's key, the region's name and its home shards. So all nodes and
+//! sidecars of a region use the same counter, and two regions never share one. The key alone selects the shard.
 
 use std::sync::Arc;
 
@@ -10,12 +10,12 @@ use leasehold_limit::{Consistency, Limit, RegionCopy, RegionShare, region_bits};
 use leasehold_model::{Key, ShardId};
 use leasehold_placement::{Shards, ShareMap};
 
-/// One region, as its own nodes and edges see it.
+/// A region, as its own nodes and sidecars see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Region {
     /// Xored to a key.
     bits: u128,
-    /// `None`: nothing is at home in it, and its counters lie anywhere.
+    /// The shards homed in this region. Without any, its counters may be on any shard.
     homes: Option<Homes>,
     /// `None`: global limits are not divided.
     share_map: Option<ShareMap>,
@@ -29,8 +29,7 @@ struct Homes {
 }
 
 impl Region {
-    /// The region of this name in a cluster of so many shards, of which these are at home in it. `None`: without a name it is
-    /// no region, and what counts by region counts as one there.
+    /// A region in a cluster of `shards` shards, of which `homes` are homed in it. Returns `None` for an empty name.
     #[must_use]
     pub fn new(name: &str, shards: u32, homes: impl IntoIterator<Item = ShardId>) -> Option<Self> {
         if name.is_empty() {
@@ -66,7 +65,7 @@ impl Region {
             .filter(|map| matched.rule.has_region_shares() && matched.limit.divides_among(map.regions()))
     }
 
-    /// The region's counter for what is `key` elsewhere.
+    /// Maps a rule's key to this region's counter.
     #[must_use]
     pub fn key(&self, key: Key) -> Key {
         let own = Key::from_u128(key.to_u128() ^ self.bits);

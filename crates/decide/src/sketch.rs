@@ -6,8 +6,8 @@
 
 use leasehold_model::Key;
 
-/// Keys held at once. At the bound a new key takes the place of the one with the smallest count, and its count with it as
-/// its error. Few enough to look through all of them.
+/// Tracked keys: few enough for a linear scan. When full, a new key replaces the one with the smallest count, and inherits
+/// that count as its error.
 pub const ENTRIES_MAX: usize = 128;
 
 /// Counts of the keys that were seen most often.
@@ -17,18 +17,18 @@ pub struct Sketch<V> {
     total: u64,
 }
 
-/// One key's.
+/// One tracked key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry<V> {
     /// The key.
     pub key: Key,
-    /// How often it was seen, or less.
+    /// An upper bound on its occurrences.
     pub count: u64,
-    /// How much less at most.
+    /// The most by which `count` is too high.
     pub error: u64,
-    /// How often of those it was refused, as far as that was seen.
+    /// Denials since the key has been tracked.
     pub refused: u64,
-    /// What is known of it besides.
+    /// The caller's data for this key.
     pub value: V,
 }
 
@@ -39,12 +39,12 @@ impl<V> Default for Sketch<V> {
 }
 
 impl<V> Sketch<V> {
-    /// Sees a key once. `value` is called when it is new.
+    /// Records one occurrence. `value` is called if the key is not tracked yet.
     pub fn see(&mut self, key: Key, refused: bool, value: impl FnOnce() -> V) {
         self.see_many(key, 1, refused.into(), value);
     }
 
-    /// The same for a key that was seen so many times elsewhere, and so many times of those refused.
+    /// Records `seen` occurrences, of which `refused` were denials.
     pub fn see_many(&mut self, key: Key, seen: u64, refused: u64, value: impl FnOnce() -> V) {
         self.total = self.total.saturating_add(seen);
         if let Some(entry) = self.entries.iter_mut().find(|entry| entry.key == key) {
@@ -60,19 +60,19 @@ impl<V> Sketch<V> {
         }
     }
 
-    /// What is held, in no order.
+    /// The tracked keys, unordered.
     #[must_use]
     pub fn entries(&self) -> &[Entry<V>] {
         &self.entries
     }
 
-    /// How many keys were seen, each as often as it was.
+    /// The occurrences of all keys.
     #[must_use]
     pub const fn total(&self) -> u64 {
         self.total
     }
 
-    /// How often a key that isn't held was seen at most.
+    /// An upper bound on the occurrences of any untracked key.
     #[must_use]
     pub fn unlisted_max(&self) -> u64 {
         if self.entries.len() < ENTRIES_MAX {
@@ -83,7 +83,7 @@ impl<V> Sketch<V> {
 }
 
 impl<V: Clone> Sketch<V> {
-    /// What one sketch of both streams may say: up to twice as many entries, with the same promises.
+    /// Merges two sketches into up to twice as many entries, with the same error bounds.
     #[must_use]
     pub fn and(&self, other: &Self) -> Vec<Entry<V>> {
         let mut both: Vec<_> = self.entries.iter().map(|entry| plus(entry, other)).collect();
@@ -93,7 +93,7 @@ impl<V: Clone> Sketch<V> {
     }
 }
 
-/// An entry with what another stream's sketch knows of its key.
+/// Adds another sketch's estimate for the same key to an entry.
 fn plus<V: Clone>(entry: &Entry<V>, other: &Sketch<V>) -> Entry<V> {
     let unlisted = other.unlisted_max();
     let (count, error, refused) = match other.entries.iter().find(|held| held.key == entry.key) {

@@ -1,7 +1,7 @@
-//! The keys that a process is asked for most often of late, by rule, from a random sample of its requests.
+//! Tracks each rule's most requested keys over the last minute or two, from a random sample of requests.
 //!
-//! Invariant: memory is bounded whatever is asked. What a key is the hash of is kept only where that was said; else nothing
-//! here knows it. A request that isn't drawn costs a look at a number of its own thread.
+//! Invariant: memory is bounded for any traffic, and attribute values are stored only if enabled. A request that is not
+//! sampled costs one decrement of a thread-local counter.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -17,21 +17,20 @@ use crate::Region;
 use crate::region::counter;
 use crate::sketch::{Entry, Sketch};
 
-/// One of so many requests is looked at, on average: few enough to cost nothing, and of a key that is worth knowing
-/// hundreds are seen.
+/// The average sampling interval. Sampling costs almost nothing, and a hot key still gets hundreds of samples.
 pub const SAMPLED_ONE_IN: u32 = 64;
-/// A window. What is told is of the one under way and the one before it.
+/// Results cover the current window and the previous one.
 const WINDOW: Nanos = Nanos::from_secs(60);
-/// Rules that keys are kept of, at some 20 KiB each. At the bound the keys of further rules are not kept.
+/// Tracked rules, at about 20 KiB each. Further rules are ignored.
 const RULES_MAX: usize = 512;
-/// Bytes of a value that are kept.
+/// Longer attribute values are truncated.
 const VALUE_BYTES_MAX: usize = 128;
 
 thread_local! {
-    static DRAW: Cell<Draw> = const { Cell::new(Draw { left: 0, chance: 0 }) };
+    static SAMPLER: Cell<Sampler> = const { Cell::new(Sampler { left: 0, rng: 0 }) };
 }
 
-/// See the module.
+/// The hot keys of one process.
 #[derive(Debug)]
 pub struct TopKeys {
     keep_values: bool,
@@ -47,21 +46,21 @@ pub struct HeavyKey {
     pub rule: Arc<str>,
     /// The counter.
     pub key: Key,
-    /// What it is the hash of, names and values; empty unless values are kept.
+    /// The attribute names and values behind the key. Empty unless values are stored.
     pub values: Values,
     /// Requests.
     pub requests: u64,
-    /// Of those, as many as this may be another key's.
+    /// How many of `requests` may belong to other keys.
     pub error: u64,
     /// Of the requests, those that the rule refused.
     pub refused: u64,
     /// Requests that the rule applied to, all keys together.
     pub rule_requests: u64,
-    /// Requests of a key of the rule that isn't told of, at most.
+    /// An upper bound on the requests of any untracked key of the rule.
     pub unlisted_max: u64,
 }
 
-/// A key of a rule, and how often requests for it were drawn at the process that they came to.
+/// The sampled requests for one key, as one process reports them to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AskedKey {
     /// The rule's domain.
@@ -70,21 +69,21 @@ pub struct AskedKey {
     pub rule: Arc<str>,
     /// The counter.
     pub key: Key,
-    /// Requests that were drawn, one of [`SAMPLED_ONE_IN`].
+    /// Sampled requests. Each represents [`SAMPLED_ONE_IN`] requests.
     pub drawn: u64,
     /// Of those, the ones that the rule refused.
     pub refused: u64,
 }
 
-/// Names and values.
+/// Attribute names and values.
 pub type Values = Arc<[(Arc<str>, Box<str>)]>;
 
-/// Two windows.
+/// The current and the previous window.
 #[derive(Debug, Default)]
 struct Recent {
-    /// When the window under way began. `None`: nothing was ever seen.
+    /// The start of the current window. `None` before the first use.
     began: Option<BootTime>,
-    /// How long the one before it was.
+    /// The length of the previous window.
     before: Nanos,
     rules: BTreeMap<(Arc<str>, Arc<str>), Windows>,
 }
@@ -95,56 +94,56 @@ struct Windows {
     before: Sketch<Values>,
 }
 
-/// Which requests a thread draws.
+/// A thread's sampling state.
 #[derive(Clone, Copy)]
-struct Draw {
-    /// Requests until the next one.
+struct Sampler {
+    /// Requests to skip before the next sample.
     left: u32,
-    /// Where chance stands; 0: it was never asked.
-    chance: u64,
+    /// The RNG state, or 0 until it is seeded.
+    rng: u64,
 }
 
 impl TopKeys {
-    /// Nothing was seen. `keep_values`: whether to keep what keys are hashes of.
+    /// An empty tracker. With `keep_values`, it stores each key's attribute values.
     #[must_use]
     pub fn new(keep_values: bool) -> Self {
         Self { keep_values, recent: Mutex::default() }
     }
 
-    /// Whether what keys are hashes of is kept.
+    /// Whether attribute values are stored.
     #[must_use]
     pub const fn keeps_values(&self) -> bool {
         self.keep_values
     }
 
-    /// Whether to look at this request.
+    /// Whether to sample this request.
     #[inline]
     #[must_use]
     pub fn draws(&self) -> bool {
         draws()
     }
 
-    /// Looks at a request that was drawn. Limits that came with a request are nobody's rule, and left out.
+    /// Records a sampled request. Limits sent with the request belong to no rule, and are skipped.
     pub fn see(&self, now: BootTime, region: Option<&Region>, request: &Request<'_>, answer: &Answer) {
         let mut recent = self.lock();
-        recent.turn(now);
-        each_asked(region, request, answer, |descriptor, answered, key| {
-            recent.see(&asked_once(answered, key), || self.values(&answered.rule, descriptor));
+        recent.rotate(now);
+        for_each_key(region, request, answer, |descriptor, answered, key| {
+            recent.see(&single_sample(answered, key), || self.values(&answered.rule, descriptor));
         });
     }
 
-    /// Adds what was drawn at another process, which tells nobody else. Whose key it is isn't known here.
+    /// Adds samples that another process reports only to this one. They carry no attribute values.
     pub fn hear(&self, now: BootTime, asked: &AskedKey) {
         let mut recent = self.lock();
-        recent.turn(now);
+        recent.rotate(now);
         recent.see(asked, Values::default);
     }
 
-    /// The `most` keys that were asked for most often, and the time that was looked at; of one domain, if one is named.
+    /// Returns up to `most` top keys, optionally of one domain, and the length of time that they cover.
     #[must_use]
     pub fn read(&self, now: BootTime, domain: Option<&str>, most: usize) -> (Vec<HeavyKey>, Nanos) {
         let mut recent = self.lock();
-        recent.turn(now);
+        recent.rotate(now);
         let rules = recent.rules.iter().filter(|((of, _), _)| domain.is_none_or(|domain| **of == *domain));
         let mut keys: Vec<_> = rules.flat_map(|(rule, windows)| windows.keys(rule)).collect();
         let window = recent.window(now);
@@ -165,36 +164,36 @@ impl TopKeys {
         names.filter_map(|name| Some((Arc::from(&**name), shown(value(descriptor, name)?)))).collect()
     }
 
-    /// Nothing under the lock leaves a sketch half done.
+    /// Ignores poisoning, because no code under the lock leaves a sketch inconsistent.
     fn lock(&self) -> MutexGuard<'_, Recent> {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Whether to look at a request of this thread's.
+/// Whether to sample the current thread's next request.
 #[inline]
 #[must_use]
 pub fn draws() -> bool {
-    DRAW.with(|draw| {
-        let Draw { left, chance } = draw.get();
+    SAMPLER.with(|sampler| {
+        let Sampler { left, rng } = sampler.get();
         if let Some(left) = left.checked_sub(1) {
-            draw.set(Draw { left, chance });
+            sampler.set(Sampler { left, rng });
             return false;
         }
-        draw.set(Draw::next(chance));
-        chance != 0
+        sampler.set(Sampler::next(rng));
+        rng != 0
     })
 }
 
-/// The keys that one request asked for, to tell another process of.
+/// The keys of one sampled request, for reporting to another process.
 #[must_use]
 pub fn asked_keys(region: Option<&Region>, request: &Request<'_>, answer: &Answer) -> Vec<AskedKey> {
     let mut keys = Vec::new();
-    each_asked(region, request, answer, |_, answered, key| keys.push(asked_once(answered, key)));
+    for_each_key(region, request, answer, |_, answered, key| keys.push(single_sample(answered, key)));
     keys
 }
 
-fn each_asked<'a>(
+fn for_each_key<'a>(
     region: Option<&Region>,
     request: &'a Request<'_>,
     answer: &'a Answer,
@@ -209,12 +208,12 @@ fn each_asked<'a>(
     }
 }
 
-fn asked_once(answered: &RuleAnswer, key: Key) -> AskedKey {
+fn single_sample(answered: &RuleAnswer, key: Key) -> AskedKey {
     let (domain, rule) = (Arc::clone(&answered.rule.domain), Arc::clone(&answered.rule.name));
     AskedKey { domain, rule, key, drawn: 1, refused: answered.refused().into() }
 }
 
-/// The counter that a rule asked for a descriptor.
+/// The counter that a matched rule uses for a descriptor.
 fn asked(region: Option<&Region>, descriptor: &Descriptor<'_>, answered: &RuleAnswer) -> Option<Key> {
     let rule = &answered.rule;
     if rule.name.is_empty() {
@@ -228,7 +227,7 @@ fn value<'a>(descriptor: &Descriptor<'a>, name: &str) -> Option<&'a [u8]> {
     descriptor.attributes.iter().find(named).map(|attribute| attribute.value)
 }
 
-/// A value as text, cut where it is long.
+/// A value as text, truncated if necessary.
 fn shown(value: &[u8]) -> Box<str> {
     let kept = value.get(..VALUE_BYTES_MAX);
     let text = String::from_utf8_lossy(kept.unwrap_or(value));
@@ -236,8 +235,8 @@ fn shown(value: &[u8]) -> Box<str> {
 }
 
 impl Recent {
-    /// Begins another window if the one under way is over.
-    fn turn(&mut self, now: BootTime) {
+    /// Starts a new window if the current one is over.
+    fn rotate(&mut self, now: BootTime) {
         let began = *self.began.get_or_insert(now);
         let passed = now.since(began);
         if passed < WINDOW {
@@ -288,18 +287,18 @@ impl Windows {
     }
 }
 
-impl Draw {
-    /// How many requests to let pass is drawn evenly, so that no rhythm of requests hides any. A thread's first request
-    /// isn't looked at: threads may be many and short.
-    fn next(chance: u64) -> Self {
-        let mut chance = if chance == 0 { RandomState::new().hash_one(0) | 1 } else { chance };
+impl Sampler {
+    /// Picks a uniformly random gap, so that periodic traffic cannot evade sampling. A thread's first request is never
+    /// sampled, because many short-lived threads would skew the rate.
+    fn next(rng: u64) -> Self {
+        let mut rng = if rng == 0 { RandomState::new().hash_one(0) | 1 } else { rng };
         // Xorshift (Marsaglia 2003).
-        chance ^= chance << 13;
-        chance ^= chance >> 7;
-        chance ^= chance << 17;
+        rng ^= rng << 13;
+        rng ^= rng >> 7;
+        rng ^= rng << 17;
         let span = u64::from(2 * SAMPLED_ONE_IN - 1);
-        let left = u32::try_from((chance >> 33) % span).expect("it is below the span");
-        Self { left, chance }
+        let left = u32::try_from((rng >> 33) % span).expect("it is below the span");
+        Self { left, rng }
     }
 }
 

@@ -18,7 +18,7 @@ const START: Stamp = Stamp(1_795_000_020_000_000_000);
 const STEP: Nanos = Nanos(1_000);
 const KEYS: usize = 100_000;
 
-/// One a microsecond and a hundred at once: every ask is admitted, so the longer path is measured.
+/// One token per microsecond with a burst of 100. Every request is admitted, so the longer path is measured.
 fn limits() -> Vec<(&'static str, Limit)> {
     let second = Nanos::from_secs(1);
     let calendar = |unit, zone| {

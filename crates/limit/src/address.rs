@@ -1,18 +1,17 @@
-//! Who is calling: the client's address from the peer and the forwarding headers of proxies that we trust.
+//! Determines the client's address from the peer and the forwarding header of trusted proxies.
 //!
-//! Invariant: only what a trusted proxy wrote is believed. One header is read, the configured one; others are never
-//! consulted. The walk begins at the peer and goes through the header's entries from the right, each written by the hop
-//! to its right: while the hop is trusted its entry is the next hop. It ends at the first address that isn't trusted,
-//! and at an entry that is no address, where the last good hop is the client. Nothing here resolves names.
+//! Invariant: only the configured header is read, and only entries written by a trusted proxy count. The walk starts at the
+//! peer and goes through the entries from the right. The client is the first untrusted address, or the last valid hop if an
+//! entry is malformed. No name is resolved.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 
-/// Longest address with brackets, zone and port that is looked at; anything longer is no address.
+/// The longest valid entry, including brackets, zone and port.
 const NODE_LEN_MAX: usize = 128;
 
-/// Proxies whose word is taken, and the one header that they write.
+/// The trusted proxies, and the one header that they write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrustedProxies {
     networks: Vec<IpNet>,
@@ -98,7 +97,7 @@ pub fn client_address<'a>(
     hop
 }
 
-/// An address as the network that it counts by.
+/// The network that identifies a client with this address.
 #[must_use]
 pub fn network_of(address: IpAddr, v6_prefix: u8) -> IpNet {
     let address = address.to_canonical();

@@ -1,11 +1,11 @@
-//! What is asked of one counter and what it answers. Over the limit is a value, never an error.
+//! A request for one counter's tokens, and its decision. A denial is a value, never an error.
 
 use leasehold_model::Nanos;
 
 /// A request for tokens of one counter: anything from `min` to `max` units, the more the better.
 ///
-/// An exact check asks `min == max == cost`. `max == 0` is a peek: it is decided as one unit would be and takes nothing.
-/// Any numbers are an ask: a `min` of 0 counts as 1, since a grant of nothing is a refusal, and a `max` below `min` as `min`.
+/// A check has `min == max == cost`. `max == 0` is a peek, which is decided like a cost of 1 and charges nothing. All
+/// values are valid: a `min` of 0 counts as 1, and a `max` below `min` as `min`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ask {
     /// Fewest units worth having.
@@ -21,18 +21,17 @@ impl Ask {
         Self { min: cost, max: cost }
     }
 
-    /// A look that takes nothing.
+    /// Reads the counter without charging.
     pub const PEEK: Self = Self::exactly(0);
 
-    /// Whether this only looks.
+    /// Whether this charges nothing.
     #[must_use]
     pub const fn is_peek(self) -> bool {
         self.max == 0
     }
 }
 
-/// When an ask that was refused would be admitted, if nobody else takes anything meanwhile. Ordered by length; never is
-/// longer than any wait.
+/// When a denied request would be admitted, without other traffic. `Never` sorts after any wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RetryAfter {
     /// After exactly this long; one nanosecond earlier it is still refused.
@@ -41,16 +40,16 @@ pub enum RetryAfter {
     Never,
 }
 
-/// One counter's answer to one ask.
+/// One counter's decision on one request.
 ///
-/// Lengths are exact; one that doesn't fit 64 bits (a window longer than the time line) saturates.
+/// Durations are exact, and saturate at 64 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision {
     /// Whether at least `min` units could be taken (for a peek: whether one unit could).
     pub allowed: bool,
     /// Units taken: `min..=max` when allowed, 0 when refused and for a peek.
     pub granted: u64,
-    /// Whole units left after this ask: the largest cost that would be admitted now.
+    /// Whole tokens left afterwards: the largest cost that would be admitted now.
     pub remaining: u64,
     /// `None` exactly when allowed.
     pub retry_after: Option<RetryAfter>,
@@ -63,7 +62,7 @@ pub struct Decision {
 }
 
 impl Decision {
-    /// What is said of a counter that nobody could see when the request was refused anyway: nothing that stands in the way.
+    /// A non-blocking placeholder for a counter that was not consulted, because another limit had denied the request.
     pub const UNSEEN: Self = Self {
         allowed: true,
         granted: 0,

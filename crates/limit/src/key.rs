@@ -1,9 +1,8 @@
-//! Names of counters: a keyed 128-bit hash over (domain, rule, length-prefixed values), never joined with separators.
+//! Counter keys: a keyed 128-bit hash of the domain, the rule and the length-prefixed attribute values.
 //!
-//! Invariants: what is hashed can be read back unambiguously. Every text follows a word with its tag and length and is
-//! filled up to whole words, and a last word counts the values, so two different inputs are never the same words.
-//! The cluster's secret keys a hash of the domain, that hash one of the rule, and that one the rule's counters: whoever
-//! has a domain's secret names its counters, and no others.
+//! Invariant: the hash input is unambiguous. Each value has a word with its tag and length and is padded to whole words,
+//! and a final word counts the values. Keys are derived in a chain: cluster secret, domain secret, rule key, counter key.
+//! So a domain's secret gives access to that domain's counters only.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -11,7 +10,7 @@ use std::hash::Hasher;
 use leasehold_model::{Key, TenantId};
 use siphasher::sip128::{Hasher128, SipHasher13, SipHasher24};
 
-/// First word of everything hashed: what the hash is for. No use can produce another's input.
+/// The first word of every hash input, which separates the uses of a secret.
 #[derive(Clone, Copy)]
 enum Purpose {
     Tenant = 1,
@@ -27,7 +26,7 @@ const TAG_ABSENT: u64 = 1;
 const TAG_BYTES: u64 = 2;
 const TAG_END: u64 = 3;
 
-/// The secret that all counter names follow from; the same on all nodes of a cluster, and on nothing else. `Debug` hides it.
+/// The root secret of all counter keys. Only a cluster's nodes have it, and `Debug` hides it.
 #[derive(Clone)]
 pub struct KeySecret([u8; 16]);
 
@@ -44,7 +43,7 @@ impl KeySecret {
         Self(bytes)
     }
 
-    /// The secret of one domain. It tells nothing of this one, nor of another domain's.
+    /// Derives a domain's secret, which reveals nothing about this one or another domain's.
     #[must_use]
     pub fn domain(&self, domain: &str) -> DomainSecret {
         let mut hasher = self.hasher(Purpose::Domain);
@@ -52,19 +51,19 @@ impl KeySecret {
         DomainSecret(hasher.finish128().as_bytes())
     }
 
-    /// Whose counters a domain's are.
+    /// The tenant id of a domain.
     #[must_use]
     pub fn tenant(&self, domain: &str) -> TenantId {
         self.domain(domain).tenant()
     }
 
-    /// Tells names that follow from this secret from those of another one, for those who may not know it.
+    /// A fingerprint that identifies this secret without revealing it.
     #[must_use]
     pub fn origin(&self) -> [u8; 16] {
         self.hasher(Purpose::Origin).finish128().as_bytes()
     }
 
-    /// With the rounds that `SipHash` is recommended with: what comes out goes to those who mustn't find the secret.
+    /// Uses the recommended rounds of `SipHash`, because the output goes to parties that must not recover the secret.
     fn hasher(&self, purpose: Purpose) -> SipHasher24 {
         let mut hasher = SipHasher24::new_with_key(&self.0);
         hasher.write_u64(purpose as u64);
@@ -72,7 +71,7 @@ impl KeySecret {
     }
 }
 
-/// The secret that keys the counter names of one domain, for whoever may spend its limits. `Debug` hides it.
+/// The secret behind one domain's counter keys, shared with the sidecars and clients that may use it. `Debug` hides it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DomainSecret([u8; 16]);
 
@@ -89,13 +88,13 @@ impl DomainSecret {
         Self(bytes)
     }
 
-    /// Its bytes, for those who shall name the same counters. They are as secret.
+    /// The raw secret, for sending to a process that must derive the same keys.
     #[must_use]
     pub const fn to_bytes(&self) -> [u8; 16] {
         self.0
     }
 
-    /// Whose counters these are.
+    /// The domain's tenant id.
     #[must_use]
     pub fn tenant(&self) -> TenantId {
         TenantId(self.hasher(Purpose::Tenant).finish128().h1)
@@ -116,10 +115,9 @@ impl DomainSecret {
     }
 }
 
-/// 128 bits that tell a region's counters from those of all others: xored to a key they give the region's own.
+/// The mask that is XORed into a key to get a region's own counter.
 ///
-/// They needn't be secret: keys are keyed hashes, so two of them differ by what two regions' bits do as rarely as they are
-/// equal.
+/// It need not be secret: keys are keyed hashes, so masking makes a collision no more likely.
 #[must_use]
 pub fn region_bits(name: &str) -> u128 {
     let mut hasher = SipHasher13::new();
@@ -128,7 +126,7 @@ pub fn region_bits(name: &str) -> u128 {
     hasher.finish128().into()
 }
 
-/// Names the counters of one rule: its name is hashed once, values follow. `Debug` hides it: it is a key itself.
+/// Derives the counter keys of one rule, whose name is hashed only once. It is secret, so `Debug` hides it.
 #[derive(Clone, Copy)]
 pub struct RuleKeys {
     key0: u64,
@@ -176,7 +174,7 @@ impl RuleKeys {
     }
 }
 
-/// A key whose values are still coming in.
+/// Builds a key one value at a time.
 #[derive(Clone)]
 pub struct KeyBuilder {
     hasher: SipHasher13,

@@ -1,7 +1,8 @@
 //! Rate limits as pure functions: algorithms, rules, keys and decisions.
 //!
-//! Invariant: every answer is a function of (limit, state, stamp, ask) in exact integers. Nothing here reads a clock,
-//! draws a random number, opens a file or knows a network; a state and a limit are plain values that replicate.
+//! Invariant: every decision is a function of (limit, state, timestamp, request) in exact integers. Nothing here reads a
+//! clock, uses randomness or does I/O. States and limits are plain values that can be replicated. A *unit* is one token,
+//! and a *fresh* counter is one without usage.
 
 pub mod address;
 mod algorithm;

@@ -1,19 +1,19 @@
-//! Units of one counter that are out on leases, as its algorithm sees them.
+//! A counter's tokens that are outstanding on leases, as its algorithm sees them.
 //!
-//! Invariant: `units` is the sum of what is due. Whose leases they are is the ledger's business.
+//! Invariant: `units` is the sum over all leases. Only the ledger knows their holders.
 
 use leasehold_model::Stamp;
 
-/// Units of one lease that are out still, and when they count as spent if nothing is heard of them.
+/// One lease's outstanding tokens, which count as spent when it expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Due {
-    /// The lease's end.
+    /// The lease's expiry.
     pub at: Stamp,
-    /// What is out on it.
+    /// Its outstanding tokens.
     pub units: u64,
 }
 
-/// What is out of one counter.
+/// The outstanding tokens of one counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Out<'a> {
     units: u64,
@@ -21,34 +21,34 @@ pub struct Out<'a> {
 }
 
 impl<'a> Out<'a> {
-    /// Nothing.
+    /// No leases.
     pub const NONE: Self = Self { units: 0, due: &[] };
 
-    /// What is due, soonest first.
+    /// `due` must be sorted by expiry.
     #[must_use]
     pub fn new(due: &'a [Due]) -> Self {
         debug_assert!(due.is_sorted_by_key(|due| due.at), "soonest first");
         Self { units: due.iter().fold(0, |sum, due| sum.saturating_add(due.units)), due }
     }
 
-    /// All units that are out.
+    /// The total of outstanding tokens.
     #[must_use]
     pub const fn units(self) -> u64 {
         self.units
     }
 
-    /// Lease by lease, the one that ends soonest first.
+    /// The leases, in order of expiry.
     #[must_use]
     pub const fn due(self) -> &'a [Due] {
         self.due
     }
 
-    /// What is out still when nothing is heard until just before `at`.
+    /// The tokens of the leases that have not expired before `at`.
     pub(crate) fn units_at(self, at: Stamp) -> u64 {
         self.due.iter().filter(|due| due.at >= at).fold(0, |sum, due| sum.saturating_add(due.units))
     }
 
-    /// The last end of a lease.
+    /// The latest expiry.
     pub(crate) fn last(self) -> Option<Stamp> {
         self.due.last().map(|due| due.at)
     }

@@ -1,4 +1,4 @@
-//! The numbers of one limit, checked once: rate, burst and algorithm.
+//! [`Limit`]: a validated rate, capacity and algorithm.
 
 use leasehold_model::{Nanos, RefillRate};
 
@@ -79,7 +79,7 @@ pub enum CalendarUnit {
     Year,
 }
 
-/// Why numbers don't make a limit. The message names the field and the fix.
+/// Why a limit's parameters are invalid. The message names the field and the fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LimitError {
     /// The period is zero.
@@ -93,17 +93,17 @@ pub enum LimitError {
     /// A bucket that holds nothing.
     #[error("burst is 0: it would never admit; leave it out for burst = rate, or use at least 1")]
     ZeroBurst,
-    /// A shaper with no place to wait. (Its first unit leaves at once, yet needs a place to arrive in.)
+    /// A shaper without a queue. Even a token that departs at once needs a slot.
     #[error("queue is 0: it would never admit; use at least 1")]
     ZeroQueue,
-    /// Refilling from empty would take longer than the time line is long.
+    /// The time to refill from empty could overflow a timestamp.
     #[error(
         "refilling {capacity} tokens at {n} per {period} takes longer than 290 years; lower the burst or raise the rate"
     )]
     TooSlow {
         /// Burst or queue.
         capacity: u64,
-        /// Units a period.
+        /// Tokens per period.
         n: u64,
         /// The period.
         period: Nanos,
@@ -190,14 +190,14 @@ impl CalendarUnit {
     }
 }
 
-/// The slowest refill from empty to full that a limit may have: half the time line, so that no wait saturates.
+/// The longest allowed refill from empty to full: half the timestamp range, so that no wait saturates.
 pub(crate) const FULL_REFILL_MAX: u128 = (u64::MAX / 2) as u128;
 
 impl Limit {
     /// `n` units a `period` by `algorithm`. For calendar windows the period is the unit's nominal length, whatever is given.
     ///
     /// # Errors
-    /// [`LimitError`] names the number that can't be.
+    /// [`LimitError`] names the invalid parameter.
     pub fn new(algorithm: Algorithm, n: u64, period: Nanos) -> Result<Self, LimitError> {
         let period = match &algorithm {
             Algorithm::FixedWindow(Window::Calendar { unit, .. }) => unit.nominal(),
@@ -293,7 +293,7 @@ impl Limit {
         if self.is_shared_bucket() { Self { refill_rate, ..self } } else { self }
     }
 
-    /// How fast it refills, compared with what its numbers say.
+    /// How fast it refills, relative to its configured rate.
     #[must_use]
     pub const fn refill_rate(&self) -> RefillRate {
         self.refill_rate
@@ -329,7 +329,7 @@ impl Limit {
             .map_or_else(|_| other.clone(), |limit| limit.with_options_of(self))
     }
 
-    /// The same numbers with the options of `other`, which has the same algorithm.
+    /// The same rate and capacity with the options of `other`, which has the same algorithm.
     pub(crate) fn with_options_of(self, other: &Self) -> Self {
         Self {
             billing_day: other.billing_day,
@@ -351,7 +351,7 @@ impl Limit {
         Self { operation: Operation::Check, block_for: Nanos::ZERO, commit_mode, ..self.clone() }
     }
 
-    /// Whether both have the same numbers, so that they can share a counter's state.
+    /// Whether both have the same parameters, so that they can share a counter's state.
     #[must_use]
     pub fn counts_like(&self, other: &Self) -> bool {
         (&self.algorithm, self.n, self.period, self.billing_day, self.region_share)
@@ -404,7 +404,7 @@ impl Limit {
         &self.algorithm
     }
 
-    /// Units a period.
+    /// Tokens per period.
     #[must_use]
     pub const fn n(&self) -> u64 {
         self.n

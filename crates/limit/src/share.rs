@@ -1,4 +1,4 @@
-//! Parts of a limit.
+//! Exact fractions of a limit, for fallback reserves and overshoot.
 //!
 //! Invariant: the parts of a limit never add up to more than the whole: a rate is divided exactly or rounded down, and so
 //! are bursts and counts.
@@ -20,7 +20,8 @@ impl Share {
     /// Everything.
     pub const WHOLE: Self = Self { parts: 1, of: 1 };
 
-    /// `ppm` millionths of a limit, for each of `edges` alike. Above the whole: the whole; for no edge: nothing.
+    /// One sidecar's part, when `edges` sidecars share `ppm` millionths of a limit. `ppm` is capped at the whole, and
+    /// without sidecars the part is zero.
     #[must_use]
     pub fn each(ppm: u32, edges: u32) -> Self {
         match edges {
@@ -35,8 +36,7 @@ impl Share {
         Self { parts: MILLION - u64::from(ppm).min(MILLION), of: MILLION }.reduced()
     }
 
-    /// Of what [`Self::without`] leaves: the part that comes to `ppm` millionths of the whole for each of `edges` alike. At
-    /// most half of a limit can be shared out so; more counts as half.
+    /// Like [`Self::each`], but as a fraction of what [`Self::without`] leaves. `ppm` is capped at half.
     #[must_use]
     pub fn each_of_rest(ppm: u32, edges: u32) -> Self {
         let ppm = u64::from(ppm).min(MILLION / 2);
@@ -46,7 +46,7 @@ impl Share {
         }
     }
 
-    /// One part of this share, of so many: a broker's child's. Of none: nothing.
+    /// One of `children` equal parts of this share, for a node that subleases. Zero if there are no children.
     #[must_use]
     pub fn split(self, children: u32) -> Self {
         match self.of.checked_mul(u64::from(children)) {
@@ -55,8 +55,8 @@ impl Share {
         }
     }
 
-    /// The limit at this share, with the same algorithm: rate exact where the numbers allow, otherwise rounded down, as
-    /// burst and counts are. `None`: nothing is left of it, or it is a shaper, whose turns can't be shared out.
+    /// Scales a limit by this share. The rate is exact where possible, and everything else is rounded down. Returns `None`
+    /// if nothing is left, or for a shaper, which cannot be divided.
     #[must_use]
     pub fn scale(self, limit: &Limit) -> Option<Limit> {
         let scaled = match limit.algorithm() {

@@ -1,10 +1,10 @@
-//! What a counter remembers. Plain data: the algorithms are in `algorithm/`, compact storage is the shard's business.
+//! The state of a counter, as plain data. The algorithms are in `algorithm/`, and the shard has its own compact storage.
 
 use std::collections::VecDeque;
 
 use leasehold_model::Stamp;
 
-/// The memory of one counter. Which variant it is follows from the limit's algorithm.
+/// The state of one counter. The limit's algorithm determines the variant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
     /// Token and leaky bucket.
@@ -19,12 +19,12 @@ pub enum State {
     Counter(CounterState),
 }
 
-/// A bucket by what is used, so that a changed limit keeps it used.
+/// A bucket stores its usage, not its remaining tokens, so that usage survives a change of the limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BucketState {
-    /// Units used and not refilled yet, at `at`, in (1/period ns)-ths of a unit: exact, since a refill of dt ns is dt·n of them.
+    /// The usage at `at`, in tokens times the period in nanoseconds. This is exact: `dt` nanoseconds refill `dt · n`.
     pub used: u128,
-    /// When `used` was true.
+    /// The time of the last update.
     pub at: Stamp,
 }
 
@@ -33,29 +33,29 @@ pub struct BucketState {
 pub struct QueueState {
     /// Whole nanoseconds until the next free slot, counted from `at`, times n (so that a slot of period/n is exactly `period`).
     pub ahead: u128,
-    /// When `ahead` was true.
+    /// The time of the last update.
     pub at: Stamp,
 }
 
 /// Units counted in one window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WindowState {
-    /// The window's first stamp.
+    /// The start of the window.
     pub start: Stamp,
     /// Units taken in it.
     pub count: u64,
 }
 
-/// Every admitted cost of the last period, oldest first; costs at one stamp are one entry.
+/// Every admitted cost of the last period, oldest first, with one entry per timestamp.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
     entries: VecDeque<(Stamp, u64)>,
-    /// Units of all entries together, so that a look needn't add them up.
+    /// The cached total of all entries.
     sum: u128,
 }
 
 impl LogState {
-    /// (stamp, units), stamps strictly ascending.
+    /// (timestamp, tokens), in strictly ascending order of time.
     #[must_use]
     pub fn entries(&self) -> &VecDeque<(Stamp, u64)> {
         &self.entries
@@ -65,7 +65,7 @@ impl LogState {
         self.sum
     }
 
-    /// Adds units at a stamp that isn't before the youngest entry's.
+    /// Adds tokens. `at` must not be before the newest entry.
     pub(crate) fn add(&mut self, at: Stamp, units: u64) {
         match self.entries.back_mut() {
             Some((youngest, held)) if *youngest == at => {
@@ -118,7 +118,7 @@ impl LogState {
 }
 
 impl FromIterator<(Stamp, u64)> for LogState {
-    /// The entries as they come; stamps must ascend strictly.
+    /// Timestamps must ascend strictly.
     fn from_iter<I: IntoIterator<Item = (Stamp, u64)>>(entries: I) -> Self {
         let entries: VecDeque<_> = entries.into_iter().collect();
         let sum = entries.iter().map(|&(_, units)| u128::from(units)).sum();
@@ -129,7 +129,7 @@ impl FromIterator<(Stamp, u64)> for LogState {
 /// Two neighbouring windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CounterState {
-    /// Index of the current window: stamp / period.
+    /// The index of the current window: timestamp / period.
     pub window: u64,
     /// Units in the window before it.
     pub previous: u64,

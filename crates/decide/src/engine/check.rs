@@ -10,12 +10,12 @@ use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
 use leasehold_model::{Key, Nanos};
 use tokio::time::Instant;
 
-use super::{Engine, Settled, domain_with, nanos, overloaded, told};
+use super::{Engine, Settled, decisions_of, domain_with, nanos, overloaded};
 use crate::deadline::{Deadline, less_margin};
 use crate::plan::{Plan, Planner};
 use crate::{Active, Authority, CheckError, CheckOptions, Host, shaping};
 
-/// The most that a look at a local copy can delay an answer, while its shard has no leader.
+/// The most that a peek at a local copy can delay an answer, while its shard has no leader.
 const LOCAL_COPY_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// How far a check got without waiting.
@@ -75,7 +75,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
     fn timing(&self, options: &CheckOptions<'_>) -> Timing {
         let started = Instant::now();
         let timeout = match self.authority.patience() {
-            // Its answer is as quick as a fallback, so only a caller that had no time to begin with goes without.
+            // This authority never waits, so only a deadline that has already passed matters.
             None => options.budget.filter(Duration::is_zero),
             patience => options.budget.map(less_margin).or(patience),
         };
@@ -123,8 +123,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
             Deadline::within(Instant::now(), Some(deadline.left(Instant::now()).min(LOCAL_COPY_TIMEOUT)));
         let look = self.preview(&copies, copies.as_asked(), soon);
         let (settled, seen) = tokio::join!(self.settle_by_owners(planner, plan, down, deadline), look);
-        match (settled?, seen.ok().and_then(told)) {
-            (Settled::Unreached, Some(denied)) if !denied.acquired.admitted => {
+        match (settled?, seen.ok().and_then(decisions_of)) {
+            (Settled::Unreachable, Some(denied)) if !denied.acquired.admitted => {
                 copies.decided(&denied);
                 *plan = copies;
                 Ok(Settled::Done)
@@ -144,7 +144,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if down.is_empty() {
             self.settle_within_bounds(plan, || planner.plan(), planner, deadline).await
         } else if down.len() == plan.demands().len() {
-            Ok(Settled::Unreached)
+            Ok(Settled::Unreachable)
         } else {
             // Boxed, so that the future of a healthy request does not carry its size.
             Box::pin(self.settle_around(planner, plan, down, deadline)).await
@@ -162,7 +162,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let options = planner.options;
         match settled {
             Ok(Settled::Done | Settled::KeysFull) => {}
-            Ok(Settled::Unreached) => {
+            Ok(Settled::Unreachable) => {
                 plan = self.without_owners(planner)?;
                 self.suspect(&plan, started, deadline);
             }
@@ -193,7 +193,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         if answer.matched().next().is_none() {
             self.host.unmatched(active.book.domains.contains_key(request.domain));
         }
-        // Peeks, reports and refunds are no decisions.
+        // Peeks, reports and refunds do not count as decisions.
         if options.usage.is_none() && request.descriptors.iter().any(|descriptor| descriptor.cost > 0) {
             self.host.decided(&active.meters, answer, nanos(timing.started.elapsed()));
             self.host.asked(active, request, answer);

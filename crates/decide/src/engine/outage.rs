@@ -87,8 +87,8 @@ impl<A: Authority, H: Host> Engine<A, H> {
         *plan = reachable()?;
         if planner.request.request_id.is_some() {
             // An id is bound to the whole request, so no part may be charged under it. A part can still refuse.
-            let settled = self.look(plan, deadline).await?;
-            return Ok(if plan.is_admitted() { Settled::Unreached } else { settled });
+            let settled = self.evaluate(plan, deadline).await?;
+            return Ok(if plan.is_admitted() { Settled::Unreachable } else { settled });
         }
         let settled = self.settle_within_bounds(plan, reachable, planner, deadline).await?;
         if settled == Settled::Done && plan.is_admitted() {

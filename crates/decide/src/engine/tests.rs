@@ -4,8 +4,8 @@ mod failing;
 mod local;
 mod options;
 mod outage;
+mod reserve;
 mod room;
-mod standing_in;
 mod support;
 
 use leasehold_limit::check::{Attribute, Outcome, Verdict};
@@ -89,7 +89,7 @@ fn ids_of_two_domains_are_two_ids() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ids_that_cant_be_remembered_are_refused_and_switch_no_limit_off() {
+async fn a_full_reply_cache_refuses_new_ids_and_disables_no_limit() {
     let engine = tight_engine(10, 1, TEN_BY_USER);
     for seq in 1..5 {
         let id = RequestId { session: 1, seq };
@@ -128,7 +128,7 @@ async fn a_retry_is_answered_as_it_was_charged_whatever_has_become_of_shadow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_cant_be_told_apart_is_refused_and_nothing_is_charged() {
+async fn an_unidentified_request_is_refused_and_nothing_is_charged() {
     let engine = engine(
         "
 domain: d
@@ -162,7 +162,7 @@ limits:
 }
 
 #[tokio::test(start_paused = true)]
-async fn numbers_in_the_request_replace_the_rules_and_count_apart() {
+async fn a_limit_in_the_request_replaces_the_rules_and_has_its_own_counter() {
     let engine = engine(TEN_BY_USER);
     let limit =
         Limit::new(Algorithm::FixedWindow(Window::Epoch), 2, Nanos::from_secs(86_400)).expect("valid");
@@ -179,7 +179,7 @@ async fn numbers_in_the_request_replace_the_rules_and_count_apart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn numbers_in_the_request_count_apart_by_their_period_and_not_by_their_size() {
+async fn limits_in_requests_share_a_counter_by_period_and_not_by_size() {
     let engine = engine(TEN_BY_USER);
     let mut left = Vec::new();
     for (n, hours) in [(10, 24), (1000, 48), (20, 24)] {

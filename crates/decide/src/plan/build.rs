@@ -152,7 +152,7 @@ impl Planner<'_> {
 }
 
 impl Plan {
-    /// The index in the batch of the limit that the owner decides by. A batch carries equal limits once.
+    /// The batch index of the limit that the owner enforces. A batch carries equal limits once.
     fn limit(&mut self, matched: &Matched, limit: Limit) -> u32 {
         let is_exact = matched.rule.is_exact() || limit.has_slow_lockout();
         let commit_mode = if is_exact { CommitMode::WriteThrough } else { CommitMode::WriteBehind };
@@ -177,10 +177,10 @@ fn overdraft_max(limit: &Limit) -> u64 {
     limit.refill_in(CENTURY).unwrap_or(u64::MAX).min(u64::MAX / 2).max(limit.cap())
 }
 
-/// The numbers that came with a descriptor, as a nameless rule of its own that replaces the domain's. Counters of one
-/// period are no counters of another. Post-paid rules take the numbers instead, so that reports and resets find them.
+/// Turns a limit sent with a descriptor into an unnamed rule that replaces the domain's rules. Each period has separate
+/// counters. If post-paid rules match, they adopt its rate instead, so that reports and resets find the same counters.
 ///
-/// Only in a domain that has rules: else callers could open tenants, each with its own share of counters, at will.
+/// Requires a known domain. Otherwise callers could create any number of tenants, each with its own key quota.
 fn overridden(book: &RuleBook, domain: &str, descriptor: &Descriptor<'_>, limit: &Limit) -> Vec<Matched> {
     let mut post_paid = book.matching(domain, &descriptor.attributes).unwrap_or_default();
     post_paid.retain(|matched| matched.rule.post_paid());

@@ -1,4 +1,4 @@
-//! Which counters are a region's, and where they lie.
+//! The keys and shards of regional counters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +64,7 @@ fn without_a_name_there_is_no_region() {
 }
 
 #[test]
-fn what_an_edge_is_not_told_of_shards_leaves_its_counters_anywhere() {
+fn without_shard_information_a_sidecars_counters_may_be_on_any_shard() {
     let told = Region::new("eu", 0, [ShardId(0)]).unwrap();
     assert_eq!(told, region("eu", &[]));
 }

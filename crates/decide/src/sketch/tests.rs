@@ -1,4 +1,4 @@
-//! What a sketch promises of any stream.
+//! The sketch's error bounds hold for any stream.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ fn truth(stream: &[u64]) -> BTreeMap<Key, u64> {
     counts
 }
 
-/// Every promise, of entries that stand for a stream.
+/// Asserts the bounds against the stream's true counts.
 fn check(stream: &[u64], entries: &[Entry<()>], unlisted_max: u64) {
     let truth = truth(stream);
     for Entry { key, count, error, .. } in entries {
@@ -46,7 +46,7 @@ fn stream() -> impl Strategy<Value = Vec<u64>> {
 }
 
 proptest! {
-    // Each looks at a thousand keys or two.
+    // Each case has one or two thousand keys.
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]

@@ -1,4 +1,4 @@
-//! Which keys are told, and what of them.
+//! Sampling and reporting of hot keys.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ fn domain() -> Domain {
     parse("rules", RULES, &KeySecret::new([7; 16])).expect("valid rules")
 }
 
-/// Sees one request of a user so many times; `allowed` as every rule says.
+/// Records `times` requests of a user, which every rule answers with `allowed`.
 fn see(top: &TopKeys, now: BootTime, user: &str, times: u32, allowed: bool) {
     let attributes =
         vec![Attribute { name: "user", value: user.as_bytes() }, Attribute { name: "zone", value: b"eu" }];
@@ -48,7 +48,7 @@ fn see(top: &TopKeys, now: BootTime, user: &str, times: u32, allowed: bool) {
     }
 }
 
-/// Rule, requests and refusals that were seen, of every key that is told.
+/// The rule, sampled requests and denials of each reported key.
 fn told(top: &TopKeys, now: BootTime) -> Vec<(String, u64, u64)> {
     let one_in = u64::from(SAMPLED_ONE_IN);
     let (keys, _) = top.read(now, None, 10);
@@ -60,7 +60,7 @@ fn row(rule: &str, requests: u64, refused: u64) -> (String, u64, u64) {
 }
 
 #[test]
-fn keys_are_told_by_rule_and_the_one_asked_for_most_often_first() {
+fn keys_are_reported_per_rule_with_the_most_requested_first() {
     let top = TopKeys::new(false);
     see(&top, at(1), "ann", 3, true);
     see(&top, at(2), "bob", 1, false);
@@ -82,7 +82,7 @@ fn a_key_is_the_counters_own() {
 }
 
 #[test]
-fn what_a_key_is_the_hash_of_is_known_only_where_it_is_kept() {
+fn attribute_values_are_reported_only_if_stored() {
     for keep in [false, true] {
         let top = TopKeys::new(keep);
         see(&top, at(1), &"a".repeat(VALUE_BYTES_MAX + 1), 1, true);
@@ -94,7 +94,7 @@ fn what_a_key_is_the_hash_of_is_known_only_where_it_is_kept() {
 }
 
 #[test]
-fn what_was_asked_for_two_windows_ago_is_told_no_more() {
+fn requests_older_than_two_windows_are_dropped() {
     let top = TopKeys::new(false);
     see(&top, at(0), "ann", 2, true);
     see(&top, at(61), "bob", 1, true);
@@ -105,10 +105,10 @@ fn what_was_asked_for_two_windows_ago_is_told_no_more() {
 }
 
 #[test]
-fn about_one_request_in_so_many_is_drawn_whatever_the_rhythm() {
+fn the_sampling_rate_holds_for_periodic_traffic() {
     let top = TopKeys::new(false);
     let drawn = (0..640_000).map(|_| top.draws());
-    // Every 64th request is of one kind: of it as many are drawn as of any other.
+    // Every 64th request must be sampled as often as any other.
     let (mut all, mut of_one_kind) = (0, 0);
     for (index, drawn) in drawn.enumerate() {
         all += u32::from(drawn);

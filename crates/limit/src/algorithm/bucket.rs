@@ -1,10 +1,10 @@
-//! Token bucket and leaky bucket: one algorithm, told by what is used.
+//! Token bucket and leaky bucket, as one algorithm over the amount used.
 //!
-//! A token bucket holds `burst − used` tokens and refills; a leaky bucket's level *is* `used` and drains. Refilling at
-//! n/period up to `burst` and draining at n/period down to 0 are the same motion, so one state and one set of functions
-//! serve both, and they can't disagree. Invariant: out ≤ used ≤ burst, where `out` is what leases hold: what they may
-//! spend doesn't refill. (After a burst was lowered below it, used = out > burst, until the leases end.)
-//! Only reported usage takes `used` beyond both. That is debt: it drains like any usage and is never clipped.
+//! A token bucket holds `burst − used` tokens, and a leaky bucket's level is `used`. Refilling and draining at n/period are
+//! the same operation, so both share one state and one implementation.
+//! Invariant: out ≤ used ≤ burst, where `out` is the tokens outstanding on leases, which do not refill. If the burst is
+//! lowered below `out`, then used = out until the leases end. Only reported usage takes `used` beyond both. That is debt,
+//! which drains like any usage and is never clipped.
 
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Nanos, Stamp};
@@ -14,7 +14,7 @@ use super::{Counting, Want};
 use crate::policy::FULL_REFILL_MAX;
 use crate::{BucketState, Decision, Out, RetryAfter};
 
-/// The numbers of one bucket, of either name.
+/// The parameters of a token or leaky bucket. Usage is counted in parts: see [`Rate`].
 #[derive(Clone, Copy)]
 pub(super) struct Bucket {
     pub(super) rate: Rate,
@@ -22,7 +22,7 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// Parts used at `at` (a token bucket's missing tokens, a leaky bucket's level), and the stamp they hold at.
+    /// The parts used at `at`, and the effective timestamp, which is never before the state's own.
     fn used(self, state: &BucketState, at: Stamp, out: u64) -> (u128, Stamp) {
         let out = if planted::is(Bug::UncoupledRefill) { 0 } else { out };
         (self.rate.drained(state.used, at.since(state.at)).max(self.rate.parts(out)), at.max(state.at))
@@ -43,7 +43,7 @@ impl Bucket {
         self.until(self.rate.parts(self.burst - cost), used, at, out)
     }
 
-    /// What is used, clipped to the burst or to what is out beyond it.
+    /// Clips usage to the burst, but never below the outstanding tokens.
     fn clipped(self, used: u128, out: u64) -> u128 {
         let out = self.rate.parts(out);
         used.min(self.capacity().max(out)).max(out)
@@ -53,20 +53,20 @@ impl Bucket {
         used > self.capacity().max(self.rate.parts(out))
     }
 
-    /// What is used, bounded so that the time to repay a debt fits the time line.
+    /// Bounds usage so that the time to repay a debt fits into a timestamp.
     fn repayable(self, used: u128, out: u64) -> u128 {
         used.min((FULL_REFILL_MAX + 1) * u128::from(self.rate.n)).max(self.rate.parts(out))
     }
 
-    /// Ends the lease of `units`, of which `credited` were not spent; `out` are still out.
+    /// Ends the lease of `units`, of which `credited` were not spent. `out` tokens remain outstanding.
     fn release(self, state: &mut BucketState, units: u64, credited: u64, out: u64) {
         let in_debt = self.is_in_debt(state.used, out.saturating_add(units));
         let used = state.used.saturating_sub(self.rate.parts(credited));
         state.used = if in_debt { used } else { self.clipped(used, out) };
     }
 
-    /// Takes over a state that `old` numbers kept: what is used stays used, clipped to the new burst. A begun part is
-    /// counted whole, so a change of period can't mint.
+    /// Converts a state from the `old` parameters. Usage is kept and clipped to the new burst. It is rounded up, so a
+    /// change of period cannot over-admit.
     pub(super) fn change(self, old: Self, state: &mut BucketState, at: Stamp, out: u64) {
         let (used, at) = old.used(state, at, out);
         let in_debt = old.is_in_debt(used, out);
@@ -136,18 +136,18 @@ impl Counting for Bucket {
         BucketState { used: self.clipped(self.rate.parts(units), out), at }
     }
 
-    /// Drains, and stops at what is out.
+    /// Drains, but not below the outstanding tokens.
     fn settle(&self, state: &mut BucketState, at: Stamp, out: u64) {
         let (used, at) = self.used(state, at, out);
         *state = BucketState { used, at };
     }
 
-    /// From now on they drain like any other.
+    /// Spent tokens start to refill like any other usage.
     fn spent(&self, state: &mut BucketState, _at: Stamp, units: u64, out: u64) {
         self.release(state, units, 0, out);
     }
 
-    /// Credits all of it, however long it was out: nothing was refilled in its stead.
+    /// Credits the tokens in full, because they did not refill while they were outstanding.
     fn returned(&self, state: &mut BucketState, _at: Stamp, units: u64, _granted_at: Stamp, out: u64) {
         self.release(state, units, units, out);
     }

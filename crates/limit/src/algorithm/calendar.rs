@@ -1,8 +1,8 @@
 //! Where calendar windows begin and end in a time zone.
 //!
-//! Invariant: windows cover the time line without gap or overlap, and every one is found from any stamp in it. Minutes
-//! and hours follow the offset in force, so a repeated hour is two windows; days and longer begin at the first midnight
-//! of their date, even where clocks later step back over it. What it isn't: a calendar; dates are jiff's business.
+//! Invariant: windows cover all time without gap or overlap, and any timestamp in a window finds the same bounds. Minutes
+//! and hours follow the current UTC offset, so a repeated hour is two windows. Days and longer begin at the first midnight
+//! of their date, even if clocks later step back over it. Date arithmetic is left to jiff.
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -45,7 +45,7 @@ fn second_of(at: Stamp) -> i64 {
 }
 
 fn seen_from(at: Stamp, (start, end): (i64, i64)) -> Bounds {
-    // A window that began before the epoch is cut there: no stamp lies in the part that is lost.
+    // Clamp a window that began before the epoch. No timestamp is earlier.
     let start = u64::try_from(start).unwrap_or(0) * NANOS;
     let whole = u64::try_from(end - second_of(at)).expect("a window ends after every second in it");
     Bounds { start: Stamp(start), left: Nanos(whole * NANOS - at.0 % NANOS) }

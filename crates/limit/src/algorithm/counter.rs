@@ -3,9 +3,9 @@
 //! The estimate is `previous · (period − elapsed)/period + current`; what counts is its floor. It never rises by itself,
 //! so the first nanosecond at which a cost fits is well defined. Two numbers a key; not exact like the sliding log.
 //!
-//! A lease is charged to the current window and ends in it. So at any moment no more was spent in a window than is charged
-//! to it, and since the older window's weight only falls, the estimate of what was spent never passes what it was at the
-//! last grant. What other numbers lent may reach further: it counts in every window that it may be spent in.
+//! A lease is charged to the current window and expires in it, so no more is spent in a window than was charged to it. The
+//! previous window's weight only falls, so the estimate of what was spent never exceeds its value at the last grant. A
+//! lease granted before the limit changed may last longer, and counts in every window in which it can be spent.
 
 use leasehold_model::{Nanos, Stamp};
 
@@ -13,14 +13,14 @@ use super::parts::div_ceil;
 use super::{Counting, Want};
 use crate::{CounterState, Decision, Out, RetryAfter};
 
-/// The numbers of one sliding counter.
+/// The parameters of a sliding counter.
 #[derive(Clone, Copy)]
 pub(super) struct Counter {
     pub(super) n: u64,
     pub(super) period: u64,
 }
 
-/// Both counts as the window of one stamp sees them.
+/// The two counts as of one timestamp.
 #[derive(Clone, Copy)]
 struct View {
     state: CounterState,
@@ -40,7 +40,7 @@ impl Counter {
         View { state: CounterState { window, previous, current }, elapsed: at % self.period }
     }
 
-    /// As [`view`](Self::view), with what is out counted in every window that has begun since it was last settled.
+    /// As [`view`](Self::view), and counts the outstanding tokens in every window since the state was last settled.
     fn view_beside(self, state: &CounterState, at: Stamp, out: u64) -> View {
         let mut view = self.view(state, at);
         if view.state.window.saturating_sub(state.window) > 1 {
@@ -87,7 +87,7 @@ impl Counter {
         u64::try_from(elapsed).ok().filter(|&elapsed| elapsed < self.period)
     }
 
-    /// Time until nothing that reaches into the next window can weigh any more; zero when nothing does.
+    /// The time until leases that outlast this window no longer affect the estimate. Zero if there are none.
     fn until_over(self, view: View, at: Stamp, out: Out<'_>) -> Nanos {
         let next = at.after(Nanos(self.period - view.elapsed));
         let Some(last) = out.last().filter(|&last| last >= next) else { return Nanos::ZERO };

@@ -1,18 +1,18 @@
 //! Sliding log: every admitted cost of the last period, so the limit holds in every span of one period, exactly.
 //!
-//! Invariant: stamps ascend, no entry is empty, and entries never outnumber the units admitted in a period. An entry
-//! exactly one period old has left. A look passes over the entries that have left since the last charge, which drops
-//! them, and, when it has to tell a wait, over those that must leave first.
+//! Invariant: timestamps ascend, no entry is empty, and there are never more entries than tokens admitted in a period. An
+//! entry expires when it is exactly one period old. A charge drops expired entries. A read only skips them, and scans
+//! further if it has to compute a wait.
 //!
-//! What is out on leases stands beside the log: entries + out ≤ n. It enters when it is reported as spent, which is never
-//! before it was, or when its lease ends.
+//! Tokens outstanding on leases (`out`) are counted separately: entries + out ≤ n. They enter the log when they are
+//! reported as spent, or when their lease expires.
 
 use leasehold_model::{Nanos, Stamp};
 
 use super::{Counting, Want};
 use crate::{Decision, LogState, Out, RetryAfter};
 
-/// The numbers of one sliding log.
+/// The parameters of a sliding log.
 #[derive(Clone, Copy)]
 pub(super) struct Log {
     pub(super) n: u64,
@@ -44,8 +44,8 @@ impl Log {
         used + u128::from(cost) <= u128::from(self.n)
     }
 
-    /// Time until `cost` (at most n) units fit, when `used` count at `at`: those in `state`, those out, which enter as
-    /// their leases end, and `taken` just now.
+    /// The time until `cost` (at most n) fits. `used` includes the entries in `state`, the tokens `taken` just now, and the
+    /// outstanding tokens, which enter the log as their leases expire.
     fn until_fits(
         self,
         state: &LogState,
@@ -68,12 +68,12 @@ impl Log {
         self.period
     }
 
-    /// Time until an entry leaves that is live or will be.
+    /// The time until a current or future entry expires.
     fn left_of(self, entry: Stamp, at: Stamp) -> Nanos {
         Nanos(self.period.0.saturating_sub(at.since(entry).0).saturating_add(entry.since(at).0))
     }
 
-    /// The stamp that holds: never before the youngest entry.
+    /// The effective timestamp, which is never before the newest entry.
     fn now(state: &LogState, at: Stamp) -> Stamp {
         state.entries().back().map_or(at, |&(youngest, _)| youngest.max(at))
     }

@@ -1,13 +1,13 @@
 //! The algorithms: each a handful of pure functions over its state; this file only picks among them.
 //!
-//! Invariant: every function is total. Any stamp and any cost get an answer; a stamp before the state's own counts as
-//! the state's own, so time that runs backwards mints nothing.
+//! Invariant: every function is total, for any timestamp and cost. A timestamp before the state's own counts as the state's
+//! own, so a clock that runs backwards cannot over-admit.
 
 mod bucket;
 mod calendar;
 mod counter;
 mod history;
-mod lend;
+mod leases;
 mod log;
 mod movable;
 mod parts;
@@ -30,7 +30,8 @@ pub use self::surplus::Surplus;
 use self::window::Windows;
 use crate::{Algorithm, Ask, Decision, Limit, Out, RetryAfter, State};
 
-/// What every algorithm can do. Docs are on [`Limit`]'s methods of the same names; `out` is what leases hold.
+/// The interface of an algorithm, documented on [`Limit`]'s methods of the same names. `out` is the tokens outstanding on
+/// leases.
 trait Counting {
     type State;
 
@@ -55,31 +56,29 @@ trait Counting {
         self.refund(state, at, units, at, out);
     }
     fn fresh_at(&self, state: &Self::State) -> Stamp;
-    /// Whole units in use, those that are out among them, rounded up, and the stamp they are so at: what another
-    /// algorithm takes over.
+    /// The usage including outstanding tokens, rounded up, and its effective timestamp. Used to switch algorithms.
     fn in_use(&self, state: &Self::State, at: Stamp, out: u64) -> (u64, Stamp);
-    /// A state with that many units in use at `at`, those that are out among them, clipped where the state can't hold
-    /// more than the limit.
+    /// A state with this usage, including outstanding tokens. It is clipped if the algorithm cannot exceed its limit.
     fn holding(&self, units: u64, at: Stamp, out: u64) -> Self::State;
 
     fn lease_max(&self, _at: Stamp) -> Option<Nanos> {
         None
     }
-    /// Brings the state to `at`. What is out was so all the time since it was settled last.
+    /// Advances the state to `at`, given that `out` has not changed since it was last settled.
     fn settle(&self, state: &mut Self::State, at: Stamp, out: u64);
-    /// Puts units out, of a state that is settled at `at`.
+    /// Leases tokens. The state must be settled at `at`.
     fn lend(&self, state: &mut Self::State, at: Stamp, units: u64) {
         self.charge(state, at, units);
     }
-    /// Units that were out became spent, of a state that is settled at `at`; `out` are still out.
+    /// Marks leased tokens as spent, leaving `out` outstanding. The state must be settled at `at`.
     fn spent(&self, _state: &mut Self::State, _at: Stamp, _units: u64, _out: u64) {}
-    /// Units that were out came back, to a state that is settled at `at`; `out` are still out.
+    /// Takes back leased tokens, leaving `out` outstanding. The state must be settled at `at`.
     fn returned(&self, state: &mut Self::State, at: Stamp, units: u64, granted_at: Stamp, out: u64) {
         self.refund(state, at, units, granted_at, out);
     }
 }
 
-/// An [`Ask`] put in order: 1 ≤ least ≤ most.
+/// A normalized [`Ask`]: 1 ≤ least ≤ most.
 #[derive(Clone, Copy)]
 struct Want {
     least: u64,
@@ -109,7 +108,7 @@ impl Want {
 }
 
 impl Grant {
-    /// `wait` is only asked when the least that is wanted is refused now and could fit later.
+    /// Calls `wait` only if the minimum is denied now and could fit later.
     fn retry(self, cap: u64, wait: impl FnOnce() -> RetryAfter) -> Option<RetryAfter> {
         if self.allowed {
             None
@@ -121,7 +120,7 @@ impl Grant {
     }
 }
 
-/// A limit's numbers as its algorithm takes them.
+/// A limit's algorithm with its parameters.
 enum Kind<'l> {
     Bucket(Bucket),
     Queue(Queue),
@@ -165,7 +164,7 @@ impl Limit {
         }
     }
 
-    /// The state of a counter that nothing was ever taken from.
+    /// The state of an unused counter.
     #[must_use]
     pub fn fresh(&self) -> State {
         self.holding(0, Stamp::ZERO, 0)
@@ -211,18 +210,16 @@ impl Limit {
         self.refund_beside(state, at, cost, charged_at, Out::NONE)
     }
 
-    /// Moves `state` from `old` numbers to these at `at`: what is used stays used, clipped to the new capacity.
+    /// Converts `state` from the `old` limit to this one at `at`. Usage is kept, and clipped to the new capacity.
     ///
-    /// A bucket or queue that held more than the new capacity is full, unless the bucket was in debt already.
-    /// Counts of windows and logs stay as they are, so raising a limit again gives back nothing.
-    /// Where the old memory can't tell how much of it lies in the
-    /// new one's reach (another length of window, another algorithm), all of it does.
+    /// A bucket or queue that held more than the new capacity becomes full, unless the bucket was in debt already. Windows
+    /// and logs keep their counts, so raising a limit again frees nothing. If the window length or the algorithm changes,
+    /// all usage that might still apply is counted.
     pub fn carry_over(&self, old: &Self, state: &mut State, at: Stamp) {
         self.carry_over_beside(old, state, at, Out::NONE);
     }
 
-    /// The first stamp from which `state` answers everything as a fresh one would: from then on it may be dropped.
-    /// Saturates at the end of the time line.
+    /// The time from which `state` equals an unused one, and may be evicted. Saturates at the largest timestamp.
     #[must_use]
     pub fn fresh_at(&self, state: &State) -> Stamp {
         with!(self, state, |algorithm, own| algorithm.fresh_at(own))

@@ -1,14 +1,13 @@
-//! Units in exact fractions: a unit is `period` parts, and one nanosecond drains `n` of them.
+//! Exact fractional tokens for buckets and shapers: a token is `period` parts, and `n` parts drain per nanosecond.
 //!
-//! Invariant: nothing is ever rounded but by the two divisions that leave this file, each in the direction its name
-//! says, and by a [`RefillRate`], downwards. Buckets and shapers share it; whatever counts whole units in windows has no use for it.
+//! Invariant: rounding happens only in the `_floor` and `_ceil` functions, and downwards under a [`RefillRate`].
 
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Nanos, RefillRate, Stamp};
 
 use crate::Out;
 
-/// `n` units a `period`, as a speed of parts. `n` and `period` are at least 1 (see [`crate::Limit::new`]).
+/// `n` tokens per `period`. Both are at least 1 (see [`crate::Limit::new`]).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rate {
     pub(super) n: u64,
@@ -18,7 +17,7 @@ pub(super) struct Rate {
 }
 
 impl Rate {
-    /// The speed that the numbers say.
+    /// The configured rate, without scaling.
     pub(super) const fn normal(self) -> Self {
         Self { refill: RefillRate::NORMAL, ..self }
     }
@@ -50,8 +49,8 @@ impl Rate {
         Nanos(div_ceil(parts, self.n))
     }
 
-    /// The first whole nanosecond by which at most `target` of `parts` are left, when they drain down to what is out and
-    /// no further. What is out lapses lease by lease; parts beyond it and `capacity` are forgiven then.
+    /// The time until at most `target` of `parts` are left, given that they cannot drain below the outstanding tokens. As
+    /// each lease expires, usage above both `capacity` and the remaining leases is dropped.
     pub(super) fn time_to_reach(
         self,
         target: u128,
@@ -78,7 +77,7 @@ impl Rate {
         div_floor(parts, self.period)
     }
 
-    /// Units that `parts` belong to, a begun one counted whole.
+    /// The tokens in `parts`, rounded up.
     pub(super) fn units_ceil(self, parts: u128) -> u64 {
         div_ceil(parts, self.period)
     }

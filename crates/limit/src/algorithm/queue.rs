@@ -1,10 +1,9 @@
 //! Shaper: a queue that lets one unit depart every period/n.
 //!
-//! A request's turn is the departure of its first unit; it takes as many slots as it has units. A unit whose departure
-//! has come waits no more. Invariant: at most `queue` units wait, so the next free slot is at most `queue + 1` slots
-//! ahead. What it isn't: a scheduler; the caller waits out the `wait` it was given.
+//! A request takes one slot per token, and its turn is the departure of the first. Invariant: at most `queue` tokens wait,
+//! so the next free slot is at most `queue + 1` slots ahead. Nothing is scheduled here: the caller sleeps for its `wait`.
 //!
-//! A shaper lends nothing: a unit's turn is told to who asks. What other numbers lent before counts as queued.
+//! A shaper grants no leases. Tokens still outstanding (`out`) from before a change of algorithm count as queued.
 
 use leasehold_model::{Nanos, Stamp};
 
@@ -12,7 +11,7 @@ use super::parts::{Rate, rescale_ceil};
 use super::{Counting, Want};
 use crate::{Decision, Out, QueueState, RetryAfter};
 
-/// The numbers of one shaper. A slot is `period` parts, as a unit is in a bucket.
+/// The parameters of a shaper. A slot is `period` parts, like a token in a bucket.
 #[derive(Clone, Copy)]
 pub(super) struct Queue {
     pub(super) rate: Rate,
@@ -20,7 +19,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Parts until the next free slot, and the stamp they count from.
+    /// Parts until the next free slot, and the timestamp that they count from.
     fn ahead(self, state: &QueueState, at: Stamp, out: u64) -> (u128, Stamp) {
         (self.rate.drained(state.ahead, at.since(state.at)).max(self.rate.parts(out)), at.max(state.at))
     }
@@ -31,7 +30,7 @@ impl Queue {
         self.rate.units_floor(ahead.saturating_sub(1))
     }
 
-    /// The furthest that the free slot may be for `cost` (at most `queue`) more units to find a place.
+    /// The furthest that the free slot may be for `cost` (at most `queue`) more tokens to fit.
     fn room_for(self, cost: u64) -> u128 {
         self.rate.parts(self.queue - cost) + u128::from(self.rate.period)
     }
@@ -44,14 +43,14 @@ impl Queue {
         self.until(self.room_for(cost), ahead, at, out)
     }
 
-    /// What is ahead, clipped to a full queue or to what is out beyond it.
+    /// Clips to a full queue, but never below the outstanding tokens.
     fn clipped(self, ahead: u128, out: u64) -> u128 {
         let out = self.rate.parts(out);
         ahead.min(self.room_for(0).max(out)).max(out)
     }
 
-    /// Takes over a queue that `old` numbers kept. Departures that were promised stay, so the *time* of the free slot is
-    /// kept (rounded up); it is clipped to a full queue of the new limit, or a mistaken slow rule would bind for hours.
+    /// Converts a state from the `old` parameters. Promised departures stay, so the time of the free slot is kept, rounded
+    /// up. It is clipped to a full queue of the new limit, or a mistakenly slow rule would block for hours after its fix.
     pub(super) fn change(self, old: Self, state: &mut QueueState, at: Stamp, out: u64) {
         let (ahead, at) = old.ahead(state, at, out);
         let ahead = rescale_ceil(ahead, old.rate.n, self.rate.n);

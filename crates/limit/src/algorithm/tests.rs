@@ -19,7 +19,7 @@ fn at(seconds: u64) -> Stamp {
     Stamp(seconds * SECOND)
 }
 
-/// Takes what an exact ask gets, from the state that earlier ones left.
+/// Acquires exactly `cost` tokens.
 fn take(limit: &Limit, state: &mut State, seconds: u64, cost: u64) -> Decision {
     limit.acquire(state, at(seconds), Ask::exactly(cost))
 }
@@ -56,7 +56,7 @@ fn a_range_gets_what_is_left_and_nothing_below_its_least() {
 }
 
 #[test]
-fn odd_asks_are_read_as_the_nearest_sensible_one() {
+fn degenerate_token_ranges_are_normalized() {
     let limit = bucket(5, SECOND, 5);
     let decide = |min, max| limit.decide(&limit.fresh(), at(0), Ask { min, max });
     assert_eq!(decide(4, 2), decide(4, 4));
@@ -106,7 +106,7 @@ fn a_window_that_ended_credits_nothing() {
 }
 
 #[test]
-fn a_log_keeps_one_entry_a_stamp_and_forgets_what_left() {
+fn a_log_keeps_one_entry_per_timestamp_and_drops_expired_ones() {
     let limit = Limit::new(Algorithm::SlidingLog, 10, Nanos(SECOND)).unwrap();
     let mut state = limit.fresh();
     take(&limit, &mut state, 5, 1);
@@ -161,7 +161,7 @@ fn another_algorithm_takes_over_what_is_used() {
 }
 
 #[test]
-fn numbers_that_make_no_limit_are_named() {
+fn invalid_parameters_are_named() {
     let message = |algorithm, n, period| Limit::new(algorithm, n, Nanos(period)).unwrap_err().to_string();
     assert!(message(Algorithm::SlidingLog, 1, 0).starts_with("period is 0"));
     assert!(message(Algorithm::TokenBucket { burst: 1 }, 0, 1).starts_with("rate is 0"));

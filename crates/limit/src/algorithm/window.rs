@@ -1,15 +1,15 @@
 //! Fixed window: a count that starts anew where the next window begins.
 //!
-//! Invariant: a state's `start` lies in the window that it counts, so the window can always be found again from it.
-//! A lease is charged to its window and ends in it. One that other numbers lent may reach into the next: what is out
-//! counts in every window that it may be spent in.
+//! Invariant: a state's `start` lies in the window that it counts, so it identifies that window. A lease is charged to its
+//! window and expires in it. One granted before the limit changed may last longer, and its outstanding tokens (`out`) count
+//! in every window in which they can be spent.
 
 use leasehold_model::{Nanos, Stamp};
 
 use super::{Counting, Want, calendar};
 use crate::{Decision, Out, RetryAfter, Window, WindowState};
 
-/// The numbers of one fixed-window limit.
+/// The parameters of a fixed window limit.
 #[derive(Clone, Copy)]
 pub(super) struct Windows<'l> {
     pub(super) window: &'l Window,
@@ -18,12 +18,11 @@ pub(super) struct Windows<'l> {
     pub(super) billing_day: Option<u8>,
 }
 
-/// The window that a stamp lies in. Its end is told as a length, since it may lie past the last stamp.
+/// The window around a timestamp. Its end is a duration, because it may be past the largest timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bounds {
-    /// Its first stamp.
     pub(super) start: Stamp,
-    /// Time from the stamp that was asked about to the next window; never zero.
+    /// The time until the next window. Never zero.
     pub(super) left: Nanos,
 }
 
@@ -48,7 +47,7 @@ impl Windows<'_> {
         (count.max(out), bounds)
     }
 
-    /// Time until the first window in which `cost` (at most n) units fit beside what is still out when it begins.
+    /// The time until the first window in which `cost` (at most n) fits, given the tokens outstanding at its start.
     fn until_fits(&self, at: Stamp, bounds: Bounds, cost: u64, out: Out<'_>) -> Nanos {
         let mut next = at.after(bounds.left);
         if out.units_at(next) <= self.n - cost {
@@ -66,7 +65,7 @@ impl Windows<'_> {
         next.since(at)
     }
 
-    /// Time until a window in which nothing is counted or out.
+    /// The time until a window without usage or outstanding tokens.
     fn until_fresh(&self, at: Stamp, bounds: Bounds, out: Out<'_>) -> Nanos {
         match out.last().filter(|&last| last >= at.after(bounds.left)) {
             Some(last) => last.after(self.bounds(last).left).since(at),
@@ -74,7 +73,7 @@ impl Windows<'_> {
         }
     }
 
-    /// What `want` gets beside `used` units of a window.
+    /// Decides `want` in a window with this usage.
     fn answer(&self, (used, bounds): (u64, Bounds), at: Stamp, want: Want, out: Out<'_>) -> Decision {
         let left = self.n.saturating_sub(used);
         let grant = want.grant(left);
@@ -98,8 +97,8 @@ impl Windows<'_> {
         }
     }
 
-    /// Takes over a count that `old` windows kept: it stays if any of its window lies in the new one, since how much of
-    /// it does is not known.
+    /// Converts a state from the `old` windows. If the old and new window overlap, the whole count is kept, because its
+    /// distribution is unknown.
     pub(super) fn change(&self, old: &Self, state: &mut WindowState, at: Stamp) {
         if self.period == old.period && self.window == old.window && self.billing_day == old.billing_day {
             return;

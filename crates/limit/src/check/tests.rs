@@ -106,7 +106,7 @@ fn a_request_that_lacks_its_identity_is_never_admitted() {
 }
 
 #[test]
-fn a_limit_that_could_not_be_asked_stands_in_the_way_only_if_its_rule_says_so() {
+fn an_unavailable_limit_blocks_only_if_it_fails_closed() {
     let undecided = RetryAfter::In(RETRY_UNDECIDED);
     check(&[("strict", Outcome::Unavailable), ("first", refused(0, SOON))], Some(undecided), Some("strict"));
     check(&[("first", Outcome::Unavailable)], None, None);

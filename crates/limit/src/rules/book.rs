@@ -1,7 +1,7 @@
-//! All rules in force, and which of them apply to a request.
+//! The active rule set, and the lookup of the rules that match a request.
 //!
-//! Invariant: what applies depends on the domain, the rules and the attributes that rules name, on nothing else; and a
-//! request that asks for the same counter finds the same key, whichever way it came.
+//! Invariant: matching depends only on the domain, the rules and the attributes that they name. Equal requests get the same
+//! counter key through every API.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use super::{Domain, Escrow, Rule, RuleError};
 use crate::check::Attribute;
 use crate::{Decision, Limit, RetryAfter};
 
-/// All rules in force: every domain, one version.
+/// One version of the rules of all domains.
 #[derive(Clone, Debug, Default)]
 pub struct RuleBook {
     /// Counted up by one at each change.
     pub version: RulesVersion,
-    /// When they came into force, on the counters' time line; [`Stamp::ZERO`]: they always were.
+    /// When this version took effect, on the shard clock. [`Stamp::ZERO`] means from the start.
     pub since: Stamp,
     /// By name.
     pub domains: BTreeMap<Arc<str>, Domain>,
@@ -31,9 +31,9 @@ pub struct RuleBook {
 pub struct Matched {
     /// The rule.
     pub rule: Arc<Rule>,
-    /// Its numbers for these values, as declared.
+    /// The declared limit for these values: the rule's own, or an override's.
     pub limit: Arc<Limit>,
-    /// What is set aside of them. `None`: nothing.
+    /// Its fallback reserve, if any.
     pub escrow: Option<Escrow>,
     /// The counter; `None` when an attribute is absent and the rule says to refuse such requests.
     pub key: Option<Key>,
@@ -88,7 +88,7 @@ impl RuleBook {
 }
 
 impl Matched {
-    /// What the counter's owner decides by: the declared numbers, less what is set aside of them.
+    /// The limit that the owner enforces: the declared one, less the fallback reserve.
     #[must_use]
     pub fn owner(&self) -> &Arc<Limit> {
         self.escrow.as_ref().map_or(&self.limit, |escrow| &escrow.owner)

@@ -1,11 +1,10 @@
-//! Mistakes in a rule file: collected, not thrown, so that one run names them all.
+//! Errors in a rule file. They are collected, so that one run reports them all.
 //!
-//! Invariant: every mistake has a place and says what to write instead. It never quotes more than a line of the file.
+//! Invariant: every error has a position and a fix, and quotes at most one line of the file.
 
 use std::fmt;
 
-/// Most mistakes listed for one file. Past it the list ends with a line that says so: nobody reads further, and a file
-/// of pure noise must not become a larger answer.
+/// Errors listed per file, so that a file of garbage cannot cause an even larger response. A final entry notes the cut.
 pub(super) const ERRORS_MAX: usize = 100;
 
 /// Longest piece of a file that a message quotes, in characters; longer ones are cut with an ellipsis.
@@ -45,7 +44,7 @@ impl fmt::Display for RuleError {
 
 impl std::error::Error for RuleError {}
 
-/// A place in a file: line and column, both from 1.
+/// A position in a file. Lines and columns start at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     pub(super) line: usize,

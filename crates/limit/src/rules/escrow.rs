@@ -1,8 +1,7 @@
-//! What edges may spend by themselves while they can't reach an owner: the part of a limit that is set aside for them, and
-//! among how many it is shared out.
+//! The fallback reserve: the part of a limit that sidecars may spend on their own while the owner is unreachable.
 //!
-//! Invariant: what the owner decides by and the parts of all edges together never exceed the declared limit. Nothing is set
-//! aside of a limit of which an edge's part would be less than a unit: the owner then decides by all of it.
+//! Invariant: the owner's part and all sidecars' parts together never exceed the declared limit. If a sidecar's part would
+//! be less than one token, nothing is reserved.
 
 use std::sync::Arc;
 
@@ -12,33 +11,33 @@ use super::fields::{Fields, count};
 use super::numbers::{is_blocked, is_unlimited, read_share};
 use crate::{Limit, Share};
 
-/// Part of a limit that is set aside under `on_unavailable: local` when its rule doesn't say, in parts per million.
+/// The default `local_share` under `on_unavailable: local`, in parts per million.
 pub const LOCAL_SHARE_PPM_DEFAULT: u32 = 100_000;
-/// Largest such part. What is set aside isn't there for anybody while all is well, so more than half is a mistake.
+/// The largest `local_share`. The reserve is unavailable in normal operation, so more than half is an error.
 pub const LOCAL_SHARE_PPM_MAX: u32 = 500_000;
-/// Edges that have a part when a rule doesn't say.
+/// The default number of sidecars that share the reserve.
 pub const EDGES_DEFAULT: u16 = 32;
-/// Most edges that can have one: as many as an owner gives numbers to.
+/// The maximum, which is the number of fallback slots that an owner assigns.
 pub const EDGES_MAX: u16 = 1_024;
 
-/// A limit of which a part is set aside.
+/// A limit split into the owner's part and a fallback reserve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Escrow {
-    /// What the owner decides by: the rest.
+    /// The limit that the owner enforces.
     pub owner: Arc<Limit>,
-    /// What each edge has to itself, as a part of the rest.
+    /// Each sidecar's reserve, as a fraction of `owner`.
     pub each: Share,
 }
 
-/// The fields of a rule for when its owner can't be reached.
+/// A rule's fallback settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Away {
+pub(super) struct FallbackSettings {
     pub(super) local_share_ppm: u32,
     pub(super) edges: u16,
     pub(super) max_overshoot_ppm: u32,
 }
 
-impl Away {
+impl FallbackSettings {
     /// Reads `local_share`, `edges` and `max_overshoot`.
     pub(super) fn read(
         rule: &Fields<'_>,
@@ -49,7 +48,7 @@ impl Away {
             Some(node) => read_share(node, &rule.path("max_overshoot"), report),
             None => Some(0),
         };
-        // What goes with a word that isn't understood isn't known either.
+        // If `on_unavailable` is invalid, skip the checks that depend on it.
         let is_local = on_unavailable.map(|word| word == OnUnavailable::Local);
         let local_share_ppm = read_local_share(rule, is_local, report);
         let used = is_local.zip(max_overshoot_ppm).map(|(is_local, ppm)| is_local || ppm > 0);
@@ -57,7 +56,7 @@ impl Away {
         Some(Self { local_share_ppm: local_share_ppm?, edges: edges?, max_overshoot_ppm: max_overshoot_ppm? })
     }
 
-    /// What is set aside of a limit, if anything is.
+    /// Splits off the limit's reserve, if it has one.
     pub(super) fn escrow(&self, limit: &Limit) -> Option<Escrow> {
         if self.local_share_ppm == 0 || is_unlimited(limit) || is_blocked(limit) {
             return None;

@@ -1,15 +1,15 @@
-//! Reading checked values out of a YAML tree: every function notes what is wrong and goes on.
+//! Reads validated values from a YAML tree. Each function reports its errors and lets parsing continue.
 //!
-//! Invariant: `None` means "absent or reported", never "wrong and silent". A refused node is passed over without a word.
+//! Invariant: `None` means that the value is absent or its error was reported. A `Refused` node is not reported again.
 
 use super::error::{Place, QUOTE_LEN_MAX, Report, did_you_mean, quoted};
 use super::rate::{parse_count, spelling};
 use super::yaml::{Entry, Node, Value};
 
-/// Bytes of an attribute's name, in a rule and at a front door alike. Longer: refused as invalid.
+/// Bytes of an attribute's name, in rules and requests. A longer one is invalid.
 pub const ATTRIBUTE_NAME_BYTES_MAX: usize = 128;
 
-/// Bytes of a domain's name, in a rule file and at a front door alike. Longer: refused as invalid.
+/// Bytes of a domain's name, in rules and requests. A longer one is invalid.
 pub const DOMAIN_BYTES_MAX: usize = 128;
 
 pub(super) const BOOL: [(&str, bool); 2] = [("true", true), ("false", false)];
@@ -109,7 +109,7 @@ impl<'n> Fields<'n> {
         found
     }
 
-    /// Where a field's value is; where the map is if it is absent.
+    /// The position of a field's value, or of the map if the field is absent.
     pub(super) fn place(&self, name: &str) -> Place {
         self.get(name).map_or(self.at, |node| node.at)
     }

@@ -8,7 +8,7 @@ use leasehold_model::TenantId;
 
 use super::conditions::read_unless;
 use super::error::{Place, Report, quoted};
-use super::escrow::Away;
+use super::escrow::FallbackSettings;
 use super::fields::{Fields, choice, domain_name, is_attribute_name, list, text};
 use super::index::Index;
 use super::normalize::Normalizers;
@@ -47,7 +47,7 @@ pub fn parse(file: &str, text: &str, secret: &KeySecret) -> Result<Domain, Vec<R
     parse_by(file, text, |domain| secret.domain(domain))
 }
 
-/// As [`parse`], for those who have no more than the domain's own secret.
+/// As [`parse`], for a process that has only the domain's secret.
 ///
 /// # Errors
 /// Every mistake found.
@@ -197,14 +197,14 @@ fn finish(
         overrides: (!overrides.is_empty()).then(|| OverrideTable::new(exact, networks)),
         ratelimit: None,
     };
-    let Away { local_share_ppm, edges, max_overshoot_ppm } = draft.away;
+    let FallbackSettings { local_share_ppm, edges, max_overshoot_ppm } = draft.fallback;
     Rule {
         name: draft.name,
         domain: domain.clone(),
         tenant,
         when: draft.when.plain,
         per: draft.per,
-        escrow: draft.away.escrow(&draft.limit),
+        escrow: draft.fallback.escrow(&draft.limit),
         limit: Arc::new(draft.limit),
         overrides,
         keys,

@@ -1,4 +1,4 @@
-//! Whether one rule applies to a descriptor, and with which counter and numbers.
+//! Whether one rule applies to a descriptor, and with which counter and limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! Rules: which requests a limit applies to and by what they are told apart.
+//! Rules: which requests a limit applies to, and which attributes select its counter.
 //!
 //! A domain's rules are one YAML file, validated as a whole; a book holds all domains and is swapped as a whole.
-//! Reading goes text → `yaml` (a tree with places) → `file`, `rule`, `numbers`, `conditions`, `overrides` or `ratelimit`
-//! (checked walks that note every mistake) → [`Domain`] → [`RuleBook`]. A request goes `normalize` → `index` → `packed` → `matching`.
+//! Reading goes text → `yaml` (a tree with positions) → `file`, `rule`, `numbers`, `conditions`, `overrides` or `ratelimit`
+//! (validation that reports every error) → [`Domain`] → [`RuleBook`]. A request goes `normalize` → `index` → `packed` → `matching`.
 
 mod bare;
 mod book;
@@ -51,7 +51,7 @@ use self::rule::PER_MAX;
 pub use self::yaml::FILE_BYTES_MAX;
 use crate::{DomainSecret, Limit, RuleKeys, Share};
 
-/// How mistakes name a text that was sent to a server rather than read from a file.
+/// The file name in errors about a text that was sent to a server.
 pub const SENT_TEXT: &str = "rules";
 
 /// One rule, checked.
@@ -61,32 +61,31 @@ pub struct Rule {
     pub name: Arc<str>,
     /// The domain it belongs to.
     pub domain: Arc<str>,
-    /// The domain's owner of counters.
+    /// The domain's tenant id.
     pub tenant: TenantId,
     /// All must hold.
     pub when: Vec<Condition>,
     /// One counter for each distinct combination of these values.
     pub per: Vec<Dimension>,
-    /// The numbers.
+    /// The rate, capacity and algorithm.
     pub limit: Arc<Limit>,
-    /// Other numbers for particular values, by the key of their counter.
+    /// Other limits for particular values, by counter key.
     pub overrides: BTreeMap<Key, Override>,
     /// The keys of its counters.
     pub keys: RuleKeys,
-    /// Whether edges may hold tokens.
+    /// Whether tokens may be leased.
     pub lease: Lease,
     /// Share by which the limit may be exceeded, in parts per million. 0 = never.
     pub max_overshoot_ppm: u32,
-    /// Part of the limit that is set aside for edges that can't reach its owner, in parts per million. 0, unless
-    /// `on_unavailable` is [`OnUnavailable::Local`].
+    /// The fallback reserve, in parts per million of the limit. 0 unless `on_unavailable` is [`OnUnavailable::Local`].
     pub local_share_ppm: u32,
-    /// Among how many edges that part, and what the limit may be exceeded by, are shared out.
+    /// The number of sidecars that share the reserve and the overshoot.
     pub edges: u16,
-    /// What is set aside of [`Self::limit`]. `None`: nothing.
+    /// The fallback reserve of [`Self::limit`], if any.
     pub escrow: Option<Escrow>,
-    /// Who counts together.
+    /// Whether the limit is global or regional.
     pub scope: Scope,
-    /// What happens when it can't be decided.
+    /// The failure mode.
     pub on_unavailable: OnUnavailable,
     /// Decide and record, don't enforce.
     pub shadow: bool,
@@ -95,7 +94,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// What each edge may admit on top of what the owner does. `None`: nothing.
+    /// What each sidecar may admit beyond the owner's limit, if anything.
     #[must_use]
     pub fn overshoot(&self) -> Option<Share> {
         (self.max_overshoot_ppm > 0).then(|| Share::each(self.max_overshoot_ppm, u32::from(self.edges)))
@@ -111,7 +110,7 @@ impl Rule {
             && self.ratelimit().is_none()
     }
 
-    /// Whether edges may have anything of their own to spend while they can't reach an owner.
+    /// Whether the rule has a fallback reserve or allows overshoot.
     #[must_use]
     pub fn sets_aside(&self) -> bool {
         self.local_share_ppm > 0 || self.max_overshoot_ppm > 0
@@ -127,7 +126,7 @@ pub struct Condition {
     pub pattern: Pattern,
 }
 
-/// An attribute that tells counters apart.
+/// An attribute in `per`, which is part of the counter key.
 #[derive(Clone, Debug)]
 pub struct Dimension {
     /// The attribute's name.
@@ -144,21 +143,21 @@ pub enum Absent {
     Skip,
     /// All such requests share one counter (which is not that of an empty value).
     Share,
-    /// The request is refused: it can't be told apart.
+    /// The request is refused.
     Deny,
 }
 
-/// Whether edges may hold tokens of a limit.
+/// Whether a limit's tokens may be leased.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Lease {
-    /// Lease where it pays.
+    /// Lease the keys that are busy enough.
     #[default]
     Auto,
     /// Always ask the owner.
     Never,
 }
 
-/// Who counts together.
+/// Which regions share a counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Scope {
     /// All regions.
@@ -168,26 +167,26 @@ pub enum Scope {
     Region,
 }
 
-/// What happens when a limit can't be asked.
+/// The failure mode: what happens when a counter's owner is unavailable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnUnavailable {
-    /// Let it pass, marked degraded.
+    /// Fail open, marked degraded.
     #[default]
     Allow,
-    /// Refuse it, marked degraded.
+    /// Fail closed, marked degraded.
     Deny,
-    /// Spend the edge's escrowed share; where there is none, as `Deny`.
+    /// Spend the sidecar's fallback reserve. Without one, as `Deny`.
     Local,
 }
 
-/// Other numbers for particular values of a rule's attributes.
+/// Another limit for particular values of a rule's attributes.
 #[derive(Clone, Debug)]
 pub struct Override {
     /// The values, in the order of the rule's `per`.
     pub values: Vec<Box<[u8]>>,
-    /// The numbers.
+    /// The limit.
     pub limit: Arc<Limit>,
-    /// What is set aside of them. `None`: nothing.
+    /// Its fallback reserve, if any.
     pub escrow: Option<Escrow>,
 }
 
@@ -196,7 +195,7 @@ pub struct Override {
 pub struct Domain {
     /// Its name.
     pub name: Arc<str>,
-    /// Keys the names of its counters.
+    /// The secret behind its counter keys.
     pub secret: DomainSecret,
     /// In file order.
     pub rules: Vec<Arc<Rule>>,

@@ -1,7 +1,7 @@
-//! The numbers of a rule as written, and the limit they make.
+//! Parses a rule's rate, burst, algorithm and related fields into a limit.
 //!
-//! Invariant: a [`Spec`] keeps what was written apart from what follows from it, so that an override can replace one
-//! number and the rest follows anew (no `burst` written: the burst is the new rate). Only `blocked` never admits.
+//! Invariant: a [`Spec`] holds only what the file says, so defaults are derived again when an override replaces a field.
+//! For example, an absent `burst` follows the new rate. Only `blocked` never admits.
 
 use leasehold_model::Nanos;
 
@@ -11,8 +11,8 @@ use super::rate::{self, Period, Rate};
 use super::yaml::Node;
 use crate::{Algorithm, Limit, LimitError, Window, Zone};
 
-/// Largest n of a sliding log. A counter holds at most n entries of 16 bytes, so it stays within 160 kB, and one that is
-/// full is passed over in microseconds. Beyond: a mistake in the rule.
+/// The largest valid n of a sliding log. With entries of 16 bytes, a counter stays within 160 kB and is scanned in
+/// microseconds.
 pub(super) const SLIDING_LOG_MAX: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ enum Amount {
     Keyword(Limit),
 }
 
-/// A rule's numbers as written.
+/// A rule's limit fields as written.
 #[derive(Clone, Debug)]
 pub(super) struct Spec {
     kind: Kind,
@@ -110,7 +110,7 @@ impl Spec {
         let queue = rule.get("queue").map(|node| read_count(node, rule, "queue", report));
         let zone = rule.get("zone").map(|_| read_zone(rule, report));
         let timing = read_timing(rule, report);
-        // A field that is there and wrong ends it here: what follows from it would only be noise.
+        // Stop at an invalid field, to avoid follow-up errors.
         let (burst, queue, zone) = (all_or_none(burst)?, all_or_none(queue)?, all_or_none(zone)?);
         let (block_for, billing_day) = timing?;
         Some(Self { kind: kind?, rate: rate??, burst, queue, zone, block_for, billing_day })
@@ -120,7 +120,7 @@ impl Spec {
         self.kind == Kind::Shaper
     }
 
-    /// This with the numbers that an override sets.
+    /// A copy with the fields that an override sets.
     pub(super) fn with(&self, set: &Fields<'_>, report: &mut Report<'_>) -> Option<Self> {
         let mut spec = self.clone();
         let rate = set.get("limit").map(|_| read_rate(set, report));
@@ -136,7 +136,7 @@ impl Spec {
         Some(spec)
     }
 
-    /// The limit. `from` is the map that the numbers (or the last of them) come from, for the places of mistakes.
+    /// Builds the limit. Errors are reported at the fields of `from`.
     pub(super) fn limit(&self, from: &Fields<'_>, report: &mut Report<'_>) -> Option<Limit> {
         let rate = match &self.rate {
             Amount::Rate(rate) => *rate,
@@ -298,14 +298,14 @@ impl Spec {
             (Some(_), _, _) => "only calendar windows follow a zone",
         };
         let fix = "leave it out, or use algorithm: fixed_window with minute, hour, day, week, month or year";
-        // An override inherits the zone: what doesn't go with it is the rate it sets.
+        // An override inherits the zone, so a conflict is reported at its rate.
         let field = if from.get("zone").is_some() { "zone" } else { "limit" };
         report.add(from.place(field), &from.path(field), message, fix);
         false
     }
 }
 
-/// Turns "absent, wrong or right" into "wrong, or what there is".
+/// Turns an invalid optional field, `Some(None)`, into `None`, so that `?` stops only for errors.
 fn all_or_none<T>(field: Option<Option<T>>) -> Option<Option<T>> {
     match field {
         Some(None) => None,

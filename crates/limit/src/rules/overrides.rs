@@ -1,4 +1,4 @@
-//! Overrides: other numbers for particular values of a rule, without touching the rule.
+//! Overrides: other limits for particular values of a rule's attributes.
 
 mod table;
 
@@ -21,7 +21,7 @@ use crate::{Limit, RuleKeys};
 /// Most overrides that programs below feature level 4 read.
 const LEVEL_3_OVERRIDES_MAX: usize = 10_000;
 
-/// A rule on its way to completion, with what its overrides need of it.
+/// A parsed rule that is collecting its overrides.
 pub(super) struct Target {
     pub(super) draft: Draft,
     pub(super) keys: RuleKeys,
@@ -35,7 +35,7 @@ pub(super) struct Target {
 #[derive(Default)]
 struct Collected {
     exact: Exact,
-    /// Overrides with equal numbers share them, which keeps a large table in the CPU's cache.
+    /// Overrides with equal limits share them, which keeps a large table in the CPU's cache.
     numbers: BTreeMap<(Limit, u32, u16), Arc<Numbers>>,
 }
 
@@ -58,7 +58,7 @@ pub(super) fn read(
     for (index, item) in items.iter().enumerate() {
         let path = format!("overrides[{index}]");
         let Some(fields) = Fields::read(item, &path, &["limit", "values", "set"], report) else { continue };
-        // A rule that is wrong itself has been reported; its overrides wait until it is mended.
+        // An invalid rule has been reported already, so its overrides are skipped.
         let target = read_name(&fields, names, report).and_then(|name| targets.get_mut(name));
         let values = read_values(&fields, report);
         let limit = read_set(&fields, target.as_ref().map(|target| &target.draft), report);
@@ -94,11 +94,12 @@ impl Target {
         fields: &Fields<'_>,
         report: &mut Report<'_>,
     ) {
-        let away = self.draft.away;
-        let numbers =
-            numbers.entry((limit, away.local_share_ppm, away.edges)).or_insert_with_key(|(limit, ..)| {
-                Arc::new(Numbers { escrow: away.escrow(limit), limit: Arc::new(limit.clone()) })
-            });
+        let fallback = self.draft.fallback;
+        let numbers = numbers.entry((limit, fallback.local_share_ppm, fallback.edges)).or_insert_with_key(
+            |(limit, ..)| {
+                Arc::new(Numbers { escrow: fallback.escrow(limit), limit: Arc::new(limit.clone()) })
+            },
+        );
         for values in values.chunks(self.draft.per.len()) {
             let key = self.keys.key(values.iter().map(|value| Some(&**value)));
             let written = Override {

@@ -13,10 +13,10 @@ use super::error::{did_you_mean, quoted};
 use super::numbers::{is_blocked, is_unlimited};
 use crate::{Algorithm, CalendarUnit, Limit, Window};
 
-/// So many units in so much time.
+/// Tokens per period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
-    /// Units a period; 0 is a rate, though no limit.
+    /// Tokens per period. 0 parses, but a rule rejects it.
     pub n: u64,
     /// The period.
     pub per: Period,
@@ -45,7 +45,7 @@ impl Period {
     }
 }
 
-/// Why a text is no rate.
+/// Why a rate cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RateError {
     /// It has no slash.

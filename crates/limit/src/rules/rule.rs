@@ -8,7 +8,7 @@ use regex::bytes::Regex;
 
 use super::conditions::{Conditions, Exemption};
 use super::error::{Place, Report, did_you_mean, quoted};
-use super::escrow::Away;
+use super::escrow::FallbackSettings;
 use super::fields::{BOOL, Fields, choice, is_attribute_name, list, name, text};
 use super::normalize::Normalizers;
 use super::numbers::Spec;
@@ -17,7 +17,7 @@ use super::yaml::{Node, Value};
 use super::{Absent, Dimension, Lease, OnUnavailable, Predicate, Scope};
 use crate::Limit;
 
-/// Most attributes that tell one rule's counters apart.
+/// The most attributes in `per`.
 pub(super) const PER_MAX: usize = 8;
 
 pub(super) const FIELDS: [&str; 21] = [
@@ -72,7 +72,7 @@ pub(super) struct Context<'n> {
     pub(super) regexes: RefCell<BTreeMap<String, Arc<Regex>>>,
 }
 
-/// A rule as read: checked by itself, its domain and overrides to follow.
+/// A validated rule, before its domain and overrides are attached.
 pub(super) struct Draft {
     pub(super) name: Arc<str>,
     pub(super) spec: Spec,
@@ -80,7 +80,7 @@ pub(super) struct Draft {
     pub(super) when: Conditions,
     pub(super) per: Vec<Dimension>,
     pub(super) lease: Lease,
-    pub(super) away: Away,
+    pub(super) fallback: FallbackSettings,
     pub(super) scope: Scope,
     pub(super) failure_mode: FailureMode,
     pub(super) post_paid: bool,
@@ -138,7 +138,7 @@ impl Draft {
             .level_4("post_paid", report)
             .map_or(Some(false), |_| pick(&rule, "post_paid", &BOOL, report));
         let shadow = pick(&rule, "shadow", &BOOL, report);
-        let away = Away::read(&rule, failure_mode.map(|mode| mode.declared), report);
+        let fallback = FallbackSettings::read(&rule, failure_mode.map(|mode| mode.declared), report);
         let shard_with = ShardWith::read(&rule, report);
         let mut draft = Self {
             name: name?.into(),
@@ -147,7 +147,7 @@ impl Draft {
             when: when?,
             per: per?,
             lease: lease?,
-            away: away?,
+            fallback: fallback?,
             scope: scope?,
             failure_mode: failure_mode?,
             post_paid: post_paid?,
@@ -170,8 +170,8 @@ impl Draft {
             (self.spec.is_shaper(), "algorithm: shaper", "use another algorithm"),
             (self.post_paid && field != "post_paid", "post_paid", "write two rules"),
             (self.lease == Lease::Auto && from.get("lease").is_some(), "lease: auto", "leave lease out"),
-            (self.away.max_overshoot_ppm > 0, "max_overshoot", "leave max_overshoot out"),
-            (self.away.local_share_ppm > 0, "on_unavailable: local", "use allow, deny or best_effort"),
+            (self.fallback.max_overshoot_ppm > 0, "max_overshoot", "leave max_overshoot out"),
+            (self.fallback.local_share_ppm > 0, "on_unavailable: local", "use allow, deny or best_effort"),
         ];
         for (_, setting, fix) in conflicts.into_iter().filter(|(conflicts, ..)| *conflicts) {
             report.add(

@@ -49,7 +49,7 @@ pub(super) enum Value {
     Null,
     List(Vec<Node>),
     Map(Vec<Entry>),
-    /// It was reported already: whoever meets it says nothing.
+    /// An invalid value whose error has been reported already.
     Refused,
 }
 

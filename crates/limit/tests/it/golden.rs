@@ -1,4 +1,4 @@
-//! The golden cases, event by event, through the same time line that a shard uses. Only what a case states is compared.
+//! Replays the golden cases with the clock that a shard uses. Only the fields that a case states are compared.
 
 #![expect(
     clippy::unwrap_used,
@@ -61,7 +61,7 @@ fn check_case(case: &Value) -> Vec<String> {
 }
 
 impl Replay {
-    /// The answer to an ask; `None` for a change of the limit.
+    /// The decision for a request, or `None` for a change of the limit.
     fn play(&mut self, event: &Value) -> Option<Map<String, Value>> {
         let at = Stamp(event["t_ns"].as_u64().unwrap());
         if let Some(policy) = event.get("set_policy") {

@@ -1,4 +1,4 @@
-//! What is said of every mistake in a rule file: its place, what is wrong, what to write instead.
+//! The position, message and fix of every error in a rule file.
 
 mod file;
 mod overrides;

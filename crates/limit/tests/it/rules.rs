@@ -131,7 +131,7 @@ fn a_text_is_compared_byte_for_byte() {
 }
 
 #[test]
-fn numbers_and_truths_are_their_text() {
+fn numbers_and_booleans_compare_as_text() {
     condition("1", &["1"], &["1.0", "01"]);
     condition("true", &["true"], &["True", "1"]);
     condition("1.50", &["1.50"], &["1.5"]);

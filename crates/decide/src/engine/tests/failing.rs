@@ -1,4 +1,4 @@
-//! When the counters can't be asked: what is declared, or set aside, stands in.
+//! Failure modes when the authority is unreachable or overloaded.
 
 use leasehold_limit::check::Verdict;
 use leasehold_shard::{Bounds, LimitSpec};
@@ -53,7 +53,7 @@ async fn a_deadline_ends_in_the_declared_failure_and_not_in_a_queue() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn overload_is_told_and_lets_nobody_pass() {
+async fn overload_is_an_error_and_does_not_fail_open() {
     let engine = engine_on(Failing(ProposeError::Overloaded("too many")), &everybody_and_users("allow"));
     for cost in [0, 1] {
         let answered = engine.check(&request(&[("user", "u")], cost), None).await;

@@ -1,4 +1,4 @@
-//! At the bound of counters: what is there is asked and charged, what isn't goes as its rule declares.
+//! At the key limit, existing counters are still charged, and new ones get their rule's failure mode.
 
 use std::collections::BTreeMap;
 
@@ -79,8 +79,8 @@ fn agree(case: &Case, used: &mut BTreeMap<Counter, u64>, values: &[u8], cost: u6
     assert!(used.len() <= usize::try_from(case.keys_max).expect("small"));
 }
 
-/// What an answer says of its verdict, and of each limit whether it was asked and whether it allows.
-fn told(answer: &Answer) -> (Verdict, bool, Vec<Option<bool>>) {
+/// The verdict, whether it is degraded, and each limit's decision if it has one.
+fn decisions_of(answer: &Answer) -> (Verdict, bool, Vec<Option<bool>>) {
     let allowed = answer.matched().map(|matched| matched.decision().map(|decision| decision.allowed));
     (answer.verdict, answer.degraded, allowed.collect())
 }
@@ -98,7 +98,7 @@ async fn run(case: &Case) {
         agree(case, &mut used, values, 0, &foretold);
         let answer = engine.check(&request(&attributes(values), *cost), None).await.expect("decided");
         if *cost == 1 {
-            assert_eq!(told(&foretold), told(&answer), "a peek answers as the check would");
+            assert_eq!(decisions_of(&foretold), decisions_of(&answer), "a peek answers as the check would");
         }
         agree(case, &mut used, values, *cost, &answer);
     }
@@ -119,14 +119,14 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn at_any_bound_every_counter_that_is_there_is_asked_and_charged_what_was_answered(case in cases()) {
+    fn at_any_key_limit_existing_counters_are_charged_as_answered(case in cases()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
         runtime.block_on(run(&case));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_free_place_and_two_new_counters_dont_switch_off_the_one_that_is_there() {
+async fn two_new_counters_with_room_for_one_do_not_disable_an_existing_one() {
     let rules = "
 domain: d
 limits:
@@ -167,12 +167,12 @@ async fn a_peek_at_a_counter_that_has_no_room_is_answered_as_its_rule_declares()
         check(&engine, &[("user", "first")]).await;
         let peeked = peek(&engine, &[("user", "new")]).await;
         assert_eq!((peeked.verdict, peeked.degraded), (verdict, true));
-        assert_eq!(told(&peeked), told(&check(&engine, &[("user", "new")]).await));
+        assert_eq!(decisions_of(&peeked), decisions_of(&check(&engine, &[("user", "new")]).await));
         assert!(!peek(&engine, &[("user", "first")]).await.degraded);
     }
 }
 
-/// Fills the one place there is, then asks for a new counter.
+/// Reaches a key limit of one, and then checks a new key.
 async fn declared(on_unavailable: &str) -> (Verdict, bool) {
     let rules = format!(
         "{{domain: d, limits: [{{name: a, per: [user], limit: 10/day, on_unavailable: {on_unavailable}}}]}}"
@@ -205,7 +205,7 @@ async fn a_flood_of_new_counters_doesnt_switch_off_those_that_are_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retry_of_what_was_charged_in_part_for_want_of_room_is_charged_once() {
+async fn a_retry_of_a_request_partly_charged_at_the_key_limit_is_charged_once() {
     let engine = tight_engine(2, 10, &everybody_and_users("allow"));
     check(&engine, &[("user", "first")]).await;
     let id = Some(RequestId { session: 1, seq: 1 });

@@ -1,4 +1,4 @@
-//! An engine over one shard whose time stands still, in a host that remembers what it was told.
+//! An engine over one shard with a frozen clock, and a host that records its calls.
 
 use leasehold_limit::KeySecret;
 use leasehold_limit::check::{Attribute, Descriptor, Verdict};

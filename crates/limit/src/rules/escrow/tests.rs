@@ -1,10 +1,10 @@
-//! What the owner and the edges have together.
+//! How a limit is split between the owner and the sidecars.
 
 use super::super::parse;
 use super::*;
 use crate::{Algorithm, KeySecret};
 
-/// What the owner decides by, and what each edge has, in units: the burst of a bucket, the count of a window.
+/// Asserts the capacity of the owner and of each sidecar.
 fn check(numbers: &str, expected: (u64, Option<u64>)) {
     let text = format!("{{domain: d, limits: [{{name: a, {numbers}, on_unavailable: local}}]}}");
     let domain = parse("f", &text, &KeySecret::new([1; 16])).expect("good rules");
@@ -19,7 +19,7 @@ fn check(numbers: &str, expected: (u64, Option<u64>)) {
 }
 
 #[test]
-fn a_tenth_is_set_aside_for_32_edges_unless_the_rule_says_otherwise() {
+fn a_tenth_is_reserved_for_32_sidecars_by_default() {
     check("limit: 3200/s", (2_880, Some(10)));
     check("limit: 3200/day, algorithm: fixed_window", (2_880, Some(10)));
     check("limit: 3200/day, algorithm: sliding_log, local_share: 0.25", (2_400, Some(25)));
@@ -29,7 +29,7 @@ fn a_tenth_is_set_aside_for_32_edges_unless_the_rule_says_otherwise() {
 }
 
 #[test]
-fn an_owner_keeps_all_of_what_would_leave_an_edge_less_than_a_unit() {
+fn nothing_is_reserved_if_a_sidecar_would_get_less_than_a_token() {
     check("limit: 319/s", (319, None));
     check("limit: 320/s", (288, Some(1)));
     check("limit: 5/min, algorithm: sliding_log", (5, None));
@@ -40,8 +40,8 @@ fn an_owner_keeps_all_of_what_would_leave_an_edge_less_than_a_unit() {
 fn the_rates_of_all_edges_and_the_owner_are_the_declared_one_at_most() {
     let limit = Limit::new(Algorithm::TokenBucket { burst: 640 }, 100, leasehold_model::Nanos::from_secs(1));
     let limit = limit.expect("a limit");
-    let away = Away { local_share_ppm: 100_000, edges: 32, max_overshoot_ppm: 0 };
-    let Escrow { owner, each } = away.escrow(&limit).expect("two units each");
+    let fallback = FallbackSettings { local_share_ppm: 100_000, edges: 32, max_overshoot_ppm: 0 };
+    let Escrow { owner, each } = fallback.escrow(&limit).expect("two units each");
     let each = each.scale(&owner).expect("two units");
     // 90 a second, and 10/32 a second for each of 32.
     let per_second = |limit: &Limit| u128::from(limit.n()) * 32_000_000_000 / u128::from(limit.period().0);
@@ -49,7 +49,7 @@ fn the_rates_of_all_edges_and_the_owner_are_the_declared_one_at_most() {
 }
 
 #[test]
-fn an_override_has_its_own_part_set_aside() {
+fn an_override_has_its_own_reserve() {
     let text = "domain: d
 limits:
   - { name: a, per: [k], limit: 100/s, on_unavailable: local }

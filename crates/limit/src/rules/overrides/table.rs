@@ -1,6 +1,6 @@
 //! Finds the override of a counter: by its key, or else by the longest network that holds its address.
 //!
-//! Invariant: an override changes a counter's numbers, never its key. Each address in a network has its own counter.
+//! Invariant: an override changes a counter's limit, never its key. Each address in a network has its own counter.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use crate::rules::pattern::{network, supernet};
 use crate::rules::table::Table;
 use crate::{Limit, RuleKeys};
 
-/// The numbers that an override sets.
+/// The limit and reserve that an override sets.
 #[derive(Debug)]
 pub(in crate::rules) struct Numbers {
     pub(in crate::rules) limit: Arc<Limit>,

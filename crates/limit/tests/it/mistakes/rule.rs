@@ -248,7 +248,7 @@ fn a_choice_suggests_the_nearest() {
 }
 
 #[test]
-fn a_truth_is_true_or_false() {
+fn a_boolean_is_true_or_false() {
     rule_with("shadow: maybe", "3:36: limits[0].shadow: unknown value \"maybe\"; use one of true, false");
 }
 
@@ -427,7 +427,7 @@ fn a_limit_is_shared_by_1_to_1024_edges() {
 }
 
 #[test]
-fn what_goes_with_a_word_that_is_none_is_no_second_mistake() {
+fn an_invalid_failure_mode_causes_no_follow_up_error() {
     rule_with(
         "on_unavailable: locl, local_share: 0.2, edges: 3",
         "3:44: limits[0].on_unavailable: unknown value \"locl\"; did you mean local? use one of allow, deny, local, best_effort",

@@ -26,7 +26,7 @@ proptest! {
     }
 
     #[test]
-    fn changing_a_bucket_mints_at_most_what_a_lower_burst_forgave(
+    fn changing_a_bucket_over_admits_at_most_what_a_lower_burst_clipped(
         trace in traces(leaky_buckets(), Mix::ALL, other_bucket)
     ) {
         bucket_bound(&trace)?;

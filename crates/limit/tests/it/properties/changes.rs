@@ -40,14 +40,14 @@ proptest! {
     }
 
     #[test]
-    fn a_stamp_before_the_state_mints_nothing(
+    fn a_timestamp_before_the_state_does_not_over_admit(
         trace in traces(any_limit(), Mix::ASKS, same), back in any::<u64>(), cost in any::<u64>()
     ) {
         time_runs_back(&trace, back, cost)?;
     }
 }
 
-/// The state and the stamp at the end of a trace of asks.
+/// The state and timestamp after a trace of requests.
 fn run(trace: &Trace) -> (State, Stamp) {
     let (mut state, mut at) = (trace.limit.fresh(), Stamp(trace.start));
     for step in &trace.steps {

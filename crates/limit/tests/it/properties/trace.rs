@@ -1,4 +1,4 @@
-//! What traces are drawn from: limits, gaps and costs that gather at the edges where mistakes live.
+//! Generators of traces, with limits, gaps and costs biased towards boundary values.
 
 use leasehold_limit::{Algorithm, Ask, CalendarUnit, Limit, Window, Zone};
 use leasehold_model::Nanos;
@@ -32,11 +32,11 @@ pub(crate) enum What {
         which: usize,
         units: u64,
     },
-    /// Other numbers hold from now on.
+    /// The limit changes.
     Change(Limit),
 }
 
-/// Which steps a trace may have besides asks.
+/// Which steps a trace may have besides requests.
 #[derive(Clone, Copy)]
 pub(crate) struct Mix {
     pub refunds: bool,

@@ -65,7 +65,10 @@ fn an_unreachable_node_and_the_shards_without_a_spare_voter_are_reported() {
 
 #[test]
 fn a_missing_leader_and_a_lost_quorum_are_different_problems() {
-    check(|cluster| cluster.shards[1].leader = 0, &["Failure shards: 1 shard without a leader that answers: 1"]);
+    check(
+        |cluster| cluster.shards[1].leader = 0,
+        &["Failure shards: 1 shard without a leader that answers: 1"],
+    );
     check(
         |cluster| make_unreachable(cluster, &[1, 2]),
         &[

@@ -1,4 +1,4 @@
-//! A slow second opinion, written from the contract alone: exact rationals, whole histories, answers by search.
+//! A slow reference implementation, written from the contract alone: exact rationals, whole histories, answers by search.
 //!
 //! An algorithm here says only three things: whether a cost fits at a time, whether it equals a fresh one at a time,
 //! and (shaper) when one would have its turn. Every other field of an answer is found by searching for the smallest or

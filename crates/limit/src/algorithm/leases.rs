@@ -1,10 +1,11 @@
-//! Units out on leases, beside what is decided, charged and refunded.
+//! Counter operations that account for tokens outstanding on leases. Every `out` parameter is those tokens, and a method
+//! named `_beside` is the lease-aware form of the one without that suffix.
 //!
-//! Invariant (coupling): what a counter has left and what is out of it together never pass its capacity. Units that are
-//! out count as used all the while and refill only once it is known that they were spent, or can't be any more; so an
-//! interval admits no more than it would without leases, whatever edges do and whenever they say so.
+//! Invariant: a counter's remaining and outstanding tokens together never exceed its capacity. Outstanding tokens count as
+//! used, and refill only after they are reported as spent or expire. So no interval admits more than it would without
+//! leases, whatever the holders do.
 //!
-//! Order matters in one way: a counter is settled with what was out until now before that changes. All methods here do.
+//! A counter must be [settled](Limit::settle) before its outstanding amount changes. Every method here does that.
 
 use leasehold_model::{Nanos, Stamp};
 
@@ -12,8 +13,8 @@ use super::{Counting, Kind, Want, with};
 use crate::{Algorithm, Ask, Decision, Limit, Operation, Out, State};
 
 impl Limit {
-    /// Whether units of it can be out on leases. A shaper's can't: it tells each unit its turn. Lockouts and
-    /// operations other than a check need the owner too.
+    /// Whether its tokens can be leased. A shaper's cannot, because the owner schedules each one. Lockouts and operations
+    /// other than a check need the owner too.
     #[must_use]
     pub const fn lends(&self) -> bool {
         match self.algorithm() {
@@ -28,7 +29,7 @@ impl Limit {
         }
     }
 
-    /// The longest that the owner may count a lease granted at `at`: to the last stamp of the window. `None`: any length.
+    /// The longest duration of a lease granted at `at`: until the end of the window. `None` if there is no maximum.
     #[must_use]
     pub fn lease_max(&self, at: Stamp) -> Option<Nanos> {
         match self.kind() {
@@ -38,48 +39,47 @@ impl Limit {
         }
     }
 
-    /// As [`Limit::decide`], beside what is out. Waits are told as if nothing will be heard of it: by then each lease has
-    /// ended, and is counted as spent from its end on.
+    /// As [`Limit::decide`], with outstanding tokens. Waits assume that every lease expires unreported, and counts as spent
+    /// from then on.
     #[must_use]
     pub fn decide_beside(&self, state: &State, at: Stamp, ask: Ask, out: Out<'_>) -> Decision {
         with!(self, state, |algorithm, own| algorithm.decide(own, at, Want::of(ask), out))
     }
 
-    /// Brings `state` to `at`, when `out` units were out all the time since it was settled last.
+    /// Advances `state` to `at`, given that `out` tokens have been outstanding since it was last settled.
     pub fn settle(&self, state: &mut State, at: Stamp, out: u64) {
         if out > 0 {
             with!(self, state, |algorithm, own| algorithm.settle(own, at, out));
         }
     }
 
-    /// As [`Limit::charge`], beside what is out: units that are spent at once.
+    /// As [`Limit::charge`], with outstanding tokens.
     pub fn charge_beside(&self, state: &mut State, at: Stamp, cost: u64, out: u64) {
         self.settle(state, at, out);
         self.charge(state, at, cost);
     }
 
-    /// Puts `units` that [`Limit::decide_beside`] said fit at `at` out on a lease, beside those that are out already.
+    /// Leases `units` in addition to `out`. [`Limit::decide_beside`] must have allowed them at `at`.
     pub fn lend(&self, state: &mut State, at: Stamp, units: u64, out: u64) {
         self.settle(state, at, out);
         with!(self, state, |algorithm, own| algorithm.lend(own, at, units));
     }
 
-    /// Of `out` units, some were spent: reported at `at`, or of a lease that ended then. (Of that nobody knows what was
-    /// spent, so all of it counts.)
+    /// Marks `units` of the outstanding tokens as spent, because they were reported or their lease expired at `at`.
     pub fn spent(&self, state: &mut State, at: Stamp, units: u64, out: u64) {
         self.settle(state, at, out);
         let rest = out.saturating_sub(units);
         with!(self, state, |algorithm, own| algorithm.spent(own, at, units, rest));
     }
 
-    /// Of `out` units, some of a lease granted at `granted_at` come back unspent at `at`.
+    /// Takes back `units` unspent tokens of a lease granted at `granted_at`.
     pub fn returned(&self, state: &mut State, at: Stamp, units: u64, granted_at: Stamp, out: u64) {
         self.settle(state, at, out);
         let rest = out.saturating_sub(units);
         with!(self, state, |algorithm, own| algorithm.returned(own, at, units, granted_at, rest));
     }
 
-    /// As [`Limit::refund`], beside what is out: never lowers what is used below that.
+    /// As [`Limit::refund`], but never lowers usage below the outstanding tokens.
     pub fn refund_beside(
         &self,
         state: &mut State,
@@ -98,7 +98,7 @@ impl Limit {
         with!(self, state, |algorithm, own| algorithm.refund(own, at, cost, charged_at, out.units()))
     }
 
-    /// A counter at `at` of which nothing is used but what is out.
+    /// A state whose only usage is the outstanding tokens.
     #[must_use]
     pub fn fresh_beside(&self, at: Stamp, out: Out<'_>) -> State {
         match out.units() {
@@ -107,7 +107,7 @@ impl Limit {
         }
     }
 
-    /// As [`Limit::carry_over`], beside what is out, all of which stays out and counted whatever counted it before.
+    /// As [`Limit::carry_over`]. All outstanding tokens stay counted under the new limit.
     pub fn carry_over_beside(&self, old: &Self, state: &mut State, at: Stamp, out: Out<'_>) {
         let out = out.units();
         old.settle(state, at, out);
@@ -115,7 +115,7 @@ impl Limit {
             (Kind::Bucket(new), Kind::Bucket(old), State::Bucket(own)) => new.change(old, own, at, out),
             (Kind::Queue(new), Kind::Queue(old), State::Queue(own)) => new.change(old, own, at, out),
             (Kind::Window(new), Kind::Window(old), State::Window(own)) => new.change(&old, own, at),
-            // Entries carry their own stamps: any period can read them.
+            // Entries have their own timestamps, so they are valid under any period.
             (Kind::Log(_), Kind::Log(_), State::Log(_)) => {}
             (Kind::Counter(new), Kind::Counter(old), State::Counter(_)) if new.period == old.period => {}
             (_, _, state) => {

@@ -1,4 +1,4 @@
-//! What stands in for the owner, and who is said to have decided.
+//! Decisions from the fallback reserve, and the source reported for each decision.
 
 use leasehold_limit::Share;
 use leasehold_limit::check::{Attribute, Outcome, Source, Verdict};
@@ -10,7 +10,7 @@ use super::support::*;
 use super::*;
 use crate::{ProposeError, Terms};
 
-/// Cut off from its owner. Of each limit that sets something aside, so many units are.
+/// An authority that cannot reach the owner, and has a reserve of this many tokens.
 struct CutOff {
     units: u64,
     taken: Mutex<u64>,
@@ -80,7 +80,7 @@ fn rules(fields: &[&str]) -> String {
     format!("domain: d\nlimits:\n{rules}")
 }
 
-/// Checks what is answered while cut off with two units set aside, and how many units that took.
+/// Asserts the answer and the tokens charged, with an unreachable owner and a reserve of two.
 async fn cut_off(fields: &[&str], cost: u64, verdict: Verdict, sources: &[Option<Source>], taken: u64) {
     let engine = engine_on(CutOff::with(2), &rules(fields));
     let answer = engine.check(&request(&[], cost), None).await.expect("an answer");
@@ -90,44 +90,44 @@ async fn cut_off(fields: &[&str], cost: u64, verdict: Verdict, sources: &[Option
     assert_eq!(*engine.authority().taken.lock(), taken);
 }
 
-/// Half of ten is set aside for the only edge.
+/// Reserves five of ten tokens for the only sidecar.
 const LOCAL: &str = "on_unavailable: local, local_share: 0.5, edges: 1";
 const ALLOW: &str = "on_unavailable: allow";
 const DENY: &str = "on_unavailable: deny";
-const ASIDE: Option<Source> = Some(Source::Fallback);
+const RESERVE: Option<Source> = Some(Source::Fallback);
 
 #[tokio::test(start_paused = true)]
-async fn what_is_set_aside_decides_while_the_owner_is_away_and_is_marked_degraded() {
-    cut_off(&[LOCAL], 2, Verdict::Allowed, &[ASIDE], 2).await;
-    cut_off(&[LOCAL], 3, Verdict::OverLimit, &[ASIDE], 0).await;
-    cut_off(&["max_overshoot: 0.05"], 1, Verdict::Allowed, &[ASIDE], 1).await;
+async fn the_reserve_decides_during_an_outage_and_is_marked_degraded() {
+    cut_off(&[LOCAL], 2, Verdict::Allowed, &[RESERVE], 2).await;
+    cut_off(&[LOCAL], 3, Verdict::OverLimit, &[RESERVE], 0).await;
+    cut_off(&["max_overshoot: 0.05"], 1, Verdict::Allowed, &[RESERVE], 1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peek_is_answered_by_what_is_set_aside_and_takes_none_of_it() {
-    cut_off(&[LOCAL], 0, Verdict::Allowed, &[ASIDE], 0).await;
+async fn a_peek_reads_the_reserve_without_spending_it() {
+    cut_off(&[LOCAL], 0, Verdict::Allowed, &[RESERVE], 0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_limit_that_only_allows_hinders_nothing_and_one_that_denies_keeps_all_from_being_taken() {
-    cut_off(&[LOCAL, ALLOW], 1, Verdict::Allowed, &[ASIDE, None], 1).await;
-    cut_off(&[LOCAL, DENY], 1, Verdict::Unavailable, &[ASIDE, None], 0).await;
+async fn a_fail_closed_limit_blocks_the_reserve_and_a_fail_open_one_does_not() {
+    cut_off(&[LOCAL, ALLOW], 1, Verdict::Allowed, &[RESERVE, None], 1).await;
+    cut_off(&[LOCAL, DENY], 1, Verdict::Unavailable, &[RESERVE, None], 0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_no_rule_sets_anything_aside_nobody_is_asked_for_it() {
+async fn the_reserve_is_not_consulted_if_no_rule_has_one() {
     cut_off(&[ALLOW], 1, Verdict::Allowed, &[None], 0).await;
     cut_off(&[DENY], 1, Verdict::Unavailable, &[None], 0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_set_aside_is_spent_on_a_caller_who_is_gone() {
+async fn the_reserve_is_not_spent_after_the_deadline() {
     let engine = engine_on(CutOff::with(2), &rules(&[LOCAL]));
     let answer = engine.check(&request(&[], 1), Some(Duration::ZERO)).await.expect("an answer");
     assert_eq!((answer.verdict, *engine.authority().taken.lock()), (Verdict::Unavailable, 0));
 }
 
-/// Counters, with every answer said to come from elsewhere; keeps the terms that came last.
+/// Reports a fixed source for every decision, and records the last terms.
 struct Elsewhere {
     counters: Counters,
     source: Source,
@@ -172,7 +172,7 @@ impl Authority for Elsewhere {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_decided_is_named_and_only_a_fallback_is_degraded() {
+async fn the_source_is_reported_and_only_a_fallback_is_degraded() {
     for source in [Source::Owner, Source::Lease, Source::DenyCache, Source::Fallback] {
         let engine = engine_on(Elsewhere::by(source), TEN_BY_USER);
         for answer in [peek(&engine, &[("user", "u")]).await, check(&engine, &[("user", "u")]).await] {
@@ -183,7 +183,7 @@ async fn whoever_decided_is_named_and_only_a_fallback_is_degraded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_is_refused_anyway_names_who_was_looked_at() {
+async fn an_already_refused_request_reports_the_source_of_its_peeks() {
     let rules = "
 domain: d
 limits:
@@ -192,9 +192,9 @@ limits:
 ";
     let engine = engine_on(Elsewhere::by(Source::Lease), rules);
     let answer = check(&engine, &[]).await;
-    let told: Vec<_> =
+    let decisions_of: Vec<_> =
         answer.matched().map(|one| (one.outcome == Outcome::Unidentified, one.source)).collect();
-    assert_eq!(told, [(false, Source::Lease), (true, Source::Owner)]);
+    assert_eq!(decisions_of, [(false, Source::Lease), (true, Source::Owner)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -217,7 +217,7 @@ async fn rules_of_equal_numbers_share_a_limit_only_if_their_terms_are_equal_too(
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_owner_decides_by_what_is_not_set_aside_and_the_answer_shows_the_declared_limit() {
+async fn the_owner_enforces_the_unreserved_part_and_the_answer_shows_the_declared_limit() {
     let engine = engine_on(Elsewhere::by(Source::Owner), &rules(&[LOCAL]));
     let answer = check(&engine, &[]).await;
     assert_eq!((answer.descriptors[0].matched[0].limit.n(), remaining(&answer)), (10, vec![Some(4)]));
