@@ -12,7 +12,8 @@ use leasehold_decide::Decider as _;
 use leasehold_front::emulation::Backend;
 use leasehold_front::events::EventKind;
 use leasehold_front::{
-    ClientDoor, Entrance, ListenerOptions, Readiness, RulesStatus, SocketError, SocketListener, admin_router,
+    Authenticator, ClientHandler, ListenerOptions, Readiness, RulesStatus, SocketError, SocketListener,
+    admin_router,
 };
 use leasehold_identity::{Credentials, Domains, Role};
 use leasehold_service::listeners::{self, ADMIN_DRAIN, CLOSE_GRACE, CloseError, RunningListener};
@@ -157,7 +158,7 @@ impl Edge {
             listeners::http_config(&config.http, &config.authorize, &config.addresses, epoch)
         };
         let limits = listeners::client_limits(&config.intake, config.drain_seconds);
-        let api = || ClientDoor::new(Arc::clone(&core), http());
+        let api = || ClientHandler::new(Arc::clone(&core), http());
         let port = |port: (TcpListener, SocketAddr)| {
             let client_access = security.clients(config.clients.plaintext);
             security.warn_of_plaintext("clients.listen", port.1, &client_access);
@@ -168,7 +169,8 @@ impl Edge {
         security.warn_of_plaintext("admin.listen", ports.admin.1, &operators);
         let admin = admin_router(Arc::clone(&core));
         // The socket's file permissions are its only access control.
-        let socket = |socket| RunningListener::open(socket, api(), Entrance::open(), limits.clone(), &stop);
+        let socket =
+            |socket| RunningListener::open(socket, api(), Authenticator::open(), limits.clone(), &stop);
         let edge = Self {
             clients: ports.clients.map(port),
             socket: ports.socket.map(socket),

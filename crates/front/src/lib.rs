@@ -34,12 +34,15 @@ pub use serve::{
 };
 
 /// The former name of [`Authenticator`].
+#[deprecated(note = "use `Authenticator`")]
 pub type Entrance = Authenticator;
 /// The former name of [`ClientHandler`].
+#[deprecated(note = "use `ClientHandler`")]
 pub type ClientDoor<D> = ClientHandler<D>;
 /// The former name of [`Handler`].
 pub use Handler as Door;
 /// The former name of [`ResponseBody`].
+#[deprecated(note = "use `ResponseBody`")]
 pub type DoorBody = ResponseBody;
 /// The former name of [`request_status`].
 pub use request_status as recall;

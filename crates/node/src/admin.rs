@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leasehold_cluster::Cluster;
-use leasehold_front::cluster::{AuditEntry, ClusterStatus, Standing};
+use leasehold_front::cluster::{AuditEntry, ClusterStatus, NodeState};
 use leasehold_front::events::EventsStatus;
 use leasehold_front::leases::LeasesStatus;
 use leasehold_front::overview::{Overview, RegionsStatus};
-use leasehold_front::recall::RecallStatus;
+use leasehold_front::request_status::RequestStatus;
 use leasehold_front::top_keys::{TopKeysQuery, TopKeysStatus};
 use leasehold_front::traffic::TrafficStatus;
 use leasehold_front::{Admin, AdminError, RulesStatus, SnapshotStream, Status};
@@ -126,7 +126,7 @@ impl<A: NodeAuthority> Admin for Core<A> {
         commands::status(self.joined()?, hashes).await
     }
 
-    async fn recall(&self, id: RequestId) -> Result<RecallStatus, AdminError> {
+    async fn recall(&self, id: RequestId) -> Result<RequestStatus, AdminError> {
         commands::recall(self.joined()?, id).await
     }
 
@@ -141,7 +141,7 @@ impl<A: NodeAuthority> Admin for Core<A> {
     async fn set_standing<'a>(
         &'a self,
         member: &'a str,
-        standing: Standing,
+        standing: NodeState,
         by: &'a str,
     ) -> Result<(), AdminError> {
         commands::set_standing(self.joined()?, member, standing, by).await

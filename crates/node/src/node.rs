@@ -8,7 +8,7 @@ use std::time::Duration;
 use leasehold_cluster::{Cluster, Count, SystemClock};
 use leasehold_front::emulation::Backend;
 use leasehold_front::events::EventKind;
-use leasehold_front::{AdminError, ClientDoor, ListenerOptions, Readiness, RulesStatus, admin_router};
+use leasehold_front::{AdminError, ClientHandler, ListenerOptions, Readiness, RulesStatus, admin_router};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::RulesVersion;
 use leasehold_service::listeners::{self, ADMIN_DRAIN, CLOSE_GRACE, CloseError, RunningListener};
@@ -249,7 +249,7 @@ impl Node {
         );
         let relay = leases.clone().relay_notices(stop.clone());
         let announce = leases.clone().announce_leaders(stop.clone());
-        let api = ClientDoor::lending(Arc::clone(core), boot::http_config(config), leases);
+        let api = ClientHandler::with_leases(Arc::clone(core), boot::http_config(config), leases);
         let limits = listeners::client_limits(&config.intake, config.drain_seconds);
         let drain = limits.drain_timeout;
         let access = security.clients(config.clients.plaintext);

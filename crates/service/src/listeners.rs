@@ -7,7 +7,7 @@ use std::time::Duration;
 use http::StatusCode;
 use http::header::HeaderName;
 use leasehold_front::http as front;
-use leasehold_front::{Door, Entrance, Listener, ServerLimits, serve};
+use leasehold_front::{Authenticator, Handler, Listener, ServerLimits, serve};
 use leasehold_limit::address::TrustedProxies;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -45,8 +45,8 @@ impl<A> RunningListener<A> {
     /// Serves at a port until `stop`.
     pub fn open(
         (listener, addr): (impl Listener, A),
-        api: impl Door,
-        access: Entrance,
+        api: impl Handler,
+        access: Authenticator,
         limits: ServerLimits,
         stop: &CancellationToken,
     ) -> Self {
@@ -56,8 +56,8 @@ impl<A> RunningListener<A> {
     }
 
     /// Serves at a port without TLS or authentication, until it is closed.
-    pub fn plaintext(port: (impl Listener, A), api: impl Door, limits: ServerLimits) -> Self {
-        Self::open(port, api, Entrance::open(), limits, &CancellationToken::new())
+    pub fn plaintext(port: (impl Listener, A), api: impl Handler, limits: ServerLimits) -> Self {
+        Self::open(port, api, Authenticator::open(), limits, &CancellationToken::new())
     }
 
     /// Stops accepting connections, waits for the open ones, and returns how many were cut off. `within` is a backstop, and

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use leasehold_front::{Entrance, SharedKeys};
+use leasehold_front::{Authenticator, SharedKeys};
 use leasehold_identity::{ApiKeys, Credentials, Door, KeyRecord, Part, Pem};
 use serde::Deserialize;
 
@@ -88,17 +88,17 @@ impl Security {
 
     /// The TLS and authentication settings of the client listener. `plaintext` turns TLS off.
     #[must_use]
-    pub fn clients(&self, plaintext: bool) -> Entrance {
+    pub fn clients(&self, plaintext: bool) -> Authenticator {
         let tls = self.tls_for(Door::Clients, plaintext);
         // Without TLS or API keys, nobody can authenticate.
         let anonymous = self.anonymous || tls.is_none() && self.keys.is_none();
-        Entrance { tls, keys: self.keys.clone(), anonymous }
+        Authenticator { tls, keys: self.keys.clone(), anonymous }
     }
 
     /// The TLS and authentication settings of the admin listener, which accepts no API keys.
     #[must_use]
-    pub fn operators(&self, plaintext: bool) -> Entrance {
-        Entrance { tls: self.tls_for(Door::Operators, plaintext), ..Entrance::open() }
+    pub fn operators(&self, plaintext: bool) -> Authenticator {
+        Authenticator { tls: self.tls_for(Door::Operators, plaintext), ..Authenticator::open() }
     }
 
     fn tls_for(&self, listener: Door, plaintext: bool) -> Option<(Credentials, Door)> {
@@ -106,7 +106,7 @@ impl Security {
     }
 
     /// Warns if a non-loopback listener has no TLS. `field` is its configuration field.
-    pub fn warn_of_plaintext(&self, field: &str, addr: SocketAddr, access: &Entrance) {
+    pub fn warn_of_plaintext(&self, field: &str, addr: SocketAddr, access: &Authenticator) {
         if addr.ip().is_loopback() || access.tls.is_some() {
             return;
         }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use clap::{Subcommand, ValueEnum};
-use leasehold_identity::issue::{self, Issued, Term};
+use leasehold_identity::issue::{self, Issued, Validity};
 use leasehold_identity::{Domains, Name, Role, is_name};
 use leasehold_service::files::read_text;
 use serde_json::json;
@@ -217,8 +217,8 @@ fn report(format: Format, what: &str, files: &[PathBuf], next: &str) {
     }
 }
 
-fn validity(days: u32) -> Term {
-    Term { now: leasehold_node::clock::wall().0 / 1_000_000_000, days }
+fn validity(days: u32) -> Validity {
+    Validity { now: leasehold_node::clock::wall().0 / 1_000_000_000, days }
 }
 
 fn parse_name(text: &str) -> Result<String, String> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
-use leasehold_identity::{ApiKeys, Credentials, Door as ListenerKind, Shown};
+use leasehold_identity::{ApiKeys, Credentials, ListenerKind, PeerCertificate};
 use tonic::Code;
 
 use crate::access::caller::Caller;
@@ -55,7 +55,7 @@ impl Authenticator {
     pub(crate) fn admit<B>(
         &self,
         request: &Request<B>,
-        certificate: &Shown,
+        certificate: &PeerCertificate,
     ) -> Result<Option<Caller>, Rejection> {
         let access = lookup(request.method(), request.uri().path());
         if access == Access::Requires(Roles::ANYONE) {
@@ -87,8 +87,8 @@ impl Authenticator {
         headers.get(KEY).map(HeaderValue::as_bytes).or_else(|| bearer(headers).filter(|_| !is_end_users))
     }
 
-    fn caller(&self, key: Option<&[u8]>, certificate: &Shown) -> Result<Caller, Rejection> {
-        if let Shown::Name(name) = certificate {
+    fn caller(&self, key: Option<&[u8]>, certificate: &PeerCertificate) -> Result<Caller, Rejection> {
+        if let PeerCertificate::Name(name) = certificate {
             return Ok(Caller::Certified(Arc::clone(name)));
         }
         let unauthenticated = |message: String| Rejection { status: StatusCode::UNAUTHORIZED, message };
@@ -104,8 +104,8 @@ impl Authenticator {
             return Ok(Caller::Anonymous);
         }
         let why = match certificate {
-            Shown::Other(why) => format!("{why}; "),
-            Shown::Nothing | Shown::Name(_) => String::new(),
+            PeerCertificate::Other(why) => format!("{why}; "),
+            PeerCertificate::Nothing | PeerCertificate::Name(_) => String::new(),
         };
         Err(unauthenticated(format!("{why}{}", self.credentials_hint())))
     }

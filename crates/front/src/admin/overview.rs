@@ -101,4 +101,5 @@ impl ProcessRole {
 }
 
 /// The former name of [`NodeSummary`].
+#[deprecated(note = "use `NodeSummary`")]
 pub type NodeGlance = NodeSummary;

@@ -25,4 +25,5 @@ pub struct PartStatus {
 }
 
 /// The former name of [`RequestStatus`].
+#[deprecated(note = "use `RequestStatus`")]
 pub type RecallStatus = RequestStatus;

@@ -9,7 +9,7 @@ use http::HeaderValue;
 use http::header::CONNECTION;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use leasehold_identity::{Accepted, ServerStream, Shown};
+use leasehold_identity::{Accepted, PeerCertificate, ServerStream};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -123,7 +123,7 @@ fn expiry(age: Duration, peer: SocketAddr) -> Option<Instant> {
 struct Session {
     peer: SocketAddr,
     /// `None` unless the listener authenticates by certificate.
-    certificate: Option<Arc<Shown>>,
+    certificate: Option<Arc<PeerCertificate>>,
     protocol: Protocol,
     /// The time until the client certificate expires.
     valid_for: Option<Duration>,
@@ -166,8 +166,9 @@ async fn serve_http(
     let service = hyper::service::service_fn(move |request| {
         let (guard, in_flight, certificate) = (Arc::clone(&guard), counted.begin(), certificate.clone());
         async move {
-            let mut answer =
-                guard.answer(request, peer, certificate.as_deref().unwrap_or(&Shown::Nothing)).await;
+            let mut answer = guard
+                .answer(request, peer, certificate.as_deref().unwrap_or(&PeerCertificate::Nothing))
+                .await;
             if close_after.is_some_and(|expiry| expiry <= Instant::now()) {
                 answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }

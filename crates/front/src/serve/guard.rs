@@ -11,7 +11,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body_util::Either;
 use hyper::body::Incoming;
-use leasehold_identity::Shown;
+use leasehold_identity::PeerCertificate;
 use leasehold_limit::check::RETRY_UNDECIDED;
 use tokio::sync::Semaphore;
 use tonic::Code;
@@ -65,7 +65,7 @@ impl Guard {
         &self,
         request: Request<Incoming>,
         peer: SocketAddr,
-        certificate: &Shown,
+        certificate: &PeerCertificate,
     ) -> Response<ResponseBody> {
         let trace = Trace::begin(&request);
         let span = traced::span(request.uri().path(), request.headers());
@@ -95,7 +95,7 @@ impl Guard {
         mut request: Request<Incoming>,
         is_grpc: bool,
         peer: SocketAddr,
-        certificate: &Shown,
+        certificate: &PeerCertificate,
     ) -> ControlFlow<Response<ResponseBody>, Admitted> {
         if is_grpc && !speaks_grpc(&request) {
             return ControlFlow::Break(not_grpc());

@@ -71,6 +71,7 @@ impl<D: Decider> ClientHandler<D> {
     }
 
     /// The former name of [`Self::with_leases`].
+    #[deprecated(note = "renamed to `with_leases`")]
     pub fn lending<L: LeaseService>(decider: Arc<D>, http: HttpConfig, leases: L) -> Self {
         Self::with_leases(decider, http, leases)
     }

@@ -1,7 +1,7 @@
 //! Starts the tracing span of a request. Span names come from a table, because a path may contain attribute values.
 
 use http::HeaderMap;
-use leasehold_observe::trace::door;
+use leasehold_observe::trace::server_span;
 use tracing::Span;
 
 /// W3C Trace Context, in HTTP headers and gRPC metadata alike.
@@ -32,7 +32,7 @@ pub(super) fn span(path: &str, headers: &HeaderMap) -> Span {
         return Span::none();
     }
     let Some(name) = name(path) else { return Span::none() };
-    door(name, headers.get(TRACEPARENT).map(http::HeaderValue::as_bytes))
+    server_span(name, headers.get(TRACEPARENT).map(http::HeaderValue::as_bytes))
 }
 
 fn name(path: &str) -> Option<&'static str> {

@@ -10,8 +10,8 @@ use leasehold_cluster::{
     Cluster, Phase, RecalledPart, RehomeError, Report, RetireError, Retirement, Unanswered,
 };
 use leasehold_control::{Command, Control, NodeRecord, Refusal, Reply};
-use leasehold_front::cluster::{AuditEntry, ClusterStatus, Retired, Standing};
-use leasehold_front::recall::{PartStatus, RecallStatus};
+use leasehold_front::cluster::{AuditEntry, ClusterStatus, NodeState, Retired};
+use leasehold_front::request_status::{PartStatus, RequestStatus};
 use leasehold_front::{AdminError, SnapshotStream};
 use leasehold_model::{NodeId, RequestId, ShardId};
 use leasehold_placement as placement;
@@ -39,7 +39,7 @@ pub(crate) async fn status(cluster: &Cluster, hashes: bool) -> Result<ClusterSta
 }
 
 /// Looks up a request id in the shards' reply caches.
-pub(crate) async fn recall(cluster: &Cluster, id: RequestId) -> Result<RecallStatus, AdminError> {
+pub(crate) async fn recall(cluster: &Cluster, id: RequestId) -> Result<RequestStatus, AdminError> {
     control(cluster)?;
     let recalled = cluster.recall(id).await.map_err(unanswered)?;
     let part = |(shard, part): (&ShardId, &RecalledPart)| {
@@ -47,7 +47,7 @@ pub(crate) async fn recall(cluster: &Cluster, id: RequestId) -> Result<RecallSta
         PartStatus { shard: *shard, admitted, counters, ago }
     };
     let parts = recalled.parts.iter().map(part).collect();
-    Ok(RecallStatus { parts, shards_unanswered: recalled.unanswered })
+    Ok(RequestStatus { parts, shards_unanswered: recalled.unanswered })
 }
 
 /// Who changed what and when, oldest first.
@@ -82,15 +82,15 @@ pub(crate) async fn move_leader(cluster: &Cluster, shard: ShardId, to: &str) -> 
 pub(crate) async fn set_standing(
     cluster: &Cluster,
     member: &str,
-    standing: Standing,
+    standing: NodeState,
     by: &str,
 ) -> Result<(), AdminError> {
     let node = node(&*control(cluster)?, member)?;
     let standing = match standing {
-        Standing::Active => placement::Standing::Active,
-        Standing::Draining => placement::Standing::Draining,
-        Standing::Leaving => placement::Standing::Leaving,
-        Standing::Dead => {
+        NodeState::Active => placement::Standing::Active,
+        NodeState::Draining => placement::Standing::Draining,
+        NodeState::Leaving => placement::Standing::Leaving,
+        NodeState::Dead => {
             let report = check_removal(cluster, node).await?;
             return command(cluster, report.declare_dead(node, by)).await;
         }

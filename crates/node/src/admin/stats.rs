@@ -12,7 +12,7 @@ use leasehold_control::NodeRecord;
 use leasehold_decide::Decider as _;
 use leasehold_front::events::EventKind;
 use leasehold_front::overview::{
-    ClockOffset, LeaseFlow, NodeGlance, Overview, ProcessRole, RegionStatus, RegionsStatus,
+    ClockOffset, LeaseFlow, NodeSummary, Overview, ProcessRole, RegionStatus, RegionsStatus,
 };
 use leasehold_front::traffic::{RuleTraffic, TRAFFIC_MAX, TRAFFIC_STEPS, TrafficStatus};
 use leasehold_front::{AdminError, Status};
@@ -114,7 +114,7 @@ impl<A: NodeAuthority> Core<A> {
     pub(crate) async fn build_overview(&self) -> Overview {
         let others = self.others().await;
         let (me, name) = self.own_name();
-        let own = NodeGlance {
+        let own = NodeSummary {
             id: me.unwrap_or(NodeId(0)),
             name: name.clone(),
             answers: true,
@@ -207,8 +207,8 @@ fn member(response: Told) -> MemberStats {
     MemberStats { node: response.node, name: response.name.to_string(), stats }
 }
 
-fn node_summary(member: MemberStats, clocks: &Clocks) -> NodeGlance {
-    NodeGlance {
+fn node_summary(member: MemberStats, clocks: &Clocks) -> NodeSummary {
+    NodeSummary {
         id: member.node,
         name: member.name,
         answers: member.stats.is_some(),

@@ -41,7 +41,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         Err(error) => return Err(Failure::error(anyhow!(error).context(format!("cannot read {file}")))),
     };
-    let new = NewKey::draw(&args.name, &domains).context("cannot generate a key")?;
+    let new = NewKey::generate(&args.name, &domains).context("cannot generate a key")?;
     let after = added(&file, &before, &key_entry(&new.record))?;
     replace(&args.file, &after, Mode::Secret).with_context(|| format!("cannot write {file}"))?;
     match format {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use leasehold_identity::{Callee, Credentials, Door, Name, Role};
+use leasehold_identity::{Callee, Credentials, ListenerKind, Name, Role};
 use leasehold_node::clock;
 use leasehold_node::security::Security;
 use leasehold_service::config::{AccessConfig, TlsConfig};
@@ -125,8 +125,8 @@ async fn check_self_handshake(
     findings: &mut Findings,
 ) {
     let (callee, listener) = match expected.role {
-        Role::Node => (Callee::Peer, Door::Peers),
-        Role::Edge | Role::Admin | Role::Observer => (Callee::Server, Door::Clients),
+        Role::Node => (Callee::Peer, ListenerKind::Peers),
+        Role::Edge | Role::Admin | Role::Observer => (Callee::Server, ListenerKind::Clients),
     };
     let (client, server) = tokio::io::duplex(HANDSHAKE_BYTES);
     let (connected, accepted) =

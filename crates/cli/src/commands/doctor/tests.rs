@@ -5,7 +5,7 @@ use std::net::{TcpListener, UdpSocket};
 use std::time::Duration;
 
 use leasehold_gossip::Probed;
-use leasehold_identity::issue::{self, Issued, Term};
+use leasehold_identity::issue::{self, Issued, Validity};
 use leasehold_identity::{Name, Role};
 
 use super::data::{Disk, SyncTimes};
@@ -145,7 +145,7 @@ fn rules_and_keys_are_read_before_the_node_reads_them() {
 }
 
 /// A node's configuration that trusts `trusted`, and has a certificate from `ca`.
-fn with_tls(folder: &tempfile::TempDir, trusted: &Issued, ca: &Issued, role: Role, term: Term) -> String {
+fn with_tls(folder: &tempfile::TempDir, trusted: &Issued, ca: &Issued, role: Role, term: Validity) -> String {
     let name = Name {
         cluster: "prod".to_owned(),
         role,
@@ -181,7 +181,7 @@ async fn certificates(yaml: &str) -> Vec<String> {
 async fn certificates_are_checked_for_identity_expiry_and_chain() {
     let folder = tempfile::tempdir().unwrap();
     let now = leasehold_node::clock::wall().0 / 1_000_000_000;
-    let term = |days| Term { now, days };
+    let term = |days| Validity { now, days };
     let (ca, other) = (issue::ca("prod", term(100)).unwrap(), issue::ca("prod", term(100)).unwrap());
     let good = certificates(&with_tls(&folder, &ca, &ca, Role::Node, term(90))).await;
     assert!(good.iter().all(|line| line.starts_with("Ok")) && good.len() == 4, "{good:?}");
@@ -192,7 +192,7 @@ async fn certificates_are_checked_for_identity_expiry_and_chain() {
     assert!(role.iter().any(|line| line.starts_with("Fail the certificate is for observer n1")), "{role:?}");
     let chain = certificates(&with_tls(&folder, &other, &ca, Role::Node, term(90))).await;
     assert!(chain.iter().any(|line| line.starts_with("Fail peers would reject it")), "{chain:?}");
-    let past = Term { now: now - 30 * 86_400, days: 10 };
+    let past = Validity { now: now - 30 * 86_400, days: 10 };
     let ended = certificates(&with_tls(&folder, &ca, &ca, Role::Node, past)).await;
     assert!(ended.iter().any(|line| line.starts_with("Fail the certificate expired on")), "{ended:?}");
 

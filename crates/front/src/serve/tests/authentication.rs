@@ -1,10 +1,8 @@
 //! Authentication by certificate and API key, over real sockets.
 
 use arc_swap::ArcSwap;
-use leasehold_identity::issue::{Issued, Term, ca, issue};
-use leasehold_identity::{
-    ApiKeys, Callee, Connector, Credentials, Domains, Door as ListenerKind, NewKey, Pem,
-};
+use leasehold_identity::issue::{Issued, Validity, ca, issue};
+use leasehold_identity::{ApiKeys, Callee, Connector, Credentials, Domains, ListenerKind, NewKey, Pem};
 use leasehold_wire::proto::leasehold::v1::admin_client::AdminClient;
 use leasehold_wire::proto::leasehold::v1::lease_service_client::LeaseServiceClient;
 use tower::ServiceExt as _;
@@ -39,11 +37,11 @@ struct TlsServer {
 }
 
 fn new_ca() -> Issued {
-    ca("test", Term { now: now(), days: 10 }).unwrap()
+    ca("test", Validity { now: now(), days: 10 }).unwrap()
 }
 
 fn credentials(ca: &Issued, issuer: &Issued, uri: &str, now: u64) -> Credentials {
-    let own = issue(issuer, &uri.parse().unwrap(), &[], Term { now, days: 1 }).unwrap();
+    let own = issue(issuer, &uri.parse().unwrap(), &[], Validity { now, days: 1 }).unwrap();
     let pem = Pem { ca: ca.certificate.clone(), certificate: own.certificate, key: own.key };
     Credentials::new(&pem).unwrap()
 }
@@ -52,7 +50,7 @@ impl TlsServer {
     async fn at(kind: ListenerKind) -> Self {
         let ca = new_ca();
         let tls = Some((credentials(&ca, &ca, NODE, now()), kind));
-        let key = NewKey::draw("checkout", &Domains::of(["api"]).unwrap()).unwrap();
+        let key = NewKey::generate("checkout", &Domains::of(["api"]).unwrap()).unwrap();
         let keys = ApiKeys::new(std::slice::from_ref(&key.record)).unwrap();
         let keys = (kind == ListenerKind::Clients).then(|| Arc::new(ArcSwap::from_pointee(keys)));
         let authenticator = Authenticator { tls, keys, anonymous: false };
@@ -205,7 +203,7 @@ async fn a_probe_needs_no_certificate() {
 
 #[tokio::test]
 async fn a_plaintext_listener_accepts_keys_and_names_missing_credentials() {
-    let key = NewKey::draw("checkout", &Domains::of(["api"]).unwrap()).unwrap();
+    let key = NewKey::generate("checkout", &Domains::of(["api"]).unwrap()).unwrap();
     let keys = ApiKeys::new(std::slice::from_ref(&key.record)).unwrap();
     let authenticator =
         Authenticator { tls: None, keys: Some(Arc::new(ArcSwap::from_pointee(keys))), anonymous: false };
@@ -236,7 +234,7 @@ async fn a_connection_does_not_outlive_its_certificate() {
 
 #[tokio::test]
 async fn an_end_users_authorization_header_is_no_api_key_at_authorize() {
-    let key = NewKey::draw("checkout", &Domains::of(["api"]).unwrap()).unwrap();
+    let key = NewKey::generate("checkout", &Domains::of(["api"]).unwrap()).unwrap();
     for (anonymous, bearer, expected) in
         [(true, "end-user", "200"), (false, "end-user", "401"), (false, &key.key, "200")]
     {
