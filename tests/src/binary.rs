@@ -1,11 +1,11 @@
-//! The `leasehold` binary, built once a test run, in the profile that the tests were built in.
+//! Builds the `leasehold` binary once per test run, in the tests' own profile.
 
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-/// Where the binary is: where `LEASEHOLD_BIN` says, else built the first time.
+/// The path in `LEASEHOLD_BIN`, or else a binary that is built on first use.
 ///
 /// # Panics
 /// When it doesn't compile.
@@ -18,13 +18,13 @@ pub fn leasehold() -> &'static Path {
         .expect("leasehold compiles")
 }
 
-/// Whether it is an optimised build: only then do promises about time hold.
+/// Whether this is an optimised build, the only kind that timing goals apply to.
 #[must_use]
 pub fn is_release() -> bool {
     profile_folder().file_name().is_some_and(|name| name == "release")
 }
 
-/// `target/debug` or `target/release`: a harness lies in it, a test binary in its `deps`.
+/// `target/debug` or `target/release`. Harnesses run from there, and test binaries from its `deps`.
 fn profile_folder() -> PathBuf {
     let here = env::current_exe().expect("a test knows where it is");
     let folder = here.parent().expect("a program lies in a folder");
@@ -33,7 +33,7 @@ fn profile_folder() -> PathBuf {
     folder.expect("deps and examples lie in target/PROFILE").to_owned()
 }
 
-/// `None` when it doesn't compile: then the compiler has said why, once.
+/// Returns `None` if the build fails, so that the compiler's errors are printed only once.
 fn build() -> Option<PathBuf> {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let folder = profile_folder();
@@ -43,7 +43,7 @@ fn build() -> Option<PathBuf> {
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .env("CARGO_TARGET_DIR", folder.parent().expect("a profile's folder lies in the target folder"))
         .stdin(Stdio::null());
-    // What cargo tells a test of its package: build scripts that watch these would run again, and all above them be built anew.
+    // Build scripts watch cargo's package variables, so inheriting them would cause a rebuild.
     let of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(of_package)) {
         command.env_remove(name);
@@ -51,7 +51,7 @@ fn build() -> Option<PathBuf> {
     if is_release() {
         command.arg("--release");
     } else {
-        // With a test among the targets features are as `cargo test --workspace` chose them, so that it is built already.
+        // Including a test target selects the same features as `cargo test --workspace`, which reuses its build.
         command.args(["--test", "commands"]);
     }
     let status = command.status().expect("cargo can be started");

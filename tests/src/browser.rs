@@ -1,7 +1,6 @@
-//! A real browser, driven over the DevTools protocol: Debian's `chromium`, without a window.
+//! Drives headless `chromium` over the DevTools protocol, one page at a time.
 //!
-//! One page at a time. Whatever the page complains of in its console is kept, uncaught exceptions and refused resources among
-//! it; a test says whether it expected that.
+//! Console errors and warnings, including uncaught exceptions and blocked resources, are collected for tests to check.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -21,25 +20,23 @@ use crate::clock::Deadline;
 use crate::process::Process;
 use crate::require::require;
 
-/// A browser that starts on a busy machine.
-const STARTS_WITHIN: Duration = Duration::from_secs(60);
-/// One answer of it.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
-/// Between two looks at a page that isn't as it should be yet.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
-/// What it says when it can be talked to, before the address.
-const LISTENS: &str = "DevTools listening on ";
+/// Long enough for a busy machine.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Precedes the DevTools address in the browser's output.
+const LISTENING_PREFIX: &str = "DevTools listening on ";
 
-/// How a page is looked at.
+/// The emulated viewport.
 #[derive(Clone, Copy, Debug)]
 pub struct View {
-    /// Of the window, in CSS pixels.
+    /// The window width in CSS pixels.
     pub width: u32,
-    /// Whether the reader likes dark pages.
+    /// Whether `prefers-color-scheme` is dark.
     pub dark: bool,
 }
 
-/// See the module. Dropped, it ends.
+/// A browser process, killed on drop.
 pub struct Browser {
     socket: WebSocketStream<MaybeTlsStream<TcpStream>>,
     session: Option<String>,
@@ -50,7 +47,7 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Starts it; `None` after having said that the test is skipped.
+    /// Starts it; `None` after reporting that the test is skipped.
     ///
     /// # Panics
     /// When it is there and doesn't start.
@@ -58,7 +55,7 @@ impl Browser {
         let program = require("chromium")?;
         let profile = tempfile::tempdir().expect("a temporary folder can be made");
         let mut command = Command::new(program);
-        // Its sandbox is refused to root, and what it opens is our own page.
+        // The sandbox does not run as root, and only our own page is opened.
         command.args([
             "--headless",
             "--hide-scrollbars",
@@ -66,12 +63,12 @@ impl Browser {
             "--disable-gpu",
             "--disable-dev-shm-usage",
         ]);
-        // Every name below `test` leads to this process's servers.
+        // Resolve `*.test` to this test's servers.
         command.arg(format!("--host-resolver-rules=MAP *.test {}", crate::ports::own_address()));
         command.args(["--no-proxy-server", "--no-first-run", "--remote-debugging-port=0", "about:blank"]);
         command.arg(format!("--user-data-dir={}", profile.path().display()));
         let mut process = Process::spawn("chromium", &mut command);
-        process.wait_for_text(LISTENS, STARTS_WITHIN);
+        process.wait_for_text(LISTENING_PREFIX, START_TIMEOUT);
         let address = address(&mut process);
         let (socket, _) = connect_async(&address).await.expect("the browser takes connections");
         let mut browser =
@@ -90,15 +87,15 @@ impl Browser {
         }
     }
 
-    /// Opens a page, and forgets what the last one complained of.
+    /// Navigates to `url` and clears the collected console errors.
     pub async fn open(&mut self, url: &str, view: View) {
         self.look(view).await;
         self.complaints.clear();
         self.call("Page.navigate", json!({ "url": url })).await;
-        self.wait_for("all of the page is there", "document.readyState === 'complete'", ANSWERS_WITHIN).await;
+        self.wait_for("all of the page is there", "document.readyState === 'complete'", CALL_TIMEOUT).await;
     }
 
-    /// Looks at the page in another way.
+    /// Changes the viewport.
     pub async fn look(&mut self, View { width, dark }: View) {
         let window = json!({ "width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false });
         self.call("Emulation.setDeviceMetricsOverride", window).await;
@@ -112,8 +109,8 @@ impl Browser {
     /// # Panics
     /// When it throws.
     pub async fn evaluate(&mut self, script: &str) -> Value {
-        let ask = json!({ "expression": script, "awaitPromise": true, "returnByValue": true });
-        let answer = self.call("Runtime.evaluate", ask).await;
+        let params = json!({ "expression": script, "awaitPromise": true, "returnByValue": true });
+        let answer = self.call("Runtime.evaluate", params).await;
         assert!(answer.get("exceptionDetails").is_none(), "{script}: {answer}");
         answer["result"]["value"].clone()
     }
@@ -121,7 +118,7 @@ impl Browser {
     /// Waits until an expression is true of the page.
     ///
     /// # Panics
-    /// When it isn't in time: with what the page shows.
+    /// On timeout, printing the page's text.
     pub async fn wait_for(&mut self, what: &str, script: &str, within: Duration) {
         let deadline = Deadline::after(within);
         while self.evaluate(script).await != Value::Bool(true) {
@@ -129,11 +126,11 @@ impl Browser {
                 let text = self.evaluate("document.body.innerText").await;
                 panic!("{what}: not within {within:?} ({script}). {:?}\nThe page:\n{text}", self.complaints);
             }
-            sleep(BETWEEN_LOOKS).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Presses a key, named as scripts name it.
+    /// Presses a key, given by its DOM name and virtual key code.
     pub async fn press(&mut self, key: &str, code: u32) {
         for kind in ["keyDown", "keyUp"] {
             let event = json!({ "type": kind, "key": key, "code": key, "windowsVirtualKeyCode": code });
@@ -146,9 +143,9 @@ impl Browser {
     /// # Panics
     /// When the file can't be written.
     pub async fn screenshot(&mut self, path: &Path) {
-        let ask = json!({ "format": "png", "captureBeyondViewport": true });
-        let drawn = self.call("Page.captureScreenshot", ask).await;
-        let png = STANDARD.decode(drawn["data"].as_str().expect("a drawing")).expect("base64");
+        let params = json!({ "format": "png", "captureBeyondViewport": true });
+        let captured = self.call("Page.captureScreenshot", params).await;
+        let png = STANDARD.decode(captured["data"].as_str().expect("a drawing")).expect("base64");
         std::fs::write(path, png).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     }
 
@@ -166,7 +163,7 @@ impl Browser {
         }
         let sent = self.socket.send(Message::text(call.to_string())).await;
         sent.unwrap_or_else(|error| panic!("{method}: {error}\n{}", self.process.printed()));
-        let answered = timeout(ANSWERS_WITHIN, self.answer(self.calls)).await;
+        let answered = timeout(CALL_TIMEOUT, self.answer(self.calls)).await;
         let answer = answered.unwrap_or_else(|_| panic!("{method}: no answer"));
         assert!(answer.get("error").is_none(), "{method}: {answer}");
         answer["result"].clone()
@@ -180,7 +177,7 @@ impl Browser {
             if message["id"] == id {
                 return message;
             }
-            self.complaints.extend(complaint(&message));
+            self.complaints.extend(console_error(&message));
         }
     }
 }
@@ -188,15 +185,15 @@ impl Browser {
 /// Where the browser says that it listens.
 fn address(process: &mut Process) -> String {
     let listening = |printed: &str| {
-        let rest = printed.split(LISTENS).nth(1)?;
+        let rest = printed.split(LISTENING_PREFIX).nth(1)?;
         // To the end of the line, which may not be there yet.
         rest.split_once('\n').map(|(address, _)| address.trim().to_owned())
     };
-    let found = Deadline::after(STARTS_WITHIN).poll(|| listening(&process.printed()));
+    let found = Deadline::after(START_TIMEOUT).poll(|| listening(&process.printed()));
     found.unwrap_or_else(|| panic!("no address in {}", process.printed()))
 }
 
-fn complaint(message: &Value) -> Option<String> {
+fn console_error(message: &Value) -> Option<String> {
     let params = &message["params"];
     match message["method"].as_str()? {
         "Runtime.exceptionThrown" => Some(params["exceptionDetails"].to_string()),
@@ -211,7 +208,7 @@ fn complaint(message: &Value) -> Option<String> {
     }
 }
 
-/// A file for a drawing: in a folder of the build, where it can be looked at afterwards.
+/// The path for a screenshot under `target/page`, where it outlives the test.
 #[must_use]
 pub fn drawing(name: &str) -> PathBuf {
     let here = std::env::current_exe().expect("a test knows where it is");

@@ -1,4 +1,4 @@
-//! Certificates of a test's own: right ones, and each kind of wrong one.
+//! Valid and invalid test certificates.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -19,14 +19,14 @@ pub struct Certs {
     ca: Issued,
 }
 
-/// What somebody shows.
+/// The certificate that a test client presents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shows {
     /// No certificate.
     Nothing,
-    /// One with this URI, of a CA that nobody knows.
+    /// One with this URI from an untrusted CA.
     OtherCa(&'static str),
-    /// One with this URI that ended yesterday.
+    /// One with this URI that expired yesterday.
     Expired(&'static str),
     /// One with this URI.
     Good(&'static str),
@@ -61,7 +61,7 @@ impl Certs {
         path
     }
 
-    /// The section `tls:` of a process that shows this URI.
+    /// The `tls:` configuration section for a process with this identity URI.
     #[must_use]
     pub fn section(&self, uri: &str) -> String {
         let issued = issued(&self.ca, uri, now());
@@ -76,10 +76,10 @@ impl Certs {
         )
     }
 
-    /// What somebody connects with. All of them take the servers of this CA.
+    /// Client credentials that trust this CA.
     ///
     /// # Panics
-    /// When the URI is none.
+    /// If the URI is invalid.
     #[must_use]
     pub fn credentials(&self, shows: Shows) -> Credentials {
         let own = match shows {
@@ -96,10 +96,10 @@ impl Certs {
     /// A gRPC connection to a server.
     ///
     /// # Errors
-    /// It came to nothing.
+    /// If the connection fails.
     ///
     /// # Panics
-    /// When the address makes no URL.
+    /// When the address is not valid in a URL.
     pub async fn channel(&self, server: SocketAddr, shows: Shows) -> Result<Channel, Error> {
         let endpoint = Endpoint::from_shared(format!("https://{server}")).expect("an address makes a URL");
         endpoint.connect_with_connector(Connector::new(self.credentials(shows), Callee::Server)).await

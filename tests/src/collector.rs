@@ -1,4 +1,4 @@
-//! A collector of traces: OTLP over gRPC on the loopback, as an OpenTelemetry collector takes it.
+//! An in-process OTLP/gRPC trace collector on loopback.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,28 +19,27 @@ use tonic::{Request, Response, Status};
 
 use crate::clock::Deadline;
 
-/// Spans are sent each second; what takes longer is lost.
+/// Spans are exported every second, so after this long they count as lost.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(20);
 
-/// Between two looks.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a span says, with the process that it is of.
+/// An exported span.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Span {
     /// `service.name` and `service.instance.id`.
     pub of: (String, String),
-    /// Of the trace, in hexadecimal digits.
+    /// The trace id in hexadecimal.
     pub trace: String,
-    /// Its own, in hexadecimal digits.
+    /// The span id in hexadecimal.
     pub id: String,
-    /// Of the span that it is under; empty for a first one.
+    /// The parent's span id; empty for a root span.
     pub parent: String,
     /// Its name.
     pub name: String,
     /// Its attributes, as texts.
     pub attributes: Vec<(String, String)>,
-    /// Nanoseconds from its begin to its end.
+    /// Its duration.
     pub took_ns: u64,
 }
 
@@ -60,10 +59,10 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// Listens from here on, as long as the test's runtime does.
+    /// Listens until the test's runtime stops.
     ///
     /// # Panics
-    /// When no port can be had.
+    /// If no port is free.
     pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let addr = listener.local_addr().expect("it is bound");
@@ -76,7 +75,7 @@ impl Collector {
         collector
     }
 
-    /// The section `traces` of a configuration that sends here; `sample` of the requests that say nothing of it.
+    /// A `traces` configuration section that exports to this collector, with the sampling ratio `sample`.
     #[must_use]
     pub fn config(&self, sample: &str) -> String {
         format!("traces: {{ endpoint: 'http://{}', sample: {sample} }}\n", self.addr)
@@ -88,16 +87,16 @@ impl Collector {
         format!("http://{}", self.addr)
     }
 
-    /// What came so far.
+    /// The spans received so far.
     #[must_use]
     pub fn spans(&self) -> Vec<Span> {
         self.spans.lock().clone()
     }
 
-    /// The spans of a trace, as soon as they are as wanted.
+    /// Waits until a trace's spans satisfy `wanted`, and returns them.
     ///
     /// # Panics
-    /// When they aren't in time.
+    /// On timeout.
     pub async fn trace(&self, trace: &str, wanted: impl Fn(&[Span]) -> bool) -> Vec<Span> {
         let deadline = Deadline::after(ARRIVES_WITHIN);
         loop {
@@ -106,7 +105,7 @@ impl Collector {
                 return spans;
             }
             assert!(!deadline.passed(), "the trace {trace} stayed so: {spans:#?}\namong {:#?}", self.spans());
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A `leasehold edge` process beside the test.
+//! A `leasehold edge` sidecar process for tests.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use crate::http::Http;
 use crate::process::Process;
 use crate::seat::{Seat, listen};
 
-/// An unoptimised build on a busy machine; an edge that takes longer is broken.
+/// Long enough for a debug build on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(30);
 
 /// An edge that serves, over a port and a socket file.
@@ -59,7 +59,7 @@ impl TestEdge {
         Self::launch_at(&Seat::own(), nodes, config)
     }
 
-    /// Starts an edge that talks to these nodes by its certificates, and to its own callers without.
+    /// Starts an edge with mTLS to its nodes and plaintext listeners.
     ///
     /// # Panics
     /// When its files can't be written.
@@ -68,7 +68,7 @@ impl TestEdge {
         Self::write_and_start(&Seat::own(), "https", nodes, (", plaintext: true", tls))
     }
 
-    /// The same at a given place.
+    /// Like [`Self::launch`], with the given addresses and environment.
     ///
     /// # Panics
     /// When its files can't be written.
@@ -77,18 +77,18 @@ impl TestEdge {
         Self::write_and_start(seat, "http", nodes, ("", config))
     }
 
-    /// `word`: said at both doors; `config`: more lines.
+    /// `listener_options` is appended to both listeners, and `config` to the file.
     fn write_and_start(
         seat: &Seat,
         scheme: &str,
         nodes: &[SocketAddr],
-        (word, config): (&str, &str),
+        (listener_options, config): (&str, &str),
     ) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let (clients, admin, socket) = (seat.clients, seat.admin, folder.path().join("edge.sock"));
         let upstreams: Vec<String> = nodes.iter().map(|node| format!("'{scheme}://{node}'")).collect();
         let text = format!(
-            "upstreams: [{}]\nclients: {{ {}{word}, unix: '{}' }}\nadmin: {{ {}{word} }}\n{config}\n",
+            "upstreams: [{}]\nclients: {{ {}{listener_options}, unix: '{}' }}\nadmin: {{ {}{listener_options} }}\n{config}\n",
             upstreams.join(", "),
             listen(clients),
             socket.display(),
@@ -114,7 +114,7 @@ impl TestEdge {
             Process::spawn("edge", Command::new(program).args(["edge", "--config"]).arg(self.config()));
     }
 
-    /// Waits until it calls for traffic.
+    /// Waits until its readiness probe succeeds.
     ///
     /// # Panics
     /// When it doesn't in time.
@@ -122,13 +122,13 @@ impl TestEdge {
         self.process.wait_until_ready(self.admin, READY_WITHIN);
     }
 
-    /// A client of the clients' door.
+    /// An HTTP client for the client listener.
     #[must_use]
     pub fn http(&self) -> Http {
         Http::new(self.clients)
     }
 
-    /// A client of the operators' door.
+    /// An HTTP client for the admin listener.
     #[must_use]
     pub fn admin_http(&self) -> Http {
         Http::new(self.admin)

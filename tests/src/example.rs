@@ -14,10 +14,10 @@ pub fn example(file: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Puts one text in place of another.
+/// Replaces `from` with `to`.
 ///
 /// # Panics
-/// When the example doesn't hold `from`: then the test would run something else than it says.
+/// If `from` is absent, so that a changed example cannot silently alter a test.
 #[must_use]
 pub fn replaced(text: &str, from: &str, to: &str) -> String {
     assert!(text.contains(from), "the example has no {from:?}");

@@ -1,8 +1,8 @@
-//! What the whole-product tests share: processes that end with their test, a node or a cluster of them to talk to, clients and
-//! loads, and a judge of what was admitted.
+//! The kit for end-to-end tests: processes that stop with their test, nodes, clusters, clients, load, and a checker for
+//! over-admission.
 //!
-//! Everything listens on the loopback, mostly on an address of it that belongs to the test process. Every wait has a deadline, and what a
-//! process printed is shown when a test fails. Nothing here knows how a limit is decided.
+//! Everything listens on loopback, mostly on an address unique to the test process. Every wait has a deadline, and a
+//! failed test prints its processes' output. The kit contains no limiter logic.
 
 pub mod binary;
 pub mod browser;

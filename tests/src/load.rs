@@ -1,6 +1,6 @@
-//! A closed loop of checks on one counter or many, and a recording of what became of each.
+//! A closed-loop load generator that records the outcome of every check.
 //!
-//! Bounded in count and time. What had no answer when it was given up is recorded as unknown: it may have been charged.
+//! It is bounded in count and time. A check that times out is recorded as unknown, because it may have been charged.
 
 mod caller;
 mod recording;
@@ -19,11 +19,11 @@ use caller::{Caller, Check};
 pub use caller::{Answer, Protocol, Source};
 pub use recording::{Fate, Recorded, Recording};
 
-/// Between two tries of one check. A node that refuses connections answers at once; this keeps a worker from spinning.
-const BETWEEN_TRIES: Duration = Duration::from_millis(10);
+/// The retry delay, which keeps a worker from spinning on refused connections.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// After a check that was sent once and got no decision, for the same reason.
-const AFTER_A_FAILURE: Duration = Duration::from_millis(50);
+const FAILURE_DELAY: Duration = Duration::from_millis(50);
 
 /// How each check is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub enum Delivery {
     Once,
 }
 
-/// The servers that loads ask. Clones share one list, which may change while they run.
+/// The target servers. Clones share one list, which may change while they run.
 #[derive(Clone, Debug)]
 pub struct Servers(Arc<RwLock<Vec<SocketAddr>>>);
 
@@ -61,10 +61,10 @@ impl Servers {
     }
 }
 
-/// What to ask, how often and for how long.
+/// The configuration of a load.
 #[derive(Clone, Debug)]
 pub struct Load {
-    /// How it is asked.
+    /// The API to call.
     pub protocol: Protocol,
     /// Whether it is retried.
     pub delivery: Delivery,
@@ -74,21 +74,21 @@ pub struct Load {
     pub attribute: String,
     /// Its values, in turn: one counter each.
     pub values: Vec<String>,
-    /// Whether the values are drawn instead, the first far more often than the last: of ten thousand it gets a sixth.
+    /// Whether values are chosen at random with a skew instead. Of 10,000 values, the first gets a sixth of the checks.
     pub skewed: bool,
-    /// Units a check.
+    /// The cost of each check.
     pub cost: u64,
-    /// Checks under way at once.
+    /// The number of concurrent checks.
     pub workers: usize,
     /// A worker waits this long between two checks.
     pub pause: Duration,
-    /// Checks of all workers together; then it ends.
+    /// The load stops after this many checks in total.
     pub checks_max: u64,
-    /// Then it ends, whatever is left.
+    /// The load stops after this long.
     pub within: Duration,
-    /// A node that hasn't answered by then is given up, and another one asked.
+    /// The timeout of one attempt, after which the next node is tried.
     pub try_within: Duration,
-    /// A check that nobody has answered by then is given up.
+    /// The timeout of a check, including retries.
     pub give_up_within: Duration,
 }
 
@@ -113,7 +113,7 @@ impl Load {
         }
     }
 
-    /// The same over HTTP, each check sent [once](Delivery::Once). A stopped server has 12 s to go on and answer.
+    /// The same over HTTP, each check sent [once](Delivery::Once). A paused server has 12 s to resume and answer.
     #[must_use]
     pub fn sent_once(self) -> Self {
         Self {
@@ -138,7 +138,7 @@ impl Load {
             stopped: AtomicBool::new(false),
             clock,
             began: clock.elapsed(),
-            // Request ids of two loads on one cluster never meet.
+            // Keeps the request ids of different loads distinct.
             session: rand::random(),
             load: self,
         });
@@ -150,7 +150,7 @@ impl Load {
     }
 }
 
-/// A load under way. Dropped, it ends without a recording.
+/// A running load. Dropping it stops it and discards the recording.
 #[derive(Debug)]
 pub struct Running {
     shared: Arc<Shared>,
@@ -170,7 +170,7 @@ struct Shared {
 }
 
 impl Running {
-    /// From now on these are asked.
+    /// Replaces the target nodes.
     pub fn set_nodes(&self, nodes: Vec<SocketAddr>) {
         self.shared.nodes.set(nodes);
     }
@@ -183,7 +183,7 @@ impl Running {
         let deadline = Deadline::after(within);
         while !self.shared.denied.load(Ordering::Relaxed) {
             assert!(!deadline.passed(), "none of {} checks was denied", self.begun());
-            tokio::time::sleep(BETWEEN_TRIES).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -202,7 +202,7 @@ impl Running {
     /// Waits until a bound is reached, and returns what was recorded.
     ///
     /// # Panics
-    /// When a worker did: a node answered what no retry can mend.
+    /// If a worker got a non-retryable error.
     pub async fn finish(mut self) -> Recording {
         let mut checks = Vec::new();
         while let Some(worker) = self.workers.join_next().await {
@@ -230,7 +230,7 @@ async fn work(shared: Arc<Shared>, worker: usize) -> Vec<Recorded> {
     let mut recorded = Vec::new();
     let (mut turn, is_retried) = (worker, load.delivery == Delivery::Retried);
     while let Some(number) = shared.next() {
-        let place = if load.skewed {
+        let index = if load.skewed {
             let even = rand::rng().random_range(0..load.values.len());
             (1..5).fold(even, |power, _| power * even / load.values.len())
         } else {
@@ -239,21 +239,21 @@ async fn work(shared: Arc<Shared>, worker: usize) -> Vec<Recorded> {
         let check = Check {
             domain: load.domain.clone(),
             attribute: load.attribute.clone(),
-            value: load.values[place].clone(),
+            value: load.values[index].clone(),
             cost: load.cost,
             request_id: is_retried.then(|| format!("{:016x}-{number}", shared.session)),
         };
-        let one = decide(&shared, &mut caller, &check, place, &mut turn).await;
+        let one = decide(&shared, &mut caller, &check, index, &mut turn).await;
         recorded.push(one);
         shared.denied.fetch_or(one.fate == Fate::Denied, Ordering::Relaxed);
         turn += usize::from(is_retried);
         let failed = !is_retried && one.fate == Fate::Unknown;
-        tokio::time::sleep(if failed { AFTER_A_FAILURE } else { load.pause }).await;
+        tokio::time::sleep(if failed { FAILURE_DELAY } else { load.pause }).await;
     }
     recorded
 }
 
-/// Asks node after node until one has an answer that counts.
+/// Sends one check, retrying on other nodes if its [`Delivery`] allows.
 async fn decide(
     shared: &Shared,
     caller: &mut Caller,
@@ -266,7 +266,7 @@ async fn decide(
     let (mut tries, mut unavailable) = (0, 0);
     let answer = loop {
         tries += 1;
-        let answer = caller.ask(shared.nodes.get(*turn), check, load.try_within).await;
+        let answer = caller.send(shared.nodes.get(*turn), check, load.try_within).await;
         match answer {
             _ if load.delivery == Delivery::Once => break answer,
             Answer::Admitted(Source::Owner | Source::Lease) | Answer::Denied => break answer,
@@ -277,7 +277,7 @@ async fn decide(
             break Answer::Failed;
         }
         *turn += 1;
-        tokio::time::sleep(BETWEEN_TRIES).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     };
     let once = Recorded::of(value, invoked_ns..shared.clock.now_ns(), answer);
     Recorded { cost: check.cost, tries, unavailable: unavailable + once.unavailable, ..once }

@@ -1,8 +1,8 @@
-//! A metrics page, read as Prometheus reads it: OpenMetrics text, strictly.
+//! A strict parser of the OpenMetrics text format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a page declares, and what it holds.
+/// A parsed metrics page.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
     /// By name, without the suffixes that samples have.
@@ -14,7 +14,7 @@ pub struct Page {
 pub struct Family {
     /// `counter`, `gauge`, `histogram` or `info`.
     pub kind: String,
-    /// What it is.
+    /// The `HELP` text.
     pub help: String,
     /// Its unit, if one is declared.
     pub unit: Option<String>,
@@ -54,7 +54,7 @@ impl Page {
     /// Reads a page.
     ///
     /// # Panics
-    /// When a line is none, belongs to no metric, or stands after the end.
+    /// If a line is malformed, belongs to no metric, or follows `# EOF`.
     #[must_use]
     pub fn read(text: &str) -> Self {
         let mut page = Self::default();
@@ -74,20 +74,20 @@ impl Page {
                     Some("HELP") => family.help = rest,
                     Some("TYPE") => family.kind = rest,
                     Some("UNIT") => family.unit = Some(rest),
-                    _ => panic!("no line of a page: {line}"),
+                    _ => panic!("malformed line: {line}"),
                 }
             } else {
-                let sample = sample(line).unwrap_or_else(|| panic!("no line of a page: {line}"));
+                let sample = sample(line).unwrap_or_else(|| panic!("malformed line: {line}"));
                 let family = page.families.get_mut(&current).expect("a metric is declared before its lines");
                 assert!(sample.name.starts_with(&current), "{line} is not of {current}");
                 family.samples.push(sample);
             }
         }
-        assert!(ended, "the page has no end");
+        assert!(ended, "the page has no # EOF");
         page
     }
 
-    /// Takes another page's metrics and lines too.
+    /// Adds another page's families and samples.
     pub fn merge(&mut self, other: Self) {
         for (name, family) in other.families {
             self.families.entry(name).or_default().merge(family);

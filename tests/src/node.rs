@@ -13,7 +13,7 @@ use crate::http::Http;
 use crate::ports::own_port;
 use crate::process::Process;
 
-/// An unoptimised build on a busy machine; a node that takes longer is broken.
+/// Long enough for a debug build on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(20);
 
 /// A node that serves.
@@ -50,7 +50,7 @@ impl TestNode {
         Self::launch(own_port(), rules, config, |node| node)
     }
 
-    /// One that is started by another command than its own, made from it.
+    /// Starts a node with its command modified by `wrap`.
     #[must_use]
     pub fn start_by(rules: &str, wrap: impl FnOnce(Command) -> Command) -> Self {
         Self::launch(own_port(), &[rules], "", wrap)
@@ -93,13 +93,13 @@ impl TestNode {
         Self { process, clients, admin, folder }
     }
 
-    /// A client of the clients' door.
+    /// An HTTP client for the client listener.
     #[must_use]
     pub fn http(&self) -> Http {
         Http::new(self.clients)
     }
 
-    /// A client of the operators' door.
+    /// An HTTP client for the admin listener.
     #[must_use]
     pub fn admin_http(&self) -> Http {
         Http::new(self.admin)

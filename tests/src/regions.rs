@@ -12,7 +12,7 @@ pub const NAMES: [&str; 3] = ["ap", "eu", "us"];
 const ROUND_TRIPS: [(usize, usize, u64); 3] = [(0, 1, 150), (0, 2, 100), (1, 2, 60)];
 const LED_WITHIN: Duration = Duration::from_secs(60);
 
-/// See the module. Nodes are numbered region by region.
+/// A multi-region test cluster. Nodes are numbered region by region.
 #[derive(Debug)]
 pub struct Regions {
     /// One for each region.
@@ -41,7 +41,7 @@ impl Regions {
         Self { sidecars: Vec::new(), cluster: TestCluster::prepare(plan).await, regions, nodes_each }
     }
 
-    /// Starts the nodes and the sidecars, and then puts the distance between the regions.
+    /// Starts the nodes and the sidecars, and then adds latency between the regions.
     pub async fn start(&mut self) {
         (0..self.regions * self.nodes_each).for_each(|node| self.cluster.restart(node));
         self.cluster.wait_until_all_ready().await;

@@ -27,7 +27,7 @@ async fn echo() -> SocketAddr {
     address
 }
 
-/// This process stands for node 0, whose door nobody uses, and asks node 1.
+/// This process acts as node 0, whose listener is unused, and calls node 1.
 async fn pair() -> (Links, TcpStream) {
     let mut links = Links::new();
     links.add(own_port()).await;

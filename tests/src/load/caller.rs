@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::http::Http;
 
-/// A way to ask.
+/// The API that checks are sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// `POST /v1/check`.
@@ -23,7 +23,6 @@ pub enum Protocol {
     Grpc,
 }
 
-/// What is asked.
 #[derive(Clone, Debug)]
 pub(super) struct Check {
     pub(super) domain: String,
@@ -44,7 +43,7 @@ pub enum Source {
     Fallback,
 }
 
-/// What came back.
+/// The response to one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// Charged.
@@ -60,10 +59,10 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// Of `/v1/check`, by its status and its JSON.
+    /// Classifies a `/v1/check` response.
     ///
     /// # Panics
-    /// When the answer is one that no retry can mend.
+    /// On a non-retryable error.
     pub fn of_http(status: u16, body: impl FnOnce() -> Value) -> Self {
         match status {
             200 => {
@@ -106,15 +105,15 @@ impl Caller {
     }
 
     /// # Panics
-    /// When the answer is one that no retry can mend: then the test asks for what it doesn't mean.
-    pub(super) async fn ask(&mut self, node: SocketAddr, check: &Check, within: Duration) -> Answer {
+    /// On a non-retryable error, which means that the test's request is wrong.
+    pub(super) async fn send(&mut self, node: SocketAddr, check: &Check, within: Duration) -> Answer {
         let answer = async {
             match self {
                 Self::Http(nodes) => {
-                    ask_http(nodes.entry(node).or_insert_with(|| Http::new(node)), check).await
+                    send_http(nodes.entry(node).or_insert_with(|| Http::new(node)), check).await
                 }
                 Self::Grpc(nodes) => {
-                    ask_grpc(nodes.entry(node).or_insert_with(|| connect(node)), check).await
+                    send_grpc(nodes.entry(node).or_insert_with(|| connect(node)), check).await
                 }
             }
         };
@@ -128,7 +127,7 @@ fn connect(node: SocketAddr) -> LimiterClient<Channel> {
     LimiterClient::new(endpoint.tcp_nodelay(true).connect_lazy())
 }
 
-async fn ask_http(client: &Http, check: &Check) -> Answer {
+async fn send_http(client: &Http, check: &Check) -> Answer {
     let mut body = json!({
         "domain": check.domain,
         "attributes": { &check.attribute: check.value },
@@ -145,7 +144,7 @@ async fn ask_http(client: &Http, check: &Check) -> Answer {
     Answer::of_http(reply.status.as_u16(), || reply.json())
 }
 
-async fn ask_grpc(client: &mut LimiterClient<Channel>, check: &Check) -> Answer {
+async fn send_grpc(client: &mut LimiterClient<Channel>, check: &Check) -> Answer {
     let value = check.value.clone().into_bytes().into();
     let request = v1::CheckRequest {
         domain: check.domain.clone(),

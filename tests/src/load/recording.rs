@@ -1,4 +1,4 @@
-//! What became of every check of a load, and the questions that tests ask of it.
+//! The outcome of every check of a load, and statistics over them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ pub enum Fate {
     Admitted,
     /// Over the limit.
     Denied,
-    /// Nobody answered: charged or not.
+    /// No decision arrived. It may have been charged.
     Unknown,
 }
 
@@ -32,7 +32,7 @@ pub struct Recorded {
     pub returned_ns: u64,
     /// How often it was sent.
     pub tries: u32,
-    /// How often a node answered what stands in for its counter.
+    /// How many attempts got a failure-mode response instead of the owner's decision.
     pub unavailable: u32,
     /// How it ended.
     pub fate: Fate,
@@ -63,7 +63,7 @@ impl Recorded {
     }
 }
 
-/// A whole load, by the moments at which checks were first sent.
+/// All checks of a load, ordered by when they were first sent.
 #[derive(Clone, Debug, Default)]
 pub struct Recording {
     /// Every check.
@@ -71,7 +71,7 @@ pub struct Recording {
 }
 
 impl Recording {
-    /// How many ended so.
+    /// The number of checks with this outcome.
     #[must_use]
     pub fn count(&self, fate: Fate) -> usize {
         self.checks.iter().filter(|check| check.fate == fate).count()
@@ -96,7 +96,7 @@ impl Recording {
         self.checks.iter().filter(|check| check.tries > 1).count()
     }
 
-    /// Checks that some node answered with what stands in for their counter.
+    /// The number of checks that got at least one failure-mode response.
     #[must_use]
     pub fn unavailable(&self) -> usize {
         self.checks.iter().filter(|check| check.unavailable > 0).count()
@@ -111,7 +111,7 @@ impl Recording {
     /// Fails when any of the load's counters was granted more than the bound in any interval.
     ///
     /// # Panics
-    /// Then, and says where.
+    /// If so, naming the counter and the interval.
     pub fn assert_within(&self, bound: Bound) {
         let mut counters: BTreeMap<usize, Vec<Operation>> = BTreeMap::new();
         for check in self.of(Fate::Admitted) {
@@ -160,7 +160,7 @@ impl Recording {
     }
 }
 
-/// Between two moments of which none lies in between.
+/// The longest gap between consecutive timestamps.
 fn longest_gap(moments_ns: impl Iterator<Item = u64>) -> Duration {
     let mut moments_ns: Vec<u64> = moments_ns.collect();
     moments_ns.sort_unstable();

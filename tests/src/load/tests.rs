@@ -12,7 +12,7 @@ fn load(protocol: Protocol) -> Load {
     Load { protocol, within: Duration::from_millis(2_500), give_up_within: Duration::from_secs(2), ..load }
 }
 
-/// A single node admits exactly its limit, whatever is asked of another that isn't there.
+/// A single node admits exactly its limit while a second target is unreachable.
 async fn check(protocol: Protocol) {
     let node = TestNode::start(RULES);
     let clock = Timeline::start();
@@ -58,7 +58,7 @@ async fn what_nobody_answers_is_unknown() {
 }
 
 #[test]
-fn denials_end_a_silence_and_no_time_without_a_grant() {
+fn denials_count_as_decisions_but_not_as_grants() {
     let check = |at_ms: u64, fate| Recorded {
         value: 0,
         cost: 1,
