@@ -1,4 +1,4 @@
-//! A token bucket's numbers, and whether what was admitted under them keeps to P1.
+//! An independent check that admissions stay within a token bucket's bound.
 
 use leasehold_limit::{Algorithm, Limit};
 use leasehold_model::Nanos;
@@ -6,10 +6,10 @@ use leasehold_model::Nanos;
 /// In nanoseconds.
 pub const SECOND: u64 = 1_000_000_000;
 
-/// See the module.
+/// The parameters of a token bucket.
 #[derive(Clone, Copy, Debug)]
 pub struct Bucket {
-    /// Units at once.
+    /// The capacity.
     pub burst: u64,
     /// Units a second.
     pub rate: u64,
@@ -25,14 +25,14 @@ pub struct Admitted {
 }
 
 impl Bucket {
-    /// As shards take it.
+    /// The equivalent limit for a shard.
     pub fn limit(self) -> Limit {
         Limit::new(Algorithm::TokenBucket { burst: self.burst }, self.rate, Nanos(SECOND))
             .expect("a sound limit")
     }
 
-    /// An interval with more than burst + rate × its length, if there is one. A unit counts in an interval that holds all of its
-    /// time.
+    /// Finds an interval with more than burst + rate × length admissions. A unit counts only if both its request and
+    /// its response are inside the interval.
     pub fn overshoot(self, mut admitted: Vec<Admitted>) -> Option<String> {
         admitted.sort_unstable();
         admitted.iter().find_map(|&Admitted { invoked: from, .. }| {

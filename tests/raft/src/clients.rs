@@ -1,6 +1,6 @@
-//! Clients that ask until they are answered, each ask under one id, and what their answers must add up to.
+//! Simulated clients that retry each request until it is answered, and the checks on their responses.
 //!
-//! Invariant: an ask is repeated under its own id only; what was answered once is never forgotten here.
+//! Invariant: a retry keeps its request id, and every first response is kept for comparison.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,22 +16,21 @@ use crate::bucket::{Admitted, Bucket, SECOND};
 use crate::node::{Asked, Asker, GROUPS, Shared, Told, WITHIN, spec};
 use crate::observed::Breach;
 
-/// Of the counters that refill.
+/// The limit of the counters that refill.
 const BUCKET: Bucket = Bucket { burst: 20, rate: 5 };
-/// Units of the counters that only count: no run uses them up, and their window outlasts it.
+/// The quota of the tally counters, which only count admissions: no run exhausts it, and the window outlasts the run.
 const COUNTED: u64 = 1_000_000;
-/// Without a word for so long, a node is taken for gone.
+/// A request without a response is retried after this long.
 const SILENCE: u64 = WITHIN.as_nanos() as u64 + SECOND / 2;
 
-/// One ask.
+/// One request and its retries.
 #[derive(Clone, Debug)]
 struct Op {
     counter: usize,
     id: RequestId,
     invoked: u64,
-    /// Who was asked last, and when; none when it isn't under way.
+    /// The node and send time of the attempt in flight.
     asked: Option<(u64, u64)>,
-    /// Not before.
     again: u64,
     /// An earlier try may have been carried out.
     unknown: bool,
@@ -45,7 +44,7 @@ struct Done {
     returned: u64,
 }
 
-/// What is asked for: a counter that only counts, alone or together with a bucket that often refuses.
+/// A tally counter, optionally checked together with a bucket that often denies.
 #[derive(Clone, Debug)]
 struct Counter {
     group: GroupId,
@@ -53,7 +52,7 @@ struct Counter {
     bucket: Option<Key>,
 }
 
-/// The limit of the counters that only count.
+/// The limit of the tally counters.
 fn counting() -> Limit {
     Limit::new(Algorithm::FixedWindow(Window::Epoch), COUNTED, Nanos(86_400 * SECOND)).expect("a sound limit")
 }
@@ -65,7 +64,7 @@ impl Op {
             .map(|done| Admitted { returned: done.returned, invoked: self.invoked })
     }
 
-    /// Each second has rules of its own, with the same numbers: a late retry comes under older ones.
+    /// The rules version increases every second without changing the limits, so a late retry carries an old version.
     fn batch(&self, counter: &Counter) -> Batch {
         let version = RulesVersion(1 + self.invoked / SECOND);
         let limits = [counting(), BUCKET.limit()].map(|limit| LimitSpec { version, ..spec(limit) });
@@ -77,13 +76,13 @@ impl Op {
     }
 }
 
-/// See the module.
+/// All simulated clients.
 #[derive(Debug)]
 pub struct Clients {
     counters: Vec<Counter>,
     ops: Vec<Op>,
     open: Vec<usize>,
-    /// Asks repeated at the end, to hear the same again.
+    /// The first responses of requests that are being replayed.
     echoes: BTreeMap<usize, Done>,
     breaches: Vec<Breach>,
 }
@@ -102,7 +101,7 @@ impl Default for Clients {
 }
 
 impl Clients {
-    /// Someone wants a unit of some counter.
+    /// Starts a request for a random counter.
     pub fn begin(&mut self, at: u64, chance: &mut SmallRng) {
         let number = self.ops.len();
         let id = RequestId { session: u128::MAX, seq: number as u64 };
@@ -111,7 +110,7 @@ impl Clients {
         self.open.push(number);
     }
 
-    /// Asks whom it can.
+    /// Sends the attempts that are due.
     pub fn step(&mut self, at: u64, shared: &Shared, chance: &mut SmallRng) {
         for number in std::mem::take(&mut self.open) {
             self.ask(number, at, shared, chance);
@@ -121,12 +120,12 @@ impl Clients {
         }
     }
 
-    /// How many asks there were, and how many are unanswered.
+    /// The number of all requests, and of unanswered ones.
     pub fn counts(&self) -> (usize, usize) {
         (self.ops.len(), self.open.len())
     }
 
-    /// Asks everything again under its id: the answers must be the same (P3, P4).
+    /// Replays every request under its id. The responses must not change.
     pub fn echo(&mut self, at: u64) {
         for (number, op) in self.ops.iter_mut().enumerate() {
             if let Some(done) = op.done {
@@ -137,12 +136,12 @@ impl Clients {
         }
     }
 
-    /// Whether a node that dies now is being asked.
+    /// Whether `node` has a request in flight.
     pub fn is_asked(&self, node: u64) -> bool {
         self.open.iter().any(|number| self.ops[*number].asked.is_some_and(|(asked, _)| asked == node))
     }
 
-    /// A node died: nothing will come from it.
+    /// Retries the requests that were in flight on a crashed node.
     pub fn died(&mut self, node: u64, at: u64) {
         for number in &self.open {
             let op = &mut self.ops[*number];
@@ -152,7 +151,7 @@ impl Clients {
         }
     }
 
-    /// Has nodes tell of the counters that only count, from now on.
+    /// Makes nodes report the remaining quota of the tally counters.
     pub fn want_left(&self, shared: &mut Shared) {
         shared.left.clear();
         for counter in &self.counters {
@@ -172,7 +171,7 @@ impl Clients {
             if let Some(what) = counter.bucket.and_then(|_| BUCKET.overshoot(admitted)) {
                 breach("bounded_overshoot", what);
             }
-            // P3, P4: it was charged for each admitted id, once. P7: and for none that its bucket refused.
+            // Each admitted request is charged exactly once, and one that its bucket denied not at all.
             if left != Some(&(COUNTED - count)) {
                 let invariant = if counter.bucket.is_some() { "all_or_none" } else { "conservation" };
                 breach(invariant, format!("{count} admitted of {COUNTED}, left {left:?}"));
@@ -244,5 +243,5 @@ impl Clients {
     }
 }
 
-/// How long the world waits for asks to be answered once faults are over (P5).
+/// How long the cluster may take to recover after the last fault.
 pub const HEALED_WITHIN: Duration = Duration::from_secs(8);

@@ -19,7 +19,7 @@ use crate::observed::Observed;
 use crate::world::MS;
 
 const EDGES: u128 = 2;
-/// A little more than the edges ask for between surges, so that they hold some.
+/// Slightly above the edges' demand between surges, so that they hold leases.
 const LENT: Bucket = Bucket { burst: 20, rate: 40 };
 /// One request of an edge for a counter in this many steps, on average.
 const REQUEST_EVERY: u32 = 80;
@@ -32,10 +32,10 @@ pub const LIFETIME_MAX_NS: u64 = 1_500 * MS;
 /// How long a request waits for an owner.
 const PATIENCE_NS: u64 = 1_000 * MS;
 
-/// See the module.
+/// All simulated edges.
 #[derive(Debug)]
 pub struct Edges {
-    /// An edge's place is its session, less one.
+    /// Indexed by session minus one.
     wallets: Vec<Wallet<GroupId>>,
     /// Requests that wait, by edge: for which group's counter, and since when.
     waiting: BTreeMap<(usize, Ticket), (GroupId, u64)>,
@@ -43,12 +43,12 @@ pub struct Edges {
     arriving: Vec<(u64, RequestId, Leased)>,
     /// The first answer under each id that gave anything.
     granted: BTreeMap<RequestId, Leased>,
-    /// When owners count leases as over, on their shard's line.
+    /// When each lease expires on its shard's clock.
     ends: BTreeMap<(GroupId, LeaseId), Stamp>,
     admitted: BTreeMap<(GroupId, usize), Vec<Admitted>>,
 }
 
-/// The counter of a group that is lent.
+/// The leased counter of a group.
 fn key(group: GroupId) -> Key {
     Key { high: u64::from(group.0) << 32, low: 0 }
 }
@@ -98,7 +98,7 @@ impl Edges {
         }
     }
 
-    /// A node answered. P3: what was granted under an id is its answer from any leader (`lease_once`).
+    /// Handles a response. Every leader must repeat the first grant for a request id (`lease_once`).
     pub fn hear(
         &mut self,
         (group, id): (GroupId, RequestId),
@@ -107,7 +107,7 @@ impl Edges {
         observed: &mut Observed,
         chance: &mut SmallRng,
     ) {
-        // Otherwise the wallet asks again in its own time.
+        // Otherwise the wallet retries after its timeout.
         let Told::Leased(leased) = told else { return };
         observed.fold(&[id.seq, leased.granted, leased.sync, leased.at.0]);
         match self.granted.get(&id) {
@@ -147,7 +147,8 @@ impl Edges {
         self.stops_first(at, shared);
     }
 
-    /// P6: no shard's line reaches a lease's end before its wallet's deadline, whoever leads meanwhile (`stops_first`).
+    /// A lease must not expire on the shard's clock before it expires in the wallet, across leader changes too
+    /// (`stops_first`).
     fn stops_first(&mut self, at: u64, shared: &mut Shared) {
         for (&group, line) in &shared.lines {
             let held = self.wallets.iter().flat_map(|wallet| wallet.holdings(key(group)));
@@ -160,14 +161,14 @@ impl Edges {
         }
     }
 
-    /// P5: an edge that got no unit of a counter which it asked for after `from` (`heals`).
+    /// Finds an edge that was admitted nothing on some counter after `from` (`heals`).
     pub fn unserved(&self, from: u64) -> Option<String> {
         let last = |edge, group| self.admitted.get(&(group, edge))?.last().filter(|unit| unit.invoked > from);
         let (edge, group) = pairs().find(|&(edge, group)| last(edge, group).is_none())?;
         Some(format!("edge {edge} gets nothing of group {group}"))
     }
 
-    /// P1 over what all edges admitted together (`bounded_overshoot`), once everything is over.
+    /// Checks the combined admissions of all edges at the end of a run (`bounded_overshoot`).
     pub fn judge(self, at: u64, observed: &mut Observed) {
         for group in GROUPS {
             let of_all = self.admitted.range((group, 0)..=(group, usize::MAX));

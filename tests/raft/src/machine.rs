@@ -1,7 +1,7 @@
-//! The real shard as the groups' machine, and the time line that a leader stamps entries by.
+//! The production shard as a Raft state machine.
 //!
-//! Invariant: where a line begins is the product's own code. It never runs ahead of the simulation's time, which is the wall
-//! clock of all machines.
+//! Invariant: production code initialises a leader's shard clock. It never runs ahead of simulated time, which is every
+//! host's wall clock.
 
 use leasehold_consensus::machine::{Answer, Arrival, Machine, MachineError};
 use leasehold_limit::Ask;
@@ -37,7 +37,7 @@ impl Default for ShardMachine {
 }
 
 impl ShardMachine {
-    /// The line of a leader that begins to serve.
+    /// The shard clock for a new leader.
     pub fn line(&self) -> SteeredClock {
         let ground = Ground { anchor: self.anchor, empty: !self.shard.holds_anything() };
         ground.line(now(), wall())

@@ -1,7 +1,8 @@
-//! `raft-simulation`: the real Raft, log and shards of three nodes, on simulated network, disks and time, broken by seeds.
+//! `raft-simulation`: three nodes with the production Raft, log and shards, on a simulated network, disks and clock
+//! with seeded faults.
 //!
-//! Invariant: a seed decides a run. A sweep fails when a promise didn't hold in a run, and gives no result when its runs
-//! didn't visit all the states that it is for.
+//! Invariant: the seed determines a run. A sweep fails if any run violates an invariant, and is inconclusive if it does
+//! not cover every target state.
 
 mod bucket;
 mod clients;
@@ -34,31 +35,31 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Wanted {
-    /// One seed, and what happened in it.
+    /// Runs one seed and prints its events.
     Run {
         #[arg(long)]
         seed: u64,
-        /// With a known bug put back.
+        /// Enables a planted bug.
         #[arg(long)]
         bug: Option<String>,
     },
-    /// Many seeds; fails when a promise didn't hold, gives no result when something wasn't visited.
+    /// Runs many seeds. Fails on a violation, and is inconclusive if a target state was not reached.
     Sweep {
         #[arg(long, default_value_t = 300)]
         seeds: u64,
         #[arg(long, default_value_t = 0)]
         from: u64,
     },
-    /// One seed in two processes: the same events, or it fails.
+    /// Checks that a seed gives the same events in two processes.
     Twice {
         #[arg(long)]
         seed: u64,
     },
-    /// Puts known bugs back, one after the other; fails when one isn't caught within so many seeds.
+    /// Enables each planted bug in turn, and fails if one is not caught within the given seeds.
     Planted {
         #[arg(long, default_value_t = 40)]
         seeds: u64,
-        /// All that this simulation is for, unless some are named.
+        /// The default is every bug that this simulation should catch.
         bugs: Vec<String>,
     },
 }

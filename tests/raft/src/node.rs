@@ -1,6 +1,6 @@
 //! One simulated node: the real log, transport, runner and shards on a simulated machine.
 //!
-//! Invariant: it knows what a node knows, its disk and its peers; what it tells the world about itself influences nothing.
+//! Invariant: a node acts only on its disk and its peers. What it reports to the harness does not affect its behaviour.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -44,10 +44,10 @@ const LOG: LogConfig =
     LogConfig { segment_bytes: 128 << 10, reserve_bytes: 16 << 10, tail_bytes_max: 16 << 10 };
 const SNAPSHOT_EVERY: u64 = 60;
 const KEEP_ENTRIES: u64 = 20;
-/// Entries of a log under little traffic. Groups spread their snapshots over less than twice the distance.
+/// The maximum log length under light traffic. A group's snapshot threshold is less than twice `SNAPSHOT_EVERY`.
 pub const ENTRIES_MAX: u64 = 2 * SNAPSHOT_EVERY + KEEP_ENTRIES;
 
-/// One ask, as it is sent to a node.
+/// A request to a node.
 #[derive(Clone, Debug)]
 pub struct Asked {
     /// Who gets the answer.
@@ -58,7 +58,7 @@ pub struct Asked {
     pub batch: Batch,
 }
 
-/// Whose an ask is.
+/// The sender of a request.
 #[derive(Clone, Copy, Debug)]
 pub enum Asker {
     /// A client's, by its number.
@@ -70,18 +70,18 @@ pub enum Asker {
 /// What a node answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// Decided, by an entry with this stamp.
+    /// The decision for a client.
     Decided {
         /// Whether it was admitted.
         admitted: bool,
-        /// When, on the shard's line.
+        /// The decision's timestamp on the shard clock.
         at: Stamp,
-        /// By this ask's entry; otherwise by an earlier one of the same id.
+        /// Whether this attempt made the decision, rather than an earlier one with the same id.
         anew: bool,
     },
     /// Decided, for an edge.
     Leased(Leased),
-    /// Not carried out: ask another.
+    /// Not executed; try another node.
     Elsewhere,
     /// It may have been carried out.
     Unknown,
@@ -92,13 +92,13 @@ pub enum Told {
 pub struct Shared {
     /// What was seen.
     pub observed: Observed,
-    /// Where asks go, of nodes that are up.
+    /// The request queues of running nodes.
     pub inboxes: BTreeMap<u64, UnboundedSender<Asked>>,
-    /// Answers that nobody has read: for whom, from which node, what.
+    /// Undelivered responses, with their recipient and sending node.
     pub told: Vec<(Asker, u64, Told)>,
-    /// Nodes that asked for their end, and why.
+    /// Nodes that reported a fatal error, and why.
     pub fatal: BTreeMap<u64, String>,
-    /// Nodes that took a new term over in this step.
+    /// Nodes whose term increased in this step.
     pub risen: BTreeSet<u64>,
     /// Who serves a group, as it says itself.
     pub serving: BTreeMap<GroupId, u64>,
@@ -106,9 +106,9 @@ pub struct Shared {
     pub left: BTreeMap<Key, u64>,
     /// Applied index and hash of every replica.
     pub states: BTreeMap<(GroupId, u64), (u64, u64)>,
-    /// Counters that only count: their `left` and their rules are looked at.
+    /// The tally counters whose remaining quota and rules version nodes report.
     pub wanted: BTreeMap<Key, (GroupId, LimitSpec)>,
-    /// The latest stamp that any replica has applied.
+    /// The latest timestamp that any replica has applied.
     pub lines: BTreeMap<GroupId, Stamp>,
     /// Entries that each replica keeps beside its snapshot.
     pub entries: BTreeMap<(GroupId, u64), u64>,
@@ -128,7 +128,7 @@ impl Shared {
         self.starts << 32
     }
 
-    /// Sends an ask, mostly to who serves its group. Returns the node, if that is up.
+    /// Sends a request, usually to its group's leader. Returns the node if it is running.
     pub fn send(&self, asked: Asked, chance: &mut SmallRng) -> Option<u64> {
         let known = self.serving.get(&asked.group).copied().filter(|_| chance.random_ratio(9, 10));
         let node = known.unwrap_or_else(|| NODES[chance.random_range(0..NODES.len())]);
@@ -139,7 +139,7 @@ impl Shared {
 /// [`Shared`], from everywhere. One thread runs a simulation; hooks of the consensus crate have to be `Send`.
 pub type World = Arc<Mutex<Shared>>;
 
-/// The shared part.
+/// Locks the shared state.
 pub fn open(world: &World) -> MutexGuard<'_, Shared> {
     world.lock().expect("nothing panics while it holds the world")
 }
@@ -264,7 +264,7 @@ async fn answer(runner: &Runner, asked: Asked, lines: &Lines) -> Told {
     }
 }
 
-/// The leader's line, made anew in each term.
+/// The current time on the leader's shard clock, which is reinitialised in each term.
 pub fn stamp(runner: &Runner, group: GroupId, lines: &Lines) -> Option<Stamp> {
     let term = runner.leadership(group)?.borrow().term;
     if !runner.is_leader(group) {
@@ -279,7 +279,7 @@ pub fn stamp(runner: &Runner, group: GroupId, lines: &Lines) -> Option<Stamp> {
     Some(line.1.stamp(now(), wall))
 }
 
-/// Tells the world how this node is.
+/// Reports this node's state to the invariant checker.
 fn look(me: u64, runner: &Runner, log: &Log, world: &World) {
     let at = now().0;
     let mut world = open(world);
@@ -309,7 +309,7 @@ fn look(me: u64, runner: &Runner, log: &Log, world: &World) {
     }
 }
 
-/// Tells the world what one replica holds.
+/// Reports one replica's state.
 fn look_at(machine: &ShardMachine, (group, me): (GroupId, u64), serving: bool, world: &mut Shared) {
     world.observed.restored(me, group, machine.restored);
     let line = world.lines.entry(group).or_insert(Stamp::ZERO);

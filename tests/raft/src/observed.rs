@@ -1,7 +1,6 @@
-//! What nodes say of themselves while they run, and the invariants over it.
+//! Checks invariants over the state that nodes report, and counts coverage.
 //!
-//! Invariant: a node only adds to it, the checks only read; a breach is kept with the time it was seen at, and ends nothing, so
-//! that the whole run can be read.
+//! A violation is recorded with its time and does not stop the run, so the full history is available.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +8,7 @@ use leasehold_consensus::runner::Leadership;
 use leasehold_consensus::types::GroupId;
 use leasehold_model::{Key, RulesVersion};
 
-/// A promise that didn't hold.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Breach {
     /// The invariant's name, as in all harnesses.
@@ -20,10 +19,10 @@ pub struct Breach {
     pub what: String,
 }
 
-/// Interesting states: a sweep that reached none of one kind proved nothing about it.
+/// How often each target state was reached. A sweep proves nothing about a state with a count of zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reached {
-    /// A leader was killed while it was asked.
+    /// A leader was killed with a request in flight.
     pub killed_while_asked: u64,
     /// A retry was answered although its first try had no answer: it was committed all the same.
     pub unknown_committed: u64,
@@ -31,7 +30,7 @@ pub struct Reached {
     pub unknown_absent: u64,
     /// A former leader refused.
     pub deposed_asked: u64,
-    /// A running replica took a snapshot over.
+    /// A running replica installed a snapshot.
     pub snapshots_installed: u64,
     /// A disk lost or tore what wasn't synced, and the node came back.
     pub crashed_disks: u64,
@@ -85,10 +84,10 @@ impl Reached {
     }
 }
 
-/// See the module.
+/// The invariant checker of one run.
 #[derive(Debug, Default)]
 pub struct Observed {
-    /// What didn't hold.
+    /// The violations found so far.
     pub breaches: Vec<Breach>,
     /// States that were visited.
     pub reached: Reached,
@@ -103,19 +102,19 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// Keeps what was seen in the run's hash.
+    /// Adds an event to the run's hash.
     pub fn fold(&mut self, parts: &[u64]) {
         for part in parts {
             self.hash = (self.hash.rotate_left(5) ^ part).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         }
     }
 
-    /// Keeps a breach.
+    /// Records a violation.
     pub fn breach(&mut self, invariant: &'static str, at: u64, what: String) {
         self.breaches.push(Breach { invariant, at, what });
     }
 
-    /// P1, P2: at no time two replicas may grant (`one_granter`). `tick` counts the simulation's steps.
+    /// At most one replica of a group serves at a time (`one_granter`). `tick` counts the simulation's steps.
     pub fn serves(&mut self, node: u64, group: GroupId, serving: bool, tick: u64, at: u64) {
         if !serving {
             self.serving.remove(&(group, node));
@@ -132,8 +131,8 @@ impl Observed {
         }
     }
 
-    /// P4: what a node promised survives its crashes: terms never go back (`epoch_monotonic`), and a term has one leader.
-    /// A replica that has just started says term 0 until it has read its vote. Whether the term is new to the node.
+    /// A node's term never decreases, even across crashes (`epoch_monotonic`), and a term has one leader. A starting
+    /// replica reports term 0 until it has read its vote. Returns whether the term increased.
     pub fn leads(&mut self, node: u64, group: GroupId, now: Leadership, at: u64) -> bool {
         if now.term == 0 {
             return false;
@@ -174,7 +173,8 @@ impl Observed {
         self.fold(&[u64::from(group.0), node, index, hash]);
     }
 
-    /// P1 rests on it: a counter never goes back to older rules, however late an ask under them comes (`rules_monotonic`).
+    /// A late request never moves a counter back to an older rules version (`rules_monotonic`). The overshoot bound
+    /// depends on this.
     pub fn counts_under(&mut self, node: u64, key: Key, version: RulesVersion, at: u64) {
         if let Some(before) = self.versions.insert((key, node), version).filter(|before| *before > version) {
             self.breach(
@@ -185,7 +185,7 @@ impl Observed {
         }
     }
 
-    /// Counts snapshots that a running replica took over.
+    /// Counts snapshots that a running replica installed.
     pub fn restored(&mut self, node: u64, group: GroupId, count: u64) {
         let known = self.snapshots.entry((group, node)).or_default();
         self.reached.snapshots_installed += count.saturating_sub(*known);

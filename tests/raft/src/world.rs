@@ -1,6 +1,7 @@
-//! One run: three nodes, clients, edges, and faults that a seed chooses; then a healing phase in which everything must be answered.
+//! One run: three nodes, clients, edges, and faults that a seed chooses; then a healing phase in which everything must
+//! be answered.
 //!
-//! Invariant: all chance comes from the seed. Each class of faults is off in half of the runs; in some all are off.
+//! Invariant: all randomness comes from the seed. Each class of faults is off in half of the runs; in some all are off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,23 +22,23 @@ use crate::rollback::{self, Files, is_segment};
 pub const MS: u64 = 1_000_000;
 /// How long faults go on.
 pub const TROUBLE: u64 = 12_000 * MS;
-/// What edges spend after this was lent when the faults were over.
+/// Any lease that is valid after this time was granted after the faults ended.
 const LENT_ANEW: u64 = TROUBLE + LIFETIME_MAX_NS;
 /// How much of a log a rollback loses, at least.
 const ROLLED_BACK_BY: u64 = 1_500 * MS;
-/// Two new asks in this many steps, on average.
+/// Two new requests in this many steps, on average.
 const ASKS_EVERY: u32 = 20;
 
 /// What a run showed.
 #[derive(Debug)]
 pub struct Outcome {
-    /// What didn't hold.
+    /// The violated invariants.
     pub breaches: Vec<Breach>,
     /// What was visited.
     pub reached: Reached,
     /// Equal for equal seeds.
     pub hash: u64,
-    /// Asks.
+    /// The number of client requests.
     pub asks: usize,
     /// What happened, in order.
     pub story: Vec<String>,
@@ -48,7 +49,7 @@ pub struct Outcome {
 enum Class {
     Kill,
     KillAll,
-    /// A node dies just after it took a new term over.
+    /// A node crashes just after its term increases.
     KillVoter,
     Cut,
     CutOneWay,
@@ -70,7 +71,7 @@ const CLASSES: [Class; 9] = [
     Class::PowerCut,
 ];
 
-/// How a fault ends, at a time.
+/// The action that ends a fault.
 #[derive(Clone, Copy, Debug)]
 enum Ends {
     Start(u64),
@@ -86,10 +87,10 @@ struct Run<'a> {
     clients: Clients,
     edges: Edges,
     ends: Vec<(u64, Ends)>,
-    /// Nodes whose disk was told to fail: their end is no surprise.
+    /// Nodes with an injected disk failure, whose fatal errors are expected.
     excused: Vec<u64>,
     down: Vec<u64>,
-    /// Until then nodes die when they take a new term over.
+    /// Until this time, nodes can be killed when their term increases.
     voters_die: u64,
     /// When a serving node's log goes back in time. Once in a run: two lost disks of three can lose a commit.
     rollback_at: Option<u64>,
@@ -176,14 +177,14 @@ impl Run<'_> {
         self.clients.echo(self.now);
         self.until_idle("repeated asks");
         self.clients.want_left(&mut open(&self.world));
-        // Nodes tell their state each 64 steps: what they told before the last answer counts for nothing.
+        // Nodes report every 64 steps, so discard reports from before the last response.
         open(&self.world).states.clear();
         self.until_none("heals", Self::differing);
         self.until_none("bounded_resources", Self::unpurged);
         self.end()
     }
 
-    /// Goes on until nothing is wrong any more; what still is when the time to heal is over breaks the invariant.
+    /// Steps until `wrong` returns `None`, and records a violation if recovery times out first.
     fn until_none(&mut self, invariant: &'static str, wrong: impl Fn(&Self) -> Option<String>) {
         let until = self.now + HEALED_WITHIN.as_nanos() as u64;
         while wrong(self).is_some() && self.now < until {
@@ -194,7 +195,7 @@ impl Run<'_> {
         }
     }
 
-    /// P9: no fault keeps a log from being purged for good.
+    /// Finds a log that is no longer being purged.
     fn unpurged(&self) -> Option<String> {
         let shared = open(&self.world);
         // Only these groups go on committing, which is when Raft looks whether a snapshot is due.
@@ -203,7 +204,7 @@ impl Run<'_> {
         Some(format!("group {group}: node {node} keeps {entries} entries, at most {ENTRIES_MAX}"))
     }
 
-    /// P5: all replicas come to the same state.
+    /// Finds a group whose replicas have not converged.
     fn differing(&self) -> Option<String> {
         let shared = open(&self.world);
         ALL_GROUPS.iter().find_map(|group| {
@@ -249,7 +250,7 @@ impl Run<'_> {
         for (_, ends) in self.ends.extract_if(.., |(at, _)| *at <= self.now).collect::<Vec<_>>() {
             self.mend(ends);
         }
-        // Raft looks whether a snapshot is due only when it commits: a burst that came during the last one stays until then.
+        // Raft checks for a due snapshot only on commit, so keep sending until the logs are purged.
         let edges_ask = self.edges.unserved(LENT_ANEW).is_some() || self.unpurged().is_some();
         let mut shared = open(&self.world);
         let (now, chance) = (self.now, &mut self.chance);
@@ -268,7 +269,7 @@ impl Run<'_> {
         self.edges.step(now, &mut shared, chance);
     }
 
-    /// Nodes that asked for their end are killed and started again, as a supervisor does.
+    /// Restarts nodes that reported a fatal error, as a process supervisor would.
     fn bury(&mut self) {
         let fatal = std::mem::take(&mut open(&self.world).fatal);
         for (node, reason) in fatal {
@@ -295,7 +296,7 @@ impl Run<'_> {
         match class {
             Class::Kill => return self.kill(node, lasts),
             Class::KillVoter => {
-                // Someone has to stand, and someone else to vote.
+                // Kill a node to trigger an election.
                 self.voters_die = self.now + lasts * MS;
                 return self.kill(node, lasts);
             }
@@ -347,9 +348,9 @@ impl Run<'_> {
         drop(shared);
         self.sim.crash(name(node));
         self.disks[node as usize - 1].crash(self.chance.random());
-        // With the crash its disk is sound again.
+        // The crash clears its disk faults.
         self.excused.retain(|excused| *excused != node);
-        // What it said before it died has left it.
+        // Responses that it sent before the crash are still delivered.
         self.clients.died(node, self.now);
         self.down.push(node);
         self.ends.push((self.now + down_ms * MS, Ends::Start(node)));
@@ -370,7 +371,7 @@ impl Run<'_> {
         }
     }
 
-    /// All faults end. Disks that were told to fail and didn't yet get the chance to are changed by a last kill.
+    /// Ends all faults. A node whose disk fault has not triggered yet is restarted to clear it.
     fn heal(&mut self) {
         self.tell("heal".to_owned());
         open(&self.world).hands_over = false;

@@ -65,7 +65,7 @@ impl Traffic {
         }
     }
 
-    /// P1 for every counter.
+    /// Checks the overshoot bound of every counter.
     pub fn judge(self, at: u64, observed: &mut Observed) {
         for (key, admitted) in self.admitted {
             if let Some(what) = BUCKET.overshoot(admitted) {

@@ -1,4 +1,4 @@
-//! Each invariant notices its breach.
+//! Each invariant detects its violation.
 
 use leasehold_model::NodeId;
 
