@@ -1,4 +1,4 @@
-//! Ids: which counter, whose, which request, which rules.
+//! Identifiers of counters, tenants, requests, rule versions, shards and nodes.
 
 use std::fmt;
 
@@ -43,13 +43,14 @@ impl fmt::Debug for Key {
     }
 }
 
-/// Whose counters these are: a keyed hash of the domain. Bounds are kept per tenant, so a flood costs its own.
+/// The tenant of a counter: a keyed hash of its domain. Resource limits apply per tenant, so a flood affects only its
+/// own domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TenantId(pub u64);
 
-/// Identifies one request for as long as it may be retried: a client's session and its own sequence there.
+/// An idempotency key: a client's session and a sequence number in it.
 ///
-/// Retried under the same id it is charged once and gets the same answer (P3).
+/// A request that is retried under the same id is charged once and gets the same answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
     /// Random per client process, or the keyed hash of an id that the caller chose.
@@ -58,7 +59,7 @@ pub struct RequestId {
     pub seq: u64,
 }
 
-/// Version of a rule set, counted up by one at each accepted change. Numbers of an older version never replace newer ones.
+/// The version of a rule set, incremented by each accepted change. A counter never returns to an older version's limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RulesVersion(pub u64);
 
@@ -76,7 +77,7 @@ pub struct ShardId(pub u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
-/// Version of the shard map, counted up at each change; stands in every routed request.
+/// The version of the shard map, incremented by each change and sent with every routed request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 

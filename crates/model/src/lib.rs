@@ -1,6 +1,6 @@
-//! The words every other crate speaks: stamps, durations, keys and ids. Arithmetic only; stays tiny.
+//! Basic types shared by all crates: timestamps, durations, keys and ids.
 //!
-//! Invariant: nothing here panics or wraps. Sums saturate, differences floor at zero, and a unit is part of a type.
+//! Invariant: nothing here panics or wraps. Arithmetic saturates, and units are part of the types.
 
 mod id;
 pub mod planted;

@@ -1,8 +1,7 @@
-//! Known bugs that are put back on purpose, to see whether the simulator and the chaos harness catch them.
+//! Planted bugs: deliberate faults that prove that the simulators and the chaos harness can detect them.
 //!
-//! Invariant: without the feature `planted` nothing can be planted and [`is`] is a constant `false`, so that a site costs
-//! nothing; with it the crate only builds where assertions are on, which releases never are.
-//! Each site says which bug it is; none is more than the line or two that somebody could have written by mistake.
+//! Invariant: without the feature `planted`, [`is`] is a constant `false` and costs nothing. The feature compiles only
+//! with debug assertions, so never in a release. Each bug is a plausible mistake of a line or two.
 
 pub mod shares;
 mod switch;
@@ -16,21 +15,21 @@ compile_error!(
     "the feature `planted` puts bugs back: build with the profile `planted` or `dev`, never `release`"
 );
 
-/// A bug that can be put back.
+/// A bug that can be enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Bug {
-    /// An edge counts a lease's life from the answer, not from when it asked.
+    /// An edge measures a lease's lifetime from the reply instead of the request.
     TtlFromReply = 1,
-    /// An edge spends from a lease without looking whether it is over.
+    /// An edge spends from a lease without checking its expiry.
     NoExpiryCheck,
-    /// An owner credits what nobody told of a lease when the lease ends.
+    /// An owner credits a lease's unreported tokens when it expires.
     CreditAtExpiry,
-    /// A snapshot leaves out the replies that are remembered for retries.
+    /// A snapshot omits the reply cache.
     ReplyCacheNotInSnapshot,
-    /// Whoever asks again after an unknown outcome does so under a new id.
+    /// A retry after an unknown outcome uses a new request id.
     RetryUnderNewId,
-    /// A leader stamps what it decides with its wall clock.
+    /// A leader timestamps entries with its wall clock.
     LeaderUsesWallClock,
     /// An entry is acknowledged before it is on disk.
     AckBeforeSync,
@@ -42,13 +41,13 @@ pub enum Bug {
     EpochNotBumped,
     /// A rule set of an older version replaces a newer one.
     RulesOutOfOrder,
-    /// A sweep drops counters that hold something.
+    /// The sweep evicts counters that still have usage.
     NonFreshEvicted,
-    /// Whom gossip takes for a shard's leader decides for it.
+    /// The node that gossip names as a shard's leader decides for the shard.
     GossipPicksOwner,
-    /// A part of what refills is dropped.
+    /// Part of the refill is lost.
     RefillDropped,
-    /// A bucket refills as if nothing of it were out on leases.
+    /// A bucket's refill ignores outstanding leased tokens.
     UncoupledRefill,
 }
 
@@ -116,7 +115,7 @@ impl FromStr for Bug {
 
 switch::switch!();
 
-/// Puts the bug of this name into this process, in place of any other. It may be one of [`write_behind`].
+/// Enables the named bug of any family, and disables all others.
 ///
 /// # Errors
 /// No bug has the name.

@@ -1,18 +1,19 @@
-//! Points and lengths of shard time, in integer nanoseconds.
+//! Timestamps and durations in integer nanoseconds.
 
 use std::fmt;
 
-/// A point on a shard's time line: nanoseconds since the Unix epoch as that line counts them.
+/// A timestamp on a shard's clock, in nanoseconds since the Unix epoch.
 ///
-/// A stamp is an argument everywhere below the adapters; only the shell turns a clock into one.
+/// Pure crates take timestamps as arguments and never read a clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp(pub u64);
 
-/// Nanoseconds on a clock that goes on in suspend and never steps, since some start. Only differences mean anything.
+/// Nanoseconds on a monotonic clock that includes suspend. Only differences are meaningful.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootTime(pub u64);
 
-/// Nanoseconds since the Unix epoch as a machine's wall clock has it: it steps, so it is steered by, never counted by.
+/// Nanoseconds since the Unix epoch on the wall clock. It can jump, so it only steers shard clocks and never measures
+/// durations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WallTime(pub u64);
 
@@ -29,7 +30,7 @@ impl BootTime {
 pub struct Nanos(pub u64);
 
 impl Stamp {
-    /// The beginning of the line.
+    /// The earliest timestamp.
     pub const ZERO: Self = Self(0);
 
     /// Time from `earlier` to `self`; zero when `earlier` is not earlier.
@@ -38,13 +39,13 @@ impl Stamp {
         Nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// The stamp `by` later, saturating at the end of the line.
+    /// Saturating addition.
     #[must_use]
     pub const fn after(self, by: Nanos) -> Self {
         Self(self.0.saturating_add(by.0))
     }
 
-    /// The stamp `by` earlier, saturating at the beginning of the line.
+    /// Saturating subtraction.
     #[must_use]
     pub const fn before(self, by: Nanos) -> Self {
         Self(self.0.saturating_sub(by.0))
@@ -118,32 +119,32 @@ impl fmt::Display for Nanos {
     }
 }
 
-/// A line of time that never runs backwards: what a shard applies is `max(stamp, last)`.
+/// Keeps timestamps monotonic by raising each to the latest one seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TimeLine {
     last: Stamp,
 }
 
 impl TimeLine {
-    /// A line that continues from `last`.
+    /// Continues from `last`.
     #[must_use]
     pub const fn from(last: Stamp) -> Self {
         Self { last }
     }
 
-    /// The latest stamp this line has carried.
+    /// The latest timestamp seen.
     #[must_use]
     pub const fn last(&self) -> Stamp {
         self.last
     }
 
-    /// Moves to `at`, unless the line is already past it; returns the stamp that holds.
+    /// Advances to `max(at, last)` and returns it.
     pub fn advance(&mut self, at: Stamp) -> Stamp {
         self.last = self.last.max(at);
         self.last
     }
 
-    /// The stamp that would hold at `at`, without moving.
+    /// Returns `max(at, last)` without advancing.
     #[must_use]
     pub fn read(&self, at: Stamp) -> Stamp {
         self.last.max(at)
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_never_runs_backwards() {
+    fn timestamps_never_decrease() {
         let mut line = TimeLine::from(Stamp(5));
         assert_eq!(line.advance(Stamp(3)), Stamp(5));
         assert_eq!(line.read(Stamp(9)), Stamp(9));

@@ -1,8 +1,8 @@
-//! Where an operation stands in a trace.
+//! The trace context that requests carry.
 
 use std::num::{NonZeroU64, NonZeroU128};
 
-/// The span that others begin under, by W3C Trace Context's numbers. Only of traces that are recorded.
+/// The W3C trace and span ids of a sampled parent span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TraceContext {
     /// The trace.
@@ -12,7 +12,7 @@ pub struct TraceContext {
 }
 
 impl TraceContext {
-    /// Of these numbers, none of which is 0 in a trace.
+    /// Returns `None` if either id is 0, which is invalid.
     #[must_use]
     pub fn new(trace: u128, span: u64) -> Option<Self> {
         Some(Self { trace: NonZeroU128::new(trace)?, span: NonZeroU64::new(span)? })

@@ -1,8 +1,8 @@
-//! From members and the map before to the map that should be: balanced by weight, spread over zones, moving little.
+//! Computes the target shard map: balanced by weight, spread over zones, and with few moves.
 //!
-//! Each zone gets its share of seats, each node its share of its zone's (`quota`). A seat stays where it is unless its
-//! node is over its share, no longer eligible, or shares a zone that another is free in. Open seats are filled by the
-//! shards' own order of nodes (`score`) as far as the shares allow (`flow`).
+//! Each zone gets a quota of replicas, which is divided among its nodes (`quota`). A replica moves only if its node is
+//! over quota or ineligible, or its shard has too many replicas in that zone. Missing replicas go to nodes in
+//! rendezvous order (`score`), within the quotas (`flow`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,21 +23,21 @@ pub struct Layout {
     pub replicas: usize,
 }
 
-/// Why there is no map.
+/// Why no map can be computed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
-    /// Nobody to hold anything.
+    /// No member is eligible.
     #[error("no member is active with a weight above 0: add a node or bring one back")]
     NoMembers,
     /// A replica count of zero.
     #[error("0 replicas: use an odd number, usually 3")]
     NoReplicas,
-    /// One id twice.
+    /// A duplicate node id.
     #[error("node {0} is listed twice among the members")]
     Twice(NodeId),
 }
 
-/// The map that should be, given the one before. Equal to it, epoch included, when nothing needs to move.
+/// The target map. If nothing needs to move it equals `before`, including the epoch.
 ///
 /// A shard's home region is kept from `before`; its replicas are placed there when that region has as many eligible nodes
 /// as there are replicas, and anywhere otherwise. Shards without a home that are all in one region stay there in the same
@@ -100,7 +100,7 @@ fn index(shard: ShardId) -> usize {
     usize::try_from(shard.0).expect("at most 1,024 shards")
 }
 
-/// Seats `shards` on `pool` and writes the outcome into the map.
+/// Assigns the replicas of `shards` to nodes in `pool`.
 fn place(map: &mut ShardMap, shards: &[ShardId], pool: &[&Member], replicas: usize) {
     let replicas = replicas.min(pool.len());
     let zones: Vec<&str> =
@@ -126,14 +126,14 @@ fn held(map: &ShardMap, shard: ShardId, pool: &[&Member]) -> BTreeSet<usize> {
     (0..pool.len()).filter(|&node| replicas.contains(&pool[node].id)).collect()
 }
 
-/// The pool in the shard's own order, best first.
+/// The pool in the shard's rendezvous order, best first.
 fn preference(shard: ShardId, pool: &[&Member]) -> Vec<usize> {
     let mut order: Vec<usize> = (0..pool.len()).collect();
     order.sort_by_key(|&node| std::cmp::Reverse(score(shard, pool[node].id)));
     order
 }
 
-/// How many seats each node should have: zones first (so that spread never has to give way), then nodes within a zone.
+/// Each node's replica quota. Zones are apportioned first, so that balance never overrides zone spread.
 fn shares(
     shards: usize,
     replicas: usize,
@@ -163,7 +163,7 @@ fn shares(
     caps
 }
 
-/// Takes back seats that crowd a zone, then those above a node's share, the least preferred first.
+/// Removes replicas beyond a zone's limit, then those beyond a node's quota, least preferred first.
 fn shed(seating: &mut Seating, order: &[Vec<usize>]) {
     for (shard, preferred) in order.iter().enumerate() {
         for &node in preferred.iter().rev() {
@@ -189,7 +189,8 @@ fn shed(seating: &mut Seating, order: &[Vec<usize>]) {
     }
 }
 
-/// Fills open seats: first without moving what stays, then moving it, then without regard to zones, then to shares.
+/// Adds missing replicas, relaxing constraints as needed: first move other replicas, then ignore zones, then ignore
+/// quotas.
 fn fill(seating: &mut Seating, order: &[Vec<usize>], replicas: usize) {
     seating.pinned = seating
         .seats

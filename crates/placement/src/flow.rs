@@ -1,19 +1,19 @@
-//! Seats shards on nodes under caps by augmenting paths: a greedy choice that can take a seat back when it leads nowhere.
+//! Bipartite matching of shards to nodes with capacities, by augmenting paths.
 
 use std::collections::BTreeSet;
 
-/// Shards (rows) seated on nodes (columns), by index.
+/// A partial assignment of shards to nodes, both by index.
 #[derive(Debug)]
 pub(crate) struct Seating {
     /// Nodes of each shard.
     pub seats: Vec<BTreeSet<usize>>,
-    /// Most seats of each node.
+    /// The maximum number of shards on each node.
     pub cap: Vec<usize>,
     /// The zone of each node.
     pub zone: Vec<usize>,
-    /// Most seats of one shard in one zone.
+    /// The maximum number of one shard's replicas in a zone.
     pub zone_cap: usize,
-    /// Seats that stay when others are rearranged.
+    /// The `(shard, node)` pairs that must not move.
     pub pinned: BTreeSet<(usize, usize)>,
     load: Vec<usize>,
 }
@@ -32,8 +32,8 @@ impl Seating {
         Self { seats, cap, zone, zone_cap, pinned: BTreeSet::new(), load }
     }
 
-    /// Gives `shard` one more seat among its `candidates` (best first), moving unpinned seats of other shards if it must.
-    /// False, and nothing changed, when there is no way.
+    /// Assigns `shard` to one more of its `candidates` (best first), moving unpinned shards if necessary. Returns false
+    /// and changes nothing if that is impossible.
     pub(crate) fn seat(&mut self, shard: usize, candidates: &[Vec<usize>]) -> bool {
         let mut tried = vec![false; self.cap.len()];
         self.augment(shard, candidates, &mut tried)
@@ -52,7 +52,7 @@ impl Seating {
         for node in fits {
             tried[node] = true;
             for other in self.movable(node) {
-                // Seated before the other looks on: should it come upon this shard again, the zone is seen to be taken.
+                // Assign before recursing, so that the zone counts as occupied if the path returns to this shard.
                 self.take(other, node);
                 self.put(shard, node);
                 if self.augment(other, candidates, tried) {
@@ -65,7 +65,7 @@ impl Seating {
         false
     }
 
-    /// Whether the shard may sit there as far as it is itself concerned.
+    /// Whether the shard's own constraints allow this node, regardless of the node's capacity.
     fn admits(&self, shard: usize, node: usize) -> bool {
         let same_zone = self.seats[shard].iter().filter(|&&seat| self.zone[seat] == self.zone[node]).count();
         !self.seats[shard].contains(&node) && same_zone < self.zone_cap

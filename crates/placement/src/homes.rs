@@ -1,14 +1,15 @@
-//! Where shards are at home: at first, and after regions have come or gone.
+//! Assigns each shard a home region, initially and when regions are added or removed.
 //!
-//! Invariant: a region becomes a home only if it can hold a whole shard, so that what is at home in it needs no other.
+//! Invariant: a region becomes a home only if it can hold all replicas of a shard, so its shards depend on no other
+//! region.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::{Layout, LayoutError, Member, Placement, ShardMap, assign};
 
-/// The first map of a cluster. Shards are at home in its members' regions by turns, as far as those have as many eligible
-/// members as there are replicas; they are at home nowhere when all members are in one region, or name none.
+/// The initial map. Home regions are assigned round-robin among the regions with at least `replicas` eligible members.
+/// With fewer than two named regions, shards have no home.
 ///
 /// # Errors
 /// [`LayoutError`].
@@ -21,7 +22,7 @@ pub fn first_map(layout: &Layout, members: &[Member]) -> Result<ShardMap, Layout
     assign(layout, members, &before)
 }
 
-/// `map` with the homes that it should have, changing as few as possible. `None`: it has them.
+/// Rebalances home regions with as few changes as possible. `None` if none is needed.
 ///
 /// A region stays a home until its last eligible member is gone, so that replacing a node moves no counter. A map without
 /// homes gets them when a second region can hold a whole shard.
@@ -55,7 +56,7 @@ pub fn rehome(map: &ShardMap, members: &[Member], replicas: usize) -> Option<Sha
     Some(next)
 }
 
-/// The regions that shards may be at home in, in the order of their names.
+/// The regions that qualify as homes, sorted by name.
 fn homes(members: &[Member], replicas: usize) -> Vec<Arc<str>> {
     let mut regions: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
     for member in members.iter().filter(|member| !member.region.is_empty()) {

@@ -15,8 +15,8 @@ pub fn prefer_leaders(map: &mut ShardMap, members: &[Member]) {
     prefer(map, &able, None);
 }
 
-/// Sets one shard's preferred leader, and spreads the others so that it stays: a node with more than its share would lose
-/// one the next time that leaders are spread (with fewer shards than nodes it may all the same). False when `to` has no replica of the shard or may not lead.
+/// Sets one shard's preferred leader and rebalances the others, so that the next rebalance does not undo it. It still
+/// may if there are fewer shards than nodes. Returns false if `to` has no replica of the shard or may not lead.
 pub fn prefer_leader(map: &mut ShardMap, members: &[Member], shard: ShardId, to: NodeId) -> bool {
     let able: Vec<&Member> = members.iter().filter(|member| member.may_lead()).collect();
     let Some(index) = usize::try_from(shard.0).ok().filter(|index| *index < map.shards.len()) else {
@@ -31,7 +31,7 @@ pub fn prefer_leader(map: &mut ShardMap, members: &[Member], shard: ShardId, to:
     true
 }
 
-/// `stays`: a shard whose leader isn't changed.
+/// The leader of shard `stays` is not changed.
 pub(crate) fn prefer(map: &mut ShardMap, eligible: &[&Member], stays: Option<usize>) {
     let order: Vec<Vec<usize>> = (0..)
         .map(ShardId)
@@ -65,14 +65,14 @@ pub(crate) fn prefer(map: &mut ShardMap, eligible: &[&Member], stays: Option<usi
     seating.pinned =
         stays.iter().flat_map(|&shard| seating.seats[shard].iter().map(move |&node| (shard, node))).collect();
     for node in 0..eligible.len() {
-        // From the last: whoever moves leaders by hand begins with the first.
+        // Start from the last shard, because operators who move leaders start from the first.
         for shard in (0..order.len()).rev().filter(|shard| Some(*shard) != stays) {
             if seating.load(node) > seating.cap[node] {
                 seating.take(shard, node);
             }
         }
     }
-    // Shares that replicas can't meet are widened by one until every shard has its leader.
+    // If the replica placement makes the quotas infeasible, raise them until every shard has a leader.
     while !lead(&mut seating, &order) {
         seating.cap.iter_mut().for_each(|cap| *cap += 1);
     }
@@ -81,7 +81,7 @@ pub(crate) fn prefer(map: &mut ShardMap, eligible: &[&Member], stays: Option<usi
     }
 }
 
-/// Seats every shard that has a candidate; false when one is left.
+/// Assigns a leader to every shard that has a candidate. Returns whether that succeeded.
 fn lead(seating: &mut Seating, order: &[Vec<usize>]) -> bool {
     (0..order.len()).fold(true, |all, shard| {
         all & (order[shard].is_empty() || !seating.seats[shard].is_empty() || seating.seat(shard, order))

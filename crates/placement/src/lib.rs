@@ -1,8 +1,8 @@
-//! Where things live: keys to shards, shards to nodes, and the moves that lead from one map to the next.
+//! Placement: maps keys to shards, shards to nodes, and plans the moves from one map to the next.
 //!
 //! Invariant: a shard's replicas are distinct nodes, spread over as many zones as there are up to their number; a map
 //! follows from (members, previous map) alone, so that every planner comes to the same one. Nothing here knows who is
-//! alive, moves data, or measures anything: standing and progress are arguments.
+//! alive, moves data, or measures anything: node states and progress are arguments.
 
 mod assign;
 mod flow;

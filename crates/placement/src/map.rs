@@ -9,7 +9,7 @@ use leasehold_model::{Epoch, Key, NodeId, ShardId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shards(u32);
 
-/// Why a number of shards can't be.
+/// An invalid shard count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0} shards: use a power of two from 1 to {max}", max = Shards::MAX)]
 pub struct ShardsError(u32);
@@ -41,17 +41,17 @@ impl Shards {
         ShardId((key.low & (self.0 as u64 - 1)) as u32)
     }
 
-    /// The key on `shard` that is `key` in all but the bits that say where it lies.
+    /// Moves `key` to `shard` by replacing its shard bits.
     #[must_use]
     pub const fn place(self, key: Key, shard: ShardId) -> Key {
         let mask = self.0 as u64 - 1;
         Key { high: key.high, low: (key.low & !mask) | (shard.0 as u64 & mask) }
     }
 
-    /// The key on one of `shards` that is `key` in all but the bits that say where it lies. `key` itself if there are none.
+    /// Moves `key` to one of `shards`, chosen by the key. Returns it unchanged if there are none.
     #[must_use]
     pub fn place_among(self, key: Key, shards: &[ShardId]) -> Key {
-        // By bits that stay as they are, so that the choice follows from the key.
+        // Choose by bits that `place` preserves, so that the result is stable.
         let choice = usize::try_from(key.low >> 32).ok().and_then(|bits| bits.checked_rem(shards.len()));
         choice.map_or(key, |choice| self.place(key, shards[choice]))
     }
@@ -69,7 +69,7 @@ pub struct Placement {
     pub home: Option<Arc<str>>,
     /// Distinct nodes, ascending.
     pub replicas: Vec<NodeId>,
-    /// The replica that should lead while it can, so that leaders are spread evenly. A wish, never an authority.
+    /// The preferred leader, which spreads leaders evenly. Raft decides the actual one.
     pub leader: Option<NodeId>,
 }
 
@@ -93,7 +93,7 @@ impl ShardMap {
         loads
     }
 
-    /// The shards that are at home in a region, ascending.
+    /// The shards whose home is `region`, ascending.
     #[must_use]
     pub fn at_home(&self, region: &str) -> Vec<ShardId> {
         let shards = (0..).map(ShardId).zip(&self.shards);
@@ -109,7 +109,7 @@ impl ShardMap {
         self.shards.iter().map(|shard| &shard.home).eq(other.shards.iter().map(|shard| &shard.home))
     }
 
-    /// Replicas that stand in this map and not in `before`: what a change has to move.
+    /// The number of replicas that are in this map and not in `before`: what a change has to move.
     #[must_use]
     pub fn moved_since(&self, before: &Self) -> usize {
         let none = Placement::default();

@@ -11,24 +11,24 @@ pub struct Member {
     pub id: NodeId,
     /// Share of the work relative to the others; 100 is usual, 0 holds nothing.
     pub weight: u32,
-    /// What fails together: replicas of one shard are spread over zones.
+    /// Its failure domain. A shard's replicas are spread over zones.
     pub zone: Arc<str>,
-    /// What is near each other: a shard's replicas stay in its home region where that has enough nodes.
+    /// Its region. A shard's replicas stay in its home region where that has enough nodes.
     pub region: Arc<str>,
-    /// Whether it may hold replicas.
+    /// Its state, which decides whether it may hold replicas.
     pub standing: Standing,
 }
 
 /// Whether a node may hold replicas, and lead any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It may.
+    /// It may hold replicas and lead.
     Active,
-    /// It holds what it holds and leads nothing: for work on its machine.
+    /// It keeps its replicas but leads none, for maintenance.
     Draining,
-    /// It keeps serving what it holds until that has moved elsewhere, for good.
+    /// It is being removed, and serves its replicas until they have moved.
     Leaving,
-    /// It has been away for longer than the grace: what it held is replaced.
+    /// It has been unreachable beyond the grace period, and its replicas are replaced.
     Dead,
 }
 

@@ -1,4 +1,4 @@
-//! The way from the map that is to the map that should be: one replica of a shard at a time, few shards at once.
+//! Plans the moves from the current map to the target: one replica per shard at a time, and few shards at once.
 //!
 //! A replica moves in four phases, each a step that the caller carries out and reports back: the new one is added as a
 //! learner, catches up, becomes a voter in the same joint change that removes the old one, and the old one is retired.
@@ -9,7 +9,7 @@ use leasehold_model::{NodeId, ShardId};
 
 use crate::ShardMap;
 
-/// One replica on its way.
+/// A replica move in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
     /// The node that shall hold the shard; `None` when a surplus replica only leaves.

@@ -1,26 +1,26 @@
-//! Fair shares in whole seats: by weight, bounded, with remainders where they move least.
+//! Apportions an integer total by weight, with caps. Remainders go where they cause the fewest moves.
 
-/// One party that seats are shared out to.
+/// A zone or node that receives a quota.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
     /// Relative share.
     pub weight: u64,
-    /// Most seats it can take.
+    /// Its maximum quota.
     pub most: usize,
-    /// Seats it holds already: of equal claims the one that holds more keeps the odd seat.
+    /// Its current count. Rounding favours claims that already hold the extra unit.
     pub held: usize,
     /// Breaks the last ties.
     pub score: u64,
 }
 
-/// Shares `seats` out by weight: each gets its exact share rounded down or up, unless that is beyond its `most`, in which
-/// case the others share what is over. Sums to `min(seats, Σ most)`.
+/// Divides `seats` by weight, rounding each share up or down. Anything above a claim's `most` goes to the others. The
+/// result sums to `min(seats, Σ most)`.
 pub(crate) fn share_out(seats: usize, claims: &[Claim]) -> Vec<usize> {
     let mut quota = vec![0; claims.len()];
     let mut open: Vec<usize> =
         (0..claims.len()).filter(|&i| claims[i].weight > 0 && claims[i].most > 0).collect();
     let mut left = seats;
-    // Whoever's exact share reaches its bound gets the bound; the rest is shared anew among the others.
+    // Cap the claims whose share reaches their maximum, and divide the rest again.
     loop {
         let total: u128 = open.iter().map(|&i| u128::from(claims[i].weight)).sum();
         let (full, rest): (Vec<usize>, Vec<usize>) = open
@@ -75,12 +75,12 @@ mod tests {
     }
 
     #[test]
-    fn equal_claims_get_equal_seats() {
+    fn equal_weights_get_equal_quotas() {
         check(12, &[(1, 99, 0), (1, 99, 0), (1, 99, 0)], &[4, 4, 4]);
     }
 
     #[test]
-    fn the_odd_seat_stays_with_whoever_holds_it() {
+    fn the_remainder_stays_with_its_current_holder() {
         check(7, &[(1, 99, 3), (1, 99, 4)], &[3, 4]);
         check(7, &[(1, 99, 4), (1, 99, 3)], &[4, 3]);
     }

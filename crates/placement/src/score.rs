@@ -5,7 +5,7 @@ use std::hash::{Hash, Hasher};
 use leasehold_model::{NodeId, ShardId};
 use siphasher::sip::SipHasher13;
 
-/// How much `shard` would like to live on `node`; higher is better. Uniform over pairs.
+/// The rendezvous hash of the pair. Higher is preferred.
 ///
 /// Weights act through quotas, not through scores: a score only breaks ties among places that are equally fair.
 pub(crate) fn score(shard: ShardId, node: NodeId) -> u64 {

@@ -1,4 +1,4 @@
-//! Commands, one by one: look for a remembered reply, decide, commit, remember, sweep a little.
+//! Applies one command: checks the reply cache, evaluates, stores the result, caches the reply and sweeps.
 
 use leasehold_limit::{Limit, Operation, State};
 use leasehold_model::{Key, Nanos, RequestId, Stamp, TenantId};
@@ -13,8 +13,8 @@ use crate::{
     Acquire, Acquired, Command, LimitSpec, Refund, RefundItem, Refusal, Reply, Reset, Shard, Uncommitted,
 };
 
-/// Expired replies dropped, and keys whose leases ended looked at, with each command, which adds one at most: a backlog
-/// shrinks, and no command pays for all of it.
+/// Expired replies, and keys with expired leases, cleaned up per command. A command adds at most one, so a backlog
+/// shrinks at a bounded cost per command.
 const EXPIRE_PER_COMMAND: usize = 16;
 
 /// A part that another shard has refused is remembered only while its tenant uses less than one in this many of its reply
@@ -23,10 +23,10 @@ const REFUSED_ELSEWHERE_DIVISOR: u32 = 8;
 /// The same for an acquire that only claims its id. Claims go to every shard, so one caller could otherwise fill them all.
 const CLAIM_DIVISOR: u32 = 2;
 
-/// An acquire that has no reply yet.
+/// An acquire that has been evaluated but not applied.
 pub(crate) struct Open {
     pub(crate) evaluation: Evaluation,
-    /// Under which id, with what content and on whose account its reply is to be remembered.
+    /// The id, fingerprint and tenant under which to cache its reply.
     remember: Option<(RequestId, u64, TenantId)>,
 }
 
@@ -44,7 +44,7 @@ impl Shard {
         reply
     }
 
-    /// The reply to an acquire when it changes nothing, else what is to be committed.
+    /// Evaluates an acquire. `Err` is a final reply that changes nothing.
     pub(crate) fn consider(
         &self,
         limits: &[LimitSpec],
@@ -70,7 +70,8 @@ impl Shard {
             && acquire.demands.iter().any(|demand| !demand.ask.is_peek())
         {
             let Some(spec) = acquire.demands[0].spec(limits) else { return refused(Refusal::Malformed) };
-            // Whoever keeps count has few open at a time, and is not to suffer from those who make ids up.
+            // Sessions that acknowledge their replies have few cached, so a flood of caller-chosen ids must not block
+            // them.
             if acquire.remember_denial && self.replies_full(spec.tenant, acquire.demands.len()) {
                 return refused(Refusal::RepliesFull(spec.tenant));
             }
@@ -145,8 +146,8 @@ impl Shard {
         }
     }
 
-    /// A refund's reply is counted to the tenant of the first of its counters that is held. When none is, there is nothing
-    /// to give back, and nothing is remembered: a retry is then the first to give anything back.
+    /// The cached reply counts against the tenant of the first counter with usage. If there is none, nothing is
+    /// refunded or cached, so a retry still refunds at most once.
     fn refund(&mut self, refund: &Refund, at: Stamp) -> Reply {
         if self.too_many(refund.items.len()) {
             return Reply::Refused(Refusal::Malformed);
@@ -176,12 +177,12 @@ impl Shard {
         let Some(counter) = self.table.get(item.key) else { return 0 };
         let id = counter.limit;
         let Under { spec: LimitSpec { limit, since, .. }, carried } = self.limits.get(id);
-        // Whether it was returned already isn't remembered any more.
+        // After the retry window, a duplicate refund could not be detected.
         if at.since(item.charged_at) >= self.bounds.retry_window {
             return 0;
         }
-        // Under other numbers it would be credited by the wrong refill. Older replicas also refuse the charge that brought
-        // the new numbers, and must reach the same state.
+        // A charge under a previous limit would be credited at the wrong refill rate. Older replicas also refuse the
+        // charge that introduced the new limit, and must reach the same state.
         let is_current = self.replication.is_enabled();
         if *carried > Stamp::ZERO && item.charged_at <= *carried && !(is_current && item.charged_at >= *since)
         {
@@ -210,7 +211,7 @@ impl Shard {
             self.drop_ended_leases(key, at);
             let out = self.ledger.out(key, at);
             if out.units() > 0 {
-                // It may be spent still, so it stays used.
+                // Outstanding tokens can still be spent, so they stay charged.
                 let state = self.limits.get(id).spec.limit.fresh_beside(at, out);
                 self.table.put(key, id, state);
             } else {
@@ -221,8 +222,7 @@ impl Shard {
         Reply::Reset(held)
     }
 
-    /// Stores what has become of a counter, all leases that have ended by `at` being spent in it; or drops it, if nothing
-    /// has.
+    /// Stores a counter, or drops it if it is fresh. `state` must already count leases that expired by `at` as spent.
     pub(crate) fn keep(&mut self, key: Key, id: u32, state: State, at: Stamp) {
         self.drop_ended_leases(key, at);
         if self.is_fresh(key, id, &state, at) {
@@ -232,12 +232,12 @@ impl Shard {
         }
     }
 
-    /// Whether a counter in which all leases that have ended by `at` are spent equals a fresh one.
+    /// Whether a counter equals a fresh one. `state` must already count expired leases as spent.
     pub(crate) fn is_fresh(&self, key: Key, id: u32, state: &State, at: Stamp) -> bool {
         self.limits.get(id).spec.limit.fresh_at(state) <= at && self.ledger.out(key, at).units() == 0
     }
 
-    /// A stored state with all leases that have ended by `at` spent in it.
+    /// The state after counting the leases that expired by `at` as spent.
     pub(crate) fn beside<'a>(&self, key: Key, limit: &Limit, state: Held<'a>, at: Stamp) -> Held<'a> {
         if !self.ledger.holds(key) {
             return state;
@@ -247,7 +247,7 @@ impl Shard {
         Held::Narrow(state)
     }
 
-    /// Whose counter it is, if it holds anything.
+    /// The counter's tenant, unless the counter is absent or fresh.
     fn tenant_of(&self, key: Key, at: Stamp) -> Option<TenantId> {
         let counter = self.table.get(key)?;
         let Under { spec, .. } = self.limits.get(counter.limit);
@@ -263,7 +263,7 @@ impl Shard {
         }
     }
 
-    /// Whether a reply of that many decisions has no room.
+    /// Whether a reply with this many decisions would exceed the tenant's cache limit.
     fn replies_full(&self, tenant: TenantId, decisions: usize) -> bool {
         let held = self.replies.of(tenant).saturating_add(weight(decisions));
         held > self.bounds.replies_per_tenant_max

@@ -1,43 +1,42 @@
-//! Steering: a line that runs with the boot-time clock and leans toward wall time, at a bounded rate. Pure arithmetic.
+//! The shard clock, which follows the monotonic boot clock and slews toward wall time. Pure.
 //!
-//! Invariant: for boot times that don't run backwards neither do the stamps, and between two readings a stamp moves by
-//! the boot clock's time, give or take [`SLEW_PER`]. So a wall clock that steps neither mints nor destroys tokens.
+//! Invariant: timestamps never decrease, and advance at the boot clock's rate to within one part in [`SLEW_PER`]. A
+//! wall clock jump therefore neither creates nor destroys tokens.
 
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{BootTime, Nanos, Stamp, WallTime};
 
-/// One nanosecond of correction in this many: 0.1 %. A wall clock an hour off is met after six weeks, and until then
-/// every limit is exact but for 0.1 % of its rate.
+/// The maximum slew is 0.1 %. An error of one hour takes six weeks to correct, during which rates are off by 0.1 %.
 const SLEW_PER: u64 = 1_000;
 
-/// How old a steering may get. Reading wall time more often costs a clock read for nothing: oscillators drift by ppm.
+/// How often to read wall time. Clocks drift by only parts per million, so more often would gain nothing.
 const STEER_EVERY: Nanos = Nanos::from_secs(1);
 
-/// A line of stamps that follows the boot-time clock and slews toward wall time.
+/// A clock that follows the boot clock and slews toward wall time.
 #[derive(Clone, Copy, Debug)]
 pub struct SteeredClock {
-    /// When it was last steered, and the stamp then.
+    /// The boot time and timestamp at the last adjustment.
     boot: BootTime,
     stamp: Stamp,
-    /// How far wall time was ahead of the stamp then; negative: behind.
+    /// Wall time minus the timestamp at the last adjustment.
     lead: i128,
 }
 
 impl SteeredClock {
-    /// A line that equals wall time now.
+    /// A clock that starts at wall time.
     #[must_use]
     pub const fn new(boot: BootTime, wall: WallTime) -> Self {
         Self { boot, stamp: Stamp(wall.0), lead: 0 }
     }
 
-    /// A line that stood at `stamp` at `boot` and continues from there, whatever wall time is: how a new leader takes over
-    /// the line of its shard, from the last entry that it applied and when it did.
+    /// A clock that read `stamp` at `boot`, regardless of wall time. A new leader uses it to continue from its last
+    /// applied entry.
     #[must_use]
     pub const fn continued(boot: BootTime, stamp: Stamp) -> Self {
         Self { boot, stamp, lead: 0 }
     }
 
-    /// The stamp of now, when the boot clock stands at `boot`; steered first, by the `wall` clock, when the steering is old.
+    /// The timestamp at `boot`. Calls `wall` only if an adjustment is due.
     pub fn stamp(&mut self, boot: BootTime, wall: impl FnOnce() -> WallTime) -> Stamp {
         if self.wants_steering(boot) {
             self.steer(boot, wall());
@@ -45,7 +44,7 @@ impl SteeredClock {
         self.read(boot)
     }
 
-    /// The stamp at `boot`.
+    /// The timestamp at `boot`, without adjusting.
     #[must_use]
     pub fn read(&self, boot: BootTime) -> Stamp {
         let elapsed = boot.since(self.boot);
@@ -55,12 +54,11 @@ impl SteeredClock {
         if self.lead < 0 { straight.before(slew) } else { straight.after(slew) }
     }
 
-    /// Whether the steering at `boot` is old enough to be worth a reading of wall time.
     fn wants_steering(&self, boot: BootTime) -> bool {
         boot.since(self.boot) >= STEER_EVERY || planted::is(Bug::LeaderUsesWallClock)
     }
 
-    /// From here on leans toward `wall`. The stamp itself doesn't move.
+    /// Starts slewing toward `wall`, without a jump.
     fn steer(&mut self, boot: BootTime, wall: WallTime) {
         let stamp = if planted::is(Bug::LeaderUsesWallClock) { Stamp(wall.0) } else { self.read(boot) };
         let lead = i128::from(wall.0) - i128::from(stamp.0);

@@ -1,51 +1,51 @@
-//! What a shard is told and what it answers.
+//! The commands of a shard, and their replies.
 
 use leasehold_lease::{LeaseAsk, Leased};
 use leasehold_limit::{Ask, Decision, Limit, Operation};
 use leasehold_model::{Key, RequestId, RulesVersion, Stamp, TenantId};
 
-/// Many commands that one log entry carries. They share `limits`, so that each carries its numbers at the cost of an index.
+/// The commands of one log entry. They refer to `limits` by index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
     /// The distinct limits of this batch.
     pub limits: Vec<LimitSpec>,
     /// Applied in order.
     pub commands: Vec<Command>,
-    /// Applied before the commands.
+    /// Acknowledgements, applied before the commands.
     pub settled: Vec<Settled>,
-    /// What the shard may hold from here on; none: as before. A leader puts its own into every entry, so that all replicas
-    /// come to the same, whatever each was configured with.
+    /// New resource limits; `None` keeps the current ones. The leader puts its own into every entry, so that
+    /// differently configured replicas stay identical.
     pub bounds: Option<Bounds>,
 }
 
-/// Word from a session that it has its answers: it asks again under none of the sequences below a number. Their replies
-/// are dropped at once, so that a busy session that keeps count has no part in a tenant's bound.
+/// A session's acknowledgement that it will not retry requests below a sequence number. Their cached replies are
+/// dropped immediately, so that a busy session does not fill its tenant's cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Settled {
-    /// Whose.
+    /// The session.
     pub session: u128,
-    /// The smallest sequence that may still be asked again.
+    /// The lowest sequence number that may still be retried.
     pub below: u64,
 }
 
 /// A limit as one command carries it: replicas never depend on when a rule reached them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LimitSpec {
-    /// Whose counters: bounds are kept per tenant.
+    /// The tenant whose resource limits apply.
     pub tenant: TenantId,
-    /// The rule set these numbers come from. A counter never goes back to the numbers of an older one.
+    /// The rule set that defines this limit. A counter never returns to an older version.
     pub version: RulesVersion,
-    /// When that rule set came into force, on the shard's time line; [`Stamp::ZERO`]: it always was.
+    /// When that rule set took effect on the shard's clock; [`Stamp::ZERO`] means always.
     ///
-    /// A counter of an older rule set is carried over as of then, so that answers don't depend on when it is asked first.
-    /// Not earlier than its own last change, though, nor later than now.
+    /// An older counter is converted as of that time, clamped between its last change and now, so that answers do not
+    /// depend on when it is next used.
     pub since: Stamp,
-    /// The numbers, and the [`Operation`] of the demands that refer to them.
+    /// The limit, and the [`Operation`] of the demands that refer to it.
     pub limit: Limit,
 }
 
 impl LimitSpec {
-    /// Whether both are one rule set's numbers for one tenant, whoever says since when.
+    /// Whether both have the same tenant, version and counting parameters, regardless of `since`.
     pub(crate) fn same_numbers(&self, other: &Self) -> bool {
         self.version == other.version && self.tenant == other.tenant && self.limit.counts_like(&other.limit)
     }
@@ -60,7 +60,7 @@ pub enum Command {
     Refund(Refund),
     /// Forget what counters hold.
     Reset(Reset),
-    /// Lend units of one counter to an edge, and hear what became of those it has.
+    /// Lease tokens of one counter to an edge, and record its reported usage.
     Lease(LeaseCommand),
 }
 
@@ -83,10 +83,10 @@ impl Command {
 pub struct Acquire {
     /// Under one id it is charged once and answered the same.
     pub id: Option<RequestId>,
-    /// Whether a denial is remembered under the id as well. Who asks again only when no answer came has no need of it: a
-    /// denial charges nothing, and without it the denial needs no entry in a log.
+    /// Whether to cache a denial under the id too. A caller that retries only after a lost reply does not need this,
+    /// and an uncached denial needs no log entry.
     pub remember_denial: bool,
-    /// What is asked of which counter. One counter may stand here more than once; it then pays for each.
+    /// The charges. A counter that appears more than once is charged for each.
     pub demands: Vec<Demand>,
 }
 
@@ -98,14 +98,14 @@ impl Acquire {
     }
 }
 
-/// An ask of one counter.
+/// A request for tokens from one counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Demand {
     /// The counter.
     pub key: Key,
     /// Index into the batch's `limits`.
     pub limit: u32,
-    /// Units.
+    /// How many tokens.
     pub ask: Ask,
     /// A shadow demand is decided, and charged when everything else is admitted and it fits; it never refuses the rest.
     pub shadow: bool,
@@ -161,14 +161,14 @@ pub struct Reset {
     pub keys: Vec<Key>,
 }
 
-/// An edge's ask of one counter.
+/// An edge's lease request for one counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseCommand {
-    /// Under one id it is granted once and answered the same. Usage has no need of it: it is told in totals.
+    /// Makes the grant idempotent. Usage reports are cumulative, so they are idempotent without it.
     pub id: Option<RequestId>,
     /// Index into the batch's `limits`.
     pub limit: u32,
-    /// What is asked and told.
+    /// The request and usage report.
     pub ask: LeaseAsk,
 }
 
@@ -190,9 +190,9 @@ pub enum Reply {
 /// The answer to an acquire.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acquired {
-    /// Whether everything that is no shadow was admitted, and so charged.
+    /// Whether all non-shadow demands were admitted and charged.
     pub admitted: bool,
-    /// The stamp that decided.
+    /// The timestamp of the decision.
     pub at: Stamp,
     /// One for each demand, in order. When not admitted, a demand that would have fitted says `allowed` with nothing granted.
     pub decisions: Vec<Decision>,
@@ -204,7 +204,7 @@ pub enum Refusal {
     /// The tenant holds as many counters as it may, and this needs a new one.
     #[error("the domain holds as many counters as it may; they are dropped as they refill")]
     KeysFull(TenantId),
-    /// The tenant has as many remembered replies as it may, or too many for one as long as this, and this id is new.
+    /// The id is new, and its reply would exceed the tenant's reply cache limit.
     #[error("the domain has as many request ids to remember as it may; retry later or without an id")]
     RepliesFull(TenantId),
     /// The id was used by a different command.
@@ -215,10 +215,10 @@ pub enum Refusal {
     Malformed,
 }
 
-/// Decisions (items of a refund) up to which a remembered reply counts as one. Most requests stand under fewer limits.
+/// A cached reply takes one cache slot per this many decisions or refund items. Most requests have fewer.
 pub const DECISIONS_PER_REPLY: usize = 4;
 
-/// What a shard may hold. At a bound the newcomer is refused; nothing held is dropped to make room.
+/// A shard's resource limits. At a limit new items are refused; nothing is evicted to make room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     /// Counters of one tenant. Each takes some 40 bytes; a sliding log 16 bytes more an entry, and it has at most one for
@@ -226,15 +226,14 @@ pub struct Bounds {
     pub keys_per_tenant_max: u32,
     /// Counters of all tenants.
     pub keys_max: u32,
-    /// Remembered replies of one tenant. Every [`DECISIONS_PER_REPLY`] decisions of a reply, or part of that, count as
-    /// one, so that this bounds bytes: some 600 for each.
+    /// Reply cache slots per tenant, about 600 bytes each. See [`DECISIONS_PER_REPLY`].
     pub replies_per_tenant_max: u32,
-    /// How long a reply is remembered: retries come within it.
+    /// How long a reply is cached for retries.
     pub retry_window: leasehold_model::Nanos,
     /// Demands in one acquire, items in one refund, keys in one reset.
     pub items_max: u32,
-    /// Leases of all keys, and edges whose demand on a key is known: some 120 bytes each. At the bound nothing is lent:
-    /// edges are answered one need at a time.
+    /// Leases plus per-edge demand records, about 120 bytes each. At the limit no leases are granted, and edges get
+    /// only the tokens that they need immediately.
     pub leases_max: u32,
 }
 

@@ -1,14 +1,16 @@
 //! An ordered map from uniform 128-bit keys to small entries, in little more memory than the entries.
 //!
-//! It is an order-preserving form of spiral hashing. The key space is a binary tree whose nodes are numbered as in a heap,
-//! and with `n` buckets the nodes `n..2n` are the leaves: each a short sorted vector. Growing splits leaf `n`, shrinking
-//! undoes that, so no single change moves everything. Keys that aren't uniform are found as surely, only slower.
+//! It is an order-preserving form of spiral hashing. The key space is a binary tree whose nodes are numbered as in a
+//! heap, and with `n` buckets the nodes `n..2n` are the leaves: each a short sorted vector. Growing splits leaf `n`,
+//! shrinking undoes that, so no single change moves everything. Keys that aren't uniform are found as surely, only
+//! slower.
 //!
-//! Keys are skewed so that the leaf that splits next is the fullest. The mix of bucket sizes then stays the same while the
-//! map grows. If all buckets grew in step, they would leave the allocator's pages of each size half empty behind them.
+//! Keys are skewed so that the leaf that splits next is the fullest. The mix of bucket sizes then stays the same while
+//! the map grows. If all buckets grew in step, they would leave the allocator's pages of each size half empty behind
+//! them.
 //!
-//! Invariant: walking the buckets is walking the keys in order. Its layout is nobody's business: it is not replicated.
-//! A clone is cheap: it shares the buckets, and a change copies the one that it touches.
+//! Invariant: walking the buckets is walking the keys in order. The layout is local and not replicated. A clone is
+//! cheap: it shares the buckets, and a change copies the one that it touches.
 
 mod bucket;
 
@@ -26,7 +28,7 @@ pub(crate) struct Entry {
     pub(crate) words: [u64; 2],
     pub(crate) limit: u32,
     pub(crate) high: [u8; 3],
-    /// `None`: the state is wide and lives beside the directory.
+    /// `None` if the state is too large to pack and is stored separately.
     pub(crate) shape: Option<crate::pack::Shape>,
 }
 

@@ -1,8 +1,7 @@
-//! What an acquire would do, worked out beside the stored counters: `apply` commits it, `preview` only shows it.
+//! Evaluates an acquire against the stored counters. `apply` stores the result, and `preview` only returns it.
 //!
-//! Invariant: evaluation changes nothing, and committing it needs no further decision. A stored counter that equals a
-//! fresh one counts as absent, so whether the sweep has been there yet changes no answer. Fresh is what its own numbers
-//! say, since the sweep knows no others.
+//! Invariant: evaluation changes nothing, and storing its result needs no further decision. A counter that is fresh
+//! under its stored limit counts as absent, so the sweep's progress affects no answer.
 
 use leasehold_limit::{Ask, Decision, Limit, Operation, RetryAfter, State};
 use leasehold_model::planted::{self, Bug};
@@ -33,7 +32,8 @@ pub(crate) struct Evaluation {
 pub(crate) struct Touched {
     pub(crate) key: Key,
     pub(crate) numbers: Numbers,
-    /// With the charge in it. `None`: the stored wide state, of which nothing is out, still to be charged in its place.
+    /// The state after the charge. `None` means a wide stored state without outstanding tokens, which is charged in
+    /// place later.
     pub(crate) state: Option<State>,
     /// Units taken by demands whose charge isn't in `state` yet.
     pub(crate) taken: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Touched {
 }
 
 impl Touched {
-    /// A counter in `state`, under the numbers at index `asked` of the batch.
+    /// A counter in `state`, under the batch's limit at `asked`.
     pub(crate) fn new(key: Key, asked: usize, state: State, stored: bool) -> Self {
         let (numbers, state) = (Numbers::Asked(asked), Some(state));
         Self { key, numbers, state, taken: 0, carried: Stamp::ZERO, stored, changed: false, enforced: false }
@@ -57,10 +57,10 @@ impl Touched {
     }
 }
 
-/// Where the numbers that decide are.
+/// Where to find the limit that applies to a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Numbers {
-    /// Interned under this id: those the counter was written under.
+    /// The interned limit that the counter is stored under.
     Stored(u32),
     /// At this index of the batch's limits.
     Asked(usize),
@@ -133,8 +133,7 @@ impl Shard {
         fits
     }
 
-    /// The counter as a command finds it at `at`, under the numbers that hold for it. Leases that have ended by then are
-    /// spent in it.
+    /// Loads a counter as of `at`, converted to the limit that applies. Expired leases count as spent.
     pub(crate) fn load(&self, key: Key, asked: usize, spec: &LimitSpec, at: Stamp) -> Touched {
         let fresh = |stored| Touched::new(key, asked, self.absent(spec, at), stored);
         let Some(counter) = self.table.get(key) else { return fresh(false) };
@@ -160,12 +159,12 @@ impl Shard {
         Touched { state: Some(state), carried: carried_at(at), ..stored }
     }
 
-    /// Whether one more counter of `tenant` has room beside these new ones.
+    /// Whether `tenant` may add a counter in addition to the `new` ones.
     pub(crate) fn has_room(&self, tenant: TenantId, new: &[TenantId]) -> bool {
         self.has_room_after(tenant, new.iter().filter(|&&other| other == tenant).count(), new.len())
     }
 
-    /// The same beside so many new counters of this tenant and of all.
+    /// The same, given the number of new counters of this tenant and in total.
     pub(crate) fn has_room_after(&self, tenant: TenantId, of_tenant: usize, of_all: usize) -> bool {
         let within = |held: usize, new: usize, max: u32| {
             held.saturating_add(new) < usize::try_from(max).unwrap_or(usize::MAX)
@@ -184,7 +183,7 @@ impl Shard {
     }
 }
 
-/// Whether a counter keeps the numbers it has, those that came along being of an older rule set.
+/// Whether `spec` is older than the counter's stored limit, which then stays in force.
 fn is_older(spec: &LimitSpec, under: &LimitSpec) -> bool {
     spec.version < under.version && !planted::is(Bug::RulesOutOfOrder)
 }
@@ -249,7 +248,7 @@ impl<'a> Evaluator<'a> {
         decision
     }
 
-    /// A second demand on a counter finds it as the first leaves it, and may bring newer numbers.
+    /// Prepares a counter for a second demand, which sees the first one's charge and may carry a newer limit.
     fn again(&mut self, i: usize, asked: usize, spec: &LimitSpec) {
         self.charge(i);
         let under = self.spec(self.touched[i].numbers);
@@ -277,7 +276,7 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Puts what was taken into the state, beside the stored one.
+    /// Applies the deferred charge to a copy of the stored state.
     fn charge(&mut self, i: usize) {
         let taken = std::mem::take(&mut self.touched[i].taken);
         if taken > 0 {
@@ -291,7 +290,7 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Charges every counter whose state is at hand; a wide one that was asked once is charged where it is stored.
+    /// Charges every copied state. A wide state with a single demand is charged in place later.
     fn charge_all(&mut self) {
         for i in 0..self.touched.len() {
             if self.touched[i].state.is_some() {
@@ -301,7 +300,7 @@ impl<'a> Evaluator<'a> {
         self.touched.retain(|touched| touched.changed);
     }
 
-    /// Refuses when a counter that must be stored has no room. A shadow demand without room is let go instead.
+    /// Refuses the acquire if a new counter would exceed the key limits. A shadow demand is skipped instead.
     fn fit_bounds(&mut self, demands: &[Demand], decisions: &mut [Decision]) -> Result<(), Refusal> {
         let mut new = PerCounter::<TenantId>::new();
         for enforced in [true, false] {
@@ -370,9 +369,8 @@ impl<'a> Evaluator<'a> {
     }
 }
 
-/// When the numbers of `spec` replace those of `under`, seen from `at`. A newer rule set's did when it came into force, so
-/// that a denial, which stores nothing, changes nothing either. Of two limits of one rule set neither replaced the other
-/// before.
+/// When `spec` replaces `under`. A newer version applies from when it took effect, so that a denial, which stores
+/// nothing, does not affect later answers. Within one version the change happens at `at`.
 fn takes_hold(under: &LimitSpec, spec: &LimitSpec, at: Stamp) -> Stamp {
     if spec.version > under.version { spec.since.min(at) } else { at }
 }

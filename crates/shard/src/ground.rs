@@ -1,27 +1,27 @@
-//! Where a replica's time line stands, and where the line of a leader begins that goes on from there.
+//! How a new leader initialises its shard clock.
 //!
-//! Invariant: a leader's line begins where the last applied entry left it, moved on by its own boot clock since it received
-//! that entry. So a leader whose wall clock is off neither mints nor destroys tokens. Only where there is nothing that time
-//! could change does a line begin at wall time.
+//! Invariant: the clock continues from the last applied entry, plus the boot-clock time since that entry was received.
+//! A wrong wall clock therefore neither creates nor destroys tokens. Only a shard without time-dependent state starts
+//! at wall time.
 
 use leasehold_model::{BootTime, Stamp, WallTime};
 
 use crate::SteeredClock;
 
-/// Where a time line stood, and when this node saw it there: when it received the applied entry with the newest stamp, which
-/// may be long before it was applied. It is never earlier than when the leader took that stamp, so what is counted on from
-/// there is never ahead of the leader's line. Where the receipt isn't known, after a restart or with a snapshot, it is the
-/// time of applying: the line then lags, which mints nothing.
+/// The newest applied timestamp, and when this node received its entry.
+///
+/// The entry arrived after the leader timestamped it, so extrapolating never runs ahead of the leader's clock. After a
+/// restart or snapshot the apply time is used instead. The clock then lags, which cannot over-admit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Anchor {
-    /// When it was seen there.
+    /// When the entry was received.
     pub boot: BootTime,
-    /// Where.
+    /// Its timestamp.
     pub stamp: Stamp,
 }
 
 impl Anchor {
-    /// The line stands at `stamp` by an entry that came at `received`. One that didn't move the line says nothing of it.
+    /// Updates the anchor with an entry's timestamp, if that is newer.
     pub fn note(known: &mut Option<Self>, stamp: Stamp, received: BootTime) {
         if stamp > known.map_or(Stamp::ZERO, |known| known.stamp) {
             *known = Some(Self { boot: received, stamp });
@@ -29,17 +29,17 @@ impl Anchor {
     }
 }
 
-/// What a leader's line begins from.
+/// The state from which a new leader starts its shard clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ground {
     /// None when nothing was ever applied.
     pub anchor: Option<Anchor>,
-    /// Nothing is held that the passing of time would change: it may as well be later.
+    /// The shard has no time-dependent state, so its clock may jump forward.
     pub empty: bool,
 }
 
 impl Ground {
-    /// The line of a leader that begins to serve at `boot`, when its wall clock shows `wall`.
+    /// The clock of a leader that begins to serve at `boot`, when its wall clock shows `wall`.
     #[must_use]
     pub fn line(self, boot: BootTime, wall: WallTime) -> SteeredClock {
         let Some(anchor) = self.anchor else { return SteeredClock::new(boot, wall) };

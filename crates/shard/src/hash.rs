@@ -49,7 +49,7 @@ impl Feed {
     }
 }
 
-/// SipHash-1-3 of bytes under the zero key: tells damage from what was written, not malice.
+/// SipHash-1-3 of bytes under the zero key: it detects corruption, not tampering.
 #[must_use]
 pub fn checksum(bytes: &[u8]) -> u64 {
     let mut checksum = Checksum::default();
@@ -74,8 +74,8 @@ impl Checksum {
     }
 }
 
-/// What an acquire asks of which counters. Not its numbers, and not which demands are shadows: a retry after a change of
-/// rules is still the same request, and gets the answer it had, as long as the same counters stand in it.
+/// Hashes an acquire's keys and costs. Limits and shadow flags are excluded, so a retry after a rule change still gets
+/// its first answer if it matches the same counters.
 pub(crate) fn fingerprint_acquire(limits: &[LimitSpec], acquire: &Acquire) -> u64 {
     let mut feed = Feed::new();
     feed.u64(0);
@@ -111,7 +111,7 @@ pub(crate) fn fingerprint_refund(refund: &Refund) -> u64 {
     feed.0.finish()
 }
 
-/// What an edge asks of which counter. Not what it tells: an ask that is sent again may tell more.
+/// Hashes a lease request without its usage report, which can grow between retries.
 pub(crate) fn fingerprint_lease(lease: &LeaseCommand) -> u64 {
     let ask = &lease.ask;
     let mut feed = Feed::new();

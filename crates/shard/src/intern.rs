@@ -1,4 +1,4 @@
-//! The limits that counters were written under, each once; and how many counters each tenant holds.
+//! Interns the limits of stored counters by reference count, and counts each tenant's counters.
 //!
 //! Invariant: a limit is here exactly as long as a counter refers to it. Ids are this process's own: what is replicated is
 //! a limit's rank among the live ones.
@@ -10,16 +10,17 @@ use leasehold_model::{Stamp, TenantId};
 
 use crate::LimitSpec;
 
-/// What a counter was written under.
+/// The limit that a counter was last written under.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Under {
-    /// The numbers, and where they come from.
+    /// The limit, with its tenant and version.
     pub spec: LimitSpec,
-    /// Charges up to here may have been made under other numbers and can't be refunded. [`Stamp::ZERO`]: there were none.
+    /// When the counter was last carried over from a different limit; [`Stamp::ZERO`] if never. Charges up to then
+    /// can't be refunded.
     pub carried: Stamp,
 }
 
-/// Limits by small number.
+/// Limits by local id.
 #[derive(Debug, Default)]
 pub(crate) struct Interned {
     slots: Vec<Option<Slot>>,
@@ -117,7 +118,7 @@ impl Interned {
         self.ids.keys().map(|under| &**under)
     }
 
-    /// Where each live limit stands in that order, which is the same on every replica; ids needn't be.
+    /// The position of each live limit in that order, which is the same on every replica; ids needn't be.
     pub(crate) fn ranks(&self) -> Ranks {
         let mut ranks = vec![0; self.slots.len()];
         for (rank, &id) in (0u32..).zip(self.ids.values()) {

@@ -1,7 +1,7 @@
-//! Leases: an edge's ask of one counter, what is settled without a log, and leases that end.
+//! Applies lease requests and expires leases.
 //!
-//! Invariant: when ended leases are looked at changes no answer. Everything that reads a counter lets them end first, in
-//! a copy or in place; here they end though nobody reads it, so that memory and totals don't wait for that.
+//! Invariant: the timing of lease cleanup affects no answer, because every read of a counter first accounts for its
+//! expired leases. Cleanup here only frees memory and updates the totals.
 
 use leasehold_lease::Leased;
 use leasehold_lease::ledger::{LeaseRecord, Totals};
@@ -50,8 +50,8 @@ impl Shard {
         reply
     }
 
-    /// The reply to a lease's ask if applying it would change nothing, so that it needs no entry in a log: a denial that
-    /// tells nothing new, or a reply that is remembered.
+    /// The reply to a lease request that would change nothing and so needs no log entry: a denial without new usage, or
+    /// a cached reply.
     #[must_use]
     pub fn settled_lease(&self, limits: &[LimitSpec], command: &LeaseCommand, at: Stamp) -> Option<Reply> {
         let at = self.time.read(at);
@@ -70,12 +70,12 @@ impl Shard {
             .then(|| Reply::Leased(self.complete_lease(spec, ask, leased)))
     }
 
-    /// Every lease, by key and then soonest end first, and some that have ended just now.
+    /// All leases by key and expiry, including some that have just expired.
     pub fn leases(&self) -> impl Iterator<Item = LeaseRecord> {
         self.ledger.leases()
     }
 
-    /// What became of all units that this shard ever lent.
+    /// Cumulative totals of leased tokens.
     #[must_use]
     pub fn lease_totals(&self) -> Totals {
         self.ledger.totals()
@@ -87,13 +87,13 @@ impl Shard {
         self.ledger.held()
     }
 
-    /// How often, in this process, units that were lent were not accounted for. Anything but 0 is a bug.
+    /// Lease accounting errors seen by this process. Anything but 0 is a bug.
     #[must_use]
     pub fn lease_violations(&self) -> u64 {
         self.ledger.violations()
     }
 
-    /// Lets leases end that have ended by `at`, of up to `keys_max` keys.
+    /// Expires the due leases of up to `keys_max` keys.
     pub(crate) fn end_leases(&mut self, at: Stamp, keys_max: usize) {
         for _ in 0..keys_max {
             let Some(key) = self.ledger.next_ended(at) else { return };
@@ -116,7 +116,7 @@ impl Shard {
         self.replies.recall(command.id?, fingerprint_lease(command), at, self.bounds.retry_window)
     }
 
-    /// The counter with a state of its own, and which of the batch's limits is asked under; `None` when there is no such.
+    /// A copy of the counter, and the index of its limit in the batch. `None` if the index is invalid.
     fn load_lease(
         &self,
         limits: &[LimitSpec],

@@ -1,6 +1,7 @@
-//! What is out on leases, for operators: each lease with whose counter it is of, and the shard in numbers.
+//! Lease listings and statistics for operators.
 //!
-//! Nothing here influences an answer. Counters are named by their keys, which are hashes; values are not known here.
+//! Nothing here affects a decision. Counters are identified by their hashed keys, because a shard does not know
+//! attribute values.
 
 use std::cmp::Reverse;
 
@@ -10,68 +11,67 @@ use leasehold_model::{Key, Nanos, Stamp, TenantId};
 
 use crate::Shard;
 
-/// Leases that one look walks over: some milliseconds. Those beyond are not looked at, and the answer says that there are
-/// more.
+/// A listing scans at most this many leases, which takes a few milliseconds, and then sets `more`.
 const LOOKED_AT_MAX: usize = 65_536;
 
 /// A lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LentLease {
-    /// Of which counter.
+    /// Its counter.
     pub key: Key,
-    /// Whose counter that is.
+    /// The counter's tenant.
     pub tenant: TenantId,
     /// Who holds it.
     pub edge: EdgeId,
-    /// Units lent.
+    /// Tokens granted.
     pub granted: u64,
     /// Of those, units known to be spent.
     pub spent: u64,
     /// Of those, units that came back.
     pub returned: u64,
-    /// When it ends, from the look on.
+    /// The time until it expires.
     pub expires_in: Nanos,
 }
 
 /// Some leases of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LentLeases {
-    /// Those with the most units out, first.
+    /// Sorted by outstanding tokens, descending.
     pub leases: Vec<LentLease>,
     /// Whether there are more.
     pub more: bool,
 }
 
-/// Leases in numbers: what is out now, and what became of all that was ever lent.
+/// Current and cumulative lease statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseNumbers {
     /// Leases now.
     pub leases: u64,
     /// Leases now, and edges whose demand on a key is known: what [`crate::Bounds::leases_max`] bounds.
     pub entries: u64,
-    /// Units out now.
+    /// Outstanding tokens.
     pub out: u64,
     /// Leases ever granted.
     pub grants: u64,
-    /// Units ever lent.
+    /// All tokens ever leased.
     pub granted: u64,
     /// Of those, units known to be spent.
     pub spent: u64,
     /// Of those, units that came back.
     pub returned: u64,
-    /// Of those, units not heard of until their lease ended: spent or stranded, nobody knows.
+    /// Of those, tokens that expired unreported. They were either spent or wasted.
     pub lapsed: u64,
-    /// Times an edge was told to refuse by itself.
+    /// How often an edge was told to cache a denial.
     pub gates: u64,
-    /// Times that units were not accounted for, as this process saw it. Anything but 0 is a bug.
+    /// Accounting errors seen by this process. Anything but 0 is a bug.
     pub violations: u64,
-    /// The most units by which what a counter had left and what was out of it passed its capacity together, as this process
-    /// saw it. Anything but 0 is a bug.
+    /// The largest amount by which a counter's remaining plus outstanding tokens exceeded its capacity in this process.
+    /// Anything but 0 is a bug.
     pub excess_max: u64,
 }
 
 impl LentLease {
-    /// Units out.
+    /// Outstanding tokens.
     #[must_use]
     pub const fn out(&self) -> u64 {
         self.granted.saturating_sub(self.spent).saturating_sub(self.returned)
@@ -79,7 +79,7 @@ impl LentLease {
 }
 
 impl LentLeases {
-    /// Keeps the `most` leases with the most units out.
+    /// Keeps the `most` leases with the most outstanding tokens.
     pub fn keep(&mut self, most: usize) {
         self.leases.sort_by_key(|lease| (Reverse(lease.out()), lease.key, lease.edge));
         self.more |= self.leases.len() > most;
@@ -88,7 +88,7 @@ impl LentLeases {
 }
 
 impl LeaseNumbers {
-    /// Both together.
+    /// Combines the statistics of two shards.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -108,7 +108,7 @@ impl LeaseNumbers {
 }
 
 impl Shard {
-    /// The `most` leases with the most units out that last beyond `at`; of one tenant's counters, if one is named.
+    /// The `most` unexpired leases with the most outstanding tokens, optionally of one tenant.
     #[must_use]
     pub fn lent(&self, tenant: Option<TenantId>, at: Stamp, most: usize) -> LentLeases {
         let at = self.time.read(at);
@@ -122,7 +122,7 @@ impl Shard {
         lent
     }
 
-    /// Its leases in numbers.
+    /// The shard's lease statistics.
     #[must_use]
     pub fn lease_numbers(&self) -> LeaseNumbers {
         let Totals { granted, spent, returned, lapsed, live, gates } = self.ledger.totals();
@@ -143,7 +143,7 @@ impl Shard {
         }
     }
 
-    /// `None`: its counter is gone, and so it is about to be.
+    /// `None` if its counter is gone, in which case the lease is about to be removed.
     fn lent_lease(&self, record: &LeaseRecord, at: Stamp) -> Option<LentLease> {
         let &LeaseRecord { key, edge, granted, spent, returned, expires, .. } = record;
         let tenant = self.limits.get(self.table.get(key)?.limit).spec.tenant;

@@ -1,8 +1,10 @@
-//! The machine of one shard: what Raft replicates, what the simulator breaks, what one node runs alone.
+//! The state machine of one shard, used by Raft replicas, standalone nodes and the simulator.
 //!
-//! Invariant: `apply` is pure, deterministic and total. Equal command prefixes give equal state hashes on every replica.
-//! What an answer rests on is in the snapshot, but for the bounds: on replicas they must come with every
-//! batch ([`Batch::bounds`]).
+//! Invariant: `apply` is pure, deterministic and total, so equal logs give equal state hashes. A snapshot holds
+//! everything that affects answers except the resource limits, which replicas must get with every batch
+//! ([`Batch::bounds`]).
+//!
+//! A counter is *fresh* when it behaves like one that was never used. Only fresh counters are evicted.
 
 mod apply;
 mod clock;
@@ -54,7 +56,7 @@ use intern::Interned;
 use replies::Replies;
 use table::Table;
 
-/// One shard's counters, what is out of them on leases, its reply cache and its time line.
+/// One shard's counters, leases, reply cache and clock.
 #[derive(Debug)]
 pub struct Shard {
     bounds: Bounds,
@@ -62,7 +64,7 @@ pub struct Shard {
     table: Table,
     limits: Interned,
     replies: Replies,
-    /// A counter is kept as long as units of it are out.
+    /// A counter is kept while it has outstanding tokens.
     ledger: Ledger,
     standing: Standing,
     replication: Replication,
@@ -93,12 +95,12 @@ impl Shard {
         }
     }
 
-    /// Applies every command in order at `max(at, last)`; one reply a command, in order.
+    /// Applies the commands in order at `max(at, last)`, and returns one reply each.
     ///
-    /// How commands are cut into batches changes nothing, as long as each has the same stamp. An empty batch is a tick: it
-    /// moves time and drops what has become fresh. A counter keeps the newest numbers it was charged under: an ask
-    /// with an older rule set's is decided by those, one with newer numbers as if it had been carried over when they
-    /// [came into force](LimitSpec::since), and it is stored so when it is charged.
+    /// Batch boundaries do not matter for commands with the same timestamp. An empty batch advances time and evicts
+    /// fresh counters. A counter keeps the newest limit that it was charged under, which also decides requests with an
+    /// older version. A newer limit applies from when it [took effect](LimitSpec::since), and is stored on the next
+    /// charge.
     pub fn apply(&mut self, batch: &Batch, at: Stamp) -> Vec<Reply> {
         let at = self.time.advance(at);
         if let Some(bounds) = batch.bounds {
@@ -123,8 +125,8 @@ impl Shard {
             .map_or_else(|reply| reply, apply::Open::into_reply)
     }
 
-    /// The reply to `acquire` if applying it would change nothing, so that it needs no entry in a log: a peek, a denial
-    /// that isn't to be remembered, or a reply that is.
+    /// The reply to an acquire that would change nothing and so needs no log entry: a peek, an uncached denial or a
+    /// cached reply.
     ///
     /// `None` for the refusal of a full tenant: applying that one makes the sweep look for room.
     #[must_use]
@@ -135,7 +137,7 @@ impl Shard {
         }
     }
 
-    /// The latest stamp applied.
+    /// The latest timestamp applied.
     #[must_use]
     pub fn last(&self) -> Stamp {
         self.time.last()
@@ -147,13 +149,13 @@ impl Shard {
         self.table.len()
     }
 
-    /// Replies remembered now.
+    /// The number of cached replies.
     #[must_use]
     pub fn replies(&self) -> usize {
         self.replies.held()
     }
 
-    /// What was answered under an id, as long as it is remembered. Looking changes nothing.
+    /// The cached reply for a request id.
     #[must_use]
     pub fn recall(&self, id: RequestId) -> Option<&Remembered> {
         self.replies.look(id, self.last(), self.bounds.retry_window)
@@ -170,7 +172,7 @@ impl Shard {
             || !self.replication.long_limits.is_empty()
     }
 
-    /// A counter as it is stored, and the numbers it was last charged under. For operators and tests.
+    /// A counter as it is stored, and the limit it was last charged under. For operators and tests.
     #[must_use]
     pub fn counter(&self, key: Key) -> Option<(&Under, State)> {
         let counter = self.table.get(key)?;

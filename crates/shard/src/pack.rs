@@ -6,25 +6,25 @@
 use leasehold_limit::{BucketState, CounterState, LogState, QueueState, State, WindowState};
 use leasehold_model::Stamp;
 
-/// How the words are to be read.
+/// The meaning of the packed words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Shape {
-    /// Used parts (with `high`), stamp.
+    /// Used token fractions (extended by `high`), timestamp.
     Bucket,
-    /// Time ahead (with `high`), stamp.
+    /// Queued time (extended by `high`), timestamp.
     Queue,
-    /// First stamp, count.
+    /// Window start, count.
     Window,
     /// Window, then previous and current count in one word.
     Counter,
     /// A log without entries.
     LogEmpty,
-    /// A log of one entry: stamp, units. Most keys of a low limit are seen once a period.
+    /// A log of one entry: timestamp, units. Most keys of a low limit are seen once a period.
     LogSingle,
 }
 
-/// The words and their reading.
+/// A packed state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Packed {
     pub(crate) words: [u64; 2],

@@ -1,8 +1,8 @@
-//! Replies to commands that carried an id, so that a retry is charged once and answered the same.
+//! The reply cache, which makes commands with a request id idempotent.
 //!
-//! Invariant: a reply is remembered for the retry window of shard time and dropped sooner only when its session says that
-//! it won't ask again; beyond a tenant's bound new ids are refused instead. What counts to the bound is a reply's weight,
-//! so that it bounds bytes. Stamps of one shard never run backwards, so order of insertion is order of expiry.
+//! Invariant: a reply stays for the retry window unless its session acknowledges it. At a tenant's limit, new ids are
+//! refused. Replies are weighted by size, so that limit bounds memory. Timestamps are monotonic, so insertion order is
+//! expiry order.
 
 use std::collections::BTreeMap;
 
@@ -12,16 +12,16 @@ use crate::command::DECISIONS_PER_REPLY;
 use crate::pages::PagedMap;
 use crate::{Refusal, Reply};
 
-/// A remembered reply.
+/// A cached reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remembered {
     /// The command's id.
     pub id: RequestId,
     /// When it was applied.
     pub at: Stamp,
-    /// Hash of what it asked for, so that its id can't stand for something else.
+    /// A hash of the command, to detect reuse of its id.
     pub fingerprint: u64,
-    /// Whose bound it counts to.
+    /// The tenant whose cache limit it counts against.
     pub tenant: TenantId,
     /// What was answered.
     pub reply: Reply,
@@ -37,16 +37,16 @@ impl Remembered {
     }
 }
 
-/// As how many replies one of that many decisions counts.
+/// The number of cache slots for a reply with this many decisions.
 pub(crate) fn weight(decisions: usize) -> u32 {
     u32::try_from(decisions.div_ceil(DECISIONS_PER_REPLY).max(1)).unwrap_or(u32::MAX)
 }
 
-/// Replies by id, oldest first. Nothing is left of one that was dropped: a replica restored from a snapshot drops the
-/// next ones at the same commands.
+/// Cached replies by id and by age. There are no tombstones, so a replica restored from a snapshot expires replies at
+/// the same commands.
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
-    /// By place; places only count up.
+    /// Keyed by an increasing position.
     oldest_first: PagedMap<Remembered>,
     places: BTreeMap<RequestId, u64>,
     next: u64,
@@ -54,7 +54,7 @@ pub(crate) struct Replies {
 }
 
 impl Replies {
-    /// What the replies held on the tenant's account weigh.
+    /// The cache slots that a tenant uses.
     pub(crate) fn of(&self, tenant: TenantId) -> u32 {
         self.tenants.get(&tenant).copied().unwrap_or(0)
     }
@@ -68,7 +68,7 @@ impl Replies {
         Some(remembered.reply.clone())
     }
 
-    /// What is remembered under an id, if its window hasn't passed.
+    /// The unexpired reply for an id.
     pub(crate) fn look(&self, id: RequestId, at: Stamp, window: Nanos) -> Option<&Remembered> {
         self.get(id).filter(|remembered| !expired(remembered, at, window))
     }

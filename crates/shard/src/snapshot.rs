@@ -1,7 +1,7 @@
-//! Everything a shard's answers rest on, as plain values, and the way back with every reference checked.
+//! Snapshots of a shard's state, and their validation on restore.
 //!
-//! Invariant: a restored shard answers, sweeps and hashes as the one it was taken from. How it becomes bytes is `wire`'s
-//! business. Bounds are not in it: they belong to the configuration, and a shard may be restored beyond them.
+//! Invariant: a restored shard answers, sweeps and hashes as the one it was taken from. The `wire` crate encodes it.
+//! Bounds are not in it: they belong to the configuration, and a shard may be restored beyond them.
 //!
 //! A [`View`] and a [`Loader`] pass counters one at a time. A [`Snapshot`] holds them all, at about twice their size.
 
@@ -54,7 +54,7 @@ pub struct Loader {
 /// A shard as plain values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The latest stamp applied.
+    /// The latest timestamp applied.
     pub last: Stamp,
     /// Where the sweep looks next.
     pub cursor: Key,
@@ -64,22 +64,22 @@ pub struct Snapshot {
     pub counters: Vec<SnapshotCounter>,
     /// Every reply remembered, oldest first.
     pub replies: Vec<Remembered>,
-    /// What is out on leases, and edges' slots.
+    /// Outstanding leases, and sidecars' fallback slots.
     pub ledger: LedgerRecord,
 }
 
 /// One counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotCounter {
-    /// Its name.
+    /// Its key.
     pub key: Key,
     /// Which of the snapshot's limits it was written under.
     pub limit: u32,
-    /// What it remembers.
+    /// Its state.
     pub state: State,
 }
 
-/// A snapshot that no shard can have made. Fetch another, or restore from the log.
+/// An inconsistent snapshot. Fetch another, or restore from the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
     /// Limits must be in strict order, which they aren't if one is there twice.
@@ -108,19 +108,19 @@ pub enum RestoreError {
         /// The position it refers to.
         limit: u32,
     },
-    /// A counter whose memory isn't its limit's kind.
+    /// A counter's state does not match its limit's algorithm.
     #[error("counter {index} holds the state of another algorithm than its limit's")]
     CounterState {
         /// Its position.
         index: usize,
     },
-    /// A log's entries must be in strict order of their stamps.
+    /// A log's entries must be in strict order of their timestamps.
     #[error("counter {index} has log entries out of order")]
     LogOrder {
         /// Its position.
         index: usize,
     },
-    /// Replies must be in order of their stamps, up to the last one.
+    /// Replies must be ordered by timestamp, and none may be after `last`.
     #[error("reply {index} isn't in order of time")]
     ReplyOrder {
         /// Its position.
@@ -134,7 +134,7 @@ pub enum RestoreError {
         /// The id.
         id: RequestId,
     },
-    /// What is out contradicts itself.
+    /// The lease ledger is inconsistent.
     #[error("leases: {0}")]
     Leases(#[from] LedgerError),
     /// A lease of a counter that isn't there.
@@ -146,8 +146,8 @@ pub enum RestoreError {
 }
 
 impl Snapshot {
-    /// Makes it the beginning of a shard of another cluster, at `at`: leases are taken from their edges and stay counted
-    /// until they end, and the time since the snapshot counts as time that passed, as far as `at` is later.
+    /// Prepares the snapshot for a restore into a new cluster. Leases are detached from their holders but stay counted
+    /// until they expire, and the clock advances to `at` if that is later.
     pub fn begin_anew(&mut self, at: Stamp) {
         self.ledger.void();
         self.last = self.last.max(at);
@@ -174,7 +174,7 @@ impl Shard {
         }
     }
 
-    /// Everything the shard's answers rest on, except for its [standing lease](Self::standing).
+    /// The shard's state, except for its [standing lease](Self::standing).
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         let view = self.view();

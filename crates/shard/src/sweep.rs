@@ -1,18 +1,18 @@
-//! The only eviction: counters that equal fresh ones, of which nothing is out, are dropped, a few looks with each command.
+//! Incremental eviction of counters that are fresh and have no outstanding tokens. Nothing else is ever evicted.
 //!
-//! Invariant: it changes no answer but that of a full tenant, and looks at a bounded number of counters at a time. The
-//! cursor is replicated state: replicas drop the same counters at the same command.
+//! Invariant: each command scans a bounded number of counters, and eviction changes no answer except for a tenant at
+//! its key limit. The cursor is replicated, so replicas evict the same counters at the same command.
 
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{Key, Stamp};
 
 use crate::{Refusal, Reply, Shard};
 
-/// Looks for each counter that a command names. It can add one, so at two looks the sweep outruns any flood.
+/// Counters scanned per key in a command. Each key adds at most one counter, so the sweep outpaces any flood.
 const LOOKS_PER_ITEM: usize = 2;
-/// Looks after a refusal for want of room: whoever waits for room helps to find it.
+/// Extra counters scanned after a refusal at the key limit.
 const LOOKS_WHEN_FULL: usize = 64;
-/// Looks of an empty batch, so that an idle shard frees its memory too.
+/// Counters scanned by an empty batch, so that an idle shard frees memory too.
 const LOOKS_PER_TICK: usize = 256;
 
 impl Shard {
@@ -33,7 +33,7 @@ impl Shard {
         self.sweep(LOOKS_PER_TICK, at);
     }
 
-    /// Looks at up to `looks` counters past the cursor; stops at the end of the key space, to begin anew next time.
+    /// Scans up to `looks` counters from the cursor. At the end of the key space it resets the cursor and stops.
     fn sweep(&mut self, looks: usize, at: Stamp) {
         for _ in 0..looks {
             let Some(counter) = self.table.first_from(self.cursor) else {

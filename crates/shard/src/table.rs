@@ -1,7 +1,7 @@
-//! Counters by key: a few words each where they fit, a place beside the directory where they don't.
+//! Stores counters by key. A *narrow* state is packed into its directory entry, and a *wide* one is stored separately.
 //!
-//! Invariant: a state is wide exactly when it doesn't pack, and each one in `wide` belongs to one entry of the directory.
-//! A clone is cheap and keeps the counters as they were. Not here: what a state means, whose it is, when it goes.
+//! Invariant: a state is wide exactly when it does not pack, and each wide state belongs to one entry. Clones are
+//! cheap, copy-on-write snapshots. The table neither interprets nor evicts states.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ pub(crate) struct Counter<'a> {
 pub(crate) enum Held<'a> {
     /// A copy: unpacked, or changed since.
     Narrow(State),
-    /// In its place beside the directory.
+    /// Borrowed from the table.
     Wide(&'a State),
 }
 
@@ -112,7 +112,7 @@ impl Table {
         Some(before.limit)
     }
 
-    /// Changes a wide state where it stands, which may make it narrow.
+    /// Changes a wide state in place, which may make it narrow.
     pub(crate) fn change_wide(&mut self, key: Key, change: impl FnOnce(&mut State)) {
         if let Some(entry) = self.directory.get_mut(key).filter(|entry| entry.shape.is_none()) {
             self.wide.change(entry, change);

@@ -48,7 +48,7 @@ impl Transfer {
     pub const TIMEOUT: Nanos = Nanos::from_secs(20);
 }
 
-/// See the module.
+/// The transfers that one shard leader has in progress.
 #[derive(Clone, Debug, Default)]
 pub struct Transfers {
     keys: BTreeMap<Key, Tracked>,

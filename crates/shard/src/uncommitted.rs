@@ -22,7 +22,7 @@ use crate::{Acquire, Batch, Charge, Command, Demand, LimitSpec, Reply, Shard, Us
 /// Charges that wait for an entry. At the bound, checks commit first.
 const CHARGES_MAX: usize = 8 << 10;
 
-/// See the module.
+/// The usage that a leader has admitted from memory but not yet committed.
 #[derive(Clone, Debug, Default)]
 pub struct Uncommitted {
     counters: BTreeMap<Key, Counter>,
@@ -194,7 +194,7 @@ impl Uncommitted {
         });
     }
 
-    /// The counter, if it is ahead of the log under these numbers.
+    /// The counter, if it is ahead of the log under this limit.
     pub(crate) fn load(&self, key: Key, asked: usize, spec: &LimitSpec) -> Option<Touched> {
         let counter = self.counters.get(&key).filter(|counter| counter.limit.counts_like(&spec.limit))?;
         Some(Touched::new(key, asked, counter.state.clone(), true))

@@ -6,20 +6,20 @@ macro_rules! switch {
         #[cfg(feature = "planted")]
         static PLANTED: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
 
-        /// Puts `bug` into this process, in place of the one before; `None` takes it out.
+        /// Enables `bug` instead of the previous one. `None` disables it.
         #[cfg(feature = "planted")]
         pub fn plant(bug: impl Into<Option<Bug>>) {
             PLANTED.store(bug.into().map_or(0, |bug| bug as u8), std::sync::atomic::Ordering::Relaxed);
         }
 
-        /// Whether `bug` is in.
+        /// Whether `bug` is enabled.
         #[cfg(feature = "planted")]
         #[must_use]
         pub fn is(bug: Bug) -> bool {
             PLANTED.load(std::sync::atomic::Ordering::Relaxed) == bug as u8
         }
 
-        /// Whether `bug` is in: never, in a build that knows no bugs.
+        /// Always false without the feature `planted`.
         #[cfg(not(feature = "planted"))]
         #[must_use]
         pub const fn is(_: Bug) -> bool {

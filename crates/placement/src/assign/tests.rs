@@ -161,7 +161,7 @@ fn leaders_are_spread_and_stay_when_nothing_changed() {
 }
 
 #[test]
-fn what_cannot_be_laid_out_is_said() {
+fn invalid_layouts_are_errors() {
     let none = assign(&layout(8), &[], &ShardMap::default());
     assert_eq!(none, Err(LayoutError::NoMembers));
     let twice = assign(&layout(8), &[member(1, 0), member(1, 0)], &ShardMap::default());
@@ -171,7 +171,7 @@ fn what_cannot_be_laid_out_is_said() {
     assert!(Shards::new(48).is_err() && Shards::new(2_048).is_err());
 }
 
-/// Takes the members through changes of (id, zone, weight, standing) and looks at every map on the way.
+/// Applies changes of (id, zone, weight, state) and checks each resulting map.
 fn check_changes(changes: &[(u64, u64, u32, u8)]) {
     let mut members: BTreeMap<u64, Member> =
         cluster(3, 3).into_iter().map(|member| (member.id.0, member)).collect();
@@ -213,7 +213,8 @@ proptest! {
         prop_assert!(after.moved_since(&before) <= 13 * 192 / (10 * all.len()));
     }
 
-    /// Joins, drains, deaths and weights in any order: every map on the way is whole, spread and settled.
+    /// After any sequence of joins, drains, failures and weight changes, the map is fully replicated, spread and
+    /// stable.
     #[test]
     fn every_map_of_a_changing_cluster_is_whole(
         changes in proptest::collection::vec((1u64..20, 0u64..4, 0u32..4, 0u8..3), 1..24),

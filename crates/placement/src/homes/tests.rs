@@ -35,7 +35,7 @@ fn check(regions: &[(&str, u64)], expected: &[Option<&str>]) {
     assert_eq!(homes, expected, "{regions:?}");
 }
 
-/// All replicas of a shard with a home are there, and so is who leads it.
+/// Checks that each shard's replicas and leader are in its home region.
 fn check_at_home(map: &ShardMap, members: &[Member]) {
     for placement in &map.shards {
         let near = |id: &NodeId| {

@@ -1,4 +1,4 @@
-//! A leader that somebody chose.
+//! Leaders chosen by an operator.
 
 use proptest::prelude::*;
 

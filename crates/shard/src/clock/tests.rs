@@ -7,7 +7,7 @@ use super::*;
 const SECOND: u64 = 1_000_000_000;
 const WALL: u64 = 1_700_000_000 * SECOND;
 
-/// Runs a line for (boot seconds, wall seconds since its start) and returns how far it got, in nanoseconds.
+/// Runs a clock for (boot seconds, wall seconds since its start) and returns how far it got, in nanoseconds.
 fn run(readings: &[(u64, i64)]) -> u64 {
     let mut line = SteeredClock::new(BootTime(0), WallTime(WALL));
     let mut last = Stamp(WALL);
@@ -27,7 +27,7 @@ fn a_clock_that_agrees_with_wall_time_is_wall_time() {
 }
 
 #[test]
-fn a_wall_step_forward_mints_at_most_a_thousandth() {
+fn a_wall_step_forward_gains_at_most_a_thousandth() {
     let hour_ahead: Vec<_> = (1..=10_u64).map(|s| (s, s.cast_signed() + 3_600)).collect();
     assert_eq!(run(&hour_ahead), 10 * SECOND + 9 * SECOND / SLEW_PER);
 }
@@ -39,7 +39,7 @@ fn a_wall_step_backward_slows_and_never_reverses() {
 }
 
 #[test]
-fn a_line_that_is_taken_over_goes_on_whatever_the_new_wall_clock_says() {
+fn a_continued_clock_ignores_the_new_wall_clock() {
     for skew in [-3_600, -30, 30, 3_600_i64] {
         let mut line = SteeredClock::continued(BootTime(5 * SECOND), Stamp(WALL));
         let wall = WALL.saturating_add_signed(skew * 1_000_000_000);
@@ -57,7 +57,7 @@ fn suspend_counts_as_time() {
 
 #[test]
 fn a_small_error_is_met_and_not_overshot() {
-    // 2 ms ahead: two seconds to meet it, however long nobody looks.
+    // An error of 2 ms takes two seconds to correct, however rarely the clock is read.
     let mut line = SteeredClock::new(BootTime(0), WallTime(WALL));
     line.steer(BootTime(0), WallTime(WALL + 2_000_000));
     assert_eq!(line.read(BootTime(SECOND)).0, WALL + SECOND + 1_000_000);

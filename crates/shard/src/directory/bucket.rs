@@ -17,7 +17,6 @@ const CAPACITY_MIN: usize = 4;
 
 const UNUSED: Entry = Entry { key: Key::MIN, words: [0; 2], limit: 0, high: [0; 3], shape: None };
 
-/// See the module.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Bucket {
     /// The first `len` are in use.

@@ -167,7 +167,7 @@ impl Shard {
             || (self.recall(imported(id)).is_some() && self.recall(id).is_none())
     }
 
-    /// Changes a counter under the numbers that hold for it, and stores it.
+    /// Changes a counter under its effective limit, and stores it.
     pub(super) fn change_counter<R>(
         &mut self,
         key: Key,
@@ -182,7 +182,7 @@ impl Shard {
         result
     }
 
-    /// A copy of a counter, and the numbers that hold for it.
+    /// A copy of a counter, and its effective limit.
     pub(super) fn read_counter<'a>(&'a self, key: Key, spec: &'a LimitSpec, at: Stamp) -> (&'a Limit, State) {
         let (touched, state) = self.load_owned(key, spec, at);
         (self.limit_of(touched.numbers, slice::from_ref(spec)), state)

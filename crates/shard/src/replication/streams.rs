@@ -40,7 +40,7 @@ const BEHIND_MAX: Nanos = Nanos::from_secs(2);
 /// The retry time under a fast limit for which regions compete. Waiting would only move denials between them.
 const CONTENDED_RETRY: RetryAfter = RetryAfter::In(Nanos::from_millis(100));
 
-/// See the module.
+/// A leader's unreplicated state of the streams to and from its peers.
 #[derive(Clone, Debug, Default)]
 pub struct Streams {
     /// The topology that `senders` belong to.

@@ -214,7 +214,7 @@ impl Transfers {
 }
 
 impl Shard {
-    /// `None` if the counter is under other numbers than `spec`.
+    /// `None` if the counter's limit differs from `spec`.
     fn movable(&self, key: Key, spec: &LimitSpec, at: Stamp) -> Option<Movable> {
         let at = self.time.read(at);
         let loaded = self.load(key, 0, spec, at);

@@ -1,4 +1,4 @@
-//! All or none, in order, and nothing for a look.
+//! Acquires are atomic and ordered, and peeks charge nothing.
 
 use leasehold_limit::{Algorithm, Ask, RetryAfter};
 use leasehold_shard::{Acquire, Refusal, Reply};
@@ -35,7 +35,7 @@ fn a_request_that_one_limit_refuses_is_charged_to_none() {
 }
 
 #[test]
-fn a_counter_that_stands_twice_pays_for_each() {
+fn a_repeated_counter_is_charged_for_each_demand() {
     for algorithm in [Algorithm::TokenBucket { burst: 10 }, Algorithm::SlidingLog, Algorithm::SlidingCounter]
     {
         let mut bench = Bench::new([spec(algorithm, 10)]);
@@ -49,7 +49,7 @@ fn a_counter_that_stands_twice_pays_for_each() {
 }
 
 #[test]
-fn a_long_log_that_stands_twice_is_charged_for_both_or_neither() {
+fn a_repeated_long_log_is_charged_for_both_demands_or_neither() {
     let mut bench = Bench::new([spec(Algorithm::SlidingLog, 10)]);
     for second in 0..4 {
         bench.acquire(secs(second), [take(1, 1)]);

@@ -1,4 +1,4 @@
-//! What a shard may hold, and who pays at the bound.
+//! Resource limits and tenant isolation.
 
 use leasehold_shard::{Refusal, Reply};
 
@@ -41,7 +41,7 @@ fn the_bound_of_all_tenants_holds_too() {
 }
 
 #[test]
-fn at_the_bound_a_look_and_a_denial_are_still_answered() {
+fn peeks_and_denials_are_answered_at_the_key_limit() {
     let mut bench = two_tenants(1, 10);
     bench.acquire(secs(0), [take(1, 1)]);
     assert!(bench.acquire(secs(0), [take(2, 0)]).admitted);
@@ -119,7 +119,7 @@ fn replicas_with_other_bounds_of_their_own_come_to_the_same_when_batches_carry_t
 }
 
 #[test]
-fn made_up_ids_stop_nobody_who_keeps_count_of_his_own() {
+fn a_flood_of_ids_does_not_block_acknowledging_sessions() {
     let bounds = Bounds { replies_per_tenant_max: 3, ..Bounds::default() };
     let mut bench = Bench::within(bounds, [bucket(100)]);
     for seq in 0..3 {

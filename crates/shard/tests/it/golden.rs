@@ -1,5 +1,5 @@
-//! The golden changes of rules, event by event, through `apply`: every change is the next version, in force from its stamp,
-//! and no counter is told of it until it is asked.
+//! Runs the golden rule changes through `apply`. Each change is a new version that a counter sees only on its next
+//! request.
 
 use std::path::Path;
 

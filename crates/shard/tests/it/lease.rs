@@ -1,4 +1,4 @@
-//! Units on leases: what they keep from others, when they end, and that an ask is carried out once.
+//! Lease accounting, expiry and idempotency.
 
 use leasehold_lease::{
     EdgeId, LIFETIME_DEFAULT, LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk, Usage, owner_lifetime,
@@ -63,7 +63,7 @@ fn units_on_a_lease_are_not_anybody_elses() {
 }
 
 #[test]
-fn a_wait_that_was_told_beside_leases_admits_and_a_nanosecond_less_does_not() {
+fn retry_after_is_exact_with_outstanding_leases() {
     for algorithm in [
         Algorithm::TokenBucket { burst: 20 },
         Algorithm::FixedWindow(Window::Epoch),
@@ -90,7 +90,7 @@ fn a_lost_reply_mints_no_tokens() {
     assert_eq!(bench.settled(secs(1), Some(id(1)), wants(1, 0, 50)), Some(first.clone()));
     assert_eq!(bench.one(secs(1), ask()), first, "asked again it is the same lease");
     assert_eq!((bench.left(secs(1), 1), bench.shard.leases().count()), (50, 1));
-    // Whoever never asks again strands what was lent, and no more.
+    // Without a retry, only the leased tokens are wasted.
     assert_eq!(bench.left(ENDED, 1), 50);
     assert_eq!(bench.shard.lease_totals().live, 50, "nobody looked yet");
     bench.batch(ENDED, []);
@@ -98,7 +98,7 @@ fn a_lost_reply_mints_no_tokens() {
 }
 
 #[test]
-fn an_id_stands_for_one_ask() {
+fn an_id_identifies_one_lease_request() {
     let mut bench = Bench::new([bucket(100)]);
     bench.one(secs(0), lease_as(Some(id(1)), wants(1, 2, 50)));
     let reused = bench.one(secs(0), lease_as(Some(id(1)), wants(1, 2, 51)));
@@ -173,7 +173,7 @@ fn a_shaper_that_takes_over_keeps_what_is_out_queued() {
 }
 
 #[test]
-fn a_denial_that_tells_nothing_new_needs_no_entry() {
+fn a_denial_without_new_usage_needs_no_entry() {
     let mut bench = Bench::new([bucket(10)]);
     bench.lease(secs(0), wants(1, 10, 10));
     let denied = bench.lease(secs(0), wants(1, 1, 5));

@@ -1,4 +1,4 @@
-//! What operators are told of leases.
+//! Lease listings and statistics.
 
 use leasehold_lease::{EdgeId, LIFETIME_DEFAULT, LeaseAsk, MilliRate, SlotAsk, Usage, owner_lifetime};
 use leasehold_shard::{LeaseNumbers, LentLease};
@@ -34,7 +34,7 @@ fn three() -> Bench {
 }
 
 #[test]
-fn leases_are_told_with_whose_counter_they_are_of_and_those_with_the_most_out_first() {
+fn leases_are_listed_with_their_tenant_largest_first() {
     let bench = three();
     let lent = bench.shard.lent(None, START, 10);
     assert_eq!((out(&lent.leases), lent.more), (vec![30, 20, 10], false));
@@ -48,13 +48,13 @@ fn leases_are_told_with_whose_counter_they_are_of_and_those_with_the_most_out_fi
 }
 
 #[test]
-fn a_lease_that_has_ended_is_told_no_more_though_nothing_has_looked_at_it() {
+fn an_expired_lease_is_not_listed_even_before_cleanup() {
     let ended = START.after(owner_lifetime(LIFETIME_DEFAULT));
     assert_eq!(three().shard.lent(None, ended, 10).leases, []);
 }
 
 #[test]
-fn numbers_tell_what_is_out_and_what_became_of_the_rest_also_after_a_restart() {
+fn lease_statistics_add_up_and_survive_a_restart() {
     let mut bench = three();
     let lease = bench.shard.leases().find(|lease| lease.key == key(2)).expect("it is there").id;
     lend(&mut bench, secs(1), 2, 0, vec![Usage { lease, spent_total: 12, returned_total: 8 }]);

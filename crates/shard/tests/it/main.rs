@@ -1,4 +1,4 @@
-//! What the machine of a shard promises, one module a promise.
+//! Tests of the shard state machine.
 
 mod acquire;
 mod bounds;

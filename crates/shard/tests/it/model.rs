@@ -1,5 +1,5 @@
-//! A slow shard that is easy to believe, beside the real one: whole states in an ordered map, copied for every acquire,
-//! no packing, no interning, no sweep; and all leases that have ended are let end before each command.
+//! Compares the shard with a simple reference model: an ordered map without packing, interning or sweep, which expires
+//! all due leases before each command.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +14,12 @@ use super::*;
 struct Held {
     spec: LimitSpec,
     state: State,
-    /// The last change of numbers, in whole seconds rounded up.
+    /// The last change of limit, in whole seconds rounded up.
     carried: Option<u64>,
 }
 
 struct Model {
-    /// Whether a counter forgets whose numbers it had once it equals a fresh one. If not, nothing is ever forgotten.
+    /// Whether a fresh counter forgets its limit. Otherwise the model never evicts.
     forgets: bool,
     last: Stamp,
     limits: Vec<LimitSpec>,
@@ -104,7 +104,7 @@ impl Model {
         Reply::Leased(asked.leased)
     }
 
-    /// The counter as an ask under `spec` finds it, put in place.
+    /// Loads a counter and converts it to `spec`.
     fn find(&mut self, key: Key, spec: &LimitSpec, first: bool) -> &mut Held {
         let at = self.last;
         let out = self.ledger.out(key, at);
@@ -146,7 +146,7 @@ impl Model {
         let admitted =
             decisions.iter().zip(demands).all(|(decision, demand)| decision.allowed || demand.shadow);
         if admitted {
-            // A counter that nothing was taken from stays as it was, numbers and all.
+            // An uncharged counter keeps its state and limit.
             for (key, _) in taken_of.into_iter().filter(|&(_, taken)| taken == 0) {
                 match before.get(&key) {
                     Some(held) => self.counters.insert(key, held.clone()),

@@ -1,4 +1,4 @@
-//! What comes back, comes back once, and never more than was taken.
+//! Refunds are idempotent and never exceed the charge.
 
 use leasehold_limit::Algorithm;
 use leasehold_shard::Reply;
@@ -55,7 +55,7 @@ fn a_refund_names_each_counter_in_order() {
 }
 
 #[test]
-fn nothing_comes_back_once_a_second_return_could_not_be_told_from_the_first() {
+fn nothing_is_refunded_after_the_retry_window() {
     let mut bench = Bench::new([spec(Algorithm::SlidingLog, 10)]);
     let window = bench.bounds.retry_window;
     bench.limits[0].limit =

@@ -1,4 +1,4 @@
-//! Numbers change under running counters.
+//! Limit changes on counters that are in use.
 
 use leasehold_limit::{Algorithm, RetryAfter};
 use leasehold_shard::{Reply, Snapshot};
@@ -33,7 +33,7 @@ fn used_stays_used_when_a_limit_changes() {
 }
 
 #[test]
-fn numbers_of_an_older_rule_set_never_replace_newer_ones() {
+fn an_older_limit_never_replaces_a_newer_one() {
     let mut bench = six_of_ten(version(2, bucket(20)));
     bench.acquire(secs(0), [under(1, take(1, 1))]);
     assert_eq!(remaining(&mut bench, 0, 1), 12, "decided by the 20 of version 2");
@@ -62,13 +62,13 @@ fn check_waits(old: LimitSpec, used: u64, new: LimitSpec, since: Nanos, asks: &[
 }
 
 #[test]
-fn who_is_denied_under_a_lowered_limit_is_admitted_when_it_said() {
+fn retry_after_holds_under_a_lowered_limit() {
     let asks = [(secs(0), Some(secs(3))), (Nanos(2_999_999_999), Some(Nanos(1))), (secs(3), None)];
     check_waits(bucket(100), 40, bucket(20), secs(0), &asks);
 }
 
 #[test]
-fn who_is_denied_under_a_raised_limit_is_admitted_when_it_said() {
+fn retry_after_holds_under_a_raised_limit() {
     let slow = rate(1, secs(3_600));
     let asks = [(secs(0), Some(Nanos(100_000_000))), (Nanos(100_000_000), None)];
     check_waits(slow, 10, rate(10, secs(1)), secs(0), &asks);
@@ -110,14 +110,14 @@ fn nodes_may_differ_about_when_a_version_came_into_force() {
 }
 
 #[test]
-fn other_numbers_of_the_same_version_replace_each_other() {
+fn different_limits_of_one_version_replace_each_other() {
     let mut bench = six_of_ten(bucket(20));
     assert_eq!(remaining(&mut bench, 1, 1), 13);
     assert_eq!(remaining(&mut bench, 0, 1), 2);
 }
 
 #[test]
-fn the_same_numbers_of_a_newer_version_are_taken_over_as_they_are() {
+fn an_unchanged_limit_in_a_newer_version_keeps_the_counter() {
     let mut bench = six_of_ten(version(2, bucket(10)));
     assert_eq!(remaining(&mut bench, 1, 1), 3);
     let limits = bench.shard.snapshot().limits;
@@ -133,7 +133,7 @@ fn a_counter_that_has_become_fresh_knows_no_version() {
 }
 
 #[test]
-fn a_charge_under_other_numbers_is_not_refunded() {
+fn a_charge_under_a_previous_limit_is_not_refunded() {
     let mut bench = six_of_ten(version(2, bucket(20)));
     bench.acquire(secs(1), [under(1, take(1, 1))]);
     assert_eq!(bench.one(secs(1), refund_as(1, 1, 6, START)), Reply::Refunded(vec![0]));

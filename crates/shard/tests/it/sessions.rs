@@ -1,4 +1,4 @@
-//! A session that keeps count of its answers: it needs few remembered, and says when it needs them no more.
+//! Sessions that acknowledge their replies, which frees the reply cache.
 
 use leasehold_shard::Settled;
 use proptest::prelude::*;
@@ -105,7 +105,7 @@ fn a_restored_shard_expires_replies_as_the_one_it_was_taken_from() {
     assert_eq!(bench.remembered(), [0; 0]);
 }
 
-/// Gives every other acquire to the session that keeps count, by its place in the trace.
+/// Moves every other acquire to the acknowledging session.
 fn as_counted(place: usize, command: &Command) -> Command {
     match command {
         Command::Acquire(acquire) if place.is_multiple_of(2) => {

@@ -67,7 +67,7 @@ fn demand(rules: Rules) -> impl Strategy<Value = Demand> {
     })
 }
 
-/// An edge's ask, with word of whatever leases it may have on the counter.
+/// A lease request with usage reports for leases that the edge may hold.
 fn lease(rules: Rules) -> impl Strategy<Value = LeaseCommand> {
     let ids = prop::option::weighted(0.5, 100u64..120).prop_map(|seq| seq.map(id));
     let units = prop_oneof![4 => 0u64..6, 1 => HUGE / 20..HUGE / 4, 1 => any::<u64>()];
