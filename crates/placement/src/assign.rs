@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use leasehold_model::{Epoch, NodeId, ShardId};
 
-use crate::flow::Seating;
-use crate::quota::{Claim, share_out};
+use crate::flow::Matching;
+use crate::quota::{Claim, apportion};
 use crate::score::score;
 use crate::{Member, Placement, ShardMap, Shards, leaders};
 
@@ -71,8 +71,8 @@ pub fn assign(layout: &Layout, members: &[Member], before: &ShardMap) -> Result<
         let pool = if near.len() >= layout.replicas { &near } else { &eligible };
         place(&mut after, &shards, pool, layout.replicas);
     }
-    let able: Vec<&Member> = eligible.into_iter().filter(|member| member.may_lead()).collect();
-    leaders::prefer(&mut after, &able, None);
+    let candidates: Vec<&Member> = eligible.into_iter().filter(|member| member.may_lead()).collect();
+    leaders::prefer(&mut after, &candidates, None);
     if after != *before {
         after.epoch = Epoch(before.epoch.0 + 1);
     }
@@ -110,13 +110,14 @@ fn place(map: &mut ShardMap, shards: &[ShardId], pool: &[&Member], replicas: usi
         .map(|member| zones.iter().position(|name| *name == &*member.zone).unwrap_or_default())
         .collect();
     let held: Vec<BTreeSet<usize>> = shards.iter().map(|shard| held(map, *shard, pool)).collect();
-    let caps = shares(shards.len(), replicas, pool, &zone, zones.len(), &held);
+    let caps = quotas(shards.len(), replicas, pool, &zone, zones.len(), &held);
     let order: Vec<Vec<usize>> = shards.iter().map(|shard| preference(*shard, pool)).collect();
-    let mut seating = Seating::new(held, caps, zone, replicas.div_ceil(zones.len()));
-    shed(&mut seating, &order);
-    fill(&mut seating, &order, replicas);
+    let mut matching = Matching::new(held, caps, zone, replicas.div_ceil(zones.len()));
+    shed(&mut matching, &order);
+    fill(&mut matching, &order, replicas);
     for (row, shard) in shards.iter().enumerate() {
-        map.shards[index(*shard)].replicas = seating.seats[row].iter().map(|&node| pool[node].id).collect();
+        map.shards[index(*shard)].replicas =
+            matching.assigned[row].iter().map(|&node| pool[node].id).collect();
     }
 }
 
@@ -134,7 +135,7 @@ fn preference(shard: ShardId, pool: &[&Member]) -> Vec<usize> {
 }
 
 /// Each node's replica quota. Zones are apportioned first, so that balance never overrides zone spread.
-fn shares(
+fn quotas(
     shards: usize,
     replicas: usize,
     pool: &[&Member],
@@ -142,21 +143,22 @@ fn shares(
     zones: usize,
     held: &[BTreeSet<usize>],
 ) -> Vec<usize> {
-    let load = |node: usize| held.iter().filter(|seats| seats.contains(&node)).count();
-    let claim = |nodes: &[usize], most: usize| Claim {
+    let load = |node: usize| held.iter().filter(|assigned| assigned.contains(&node)).count();
+    let claim = |nodes: &[usize], max: usize| Claim {
         weight: nodes.iter().map(|&node| u64::from(pool[node].weight)).sum(),
-        most,
+        max,
         held: nodes.iter().map(|&node| load(node)).sum(),
         score: nodes.iter().map(|&node| score(ShardId(u32::MAX), pool[node].id)).fold(0, u64::wrapping_add),
     };
     let within = |z: usize| (0..pool.len()).filter(|&node| zone[node] == z).collect::<Vec<_>>();
     let by_zone: Vec<Vec<usize>> = (0..zones).map(within).collect();
-    let a_shard_most = |nodes: &[usize]| replicas.div_ceil(zones).min(nodes.len());
-    let claims: Vec<Claim> = by_zone.iter().map(|nodes| claim(nodes, shards * a_shard_most(nodes))).collect();
+    let per_shard_max = |nodes: &[usize]| replicas.div_ceil(zones).min(nodes.len());
+    let claims: Vec<Claim> =
+        by_zone.iter().map(|nodes| claim(nodes, shards * per_shard_max(nodes))).collect();
     let mut caps = vec![0; pool.len()];
-    for (nodes, seats) in by_zone.iter().zip(share_out(shards * replicas, &claims)) {
+    for (nodes, quota) in by_zone.iter().zip(apportion(shards * replicas, &claims)) {
         let claims: Vec<Claim> = nodes.iter().map(|&node| claim(&[node], shards)).collect();
-        for (&node, cap) in nodes.iter().zip(share_out(seats, &claims)) {
+        for (&node, cap) in nodes.iter().zip(apportion(quota, &claims)) {
             caps[node] = cap;
         }
     }
@@ -164,49 +166,50 @@ fn shares(
 }
 
 /// Removes replicas beyond a zone's limit, then those beyond a node's quota, least preferred first.
-fn shed(seating: &mut Seating, order: &[Vec<usize>]) {
+fn shed(matching: &mut Matching, order: &[Vec<usize>]) {
     for (shard, preferred) in order.iter().enumerate() {
         for &node in preferred.iter().rev() {
-            let zone = seating.zone[node];
-            let crowd = seating.seats[shard].iter().filter(|&&seat| seating.zone[seat] == zone).count();
-            if crowd > seating.zone_cap {
-                seating.take(shard, node);
+            let zone = matching.zone[node];
+            let in_zone =
+                matching.assigned[shard].iter().filter(|&&holder| matching.zone[holder] == zone).count();
+            if in_zone > matching.zone_cap {
+                matching.take(shard, node);
             }
         }
     }
-    for node in 0..seating.cap.len() {
+    for node in 0..matching.cap.len() {
         let mut shards: Vec<usize> =
-            (0..order.len()).filter(|&shard| seating.seats[shard].contains(&node)).collect();
+            (0..order.len()).filter(|&shard| matching.assigned[shard].contains(&node)).collect();
         let rank = |shard: usize| order[shard].iter().position(|&other| other == node);
         // Full shards first: one that lacks a replica already should not lose another in the same step.
-        shards.sort_by_key(|&shard| std::cmp::Reverse((seating.seats[shard].len(), rank(shard))));
+        shards.sort_by_key(|&shard| std::cmp::Reverse((matching.assigned[shard].len(), rank(shard))));
         for shard in shards {
-            if seating.load(node) <= seating.cap[node] {
+            if matching.load(node) <= matching.cap[node] {
                 break;
             }
-            seating.take(shard, node);
+            matching.take(shard, node);
         }
     }
 }
 
 /// Adds missing replicas, relaxing constraints as needed: first move other replicas, then ignore zones, then ignore
 /// quotas.
-fn fill(seating: &mut Seating, order: &[Vec<usize>], replicas: usize) {
-    seating.pinned = seating
-        .seats
+fn fill(matching: &mut Matching, order: &[Vec<usize>], replicas: usize) {
+    matching.pinned = matching
+        .assigned
         .iter()
         .enumerate()
-        .flat_map(|(shard, seats)| seats.iter().map(move |&node| (shard, node)))
+        .flat_map(|(shard, assigned)| assigned.iter().map(move |&node| (shard, node)))
         .collect();
     for relax in 0..4 {
         match relax {
             0 => {}
-            1 => seating.pinned.clear(),
-            2 => seating.zone_cap = replicas,
-            _ => seating.cap.fill(order.len()),
+            1 => matching.pinned.clear(),
+            2 => matching.zone_cap = replicas,
+            _ => matching.cap.fill(order.len()),
         }
         for shard in 0..order.len() {
-            while seating.seats[shard].len() < replicas && seating.seat(shard, order) {}
+            while matching.assigned[shard].len() < replicas && matching.assign(shard, order) {}
         }
     }
 }

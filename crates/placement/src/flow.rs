@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 /// A partial assignment of shards to nodes, both by index.
 #[derive(Debug)]
-pub(crate) struct Seating {
+pub(crate) struct Matching {
     /// Nodes of each shard.
-    pub seats: Vec<BTreeSet<usize>>,
+    pub assigned: Vec<BTreeSet<usize>>,
     /// The maximum number of shards on each node.
     pub cap: Vec<usize>,
     /// The zone of each node.
@@ -18,23 +18,23 @@ pub(crate) struct Seating {
     load: Vec<usize>,
 }
 
-impl Seating {
+impl Matching {
     pub(crate) fn new(
-        seats: Vec<BTreeSet<usize>>,
+        assigned: Vec<BTreeSet<usize>>,
         cap: Vec<usize>,
         zone: Vec<usize>,
         zone_cap: usize,
     ) -> Self {
         let mut load = vec![0; cap.len()];
-        for &node in seats.iter().flatten() {
+        for &node in assigned.iter().flatten() {
             load[node] += 1;
         }
-        Self { seats, cap, zone, zone_cap, pinned: BTreeSet::new(), load }
+        Self { assigned, cap, zone, zone_cap, pinned: BTreeSet::new(), load }
     }
 
     /// Assigns `shard` to one more of its `candidates` (best first), moving unpinned shards if necessary. Returns false
     /// and changes nothing if that is impossible.
-    pub(crate) fn seat(&mut self, shard: usize, candidates: &[Vec<usize>]) -> bool {
+    pub(crate) fn assign(&mut self, shard: usize, candidates: &[Vec<usize>]) -> bool {
         let mut tried = vec![false; self.cap.len()];
         self.augment(shard, candidates, &mut tried)
     }
@@ -67,13 +67,14 @@ impl Seating {
 
     /// Whether the shard's own constraints allow this node, regardless of the node's capacity.
     fn admits(&self, shard: usize, node: usize) -> bool {
-        let same_zone = self.seats[shard].iter().filter(|&&seat| self.zone[seat] == self.zone[node]).count();
-        !self.seats[shard].contains(&node) && same_zone < self.zone_cap
+        let same_zone =
+            self.assigned[shard].iter().filter(|&&holder| self.zone[holder] == self.zone[node]).count();
+        !self.assigned[shard].contains(&node) && same_zone < self.zone_cap
     }
 
     fn movable(&self, node: usize) -> Vec<usize> {
-        (0..self.seats.len())
-            .filter(|&shard| self.seats[shard].contains(&node) && !self.pinned.contains(&(shard, node)))
+        (0..self.assigned.len())
+            .filter(|&shard| self.assigned[shard].contains(&node) && !self.pinned.contains(&(shard, node)))
             .collect()
     }
 
@@ -82,13 +83,13 @@ impl Seating {
     }
 
     pub(crate) fn put(&mut self, shard: usize, node: usize) {
-        if self.seats[shard].insert(node) {
+        if self.assigned[shard].insert(node) {
             self.load[node] += 1;
         }
     }
 
     pub(crate) fn take(&mut self, shard: usize, node: usize) {
-        if self.seats[shard].remove(&node) {
+        if self.assigned[shard].remove(&node) {
             self.load[node] -= 1;
         }
     }

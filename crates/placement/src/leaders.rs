@@ -4,35 +4,35 @@ use std::collections::BTreeSet;
 
 use leasehold_model::{NodeId, ShardId};
 
-use crate::flow::Seating;
-use crate::quota::{Claim, share_out};
+use crate::flow::Matching;
+use crate::quota::{Claim, apportion};
 use crate::score::score;
 use crate::{Member, ShardMap};
 
 /// Sets every shard's preferred leader among the replicas whose nodes may lead, as `members` says.
 pub fn prefer_leaders(map: &mut ShardMap, members: &[Member]) {
-    let able: Vec<&Member> = members.iter().filter(|member| member.may_lead()).collect();
-    prefer(map, &able, None);
+    let candidates: Vec<&Member> = members.iter().filter(|member| member.may_lead()).collect();
+    prefer(map, &candidates, None);
 }
 
 /// Sets one shard's preferred leader and rebalances the others, so that the next rebalance does not undo it. It still
 /// may if there are fewer shards than nodes. Returns false if `to` has no replica of the shard or may not lead.
 pub fn prefer_leader(map: &mut ShardMap, members: &[Member], shard: ShardId, to: NodeId) -> bool {
-    let able: Vec<&Member> = members.iter().filter(|member| member.may_lead()).collect();
+    let candidates: Vec<&Member> = members.iter().filter(|member| member.may_lead()).collect();
     let Some(index) = usize::try_from(shard.0).ok().filter(|index| *index < map.shards.len()) else {
         return false;
     };
     let placement = &mut map.shards[index];
-    if !placement.replicas.contains(&to) || !able.iter().any(|member| member.id == to) {
+    if !placement.replicas.contains(&to) || !candidates.iter().any(|member| member.id == to) {
         return false;
     }
     placement.leader = Some(to);
-    prefer(map, &able, Some(index));
+    prefer(map, &candidates, Some(index));
     true
 }
 
-/// The leader of shard `stays` is not changed.
-pub(crate) fn prefer(map: &mut ShardMap, eligible: &[&Member], stays: Option<usize>) {
+/// The leader of shard `pinned` is not changed.
+pub(crate) fn prefer(map: &mut ShardMap, eligible: &[&Member], pinned: Option<usize>) {
     let order: Vec<Vec<usize>> = (0..)
         .map(ShardId)
         .zip(&map.shards)
@@ -55,36 +55,40 @@ pub(crate) fn prefer(map: &mut ShardMap, eligible: &[&Member], stays: Option<usi
     let claims: Vec<Claim> = (0..eligible.len())
         .map(|node| Claim {
             weight: u64::from(eligible[node].weight),
-            most: holds(node),
-            held: held.iter().filter(|seats| seats.contains(&node)).count(),
+            max: holds(node),
+            held: held.iter().filter(|assigned| assigned.contains(&node)).count(),
             score: score(ShardId(u32::MAX), eligible[node].id),
         })
         .collect();
-    let caps = share_out(order.iter().filter(|order| !order.is_empty()).count(), &claims);
-    let mut seating = Seating::new(held, caps, vec![0; eligible.len()], 1);
-    seating.pinned =
-        stays.iter().flat_map(|&shard| seating.seats[shard].iter().map(move |&node| (shard, node))).collect();
+    let caps = apportion(order.iter().filter(|order| !order.is_empty()).count(), &claims);
+    let mut matching = Matching::new(held, caps, vec![0; eligible.len()], 1);
+    matching.pinned = pinned
+        .iter()
+        .flat_map(|&shard| matching.assigned[shard].iter().map(move |&node| (shard, node)))
+        .collect();
     for node in 0..eligible.len() {
         // Start from the last shard, because operators who move leaders start from the first.
-        for shard in (0..order.len()).rev().filter(|shard| Some(*shard) != stays) {
-            if seating.load(node) > seating.cap[node] {
-                seating.take(shard, node);
+        for shard in (0..order.len()).rev().filter(|shard| Some(*shard) != pinned) {
+            if matching.load(node) > matching.cap[node] {
+                matching.take(shard, node);
             }
         }
     }
     // If the replica placement makes the quotas infeasible, raise them until every shard has a leader.
-    while !lead(&mut seating, &order) {
-        seating.cap.iter_mut().for_each(|cap| *cap += 1);
+    while !assign_leaders(&mut matching, &order) {
+        matching.cap.iter_mut().for_each(|cap| *cap += 1);
     }
-    for (placement, seats) in map.shards.iter_mut().zip(&seating.seats) {
-        placement.leader = seats.first().map(|&node| eligible[node].id);
+    for (placement, assigned) in map.shards.iter_mut().zip(&matching.assigned) {
+        placement.leader = assigned.first().map(|&node| eligible[node].id);
     }
 }
 
 /// Assigns a leader to every shard that has a candidate. Returns whether that succeeded.
-fn lead(seating: &mut Seating, order: &[Vec<usize>]) -> bool {
+fn assign_leaders(matching: &mut Matching, order: &[Vec<usize>]) -> bool {
     (0..order.len()).fold(true, |all, shard| {
-        all & (order[shard].is_empty() || !seating.seats[shard].is_empty() || seating.seat(shard, order))
+        all & (order[shard].is_empty()
+            || !matching.assigned[shard].is_empty()
+            || matching.assign(shard, order))
     })
 }
 

@@ -135,12 +135,12 @@ fn wanted_moves(current: &ShardMap, target: &ShardMap) -> Vec<(ShardId, Wanted)>
     let mut wanted: Vec<(usize, ShardId, Wanted)> = (0..)
         .map(ShardId)
         .zip(current.shards.iter().zip(&target.shards))
-        .filter_map(|(shard, (is, shall))| {
-            let to = shall.replicas.iter().find(|node| !is.replicas.contains(node)).copied();
-            let leaves = is.replicas.iter().find(|node| !shall.replicas.contains(node)).copied();
+        .filter_map(|(shard, (actual, desired))| {
+            let to = desired.replicas.iter().find(|node| !actual.replicas.contains(node)).copied();
+            let leaves = actual.replicas.iter().find(|node| !desired.replicas.contains(node)).copied();
             // A shard that lacks a replica gets one before it loses another.
-            let from = leaves.filter(|_| is.replicas.len() >= shall.replicas.len());
-            (to.is_some() || from.is_some()).then_some((is.replicas.len(), shard, (to, from)))
+            let from = leaves.filter(|_| actual.replicas.len() >= desired.replicas.len());
+            (to.is_some() || from.is_some()).then_some((actual.replicas.len(), shard, (to, from)))
         })
         .collect();
     wanted.sort_by_key(|(replicas, shard, _)| (*replicas, *shard));

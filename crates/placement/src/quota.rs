@@ -6,32 +6,32 @@ pub(crate) struct Claim {
     /// Relative share.
     pub weight: u64,
     /// Its maximum quota.
-    pub most: usize,
+    pub max: usize,
     /// Its current count. Rounding favours claims that already hold the extra unit.
     pub held: usize,
     /// Breaks the last ties.
     pub score: u64,
 }
 
-/// Divides `seats` by weight, rounding each share up or down. Anything above a claim's `most` goes to the others. The
-/// result sums to `min(seats, Σ most)`.
-pub(crate) fn share_out(seats: usize, claims: &[Claim]) -> Vec<usize> {
+/// Divides `count` by weight, rounding each share up or down. Anything above a claim's `max` goes to the others. The
+/// result sums to `min(count, Σ max)`.
+pub(crate) fn apportion(count: usize, claims: &[Claim]) -> Vec<usize> {
     let mut quota = vec![0; claims.len()];
     let mut open: Vec<usize> =
-        (0..claims.len()).filter(|&i| claims[i].weight > 0 && claims[i].most > 0).collect();
-    let mut left = seats;
+        (0..claims.len()).filter(|&i| claims[i].weight > 0 && claims[i].max > 0).collect();
+    let mut left = count;
     // Cap the claims whose share reaches their maximum, and divide the rest again.
     loop {
         let total: u128 = open.iter().map(|&i| u128::from(claims[i].weight)).sum();
         let (full, rest): (Vec<usize>, Vec<usize>) = open
             .iter()
-            .partition(|&&i| left as u128 * u128::from(claims[i].weight) >= claims[i].most as u128 * total);
+            .partition(|&&i| left as u128 * u128::from(claims[i].weight) >= claims[i].max as u128 * total);
         if full.is_empty() {
             break;
         }
         for &i in &full {
-            quota[i] = claims[i].most;
-            left -= claims[i].most;
+            quota[i] = claims[i].max;
+            left -= claims[i].max;
         }
         open = rest;
         if open.is_empty() {
@@ -44,21 +44,21 @@ pub(crate) fn share_out(seats: usize, claims: &[Claim]) -> Vec<usize> {
     }
     let exact = |i: usize| left as u128 * u128::from(claims[i].weight);
     for &i in &open {
-        quota[i] = usize::try_from(exact(i) / total).unwrap_or(claims[i].most).min(claims[i].most);
+        quota[i] = usize::try_from(exact(i) / total).unwrap_or(claims[i].max).min(claims[i].max);
     }
-    let mut odd = left - open.iter().map(|&i| quota[i]).sum::<usize>();
-    open.retain(|&i| quota[i] < claims[i].most);
+    let mut remainder = left - open.iter().map(|&i| quota[i]).sum::<usize>();
+    open.retain(|&i| quota[i] < claims[i].max);
     open.sort_by_key(|&i| {
         let keeps = claims[i].held > quota[i];
         std::cmp::Reverse((keeps && exact(i) % total > 0, exact(i) % total, claims[i].score))
     });
     for &i in open.iter().cycle().take(open.len() * 2) {
-        if odd == 0 {
+        if remainder == 0 {
             break;
         }
-        if quota[i] < claims[i].most {
+        if quota[i] < claims[i].max {
             quota[i] += 1;
-            odd -= 1;
+            remainder -= 1;
         }
     }
     quota
@@ -68,10 +68,10 @@ pub(crate) fn share_out(seats: usize, claims: &[Claim]) -> Vec<usize> {
 mod tests {
     use super::*;
 
-    fn check(seats: usize, claims: &[(u64, usize, usize)], expected: &[usize]) {
+    fn check(count: usize, claims: &[(u64, usize, usize)], expected: &[usize]) {
         let claims: Vec<Claim> =
-            claims.iter().map(|&(weight, most, held)| Claim { weight, most, held, score: 0 }).collect();
-        assert_eq!(share_out(seats, &claims), expected);
+            claims.iter().map(|&(weight, max, held)| Claim { weight, max, held, score: 0 }).collect();
+        assert_eq!(apportion(count, &claims), expected);
     }
 
     #[test]

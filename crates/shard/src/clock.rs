@@ -19,21 +19,21 @@ pub struct SteeredClock {
     boot: BootTime,
     stamp: Stamp,
     /// Wall time minus the timestamp at the last adjustment.
-    lead: i128,
+    offset: i128,
 }
 
 impl SteeredClock {
     /// A clock that starts at wall time.
     #[must_use]
     pub const fn new(boot: BootTime, wall: WallTime) -> Self {
-        Self { boot, stamp: Stamp(wall.0), lead: 0 }
+        Self { boot, stamp: Stamp(wall.0), offset: 0 }
     }
 
     /// A clock that read `stamp` at `boot`, regardless of wall time. A new leader uses it to continue from its last
     /// applied entry.
     #[must_use]
     pub const fn continued(boot: BootTime, stamp: Stamp) -> Self {
-        Self { boot, stamp, lead: 0 }
+        Self { boot, stamp, offset: 0 }
     }
 
     /// The timestamp at `boot`. Calls `wall` only if an adjustment is due.
@@ -48,10 +48,10 @@ impl SteeredClock {
     #[must_use]
     pub fn read(&self, boot: BootTime) -> Stamp {
         let elapsed = boot.since(self.boot);
-        let slew = u128::from(elapsed.0 / SLEW_PER).min(self.lead.unsigned_abs());
+        let slew = u128::from(elapsed.0 / SLEW_PER).min(self.offset.unsigned_abs());
         let slew = Nanos(u64::try_from(slew).unwrap_or(u64::MAX));
         let straight = self.stamp.after(elapsed);
-        if self.lead < 0 { straight.before(slew) } else { straight.after(slew) }
+        if self.offset < 0 { straight.before(slew) } else { straight.after(slew) }
     }
 
     fn wants_steering(&self, boot: BootTime) -> bool {
@@ -61,8 +61,8 @@ impl SteeredClock {
     /// Starts slewing toward `wall`, without a jump.
     fn steer(&mut self, boot: BootTime, wall: WallTime) {
         let stamp = if planted::is(Bug::LeaderUsesWallClock) { Stamp(wall.0) } else { self.read(boot) };
-        let lead = i128::from(wall.0) - i128::from(stamp.0);
-        *self = Self { boot: self.boot.max(boot), stamp, lead };
+        let offset = i128::from(wall.0) - i128::from(stamp.0);
+        *self = Self { boot: self.boot.max(boot), stamp, offset };
     }
 }
 

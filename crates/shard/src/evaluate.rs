@@ -45,9 +45,9 @@ pub(crate) struct Touched {
 }
 
 impl Touched {
-    /// A counter in `state`, under the batch's limit at `asked`.
-    pub(crate) fn new(key: Key, asked: usize, state: State, stored: bool) -> Self {
-        let (numbers, state) = (Numbers::Asked(asked), Some(state));
+    /// A counter in `state`, under the batch's limit at `limit_index`.
+    pub(crate) fn new(key: Key, limit_index: usize, state: State, stored: bool) -> Self {
+        let (numbers, state) = (Numbers::Asked(limit_index), Some(state));
         Self { key, numbers, state, taken: 0, carried: Stamp::ZERO, stored, changed: false, enforced: false }
     }
 
@@ -104,7 +104,7 @@ impl Shard {
             evaluator.charge_all();
             evaluator.fit_bounds(demands, &mut decisions)?;
         } else {
-            evaluator.take_back(demands, &mut decisions)?;
+            evaluator.roll_back(demands, &mut decisions)?;
         }
         let Evaluator { touched, lockouts, .. } = evaluator;
         Ok(Evaluation { acquired: Acquired { admitted, at, decisions }, touched, lockouts })
@@ -134,8 +134,8 @@ impl Shard {
     }
 
     /// Loads a counter as of `at`, converted to the limit that applies. Expired leases count as spent.
-    pub(crate) fn load(&self, key: Key, asked: usize, spec: &LimitSpec, at: Stamp) -> Touched {
-        let fresh = |stored| Touched::new(key, asked, self.absent(spec, at), stored);
+    pub(crate) fn load(&self, key: Key, limit_index: usize, spec: &LimitSpec, at: Stamp) -> Touched {
+        let fresh = |stored| Touched::new(key, limit_index, self.absent(spec, at), stored);
         let Some(counter) = self.table.get(key) else { return fresh(false) };
         let Under { spec: under, carried } = self.limits.get(counter.limit);
         let held = self.beside(key, &under.limit, counter.state, at);
@@ -143,7 +143,8 @@ impl Shard {
         if out.units() == 0 && under.limit.fresh_at(held.get()) <= at {
             return fresh(true);
         }
-        let stored = Touched { carried: *carried, ..Touched::new(key, asked, spec.limit.fresh(), true) };
+        let stored =
+            Touched { carried: *carried, ..Touched::new(key, limit_index, spec.limit.fresh(), true) };
         if under.same_numbers(spec) || is_older(spec, under) {
             let state = match held {
                 Held::Narrow(state) => Some(state),
@@ -155,7 +156,7 @@ impl Shard {
         if under.limit.counts_like(&spec.limit) {
             return Touched { state: Some(state), ..stored };
         }
-        spec.limit.carry_over_beside(&under.limit, &mut state, takes_hold(under, spec, at), out);
+        spec.limit.carry_over_beside(&under.limit, &mut state, effective_at(under, spec, at), out);
         Touched { state: Some(state), carried: carried_at(at), ..stored }
     }
 
@@ -178,7 +179,7 @@ impl Shard {
     pub(crate) fn limit_of<'a>(&'a self, numbers: Numbers, limits: &'a [LimitSpec]) -> &'a Limit {
         match numbers {
             Numbers::Stored(id) => &self.limits.get(id).spec.limit,
-            Numbers::Asked(asked) => &limits[asked].limit,
+            Numbers::Asked(limit_index) => &limits[limit_index].limit,
         }
     }
 }
@@ -190,17 +191,18 @@ fn is_older(spec: &LimitSpec, under: &LimitSpec) -> bool {
 
 impl<'a> Evaluator<'a> {
     fn demand(&mut self, demand: &Demand) -> Result<Decision, Refusal> {
-        let asked = usize::try_from(demand.limit).map_err(|_| Refusal::Malformed)?;
-        let spec = self.limits.get(asked).ok_or(Refusal::Malformed)?;
+        let limit_index = usize::try_from(demand.limit).map_err(|_| Refusal::Malformed)?;
+        let spec = self.limits.get(limit_index).ok_or(Refusal::Malformed)?;
         let i = match self.touched.iter().position(|touched| touched.key == demand.key) {
             Some(i) => {
-                self.again(i, asked, spec);
+                self.revisit(i, limit_index, spec);
                 i
             }
             None => {
                 let ahead =
-                    self.uncommitted.and_then(|uncommitted| uncommitted.load(demand.key, asked, spec));
-                self.touched.push(ahead.unwrap_or_else(|| self.shard.load(demand.key, asked, spec, self.at)));
+                    self.uncommitted.and_then(|uncommitted| uncommitted.load(demand.key, limit_index, spec));
+                self.touched
+                    .push(ahead.unwrap_or_else(|| self.shard.load(demand.key, limit_index, spec, self.at)));
                 self.touched.len() - 1
             }
         };
@@ -210,15 +212,15 @@ impl<'a> Evaluator<'a> {
         };
         if let Some(left) = self.shard.locked_for(demand.key, block_for, self.at) {
             // An uncharged demand still gets the retry time of its own cost.
-            let misfit = operation == Operation::Check && !self.decide(i, demand.ask).allowed;
-            let ask = if misfit || operation.is_unconditional() { demand.ask } else { Ask::PEEK };
+            let is_denied = operation == Operation::Check && !self.decide(i, demand.ask).allowed;
+            let ask = if is_denied || operation.is_unconditional() { demand.ask } else { Ask::PEEK };
             return Ok(locked(self.perform(i, &Demand { ask, ..*demand }, operation), left));
         }
         let decision = self.perform(i, demand, operation);
         if demand.ask.is_peek() || !matches!(decision.retry_after, Some(RetryAfter::In(_))) {
             return Ok(decision);
         }
-        self.lockouts.push((demand.key, asked));
+        self.lockouts.push((demand.key, limit_index));
         Ok(if self.shard.excuses(demand.key, spec, self.at) { decision } else { locked(decision, block_for) })
     }
 
@@ -249,7 +251,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Prepares a counter for a second demand, which sees the first one's charge and may carry a newer limit.
-    fn again(&mut self, i: usize, asked: usize, spec: &LimitSpec) {
+    fn revisit(&mut self, i: usize, limit_index: usize, spec: &LimitSpec) {
         self.charge(i);
         let under = self.spec(self.touched[i].numbers);
         if under.same_numbers(spec) || is_older(spec, under) {
@@ -262,7 +264,7 @@ impl<'a> Evaluator<'a> {
             spec.limit.carry_over_beside(&old, state, at, out);
             self.touched[i].carried = carried_at(at);
         }
-        self.touched[i].numbers = Numbers::Asked(asked);
+        self.touched[i].numbers = Numbers::Asked(limit_index);
     }
 
     fn decide(&self, i: usize, ask: Ask) -> Decision {
@@ -329,7 +331,7 @@ impl<'a> Evaluator<'a> {
 
     /// The request is refused: only unconditional demands apply. Another that would have fitted shows its counter as it
     /// stays.
-    fn take_back(&mut self, demands: &[Demand], decisions: &mut [Decision]) -> Result<(), Refusal> {
+    fn roll_back(&mut self, demands: &[Demand], decisions: &mut [Decision]) -> Result<(), Refusal> {
         let mut unconditional = Vec::new();
         for (demand, decision) in demands.iter().zip(decisions) {
             if demand.operation(self.limits).is_unconditional() && !is_pending(self.limits, demand, decision)
@@ -364,14 +366,14 @@ impl<'a> Evaluator<'a> {
     fn spec(&self, numbers: Numbers) -> &'a LimitSpec {
         match numbers {
             Numbers::Stored(id) => &self.shard.limits.get(id).spec,
-            Numbers::Asked(asked) => &self.limits[asked],
+            Numbers::Asked(limit_index) => &self.limits[limit_index],
         }
     }
 }
 
 /// When `spec` replaces `under`. A newer version applies from when it took effect, so that a denial, which stores
 /// nothing, does not affect later answers. Within one version the change happens at `at`.
-fn takes_hold(under: &LimitSpec, spec: &LimitSpec, at: Stamp) -> Stamp {
+fn effective_at(under: &LimitSpec, spec: &LimitSpec, at: Stamp) -> Stamp {
     if spec.version > under.version { spec.since.min(at) } else { at }
 }
 

@@ -43,7 +43,7 @@ impl Ground {
     #[must_use]
     pub fn line(self, boot: BootTime, wall: WallTime) -> SteeredClock {
         let Some(anchor) = self.anchor else { return SteeredClock::new(boot, wall) };
-        let line = SteeredClock::continued(anchor.boot, anchor.stamp);
-        if self.empty && wall.0 > line.read(boot).0 { SteeredClock::new(boot, wall) } else { line }
+        let clock = SteeredClock::continued(anchor.boot, anchor.stamp);
+        if self.empty && wall.0 > clock.read(boot).0 { SteeredClock::new(boot, wall) } else { clock }
     }
 }

@@ -12,7 +12,7 @@ use leasehold_model::{Key, Nanos, Stamp, TenantId};
 use crate::Shard;
 
 /// A listing scans at most this many leases, which takes a few milliseconds, and then sets `more`.
-const LOOKED_AT_MAX: usize = 65_536;
+const SCAN_MAX: usize = 65_536;
 
 /// A lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,11 +79,11 @@ impl LentLease {
 }
 
 impl LentLeases {
-    /// Keeps the `most` leases with the most outstanding tokens.
-    pub fn keep(&mut self, most: usize) {
+    /// Keeps the `max` leases with the most outstanding tokens.
+    pub fn keep(&mut self, max: usize) {
         self.leases.sort_by_key(|lease| (Reverse(lease.out()), lease.key, lease.edge));
-        self.more |= self.leases.len() > most;
-        self.leases.truncate(most);
+        self.more |= self.leases.len() > max;
+        self.leases.truncate(max);
     }
 }
 
@@ -108,17 +108,17 @@ impl LeaseNumbers {
 }
 
 impl Shard {
-    /// The `most` unexpired leases with the most outstanding tokens, optionally of one tenant.
+    /// The `max` unexpired leases with the most outstanding tokens, optionally of one tenant.
     #[must_use]
-    pub fn lent(&self, tenant: Option<TenantId>, at: Stamp, most: usize) -> LentLeases {
+    pub fn lent(&self, tenant: Option<TenantId>, at: Stamp, max: usize) -> LentLeases {
         let at = self.time.read(at);
         let mut records = self.ledger.leases();
-        let looked_at = records.by_ref().take(LOOKED_AT_MAX).filter(|record| record.expires > at);
-        let leases = looked_at.filter_map(|record| self.lent_lease(&record, at));
+        let scanned = records.by_ref().take(SCAN_MAX).filter(|record| record.expires > at);
+        let leases = scanned.filter_map(|record| self.lent_lease(&record, at));
         let wanted = leases.filter(|lease| tenant.is_none_or(|tenant| tenant == lease.tenant));
         let mut lent = LentLeases { leases: wanted.collect(), more: false };
         lent.more = records.next().is_some();
-        lent.keep(most);
+        lent.keep(max);
         lent
     }
 

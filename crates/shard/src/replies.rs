@@ -48,7 +48,7 @@ pub(crate) fn weight(decisions: usize) -> u32 {
 pub(crate) struct Replies {
     /// Keyed by an increasing position.
     oldest_first: PagedMap<Remembered>,
-    places: BTreeMap<RequestId, u64>,
+    positions: BTreeMap<RequestId, u64>,
     next: u64,
     tenants: BTreeMap<TenantId, u32>,
 }
@@ -75,17 +75,17 @@ impl Replies {
 
     /// Replies held, expired ones among them.
     pub(crate) fn held(&self) -> usize {
-        self.places.len()
+        self.positions.len()
     }
 
     /// Whether there is a reply under the id, expired or not.
     pub(crate) fn holds(&self, id: RequestId) -> bool {
-        self.places.contains_key(&id)
+        self.positions.contains_key(&id)
     }
 
     /// Remembers a reply, in place of an expired one under the same id.
     pub(crate) fn remember(&mut self, remembered: Remembered) {
-        if let Some(expired) = self.places.insert(remembered.id, self.next) {
+        if let Some(expired) = self.positions.insert(remembered.id, self.next) {
             self.remove(expired);
         }
         let held = self.tenants.entry(remembered.tenant).or_default();
@@ -97,7 +97,7 @@ impl Replies {
     /// Marks the acquire under `id` as not admitted, if it is the one that was charged at `charged_at`. Its decisions stay,
     /// so that a retry can be given the first answer.
     pub(crate) fn revoke(&mut self, id: RequestId, charged_at: Stamp) {
-        let remembered = self.places.get(&id).and_then(|place| self.oldest_first.get_mut(*place));
+        let remembered = self.positions.get(&id).and_then(|position| self.oldest_first.get_mut(*position));
         if let Some(Remembered { reply: Reply::Acquired(acquired), .. }) = remembered
             && acquired.at == charged_at
         {
@@ -105,24 +105,25 @@ impl Replies {
         }
     }
 
-    /// Drops up to `most` replies whose window has passed.
-    pub(crate) fn expire(&mut self, at: Stamp, window: Nanos, most: usize) {
-        for _ in 0..most {
+    /// Drops up to `max` replies whose window has passed.
+    pub(crate) fn expire(&mut self, at: Stamp, window: Nanos, max: usize) {
+        for _ in 0..max {
             let Some(oldest) = self.iter().next() else { return };
             if !expired(oldest, at, window) {
                 return;
             }
             let id = oldest.id;
-            let place = self.places.remove(&id).expect("every reply has its place");
-            self.remove(place);
+            let position = self.positions.remove(&id).expect("every reply has its place");
+            self.remove(position);
         }
     }
 
     /// Drops the session's replies below a sequence.
     pub(crate) fn settle(&mut self, session: u128, below: u64) {
         let ids = RequestId { session, seq: 0 }..RequestId { session, seq: below };
-        let places: Vec<u64> = self.places.extract_if(ids, |_, _| true).map(|(_, place)| place).collect();
-        places.into_iter().for_each(|place| self.remove(place));
+        let positions: Vec<u64> =
+            self.positions.extract_if(ids, |_, _| true).map(|(_, position)| position).collect();
+        positions.into_iter().for_each(|position| self.remove(position));
     }
 
     /// All replies held, oldest first.
@@ -136,12 +137,12 @@ impl Replies {
     }
 
     fn get(&self, id: RequestId) -> Option<&Remembered> {
-        self.oldest_first.get(*self.places.get(&id)?)
+        self.oldest_first.get(*self.positions.get(&id)?)
     }
 
-    /// Drops a reply that `places` no longer names.
-    fn remove(&mut self, place: u64) {
-        let Some(remembered) = self.oldest_first.remove(place) else { return };
+    /// Drops a reply that `positions` no longer names.
+    fn remove(&mut self, position: u64) {
+        let Some(remembered) = self.oldest_first.remove(position) else { return };
         if let Some(held) = self.tenants.get_mut(&remembered.tenant) {
             *held = held.saturating_sub(remembered.weight());
             if *held == 0 {

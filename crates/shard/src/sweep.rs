@@ -9,33 +9,33 @@ use leasehold_model::{Key, Stamp};
 use crate::{Refusal, Reply, Shard};
 
 /// Counters scanned per key in a command. Each key adds at most one counter, so the sweep outpaces any flood.
-const LOOKS_PER_ITEM: usize = 2;
+const SCAN_PER_ITEM: usize = 2;
 /// Extra counters scanned after a refusal at the key limit.
-const LOOKS_WHEN_FULL: usize = 64;
+const SCAN_WHEN_FULL: usize = 64;
 /// Counters scanned by an empty batch, so that an idle shard frees memory too.
-const LOOKS_PER_TICK: usize = 256;
+const SCAN_PER_TICK: usize = 256;
 
 impl Shard {
     pub(crate) fn sweep_after(&mut self, items: usize, reply: &Reply, at: Stamp) {
         let items_max = usize::try_from(self.bounds.items_max).unwrap_or(usize::MAX);
         let full = matches!(reply, Reply::Refused(Refusal::KeysFull(_)));
-        let looks = LOOKS_PER_ITEM * items.min(items_max) + if full { LOOKS_WHEN_FULL } else { 0 };
-        self.sweep(looks, at);
+        let count = SCAN_PER_ITEM * items.min(items_max) + if full { SCAN_WHEN_FULL } else { 0 };
+        self.sweep(count, at);
     }
 
     pub(crate) fn sweep_after_charge(&mut self, at: Stamp) {
-        self.sweep(LOOKS_PER_ITEM, at);
+        self.sweep(SCAN_PER_ITEM, at);
     }
 
     pub(crate) fn tick(&mut self, at: Stamp) {
-        self.replies.expire(at, self.bounds.retry_window, LOOKS_PER_TICK);
-        self.end_leases(at, LOOKS_PER_TICK);
-        self.sweep(LOOKS_PER_TICK, at);
+        self.replies.expire(at, self.bounds.retry_window, SCAN_PER_TICK);
+        self.end_leases(at, SCAN_PER_TICK);
+        self.sweep(SCAN_PER_TICK, at);
     }
 
-    /// Scans up to `looks` counters from the cursor. At the end of the key space it resets the cursor and stops.
-    fn sweep(&mut self, looks: usize, at: Stamp) {
-        for _ in 0..looks {
+    /// Scans up to `count` counters from the cursor. At the end of the key space it resets the cursor and stops.
+    fn sweep(&mut self, count: usize, at: Stamp) {
+        for _ in 0..count {
             let Some(counter) = self.table.first_from(self.cursor) else {
                 self.cursor = Key::MIN;
                 return;
