@@ -161,13 +161,13 @@ fn shards(cluster: &pb::ClusterResponse) -> Vec<Reason> {
         let count = plural(shards.len(), "shard");
         let name_list = name_list(&shards);
         match problem {
-            ShardProblem::NoQuorum => Reason::new(
+            ShardProblem::QuorumLost => Reason::new(
                 Level::Failure,
                 "shards",
                 format!("{count} without a quorum, nothing is granted there: {name_list}"),
                 "bring back the nodes that hold them (leasehold shards)",
             ),
-            ShardProblem::NoLeader => Reason::new(
+            ShardProblem::Leaderless => Reason::new(
                 Level::Failure,
                 "shards",
                 format!("{count} without a leader that answers: {name_list}"),
@@ -187,8 +187,8 @@ fn shards(cluster: &pb::ClusterResponse) -> Vec<Reason> {
 /// In descending order of severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ShardProblem {
-    NoQuorum,
-    NoLeader,
+    QuorumLost,
+    Leaderless,
     NoSpareVoter,
 }
 
@@ -203,10 +203,10 @@ fn shard_problem(shard: &pb::ShardStatus, answering: &BTreeSet<u64>, replicas: u
     let all = shard.replicas.len().saturating_sub(learning).max(1);
     let majority = all / 2 + 1;
     if up < majority {
-        return Some(ShardProblem::NoQuorum);
+        return Some(ShardProblem::QuorumLost);
     }
     if shard.leader == 0 {
-        return Some(ShardProblem::NoLeader);
+        return Some(ShardProblem::Leaderless);
     }
     // A cluster configured with one or two replicas never has a spare, so that gets no warning.
     (up == majority && up < usize::try_from(replicas).unwrap_or(usize::MAX))
