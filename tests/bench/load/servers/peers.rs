@@ -1,7 +1,7 @@
 //! Starts the servers that Leasehold is compared with.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -40,13 +40,16 @@ impl Servers {
     /// With a cache that holds every key.
     pub(super) fn start_gubernator(&mut self, program: &Path) -> Result<()> {
         for node in 0..NODES {
+            // It tells its peers apart by their IP address.
+            let gossip =
+                SocketAddr::from(([127, 0, 0, u8::try_from(node + 1)?], self.address(node, 1).port()));
             let addresses = [
                 ("GRPC_ADDRESS", self.address(node, 0)),
                 ("ADVERTISE_ADDRESS", self.address(node, 0)),
                 ("HTTP_ADDRESS", self.address(node, ADMIN)),
-                ("MEMBERLIST_ADDRESS", self.address(node, 1)),
-                ("MEMBERLIST_BIND_ADDRESS", self.address(node, 1)),
-                ("MEMBERLIST_NODE_NAME", self.address(node, 1)),
+                ("MEMBERLIST_ADDRESS", gossip),
+                ("MEMBERLIST_BIND_ADDRESS", gossip),
+                ("MEMBERLIST_NODE_NAME", gossip),
                 ("MEMBERLIST_KNOWN_NODES", self.address(0, 1)),
             ];
             let mut command = Command::new(program);
