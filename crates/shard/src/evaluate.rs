@@ -217,11 +217,20 @@ impl<'a> Evaluator<'a> {
             return Ok(locked(self.perform(i, &Demand { ask, ..*demand }, operation), left));
         }
         let decision = self.perform(i, demand, operation);
-        if demand.ask.is_peek() || !matches!(decision.retry_after, Some(RetryAfter::In(_))) {
+        // Callers that peek and report failures send no further report once a peek refuses.
+        let is_last_report =
+            operation == Operation::Report && decision.remaining == 0 && self.shard.replication.is_enabled();
+        if demand.ask.is_peek()
+            || !(is_last_report || matches!(decision.retry_after, Some(RetryAfter::In(_))))
+        {
             return Ok(decision);
         }
         self.lockouts.push((demand.key, limit_index));
-        Ok(if self.shard.excuses(demand.key, spec, self.at) { decision } else { locked(decision, block_for) })
+        Ok(if decision.allowed || self.shard.excuses(demand.key, spec, self.at) {
+            decision
+        } else {
+            locked(decision, block_for)
+        })
     }
 
     fn perform(&mut self, i: usize, demand: &Demand, operation: Operation) -> Decision {
