@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use leasehold_decide::Usage;
+use leasehold_limit::check::Source;
 use leasehold_limit::{Algorithm, Limit, RetryAfter, Window};
 use leasehold_model::Nanos;
 
@@ -318,4 +319,36 @@ fn a_busy_plan_is_charged_exactly_for_what_it_admits() {
             join_all((0..100).map(client)).await;
         });
     }
+}
+
+#[test]
+fn an_overall_limit_beside_quiet_keys_is_spent_from_leases() {
+    for cost in [1, 3] {
+        simulate(async {
+            let world =
+                World::new(1, 1, &(rules(&["limit: 100/min"]) + "  - { name: overall, limit: 1M/s }"));
+            let is_leased = async |user: u64| {
+                pause(user).await;
+                let answer = world.send(0, &Call::check(&user.to_string(), cost)).await;
+                answer.matched().any(|rule| rule.source == Source::Lease)
+            };
+            let leased =
+                join_all((0..2_000).map(is_leased)).await.into_iter().filter(|&leased| leased).count();
+            assert!(leased >= 1_900, "{leased} at cost {cost}");
+        });
+    }
+}
+
+#[test]
+fn three_reported_failures_start_the_lockout() {
+    in_regions(&["limit: 3/3s, block_for: 15m"], async |world| {
+        for _ in 0..3 {
+            assert_eq!(passed(world, 0, costs([0])).await, 1);
+            world.send(0, &Call::check("a", 1).recording(Usage::Report)).await;
+        }
+        pause(5_000).await;
+        assert_eq!(world.remaining("a").await, [0]);
+        world.cluster.clock.skip(Nanos::from_secs(900));
+        assert_eq!(world.remaining("a").await, [3]);
+    });
 }

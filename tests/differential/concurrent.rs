@@ -89,6 +89,41 @@ fn once_quiet_usage_is_what_was_admitted_less_what_was_refunded() {
     });
 }
 
+#[test]
+fn each_lost_token_is_traced_to_a_crash_of_its_shard() {
+    const ALLOWANCE: u64 = 2;
+    sweep(6, async |mut rng| {
+        let world =
+            World::new(1, rng.below(u64::MAX), &rules(&["limit: 2000/month, algorithm: fixed_window"]));
+        let crashes: Vec<_> = (0..8).map(|_| ShardId(rng.pick(&[0, 1, 2, 3, 4, 5]))).collect();
+        let faults = async {
+            for &shard in &crashes {
+                pause(500).await;
+                world.cluster.crash(shard);
+            }
+        };
+        let user = async |user: u64| {
+            let (name, mut used) = (user.to_string(), 0);
+            pause(user * 3).await;
+            for process in 0..world.processes.len() {
+                used += u64::from(world.send(process, &Call::check(&name, 1)).await.is_allowed());
+                pause(700).await;
+            }
+            // A crash can also lose the reply to the user's one check in flight, which is then charged again.
+            let lost_max: u64 =
+                crashes.iter().filter(|&&shard| shard == world.shard(&name)).map(|_| ALLOWANCE + 1).sum();
+            match world.remaining(&name).await[..] {
+                [left] if (2_000 - lost_max..=2_000).contains(&(used + left)) => Ok(2_000 - used - left),
+                ref left => {
+                    Err(format!("user {user} used {used}, has {left:?}, and may have lost {lost_max}"))
+                }
+            }
+        };
+        let lost = join(join_all((0..250).map(user)), faults).await.0.into_iter().sum::<Result<u64, _>>()?;
+        if lost > 0 { Ok(()) } else { Err("no crash hit a leader that answered from memory".into()) }
+    });
+}
+
 /// Sends checks of one user at a steady pace. Returns the milliseconds between which each admitted one was decided.
 async fn steady(world: &World, processes: &[usize], gap_ms: u64, seconds: u64) -> Vec<(u128, u128)> {
     let (start, admitted) = (Instant::now(), RefCell::new(Vec::new()));

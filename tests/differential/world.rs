@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use leasehold_client::{AuthoritySettings, LeaseAuthority};
 use leasehold_control::FeatureLevels;
-use leasehold_decide::{CheckError, CheckOptions, Decider, Engine, Region, ResetTarget, Usage};
+use leasehold_decide::{
+    Authority as _, CheckError, CheckOptions, Decider, Engine, Region, ResetTarget, Usage,
+};
 use leasehold_lease::EdgeId;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
 use leasehold_limit::rules::{RuleBook, parse};
-use leasehold_limit::{KeySecret, Limit};
-use leasehold_model::RulesVersion;
+use leasehold_limit::{KeySecret, Limit, rule_key};
+use leasehold_model::{RulesVersion, ShardId};
 use leasehold_shard::{Bounds, Shard};
 use parking_lot::Mutex;
 
@@ -89,6 +91,16 @@ impl World {
 
     pub(crate) async fn send(&self, process: usize, call: &Call) -> Answer {
         call.send(&self.processes[process]).await.expect("an answer")
+    }
+
+    /// The shard of a user's counter under the first rule, in a cluster without regions.
+    pub(crate) fn shard(&self, user: &str) -> ShardId {
+        self.processes[0].authority().shard(rule_key(
+            &self.secret,
+            "api",
+            "r0",
+            [Some(user.as_bytes())].into_iter(),
+        ))
     }
 
     /// What the first rule has left for a user at each process, two seconds from now.

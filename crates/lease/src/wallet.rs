@@ -209,7 +209,7 @@ impl<L: Clone> Wallet<L> {
         }
         let entry = self.keys.get_mut(&key).expect("the key was opened");
         entry.look(&mut self.shared, now);
-        entry.decided_elsewhere(cost, decision, &self.shared, now);
+        entry.decided_elsewhere(cost, decision, &mut self.shared, now);
         self.review(key, now);
     }
 

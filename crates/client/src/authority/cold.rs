@@ -15,7 +15,7 @@ use crate::Upstream;
 use crate::holder::Way;
 
 impl<U: Upstream> LeaseAuthority<U> {
-    /// Has an owner in this process admit the check from memory. A denial goes through [`Self::cold`], which retries it.
+    /// Has an owner in this process decide the check from memory. A leasable key's denial goes through [`Self::cold`], which retries it.
     pub(super) fn cold_locally(
         &self,
         demands: &[Demand],
@@ -24,19 +24,23 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) -> Option<LocalReply> {
         let &[demand] = demands else { return None };
         let (spec, terms) = at(&demand, limits, terms)?;
-        let is_cold = spec.limit.writes_behind(demand.ask.max)
+        let is_cold = spec.limit.fits_allowance(demand.ask.max)
             && self.upstream().is_here(demand.key)
-            && self.is_leasable(demand.key, &spec.limit, terms)
+            && !terms.sets_aside()
             && self.holder.cell(demand.key).is_none();
         if !is_cold {
             return None;
         }
         let Reply::Acquired(acquired) = self.upstream().check_locally(spec, demand)? else { return None };
-        let decision = acquired.decisions.first().copied().filter(|decision| decision.allowed)?;
+        let is_leasable = self.is_leasable(demand.key, &spec.limit, terms);
+        let decision =
+            acquired.decisions.first().copied().filter(|decision| decision.allowed || !is_leasable)?;
         self.meters.exact();
         self.meters.decided(Source::Owner);
-        self.note_cold(demand, spec, *terms, &decision);
-        Some(LocalReply::new(true, [(decision, Source::Owner)]))
+        if is_leasable {
+            self.note_cold(demand, spec, *terms, &decision);
+        }
+        Some(LocalReply::new(acquired.admitted, [(decision, Source::Owner)]))
     }
 
     /// Tells the wallet of a key that is denied or has become hot.

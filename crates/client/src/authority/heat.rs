@@ -27,7 +27,7 @@ impl Threshold {
     const WRITE_THROUGH: Self = Self { requests: 2, window_bits: 29 };
 
     fn of(limit: &Limit) -> Self {
-        if limit.writes_behind(1) { Self::WRITE_BEHIND } else { Self::WRITE_THROUGH }
+        if limit.fits_allowance(1) { Self::WRITE_BEHIND } else { Self::WRITE_THROUGH }
     }
 }
 

@@ -290,7 +290,9 @@ impl<L> Entry<L> {
         }
         // Spent tokens refill only once they are reported, so the end of a burst does not wait for the next interval.
         let ended = self.used_at > self.told_at && now.since(self.used_at) >= shared.settings.idle;
-        let report = ended || now.since(self.told_at) >= self.report_every(shared);
+        // Only a report frees the place of a used-up lease.
+        let needs_room = self.leases.len() >= LEASES_MAX && self.leases.has_used_up();
+        let report = ended || needs_room || now.since(self.told_at) >= self.report_every(shared);
         let tells = self.leases.has_urgent_report() || (report && self.leases.has_news());
         // The next ask waits until this one is answered, so it takes along what is wanted.
         let rides = self.may_hold(shared, now) && self.in_use(shared, now);
@@ -352,7 +354,8 @@ impl<L> Entry<L> {
         let calls = self.flight.is_none() && !shared.draining && self.lends && now >= self.quiet_until;
         let low = |beside: u64, inside: u64| match calls {
             true => low_water.saturating_sub(beside).max(inside / 2).saturating_add(1),
-            false => 0,
+            // An empty cell still calls, to be filled from the next lease.
+            false => u64::from(beside > 0),
         };
         if self.leases.cell().tokens() == 0 {
             self.withdraw(now);

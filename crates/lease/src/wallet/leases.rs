@@ -272,6 +272,11 @@ impl Leases {
             .any(|lease| lease.returned > lease.known.1 || (lease.recalled && lease.spent > lease.known.0))
     }
 
+    /// Whether a lease has no tokens left, as of the last withdrawal.
+    pub(super) fn has_used_up(&self) -> bool {
+        self.all.iter().any(|lease| lease.spent + lease.returned == lease.granted)
+    }
+
     /// Whether anything happened that the owner doesn't know, as of the last withdrawal.
     pub(super) fn has_news(&self) -> bool {
         self.spent_in_cell(BootTime(0)) > 0

@@ -221,10 +221,17 @@ impl<L> Entry<L> {
         &mut self,
         cost: u64,
         decision: &Decision,
-        shared: &Shared,
+        shared: &mut Shared,
         now: BootTime,
     ) {
-        self.wished = decision.allowed && self.to_hold(shared, now) > 0;
+        // Such requests spend only from the cell, where a remainder below their cost would block the next lease.
+        let remainder = self.leases.cell().tokens();
+        if (1..cost).contains(&remainder) && self.leases.held(now) > remainder {
+            self.withdraw(now);
+            shared.totals.returned += self.leases.give_back(remainder, now);
+        }
+        // Topping up after every such request would fill the places for leases with tiny ones.
+        self.wished = decision.allowed && self.to_hold(shared, now) > self.leases.held(now);
         self.demand.add(cost, now);
         self.used_at = now;
         let (remaining, reset_at) = (decision.remaining, after(now, decision.reset_after));
