@@ -1,7 +1,7 @@
-//! What is done to a world when: a plan carried out, each beginning and end in the history.
+//! Injects the planned faults, and records the start and end of each.
 //!
-//! Invariant: whatever begins ends before the time of trouble is over, and nothing is done to a process that isn't there.
-//! Targets and numbers are drawn from the plan's seed; only who leads is asked of the cluster.
+//! Invariant: every fault ends within the fault phase, and targets only running processes. Targets and parameters come from
+//! the plan's seed. Only the current leader is read from the cluster.
 
 mod clocks;
 mod disks;
@@ -31,18 +31,17 @@ use crate::world::{World, name};
 
 pub(crate) use rules::version as rules_version;
 
-/// Somebody leads again by then, or nobody is to be found.
+/// How long to wait for a leader to target.
 const LED_WITHIN: Duration = Duration::from_secs(6);
 
-/// A fault that began and has to end.
+/// A fault in progress.
 #[derive(Debug, Default)]
 struct Begun {
     targets: Vec<Place>,
-    /// What goes on by itself meanwhile.
+    /// Its background task, such as a flood.
     task: Option<AbortHandle>,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Driver<'a> {
     world: &'a mut World,
@@ -56,10 +55,10 @@ impl<'a> Driver<'a> {
         Self { world, record, hit: BTreeSet::new() }
     }
 
-    /// Carries a plan out, from now on.
+    /// Executes a plan, whose times count from now.
     ///
     /// # Errors
-    /// When something can't be done: the harness's own trouble.
+    /// When the harness cannot inject a fault.
     pub(crate) async fn run(&mut self, planned: &[Planned]) -> io::Result<()> {
         let began = Deadline::after(Duration::ZERO);
         let mut steps: Vec<(Duration, bool, usize)> = Vec::new();
@@ -88,7 +87,7 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    /// `None`: there was nobody to do it to.
+    /// Starts and records a fault. `None` if no target is running.
     async fn begin(
         &mut self,
         spec: &FaultSpec,
@@ -108,7 +107,7 @@ impl<'a> Driver<'a> {
         Ok(Some(Begun { targets, task }))
     }
 
-    /// Does it. Returns what people may want to know, and what goes on by itself.
+    /// Injects a fault. Returns a note for the report, and its background task if it has one.
     async fn act(
         &mut self,
         spec: &FaultSpec,
@@ -240,7 +239,7 @@ impl<'a> Driver<'a> {
         let target = spec.target.as_ref()?;
         let Some(hot) = self.world.hot else { return self.busiest(*target == Target::Leader).await };
         let deadline = Deadline::after(LED_WITHIN);
-        // Where most are down nobody leads: waiting would only keep them down.
+        // Without a majority there is no leader, and waiting would only delay the restarts.
         let can_lead = self.world.cluster.running().len() * 2 > self.world.scenario.topology.nodes;
         while can_lead && !deadline.passed() {
             let leader = self.world.cluster.leader_of(hot).await;
@@ -252,7 +251,7 @@ impl<'a> Driver<'a> {
         None
     }
 
-    /// Whom it is done to: only to those that run.
+    /// Chooses a fault's targets among the running processes.
     fn targets(&self, spec: &FaultSpec, leader: Option<usize>, chance: &mut SmallRng) -> Vec<Place> {
         let Some(target) = &spec.target else { return Vec::new() };
         let nodes = self.world.cluster.running();
@@ -280,7 +279,7 @@ impl<'a> Driver<'a> {
     }
 }
 
-/// Which ways are cut for a target, from whom to whom.
+/// Whether a target's inbound and outbound traffic is cut.
 fn directions(one_way: Option<OneWay>) -> (bool, bool) {
     (one_way != Some(OneWay::Out), one_way != Some(OneWay::In))
 }

@@ -1,6 +1,6 @@
-//! What processes say about themselves, looked up again and again while a run goes on.
+//! Polls the processes' admin APIs during a run, and records their states.
 //!
-//! Asked under load a replica may just be behind; a hash belongs to the place in the log that it was taken at.
+//! A replica may be behind under load, so each state hash is recorded with its log index.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,13 +15,12 @@ use crate::check::reached::DIRECT_STREAM_OPEN;
 use crate::history::{Event, Lent, Shard, State};
 use crate::record::Record;
 
-/// Between two looks.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(1_500);
 
-/// A process that doesn't answer by then is passed over.
+/// A process that does not answer within this is skipped.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// Operators' doors, by the names of processes.
+/// The name and admin address of each process.
 #[derive(Clone, Debug)]
 pub(crate) struct Watched {
     pub(crate) nodes: Vec<(String, SocketAddr)>,
@@ -29,7 +28,7 @@ pub(crate) struct Watched {
 }
 
 impl Watched {
-    /// Looks until it is dropped.
+    /// Polls until the future is dropped.
     pub(crate) async fn watch(self, record: Record) {
         loop {
             self.look(&record).await;
@@ -37,13 +36,13 @@ impl Watched {
         }
     }
 
-    /// Looks once.
+    /// Records one sample of every process.
     pub(crate) async fn look(&self, record: &Record) {
         let mut replicas = self.replicas().await;
         for (place, (name, admin)) in self.nodes.iter().enumerate() {
             let Some(page) = get(*admin, "/metrics").await else { continue };
             let shards = replicas.remove(&place).unwrap_or_default();
-            // Its own word: it asks and answers by the map that it has itself.
+            // Each node routes by its own copy of the map, so each is queried.
             let (epoch, placed) = status(*admin, "/v1/cluster").await.map(|status| map(&status)).unzip();
             let (placed, lent) = (placed.unwrap_or_default(), Some(lent(&page)));
             record.write(&Event::State(State { epoch, placed, shards, lent, ..state(record, name, &page) }));
@@ -58,7 +57,7 @@ impl Watched {
         }
     }
 
-    /// The replicas of each node, by its place, as the first node says that can.
+    /// The replicas by node index, according to the first node that answers.
     async fn replicas(&self) -> BTreeMap<usize, Vec<Shard>> {
         let mut found: BTreeMap<usize, Vec<Shard>> = BTreeMap::new();
         for (_, admin) in &self.nodes {
@@ -98,7 +97,7 @@ fn map(status: &Status) -> (u64, Vec<(u64, u64)>) {
     (status.epoch, placed)
 }
 
-/// The body of a page, if it was there in time.
+/// The body of a successful response, if it arrives in time.
 pub(crate) async fn get(door: SocketAddr, path: &str) -> Option<String> {
     let http = Http::new(door);
     let answer = http.try_send(Method::GET, path, &[], Bytes::new());
@@ -133,7 +132,7 @@ fn lent(page: &str) -> Lent {
     }
 }
 
-/// The sum of a metric over those of its lines whose labels hold some text; `None` when there is no such line.
+/// The sum of a metric's series whose labels contain `labels`. `None` if there is none.
 pub(crate) fn figure(page: &str, name: &str, labels: &str) -> Option<u64> {
     let value = |line: &str| {
         let rest = line.strip_prefix(name)?;
@@ -150,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_figure_is_the_sum_over_the_lines_that_have_the_labels() {
+    fn a_metric_is_summed_over_matching_series() {
         let page = "# HELP x_total x\nx_total{shard=\"0\",state=\"a\"} 2\nx_total{shard=\"1\",state=\"a\"} 3\n\
                     x_total{shard=\"1\",state=\"b\"} 7\nx_totally 9\ny 4\n";
         assert_eq!(figure(page, "x_total", "state=\"a\""), Some(5));

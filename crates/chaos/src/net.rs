@@ -1,7 +1,7 @@
-//! What lies between the processes of a run: the loopback with proxies that can be cut, or namespaces with a network of our own.
+//! The network between a run's processes.
 //!
-//! In namespaces every packet passes through a [`Switch`], which can lose, hold back, repeat and cut any way. On the
-//! loopback connections can only be cut or delayed: the connections between peers and those of edges go through [`Links`].
+//! In namespaces, every packet passes through a [`Switch`], which can drop, delay or duplicate it. On loopback, TCP
+//! connections pass through the proxies of [`Links`], which can only cut or delay them.
 
 mod device;
 pub(crate) mod switch;
@@ -12,43 +12,38 @@ use crate::kit::Links;
 
 use switch::Switch;
 
-/// One end of a way.
+/// A process on the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Place {
-    /// The harness itself. Nothing cuts it off: what the tester sees is never the tester's own trouble.
+    /// The harness. It is never cut off, so every failure that it sees is the cluster's.
     Tester,
-    /// A node, by its place in the cluster.
+    /// A node, by index.
     Node(usize),
-    /// An edge.
+    /// A sidecar, by index.
     Edge(usize),
 }
 
-/// How packets fare from one place to another.
+/// The faults on the link from one process to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Way {
     /// Nothing arrives.
     pub(crate) cut: bool,
-    /// So many of a hundred are lost.
     pub(crate) loss_percent: u8,
-    /// So many of a hundred arrive twice.
     pub(crate) duplicate_percent: u8,
-    /// So many of a hundred take three times as long as the others, and arrive behind later ones.
+    /// These packets get three times the delay, so that later ones overtake them.
     pub(crate) reorder_percent: u8,
-    /// Each takes so long.
     pub(crate) delay: Duration,
-    /// And up to so much longer.
+    /// The most random delay that is added.
     pub(crate) jitter: Duration,
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) enum Net {
-    /// Proxies between peers are the cluster's own; these are in front of the nodes' doors for clients, for edges. There
-    /// nodes come first, then edges.
+    /// The proxies between sidecars and nodes, which number the nodes first. The cluster has its own between peers.
     Loopback {
-        /// In front of doors for clients.
+        /// One in front of each node's client listener.
         doors: Links,
-        /// Where edges reach nodes by them.
+        /// The proxies' addresses, by node.
         through: Vec<std::net::SocketAddr>,
         /// How many nodes there are.
         nodes: usize,
@@ -58,7 +53,7 @@ pub(crate) enum Net {
 }
 
 impl Net {
-    /// Cuts one direction between two places. `peers` are the proxies between nodes, if there are any.
+    /// Cuts one direction between two processes. `peers` are the proxies between nodes, if there are any.
     pub(crate) fn cut(&self, peers: Option<&Links>, from: Place, to: Place) {
         if let Some(switch) = self.switch() {
             switch.change(from, to, |way| way.cut = true);
@@ -67,7 +62,7 @@ impl Net {
         }
     }
 
-    /// Delays one direction between two places.
+    /// Delays one direction between two processes.
     pub(crate) fn delay(&self, peers: Option<&Links>, from: Place, to: Place, delay: Duration) {
         if let Some(switch) = self.switch() {
             switch.change(from, to, |way| way.delay = delay);
@@ -76,7 +71,7 @@ impl Net {
         }
     }
 
-    /// On loopback, the proxies between two places and the numbers that the places have there.
+    /// On loopback, the proxies between two processes and the indexes of both there.
     fn proxies<'a>(
         &'a self,
         peers: Option<&'a Links>,

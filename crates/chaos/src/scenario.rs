@@ -1,7 +1,7 @@
-//! A scenario: what runs, by which rules, under which load, what is done to it when, and what must hold. Data, from a TOML file.
+//! A scenario from a TOML file: its topology, limits, loads, faults and expectations.
 //!
-//! Invariant: a scenario that was read can be run: every name in it means something, and whatever can't be is refused with
-//! the field and what to write instead. Nothing here starts anything, and what is drawn comes from the run's seed alone.
+//! Invariant: a scenario that loads can be run. Anything else is refused with the field and a fix. This module starts no
+//! process, and takes all randomness from the run's seed.
 
 mod check;
 mod fault;
@@ -24,7 +24,7 @@ pub(crate) use rules::{DOMAIN, LimitSpec, yaml};
 pub use settings::Settings;
 pub(crate) use settings::millis;
 
-/// Every scenario that comes with the harness: its name and its text.
+/// The name and text of each built-in scenario.
 const FILES: &[(&str, &str)] = &[
     ("clock-drift", include_str!("../scenarios/clock-drift.toml")),
     ("clock-steps", include_str!("../scenarios/clock-steps.toml")),
@@ -60,7 +60,7 @@ const FILES: &[(&str, &str)] = &[
     ("windows", include_str!("../scenarios/windows.toml")),
 ];
 
-/// What every change has to pass.
+/// The scenarios that `short` selects.
 const SHORT: &[&str] = &["kill-leaders", "cut-edges", "partitions", "clock-steps", "disk-fails"];
 
 /// A topology, its load and its faults.
@@ -70,7 +70,7 @@ pub struct Scenario {
     /// The name of its file.
     #[serde(skip)]
     pub(crate) name: String,
-    /// One sentence for people.
+    /// A description in one sentence.
     #[serde(default)]
     pub(crate) about: String,
     pub(crate) topology: Topology,
@@ -86,7 +86,7 @@ pub struct Scenario {
     pub(crate) hold: Hold,
 }
 
-/// What runs.
+/// The processes of a run.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Topology {
@@ -96,22 +96,22 @@ pub(crate) struct Topology {
     pub(crate) edges: usize,
     #[serde(default = "shards")]
     pub(crate) shards: u32,
-    /// Nodes, and edges, are in these by turns. Empty: there are none.
+    /// Nodes and sidecars are assigned to these round-robin.
     #[serde(default)]
     pub(crate) regions: Vec<String>,
-    /// How long a packet is on its way to another region.
+    /// The one-way delay between regions.
     #[serde(default)]
     pub(crate) between_regions_ms: u64,
     /// One-way delays that the command line sets for pairs of regions. `between_regions_ms` is then the longest.
     #[serde(skip)]
     pair_delays_ms: Vec<([String; 2], u64)>,
-    /// More lines of every node's configuration, at the left margin.
+    /// Extra top-level YAML for every node.
     #[serde(default)]
     pub(crate) node_config: String,
     /// More lines of every node's section `cluster:`, indented by two spaces.
     #[serde(default)]
     pub(crate) cluster_config: String,
-    /// More lines of every edge's configuration.
+    /// Extra YAML for every sidecar.
     #[serde(default)]
     #[serde(rename = "sidecar_config", alias = "edge_config")]
     pub(crate) edge_config: String,
@@ -121,14 +121,14 @@ const fn shards() -> u32 {
     8
 }
 
-/// How long its parts last.
+/// The length of each phase.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Phases {
-    /// Faults come and go; `--duration` replaces it.
+    /// `--duration` overrides this.
     #[serde(rename = "faults_s", alias = "trouble_s")]
     pub(crate) trouble_s: u64,
-    /// By then everything must be served again.
+    /// Every process must be ready again within this.
     #[serde(default = "heal_s")]
     #[serde(rename = "recovery_s", alias = "heal_s")]
     pub(crate) heal_s: u64,
@@ -145,36 +145,36 @@ const fn calm_s() -> u64 {
     8
 }
 
-/// Checks that are asked from the beginning of a run to its end.
+/// A stream of checks that lasts for the whole run.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LoadSpec {
-    /// The limits that each check counts on.
+    /// The limits that each check charges.
     pub(crate) limits: Vec<String>,
-    /// So many counters of each, by turns.
+    /// Distinct keys, used round-robin.
     #[serde(default = "one")]
     #[serde(rename = "keys", alias = "values")]
     pub(crate) values: usize,
     #[serde(rename = "endpoints", alias = "doors")]
     pub(crate) doors: Doors,
-    /// Whether checks have request ids, and are sent again under them until there is an answer.
+    /// Whether checks have request ids and are retried until they are answered.
     #[serde(default)]
     pub(crate) ids: bool,
-    /// Each check is given up after so long instead, before an answer is due: only the log knows what became of it.
+    /// Instead of being retried, each check times out early, and its outcome is looked up afterwards.
     #[serde(rename = "timeout_ms", alias = "give_up_ms")]
     pub(crate) give_up_ms: Option<u64>,
-    /// Checks a second at most, of all workers.
+    /// The most checks per second, over all workers.
     pub(crate) rate: u32,
-    /// Checks under way at once at most.
+    /// The most checks in flight.
     #[serde(default = "workers")]
     pub(crate) workers: u32,
     #[serde(default = "unit")]
     pub(crate) cost: u64,
-    /// Absent: they are asked all the time.
+    /// `None`: the load is continuous.
     pub(crate) surges: Option<Surges>,
 }
 
-/// A load that asks only in the last `for_ms` of each `every_ms`, counted from when loads begin: 2 s before the trouble.
+/// A load that sends only in the last `for_ms` of each `every_ms`. Loads start 2 s before the fault phase.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Surges {
@@ -183,7 +183,7 @@ pub(crate) struct Surges {
 }
 
 impl Surges {
-    /// Whether there is one, so long after loads began.
+    /// Whether a surge is on at this time after the load's start.
     pub(crate) fn is_on(self, after: Duration) -> bool {
         after.as_millis() % u128::from(self.every_ms) >= u128::from(self.every_ms - self.for_ms)
     }
@@ -201,7 +201,7 @@ const fn workers() -> u32 {
     4
 }
 
-/// Who is asked.
+/// The processes that a load is sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Doors {
@@ -210,32 +210,32 @@ pub(crate) enum Doors {
     Edges,
 }
 
-/// What must hold beside the promises, and what a run is for.
+/// The `[expect]` section: thresholds and required states.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Hold {
-    /// The longest time without a decision on the first limit, in the whole run. Absent: not looked at.
+    /// The longest allowed time without a decision on the first limit. `None`: not checked.
     #[serde(rename = "stall_max_ms", alias = "silence_max_ms")]
     pub(crate) silence_max_ms: Option<u64>,
-    /// By how many millionths clocks may run fast beside the slew. Absent: as they are.
+    /// How fast clocks may run, in millionths. The default covers slewing and hardware drift.
     pub(crate) clock_ppm: Option<u64>,
-    /// From an owner's death until its keys are granted again, at worst. Absent: promise P5.
+    /// The longest allowed failover, 2 s by default.
     #[serde(rename = "failover_max_ms", alias = "regrant_ms")]
     pub(crate) regrant_ms: Option<u64>,
-    /// And of half of the deaths.
+    /// The longest allowed median failover.
     #[serde(rename = "failover_p50_ms", alias = "regrant_median_ms")]
     pub(crate) regrant_median_ms: Option<u64>,
-    /// Of what exact limiters would admit of the same requests, the hundredths that may be missing.
+    /// The share of an exact limiter's admissions that may be refused.
     pub(crate) undershoot_max_percent: Option<f64>,
-    /// Resident MiB of a process. Absent: four times what one takes in a run of minutes.
+    /// Resident memory per process. The default is four times what a run of minutes needs.
     pub(crate) memory_max_mib: Option<u64>,
-    /// Descriptors that a process has open: its connections and some files. Absent: twice what any scenario needs.
+    /// Open file descriptors per process. The default is twice what any scenario needs.
     pub(crate) descriptors_max: Option<u64>,
-    /// Of each rule, in a healthy cluster.
+    /// Per rule, in a healthy cluster.
     pub(crate) false_denials_max: Option<u64>,
-    /// Of each rule.
+    /// Per rule.
     pub(crate) fail_open_max: Option<u64>,
-    /// States without which a run has no result.
+    /// States without which the run is inconclusive.
     #[serde(default)]
     pub(crate) must_reach: Vec<String>,
 }
@@ -372,7 +372,6 @@ impl Scenario {
         Duration::from_millis(2 * self.topology.between_regions_ms)
     }
 
-    /// What it can't be run without.
     pub(crate) fn needs(&self) -> BTreeSet<Need> {
         let mut needs: BTreeSet<Need> = self.faults.iter().filter_map(|fault| fault.kind.need()).collect();
         if self.topology.between_regions_ms > 0 {
@@ -386,19 +385,18 @@ impl Scenario {
         Duration::from_secs(self.phases.trouble_s)
     }
 
-    /// The region of a node or an edge, by its place.
+    /// The region of the node or sidecar with this index.
     pub(crate) fn region(&self, place: usize) -> Option<&str> {
         let regions = &self.topology.regions;
         place.checked_rem(regions.len()).map(|region| regions[region].as_str())
     }
 
-    /// Whether a fault of this kind comes in it.
     pub(crate) fn has(&self, kind: FaultKind) -> bool {
         self.faults.iter().any(|fault| fault.kind == kind)
     }
 }
 
-/// A message of several lines with a drawing, as one.
+/// Joins the lines of a TOML error.
 fn one_line(error: &toml::de::Error) -> String {
     error.message().lines().map(str::trim).collect::<Vec<_>>().join(" ")
 }

@@ -1,5 +1,5 @@
-//! Disks that fail, are slow or lose what wasn't synced: a small library that is preloaded into nodes, and what the harness
-//! tells it through files.
+//! Builds and controls a library that is preloaded into nodes, to fail or delay their syncs and to list unsynced writes.
+//! Each node reads its mode from a control file.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -11,10 +11,10 @@ use tempfile::TempDir;
 
 const SOURCE: &str = include_str!("shim/disk.c");
 
-/// Between two reads of what a killed node left, nobody writes any more.
+/// The size of each write that erases unsynced data.
 const ZEROS: usize = 64 << 10;
 
-/// See the module.
+/// The compiled library and its control files.
 #[derive(Debug)]
 pub(crate) struct Shim {
     folder: TempDir,
@@ -22,10 +22,10 @@ pub(crate) struct Shim {
 }
 
 impl Shim {
-    /// Compiles it, into a folder of its own beside the cluster's.
+    /// Compiles the library in a temporary folder within `beside`.
     ///
     /// # Errors
-    /// When it doesn't compile: with what the compiler said.
+    /// When compilation fails. The error has the compiler's output.
     pub(crate) fn build(beside: &Path) -> io::Result<Self> {
         let folder = tempfile::tempdir_in(beside)?;
         let (source, library) = (folder.path().join("disk.c"), folder.path().join("disk.so"));
@@ -39,12 +39,12 @@ impl Shim {
         Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()))
     }
 
-    /// What is preloaded.
+    /// The path for `LD_PRELOAD`.
     pub(crate) fn library(&self) -> &Path {
         &self.library
     }
 
-    /// What a node is started with beside it.
+    /// The other environment variables that a node needs.
     pub(crate) fn variables(&self, node: usize) -> Vec<(String, String)> {
         vec![
             ("LEASEHOLD_CHAOS_DISK".to_owned(), self.order(node).display().to_string()),
@@ -60,23 +60,23 @@ impl Shim {
         self.tell(node, "fail")
     }
 
-    /// From now on every sync of a node takes so many ms longer.
+    /// Delays each of a node's syncs by `ms`.
     pub(crate) fn slow(&self, node: usize, ms: u64) -> io::Result<()> {
         self.tell(node, &format!("slow {ms}"))
     }
 
-    /// From now on syncs are what they are.
+    /// Restores normal syncs.
     pub(crate) fn leave(&self, node: usize) -> io::Result<()> {
         self.tell(node, "")
     }
 
-    /// Takes away what a node that was just killed had written to its log and not synced. Returns how many bytes.
+    /// Zeroes the unsynced log writes of a killed node, and returns their size in bytes.
     pub(crate) fn lose_unsynced(&self, node: usize) -> io::Result<u64> {
         let listed = fs::read_to_string(self.unsynced(node)).unwrap_or_default();
         let mut lost = 0;
         for line in listed.lines() {
             let Some((offset, length, path)) = read_range(line) else { continue };
-            // It may be purged by now.
+            // The segment may have been deleted.
             let Ok(file) = OpenOptions::new().write(true).open(path) else { continue };
             let zeros = vec![0; ZEROS];
             let mut at = offset;
@@ -132,7 +132,7 @@ int main(int count, char **arguments) {
 "#;
 
     #[test]
-    fn what_was_not_synced_is_lost_and_what_was_is_kept() {
+    fn only_unsynced_writes_are_lost() {
         let folder = tempfile::tempdir().unwrap();
         let shim = Shim::build(folder.path()).unwrap();
         let [source, writer, segment] = ["writer.c", "writer", "a.seg"].map(|name| folder.path().join(name));

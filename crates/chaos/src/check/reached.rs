@@ -1,6 +1,6 @@
-//! States that a run must have been in to prove anything: without them the promises were never in danger.
+//! Coverage: the states that a run must reach to have tested anything.
 //!
-//! Some are seen in the history; of the others whoever ran it says so, by the same names.
+//! Some are derived from the history. The harness records the others as events, under the same names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,22 +8,22 @@ use super::charges::{charges, is_charged};
 use super::isolation::isolations;
 use crate::history::{Fault, FaultPhase, History, Mode, Name, Outcome, PhaseName, Source};
 
-/// A request got no answer, and the log later had it.
+/// An unanswered request was later found to be charged.
 pub(crate) const UNKNOWN_FOUND_COMMITTED: &str = "unknown_found_committed";
-/// A request got no answer, and the log never had it.
+/// An unanswered request was later found in no reply cache.
 pub(crate) const UNKNOWN_FOUND_ABSENT: &str = "unknown_found_absent";
-/// A request that had been charged was asked again under its id when an owner had died since, while there still was trouble,
-/// and got its answer. What is asked again at the end of every run doesn't count.
+/// A charged request was retried and answered after an owner died, within the fault phase. The retries at the end of every
+/// run do not count.
 pub(crate) const RETRY_ANSWERED_FROM_CACHE: &str = "retry_answered_from_cache";
-/// A limit was lowered of which units were used.
+/// A limit was lowered while its counter had usage.
 pub(crate) const RULE_LOWERED_WITH_USAGE: &str = "rule_lowered_with_usage";
-/// A node was asked when it could reach nobody, and its lease as a leader was over.
+/// An isolated node got a request after its leader lease had expired.
 pub(crate) const DEPOSED_LEADER_ASKED: &str = "deposed_leader_asked";
-/// An edge was stopped for longer than a lease lasts, and asked afterwards.
+/// A sidecar got a request after it was suspended for longer than a lease lasts.
 pub(crate) const EDGE_RESUMED_PAST_EXPIRY: &str = "edge_resumed_past_expiry";
-/// A node said that its disk is full, and left service.
+/// A node reported a full disk and stopped serving.
 pub(crate) const DISK_SAID_TO_BE_FULL: &str = "disk_said_to_be_full";
-/// The domain that is flooded has rules: its keys are counted.
+/// The flooded domain has rules, so the flood creates counters.
 pub(crate) const FLOOD_HAS_RULES: &str = "flood_has_rules";
 /// A sidecar had a direct stream to a leader. One with little traffic opens none.
 pub(crate) const DIRECT_STREAM_OPEN: &str = "direct_stream_open";
@@ -44,7 +44,6 @@ pub(crate) const STATES: [&str; 10] = [
     LEASE_SPENT,
 ];
 
-/// All states that a run was in.
 pub(crate) fn reached(history: &History) -> BTreeSet<String> {
     let seen = [
         (UNKNOWN_FOUND_COMMITTED, history.resolved.values().any(|found| !found.charged.is_empty())),
@@ -65,7 +64,7 @@ pub(crate) fn reached(history: &History) -> BTreeSet<String> {
     seen.chain(history.reached.iter().map(|reached| reached.name.clone())).collect()
 }
 
-/// What the run was for and wasn't in, and what it was to do and didn't.
+/// The required states and faults that never occurred.
 pub(crate) fn missed(history: &History) -> Vec<String> {
     let reached = reached(history);
     let missed = history.run.must_reach.iter().filter(|name| !reached.contains(*name)).cloned();
@@ -181,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_came_again_after_its_owners_death_came_from_the_cache() {
+    fn a_retry_after_its_owners_death_counts_as_cached() {
         let died = |at| {
             let twice = [under("r", allowed(5, 1)), under("r", allowed(20, 1))];
             let death = Fault { at, name: "kill".to_owned(), owner: true, ..Fault::default() };
@@ -189,14 +188,14 @@ mod tests {
         };
         check(&died(9), &[RETRY_ANSWERED_FROM_CACHE]);
         check(&died(9).with(phase(30, PhaseName::Heal)), &[RETRY_ANSWERED_FROM_CACHE]);
-        // Nobody died between, or it was asked again when all was over.
+        // No owner died in between, or the retry came after the fault phase.
         check(&died(4), &[]);
         check(&died(21), &[]);
         check(&died(9).with(phase(15, PhaseName::Heal)), &[]);
     }
 
     #[test]
-    fn a_rule_is_lowered_above_what_is_used_or_before_anything_is() {
+    fn a_lowered_rule_counts_only_with_earlier_usage() {
         let lowered = |pushed| {
             let limits = vec![limit("a", 5)];
             let rules = Rules { version: 2, pushed, in_force: None, limits };
@@ -207,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_alone_is_asked_past_its_lease() {
+    fn an_isolated_node_gets_a_request_after_its_lease() {
         let alone = |at| {
             history()
                 .with_checks([allowed(at, 1)])
@@ -219,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edge_is_resumed_past_the_end_of_its_lease() {
+    fn a_sidecar_resumes_after_its_lease_expired() {
         let resumed = |at| {
             let asked = Check { door: "edge-1".to_owned(), ..allowed(at + 1, 1) };
             history()
@@ -239,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_never_was_where_it_had_to_be_says_so() {
+    fn missed_states_are_reported() {
         let mut run = history();
         run.run.must_reach = vec!["split_brain".to_owned(), UNKNOWN_FOUND_ABSENT.to_owned()];
         let name = "split_brain".to_owned();

@@ -1,4 +1,4 @@
-//! Clocks that jump, and clocks that run at another rate.
+//! Clock faults: steps and drift.
 
 use rand::rngs::SmallRng;
 
@@ -7,7 +7,7 @@ use crate::net::Place;
 use crate::scenario::FaultSpec;
 use crate::world::World;
 
-/// The wall clock of each jumps by so much; what only counts goes on as it is.
+/// Steps each target's wall clock. Its monotonic clock is unaffected.
 pub(super) fn step(world: &World, targets: &[Place], spec: &FaultSpec, chance: &mut SmallRng) -> String {
     let Some(clocks) = &world.clocks else { return "no clocks of our own".to_owned() };
     let mut notes = Vec::new();
@@ -28,7 +28,7 @@ pub(super) fn step_back(world: &World, targets: &[Place]) -> String {
     "corrected".to_owned()
 }
 
-/// All clocks of each run so much faster from now on: it is killed and starts under them.
+/// Kills each target and restarts it with clocks that run at another rate.
 pub(super) fn drift(world: &mut World, targets: &[Place], spec: &FaultSpec, chance: &mut SmallRng) -> String {
     let mut notes = Vec::new();
     for node in nodes(targets) {
@@ -46,7 +46,7 @@ pub(super) fn set_right(world: &mut World, targets: &[Place]) -> String {
     "corrected".to_owned()
 }
 
-/// A rate counts from a process's start.
+/// libfaketime applies a rate only at the start of a process.
 fn begin_again(world: &mut World, node: usize, clock: &str) {
     if world.cluster.running().contains(&node) {
         world.cluster.kill(node);

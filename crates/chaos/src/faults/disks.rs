@@ -1,4 +1,4 @@
-//! Disks that are full, fail, are slow, lose power, or give back something else than was written.
+//! Disk faults: no space, failed or slow syncs, power loss and corruption.
 
 use std::fs;
 use std::io;
@@ -18,13 +18,13 @@ use crate::scenario::FaultSpec;
 use crate::shim::Shim;
 use crate::world::World;
 
-/// Bytes of one set of rules that fill a log: each change is an entry of this size.
+/// The size of each rule change that is written to fill a log.
 const RULES_BYTES: usize = 60_000;
 
-/// A log that has room left for longer isn't waited for.
+/// How long to try to fill a log.
 const FULL_WITHIN: Duration = Duration::from_secs(25);
 
-/// Takes all room, and has the log use up what it had reserved.
+/// Fills the disk, then writes entries until the log's preallocated space is used up.
 pub(super) async fn fill(world: &World, record: &Record, targets: &[Place]) -> String {
     let mut notes = Vec::new();
     for node in nodes(targets) {
@@ -38,7 +38,7 @@ pub(super) async fn fill(world: &World, record: &Record, targets: &[Place]) -> S
             let text = format!("domain: extra # {entries} {}\nlimits: []\n", "x".repeat(RULES_BYTES));
             let http = world.cluster.admin_http(other);
             let put = http.try_send(Method::PUT, "/v1/rules/extra", &[], Bytes::from(text));
-            // A node that can't take rules now may be able to soon.
+            // The loop retries after a failure.
             let _ = tokio::time::timeout(Duration::from_secs(2), put).await;
             entries += 1;
         }
@@ -63,7 +63,7 @@ pub(super) fn empty(world: &World, targets: &[Place]) -> String {
     "there is room".to_owned()
 }
 
-/// Has every sync fail: a node that can't sync must end.
+/// Makes every sync fail, on which a node must exit.
 pub(super) fn fail(world: &World, targets: &[Place]) -> io::Result<String> {
     for node in nodes(targets) {
         shim(world)?.fail(node)?;
@@ -71,11 +71,11 @@ pub(super) fn fail(world: &World, targets: &[Place]) -> io::Result<String> {
     Ok("every sync fails with EIO".to_owned())
 }
 
-/// Mends the disk and starts what has ended.
+/// Repairs the disk and restarts the node.
 pub(super) async fn recover(world: &mut World, targets: &[Place]) -> io::Result<String> {
     let mut notes = Vec::new();
     for node in nodes(targets) {
-        // It ends by itself: a node that goes on after a sync failed may acknowledge what is lost.
+        // The node must exit by itself, or it could acknowledge lost writes.
         let status = world.cluster.wait_until_ended(node).await;
         notes.push(format!("it exited: {status}"));
         shim(world)?.leave(node)?;
@@ -104,7 +104,7 @@ pub(super) fn leave(world: &World, targets: &[Place]) -> io::Result<String> {
     Ok("syncs are normal again".to_owned())
 }
 
-/// Kills all of them at once, with what they had not synced.
+/// Kills all targets, then discards their unsynced writes.
 pub(super) fn lose_power(world: &mut World, targets: &[Place]) -> io::Result<String> {
     for node in nodes(targets) {
         world.cluster.kill(node);
@@ -116,10 +116,10 @@ pub(super) fn lose_power(world: &mut World, targets: &[Place]) -> io::Result<Str
     Ok(format!("kill -9, and {lost} unsynced bytes of the log are lost"))
 }
 
-/// Kills a node, flips a bit of its log and starts it: it must refuse.
+/// Kills a node, flips a bit of its log, and checks that it refuses to start.
 ///
 /// # Panics
-/// When it doesn't: it would serve from a log that isn't what was written.
+/// When the node accepts the corrupt log.
 pub(super) async fn flip_byte(world: &mut World, targets: &[Place]) -> String {
     let mut notes = Vec::new();
     for node in nodes(targets) {
@@ -133,7 +133,7 @@ pub(super) async fn flip_byte(world: &mut World, targets: &[Place]) -> String {
     notes.join("; ")
 }
 
-/// Moves the damaged data away, as the node said, and starts it.
+/// Moves the corrupt data away, as the node's error advises, and restarts it.
 pub(super) fn rejoin(world: &mut World, targets: &[Place]) -> io::Result<String> {
     for node in nodes(targets) {
         let data = world.cluster.data(node);

@@ -1,4 +1,4 @@
-//! A flood of ever new keys in a domain of its own: it may fill that domain's share of memory and must cost nobody else.
+//! Floods a separate domain with new keys. That may use up the domain's bound on keys, but must not affect other domains.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use crate::world::World;
 const RULES: &str =
     "domain: flood\nlimits:\n  - { name: each, per: [each], limit: 1/3600s, on_unavailable: deny }\n";
 
-/// Requests under way at once.
+/// Requests in flight.
 const SENDERS: u32 = 4;
 
-/// Asks for so many new keys a second until it is aborted, and no longer than the fault is to last.
+/// Starts a task that sends new keys at the fault's rate, until it is aborted or the fault's time is up.
 pub(super) async fn begin(
     world: &World,
     record: &Record,

@@ -1,4 +1,4 @@
-//! Datagrams that nobody of the cluster sent: garbage, forged ones, and real ones sent again.
+//! Sends invalid gossip to the run's nodes: garbage, forged and replayed datagrams.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,10 +15,9 @@ use crate::net::switch::{Forger, gossip_payload};
 use crate::scenario::FaultSpec;
 use crate::world::World;
 
-/// The longest garbage.
 const GARBAGE_BYTES_MAX: usize = 1_400;
 
-/// Sends so many datagrams a second until it is aborted, and no longer than the fault is to last.
+/// Starts a task that sends datagrams at the fault's rate, until it is aborted or the fault's time is up.
 pub(super) fn begin(
     world: &World,
     spec: &FaultSpec,
@@ -47,7 +46,7 @@ pub(super) fn begin(
     Ok((format!("{rate} datagrams per second: garbage, forged and replayed"), attack.abort_handle()))
 }
 
-/// Whether there was somebody to send to.
+/// Returns false if there is no node to send to.
 async fn send_one(socket: &UdpSocket, forger: &Forger, doors: &[SocketAddr], chance: &mut SmallRng) -> bool {
     let Some(door) = doors.choose(chance) else { return false };
     let kept = forger.kept();
@@ -57,14 +56,14 @@ async fn send_one(socket: &UdpSocket, forger: &Forger, doors: &[SocketAddr], cha
         _ => {
             let mut garbage = vec![0; chance.random_range(0..GARBAGE_BYTES_MAX)];
             chance.fill(garbage.as_mut_slice());
-            // A full buffer is no failure of the attack.
+            // A full buffer only loses this datagram.
             let _ = socket.send_to(&garbage, door).await;
         }
     }
     true
 }
 
-/// A real datagram with some bits of what it says flipped. It says that it has no checksum, so that the kernel passes it on.
+/// Flips some payload bits of a real datagram. The UDP checksum is cleared, so that the kernel still delivers it.
 fn forge(packet: &[u8], chance: &mut SmallRng) -> Vec<u8> {
     let mut forged = packet.to_owned();
     let Some(payload) = gossip_payload(packet).filter(|payload| *payload < packet.len()) else {
@@ -78,7 +77,7 @@ fn forge(packet: &[u8], chance: &mut SmallRng) -> Vec<u8> {
     forged
 }
 
-/// How many datagrams were taken for nothing.
+/// Reports how many datagrams the nodes rejected.
 pub(super) async fn end(world: &World) -> String {
     let mut dropped = 0;
     for (_, admin) in world.watched().nodes {
@@ -94,7 +93,7 @@ mod tests {
     use crate::net::switch::GOSSIP;
 
     #[test]
-    fn a_forged_datagram_differs_in_what_it_says_and_nowhere_else() {
+    fn a_forged_datagram_differs_only_in_its_payload() {
         let mut packet = vec![7; 60];
         (packet[0], packet[9]) = (0x45, 17);
         packet[22..24].copy_from_slice(&GOSSIP.to_be_bytes());

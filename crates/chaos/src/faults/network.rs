@@ -1,4 +1,4 @@
-//! Ways that are cut, and packets that are lost, repeated, late and out of order.
+//! Network faults: partitions, and packet loss, duplication, delay and reordering.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::net::Place;
 use crate::scenario::{Drawn, FaultSpec, OneWay};
 use crate::world::{World, pairs};
 
-/// Cuts targets off from all that aren't among them.
+/// Partitions the targets from all other processes.
 pub(super) fn cut(world: &World, targets: &[Place], one_way: Option<OneWay>) -> String {
     let (hears_none, heard_by_none) = directions(one_way);
     lost(world);
@@ -37,7 +37,7 @@ pub(super) fn join(world: &World) -> String {
     note
 }
 
-/// Every way between processes fares so from now on.
+/// Applies the fault's loss and delay to every link.
 pub(super) fn weather(world: &World, spec: &FaultSpec, chance: &mut SmallRng) -> String {
     let mut percent = |drawn: Option<Drawn>| {
         u8::try_from(drawn.map_or(0, |drawn| drawn.draw_whole(chance))).expect("scenarios say 50 at most")
@@ -67,7 +67,7 @@ pub(super) fn clear(world: &World) -> String {
     note
 }
 
-/// What the network lost since this was last told: a cut that loses nothing cut nobody off.
+/// Reports the packets lost since the last call, which shows whether a fault had any effect.
 fn lost(world: &World) -> String {
     world.net.switch().map_or_else(String::new, |switch| format!("{} packets were lost", switch.take_lost()))
 }

@@ -1,4 +1,4 @@
-//! Processes that are killed, stopped, replaced and restarted in turn.
+//! Process faults: kills, suspensions, replacements and rolling restarts.
 
 use rustix::process::Signal;
 
@@ -8,7 +8,7 @@ use crate::net::Place;
 use crate::record::Record;
 use crate::world::{World, name};
 
-/// Ends them now. All of them before the first of them is looked at again.
+/// Kills all targets with SIGKILL.
 pub(super) fn kill(world: &mut World, targets: &[Place]) -> String {
     for place in targets {
         match place {
@@ -20,7 +20,7 @@ pub(super) fn kill(world: &mut World, targets: &[Place]) -> String {
     "kill -9".to_owned()
 }
 
-/// Starts those that don't run.
+/// Starts the targets that are not running.
 pub(super) fn start(world: &mut World, targets: &[Place]) -> String {
     for place in targets {
         match place {
@@ -32,7 +32,7 @@ pub(super) fn start(world: &mut World, targets: &[Place]) -> String {
     "started".to_owned()
 }
 
-/// Stops them in the middle of whatever they do.
+/// Suspends the targets with SIGSTOP.
 pub(super) fn stop(world: &mut World, targets: &[Place]) -> String {
     for place in targets {
         match place {
@@ -48,7 +48,6 @@ pub(super) fn stop(world: &mut World, targets: &[Place]) -> String {
     "SIGSTOP".to_owned()
 }
 
-/// Lets them go on.
 pub(super) fn resume(world: &mut World, targets: &[Place]) -> String {
     for place in targets {
         match place {
@@ -73,7 +72,7 @@ pub(super) fn replace(world: &mut World, targets: &[Place]) -> String {
     "with an empty directory".to_owned()
 }
 
-/// Stops every node in order, starts it again and waits until it serves, one after the other.
+/// Restarts each node gracefully, and waits until it is ready before the next.
 pub(super) async fn rolling_restart(world: &mut World, record: &Record) -> String {
     let mut unclean = Vec::new();
     for node in world.cluster.running() {

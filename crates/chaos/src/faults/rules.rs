@@ -1,4 +1,4 @@
-//! Rules that change while everybody asks.
+//! Changes the rules under load.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use crate::record::Record;
 use crate::scenario::{DOMAIN, LimitSpec, yaml};
 use crate::world::World;
 
-/// A cluster that is in trouble may take rules only when that is over.
+/// How long a change is retried. A cluster may accept it only after another fault has ended.
 const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// Who doesn't follow by then is left alone: it is never known.
+/// If a process lacks the rules after this, they are never recorded as in force.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Puts the other numbers in force through any node, or the first ones again.
+/// Applies each limit's `other_amount` through a random node, or restores the original if `other` is false.
 pub(super) async fn push(world: &World, record: &Record, other: bool, chance: &mut SmallRng) -> String {
     let limits: Vec<LimitSpec> = world
         .scenario
@@ -46,7 +46,7 @@ pub(super) async fn push(world: &World, record: &Record, other: bool, chance: &m
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    // They may be in force all the same.
+    // A change that timed out may still have been applied.
     let limits = limits.iter().map(LimitSpec::describe).collect();
     let version = version(world).await.unwrap_or(0);
     record.write(&Event::Rules(Rules { version, pushed, in_force: None, limits }));
@@ -58,7 +58,7 @@ pub(crate) async fn version(world: &World) -> Option<u64> {
     world.cluster.status().await.map(|status| status.rules_version)
 }
 
-/// Whether every process decides by them soon.
+/// Waits until every process has this version. Returns false on a timeout.
 async fn followed(world: &World, version: u64) -> bool {
     let (watched, deadline) = (world.watched(), Deadline::after(FOLLOWED_WITHIN));
     for (_, admin) in watched.nodes.iter().chain(&watched.edges) {

@@ -1,8 +1,8 @@
-//! A network in user space: each process in a namespace of its own with one device, and every packet between them passes
-//! through here, where it may be lost, held back, repeated or cut off, as a seed decides.
+//! A user-space switch. Each process has a network namespace with one TUN device, and a seeded RNG decides which packets are
+//! dropped, delayed or duplicated.
 //!
-//! Packets are looked at as far as the addresses. Nothing leaves the namespaces: what is for nobody here is dropped. The kernel
-//! takes everything away with the harness: devices go with their files, namespaces with the processes that hold them.
+//! Packets for unknown addresses are dropped, so nothing leaves the namespaces. The kernel removes the devices and
+//! namespaces when the harness exits.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
@@ -22,19 +22,19 @@ use tokio::task::JoinSet;
 use super::device::{self, Tun};
 use super::{Place, Way};
 
-/// Longer packets don't come out of a device.
+/// Above the devices' MTU.
 const PACKET_BYTES_MAX: usize = 2_048;
 
-/// A process that enters a namespace has done so by then.
+/// How long a process may take to create its namespace.
 const ENTERS_WITHIN: Duration = Duration::from_secs(10);
 
-/// Datagrams that are kept to be sent again; the oldest make room.
+/// Gossip datagrams kept for replay. At the bound, the oldest is dropped.
 const KEPT_MAX: usize = 512;
 
-/// Packets that are held back at once. Beyond, they are lost, as in a full queue.
+/// Packets delayed at once. Further ones are dropped, as by a full queue.
 const HELD_MAX: usize = 20_000;
 
-/// Ports of every process: each has an address of its own.
+/// All processes use the same ports, because each has its own address.
 const CLIENTS: u16 = 7_600;
 const PEERS: u16 = 7_601;
 const ADMIN: u16 = 7_602;
@@ -43,7 +43,6 @@ pub(crate) const GOSSIP: u16 = 7_603;
 const TESTER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 const PREFIX: u8 = 16;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Switch {
     shared: Arc<Shared>,
@@ -74,7 +73,7 @@ impl std::fmt::Debug for Shared {
 }
 
 impl Switch {
-    /// With the tester's own device, in the namespace that this process is in.
+    /// Creates the switch, with a device for the harness in its current namespace.
     ///
     /// # Errors
     /// When the device can't be made.
@@ -93,7 +92,7 @@ impl Switch {
         Ok(switch)
     }
 
-    /// A namespace for one more process, on the network.
+    /// Creates and connects a namespace for a process.
     ///
     /// # Errors
     /// When it can't be made.
@@ -125,23 +124,23 @@ impl Switch {
         })
     }
 
-    /// Changes how packets fare from one place to another.
+    /// Changes the faults on one link.
     pub(crate) fn change(&self, from: Place, to: Place, change: impl FnOnce(&mut Way)) {
         let mut ways = self.shared.ways.write().unwrap_or_else(PoisonError::into_inner);
         change(ways.entry((from, to)).or_default());
     }
 
-    /// Changes every way that was ever changed.
+    /// Changes every link that has ever had a fault.
     pub(crate) fn change_all(&self, change: impl Fn(&mut Way)) {
         self.shared.ways.write().unwrap_or_else(PoisonError::into_inner).values_mut().for_each(change);
     }
 
-    /// Packets that were lost since this was last asked for.
+    /// The number of packets lost since the last call.
     pub(crate) fn take_lost(&self) -> u64 {
         self.shared.lost.swap(0, Ordering::Relaxed)
     }
 
-    /// For whoever wants to send what went by.
+    /// A handle for replaying captured packets.
     pub(crate) fn forger(&self) -> Forger {
         Forger(Arc::clone(&self.shared))
     }
@@ -155,17 +154,17 @@ impl Switch {
     }
 }
 
-/// Sends packets in the names of others.
+/// Injects packets with any source address.
 #[derive(Clone, Debug)]
 pub(crate) struct Forger(Arc<Shared>);
 
 impl Forger {
-    /// Gossip that went by lately, as whole packets, the oldest first.
+    /// Recently captured gossip packets, oldest first.
     pub(crate) fn kept(&self) -> Vec<Vec<u8>> {
         self.0.kept.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 
-    /// Has a packet arrive at whom it is for, whoever says to have sent it.
+    /// Delivers a packet to its destination, regardless of link faults.
     pub(crate) async fn inject(&self, packet: &[u8]) {
         if let Some(port) = destination(packet).and_then(|to| self.0.port(to)) {
             // A full device loses packets, as a network does.
@@ -192,7 +191,7 @@ impl Shared {
     }
 }
 
-/// Takes packets from one device until the switch goes.
+/// Forwards one device's packets until the switch is dropped.
 async fn read(shared: Arc<Shared>, from: Place, device: Arc<Tun>, mut chance: SmallRng) {
     let mut buffer = vec![0; PACKET_BYTES_MAX];
     while let Ok(length) = device.recv(&mut buffer).await {
@@ -215,7 +214,7 @@ async fn read(shared: Arc<Shared>, from: Place, device: Arc<Tun>, mut chance: Sm
     }
 }
 
-/// How long each copy of a packet takes; none when it is lost.
+/// The delay of each copy of a packet. Empty if it is lost.
 fn fates(way: Way, chance: &mut SmallRng) -> Vec<Duration> {
     let mut hits = |percent: u8| percent > 0 && chance.random_range(0..100) < percent;
     if way.cut || hits(way.loss_percent) {
@@ -232,7 +231,7 @@ fn fates(way: Way, chance: &mut SmallRng) -> Vec<Duration> {
         .collect()
 }
 
-/// Has a packet arrive later.
+/// Delivers a packet after `wait`.
 fn hold(shared: Arc<Shared>, to: Port, packet: Vec<u8>, wait: Duration) {
     tokio::spawn(async move {
         let Ok(_held) = shared.held.try_acquire() else { return };
@@ -241,13 +240,13 @@ fn hold(shared: Arc<Shared>, to: Port, packet: Vec<u8>, wait: Duration) {
     });
 }
 
-/// Whom a packet is for; `None` for what isn't IPv4.
+/// `None` unless the packet is IPv4.
 fn destination(packet: &[u8]) -> Option<Ipv4Addr> {
     let header: &[u8; 20] = packet.first_chunk()?;
     (header[0] >> 4 == 4).then(|| Ipv4Addr::new(header[16], header[17], header[18], header[19]))
 }
 
-/// Where the payload of a datagram of gossip begins; `None` for everything else.
+/// The offset of the payload, if the packet is a gossip datagram.
 pub(crate) fn gossip_payload(packet: &[u8]) -> Option<usize> {
     const UDP: u8 = 17;
     const UDP_HEADER_BYTES: usize = 8;
@@ -274,7 +273,7 @@ fn bring_up(device: &str, address: Ipv4Addr) -> String {
 }
 
 /// # Errors
-/// When it can't be started, or says that it failed: with what it printed.
+/// When the command cannot start or fails. The error has its output.
 fn run(command: &mut Command) -> io::Result<()> {
     let output = command.output()?;
     if output.status.success() {
@@ -289,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_way_that_is_cut_or_loses_all_delivers_nothing_and_one_without_faults_delivers_once_and_at_once() {
+    fn a_dead_link_delivers_nothing_and_a_healthy_one_delivers_once_without_delay() {
         let mut chance = SmallRng::seed_from_u64(1);
         assert_eq!(fates(Way::default(), &mut chance), [Duration::ZERO]);
         for way in [Way { cut: true, ..Way::default() }, Way { loss_percent: 100, ..Way::default() }] {
@@ -298,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_gives_packets_the_same_fates() {
+    fn the_same_seed_gives_the_same_losses_and_delays() {
         let way = Way {
             loss_percent: 10,
             duplicate_percent: 10,

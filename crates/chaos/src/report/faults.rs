@@ -1,18 +1,18 @@
-//! What was done when, to whom, and what came of it: whoever reads a run sees that its faults took effect.
+//! The report's table of faults, which shows whether each had an effect.
 
 use super::panel::duration;
 use crate::check::seconds;
 use crate::history::{Fault, FaultPhase, History};
 
-/// A long run has more; the history has all.
+/// Further faults are only in the history.
 const ROWS_MAX: usize = 40;
 
-/// One thing that was done, to one process or to several at once.
+/// One fault, on one or several targets.
 #[derive(Debug)]
 struct Row<'a> {
     fault: &'a Fault,
     targets: Vec<&'a str>,
-    /// What was said of its end.
+    /// The note recorded at its end.
     ended: &'a str,
 }
 
@@ -62,7 +62,7 @@ mod tests {
     use crate::history::sample::{SECOND, history};
 
     #[test]
-    fn what_is_done_to_several_at_once_is_one_line_with_how_it_ended() {
+    fn a_fault_on_several_targets_is_one_row_with_its_end_note() {
         let said = |at, target: &str, phase, note: &str| {
             let (name, target, note) = ("cut".to_owned(), target.to_owned(), note.to_owned());
             Event::Fault(Fault { at, name, target, phase, note, ..Fault::default() })

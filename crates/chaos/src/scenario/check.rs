@@ -1,5 +1,4 @@
-//! What can be wrong with a scenario that is well-formed: names that mean nothing, faults that can't be done, loads without
-//! bounds.
+//! Validates a parsed scenario: unknown names, impossible faults and numbers out of range.
 
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::parse;

@@ -1,4 +1,4 @@
-//! What can be done to a cluster, as scenarios name it.
+//! The faults, targets and parameters of a scenario file.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,42 +8,41 @@ use serde::{Deserialize, Deserializer};
 
 use super::Need;
 
-/// Something that is done once or again and again while there is trouble.
+/// A fault that is injected once or repeatedly.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FaultSpec {
     pub(crate) kind: FaultKind,
-    /// To whom; which one is found out or drawn when it begins.
+    /// Resolved to processes each time the fault starts.
     pub(crate) target: Option<Target>,
-    /// After the trouble has begun.
+    /// From the start of the fault phase.
     pub(crate) at_s: Drawn,
     /// From one beginning to the next. Absent: once.
     pub(crate) every_s: Option<Drawn>,
     /// How long it lasts.
     pub(crate) for_s: Option<Drawn>,
-    /// Of a cut: which direction, seen from the target. Absent: both.
+    /// For `cut`: the direction, seen from the target. `None`: both.
     pub(crate) one_way: Option<OneWay>,
-    /// Of `clock-step`: by how many seconds.
+    /// For `clock-step`: the size of the step.
     pub(crate) seconds: Option<Drawn>,
-    /// Of `clock-drift`: how much faster than right, in hundredths.
+    /// For `clock-drift`: the rate error.
     pub(crate) percent: Option<Drawn>,
-    /// Of `slow-disk`: how long each sync takes on top.
+    /// For `slow-disk`: the delay added to each sync.
     pub(crate) sync_ms: Option<Drawn>,
-    /// Of `flood` and `gossip-attack`: requests, or datagrams, a second.
+    /// For `flood` and `gossip-attack`: requests or datagrams per second.
     pub(crate) rate: Option<Drawn>,
-    /// Of `weather`: hundredths of packets that are lost.
+    /// For `bad-network`: the share of packets that are lost.
     pub(crate) loss_percent: Option<Drawn>,
-    /// That arrive twice.
+    /// The share that arrive twice.
     pub(crate) duplicate_percent: Option<Drawn>,
-    /// That later ones overtake.
+    /// The share that later packets overtake.
     pub(crate) reorder_percent: Option<Drawn>,
-    /// How long each is on its way.
+    /// The one-way delay.
     pub(crate) delay_ms: Option<Drawn>,
-    /// And up to so much longer.
+    /// The most random delay that is added.
     pub(crate) jitter_ms: Option<Drawn>,
 }
 
-/// The kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum FaultKind {
@@ -53,36 +52,36 @@ pub(crate) enum FaultKind {
     Stop,
     /// Cut off from all other processes, but not from the tester.
     Cut,
-    /// Packets between all processes are lost, repeated, late.
+    /// Packets between all processes are lost, duplicated, delayed or reordered.
     #[serde(rename = "bad-network", alias = "weather")]
     Weather,
-    /// The wall clock jumps; at the end back.
+    /// The wall clock steps, and steps back at the end.
     ClockStep,
     /// All clocks run fast or slow from the next start on.
     ClockDrift,
     /// No room is left.
     DiskFull,
-    /// Every sync fails: the node ends, and starts again at the end.
+    /// Every sync fails, so the node exits. It is restarted at the end.
     SyncFails,
     /// Every sync takes long.
     SlowDisk,
-    /// Killed, and what it had written to its log and not synced is lost.
+    /// The node is killed and loses its unsynced log writes.
     PowerLoss,
-    /// Killed, a bit of its log flipped, started: it must refuse. At the end it joins as a new node.
+    /// The node is killed and its log corrupted, so it must refuse to start. At the end it joins as a new node.
     FlipByte,
     /// Killed, and started with an empty directory at the end.
     Replace,
-    /// Every node stopped in order and started again, one after the other.
+    /// Each node is restarted gracefully in turn.
     RollingRestart,
     /// A region's nodes are decommissioned. At the end it is added again with new nodes.
     RemoveRegion,
     /// The same, but its nodes are killed and their data is given up.
     RetireRegion,
-    /// Other numbers in the rules; at the end the first ones.
+    /// Limits change to their `other_amount`, and back at the end.
     PushRules,
-    /// Requests with ever new keys in a domain of their own.
+    /// Requests with new keys in a separate domain.
     Flood,
-    /// Garbage, forged and repeated datagrams at every node's door for gossip.
+    /// Garbage, forged and replayed datagrams at every node's gossip port.
     GossipAttack,
 }
 
@@ -111,7 +110,7 @@ impl FaultKind {
         }
     }
 
-    /// What it takes.
+    /// What the machine must provide for it.
     pub(crate) const fn need(self) -> Option<Need> {
         match self {
             Self::Weather | Self::GossipAttack => Some(Need::Namespaces),
@@ -131,7 +130,7 @@ impl FaultKind {
         }
     }
 
-    /// Whether it is done to somebody.
+    /// Whether it takes a `target`.
     pub(crate) const fn has_target(self) -> bool {
         match self {
             Self::Weather | Self::RollingRestart | Self::PushRules | Self::Flood | Self::GossipAttack => {
@@ -153,7 +152,7 @@ impl FaultKind {
         }
     }
 
-    /// Whether it can be done to edges too.
+    /// Whether it can target sidecars too.
     pub(crate) const fn suits_edges(self) -> bool {
         matches!(self, Self::Kill | Self::Stop | Self::Cut)
     }
@@ -163,28 +162,28 @@ impl FaultKind {
         matches!(self, Self::RemoveRegion | Self::RetireRegion)
     }
 
-    /// Whether only its beginning counts: it ends by itself.
+    /// Whether it needs no step that ends it.
     pub(crate) const fn ends_by_itself(self) -> bool {
         matches!(self, Self::RollingRestart)
     }
 }
 
-/// To whom something is done.
+/// The processes that a fault affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     /// The owner of the first load's first counter. Under a user's rules: the node that leads the most shards not yet hit.
     Leader,
-    /// A node that doesn't.
+    /// A random node other than that.
     Follower,
-    /// Any node.
+    /// A random node.
     Node,
-    /// That one.
+    /// The node with this index.
     ThisNode(usize),
     AllNodes,
-    /// Any edge.
+    /// A random sidecar.
     Edge,
     AllEdges,
-    /// All that is in it.
+    /// Every process of a region.
     Region(String),
 }
 
@@ -211,7 +210,7 @@ impl<'de> Deserialize<'de> for Target {
 }
 
 impl Target {
-    /// Whether it may name edges alone.
+    /// Whether it selects only sidecars.
     pub(crate) const fn is_edges(&self) -> bool {
         matches!(self, Self::Edge | Self::AllEdges)
     }
@@ -221,26 +220,24 @@ impl Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum OneWay {
-    /// The target hears nobody.
+    /// Traffic to the target.
     In,
-    /// Nobody hears the target.
+    /// Traffic from the target.
     Out,
 }
 
-/// A number, or two between which one is drawn.
+/// A fixed number, or a range to sample from.
 #[derive(Clone, Copy, PartialEq, Deserialize)]
 #[serde(untagged, expecting = "expected a number, or [min, max]")]
 pub(crate) enum Drawn {
-    /// This one.
     Whole(i64),
-    /// This one.
     Exact(f64),
-    /// One of these.
+    /// An inclusive range.
     Between([f64; 2]),
 }
 
 impl Drawn {
-    /// The least and the most.
+    /// The minimum and the maximum.
     #[expect(clippy::cast_precision_loss, reason = "a scenario's numbers are small")]
     pub(crate) const fn bounds(self) -> (f64, f64) {
         match self {
@@ -250,18 +247,18 @@ impl Drawn {
         }
     }
 
-    /// One of them.
+    /// Samples uniformly.
     pub(crate) fn draw(self, chance: &mut impl Rng) -> f64 {
         let (least, most) = self.bounds();
         if least < most { chance.random_range(least..=most) } else { least }
     }
 
-    /// The same in seconds.
+    /// Samples a number of seconds.
     pub(crate) fn draw_seconds(self, chance: &mut impl Rng) -> Duration {
         Duration::from_secs_f64(self.draw(chance).max(0.0))
     }
 
-    /// The same as a whole number that isn't negative.
+    /// Samples and rounds to a non-negative integer.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,

@@ -1,4 +1,4 @@
-//! From faults and a seed to what happens when: the same for the same seed, whatever the processes do.
+//! Schedules a scenario's faults. The schedule depends only on the seed, not on how the processes behave.
 
 use std::time::Duration;
 
@@ -7,24 +7,23 @@ use rand::{Rng, SeedableRng};
 
 use super::Scenario;
 
-/// One fault at its time.
+/// One occurrence of a fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Planned {
-    /// Which of the scenario's faults.
+    /// Its index in the scenario's faults.
     pub(crate) fault: usize,
-    /// After the trouble has begun.
+    /// From the start of the fault phase.
     pub(crate) at: Duration,
-    /// Until it ends.
     pub(crate) lasts: Duration,
-    /// Draws its parameters, and its target among those that it may have.
+    /// Seeds the choice of its parameters and target.
     pub(crate) seed: u64,
 }
 
-/// All that happens in a time of trouble, in order. Nothing begins that can't end in it.
+/// The faults in time order. One that would outlast the fault phase is left out.
 pub(crate) fn plan(scenario: &Scenario, seed: u64, trouble: Duration) -> Vec<Planned> {
     let mut planned = Vec::new();
     for (number, fault) in scenario.faults.iter().enumerate() {
-        // Each has a chance of its own: one more fault changes no other.
+        // Each fault has its own RNG, so that adding one does not change the others.
         let mut chance = SmallRng::seed_from_u64(seed ^ u64::try_from(number).unwrap_or(0).rotate_right(16));
         let mut at = fault.at_s.draw_seconds(&mut chance);
         loop {

@@ -29,7 +29,7 @@ pub(crate) struct LimitSpec {
     /// False: `lease: never`.
     #[serde(default = "yes")]
     pub(crate) leased: bool,
-    /// What `push-rules` makes of the amount. Absent: it stays.
+    /// The amount during `push-rules`. `None`: unchanged.
     pub(crate) other_amount: Option<u64>,
 }
 
@@ -52,7 +52,7 @@ impl LimitSpec {
         Self { amount: self.other_amount.unwrap_or(self.amount), ..self.clone() }
     }
 
-    /// As histories have it.
+    /// Its description in the history.
     pub(crate) fn describe(&self) -> Limit {
         Limit {
             domain: DOMAIN.to_owned(),
@@ -71,7 +71,7 @@ impl LimitSpec {
         }
     }
 
-    /// The key of one of its counters, as histories have it.
+    /// The history's name for one of its counters.
     pub(crate) fn key(&self, value: &str) -> String {
         format!("{DOMAIN}/{}={value}", self.name)
     }

@@ -74,7 +74,7 @@ impl Scenario {
         topology.set_round_trips(&settings.pair_round_trips);
         self.phases.trouble_s = settings.duration.map_or(self.phases.trouble_s, |length| length.as_secs());
         if settings.user_rules && !self.loads.is_empty() {
-            // The other expectations are about the loads that go.
+            // The other expectations apply to the loads that are replaced.
             let Hold { clock_ppm, memory_max_mib, descriptors_max, .. } = self.hold;
             self.hold = Hold { clock_ppm, memory_max_mib, descriptors_max, ..Hold::default() };
             (self.limits, self.loads) = (Vec::new(), Vec::new());

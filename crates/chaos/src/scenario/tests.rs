@@ -1,4 +1,4 @@
-//! What is read of scenarios, what is refused, and that a seed plans the same again.
+//! Tests the parsing, validation and scheduling of scenarios.
 
 use super::*;
 
@@ -110,7 +110,7 @@ fn an_unknown_field_and_an_unknown_kind_are_refused_where_they_are() {
 }
 
 #[test]
-fn a_seed_plans_the_same_again_and_another_seed_something_else() {
+fn the_seed_determines_the_schedule() {
     let scenario = Scenario::read("small.toml", SMALL).expect("it has no mistake");
     let trouble = scenario.trouble();
     let planned = plan(&scenario, 7, trouble);
@@ -132,7 +132,7 @@ fn every_scenario_that_comes_with_the_harness_can_be_read_and_has_a_history_of_i
 }
 
 #[test]
-fn the_rules_of_every_scenario_are_rules() {
+fn every_scenario_has_valid_rules() {
     for name in Scenario::expand("all") {
         let scenario = Scenario::named(name).unwrap_or_else(|error| panic!("{error}"));
         let pushed: Vec<LimitSpec> = scenario.limits.iter().map(LimitSpec::pushed).collect();
