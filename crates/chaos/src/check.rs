@@ -11,8 +11,8 @@ pub(crate) mod charges;
 mod conservation;
 mod epoch_monotonic;
 mod equal_prefix_equal_hash;
+mod expectations;
 mod heals;
-mod hold;
 mod isolation;
 mod lease_once;
 mod monotonic;
@@ -33,8 +33,8 @@ use std::time::Duration;
 use crate::history::{BusyPeriods, History, Mode};
 use crate::meter::{RuleFigures, by_rule_without};
 
-pub(crate) use bounded_overshoot::{Reach, overshoot, reach};
-pub(crate) use heals::{EXITED, NOT_HEALED, regrants, unserved_when_calm};
+pub(crate) use bounded_overshoot::{PeakUsage, overshoot, peak_usage};
+pub(crate) use heals::{EXITED, NOT_HEALED, failovers, undecided_when_steady};
 pub(crate) use no_false_denials::Costs;
 pub(crate) use windows::CLOCKS_APART_NS;
 
@@ -51,7 +51,7 @@ impl Finding {
         Self { at: Some(at), what: what.into() }
     }
 
-    fn anywhen(what: impl Into<String>) -> Self {
+    fn untimed(what: impl Into<String>) -> Self {
         Self { at: None, what: what.into() }
     }
 }
@@ -75,9 +75,9 @@ pub(crate) fn seconds(ns: u64) -> String {
 pub(crate) struct Invariant {
     pub(crate) name: &'static str,
     /// The guarantee's id, such as `P1`. The simulator uses the same ids.
-    pub(crate) promise: &'static str,
+    pub(crate) guarantee: &'static str,
     /// The statement that the report prints.
-    pub(crate) says: &'static str,
+    pub(crate) statement: &'static str,
     findings: fn(&History) -> Vec<Finding>,
 }
 
@@ -85,80 +85,80 @@ pub(crate) struct Invariant {
 pub(crate) const INVARIANTS: &[Invariant] = &[
     Invariant {
         name: "bounded_overshoot",
-        promise: "P1",
-        says: "No interval admits more than the limit allows.",
+        guarantee: "P1",
+        statement: "No interval admits more than the limit allows.",
         findings: bounded_overshoot::findings,
     },
     Invariant {
         name: "rules_monotonic",
-        promise: "P1",
-        says: "No process returns to older rules.",
+        guarantee: "P1",
+        statement: "No process returns to older rules.",
         findings: rules_monotonic::findings,
     },
     Invariant {
         name: "conservation",
-        promise: "P2",
-        says: "Every leased token is spent, returned, expired or outstanding.",
+        guarantee: "P2",
+        statement: "Every leased token is spent, returned, expired or outstanding.",
         findings: conservation::findings,
     },
     Invariant {
         name: "one_granter",
-        promise: "P2",
-        says: "An isolated leader stops granting tokens.",
+        guarantee: "P2",
+        statement: "An isolated leader stops granting tokens.",
         findings: one_granter::findings,
     },
     Invariant {
         name: "lease_once",
-        promise: "P3",
-        says: "Retries with a request id are idempotent.",
+        guarantee: "P3",
+        statement: "Retries with a request id are idempotent.",
         findings: lease_once::findings,
     },
     Invariant {
         name: "acked_survives",
-        promise: "P4",
-        says: "Acknowledged log entries and rules survive.",
+        guarantee: "P4",
+        statement: "Acknowledged log entries and rules survive.",
         findings: acked_survives::findings,
     },
     Invariant {
         name: "equal_prefix_equal_hash",
-        promise: "P4",
-        says: "Replicas with the same log have the same state.",
+        guarantee: "P4",
+        statement: "Replicas with the same log have the same state.",
         findings: equal_prefix_equal_hash::findings,
     },
     Invariant {
         name: "epoch_monotonic",
-        promise: "P5",
-        says: "The version of the shard map only grows.",
+        guarantee: "P5",
+        statement: "The version of the shard map only grows.",
         findings: epoch_monotonic::findings,
     },
     Invariant {
         name: "heals",
-        promise: "P5",
-        says: "The cluster recovers in time, without an operator.",
+        guarantee: "P5",
+        statement: "The cluster recovers in time, without an operator.",
         findings: heals::findings,
     },
     Invariant {
         name: "stops_first",
-        promise: "P6",
-        says: "A sidecar never spends an expired lease.",
+        guarantee: "P6",
+        statement: "A sidecar never spends an expired lease.",
         findings: stops_first::findings,
     },
     Invariant {
         name: "all_or_none",
-        promise: "P7",
-        says: "A request is charged to all of its limits or to none.",
+        guarantee: "P7",
+        statement: "A request is charged to all of its limits or to none.",
         findings: all_or_none::findings,
     },
     Invariant {
         name: "bounded_resources",
-        promise: "P9",
-        says: "Memory and file descriptors stay bounded.",
+        guarantee: "P9",
+        statement: "Memory and file descriptors stay bounded.",
         findings: bounded_resources::findings,
     },
     Invariant {
         name: "no_false_denials",
-        promise: "P10",
-        says: "A healthy cluster never reports a counter as used up that cannot be.",
+        guarantee: "P10",
+        statement: "A healthy cluster never reports a counter as used up that cannot be.",
         findings: no_false_denials::findings,
     },
 ];
@@ -169,7 +169,7 @@ pub(crate) struct Checked {
     /// In the order of [`INVARIANTS`].
     pub(crate) findings: Vec<(Invariant, Vec<Finding>)>,
     /// The scenario's expectations that were not met.
-    pub(crate) unheld: Vec<String>,
+    pub(crate) unmet: Vec<String>,
     /// Required states and faults that never occurred.
     pub(crate) missed: Vec<String>,
 }
@@ -185,8 +185,9 @@ impl Checked {
             Mode::MeasureOnly => invariant.name == "bounded_overshoot",
         };
         let findings = INVARIANTS.iter().filter(applies).map(|one| (*one, (one.findings)(history)));
-        let (unheld, missed) = (hold::unheld(history, rules, &BusyPeriods::NONE), reached::missed(history));
-        Self { findings: findings.collect(), unheld, missed }
+        let (unmet, missed) =
+            (expectations::unmet(history, rules, &BusyPeriods::NONE), reached::missed(history));
+        Self { findings: findings.collect(), unmet, missed }
     }
 
     /// Whether nothing is violated once the machine's busy periods are left out. They never excuse a safety violation.
@@ -197,7 +198,7 @@ impl Checked {
                 || (invariant.name == "heals" && heals::findings_without(history, busy).is_empty())
         };
         self.findings.iter().all(explained)
-            && hold::unheld(history, &by_rule_without(history, busy), busy).is_empty()
+            && expectations::unmet(history, &by_rule_without(history, busy), busy).is_empty()
     }
 }
 

@@ -24,7 +24,7 @@ use rand::seq::IndexedRandom;
 use tokio::task::AbortHandle;
 
 use crate::history::{Event, Fault, FaultPhase};
-use crate::net::Place;
+use crate::net::Host;
 use crate::record::Record;
 use crate::scenario::{FaultKind, FaultSpec, OneWay, Planned, Target};
 use crate::world::{World, name};
@@ -36,8 +36,8 @@ const LED_WITHIN: Duration = Duration::from_secs(6);
 
 /// A fault in progress.
 #[derive(Debug, Default)]
-struct Begun {
-    targets: Vec<Place>,
+struct ActiveFault {
+    targets: Vec<Host>,
     /// Its background task, such as a flood.
     task: Option<AbortHandle>,
 }
@@ -66,22 +66,22 @@ impl<'a> Driver<'a> {
             let spec = &self.world.scenario.faults[one.fault];
             steps.push((one.at, false, number));
             if !spec.kind.ends_by_itself() {
-                steps.push((one.at + one.lasts, true, number));
+                steps.push((one.at + one.length, true, number));
             }
         }
         steps.sort();
-        let mut begun: Vec<Option<Begun>> = planned.iter().map(|_| None).collect();
+        let mut begun: Vec<Option<ActiveFault>> = planned.iter().map(|_| None).collect();
         for (at, is_end, number) in steps {
             tokio::time::sleep(at.saturating_sub(began.elapsed())).await;
             let one = &planned[number];
             let spec = self.world.scenario.faults[one.fault].clone();
-            let mut chance = SmallRng::seed_from_u64(one.seed);
+            let mut rng = SmallRng::seed_from_u64(one.seed);
             if is_end {
                 if let Some(done) = begun[number].take() {
-                    self.end(&spec, &done, &mut chance).await?;
+                    self.end(&spec, &done, &mut rng).await?;
                 }
             } else {
-                begun[number] = self.begin(&spec, one, &mut chance).await?;
+                begun[number] = self.begin(&spec, one, &mut rng).await?;
             }
         }
         Ok(())
@@ -92,28 +92,28 @@ impl<'a> Driver<'a> {
         &mut self,
         spec: &FaultSpec,
         planned: &Planned,
-        chance: &mut SmallRng,
-    ) -> io::Result<Option<Begun>> {
+        rng: &mut SmallRng,
+    ) -> io::Result<Option<ActiveFault>> {
         let leader = self.leader(spec).await;
-        let targets = self.targets(spec, leader, chance);
+        let targets = self.targets(spec, leader, rng);
         if targets.is_empty() && spec.kind.has_target() {
             return Ok(None);
         }
         let at = self.record.now_ns();
-        let (note, task) = self.act(spec, &targets, planned, chance).await?;
+        let (note, task) = self.inject(spec, &targets, planned, rng).await?;
         let once = spec.kind.ends_by_itself();
         let phase = if once { FaultPhase::Once } else { FaultPhase::Begin };
         self.write(spec, &targets, at, phase, leader, &note);
-        Ok(Some(Begun { targets, task }))
+        Ok(Some(ActiveFault { targets, task }))
     }
 
     /// Injects a fault. Returns a note for the report, and its background task if it has one.
-    async fn act(
+    async fn inject(
         &mut self,
         spec: &FaultSpec,
-        targets: &[Place],
+        targets: &[Host],
         planned: &Planned,
-        chance: &mut SmallRng,
+        rng: &mut SmallRng,
     ) -> io::Result<(String, Option<AbortHandle>)> {
         let mut task = None;
         let note = match spec.kind {
@@ -123,22 +123,22 @@ impl<'a> Driver<'a> {
             FaultKind::RemoveRegion => regions::remove(self.world, &self.record, targets).await?,
             FaultKind::RetireRegion => regions::retire(self.world, &self.record, targets).await?,
             FaultKind::Cut => network::cut(self.world, targets, spec.one_way),
-            FaultKind::Weather => network::weather(self.world, spec, chance),
-            FaultKind::ClockStep => clocks::step(self.world, targets, spec, chance),
-            FaultKind::ClockDrift => clocks::drift(self.world, targets, spec, chance),
+            FaultKind::BadNetwork => network::degrade(self.world, spec, rng),
+            FaultKind::ClockStep => clocks::step(self.world, targets, spec, rng),
+            FaultKind::ClockDrift => clocks::drift(self.world, targets, spec, rng),
             FaultKind::DiskFull => disks::fill(self.world, &self.record, targets).await,
             FaultKind::SyncFails => disks::fail(self.world, targets)?,
-            FaultKind::SlowDisk => disks::slow(self.world, targets, spec, chance)?,
+            FaultKind::SlowDisk => disks::slow(self.world, targets, spec, rng)?,
             FaultKind::PowerLoss => disks::lose_power(self.world, targets)?,
             FaultKind::FlipByte => disks::flip_byte(self.world, targets).await,
-            FaultKind::PushRules => rules::push(self.world, &self.record, true, chance).await,
+            FaultKind::PushRules => rules::push(self.world, &self.record, true, rng).await,
             FaultKind::Flood => {
-                let (note, flood) = flood::begin(self.world, &self.record, spec, planned.lasts, chance).await;
+                let (note, flood) = flood::begin(self.world, &self.record, spec, planned.length, rng).await;
                 task = Some(flood);
                 note
             }
             FaultKind::GossipAttack => {
-                let (note, attack) = gossip::begin(self.world, spec, planned.lasts, chance)?;
+                let (note, attack) = gossip::begin(self.world, spec, planned.length, rng)?;
                 task = Some(attack);
                 note
             }
@@ -146,7 +146,7 @@ impl<'a> Driver<'a> {
         Ok((note, task))
     }
 
-    async fn end(&mut self, spec: &FaultSpec, begun: &Begun, chance: &mut SmallRng) -> io::Result<()> {
+    async fn end(&mut self, spec: &FaultSpec, begun: &ActiveFault, rng: &mut SmallRng) -> io::Result<()> {
         let targets = &begun.targets;
         if let Some(task) = &begun.task {
             task.abort();
@@ -160,14 +160,14 @@ impl<'a> Driver<'a> {
                 regions::add(self.world, &self.record, targets).await?
             }
             FaultKind::Cut => network::join(self.world),
-            FaultKind::Weather => network::clear(self.world),
+            FaultKind::BadNetwork => network::clear(self.world),
             FaultKind::ClockStep => clocks::step_back(self.world, targets),
-            FaultKind::ClockDrift => clocks::set_right(self.world, targets),
+            FaultKind::ClockDrift => clocks::stop_drift(self.world, targets),
             FaultKind::DiskFull => disks::empty(self.world, targets),
             FaultKind::SyncFails => disks::recover(self.world, targets).await?,
-            FaultKind::SlowDisk => disks::leave(self.world, targets)?,
+            FaultKind::SlowDisk => disks::restore_syncs(self.world, targets)?,
             FaultKind::FlipByte => disks::rejoin(self.world, targets)?,
-            FaultKind::PushRules => rules::push(self.world, &self.record, false, chance).await,
+            FaultKind::PushRules => rules::push(self.world, &self.record, false, rng).await,
             FaultKind::Flood => flood::end(),
             FaultKind::GossipAttack => gossip::end(self.world).await,
             FaultKind::RollingRestart => String::new(),
@@ -180,7 +180,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Tells the checks that these nodes have lost their state.
-    fn write_replaced(&self, spec: &FaultSpec, targets: &[Place]) {
+    fn write_replaced(&self, spec: &FaultSpec, targets: &[Host]) {
         let replaced = FaultSpec { kind: FaultKind::Replace, ..spec.clone() };
         self.write(&replaced, targets, self.record.now_ns(), FaultPhase::Once, None, "joins as a new node");
     }
@@ -188,13 +188,13 @@ impl<'a> Driver<'a> {
     fn write(
         &self,
         spec: &FaultSpec,
-        targets: &[Place],
+        targets: &[Host],
         at: u64,
         phase: FaultPhase,
         leader: Option<usize>,
         note: &str,
     ) {
-        let nodes = targets.iter().filter(|place| matches!(place, Place::Node(_))).count();
+        let nodes = targets.iter().filter(|host| matches!(host, Host::Node(_))).count();
         let fault = |target: String, isolates: bool, owner: bool| {
             Event::Fault(Fault {
                 at,
@@ -209,10 +209,10 @@ impl<'a> Driver<'a> {
         if targets.is_empty() {
             self.record.write(&fault("all".to_owned(), false, false));
         }
-        for place in targets {
+        for host in targets {
             let alone = nodes <= 1 && spec.kind == FaultKind::Cut && spec.one_way.is_none();
-            let owner = matches!(place, Place::Node(node) if Some(*node) == leader);
-            self.record.write(&fault(name(*place), alone, owner));
+            let owner = matches!(host, Host::Node(node) if Some(*node) == leader);
+            self.record.write(&fault(name(*host), alone, owner));
         }
     }
 
@@ -252,28 +252,28 @@ impl<'a> Driver<'a> {
     }
 
     /// Chooses a fault's targets among the running processes.
-    fn targets(&self, spec: &FaultSpec, leader: Option<usize>, chance: &mut SmallRng) -> Vec<Place> {
+    fn targets(&self, spec: &FaultSpec, leader: Option<usize>, rng: &mut SmallRng) -> Vec<Host> {
         let Some(target) = &spec.target else { return Vec::new() };
         let nodes = self.world.cluster.running();
         let edges: Vec<usize> =
             (0..self.world.edges.len()).filter(|edge| self.world.edge(*edge).is_some()).collect();
-        let one = |from: &[usize], chance: &mut SmallRng| {
-            from.choose(chance).copied().into_iter().collect::<Vec<_>>()
-        };
+        let one =
+            |from: &[usize], rng: &mut SmallRng| from.choose(rng).copied().into_iter().collect::<Vec<_>>();
         let others: Vec<usize> = nodes.iter().copied().filter(|node| Some(*node) != leader).collect();
-        let as_nodes = |nodes: Vec<usize>| nodes.into_iter().map(Place::Node).collect::<Vec<_>>();
-        let as_edges = |edges: Vec<usize>| edges.into_iter().map(Place::Edge).collect::<Vec<_>>();
+        let as_nodes = |nodes: Vec<usize>| nodes.into_iter().map(Host::Node).collect::<Vec<_>>();
+        let as_edges = |edges: Vec<usize>| edges.into_iter().map(Host::Edge).collect::<Vec<_>>();
         match target {
-            Target::Leader => as_nodes(leader.map_or_else(|| one(&nodes, chance), |leader| vec![leader])),
-            Target::Follower => as_nodes(one(&others, chance)),
-            Target::Node => as_nodes(one(&nodes, chance)),
+            Target::Leader => as_nodes(leader.map_or_else(|| one(&nodes, rng), |leader| vec![leader])),
+            Target::Follower => as_nodes(one(&others, rng)),
+            Target::Node => as_nodes(one(&nodes, rng)),
             Target::ThisNode(node) => as_nodes(nodes.iter().copied().filter(|one| one == node).collect()),
             Target::AllNodes => as_nodes(nodes),
-            Target::Edge => as_edges(one(&edges, chance)),
+            Target::Edge => as_edges(one(&edges, rng)),
             Target::AllEdges => as_edges(edges),
             Target::Region(region) => {
-                let places = if spec.kind.suits_edges() { self.world.places() } else { as_nodes(nodes) };
-                places.into_iter().filter(|place| self.world.region(*place) == Some(region)).collect()
+                let hosts =
+                    if spec.kind.applies_to_sidecars() { self.world.hosts() } else { as_nodes(nodes) };
+                hosts.into_iter().filter(|host| self.world.region(*host) == Some(region)).collect()
             }
         }
     }
@@ -285,9 +285,9 @@ fn directions(one_way: Option<OneWay>) -> (bool, bool) {
 }
 
 /// The nodes among targets.
-fn nodes(targets: &[Place]) -> impl Iterator<Item = usize> {
-    targets.iter().filter_map(|place| match place {
-        Place::Node(node) => Some(*node),
-        Place::Tester | Place::Edge(_) => None,
+fn nodes(targets: &[Host]) -> impl Iterator<Item = usize> {
+    targets.iter().filter_map(|host| match host {
+        Host::Node(node) => Some(*node),
+        Host::Tester | Host::Edge(_) => None,
     })
 }

@@ -20,8 +20,8 @@ use thiserror::Error;
 
 pub(crate) use busy::BusyPeriods;
 pub(crate) use event::{
-    Algorithm, Busy, Check, Event, Fault, FaultPhase, Held, Lent, Limit, Mode, OnUnavailable, Outcome, Phase,
-    PhaseName, Reached, Resolved, Rules, Run, Shard, Source, State,
+    Algorithm, Busy, Check, Event, Fault, FaultPhase, LeaseTotals, Limit, Mode, OnUnavailable, Outcome,
+    Phase, PhaseName, Reached, Resolved, Rules, Run, Shard, Source, State, Thresholds,
 };
 pub(crate) use names::{Name, Names};
 pub(crate) use reader::{ReadError, Reader};
@@ -61,7 +61,7 @@ pub(crate) struct KeySet(usize);
 pub(crate) struct Call {
     pub(crate) invoked: u64,
     pub(crate) returned: Option<u64>,
-    pub(crate) door: Name,
+    pub(crate) endpoint: Name,
     pub(crate) keys: KeySet,
     pub(crate) cost: u64,
     pub(crate) id: Option<Name>,
@@ -70,7 +70,7 @@ pub(crate) struct Call {
     pub(crate) source: Option<Source>,
     pub(crate) remaining: Option<u64>,
     pub(crate) retry_after_ns: Option<u64>,
-    pub(crate) hasty: bool,
+    pub(crate) abandoned: bool,
     /// Admitted from `max_overshoot`, as cold keys are in a healthy cluster too. It says nothing about the owner.
     pub(crate) from_overshoot: bool,
 }
@@ -102,11 +102,11 @@ pub(crate) enum HistoryError {
     Read { path: String, source: ReadError },
     /// A line contradicts itself or an earlier one.
     #[error("{path}: line {line}: {field}: {problem}")]
-    Wrong { path: String, line: u64, field: &'static str, problem: String },
+    Invalid { path: String, line: u64, field: &'static str, problem: String },
 }
 
 /// A field, and why it is invalid.
-type Wrong = (&'static str, String);
+type Invalid = (&'static str, String);
 
 impl History {
     /// Reads a file.
@@ -128,7 +128,7 @@ impl History {
         let mut reader = Reader::new(input);
         while let Some(event) = reader.next() {
             let event = event.map_err(|source| HistoryError::Read { path: path.to_owned(), source })?;
-            history.add(event).map_err(|(field, problem)| HistoryError::Wrong {
+            history.add(event).map_err(|(field, problem)| HistoryError::Invalid {
                 path: path.to_owned(),
                 line: reader.line(),
                 field,
@@ -137,7 +137,7 @@ impl History {
         }
         if history.run.scenario.is_empty() {
             let (line, field, problem) = (1, "run.scenario", "no line says what was run".to_owned());
-            return Err(HistoryError::Wrong { path: path.to_owned(), line, field, problem });
+            return Err(HistoryError::Invalid { path: path.to_owned(), line, field, problem });
         }
         Ok(history)
     }
@@ -146,7 +146,7 @@ impl History {
     ///
     /// # Errors
     /// When the event contradicts itself or an earlier one. It is then not added.
-    pub(crate) fn add(&mut self, event: Event) -> Result<(), Wrong> {
+    pub(crate) fn add(&mut self, event: Event) -> Result<(), Invalid> {
         match event {
             Event::Run(run) => self.run = run,
             Event::Rules(rules) => {
@@ -178,7 +178,7 @@ impl History {
         Ok(())
     }
 
-    fn call(&mut self, check: &Check) -> Result<Call, Wrong> {
+    fn call(&mut self, check: &Check) -> Result<Call, Invalid> {
         if let Some(returned) = check.returned
             && returned < check.invoked
         {
@@ -209,7 +209,7 @@ impl History {
         Ok(Call {
             invoked: check.invoked,
             returned: check.returned,
-            door: self.names.of(&check.door),
+            endpoint: self.names.of(&check.endpoint),
             keys,
             cost: check.cost,
             id: check.id.as_ref().map(|id| self.names.of(id)),
@@ -218,12 +218,12 @@ impl History {
             source: check.source,
             remaining: check.remaining,
             retry_after_ns: check.retry_after_ns,
-            hasty: check.hasty,
+            abandoned: check.abandoned,
             from_overshoot,
         })
     }
 
-    fn key_names(&mut self, keys: &[String], field: &'static str) -> Result<Vec<Name>, Wrong> {
+    fn key_names(&mut self, keys: &[String], field: &'static str) -> Result<Vec<Name>, Invalid> {
         let name = |key: &String| {
             if let Some(known) = self.names.find(key) {
                 return Ok(known);
@@ -267,7 +267,7 @@ impl History {
 
     /// The calls that waited for their response. Only these measure availability.
     pub(crate) fn waited_for(&self) -> impl Iterator<Item = &Call> {
-        self.calls.iter().filter(|call| !call.hasty)
+        self.calls.iter().filter(|call| !call.abandoned)
     }
 
     /// When a phase began, if it did.
@@ -289,8 +289,8 @@ impl History {
     }
 
     /// When the load stopped.
-    pub(crate) fn asked_until(&self) -> u64 {
-        self.began(PhaseName::Quiet).or_else(|| self.began(PhaseName::End)).unwrap_or_else(|| self.end())
+    pub(crate) fn load_end(&self) -> u64 {
+        self.began(PhaseName::Lookups).or_else(|| self.began(PhaseName::End)).unwrap_or_else(|| self.end())
     }
 
     /// The time of the last call, state or phase.

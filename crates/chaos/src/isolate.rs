@@ -37,7 +37,7 @@ const UNSHARE: &[&str] = &[
 
 /// Raises the priority, so that a run measures its faults and not a busy machine's scheduler. A real-time class would let a
 /// node that replays its log hold a core for 100 ms, and the others would miss heartbeats.
-const BEFORE_OTHERS: &[&str] = &["nice", "-n", "-15"];
+const HIGH_PRIORITY: &[&str] = &["nice", "-n", "-15"];
 
 /// Cleans up if its input closes without a line. The removal is retried, because a dying process may still write a file.
 const GUARD: &str = r#"read -r done && exit
@@ -83,7 +83,7 @@ pub fn enter(on_loopback: bool) -> io::Result<Option<ExitCode>> {
     let temporary = tempfile::Builder::new().prefix("leasehold-chaos-").tempdir()?;
     let through = if isolates { UNSHARE } else { &[] };
     // Without the privilege, `nice` only warns, so test its effect.
-    let first = if can_run(BEFORE_OTHERS, &["sh", "-c", "[ $(nice) -lt 0 ]"]) { BEFORE_OTHERS } else { &[] };
+    let first = if can_run(HIGH_PRIORITY, &["sh", "-c", "[ $(nice) -lt 0 ]"]) { HIGH_PRIORITY } else { &[] };
     let mut words: Vec<OsString> = through.iter().chain(first).map(OsString::from).collect();
     words.push(env::current_exe()?.into_os_string());
     words.extend(env::args_os().skip(1));

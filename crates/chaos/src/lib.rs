@@ -9,11 +9,11 @@ mod history;
 mod isolate;
 #[doc(hidden)]
 pub mod kit;
-mod look;
 mod machine;
 mod meter;
 mod net;
 mod planted;
+mod poll;
 mod record;
 mod report;
 mod run;
@@ -35,5 +35,5 @@ pub use workload::{Attributes, RATE_MAX, REQUESTS_MAX, Workload};
 
 /// The name of each invariant, and the guarantee that it defends.
 pub fn invariants() -> impl Iterator<Item = (&'static str, &'static str)> {
-    check::INVARIANTS.iter().map(|invariant| (invariant.name, invariant.promise))
+    check::INVARIANTS.iter().map(|invariant| (invariant.name, invariant.guarantee))
 }

@@ -14,7 +14,7 @@ use switch::Switch;
 
 /// A process on the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Place {
+pub(crate) enum Host {
     /// The harness. It is never cut off, so every failure that it sees is the cluster's.
     Tester,
     /// A node, by index.
@@ -25,7 +25,7 @@ pub(crate) enum Place {
 
 /// The faults on the link from one process to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Way {
+pub(crate) struct LinkFaults {
     /// Nothing arrives.
     pub(crate) cut: bool,
     pub(crate) loss_percent: u8,
@@ -42,7 +42,7 @@ pub(crate) enum Net {
     /// The proxies between sidecars and nodes, which number the nodes first. The cluster has its own between peers.
     Loopback {
         /// One in front of each node's client listener.
-        doors: Links,
+        proxies: Links,
         /// The proxies' addresses, by node.
         through: Vec<std::net::SocketAddr>,
         /// How many nodes there are.
@@ -54,18 +54,18 @@ pub(crate) enum Net {
 
 impl Net {
     /// Cuts one direction between two processes. `peers` are the proxies between nodes, if there are any.
-    pub(crate) fn cut(&self, peers: Option<&Links>, from: Place, to: Place) {
+    pub(crate) fn cut(&self, peers: Option<&Links>, from: Host, to: Host) {
         if let Some(switch) = self.switch() {
-            switch.change(from, to, |way| way.cut = true);
+            switch.change(from, to, |link| link.cut = true);
         } else if let Some((links, from, to)) = self.proxies(peers, from, to) {
             links.cut_one_way(from, to);
         }
     }
 
     /// Delays one direction between two processes.
-    pub(crate) fn delay(&self, peers: Option<&Links>, from: Place, to: Place, delay: Duration) {
+    pub(crate) fn delay(&self, peers: Option<&Links>, from: Host, to: Host, delay: Duration) {
         if let Some(switch) = self.switch() {
-            switch.change(from, to, |way| way.delay = delay);
+            switch.change(from, to, |link| link.delay = delay);
         } else if let Some((links, from, to)) = self.proxies(peers, from, to) {
             links.delay(from, to, delay);
         }
@@ -75,25 +75,25 @@ impl Net {
     fn proxies<'a>(
         &'a self,
         peers: Option<&'a Links>,
-        from: Place,
-        to: Place,
+        from: Host,
+        to: Host,
     ) -> Option<(&'a Links, usize, usize)> {
-        let Self::Loopback { doors, nodes, .. } = self else { return None };
-        let number = |place| match place {
-            Place::Tester => None,
-            Place::Node(node) => Some(node),
-            Place::Edge(edge) => Some(nodes + edge),
+        let Self::Loopback { proxies, nodes, .. } = self else { return None };
+        let number = |host| match host {
+            Host::Tester => None,
+            Host::Node(node) => Some(node),
+            Host::Edge(edge) => Some(nodes + edge),
         };
-        let between_nodes = matches!((from, to), (Place::Node(_), Place::Node(_)));
-        Some((peers.filter(|_| between_nodes).unwrap_or(doors), number(from)?, number(to)?))
+        let between_nodes = matches!((from, to), (Host::Node(_), Host::Node(_)));
+        Some((peers.filter(|_| between_nodes).unwrap_or(proxies), number(from)?, number(to)?))
     }
 
     /// Ends every cut.
     pub(crate) fn join_all(&self, peers: Option<&Links>) {
         match self {
-            Self::Namespaces(switch) => switch.change_all(|way| way.cut = false),
-            Self::Loopback { doors, .. } => {
-                for links in [Some(doors), peers].into_iter().flatten() {
+            Self::Namespaces(switch) => switch.change_all(|link| link.cut = false),
+            Self::Loopback { proxies, .. } => {
+                for links in [Some(proxies), peers].into_iter().flatten() {
                     links.drop_cut();
                     links.heal();
                 }

@@ -19,7 +19,7 @@ impl Progress {
         Self(Arc::new(print))
     }
 
-    pub(crate) fn say(&self, line: &str) {
+    pub(crate) fn print_line(&self, line: &str) {
         (self.0)(line);
     }
 }
@@ -61,15 +61,15 @@ impl Record {
     pub(crate) fn write(&self, event: &Event) {
         if let Event::Fault(fault) = event {
             let ended = if fault.phase == FaultPhase::End { "end of " } else { "" };
-            self.say(&format!("{ended}{} {}", fault.name, fault.target));
+            self.print_line(&format!("{ended}{} {}", fault.name, fault.target));
         }
         let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         writer.write(event).unwrap_or_else(|error| panic!("writing {}: {error}", self.path.display()));
     }
 
     /// Reports progress, with the time in the run.
-    pub(crate) fn say(&self, what: &str) {
-        self.progress.say(&format!("{:5.1} s  {what}", self.clock.elapsed().as_secs_f64()));
+    pub(crate) fn print_line(&self, what: &str) {
+        self.progress.print_line(&format!("{:5.1} s  {what}", self.clock.elapsed().as_secs_f64()));
     }
 
     /// Records the start of a phase, and flushes the file.

@@ -1,11 +1,11 @@
 //! The result of a run, from its history alone: a verdict, figures by rule, and a section of the HTML report.
 
+mod failover;
 mod faults;
 mod html;
 mod measure;
 mod page;
 mod panel;
-mod regrant;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -104,7 +104,7 @@ impl Report {
                 reasons.push(format!("{}: {} more", invariant.name, findings.len() - FINDINGS_MAX));
             }
         }
-        reasons.extend(checked.unheld.iter().cloned());
+        reasons.extend(checked.unmet.iter().cloned());
         let verdict = match (reasons.is_empty(), checked.missed.is_empty()) {
             (true, true) => Verdict::Passed,
             (true, false) => Verdict::Inconclusive,
@@ -117,7 +117,7 @@ impl Report {
         reasons.extend(checked.missed.iter().map(|missed| format!("never happened: {missed}")));
         let first =
             checked.findings.iter().flat_map(|(_, findings)| findings).filter_map(|finding| finding.at).min();
-        let began = history.began(PhaseName::Trouble).unwrap_or(0);
+        let began = history.began(PhaseName::Faults).unwrap_or(0);
         Self {
             scenario: history.run.scenario.clone(),
             seed: history.run.seed,

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use crate::check::NOT_HEALED;
 use crate::faults::{Driver, rules_version};
-use crate::history::{Event, Held, Limit, Mode, PhaseName, Rules, Run};
+use crate::history::{Event, Limit, Mode, PhaseName, Rules, Run, Thresholds};
 use crate::isolate;
 use crate::kit::Deadline;
 use crate::kit::clock::unix_ms;
@@ -35,7 +35,7 @@ use crate::world::World;
 const HISTORY: &str = "history.jsonl";
 
 /// By then every load has begun and every sidecar holds a lease.
-const SETTLES: Duration = Duration::from_secs(2);
+const WARM_UP: Duration = Duration::from_secs(2);
 
 /// A limit with at least this period barely refills during a run, so its usage is compared with what was admitted.
 const HARDLY_REFILLS_S: u64 = 3_600;
@@ -73,11 +73,11 @@ impl Scenario {
     /// About how long it sends load.
     #[must_use]
     pub fn length(&self) -> Duration {
-        SETTLES + self.trouble() + self.leases_end() + Duration::from_secs(self.phases.calm_s)
+        WARM_UP + self.fault_phase() + self.leases_end() + Duration::from_secs(self.phases.steady_s)
     }
 
     const fn leases_end(&self) -> Duration {
-        if self.topology.edges > 0 { LEASES_END } else { SETTLES }
+        if self.topology.edges > 0 { LEASES_END } else { WARM_UP }
     }
 }
 
@@ -119,8 +119,8 @@ impl Runner {
     ) -> anyhow::Result<Report> {
         let name = &scenario.name;
         ensure!(scenario.loads.is_empty() == workload.is_some(), "{name} needs either loads or a workload");
-        self.progress.say(&format!("{name}, seed {}: {}", self.seed, scenario.about));
-        if let Some(need) = scenario.needs().into_iter().find(|need| !is_there(*need)) {
+        self.progress.print_line(&format!("{name}, seed {}: {}", self.seed, scenario.about));
+        if let Some(need) = scenario.needs().into_iter().find(|need| !is_available(*need)) {
             return Ok(Report::without_history(
                 name,
                 self.seed,
@@ -159,21 +159,21 @@ impl Runner {
         let temporary = tempfile::tempdir().context("cannot create a temporary folder")?;
         let history = self.folder("measure", temporary.path())?.join(HISTORY);
         let record = Record::create(&history, self.progress.clone())?;
-        let hold = Held {
+        let expectations = Thresholds {
             false_denials_max: settings.false_denials_max,
             fail_open_max: settings.fail_open_max,
             failover_max_ms: settings.failover_max.map(millis),
-            ..Held::default()
+            ..Thresholds::default()
         };
         let run = Run {
             topology: format!("{} endpoints, measure only", endpoints.len()),
             mode: Mode::MeasureOnly,
             warnings: workload.untested().into_iter().collect(),
-            hold,
+            expectations,
             ..self.about("measure", &record, settings.round_trip.unwrap_or_default())
         };
         begin(&record, run, 1, workload.limits());
-        record.say(&format!("sending requests for {} s; inject your faults now", length.as_secs()));
+        record.print_line(&format!("sending requests for {} s; inject your faults now", length.as_secs()));
         let wait = async {
             sleep(length).await;
             Ok(())
@@ -195,7 +195,7 @@ impl Runner {
         workload: Option<Arc<Workload>>,
         folder: &Path,
     ) -> io::Result<()> {
-        self.progress.say(&format!("starting {}", topology(scenario)));
+        self.progress.print_line(&format!("starting {}", topology(scenario)));
         let rules = workload.as_ref().map_or_else(|| yaml(&scenario.limits), |workload| workload.rule_file());
         let program = self.program.clone().map_or_else(std::env::current_exe, Ok)?;
         let mut world = World::start(program, scenario, rules, self.seed, self.planted).await?;
@@ -205,21 +205,29 @@ impl Runner {
         let monitor = Monitor::start(record.clone(), world.cluster.folder())?;
         let mut watching = JoinSet::new();
         let ran = if let Some(workload) = workload {
-            let hold = Held { failover_max_ms: scenario.hold.regrant_ms, ..run.hold.clone() };
+            let expectations = Thresholds {
+                failover_max_ms: scenario.expectations.failover_max_ms,
+                ..run.expectations.clone()
+            };
             let warnings = workload.untested().into_iter().collect();
-            begin(&record, Run { mode: Mode::UserRules, hold, warnings, ..run }, version, workload.limits());
-            watching.spawn(world.watched().watch(record.clone()));
+            begin(
+                &record,
+                Run { mode: Mode::UserRules, expectations, warnings, ..run },
+                version,
+                workload.limits(),
+            );
+            watching.spawn(world.poller().watch(record.clone()));
             let player =
                 Player { workload, endpoints: world.endpoints(), record: record.clone(), seed: self.seed };
             player.during(phases(scenario, self.seed, &mut world, &record)).await
         } else {
             begin(&record, run, version, scenario.limits.iter().map(LimitSpec::describe).collect());
-            watching.spawn(world.watched().watch(record.clone()));
+            watching.spawn(world.poller().watch(record.clone()));
             with_loads(scenario, self.seed, &mut world, &record).await
         };
         drop(monitor);
         watching.shutdown().await;
-        world.watched().look(&record).await;
+        world.poller().poll(&record).await;
         record.phase(PhaseName::End);
         world.write_logs(&folder.join("logs")).and(ran)
     }
@@ -243,27 +251,28 @@ impl Runner {
     }
 
     fn about_scenario(&self, scenario: &Scenario, record: &Record) -> Run {
-        let (hold, run) = (&scenario.hold, self.about(&scenario.name, record, scenario.round_trip()));
+        let (expectations, run) =
+            (&scenario.expectations, self.about(&scenario.name, record, scenario.round_trip()));
         let sets_clocks = scenario.has(FaultKind::ClockStep) || scenario.has(FaultKind::ClockDrift);
         let faults: BTreeSet<FaultKind> = scenario.faults.iter().map(|fault| fault.kind).collect();
-        let stall = hold.silence_max_ms.zip(scenario.loads.first());
+        let stall = expectations.stall_max_ms.zip(scenario.loads.first());
         Run {
             topology: topology(scenario),
             began_unix_ns: run.began_unix_ns.filter(|_| !sets_clocks),
-            clock_ppm: hold.clock_ppm.unwrap_or(run.clock_ppm),
-            regrant_ns: hold.regrant_ms.map_or(run.regrant_ns, |ms| ms * 1_000_000),
-            regrant_median_ns: hold.regrant_median_ms.map(|ms| ms * 1_000_000),
-            memory_max: Some(hold.memory_max_mib.unwrap_or(MEMORY_MAX_MIB) << 20),
-            descriptors_max: Some(hold.descriptors_max.unwrap_or(DESCRIPTORS_MAX)),
-            hold: Held {
-                silence_max: stall.map(|(ms, load)| (load.limits[0].clone(), ms * 1_000_000)),
-                undershoot_max_percent: hold.undershoot_max_percent,
-                false_denials_max: hold.false_denials_max,
-                fail_open_max: hold.fail_open_max,
+            clock_ppm: expectations.clock_ppm.unwrap_or(run.clock_ppm),
+            failover_max_ns: expectations.failover_max_ms.map_or(run.failover_max_ns, |ms| ms * 1_000_000),
+            failover_p50_ns: expectations.failover_p50_ms.map(|ms| ms * 1_000_000),
+            memory_max: Some(expectations.memory_max_mib.unwrap_or(MEMORY_MAX_MIB) << 20),
+            descriptors_max: Some(expectations.descriptors_max.unwrap_or(DESCRIPTORS_MAX)),
+            expectations: Thresholds {
+                stall_max: stall.map(|(ms, load)| (load.limits[0].clone(), ms * 1_000_000)),
+                undershoot_max_percent: expectations.undershoot_max_percent,
+                false_denials_max: expectations.false_denials_max,
+                fail_open_max: expectations.fail_open_max,
                 failover_max_ms: None,
             },
             faults: faults.into_iter().map(|kind| kind.name().to_owned()).collect(),
-            must_reach: hold.must_reach.clone(),
+            must_reach: expectations.must_reach.clone(),
             ..run
         }
     }
@@ -276,32 +285,32 @@ fn begin(record: &Record, run: Run, version: u64, limits: Vec<Limit>) {
 
 /// Faults, recovery and the steady phase. The caller sends the load.
 async fn phases(scenario: &Scenario, seed: u64, world: &mut World, record: &Record) -> io::Result<()> {
-    record.say(&format!("sending requests for about {} s", scenario.length().as_secs()));
-    sleep(SETTLES).await;
+    record.print_line(&format!("sending requests for about {} s", scenario.length().as_secs()));
+    sleep(WARM_UP).await;
 
-    record.phase(PhaseName::Trouble);
-    let trouble = Deadline::after(scenario.trouble());
-    Driver::new(world, record.clone()).run(&plan(scenario, seed, scenario.trouble())).await?;
-    sleep(trouble.left()).await;
+    record.phase(PhaseName::Faults);
+    let fault_phase = Deadline::after(scenario.fault_phase());
+    Driver::new(world, record.clone()).run(&plan(scenario, seed, scenario.fault_phase())).await?;
+    sleep(fault_phase.left()).await;
 
-    record.phase(PhaseName::Heal);
-    record.say("waiting for recovery");
-    let unserved = world.heal(Duration::from_secs(scenario.phases.heal_s)).await;
+    record.phase(PhaseName::Recovery);
+    record.print_line("waiting for recovery");
+    let unserved = world.heal(Duration::from_secs(scenario.phases.recovery_s)).await;
     if !unserved.is_empty() {
         record.reached(NOT_HEALED, unserved.join("; "));
     }
     sleep(scenario.leases_end()).await;
 
-    record.phase(PhaseName::Calm);
-    record.say("measuring the steady state");
-    sleep(Duration::from_secs(scenario.phases.calm_s)).await;
+    record.phase(PhaseName::Steady);
+    record.print_line("measuring the steady state");
+    sleep(Duration::from_secs(scenario.phases.steady_s)).await;
     Ok(())
 }
 
 /// The phases under the scenario's own loads, then the look-ups that tell what was charged.
 async fn with_loads(scenario: &Scenario, seed: u64, world: &mut World, record: &Record) -> io::Result<()> {
-    let admins = world.watched().nodes.into_iter().map(|(_, admin)| admin).collect();
-    let (nodes, edges) = (world.node_doors(), world.edge_doors());
+    let admins = world.poller().nodes.into_iter().map(|(_, admin)| admin).collect();
+    let (nodes, edges) = (world.node_listeners(), world.edge_listeners());
     let mut traffic = Traffic::new(record.clone(), nodes, edges, admins, &scenario.limits, seed);
     traffic.begin(&scenario.loads[0]).await;
     world.find_hot().await;
@@ -311,9 +320,9 @@ async fn with_loads(scenario: &Scenario, seed: u64, world: &mut World, record: &
     traffic.repeat();
     phases(scenario, seed, world, record).await?;
     traffic.stop().await;
-    record.phase(PhaseName::Quiet);
-    let (unknown, answered) = traffic.ask_again().await;
-    record.say(&format!(
+    record.phase(PhaseName::Lookups);
+    let (unknown, answered) = traffic.resolve_and_retry().await;
+    record.print_line(&format!(
         "{} checks; {unknown} without a response looked up, {answered} retried",
         traffic.begun()
     ));
@@ -347,7 +356,7 @@ fn machine() -> String {
     )
 }
 
-fn is_there(need: Need) -> bool {
+fn is_available(need: Need) -> bool {
     cfg!(target_os = "linux")
         && match need {
             // A mount outside a namespace would outlive a killed harness.

@@ -18,7 +18,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use thiserror::Error;
 
-pub(crate) use fault::{Drawn, FaultKind, FaultSpec, OneWay, Target};
+pub(crate) use fault::{FaultKind, FaultSpec, OneWay, Parameter, Target};
 pub(crate) use plan::{Planned, plan};
 pub(crate) use rules::{DOMAIN, LimitSpec, yaml};
 pub use settings::Settings;
@@ -83,7 +83,7 @@ pub struct Scenario {
     pub(crate) faults: Vec<FaultSpec>,
     #[serde(default)]
     #[serde(rename = "expect", alias = "hold")]
-    pub(crate) hold: Hold,
+    pub(crate) expectations: Expectations,
 }
 
 /// The processes of a run.
@@ -126,22 +126,22 @@ const fn shards() -> u32 {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Phases {
     /// `--duration` overrides this.
-    #[serde(rename = "faults_s", alias = "trouble_s")]
-    pub(crate) trouble_s: u64,
+    #[serde(alias = "trouble_s")]
+    pub(crate) faults_s: u64,
     /// Every process must be ready again within this.
-    #[serde(default = "heal_s")]
-    #[serde(rename = "recovery_s", alias = "heal_s")]
-    pub(crate) heal_s: u64,
-    #[serde(default = "calm_s")]
-    #[serde(rename = "steady_s", alias = "calm_s")]
-    pub(crate) calm_s: u64,
+    #[serde(default = "recovery_s")]
+    #[serde(alias = "heal_s")]
+    pub(crate) recovery_s: u64,
+    #[serde(default = "steady_s")]
+    #[serde(alias = "calm_s")]
+    pub(crate) steady_s: u64,
 }
 
-const fn heal_s() -> u64 {
+const fn recovery_s() -> u64 {
     30
 }
 
-const fn calm_s() -> u64 {
+const fn steady_s() -> u64 {
     8
 }
 
@@ -155,14 +155,14 @@ pub(crate) struct LoadSpec {
     #[serde(default = "one")]
     #[serde(rename = "keys", alias = "values")]
     pub(crate) values: usize,
-    #[serde(rename = "endpoints", alias = "doors")]
-    pub(crate) doors: Doors,
+    #[serde(alias = "doors")]
+    pub(crate) endpoints: EndpointKind,
     /// Whether checks have request ids and are retried until they are answered.
     #[serde(default)]
     pub(crate) ids: bool,
     /// Instead of being retried, each check times out early, and its outcome is looked up afterwards.
-    #[serde(rename = "timeout_ms", alias = "give_up_ms")]
-    pub(crate) give_up_ms: Option<u64>,
+    #[serde(alias = "give_up_ms")]
+    pub(crate) timeout_ms: Option<u64>,
     /// The most checks per second, over all workers.
     pub(crate) rate: u32,
     /// The most checks in flight.
@@ -204,7 +204,7 @@ const fn workers() -> u32 {
 /// The processes that a load is sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Doors {
+pub(crate) enum EndpointKind {
     Nodes,
     #[serde(rename = "sidecars", alias = "edges")]
     Edges,
@@ -213,18 +213,18 @@ pub(crate) enum Doors {
 /// The `[expect]` section: thresholds and required states.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Hold {
+pub(crate) struct Expectations {
     /// The longest allowed time without a decision on the first limit. `None`: not checked.
-    #[serde(rename = "stall_max_ms", alias = "silence_max_ms")]
-    pub(crate) silence_max_ms: Option<u64>,
+    #[serde(alias = "silence_max_ms")]
+    pub(crate) stall_max_ms: Option<u64>,
     /// How fast clocks may run, in millionths. The default covers slewing and hardware drift.
     pub(crate) clock_ppm: Option<u64>,
     /// The longest allowed failover, 2 s by default.
-    #[serde(rename = "failover_max_ms", alias = "regrant_ms")]
-    pub(crate) regrant_ms: Option<u64>,
+    #[serde(alias = "regrant_ms")]
+    pub(crate) failover_max_ms: Option<u64>,
     /// The longest allowed median failover.
-    #[serde(rename = "failover_p50_ms", alias = "regrant_median_ms")]
-    pub(crate) regrant_median_ms: Option<u64>,
+    #[serde(alias = "regrant_median_ms")]
+    pub(crate) failover_p50_ms: Option<u64>,
     /// The share of an exact limiter's admissions that may be refused.
     pub(crate) undershoot_max_percent: Option<f64>,
     /// Resident memory per process. The default is four times what a run of minutes needs.
@@ -381,14 +381,14 @@ impl Scenario {
     }
 
     /// How long faults are injected.
-    pub(crate) const fn trouble(&self) -> Duration {
-        Duration::from_secs(self.phases.trouble_s)
+    pub(crate) const fn fault_phase(&self) -> Duration {
+        Duration::from_secs(self.phases.faults_s)
     }
 
     /// The region of the node or sidecar with this index.
-    pub(crate) fn region(&self, place: usize) -> Option<&str> {
+    pub(crate) fn region(&self, index: usize) -> Option<&str> {
         let regions = &self.topology.regions;
-        place.checked_rem(regions.len()).map(|region| regions[region].as_str())
+        index.checked_rem(regions.len()).map(|region| regions[region].as_str())
     }
 
     pub(crate) fn has(&self, kind: FaultKind) -> bool {

@@ -47,7 +47,7 @@ impl Shim {
     /// The other environment variables that a node needs.
     pub(crate) fn variables(&self, node: usize) -> Vec<(String, String)> {
         vec![
-            ("LEASEHOLD_CHAOS_DISK".to_owned(), self.order(node).display().to_string()),
+            ("LEASEHOLD_CHAOS_DISK".to_owned(), self.mode(node).display().to_string()),
             ("LEASEHOLD_CHAOS_UNSYNCED".to_owned(), self.unsynced(node).display().to_string()),
         ]
     }
@@ -57,17 +57,17 @@ impl Shim {
     /// # Errors
     /// When the file can't be written; the same for those below.
     pub(crate) fn fail(&self, node: usize) -> io::Result<()> {
-        self.tell(node, "fail")
+        self.set_mode(node, "fail")
     }
 
     /// Delays each of a node's syncs by `ms`.
     pub(crate) fn slow(&self, node: usize, ms: u64) -> io::Result<()> {
-        self.tell(node, &format!("slow {ms}"))
+        self.set_mode(node, &format!("slow {ms}"))
     }
 
     /// Restores normal syncs.
-    pub(crate) fn leave(&self, node: usize) -> io::Result<()> {
-        self.tell(node, "")
+    pub(crate) fn restore_syncs(&self, node: usize) -> io::Result<()> {
+        self.set_mode(node, "")
     }
 
     /// Zeroes the unsynced log writes of a killed node, and returns their size in bytes.
@@ -90,13 +90,13 @@ impl Shim {
         Ok(lost)
     }
 
-    fn tell(&self, node: usize, order: &str) -> io::Result<()> {
-        let (file, new) = (self.order(node), self.folder.path().join("new"));
-        fs::write(&new, order)?;
+    fn set_mode(&self, node: usize, mode: &str) -> io::Result<()> {
+        let (file, new) = (self.mode(node), self.folder.path().join("new"));
+        fs::write(&new, mode)?;
         fs::rename(&new, &file)
     }
 
-    fn order(&self, node: usize) -> PathBuf {
+    fn mode(&self, node: usize) -> PathBuf {
         self.folder.path().join(format!("disk-{node}"))
     }
 

@@ -3,8 +3,8 @@
 //! A check with an id is retried at the next node until it is answered or times out. If it times out, its outcome is looked
 //! up after the load has stopped. A check without an id is sent once.
 
-mod ask;
 pub(crate) mod player;
+mod send;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,12 +15,12 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::history::{Check, Event, Outcome, Resolved};
-use crate::look::get;
+use crate::poll::get;
 use crate::record::Record;
-use crate::scenario::{DOMAIN, Doors, LimitSpec, LoadSpec};
+use crate::scenario::{DOMAIN, EndpointKind, LimitSpec, LoadSpec};
 
-pub(crate) use ask::Asker;
-use ask::{Reply, Request};
+pub(crate) use send::Client;
+use send::{Reply, Request};
 
 /// After this, the check is retried at the next endpoint.
 const TRY_WITHIN: Duration = Duration::from_millis(700);
@@ -32,19 +32,19 @@ const EDGE_WITHIN: Duration = Duration::from_secs(8);
 const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug)]
-enum Patience {
+enum RetryPolicy {
     /// Retries until the check is decided or times out.
     UntilAnswered,
     /// One attempt, which waits even for a suspended process.
     Once,
     /// One attempt, which gives up early on purpose.
-    Hasty(Duration),
+    AbandonAfter(Duration),
 }
 
-impl Patience {
+impl RetryPolicy {
     fn of(load: &LoadSpec) -> Self {
-        match load.give_up_ms {
-            Some(ms) => Self::Hasty(Duration::from_millis(ms)),
+        match load.timeout_ms {
+            Some(ms) => Self::AbandonAfter(Duration::from_millis(ms)),
             None if load.ids => Self::UntilAnswered,
             None => Self::Once,
         }
@@ -54,7 +54,7 @@ impl Patience {
         match self {
             Self::UntilAnswered => TRY_WITHIN,
             Self::Once => EDGE_WITHIN,
-            Self::Hasty(within) => within,
+            Self::AbandonAfter(within) => within,
         }
     }
 }
@@ -63,10 +63,10 @@ impl Patience {
 const BETWEEN_TRIES: Duration = Duration::from_millis(20);
 
 /// How many answered checks are retried at the end, to test idempotency.
-const ASKED_AGAIN_MAX: usize = 60;
+const FINAL_RETRIES_MAX: usize = 60;
 
 /// One answered check in this many is kept for a retry.
-const KEPT_OF: u64 = 37;
+const KEEP_ONE_IN: u64 = 37;
 
 /// A kept check is retried after this delay, in which its owner may have died.
 const REPEATED_AFTER: Duration = Duration::from_secs(2);
@@ -74,23 +74,23 @@ const REPEATED_AFTER: Duration = Duration::from_secs(2);
 const BETWEEN_REPEATS: Duration = Duration::from_millis(200);
 
 /// Attempts to charge the first counter. If all fail, the search for its leader reports the problem.
-const BEGINNINGS_MAX: u32 = 20;
+const FIRST_CHARGE_ATTEMPTS_MAX: u32 = 20;
 
 /// A node applies no request later than this: its own timeout, plus a commit.
-const CARRIED_OUT_WITHIN: Duration = Duration::from_secs(5);
+const APPLIED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The delay between lookups of a request while some shard has no leader.
-const BETWEEN_RECALLS: Duration = Duration::from_millis(200);
+const LOOKUP_INTERVAL: Duration = Duration::from_millis(200);
 
 /// After this many failed lookups, the outcome stays unknown.
-const RECALLS_MAX: usize = 10;
+const LOOKUPS_MAX: usize = 10;
 
 /// The loads stop after this many checks.
 const CHECKS_MAX: u64 = 2_000_000;
 
 /// A process that serves checks.
 #[derive(Clone, Debug)]
-pub(crate) struct Door {
+pub(crate) struct Listener {
     /// Its name in the history.
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
@@ -106,8 +106,8 @@ pub(crate) struct Traffic {
 #[derive(Debug)]
 struct Shared {
     record: Record,
-    nodes: Vec<Door>,
-    edges: Vec<Door>,
+    nodes: Vec<Listener>,
+    edges: Vec<Listener>,
     /// The nodes' admin addresses.
     admins: Vec<SocketAddr>,
     limits: Vec<LimitSpec>,
@@ -121,8 +121,8 @@ struct Shared {
 impl Traffic {
     pub(crate) fn new(
         record: Record,
-        nodes: Vec<Door>,
-        edges: Vec<Door>,
+        nodes: Vec<Listener>,
+        edges: Vec<Listener>,
         admins: Vec<SocketAddr>,
         limits: &[LimitSpec],
         seed: u64,
@@ -159,12 +159,12 @@ impl Traffic {
     pub(crate) async fn begin(&self, load: &LoadSpec) {
         let mut worker =
             Worker { shared: Arc::clone(&self.shared), load: load.clone(), number: 0, worker: 0 };
-        (worker.load.ids, worker.load.give_up_ms) = (true, None);
-        worker.load.doors = Doors::Nodes;
-        let mut asker = Asker::default();
-        for _ in 0..BEGINNINGS_MAX {
+        (worker.load.ids, worker.load.timeout_ms) = (true, None);
+        worker.load.endpoints = EndpointKind::Nodes;
+        let mut client = Client::default();
+        for _ in 0..FIRST_CHARGE_ATTEMPTS_MAX {
             let number = self.shared.begun.fetch_add(1, Ordering::Relaxed);
-            let (request, check) = worker.decide(&mut asker, number, 0).await;
+            let (request, check) = worker.decide(&mut client, number, 0).await;
             let charged = check.outcome == Outcome::Allowed && !check.degraded;
             self.shared.note(request, check);
             if charged {
@@ -180,20 +180,20 @@ impl Traffic {
     }
 
     /// Looks up all unknown outcomes, and retries some answered checks. Returns the number of each.
-    pub(crate) async fn ask_again(&self) -> (usize, usize) {
+    pub(crate) async fn resolve_and_retry(&self) -> (usize, usize) {
         let take =
             |list: &Mutex<Vec<_>>| std::mem::take(&mut *list.lock().unwrap_or_else(PoisonError::into_inner));
         let (unknown, mut answered) = (take(&self.shared.unknown), take(&self.shared.answered));
-        answered.truncate(ASKED_AGAIN_MAX);
-        let mut asker = Asker::default();
+        answered.truncate(FINAL_RETRIES_MAX);
+        let mut client = Client::default();
         if !unknown.is_empty() {
-            tokio::time::sleep(CARRIED_OUT_WITHIN).await;
+            tokio::time::sleep(APPLIED_WITHIN).await;
         }
         for (turn, (request, check)) in unknown.iter().enumerate() {
-            self.resolve(&mut asker, request, check, turn).await;
+            self.resolve(&mut client, request, check, turn).await;
         }
         for (turn, (request, check)) in answered.iter().enumerate() {
-            let again = self.shared.ask_nodes(&mut asker, request, check, turn).await;
+            let again = self.shared.send_to_nodes(&mut client, request, check, turn).await;
             self.shared.record.write(&Event::Check(again));
         }
         (unknown.len(), answered.len())
@@ -201,13 +201,13 @@ impl Traffic {
 
     /// Looks up an unanswered check, which charges nothing. Only a check that reached some but not all of its shards is
     /// retried, as a client should, so that it ends up charged to all or none.
-    async fn resolve(&self, asker: &mut Asker, request: &Request, check: &Check, turn: usize) {
+    async fn resolve(&self, client: &mut Client, request: &Request, check: &Check, turn: usize) {
         let id = request.id.clone().unwrap_or_default();
-        let (charged, refused) = match self.recall(&id, check.keys.len()).await {
-            Some(Recalled::Charged) => (check.keys.clone(), false),
-            Some(Recalled::Refused) => (Vec::new(), true),
-            Some(Recalled::Absent) => (Vec::new(), false),
-            Some(Recalled::InPart) => return self.complete(asker, request, check, turn).await,
+        let (charged, refused) = match self.look_up(&id, check.keys.len()).await {
+            Some(Lookup::Charged) => (check.keys.clone(), false),
+            Some(Lookup::Refused) => (Vec::new(), true),
+            Some(Lookup::Absent) => (Vec::new(), false),
+            Some(Lookup::InPart) => return self.complete(client, request, check, turn).await,
             None => return,
         };
         self.shared.record.write(&Event::Log(Resolved {
@@ -219,19 +219,19 @@ impl Traffic {
     }
 
     /// Searches the reply caches of all shards. `None` if some shard does not answer.
-    async fn recall(&self, id: &str, counters: usize) -> Option<Recalled> {
-        for admin in self.shared.admins.iter().cycle().take(RECALLS_MAX) {
+    async fn look_up(&self, id: &str, counters: usize) -> Option<Lookup> {
+        for admin in self.shared.admins.iter().cycle().take(LOOKUPS_MAX) {
             let page = get(*admin, &format!("/v1/requests/{id}?domain={DOMAIN}")).await;
-            if let Some(recalled) = page.and_then(|page| recalled(&page, counters)) {
-                return Some(recalled);
+            if let Some(outcome) = page.and_then(|page| parse_lookup(&page, counters)) {
+                return Some(outcome);
             }
-            tokio::time::sleep(BETWEEN_RECALLS).await;
+            tokio::time::sleep(LOOKUP_INTERVAL).await;
         }
         None
     }
 
-    async fn complete(&self, asker: &mut Asker, request: &Request, check: &Check, turn: usize) {
-        let again = self.shared.ask_nodes(asker, request, check, turn).await;
+    async fn complete(&self, client: &mut Client, request: &Request, check: &Check, turn: usize) {
+        let again = self.shared.send_to_nodes(client, request, check, turn).await;
         let charged = match again.outcome {
             Outcome::Allowed if !again.degraded => check.keys.clone(),
             Outcome::OverLimit | Outcome::DeniedByOther => Vec::new(),
@@ -245,7 +245,7 @@ impl Traffic {
 
     /// Peeks at every counter of these limits.
     pub(crate) async fn peek(&self, loads: &[LoadSpec], limits: &[&LimitSpec]) {
-        let mut asker = Asker::default();
+        let mut client = Client::default();
         for limit in limits {
             let values =
                 loads.iter().filter(|load| load.limits.contains(&limit.name)).map(|load| load.values).max();
@@ -255,7 +255,7 @@ impl Traffic {
                     Request { attributes: vec![(limit.name.clone(), value.clone())], cost: 0, id: None };
                 let check =
                     Check { keys: vec![limit.key(&value)], client: "peek".to_owned(), ..Check::default() };
-                let check = self.shared.ask_nodes(&mut asker, &request, &check, 0).await;
+                let check = self.shared.send_to_nodes(&mut client, &request, &check, 0).await;
                 self.shared.record.write(&Event::Check(check));
             }
         }
@@ -268,10 +268,10 @@ impl Traffic {
 }
 
 impl Shared {
-    fn doors(&self, doors: Doors) -> &[Door] {
-        match doors {
-            Doors::Nodes => &self.nodes,
-            Doors::Edges => &self.edges,
+    fn endpoints(&self, endpoints: EndpointKind) -> &[Listener] {
+        match endpoints {
+            EndpointKind::Nodes => &self.nodes,
+            EndpointKind::Edges => &self.edges,
         }
     }
 
@@ -285,39 +285,45 @@ impl Shared {
             Outcome::Unknown | Outcome::Unavailable => &self.unknown,
             Outcome::Allowed | Outcome::OverLimit | Outcome::DeniedByOther => &self.answered,
         };
-        let kept = self.begun.load(Ordering::Relaxed).is_multiple_of(KEPT_OF);
+        let kept = self.begun.load(Ordering::Relaxed).is_multiple_of(KEEP_ONE_IN);
         if kept || matches!(check.outcome, Outcome::Unknown | Outcome::Unavailable) {
             list.lock().unwrap_or_else(PoisonError::into_inner).push((request, check));
         }
     }
 
     /// Sends a request to the nodes in turn, as a new line of the history.
-    async fn ask_nodes(&self, asker: &mut Asker, request: &Request, like: &Check, turn: usize) -> Check {
+    async fn send_to_nodes(
+        &self,
+        client: &mut Client,
+        request: &Request,
+        like: &Check,
+        turn: usize,
+    ) -> Check {
         let like = Check { client: format!("{}-again", like.client), tries: 0, ..like.clone() };
-        self.ask_doors(asker, &self.nodes, request, like, turn, Patience::UntilAnswered).await
+        self.send_to_endpoints(client, &self.nodes, request, like, turn, RetryPolicy::UntilAnswered).await
     }
 
     /// Sends a request to one endpoint, or to each in turn if it may be retried.
-    async fn ask_doors(
+    async fn send_to_endpoints(
         &self,
-        asker: &mut Asker,
-        doors: &[Door],
+        client: &mut Client,
+        endpoints: &[Listener],
         request: &Request,
         mut check: Check,
         turn: usize,
-        patience: Patience,
+        policy: RetryPolicy,
     ) -> Check {
-        let again = matches!(patience, Patience::UntilAnswered);
-        check.hasty = matches!(patience, Patience::Hasty(_));
+        let again = matches!(policy, RetryPolicy::UntilAnswered);
+        check.abandoned = matches!(policy, RetryPolicy::AbandonAfter(_));
         check.cost = request.cost;
         check.id = request.id.clone();
         check.invoked = self.record.now_ns();
         let give_up_at = check.invoked.saturating_add(nanos(GIVE_UP_WITHIN));
         loop {
-            let door = &doors[(turn + usize::try_from(check.tries).unwrap_or(0)) % doors.len()];
+            let endpoint = &endpoints[(turn + usize::try_from(check.tries).unwrap_or(0)) % endpoints.len()];
             check.tries += 1;
-            check.door.clone_from(&door.name);
-            let reply = asker.ask(door.address, request, patience.within()).await;
+            check.endpoint.clone_from(&endpoint.name);
+            let reply = client.send(endpoint.address, request, policy.within()).await;
             let decided = matches!(reply.outcome, Outcome::Allowed | Outcome::OverLimit) && !reply.degraded;
             if decided || !again || self.record.now_ns() >= give_up_at {
                 return answered(check, reply, self.record.now_ns());
@@ -329,7 +335,7 @@ impl Shared {
 
 /// A request's outcome according to the reply caches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Recalled {
+enum Lookup {
     /// Charged to all its counters.
     Charged,
     /// Charged on some shards. It never reached the others.
@@ -339,24 +345,24 @@ enum Recalled {
 }
 
 /// Parses `GET /v1/requests/ID` for a request with this many counters. `None` if the response is incomplete.
-fn recalled(page: &str, counters: usize) -> Option<Recalled> {
-    let said: Value = serde_json::from_str(page).ok()?;
-    let parts = said["parts"].as_array()?;
-    if said["shards_unanswered"] != 0 {
+fn parse_lookup(page: &str, counters: usize) -> Option<Lookup> {
+    let parsed: Value = serde_json::from_str(page).ok()?;
+    let parts = parsed["parts"].as_array()?;
+    if parsed["shards_unanswered"] != 0 {
         return None;
     }
     let charged: u64 = parts.iter().filter_map(|part| part["counters"].as_u64()).sum();
     Some(match parts.as_slice() {
-        [] => Recalled::Absent,
-        parts if parts.iter().any(|part| part["admitted"] != true) => Recalled::Refused,
-        _ if usize::try_from(charged).is_ok_and(|charged| charged < counters) => Recalled::InPart,
-        _ => Recalled::Charged,
+        [] => Lookup::Absent,
+        parts if parts.iter().any(|part| part["admitted"] != true) => Lookup::Refused,
+        _ if usize::try_from(charged).is_ok_and(|charged| charged < counters) => Lookup::InPart,
+        _ => Lookup::Charged,
     })
 }
 
 /// Retries the kept checks in the order they were answered.
 async fn repeat(shared: Arc<Shared>) {
-    let (mut asker, mut next) = (Asker::default(), 0);
+    let (mut client, mut next) = (Client::default(), 0);
     while !shared.stopped.load(Ordering::Relaxed) {
         tokio::time::sleep(BETWEEN_REPEATS).await;
         let until = shared.record.now_ns().saturating_sub(nanos(REPEATED_AFTER));
@@ -366,7 +372,7 @@ async fn repeat(shared: Arc<Shared>) {
         };
         if let Some((request, check)) = due {
             next += 1;
-            let again = shared.ask_nodes(&mut asker, &request, &check, next).await;
+            let again = shared.send_to_nodes(&mut client, &request, &check, next).await;
             shared.record.write(&Event::Check(again));
         }
     }
@@ -393,7 +399,7 @@ struct Worker {
 
 impl Worker {
     async fn run(self) {
-        let (mut asker, began) = (Asker::default(), tokio::time::Instant::now());
+        let (mut client, began) = (Client::default(), tokio::time::Instant::now());
         let between = Duration::from_secs(1) * self.load.workers / self.load.rate;
         // Stagger the workers.
         tokio::time::sleep(between * self.worker / self.load.workers).await;
@@ -409,16 +415,16 @@ impl Worker {
             if number >= CHECKS_MAX {
                 return;
             }
-            let (request, check) = self.decide(&mut asker, number, turn).await;
+            let (request, check) = self.decide(&mut client, number, turn).await;
             self.shared.note(request, check);
             turn += 1;
         }
     }
 
-    async fn decide(&self, asker: &mut Asker, number: u64, turn: usize) -> (Request, Check) {
+    async fn decide(&self, client: &mut Client, number: u64, turn: usize) -> (Request, Check) {
         // Keys rotate more slowly than endpoints, so that every endpoint sees every key.
-        let doors = self.shared.doors(self.load.doors);
-        let value = format!("v{}", turn / doors.len() % self.load.values);
+        let endpoints = self.shared.endpoints(self.load.endpoints);
+        let value = format!("v{}", turn / endpoints.len() % self.load.values);
         let limits = self.load.limits.iter();
         let specs =
             limits.clone().filter_map(|name| self.shared.limits.iter().find(|limit| limit.name == *name));
@@ -432,8 +438,10 @@ impl Worker {
             keys: specs.map(|limit| limit.key(&value)).collect(),
             ..Check::default()
         };
-        let check =
-            self.shared.ask_doors(asker, doors, &request, check, turn, Patience::of(&self.load)).await;
+        let check = self
+            .shared
+            .send_to_endpoints(client, endpoints, &request, check, turn, RetryPolicy::of(&self.load))
+            .await;
         (request, check)
     }
 }
@@ -450,13 +458,13 @@ mod tests {
             |admitted| format!(r#"{{"shard": 1, "admitted": {admitted}, "counters": 1, "ago_ms": 5}}"#);
         let (charged, refused) = (part(true), part(false));
         for (parts, expected) in [
-            (String::new(), Recalled::Absent),
-            (charged.clone(), Recalled::InPart),
-            (format!("{charged}, {charged}"), Recalled::Charged),
-            (format!("{charged}, {refused}"), Recalled::Refused),
+            (String::new(), Lookup::Absent),
+            (charged.clone(), Lookup::InPart),
+            (format!("{charged}, {charged}"), Lookup::Charged),
+            (format!("{charged}, {refused}"), Lookup::Refused),
         ] {
-            assert_eq!(recalled(&page(&parts, 0), 2), Some(expected), "{parts}");
-            assert_eq!(recalled(&page(&parts, 1), 2), None, "{parts}");
+            assert_eq!(parse_lookup(&page(&parts, 0), 2), Some(expected), "{parts}");
+            assert_eq!(parse_lookup(&page(&parts, 1), 2), None, "{parts}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The processes, network, clocks and disks of a run.
 //!
-//! A [`Place`] identifies a process, which the history calls `node-0` or `edge-1`. After the faults, [`World::heal`]
+//! A [`Host`] identifies a process, which the history calls `node-0` or `edge-1`. After the faults, [`World::heal`]
 //! restarts stopped processes and waits until all are ready.
 
 use std::collections::BTreeMap;
@@ -18,23 +18,23 @@ use leasehold_model::planted::Bug;
 
 use crate::check::EXITED;
 use crate::isolate;
-use crate::look::Watched;
 use crate::net::switch::Switch;
-use crate::net::{Net, Place};
+use crate::net::{Host, Net};
+use crate::poll::Poller;
 use crate::scenario::{FaultKind, Scenario};
 use crate::shim::Shim;
-use crate::traffic::Door;
+use crate::traffic::Listener;
 use crate::traffic::player::Endpoint;
 
 /// Room for a little more than two log segments.
 const SMALL_DISK_MEBIBYTES: u32 = 72;
 
-const BEGINS_WITHIN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Lines of a log that an error quotes.
 const QUOTED_LINES: usize = 8;
 
-const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Replies must stay cached for the whole run, because they are looked up at its end.
 const NODE_CONFIG: &str = "counters: { retry_window_seconds: 3600 }";
@@ -84,7 +84,7 @@ impl World {
             net = Some(Switch::new(seed)?);
         }
         let seats =
-            (0..topology.nodes).map(|node| seat(net.as_mut(), Place::Node(node), scenario.region(node)));
+            (0..topology.nodes).map(|node| seat(net.as_mut(), Host::Node(node), scenario.region(node)));
         let seats = seats.collect::<io::Result<Vec<Seat>>>()?;
         let plan = Plan {
             founders: topology.nodes,
@@ -114,11 +114,11 @@ impl World {
             program,
         };
         world.environment.extend(planted.map(|bug| ("LEASEHOLD_PLANT".to_owned(), bug.name().to_owned())));
-        world.equip()?;
+        world.prepare_faults()?;
         for node in 0..topology.nodes {
             world.cluster.restart(node);
         }
-        world.lengthen_ways();
+        world.apply_region_delays();
         world.wait_until_started().await?;
         world.start_edges(topology.edges).await?;
         world.wait_until_started().await?;
@@ -127,7 +127,7 @@ impl World {
 
     /// Waits until every process serves. The error quotes the end of the log of one that exited.
     async fn wait_until_started(&mut self) -> io::Result<()> {
-        let deadline = Deadline::after(BEGINS_WITHIN);
+        let deadline = Deadline::after(START_TIMEOUT);
         loop {
             let node = self.cluster.running().into_iter().find(|node| self.cluster.has_ended(*node));
             let mut edges = self.edges.iter_mut().filter_map(|edge| edge.running.as_mut());
@@ -142,14 +142,14 @@ impl World {
                 return Ok(());
             }
             if deadline.passed() {
-                return Err(io::Error::other(format!("after {BEGINS_WITHIN:?}, {}", unserved.join("; "))));
+                return Err(io::Error::other(format!("after {START_TIMEOUT:?}, {}", unserved.join("; "))));
             }
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Sets up the fake clocks, small disks and preloaded libraries that the faults need.
-    fn equip(&mut self) -> io::Result<()> {
+    fn prepare_faults(&mut self) -> io::Result<()> {
         let scenario = self.scenario.clone();
         let mut preloads: Vec<String> = Vec::new();
         let mut variables = self.environment.clone();
@@ -186,10 +186,10 @@ impl World {
     }
 
     /// Applies the network delays between regions.
-    pub(crate) fn lengthen_ways(&self) {
+    pub(crate) fn apply_region_delays(&self) {
         let topology = &self.scenario.topology;
-        let places = places(topology.nodes, topology.edges);
-        for (from, to) in pairs(&places) {
+        let hosts = hosts(topology.nodes, topology.edges);
+        for (from, to) in pairs(&hosts) {
             let delay =
                 self.region(from).zip(self.region(to)).map_or(0, |(from, to)| topology.delay_ms(from, to));
             if delay > 0 {
@@ -200,13 +200,13 @@ impl World {
 
     async fn start_edges(&mut self, count: usize) -> io::Result<()> {
         for edge in 0..count {
-            let seat = seat(self.switch_mut(), Place::Edge(edge), None)?;
+            let seat = seat(self.switch_mut(), Host::Edge(edge), None)?;
             let nodes = 0..self.scenario.topology.nodes;
             let upstreams: Vec<_> = match &mut self.net {
                 Net::Namespaces(_) => nodes.map(|node| self.cluster.clients(node)).collect(),
-                Net::Loopback { doors, through, .. } => {
+                Net::Loopback { proxies, through, .. } => {
                     // This only gives the sidecar an index. Nothing connects to it through the proxy.
-                    doors.add(own_port()).await;
+                    proxies.add(own_port()).await;
                     nodes.map(|node| through[node]).collect()
                 }
             };
@@ -225,32 +225,32 @@ impl World {
         }
     }
 
-    fn edge_config(&self, place: usize, seat: &Seat, upstreams: &[SocketAddr]) -> String {
+    fn edge_config(&self, index: usize, seat: &Seat, upstreams: &[SocketAddr]) -> String {
         let upstreams: Vec<String> = upstreams.iter().map(|node| format!("'http://{node}'")).collect();
         let (upstreams, clients, admin) = (upstreams.join(", "), listen(seat.clients), listen(seat.admin));
         let region =
-            self.scenario.region(place).map_or_else(String::new, |name| format!("region: '{name}'\n"));
+            self.scenario.region(index).map_or_else(String::new, |name| format!("region: '{name}'\n"));
         let more = &self.scenario.topology.edge_config;
         format!(
-            "name: edge-{place}\nupstreams: [{upstreams}]\nclients: {{ {clients} }}\nadmin: {{ {admin} }}\n{region}{more}\n"
+            "name: edge-{index}\nupstreams: [{upstreams}]\nclients: {{ {clients} }}\nadmin: {{ {admin} }}\n{region}{more}\n"
         )
     }
 
     /// Starts a sidecar that is not running.
-    pub(crate) fn start_edge(&mut self, place: usize) {
-        let (nodes, edge) = (self.scenario.topology.nodes, &mut self.edges[place]);
+    pub(crate) fn start_edge(&mut self, index: usize) {
+        let (nodes, edge) = (self.scenario.topology.nodes, &mut self.edges[index]);
         let mut command = edge.seat.command(&self.program);
         command.envs(self.environment.iter().cloned()).args(["edge", "--config"]).arg(&edge.config);
-        let mut launch = || Process::spawn(&name(Place::Edge(place)), &mut command);
+        let mut launch = || Process::spawn(&name(Host::Edge(index)), &mut command);
         edge.running = Some(match &self.net {
             Net::Namespaces(_) => launch(),
-            Net::Loopback { doors, .. } => doors.start(nodes + place, launch, Process::id),
+            Net::Loopback { proxies, .. } => proxies.start(nodes + index, launch, Process::id),
         });
     }
 
     /// Kills a sidecar with SIGKILL.
-    pub(crate) fn kill_edge(&mut self, place: usize) {
-        let edge = &mut self.edges[place];
+    pub(crate) fn kill_edge(&mut self, index: usize) {
+        let edge = &mut self.edges[index];
         if let Some(mut running) = edge.running.take() {
             running.kill();
             edge.earlier.push_str(&running.printed());
@@ -258,8 +258,8 @@ impl World {
     }
 
     /// A sidecar's process, if it is running.
-    pub(crate) fn edge(&self, place: usize) -> Option<&Process> {
-        self.edges[place].running.as_ref()
+    pub(crate) fn edge(&self, index: usize) -> Option<&Process> {
+        self.edges[index].running.as_ref()
     }
 
     /// Finds the shard of the first counter, while no other exists.
@@ -271,7 +271,7 @@ impl World {
             let holds = |shard: &&ShardStatus| shard.group.keys.is_some_and(|keys| keys > 0);
             status.shards.iter().find(holds).map(|shard| shard.shard)
         };
-        self.hot = Some(self.cluster.wait_for("a shard holds the first counter", BEGINS_WITHIN, busy).await);
+        self.hot = Some(self.cluster.wait_for("a shard holds the first counter", START_TIMEOUT, busy).await);
     }
 
     /// Removes partitions, restarts stopped processes and waits until all are ready. Returns the problems left at the
@@ -295,7 +295,7 @@ impl World {
             if unserved.is_empty() || deadline.passed() {
                 return unserved;
             }
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -309,22 +309,22 @@ impl World {
                 found.push(format!("node-{node} is not ready"));
             }
         }
-        for (place, edge) in self.edges.iter_mut().enumerate() {
+        for (index, edge) in self.edges.iter_mut().enumerate() {
             let Some(process) = &mut edge.running else { continue };
             if !process.is_running() {
-                found.push(format!("edge-{place} {EXITED}"));
+                found.push(format!("edge-{index} {EXITED}"));
                 continue;
             }
-            if crate::look::get(edge.seat.admin, "/readyz").await.is_none() {
-                found.push(format!("edge-{place} is not ready"));
+            if crate::poll::get(edge.seat.admin, "/readyz").await.is_none() {
+                found.push(format!("edge-{index} is not ready"));
                 continue;
             }
-            let status = crate::look::get(edge.seat.admin, "/v1/status").await;
+            let status = crate::poll::get(edge.seat.admin, "/v1/status").await;
             let status: Option<serde_json::Value> = status.and_then(|text| serde_json::from_str(&text).ok());
             match status.map(|status| status["degraded"].clone()) {
-                None => found.push(format!("edge-{place} does not respond")),
+                None => found.push(format!("edge-{index} does not respond")),
                 Some(serde_json::Value::Null) => {}
-                Some(why) => found.push(format!("edge-{place} is degraded: {why}")),
+                Some(why) => found.push(format!("edge-{index} is degraded: {why}")),
             }
         }
         match self.cluster.status().await {
@@ -343,50 +343,50 @@ impl World {
     }
 
     /// The nodes' client listeners.
-    pub(crate) fn node_doors(&self) -> Vec<Door> {
-        let door = |node| Door { name: name(Place::Node(node)), address: self.cluster.clients(node) };
-        (0..self.scenario.topology.nodes).map(door).collect()
+    pub(crate) fn node_listeners(&self) -> Vec<Listener> {
+        let listener = |node| Listener { name: name(Host::Node(node)), address: self.cluster.clients(node) };
+        (0..self.scenario.topology.nodes).map(listener).collect()
     }
 
     /// The sidecars' client listeners.
-    pub(crate) fn edge_doors(&self) -> Vec<Door> {
-        let door = |(place, edge): (usize, &Edge)| Door {
-            name: name(Place::Edge(place)),
+    pub(crate) fn edge_listeners(&self) -> Vec<Listener> {
+        let listener = |(index, edge): (usize, &Edge)| Listener {
+            name: name(Host::Edge(index)),
             address: edge.seat.clients,
         };
-        self.edges.iter().enumerate().map(door).collect()
+        self.edges.iter().enumerate().map(listener).collect()
     }
 
     /// Where a user's traffic goes: to the sidecars, or to the nodes if there are none.
     pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
-        let listeners = if self.edges.is_empty() { self.node_doors() } else { self.edge_doors() };
-        let endpoint = |(place, Door { name, address })| {
-            Endpoint::new(name, self.scenario.region(place).map(str::to_owned), Box::new(Http::new(address)))
+        let listeners = if self.edges.is_empty() { self.node_listeners() } else { self.edge_listeners() };
+        let endpoint = |(index, Listener { name, address })| {
+            Endpoint::new(name, self.scenario.region(index).map(str::to_owned), Box::new(Http::new(address)))
         };
         listeners.into_iter().enumerate().map(endpoint).collect()
     }
 
     /// The admin listeners of all processes.
-    pub(crate) fn watched(&self) -> Watched {
+    pub(crate) fn poller(&self) -> Poller {
         let nodes = 0..self.scenario.topology.nodes;
         let edges = self.edges.iter().enumerate();
-        Watched {
-            nodes: nodes.map(|node| (name(Place::Node(node)), self.cluster.admin(node))).collect(),
-            edges: edges.map(|(place, edge)| (name(Place::Edge(place)), edge.seat.admin)).collect(),
+        Poller {
+            nodes: nodes.map(|node| (name(Host::Node(node)), self.cluster.admin(node))).collect(),
+            edges: edges.map(|(index, edge)| (name(Host::Edge(index)), edge.seat.admin)).collect(),
         }
     }
 
     /// The region of a process, if there are regions.
-    pub(crate) fn region(&self, place: Place) -> Option<&str> {
-        match place {
-            Place::Tester => None,
-            Place::Node(place) | Place::Edge(place) => self.scenario.region(place),
+    pub(crate) fn region(&self, host: Host) -> Option<&str> {
+        match host {
+            Host::Tester => None,
+            Host::Node(index) | Host::Edge(index) => self.scenario.region(index),
         }
     }
 
     /// All processes.
-    pub(crate) fn places(&self) -> Vec<Place> {
-        places(self.scenario.topology.nodes, self.edges.len())
+    pub(crate) fn hosts(&self) -> Vec<Host> {
+        hosts(self.scenario.topology.nodes, self.edges.len())
     }
 
     /// Writes each process's output to a folder, including that from before restarts.
@@ -398,37 +398,37 @@ impl World {
         for node in 0..self.scenario.topology.nodes {
             std::fs::write(folder.join(format!("node-{node}.log")), self.cluster.printed(node))?;
         }
-        for (place, edge) in self.edges.iter().enumerate() {
+        for (index, edge) in self.edges.iter().enumerate() {
             let now = edge.running.as_ref().map(|edge| edge.printed()).unwrap_or_default();
-            std::fs::write(folder.join(format!("edge-{place}.log")), format!("{}{now}", edge.earlier))?;
+            std::fs::write(folder.join(format!("edge-{index}.log")), format!("{}{now}", edge.earlier))?;
         }
         Ok(())
     }
 }
 
 /// A process's name in the history.
-pub(crate) fn name(place: Place) -> String {
-    match place {
-        Place::Tester => "tester".to_owned(),
-        Place::Node(node) => format!("node-{node}"),
-        Place::Edge(edge) => format!("edge-{edge}"),
+pub(crate) fn name(host: Host) -> String {
+    match host {
+        Host::Tester => "tester".to_owned(),
+        Host::Node(node) => format!("node-{node}"),
+        Host::Edge(edge) => format!("edge-{edge}"),
     }
 }
 
 /// All ordered pairs of different processes.
-pub(crate) fn pairs(places: &[Place]) -> Vec<(Place, Place)> {
+pub(crate) fn pairs(hosts: &[Host]) -> Vec<(Host, Host)> {
     let from =
-        |from: &Place| places.iter().filter(|to| **to != *from).map(|to| (*from, *to)).collect::<Vec<_>>();
-    places.iter().flat_map(from).collect()
+        |from: &Host| hosts.iter().filter(|to| **to != *from).map(|to| (*from, *to)).collect::<Vec<_>>();
+    hosts.iter().flat_map(from).collect()
 }
 
-fn places(nodes: usize, edges: usize) -> Vec<Place> {
-    (0..nodes).map(Place::Node).chain((0..edges).map(Place::Edge)).collect()
+fn hosts(nodes: usize, edges: usize) -> Vec<Host> {
+    (0..nodes).map(Host::Node).chain((0..edges).map(Host::Edge)).collect()
 }
 
 /// A process's addresses: in its own namespace if there is a switch, else on loopback.
-fn seat(net: Option<&mut Switch>, place: Place, region: Option<&str>) -> io::Result<Seat> {
-    let mut seat = net.map_or_else(|| Ok(Seat::own()), |switch| switch.seat(place))?;
+fn seat(net: Option<&mut Switch>, host: Host, region: Option<&str>) -> io::Result<Seat> {
+    let mut seat = net.map_or_else(|| Ok(Seat::own()), |switch| switch.seat(host))?;
     if let Some(region) = region {
         seat.cluster_config = format!("  region: '{region}'\n");
     }
@@ -441,10 +441,10 @@ fn node_config(own: &str) -> &'static str {
 }
 
 async fn loopback(cluster: &Cluster, nodes: usize) -> Net {
-    let mut doors = Links::new();
+    let mut proxies = Links::new();
     let mut through = Vec::new();
     for node in 0..nodes {
-        through.push(doors.add(cluster.clients(node)).await);
+        through.push(proxies.add(cluster.clients(node)).await);
     }
-    Net::Loopback { doors, through, nodes }
+    Net::Loopback { proxies, through, nodes }
 }

@@ -15,9 +15,9 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 
 /// The last state that each process reported from the steady phase on.
 fn last_states(history: &History) -> Vec<&State> {
-    let Some(calm) = history.began(PhaseName::Calm) else { return Vec::new() };
+    let Some(steady) = history.began(PhaseName::Steady) else { return Vec::new() };
     let mut last: BTreeMap<&str, &State> = BTreeMap::new();
-    for state in history.states.iter().filter(|state| state.at >= calm) {
+    for state in history.states.iter().filter(|state| state.at >= steady) {
         let latest = last.entry(&state.node).or_insert(state);
         if latest.at <= state.at {
             *latest = state;
@@ -56,7 +56,7 @@ fn lost_entries(history: &History) -> Vec<Finding> {
     let lost = at_end.iter().filter_map(|(shard, now)| {
         let before = ever.get(shard)?;
         (now < before).then(|| {
-            Finding::anywhen(format!(
+            Finding::untimed(format!(
                 "shard {shard}: entry {before} had been applied, {now} is the last one now"
             ))
         })
@@ -71,7 +71,7 @@ mod tests {
     use crate::history::sample::{history, limit, phase};
     use crate::history::{Event, Rules, Shard};
 
-    fn told(at: u64, rules: u64, applied: u64) -> Event {
+    fn reported(at: u64, rules: u64, applied: u64) -> Event {
         let shards = vec![Shard { shard: 3, applied, ..Shard::default() }];
         let rules_version = Some(rules);
         Event::State(State { at, node: "n1".to_owned(), rules_version, shards, ..State::default() })
@@ -84,7 +84,10 @@ mod tests {
     #[test]
     fn rules_that_were_acknowledged_are_in_force_at_the_end() {
         let ended = |in_force, rules| {
-            history().with(pushed(2, in_force)).with(phase(50, PhaseName::Calm)).with(told(60, rules, 1))
+            history()
+                .with(pushed(2, in_force))
+                .with(phase(50, PhaseName::Steady))
+                .with(reported(60, rules, 1))
         };
         expect(&findings(&ended(Some(9), 2)), 0, "");
         expect(&findings(&ended(None, 1)), 0, "");
@@ -95,10 +98,10 @@ mod tests {
     fn entries_that_were_applied_are_there_at_the_end() {
         let ended = |applied| {
             history()
-                .with(told(5, 1, 7))
-                .with(phase(50, PhaseName::Calm))
-                .with(told(55, 1, 1))
-                .with(told(60, 1, applied))
+                .with(reported(5, 1, 7))
+                .with(phase(50, PhaseName::Steady))
+                .with(reported(55, 1, 1))
+                .with(reported(60, 1, applied))
         };
         expect(&findings(&ended(7)), 0, "");
         expect(&findings(&ended(6)), 1, "shard 3: entry 7 had been applied, 6 is the last one now");
@@ -106,6 +109,6 @@ mod tests {
 
     #[test]
     fn a_run_without_a_steady_phase_is_not_checked() {
-        expect(&findings(&history().with(told(5, 1, 7)).with(told(60, 1, 3))), 0, "");
+        expect(&findings(&history().with(reported(5, 1, 7)).with(reported(60, 1, 3))), 0, "");
     }
 }

@@ -54,7 +54,7 @@ fn unequal(history: &History, quotas: &[Quota]) -> Vec<Finding> {
     let pairs = settled
         .iter()
         .enumerate()
-        .flat_map(|(place, one)| settled[place + 1..].iter().map(move |other| (one, other)));
+        .flat_map(|(index, one)| settled[index + 1..].iter().map(move |other| (one, other)));
     pairs
         .filter(|(one, other)| requests.get(&one.key) == requests.get(&other.key) && one.used != other.used)
         .map(|(one, other)| {

@@ -16,7 +16,7 @@ use crate::history::{History, Limit, Name, OnUnavailable, Source};
 
 /// How close a counter came to its bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Reach {
+pub(crate) struct PeakUsage {
     pub(crate) key: Name,
     /// Tokens admitted.
     pub(crate) admitted: u64,
@@ -29,13 +29,13 @@ pub(crate) struct Reach {
 }
 
 /// The peak usage of every counter that admitted anything.
-pub(crate) fn reach(history: &History) -> Vec<Reach> {
+pub(crate) fn peak_usage(history: &History) -> Vec<PeakUsage> {
     let of_key = |(key, operations): (Name, Vec<Operation>)| {
         let spans = spans(history, key);
         let worst = |of: &dyn Fn(&Span, &[Operation]) -> u64| {
             spans.iter().map(|span| of(span, &within(&operations, span))).max().unwrap_or(0)
         };
-        Reach {
+        PeakUsage {
             key,
             admitted: operations.iter().map(|operation| operation.cost).sum(),
             most_at_once: worst(&|span, operations| {
@@ -115,13 +115,13 @@ fn shares(history: &History) -> Vec<Finding> {
         let (Some(Source::Fallback), Some(returned)) = (call.source, call.returned) else { continue };
         let by_itself = super::charges::is_charged(call) && call.cost > 0;
         let [key] = history.keys(call.keys) else { continue };
-        if by_itself && !renewed.contains(history.text(call.door)) {
+        if by_itself && !renewed.contains(history.text(call.endpoint)) {
             let operation = Operation { invoked: call.invoked, returned, cost: call.cost };
-            by_edge.entry((*key, call.door)).or_default().push(operation);
+            by_edge.entry((*key, call.endpoint)).or_default().push(operation);
         }
     }
     let mut found = Vec::new();
-    for ((key, door), operations) in by_edge {
+    for ((key, endpoint), operations) in by_edge {
         // The share is constant only if the rules never change.
         let [rules] = history.rules.as_slice() else { continue };
         let Some(bound) = history.limit(key, rules).and_then(|limit| share(limit, history.run.clock_ppm))
@@ -129,7 +129,8 @@ fn shares(history: &History) -> Vec<Finding> {
             continue;
         };
         if let Some(excess) = worst_excess(&operations, bound) {
-            let whose = format!("{} from the fallback reserve of {}", history.text(key), history.text(door));
+            let whose =
+                format!("{} from the fallback reserve of {}", history.text(key), history.text(endpoint));
             found.push(finding(&whose, excess));
         }
     }
@@ -283,7 +284,7 @@ mod tests {
         let alone = |cost| Check {
             degraded: true,
             source: Some(Source::Fallback),
-            door: "edge-1".to_owned(),
+            endpoint: "edge-1".to_owned(),
             ..allowed(5, cost)
         };
         expect(&findings(&shared().with_checks([alone(2)])), 0, "");
@@ -300,7 +301,7 @@ mod tests {
     fn peak_usage_is_reported_without_a_violation() {
         let history = history().with_checks([allowed(0, 7), allowed(SECOND / 2, 5)]);
         let key = history.name("shop/a=x").expect("it was asked for");
-        let expected = Reach { key, admitted: 12, most_at_once: 7, at_once_max: 10, overshoot: 0 };
-        assert_eq!(reach(&history), [expected]);
+        let expected = PeakUsage { key, admitted: 12, most_at_once: 7, at_once_max: 10, overshoot: 0 };
+        assert_eq!(peak_usage(&history), [expected]);
     }
 }

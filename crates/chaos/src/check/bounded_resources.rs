@@ -41,16 +41,16 @@ mod tests {
 
     #[test]
     fn a_process_over_a_bound_is_reported_once_with_its_peak() {
-        let told = |at, memory, descriptors| {
+        let reported = |at, memory, descriptors| {
             let (memory, descriptors) = (Some(memory), Some(descriptors));
             Event::State(State { at, node: "n1".to_owned(), memory, descriptors, ..State::default() })
         };
-        let mut sound = history().with(told(1, 100, 10));
+        let mut sound = history().with(reported(1, 100, 10));
         expect(&findings(&sound), 0, "");
         sound.run.memory_max = Some(100);
         sound.run.descriptors_max = Some(10);
         expect(&findings(&sound), 0, "");
-        let flooded = sound.with(told(2, 150, 5)).with(told(3, 170, 5)).with(told(4, 160, 5));
+        let flooded = sound.with(reported(2, 150, 5)).with(reported(3, 170, 5)).with(reported(4, 160, 5));
         expect(&findings(&flooded), 1, "at 0.000 s: n1: 170 bytes resident, and the maximum is 100");
     }
 }

@@ -5,25 +5,32 @@ use super::quota::quotas;
 use crate::history::History;
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
-    let lent = history.states.iter().filter_map(|state| Some((state, state.lent?)));
-    let unequal = lent.clone().filter_map(|(state, lent)| {
-        let known = [lent.spent, lent.returned, lent.stranded, lent.outstanding];
+    let lease_totals = history.states.iter().filter_map(|state| Some((state, state.lease_totals?)));
+    let unequal = lease_totals.clone().filter_map(|(state, lease_totals)| {
+        let known =
+            [lease_totals.spent, lease_totals.returned, lease_totals.wasted, lease_totals.outstanding];
         let sum = known.iter().map(|units| u128::from(*units)).sum::<u128>();
-        (sum != u128::from(lent.granted)).then(|| {
-            let what =
-                format!("{}: {} tokens were leased, and {sum} are accounted for", state.node, lent.granted);
+        (sum != u128::from(lease_totals.granted)).then(|| {
+            let what = format!(
+                "{}: {} tokens were leased, and {sum} are accounted for",
+                state.node, lease_totals.granted
+            );
             Finding::at(state.at, what)
         })
     });
-    let told = lent.filter(|(_, lent)| lent.violations > 0).map(|(state, lent)| {
-        Finding::at(state.at, format!("{}: owners counted {} violations", state.node, lent.violations))
-    });
-    let minted =
+    let reported =
+        lease_totals.filter(|(_, lease_totals)| lease_totals.violations > 0).map(|(state, lease_totals)| {
+            Finding::at(
+                state.at,
+                format!("{}: owners counted {} violations", state.node, lease_totals.violations),
+            )
+        });
+    let forgotten =
         quotas(history).into_iter().filter(|quota| quota.used < quota.admitted_before).map(|quota| {
             let (key, used, admitted) = (history.text(quota.key), quota.used, quota.admitted_before);
             Finding::at(quota.at, format!("{key}: {admitted} tokens were admitted, {used} are used"))
         });
-    unequal.chain(told).chain(minted).collect()
+    unequal.chain(reported).chain(forgotten).collect()
 }
 
 #[cfg(test)]
@@ -32,20 +39,34 @@ mod tests {
     use super::super::quota::tests::{peek, quota_history};
     use super::*;
     use crate::history::sample::{SECOND, allowed, history};
-    use crate::history::{Event, Lent, State};
+    use crate::history::{Event, LeaseTotals, State};
 
-    fn lent(lent: Lent) -> History {
-        let lent = Some(lent);
-        history().with(Event::State(State { at: 5, node: "node-1".to_owned(), lent, ..State::default() }))
+    fn lease_totals(lease_totals: LeaseTotals) -> History {
+        let lease_totals = Some(lease_totals);
+        history().with(Event::State(State {
+            at: 5,
+            node: "node-1".to_owned(),
+            lease_totals,
+            ..State::default()
+        }))
     }
 
     #[test]
     fn leased_tokens_are_accounted_for() {
-        let sound = Lent { granted: 10, spent: 4, returned: 3, stranded: 2, outstanding: 1, violations: 0 };
-        expect(&findings(&lent(sound)), 0, "");
-        expect(&findings(&lent(Lent { returned: 4, ..sound })), 1, "10 tokens were leased, and 11");
-        expect(&findings(&lent(Lent { stranded: 1, ..sound })), 1, "10 tokens were leased, and 9");
-        expect(&findings(&lent(Lent { violations: 2, ..sound })), 1, "2 violations");
+        let sound =
+            LeaseTotals { granted: 10, spent: 4, returned: 3, wasted: 2, outstanding: 1, violations: 0 };
+        expect(&findings(&lease_totals(sound)), 0, "");
+        expect(
+            &findings(&lease_totals(LeaseTotals { returned: 4, ..sound })),
+            1,
+            "10 tokens were leased, and 11",
+        );
+        expect(
+            &findings(&lease_totals(LeaseTotals { wasted: 1, ..sound })),
+            1,
+            "10 tokens were leased, and 9",
+        );
+        expect(&findings(&lease_totals(LeaseTotals { violations: 2, ..sound })), 1, "2 violations");
     }
 
     #[test]

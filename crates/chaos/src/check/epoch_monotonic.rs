@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 
 use super::Finding;
-use super::monotonic::falls;
+use super::monotonic::decreases;
 use crate::history::{History, State};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
-    let mut found = falls(history, "shard map", |state| state.epoch);
-    found.extend(two_of_one_epoch(history));
+    let mut found = decreases(history, "shard map", |state| state.epoch);
+    found.extend(conflicting_maps(history));
     found
 }
 
 /// One finding for each epoch that was reported with two different placements.
-fn two_of_one_epoch(history: &History) -> Vec<Finding> {
+fn conflicting_maps(history: &History) -> Vec<Finding> {
     let mut states: Vec<&State> = history.states.iter().filter(|state| !state.placed.is_empty()).collect();
     states.sort_by_key(|state| state.at);
     let mut first: BTreeMap<u64, &State> = BTreeMap::new();
@@ -47,26 +47,31 @@ mod tests {
     use crate::history::Event;
     use crate::history::sample::history;
 
-    fn told(at: u64, node: &str, epoch: u64, placed: &[(u64, u64)]) -> Event {
+    fn reported(at: u64, node: &str, epoch: u64, placed: &[(u64, u64)]) -> Event {
         let (node, placed) = (node.to_owned(), placed.to_vec());
         Event::State(State { at, node, epoch: Some(epoch), placed, ..State::default() })
     }
 
     #[test]
     fn no_process_returns_to_an_older_map() {
-        let first = || history().with(told(1, "n1", 3, &[]));
-        expect(&findings(&first().with(told(2, "n1", 7, &[]))), 0, "");
-        expect(&findings(&first().with(told(2, "n1", 2, &[]))), 1, "n1: shard map 2 after 3");
+        let first = || history().with(reported(1, "n1", 3, &[]));
+        expect(&findings(&first().with(reported(2, "n1", 7, &[]))), 0, "");
+        expect(&findings(&first().with(reported(2, "n1", 2, &[]))), 1, "n1: shard map 2 after 3");
     }
 
     #[test]
     fn different_maps_have_different_epochs_across_nodes() {
         let moved = |epoch| {
-            let first = history().with(told(1, "n1", 3, &[(10, 8), (11, 8)]));
-            first.with(told(2, "n2", 3, &[(10, 8), (11, 8)])).with(told(3, "n2", epoch, &[(10, 8), (12, 8)]))
+            let first = history().with(reported(1, "n1", 3, &[(10, 8), (11, 8)]));
+            first.with(reported(2, "n2", 3, &[(10, 8), (11, 8)])).with(reported(
+                3,
+                "n2",
+                epoch,
+                &[(10, 8), (12, 8)],
+            ))
         };
         expect(&findings(&moved(4)), 0, "");
-        let again = moved(3).with(told(4, "n1", 3, &[(10, 8), (12, 8)]));
+        let again = moved(3).with(reported(4, "n1", 3, &[(10, 8), (12, 8)]));
         expect(&findings(&again), 1, "shard map 3 puts [8, 8] replicas on nodes for n2");
     }
 }

@@ -34,15 +34,15 @@ mod tests {
     use crate::history::sample::history;
     use crate::history::{Event, Shard, State};
 
-    fn told(node: &str, applied: u64, hash: Option<&str>) -> Event {
+    fn reported(node: &str, applied: u64, hash: Option<&str>) -> Event {
         let shard = Shard { shard: 3, applied, hash: hash.map(str::to_owned), ..Shard::default() };
         Event::State(State { at: applied, node: node.to_owned(), shards: vec![shard], ..State::default() })
     }
 
     #[test]
     fn only_the_same_entries_of_the_same_shard_are_compared() {
-        let sound = || history().with(told("n1", 7, Some("aa"))).with(told("n2", 8, Some("bb")));
-        expect(&findings(&sound().with(told("n2", 7, Some("aa"))).with(told("n3", 7, None))), 0, "");
-        expect(&findings(&sound().with(told("n3", 8, Some("cc")))), 1, "entry 8: bb at n2, cc at n3");
+        let sound = || history().with(reported("n1", 7, Some("aa"))).with(reported("n2", 8, Some("bb")));
+        expect(&findings(&sound().with(reported("n2", 7, Some("aa"))).with(reported("n3", 7, None))), 0, "");
+        expect(&findings(&sound().with(reported("n3", 8, Some("cc")))), 1, "entry 8: bb at n2, cc at n3");
     }
 }

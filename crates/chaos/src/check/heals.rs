@@ -16,11 +16,11 @@ pub(crate) const NOT_HEALED: &str = "not-healed";
 pub(crate) const EXITED: &str = "has exited";
 
 /// A key's failover is measured only if it is requested within this many nanoseconds of the kill.
-const ASKED_WITHIN: u64 = 200_000_000;
+const REQUEST_GAP_NS_MAX: u64 = 200_000_000;
 
 /// The failover of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Regrant {
+pub(crate) struct Failover {
     /// When its owner was killed.
     pub(crate) at: u64,
     pub(crate) key: Name,
@@ -35,7 +35,7 @@ pub(crate) struct Regrant {
 
 /// The failover of every key that was requested just after a kill. The history does not say which keys the killed node
 /// owned, so the others appear with a time near zero.
-pub(crate) fn regrants(history: &History) -> Vec<Regrant> {
+pub(crate) fn failovers(history: &History) -> Vec<Failover> {
     let kills = history.faults.iter().filter(|fault| fault.owner && fault.phase != FaultPhase::End);
     let kills: Vec<u64> = kills.map(|kill| kill.at).collect();
     // This needs a steady load on each key. For other traffic, see `meter::outages`.
@@ -53,7 +53,7 @@ pub(crate) fn regrants(history: &History) -> Vec<Regrant> {
 
 /// Tracks the calls on one key after a kill.
 #[derive(Clone, Copy, Debug, Default)]
-struct Asked {
+struct Tracker {
     /// The end of the latest call.
     until: u64,
     /// Time in which nobody waited or was refused.
@@ -65,33 +65,33 @@ struct Asked {
     /// Whether a correct refusal can last long, as until the end of a window.
     refusals_last: bool,
     /// Tokens that leases from before the kill may still hold.
-    lent_before: u64,
+    leased_before: u64,
     /// The latest response that spent from a lease.
     spent_by: u64,
 }
 
-impl Asked {
+impl Tracker {
     fn new(history: &History, key: Name, kill: u64) -> Self {
         // Outstanding tokens never exceed the capacity.
         let so_far = spans(history, key).into_iter().filter(|span| span.from <= kill);
-        let lent_before = so_far.map(|span| span.bound.burst).max().unwrap_or(u64::MAX);
+        let leased_before = so_far.map(|span| span.bound.burst).max().unwrap_or(u64::MAX);
         let refills_soon = |limit: &Limit| {
             matches!(limit.algorithm, Algorithm::TokenBucket | Algorithm::LeakyBucket)
-                && limit.period_ns <= limit.amount.saturating_mul(ASKED_WITHIN)
+                && limit.period_ns <= limit.amount.saturating_mul(REQUEST_GAP_NS_MAX)
         };
         let refusals_last =
             !history.rules.iter().filter_map(|rules| history.limit(key, rules)).all(refills_soon);
-        Self { until: kill, lent_before, refusals_last, ..Self::default() }
+        Self { until: kill, leased_before, refusals_last, ..Self::default() }
     }
 
     fn add(&mut self, call: &Call, kill: u64) {
         // The gaps between quick refusals are part of the outage.
         let pause = call.invoked.saturating_sub(self.until);
-        if !self.unserved || pause > ASKED_WITHIN {
+        if !self.unserved || pause > REQUEST_GAP_NS_MAX {
             self.idle += pause;
         }
-        let rightly = self.refusals_last && call.outcome == Outcome::OverLimit;
-        self.unserved = call.degraded || !(call.outcome == Outcome::Allowed || rightly);
+        let justified = self.refusals_last && call.outcome == Outcome::OverLimit;
+        self.unserved = call.degraded || !(call.outcome == Outcome::Allowed || justified);
         self.until = self.until.max(call.returned.unwrap_or(call.invoked));
         if let Some(shown) = self.shows_an_owner(call) {
             let after = (shown - kill).saturating_sub(self.idle);
@@ -104,8 +104,8 @@ impl Asked {
     fn shows_an_owner(&mut self, call: &Call) -> Option<u64> {
         let returned = call.returned.filter(|_| !call.degraded)?;
         if (call.source, call.outcome) == (Some(Source::Lease), Outcome::Allowed) {
-            let left = self.lent_before.checked_sub(call.cost);
-            (self.lent_before, self.spent_by) = (left.unwrap_or(0), self.spent_by.max(returned));
+            let left = self.leased_before.checked_sub(call.cost);
+            (self.leased_before, self.spent_by) = (left.unwrap_or(0), self.spent_by.max(returned));
             return left.is_none().then_some(self.spent_by);
         }
         let decided = matches!(call.outcome, Outcome::Allowed | Outcome::OverLimit);
@@ -114,39 +114,39 @@ impl Asked {
 }
 
 /// `later` has all calls since the kill, in the order they were sent.
-fn after_kill(history: &History, kill: u64, later: &[&Call]) -> Vec<Regrant> {
-    let mut keys: BTreeMap<Name, Asked> = BTreeMap::new();
+fn after_kill(history: &History, kill: u64, later: &[&Call]) -> Vec<Failover> {
+    let mut keys: BTreeMap<Name, Tracker> = BTreeMap::new();
     let mut open = 0;
     for call in later {
-        let soon = call.invoked <= kill.saturating_add(ASKED_WITHIN);
+        let soon = call.invoked <= kill.saturating_add(REQUEST_GAP_NS_MAX);
         if !soon && open == 0 {
             break;
         }
         for key in history.keys(call.keys) {
             if soon && !keys.contains_key(key) {
-                keys.insert(*key, Asked::new(history, *key, kill));
+                keys.insert(*key, Tracker::new(history, *key, kill));
                 open += 1;
             }
-            let Some(asked) = keys.get_mut(key) else { continue };
-            if asked.after.is_some_and(|after| kill + after <= call.invoked) {
+            let Some(tracker) = keys.get_mut(key) else { continue };
+            if tracker.after.is_some_and(|after| kill + after <= call.invoked) {
                 continue;
             }
-            let was_open = asked.after.is_none();
-            asked.add(call, kill);
-            open -= usize::from(was_open && asked.after.is_some());
+            let was_open = tracker.after.is_none();
+            tracker.add(call, kill);
+            open -= usize::from(was_open && tracker.after.is_some());
         }
     }
-    let regrant = |(key, asked): (Name, Asked)| {
-        let allowed = asked.after.unwrap_or(u64::MAX).min(history.run.regrant_ns);
-        let to = (kill + asked.idle).saturating_add(allowed);
-        let waited = (asked.until - kill).saturating_sub(asked.idle);
-        Regrant { at: kill, key, after: asked.after, waited, alone: !is_troubled(history, kill, to) }
+    let failover = |(key, tracker): (Name, Tracker)| {
+        let allowed = tracker.after.unwrap_or(u64::MAX).min(history.run.failover_max_ns);
+        let to = (kill + tracker.idle).saturating_add(allowed);
+        let waited = (tracker.until - kill).saturating_sub(tracker.idle);
+        Failover { at: kill, key, after: tracker.after, waited, alone: !has_other_fault(history, kill, to) }
     };
-    keys.into_iter().map(regrant).collect()
+    keys.into_iter().map(failover).collect()
 }
 
 /// Whether any fault other than the kill at `from` was active in the interval.
-fn is_troubled(history: &History, from: u64, to: u64) -> bool {
+fn has_other_fault(history: &History, from: u64, to: u64) -> bool {
     history.faults.iter().filter(|fault| fault.phase != FaultPhase::End && fault.at <= to).any(|fault| {
         let same = fault.at == from && fault.owner;
         let ended = history.faults.iter().any(|end| {
@@ -164,37 +164,38 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
 
 /// The findings that remain if the `excused` periods do not count.
 pub(super) fn findings_without(history: &History, excused: &BusyPeriods) -> Vec<Finding> {
-    let mut regrants = regrants(history);
-    for Regrant { at, after, waited, .. } in &mut regrants {
+    let mut failovers = failovers(history);
+    for Failover { at, after, waited, .. } in &mut failovers {
         (*after, *waited) = (after.map(|after| excused.deduct(*at, after)), excused.deduct(*at, *waited));
     }
-    let slow = slow_half(history, &regrants);
-    let late = regrants.into_iter().filter(|regrant| {
+    let slow = slow_median(history, &failovers);
+    let late = failovers.into_iter().filter(|failover| {
         // The deadline does not apply to overlapping faults.
-        regrant.alone && regrant.after.unwrap_or(regrant.waited) > history.run.regrant_ns
+        failover.alone && failover.after.unwrap_or(failover.waited) > history.run.failover_max_ns
     });
     let mut found: Vec<Finding> = late
-        .map(|regrant| {
-            let (key, waited) = (history.text(regrant.key), seconds(regrant.after.unwrap_or(regrant.waited)));
-            let when = if regrant.after.is_some() { "after" } else { "not within" };
-            Finding::at(regrant.at, format!("{key}: granted again {when} {waited} after its owner failed"))
+        .map(|failover| {
+            let (key, waited) =
+                (history.text(failover.key), seconds(failover.after.unwrap_or(failover.waited)));
+            let when = if failover.after.is_some() { "after" } else { "not within" };
+            Finding::at(failover.at, format!("{key}: granted again {when} {waited} after its owner failed"))
         })
         .collect();
     found.extend(slow);
     if overloaded(history).is_none() {
         found.extend(unserved(history, excused));
     }
-    found.extend(away(history, excused));
+    found.extend(unrecovered(history, excused));
     found
 }
 
 /// A finding if the median failover is too slow.
-fn slow_half(history: &History, regrants: &[Regrant]) -> Option<Finding> {
-    let most = history.run.regrant_median_ns?;
+fn slow_median(history: &History, failovers: &[Failover]) -> Option<Finding> {
+    let most = history.run.failover_p50_ns?;
     let mut slowest: BTreeMap<u64, u64> = BTreeMap::new();
-    for regrant in regrants.iter().filter(|regrant| regrant.alone) {
-        let of_kill = slowest.entry(regrant.at).or_default();
-        *of_kill = regrant.after.unwrap_or(regrant.waited).max(*of_kill);
+    for failover in failovers.iter().filter(|failover| failover.alone) {
+        let of_kill = slowest.entry(failover.at).or_default();
+        *of_kill = failover.after.unwrap_or(failover.waited).max(*of_kill);
     }
     let mut kills: Vec<u64> = slowest.into_values().collect();
     kills.sort_unstable();
@@ -203,13 +204,13 @@ fn slow_half(history: &History, regrants: &[Regrant]) -> Option<Finding> {
         let (median, most) = (seconds(median), seconds(most));
         format!("the median of {} failovers is {median}, and the maximum is {most}", kills.len())
     };
-    (median > most).then(|| Finding::anywhen(what()))
+    (median > most).then(|| Finding::untimed(what()))
 }
 
 /// Finds processes that did not recover, even if they got no requests.
-fn away(history: &History, excused: &BusyPeriods) -> impl Iterator<Item = Finding> {
+fn unrecovered(history: &History, excused: &BusyPeriods) -> impl Iterator<Item = Finding> {
     let notes = history.reached.iter().filter(|reached| reached.name == NOT_HEALED);
-    let began = history.began(PhaseName::Heal).unwrap_or(0);
+    let began = history.began(PhaseName::Recovery).unwrap_or(0);
     let mostly_busy = move |until: u64| excused.within_ns(began, until) > until.saturating_sub(began) / 2;
     notes
         .filter(move |late| late.note.contains(EXITED) || !mostly_busy(late.at))
@@ -220,11 +221,11 @@ fn away(history: &History, excused: &BusyPeriods) -> impl Iterator<Item = Findin
 const UNSERVED_ONE_IN: usize = 10;
 
 /// A gap of this many nanoseconds between requests ends an outage, because the key's state during it is unknown.
-const IDLE: u64 = 1_000_000_000;
+const IDLE_NS: u64 = 1_000_000_000;
 
 /// A key's availability in the steady phase.
 #[derive(Clone, Copy, Debug, Default)]
-struct Served {
+struct Availability {
     checks: usize,
     unserved: usize,
     /// The start of the current outage.
@@ -247,9 +248,9 @@ pub(super) fn overloaded(history: &History) -> Option<usize> {
 /// Finds keys that were undecided in the steady phase too often, or for longer than a failover may take.
 fn unserved(history: &History, excused: &BusyPeriods) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (key, served) in calm(history, excused) {
+    for (key, served) in steady(history, excused) {
         let (longest, at) = served.longest;
-        if longest > history.run.regrant_ns {
+        if longest > history.run.failover_max_ns {
             found.push(Finding::at(
                 at,
                 format!("{key}: undecided for {} in the steady state", seconds(longest)),
@@ -266,24 +267,24 @@ fn unserved(history: &History, excused: &BusyPeriods) -> Vec<Finding> {
 }
 
 /// The number of undecided checks in the steady phase, and of all checks in it.
-pub(crate) fn unserved_when_calm(history: &History) -> (usize, usize) {
-    calm(history, &BusyPeriods::NONE)
+pub(crate) fn undecided_when_steady(history: &History) -> (usize, usize) {
+    steady(history, &BusyPeriods::NONE)
         .values()
         .fold((0, 0), |sum, key| (sum.0 + key.unserved, sum.1 + key.checks))
 }
 
 /// By key; under a user's rules by limit, because each of their keys has only a few requests.
-fn calm<'a>(history: &'a History, excused: &BusyPeriods) -> BTreeMap<&'a str, Served> {
-    let Some(calm) = history.began(PhaseName::Calm) else { return BTreeMap::new() };
+fn steady<'a>(history: &'a History, excused: &BusyPeriods) -> BTreeMap<&'a str, Availability> {
+    let Some(steady) = history.began(PhaseName::Steady) else { return BTreeMap::new() };
     let end = history.began(PhaseName::End).unwrap_or_else(|| history.end());
     let mut calls: Vec<&Call> =
-        history.waited_for().filter(|call| (calm..end).contains(&call.invoked)).collect();
+        history.waited_for().filter(|call| (steady..end).contains(&call.invoked)).collect();
     calls.retain(|call| !(call.from_overshoot || (call.is_undecided() && excused.affects(call))));
     calls.sort_by_key(|call| call.returned.unwrap_or(call.invoked));
-    let mut keys: BTreeMap<&str, Served> = BTreeMap::new();
+    let mut keys: BTreeMap<&str, Availability> = BTreeMap::new();
     for call in calls {
         // The end of the run cut this call off.
-        if call.returned.is_none() && call.invoked >= end.saturating_sub(ASKED_WITHIN) {
+        if call.returned.is_none() && call.invoked >= end.saturating_sub(REQUEST_GAP_NS_MAX) {
             continue;
         }
         let unserved = call.is_undecided();
@@ -300,10 +301,10 @@ fn calm<'a>(history: &'a History, excused: &BusyPeriods) -> BTreeMap<&'a str, Se
     keys
 }
 
-impl Served {
+impl Availability {
     fn add(&mut self, call: &Call, unserved: bool) {
         self.checks += 1;
-        if call.invoked > self.last.saturating_add(IDLE) {
+        if call.invoked > self.last.saturating_add(IDLE_NS) {
             self.until(self.last);
             self.since = None;
         }
@@ -357,7 +358,7 @@ mod tests {
     fn the_median_failover_has_its_own_deadline() {
         let kills = |slower: &[u64]| {
             let mut run = history();
-            run.run.regrant_median_ns = Some(SECOND);
+            run.run.failover_p50_ns = Some(SECOND);
             for (number, after) in (1..).zip(slower) {
                 let at = 10 * number * SECOND;
                 run = run
@@ -376,16 +377,16 @@ mod tests {
         let late = Reached { at: SECOND, name: NOT_HEALED.to_owned(), note: "node-2 isn't ready".to_owned() };
         let served = || history().with_checks([allowed(5, 1)]);
         expect(&findings(&served()), 0, "");
-        let away = served().with(Event::Reached(late));
-        expect(&findings(&away), 1, "at 1.000 s: not recovered in time: node-2 isn't ready");
+        let unrecovered = served().with(Event::Reached(late));
+        expect(&findings(&unrecovered), 1, "at 1.000 s: not recovered in time: node-2 isn't ready");
     }
 
     #[test]
     fn a_refusal_by_the_new_owner_is_a_decision_and_a_lease_is_none() {
         let refused = Check { returned: Some(2 * SECOND), ..over_limit(SECOND, 1) };
-        let lent = Check { source: Some(Source::Lease), ..granted_after(MS) };
-        let history = history().with(killed(SECOND)).with_checks([lent, refused]);
-        let after: Vec<_> = regrants(&history).iter().map(|regrant| regrant.after).collect();
+        let lease_totals = Check { source: Some(Source::Lease), ..granted_after(MS) };
+        let history = history().with(killed(SECOND)).with_checks([lease_totals, refused]);
+        let after: Vec<_> = failovers(&history).iter().map(|failover| failover.after).collect();
         assert_eq!(after, [Some(SECOND)]);
     }
 
@@ -402,7 +403,7 @@ mod tests {
     fn renewed_leases_prove_a_new_owner() {
         let history = history().with(killed(SECOND)).with_checks(spends(SECOND, 100));
         expect(&findings(&history), 0, "");
-        assert_eq!(regrants(&history)[0].after, Some(550 * MS), "the eleventh unit of a burst of ten");
+        assert_eq!(failovers(&history)[0].after, Some(550 * MS), "the eleventh unit of a burst of ten");
     }
 
     #[test]
@@ -437,7 +438,7 @@ mod tests {
             Check { returned: Some(SECOND + 500 * MS), outcome: Outcome::Unavailable, ..allowed(SECOND, 1) };
         let later = Check { returned: Some(8 * SECOND + 30 * MS), ..allowed(8 * SECOND, 1) };
         let history = history().with(killed(SECOND)).with_checks([later, given_up]);
-        let after: Vec<_> = regrants(&history).iter().map(|regrant| regrant.after).collect();
+        let after: Vec<_> = failovers(&history).iter().map(|failover| failover.after).collect();
         assert_eq!(after, [Some(530 * MS)]);
     }
 
@@ -459,17 +460,17 @@ mod tests {
 
     #[test]
     fn requests_are_decided_in_the_steady_phase() {
-        let calm =
-            || history().with(phase(5 * SECOND, PhaseName::Calm)).with(phase(9 * SECOND, PhaseName::End));
+        let steady =
+            || history().with(phase(5 * SECOND, PhaseName::Steady)).with(phase(9 * SECOND, PhaseName::End));
         let sound = [unknown(4 * SECOND, 1, "r"), over_limit(6 * SECOND, 1), allowed(7 * SECOND, 1)];
         let cut_short = unknown(9 * SECOND - MS, 1, "last");
-        expect(&findings(&calm().with_checks(sound).with_checks([cut_short])), 0, "");
+        expect(&findings(&steady().with_checks(sound).with_checks([cut_short])), 0, "");
         let degraded = Check { degraded: true, ..allowed(6 * SECOND, 1) };
         let unavailable = Check { outcome: Outcome::Unavailable, ..allowed(6 * SECOND + MS, 1) };
-        let again = calm().with_checks([degraded.clone(), unavailable.clone(), allowed(7 * SECOND, 1)]);
+        let again = steady().with_checks([degraded.clone(), unavailable.clone(), allowed(7 * SECOND, 1)]);
         expect(&findings(&again), 1, "2 of 3 checks were undecided");
         let given_up = Check { returned: Some(8 * SECOND + MS), ..unavailable };
-        let never = calm().with_checks([allowed(5 * SECOND, 1), degraded, given_up]);
+        let never = steady().with_checks([allowed(5 * SECOND, 1), degraded, given_up]);
         expect(&findings(&never), 1, "at 6.000 s: shop/a=x: undecided for 2.001 s in the steady state");
     }
 
@@ -479,7 +480,7 @@ mod tests {
         let run = |first: Check| {
             let mut history = history()
                 .with(fault(SECOND, "kill", "node-1", FaultPhase::Once))
-                .with(phase(5 * SECOND, PhaseName::Calm))
+                .with(phase(5 * SECOND, PhaseName::Steady))
                 .with_checks([first, late(6 * SECOND), allowed(7 * SECOND, 1), allowed(8 * SECOND, 1)]);
             history.run.mode = Mode::UserRules;
             (findings(&history).len(), super::super::reached::missed(&history).len())
@@ -489,21 +490,21 @@ mod tests {
 
     #[test]
     fn an_idle_key_has_no_outage() {
-        let calm =
-            history().with(phase(5 * SECOND, PhaseName::Calm)).with(phase(60 * SECOND, PhaseName::End));
+        let steady =
+            history().with(phase(5 * SECOND, PhaseName::Steady)).with(phase(60 * SECOND, PhaseName::End));
         let late = Check { outcome: Outcome::Unavailable, ..allowed(6 * SECOND, 1) };
         let served = (0..30).map(|second| over_limit((20 + second) * SECOND, 1));
-        expect(&findings(&calm.with_checks([late]).with_checks(served)), 0, "");
+        expect(&findings(&steady.with_checks([late]).with_checks(served)), 0, "");
     }
 
     #[test]
     fn a_busy_machine_may_cost_one_check_of_many() {
-        let calm =
-            || history().with(phase(5 * SECOND, PhaseName::Calm)).with(phase(9 * SECOND, PhaseName::End));
+        let steady =
+            || history().with(phase(5 * SECOND, PhaseName::Steady)).with(phase(9 * SECOND, PhaseName::End));
         let late = Check { outcome: Outcome::Unavailable, ..allowed(6 * SECOND, 1) };
         let served = (0..30).map(|tenth| over_limit(5 * SECOND + tenth * 100 * MS, 1));
-        let history = calm().with_checks(served).with_checks([late]);
+        let history = steady().with_checks(served).with_checks([late]);
         expect(&findings(&history), 0, "");
-        assert_eq!(unserved_when_calm(&history), (1, 31));
+        assert_eq!(undecided_when_steady(&history), (1, 31));
     }
 }

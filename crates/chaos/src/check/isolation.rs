@@ -4,7 +4,7 @@ use crate::history::{FaultPhase, History, Name};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Isolation {
-    pub(super) door: Name,
+    pub(super) endpoint: Name,
     pub(super) from: u64,
     pub(super) to: u64,
 }
@@ -21,7 +21,7 @@ pub(super) fn isolations(history: &History) -> Vec<Isolation> {
                     && end.at >= fault.at
             });
             let to = ends.map(|end| end.at).min().unwrap_or_else(|| history.end());
-            Some(Isolation { door: history.name(&fault.target)?, from: fault.at, to })
+            Some(Isolation { endpoint: history.name(&fault.target)?, from: fault.at, to })
         })
         .collect()
 }

@@ -33,9 +33,9 @@ fn differing(history: &History) -> Vec<Finding> {
                 "{}: {:?} by {}, {:?} by {} under the same id",
                 history.text(id),
                 before.outcome,
-                history.text(before.door),
+                history.text(before.endpoint),
                 call.outcome,
-                history.text(call.door)
+                history.text(call.endpoint)
             );
             found.push(Finding::at(call.invoked, what));
         }

@@ -9,7 +9,7 @@ use super::Finding;
 use crate::history::{History, State};
 
 /// One finding for each decrease.
-pub(super) fn falls(history: &History, what: &str, number: fn(&State) -> Option<u64>) -> Vec<Finding> {
+pub(super) fn decreases(history: &History, what: &str, number: fn(&State) -> Option<u64>) -> Vec<Finding> {
     let mut states: Vec<&State> = history.states.iter().collect();
     states.sort_by_key(|state| state.at);
     let mut last: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -41,37 +41,42 @@ mod tests {
     use crate::history::sample::{fault, history};
     use crate::history::{Event, FaultPhase};
 
-    fn told(at: u64, node: &str, epoch: u64) -> Event {
+    fn reported(at: u64, node: &str, epoch: u64) -> Event {
         let node = node.to_owned();
         Event::State(State { at, node, epoch: Some(epoch), ..State::default() })
     }
 
     fn found(history: &History) -> Vec<Finding> {
-        falls(history, "shard map", |state| state.epoch)
+        decreases(history, "shard map", |state| state.epoch)
     }
 
     #[test]
     fn versions_are_compared_per_process() {
-        let risen = || history().with(told(1, "n1", 3)).with(told(2, "n2", 2)).with(told(3, "n1", 3));
-        expect(&found(&risen().with(told(4, "n1", 7))), 0, "");
-        expect(&found(&risen().with(told(4, "n1", 2))), 1, "n1: shard map 2 after 3");
+        let risen =
+            || history().with(reported(1, "n1", 3)).with(reported(2, "n2", 2)).with(reported(3, "n1", 3));
+        expect(&found(&risen().with(reported(4, "n1", 7))), 0, "");
+        expect(&found(&risen().with(reported(4, "n1", 2))), 1, "n1: shard map 2 after 3");
     }
 
     #[test]
     fn reports_are_compared_in_time_order() {
-        expect(&found(&history().with(told(4, "n1", 7)).with(told(3, "n1", 3))), 0, "");
+        expect(&found(&history().with(reported(4, "n1", 7)).with(reported(3, "n1", 3))), 0, "");
     }
 
     #[test]
     fn version_zero_is_ignored() {
-        let started = || history().with(told(1, "n1", 3)).with(told(2, "n1", 0));
-        expect(&found(&started().with(told(3, "n1", 3))), 0, "");
-        expect(&found(&started().with(told(3, "n1", 2))), 1, "2 after 3");
+        let started = || history().with(reported(1, "n1", 3)).with(reported(2, "n1", 0));
+        expect(&found(&started().with(reported(3, "n1", 3))), 0, "");
+        expect(&found(&started().with(reported(3, "n1", 2))), 1, "2 after 3");
     }
 
     #[test]
     fn a_process_that_was_replaced_begins_anew() {
         let replaced = fault(2, "replace", "n1", FaultPhase::Once);
-        expect(&found(&history().with(told(1, "n1", 3)).with(replaced).with(told(3, "n1", 1))), 0, "");
+        expect(
+            &found(&history().with(reported(1, "n1", 3)).with(replaced).with(reported(3, "n1", 1))),
+            0,
+            "",
+        );
     }
 }

@@ -16,8 +16,8 @@ const RETRY_AT_ONCE_NS: u64 = 500_000_000;
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let [rules] = history.rules.as_slice() else { return Vec::new() };
     let expired = expired(history);
-    let trouble_from = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
-    let calm_from = history.began(PhaseName::Calm).unwrap_or(u64::MAX);
+    let faults_from = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
+    let steady_from = history.began(PhaseName::Steady).unwrap_or(u64::MAX);
     let mut findings = Vec::new();
     for (key, calls) in by_key(history) {
         let Some(limit) = history.limit(key, rules) else { continue };
@@ -34,10 +34,10 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
             let from = denial.invoked.saturating_sub(refill_ns.saturating_add(2 * history.run.lease_ns));
             let to = denial.returned.unwrap_or(u64::MAX);
             let used_max = begun.before(to.saturating_add(1)) - ended.before(from) + expired;
-            if (to < trouble_from || from >= calm_from)
+            if (to < faults_from || from >= steady_from)
                 && used_max + denial.cost.max(locking_cost) <= capacity
             {
-                let (process, key) = (history.text(denial.door), history.text(key));
+                let (process, key) = (history.text(denial.endpoint), history.text(key));
                 let retry = seconds(denial.retry_after_ns.unwrap_or_default());
                 findings.push(Finding::at(
                     to,
@@ -77,7 +77,7 @@ fn expired(history: &History) -> u64 {
     let mut by_node = BTreeMap::<&str, u64>::new();
     for state in &history.states {
         let most = by_node.entry(&state.node).or_default();
-        *most = state.lent.map_or(0, |lent| lent.stranded).max(*most);
+        *most = state.lease_totals.map_or(0, |lease_totals| lease_totals.wasted).max(*most);
     }
     by_node.values().sum()
 }
@@ -89,8 +89,8 @@ impl Costs {
     pub(crate) fn by(calls: &[&Call], time: impl Fn(&Call) -> u64) -> Self {
         let mut sums: Vec<_> = calls.iter().map(|call| (time(call), call.cost)).collect();
         sums.sort_unstable();
-        for place in 1..sums.len() {
-            sums[place].1 += sums[place - 1].1;
+        for index in 1..sums.len() {
+            sums[index].1 += sums[index - 1].1;
         }
         Self(sums)
     }
@@ -128,8 +128,9 @@ mod tests {
 
     #[test]
     fn a_fault_excuses_denials_until_the_counter_has_refilled() {
-        let faulty =
-            history().with(fault(1, "kill", "edge-1", FaultPhase::Once)).with(phase(SECOND, PhaseName::Calm));
+        let faulty = history()
+            .with(fault(1, "kill", "edge-1", FaultPhase::Once))
+            .with(phase(SECOND, PhaseName::Steady));
         expect(
             &findings(&faulty.with_checks([denied(5 * SECOND, SECOND), denied(13 * SECOND, SECOND)])),
             1,

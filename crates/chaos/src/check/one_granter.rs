@@ -9,21 +9,21 @@ use crate::history::{History, Source};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = Vec::new();
-    for alone in isolations(history) {
-        let until = alone.from.saturating_add(history.run.leader_lease_ns);
+    for isolation in isolations(history) {
+        let until = isolation.from.saturating_add(history.run.leader_lease_ns);
         let granted = history.calls.iter().filter(|call| {
-            call.door == alone.door
+            call.endpoint == isolation.endpoint
                 && call.cost > 0
                 && call.source == Some(Source::Owner)
                 && is_charged(call)
                 && call.invoked > until
-                && call.returned.is_some_and(|returned| returned < alone.to)
+                && call.returned.is_some_and(|returned| returned < isolation.to)
         });
         found.extend(granted.map(|call| {
             let what = format!(
                 "{} granted as owner although it was isolated since {}",
-                history.text(alone.door),
-                super::seconds(alone.from)
+                history.text(isolation.endpoint),
+                super::seconds(isolation.from)
             );
             Finding::at(call.invoked, what)
         }));
@@ -48,10 +48,10 @@ mod tests {
                 .with(cut(20 * SECOND, "node-1", FaultPhase::End))
         };
         let still = allowed(11 * SECOND, 1);
-        let elsewhere = Check { door: "node-2".to_owned(), ..allowed(15 * SECOND, 1) };
+        let elsewhere = Check { endpoint: "node-2".to_owned(), ..allowed(15 * SECOND, 1) };
         let across = Check { returned: Some(20 * SECOND), ..allowed(19 * SECOND, 1) };
-        let lent = Check { source: Some(Source::Lease), ..allowed(13 * SECOND, 1) };
-        expect(&findings(&cut_off().with_checks([still, elsewhere, across, lent])), 0, "");
+        let lease_totals = Check { source: Some(Source::Lease), ..allowed(13 * SECOND, 1) };
+        expect(&findings(&cut_off().with_checks([still, elsewhere, across, lease_totals])), 0, "");
         expect(&findings(&cut_off().with_checks([allowed(13 * SECOND, 1)])), 1, "node-1 granted as owner");
     }
 }

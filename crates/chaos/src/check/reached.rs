@@ -22,7 +22,7 @@ pub(crate) const DEPOSED_LEADER_ASKED: &str = "deposed_leader_asked";
 /// A sidecar got a request after it was suspended for longer than a lease lasts.
 pub(crate) const EDGE_RESUMED_PAST_EXPIRY: &str = "edge_resumed_past_expiry";
 /// A node reported a full disk and stopped serving.
-pub(crate) const DISK_SAID_TO_BE_FULL: &str = "disk_said_to_be_full";
+pub(crate) const DISK_REPORTED_FULL: &str = "disk_said_to_be_full";
 /// The flooded domain has rules, so the flood creates counters.
 pub(crate) const FLOOD_HAS_RULES: &str = "flood_has_rules";
 /// A sidecar had a direct stream to a leader. One with little traffic opens none.
@@ -38,7 +38,7 @@ pub(crate) const STATES: [&str; 10] = [
     RULE_LOWERED_WITH_USAGE,
     DEPOSED_LEADER_ASKED,
     EDGE_RESUMED_PAST_EXPIRY,
-    DISK_SAID_TO_BE_FULL,
+    DISK_REPORTED_FULL,
     FLOOD_HAS_RULES,
     DIRECT_STREAM_OPEN,
     LEASE_SPENT,
@@ -53,7 +53,7 @@ pub(crate) fn reached(history: &History) -> BTreeSet<String> {
         ),
         (RETRY_ANSWERED_FROM_CACHE, has_repeated_answer(history)),
         (RULE_LOWERED_WITH_USAGE, has_lowered_rule(history)),
-        (DEPOSED_LEADER_ASKED, has_asked_who_is_alone(history)),
+        (DEPOSED_LEADER_ASKED, has_request_to_isolated_node(history)),
         (EDGE_RESUMED_PAST_EXPIRY, has_resumed_late(history)),
         (
             LEASE_SPENT,
@@ -86,7 +86,7 @@ fn has_repeated_answer(history: &History) -> bool {
         .filter(|fault| fault.owner && fault.phase != FaultPhase::End)
         .map(|death| death.at)
         .collect();
-    let healing = history.began(PhaseName::Heal).unwrap_or(u64::MAX);
+    let healing = history.began(PhaseName::Recovery).unwrap_or(u64::MAX);
     let mut first: BTreeMap<Name, u64> = BTreeMap::new();
     history.calls.iter().filter(|call| is_charged(call)).any(|call| {
         let (Some(id), Some(returned)) = (call.id, call.returned) else { return false };
@@ -109,12 +109,17 @@ fn has_lowered_rule(history: &History) -> bool {
     })
 }
 
-fn has_asked_who_is_alone(history: &History) -> bool {
+fn has_request_to_isolated_node(history: &History) -> bool {
     let leader_lease = history.run.leader_lease_ns;
-    isolations(history).iter().filter(|alone| !history.text(alone.door).starts_with("edge")).any(|alone| {
-        let after = alone.from.saturating_add(leader_lease)..alone.to;
-        history.calls.iter().any(|call| call.door == alone.door && after.contains(&call.invoked))
-    })
+    isolations(history).iter().filter(|isolation| !history.text(isolation.endpoint).starts_with("edge")).any(
+        |isolation| {
+            let after = isolation.from.saturating_add(leader_lease)..isolation.to;
+            history
+                .calls
+                .iter()
+                .any(|call| call.endpoint == isolation.endpoint && after.contains(&call.invoked))
+        },
+    )
 }
 
 fn has_resumed_late(history: &History) -> bool {
@@ -131,9 +136,9 @@ fn has_resumed_late(history: &History) -> bool {
         let Some(resumed) = resumes(stop).filter(|at| at - stop.at >= history.run.lease_ns) else {
             return false;
         };
-        let door = history.name(&stop.target);
+        let endpoint = history.name(&stop.target);
         history.calls.iter().any(|call| {
-            Some(call.door) == door && call.invoked >= resumed && call.outcome != Outcome::Unknown
+            Some(call.endpoint) == endpoint && call.invoked >= resumed && call.outcome != Outcome::Unknown
         })
     })
 }
@@ -187,11 +192,11 @@ mod tests {
             history().with_checks(twice).with(Event::Fault(death))
         };
         check(&died(9), &[RETRY_ANSWERED_FROM_CACHE]);
-        check(&died(9).with(phase(30, PhaseName::Heal)), &[RETRY_ANSWERED_FROM_CACHE]);
+        check(&died(9).with(phase(30, PhaseName::Recovery)), &[RETRY_ANSWERED_FROM_CACHE]);
         // No owner died in between, or the retry came after the fault phase.
         check(&died(4), &[]);
         check(&died(21), &[]);
-        check(&died(9).with(phase(15, PhaseName::Heal)), &[]);
+        check(&died(9).with(phase(15, PhaseName::Recovery)), &[]);
     }
 
     #[test]
@@ -207,20 +212,20 @@ mod tests {
 
     #[test]
     fn an_isolated_node_gets_a_request_after_its_lease() {
-        let alone = |at| {
+        let isolation = |at| {
             history()
                 .with_checks([allowed(at, 1)])
                 .with(super::super::isolation::cut(SECOND, "node-1", FaultPhase::Begin))
                 .with(super::super::isolation::cut(9 * SECOND, "node-1", FaultPhase::End))
         };
-        check(&alone(4 * SECOND), &[DEPOSED_LEADER_ASKED]);
-        check(&alone(2 * SECOND), &[]);
+        check(&isolation(4 * SECOND), &[DEPOSED_LEADER_ASKED]);
+        check(&isolation(2 * SECOND), &[]);
     }
 
     #[test]
     fn a_sidecar_resumes_after_its_lease_expired() {
         let resumed = |at| {
-            let asked = Check { door: "edge-1".to_owned(), ..allowed(at + 1, 1) };
+            let asked = Check { endpoint: "edge-1".to_owned(), ..allowed(at + 1, 1) };
             history()
                 .with(fault(SECOND, "stop", "edge-1", FaultPhase::Begin))
                 .with(fault(at, "stop", "edge-1", FaultPhase::End))

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use super::Finding;
-use super::monotonic::falls;
+use super::monotonic::decreases;
 use crate::history::{Algorithm, Call, History, Limit, Name, Rules, Source};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
-    let mut found = falls(history, "rules", |state| state.rules_version);
+    let mut found = decreases(history, "rules", |state| state.rules_version);
     for pair in history.rules.windows(2) {
         for limit in &pair[1].limits {
             found.extend(Lowered::of(pair, limit).and_then(|lowered| lowered.undone(history)));
@@ -42,12 +42,12 @@ impl<'a> Lowered<'a> {
         let keys: BTreeSet<Name> = calls.iter().map(|(key, ..)| *key).collect();
         keys.into_iter().find_map(|key| {
             let of_key = || calls.iter().filter(|(of, ..)| *of == key);
-            let asked_by = |at: u64| -> u64 {
+            let requested_by = |at: u64| -> u64 {
                 let on_key = |call: &&Call| history.keys(call.keys).contains(&key) && call.invoked <= at;
                 history.calls.iter().filter(on_key).map(|call| call.cost).sum()
             };
             // The two can be told apart only if the old limit always leaves more than the new burst.
-            if self.before.saturating_sub(asked_by(until)) <= self.limit.burst {
+            if self.before.saturating_sub(requested_by(until)) <= self.limit.burst {
                 return None;
             }
             let by_new = |left: u64| left <= self.limit.burst;
@@ -56,9 +56,9 @@ impl<'a> Lowered<'a> {
                 .filter_map(|(_, call, _)| call.returned)
                 .min()?;
             // An earlier request was decided later if it shows more usage than had been requested by then.
-            let asked = asked_by(since);
+            let requested = requested_by(since);
             let late = |(_, call, left): &&(Name, &Call, u64)| {
-                let decided_later = call.invoked > since || self.before.saturating_sub(*left) > asked;
+                let decided_later = call.invoked > since || self.before.saturating_sub(*left) > requested;
                 decided_later && call.returned.is_some_and(|at| at < until) && !by_new(*left)
             };
             let (_, call, left) = of_key().find(late)?;
@@ -66,7 +66,7 @@ impl<'a> Lowered<'a> {
                 "{}: {left} tokens left of {} by {}, after rules {} had been applied",
                 history.text(key),
                 self.limit.burst,
-                history.text(call.door),
+                history.text(call.endpoint),
                 self.rules.version
             );
             Some(Finding::at(call.invoked, what))
@@ -97,12 +97,12 @@ mod tests {
 
     #[test]
     fn no_process_returns_to_older_rules() {
-        let told = |at, number| {
+        let reported = |at, number| {
             Event::State(State { at, node: "n1".to_owned(), rules_version: Some(number), ..State::default() })
         };
         let history = || with_limits(vec![limit("a", 10)]);
-        expect(&findings(&history().with(told(1, 3)).with(told(2, 7))), 0, "");
-        expect(&findings(&history().with(told(1, 3)).with(told(2, 2))), 1, "n1: rules 2 after 3");
+        expect(&findings(&history().with(reported(1, 3)).with(reported(2, 7))), 0, "");
+        expect(&findings(&history().with(reported(1, 3)).with(reported(2, 2))), 1, "n1: rules 2 after 3");
     }
 
     /// The burst drops from 1,000 to 500 at time 50. `answers` has the reported `remaining`.

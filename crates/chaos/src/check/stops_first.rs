@@ -8,20 +8,20 @@ use crate::history::{History, Source};
 
 pub(super) fn findings(history: &History) -> Vec<Finding> {
     let mut found = Vec::new();
-    for alone in isolations(history) {
-        let until = alone.from.saturating_add(history.run.lease_ns);
+    for isolation in isolations(history) {
+        let until = isolation.from.saturating_add(history.run.lease_ns);
         let spent = history.calls.iter().filter(|call| {
-            call.door == alone.door
+            call.endpoint == isolation.endpoint
                 && call.cost > 0
                 && call.source == Some(Source::Lease)
                 && is_charged(call)
                 && call.invoked > until
-                && call.returned.is_some_and(|returned| returned < alone.to)
+                && call.returned.is_some_and(|returned| returned < isolation.to)
         });
         found.extend(spent.map(|call| {
-            let since = super::seconds(call.invoked - alone.from);
-            let door = history.text(alone.door);
-            Finding::at(call.invoked, format!("{door} spent from a lease {since} after it was isolated"))
+            let since = super::seconds(call.invoked - isolation.from);
+            let endpoint = history.text(isolation.endpoint);
+            Finding::at(call.invoked, format!("{endpoint} spent from a lease {since} after it was isolated"))
         }));
     }
     found
@@ -35,12 +35,12 @@ mod tests {
     use crate::history::sample::{SECOND, allowed, history};
     use crate::history::{Check, FaultPhase};
 
-    fn lent(at: u64) -> Check {
-        Check { source: Some(Source::Lease), door: "edge-1".to_owned(), ..allowed(at, 1) }
+    fn from_lease(at: u64) -> Check {
+        Check { source: Some(Source::Lease), endpoint: "edge-1".to_owned(), ..allowed(at, 1) }
     }
 
     fn cut_off() -> History {
-        history().with_checks([lent(0)]).with(cut(10 * SECOND, "edge-1", FaultPhase::Begin)).with(cut(
+        history().with_checks([from_lease(0)]).with(cut(10 * SECOND, "edge-1", FaultPhase::Begin)).with(cut(
             30 * SECOND,
             "edge-1",
             FaultPhase::End,
@@ -49,12 +49,12 @@ mod tests {
 
     #[test]
     fn a_cut_off_sidecar_stops_spending_when_its_lease_expires() {
-        let own = Check { source: Some(Source::Fallback), degraded: true, ..lent(20 * SECOND) };
-        let others = Check { door: "edge-2".to_owned(), ..lent(20 * SECOND) };
-        let back = Check { returned: Some(30 * SECOND + 1), ..lent(29 * SECOND) };
-        expect(&findings(&cut_off().with_checks([lent(15 * SECOND), own, others, back])), 0, "");
+        let own = Check { source: Some(Source::Fallback), degraded: true, ..from_lease(20 * SECOND) };
+        let others = Check { endpoint: "edge-2".to_owned(), ..from_lease(20 * SECOND) };
+        let back = Check { returned: Some(30 * SECOND + 1), ..from_lease(29 * SECOND) };
+        expect(&findings(&cut_off().with_checks([from_lease(15 * SECOND), own, others, back])), 0, "");
         expect(
-            &findings(&cut_off().with_checks([lent(16 * SECOND)])),
+            &findings(&cut_off().with_checks([from_lease(16 * SECOND)])),
             1,
             "edge-1 spent from a lease 6.000 s after",
         );

@@ -3,23 +3,23 @@
 use rand::rngs::SmallRng;
 
 use super::nodes;
-use crate::net::Place;
+use crate::net::Host;
 use crate::scenario::FaultSpec;
 use crate::world::World;
 
 /// Steps each target's wall clock. Its monotonic clock is unaffected.
-pub(super) fn step(world: &World, targets: &[Place], spec: &FaultSpec, chance: &mut SmallRng) -> String {
-    let Some(clocks) = &world.clocks else { return "no clocks of our own".to_owned() };
+pub(super) fn step(world: &World, targets: &[Host], spec: &FaultSpec, rng: &mut SmallRng) -> String {
+    let Some(clocks) = &world.clocks else { return "the run has no fake clocks".to_owned() };
     let mut notes = Vec::new();
     for node in nodes(targets) {
-        let seconds = spec.seconds.map_or(0.0, |seconds| seconds.draw(chance));
+        let seconds = spec.seconds.map_or(0.0, |seconds| seconds.draw(rng));
         clocks.set(node, &format!("{seconds:+.0}"));
         notes.push(format!("{seconds:+.0} s"));
     }
     notes.join(", ")
 }
 
-pub(super) fn step_back(world: &World, targets: &[Place]) -> String {
+pub(super) fn step_back(world: &World, targets: &[Host]) -> String {
     for node in nodes(targets) {
         if let Some(clocks) = &world.clocks {
             clocks.set(node, "+0");
@@ -29,25 +29,25 @@ pub(super) fn step_back(world: &World, targets: &[Place]) -> String {
 }
 
 /// Kills each target and restarts it with clocks that run at another rate.
-pub(super) fn drift(world: &mut World, targets: &[Place], spec: &FaultSpec, chance: &mut SmallRng) -> String {
+pub(super) fn drift(world: &mut World, targets: &[Host], spec: &FaultSpec, rng: &mut SmallRng) -> String {
     let mut notes = Vec::new();
     for node in nodes(targets) {
-        let percent = spec.percent.map_or(0.0, |percent| percent.draw(chance));
-        begin_again(world, node, &format!("+0 x{:.4}", 1.0 + percent / 100.0));
+        let percent = spec.percent.map_or(0.0, |percent| percent.draw(rng));
+        restart_with_clock(world, node, &format!("+0 x{:.4}", 1.0 + percent / 100.0));
         notes.push(format!("{percent:+.2} %"));
     }
     notes.join(", ")
 }
 
-pub(super) fn set_right(world: &mut World, targets: &[Place]) -> String {
+pub(super) fn stop_drift(world: &mut World, targets: &[Host]) -> String {
     for node in nodes(targets) {
-        begin_again(world, node, "+0");
+        restart_with_clock(world, node, "+0");
     }
     "corrected".to_owned()
 }
 
 /// libfaketime applies a rate only at the start of a process.
-fn begin_again(world: &mut World, node: usize, clock: &str) {
+fn restart_with_clock(world: &mut World, node: usize, clock: &str) {
     if world.cluster.running().contains(&node) {
         world.cluster.kill(node);
     }

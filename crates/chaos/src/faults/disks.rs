@@ -11,8 +11,8 @@ use rand::rngs::SmallRng;
 use std::time::Duration;
 
 use super::nodes;
-use crate::check::reached::DISK_SAID_TO_BE_FULL;
-use crate::net::Place;
+use crate::check::reached::DISK_REPORTED_FULL;
+use crate::net::Host;
 use crate::record::Record;
 use crate::scenario::FaultSpec;
 use crate::shim::Shim;
@@ -25,7 +25,7 @@ const RULES_BYTES: usize = 60_000;
 const FULL_WITHIN: Duration = Duration::from_secs(25);
 
 /// Fills the disk, then writes entries until the log's preallocated space is used up.
-pub(super) async fn fill(world: &World, record: &Record, targets: &[Place]) -> String {
+pub(super) async fn fill(world: &World, record: &Record, targets: &[Host]) -> String {
     let mut notes = Vec::new();
     for node in nodes(targets) {
         if let Some(disk) = world.disks.get(&node) {
@@ -34,7 +34,7 @@ pub(super) async fn fill(world: &World, record: &Record, targets: &[Place]) -> S
         let deadline = Deadline::after(FULL_WITHIN);
         let other = world.cluster.running().into_iter().find(|other| *other != node).unwrap_or(node);
         let mut entries = 0;
-        while !says_full(world, node).await && !deadline.passed() {
+        while !reports_full(world, node).await && !deadline.passed() {
             let text = format!("domain: extra # {entries} {}\nlimits: []\n", "x".repeat(RULES_BYTES));
             let http = world.cluster.admin_http(other);
             let put = http.try_send(Method::PUT, "/v1/rules/extra", &[], Bytes::from(text));
@@ -42,21 +42,21 @@ pub(super) async fn fill(world: &World, record: &Record, targets: &[Place]) -> S
             let _ = tokio::time::timeout(Duration::from_secs(2), put).await;
             entries += 1;
         }
-        let full = says_full(world, node).await;
+        let full = reports_full(world, node).await;
         if full {
-            record.reached(DISK_SAID_TO_BE_FULL, format!("node-{node}"));
+            record.reached(DISK_REPORTED_FULL, format!("node-{node}"));
         }
         notes.push(format!("reports a full disk: {full}, after {entries} entries of {RULES_BYTES} bytes"));
     }
     notes.join("; ")
 }
 
-async fn says_full(world: &World, node: usize) -> bool {
-    let said = world.cluster.readiness(node).await;
-    said.is_some_and(|reply| reply.status == 503 && reply.text().contains("the disk is full"))
+async fn reports_full(world: &World, node: usize) -> bool {
+    let readiness = world.cluster.readiness(node).await;
+    readiness.is_some_and(|reply| reply.status == 503 && reply.text().contains("the disk is full"))
 }
 
-pub(super) fn empty(world: &World, targets: &[Place]) -> String {
+pub(super) fn empty(world: &World, targets: &[Host]) -> String {
     for disk in nodes(targets).filter_map(|node| world.disks.get(&node)) {
         disk.empty();
     }
@@ -64,7 +64,7 @@ pub(super) fn empty(world: &World, targets: &[Place]) -> String {
 }
 
 /// Makes every sync fail, on which a node must exit.
-pub(super) fn fail(world: &World, targets: &[Place]) -> io::Result<String> {
+pub(super) fn fail(world: &World, targets: &[Host]) -> io::Result<String> {
     for node in nodes(targets) {
         shim(world)?.fail(node)?;
     }
@@ -72,13 +72,13 @@ pub(super) fn fail(world: &World, targets: &[Place]) -> io::Result<String> {
 }
 
 /// Repairs the disk and restarts the node.
-pub(super) async fn recover(world: &mut World, targets: &[Place]) -> io::Result<String> {
+pub(super) async fn recover(world: &mut World, targets: &[Host]) -> io::Result<String> {
     let mut notes = Vec::new();
     for node in nodes(targets) {
         // The node must exit by itself, or it could acknowledge lost writes.
         let status = world.cluster.wait_until_ended(node).await;
         notes.push(format!("it exited: {status}"));
-        shim(world)?.leave(node)?;
+        shim(world)?.restore_syncs(node)?;
         world.cluster.restart(node);
     }
     Ok(notes.join("; "))
@@ -86,26 +86,26 @@ pub(super) async fn recover(world: &mut World, targets: &[Place]) -> io::Result<
 
 pub(super) fn slow(
     world: &World,
-    targets: &[Place],
+    targets: &[Host],
     spec: &FaultSpec,
-    chance: &mut SmallRng,
+    rng: &mut SmallRng,
 ) -> io::Result<String> {
-    let ms = spec.sync_ms.map_or(0, |ms| ms.draw_whole(chance));
+    let ms = spec.sync_ms.map_or(0, |ms| ms.sample_integer(rng));
     for node in nodes(targets) {
         shim(world)?.slow(node, ms)?;
     }
     Ok(format!("every sync takes {ms} ms longer"))
 }
 
-pub(super) fn leave(world: &World, targets: &[Place]) -> io::Result<String> {
+pub(super) fn restore_syncs(world: &World, targets: &[Host]) -> io::Result<String> {
     for node in nodes(targets) {
-        shim(world)?.leave(node)?;
+        shim(world)?.restore_syncs(node)?;
     }
     Ok("syncs are normal again".to_owned())
 }
 
 /// Kills all targets, then discards their unsynced writes.
-pub(super) fn lose_power(world: &mut World, targets: &[Place]) -> io::Result<String> {
+pub(super) fn lose_power(world: &mut World, targets: &[Host]) -> io::Result<String> {
     for node in nodes(targets) {
         world.cluster.kill(node);
     }
@@ -120,21 +120,21 @@ pub(super) fn lose_power(world: &mut World, targets: &[Place]) -> io::Result<Str
 ///
 /// # Panics
 /// When the node accepts the corrupt log.
-pub(super) async fn flip_byte(world: &mut World, targets: &[Place]) -> String {
+pub(super) async fn flip_byte(world: &mut World, targets: &[Host]) -> String {
     let mut notes = Vec::new();
     for node in nodes(targets) {
         world.cluster.kill(node);
         damage(&newest_segment(&world.cluster.data(node)));
         world.cluster.restart(node);
         let status = world.cluster.wait_until_ended(node).await;
-        assert!(!status.success(), "node-{node} started with a damaged log, and ended well");
+        assert!(!status.success(), "node-{node} started with a damaged log, and exited with success");
         notes.push(format!("a bit of its log is flipped; it refuses to start: {status}"));
     }
     notes.join("; ")
 }
 
 /// Moves the corrupt data away, as the node's error advises, and restarts it.
-pub(super) fn rejoin(world: &mut World, targets: &[Place]) -> io::Result<String> {
+pub(super) fn rejoin(world: &mut World, targets: &[Host]) -> io::Result<String> {
     for node in nodes(targets) {
         let data = world.cluster.data(node);
         let mut away = data.with_extension("damaged");
@@ -148,5 +148,5 @@ pub(super) fn rejoin(world: &mut World, targets: &[Place]) -> io::Result<String>
 }
 
 fn shim(world: &World) -> io::Result<&Shim> {
-    world.shim.as_ref().ok_or_else(|| io::Error::other("the disk's shim isn't there"))
+    world.shim.as_ref().ok_or_else(|| io::Error::other("the run has no disk shim"))
 }

@@ -26,8 +26,8 @@ pub(super) async fn begin(
     world: &World,
     record: &Record,
     spec: &FaultSpec,
-    lasts: Duration,
-    chance: &mut SmallRng,
+    length: Duration,
+    rng: &mut SmallRng,
 ) -> (String, AbortHandle) {
     let admin = world.cluster.admin_http(world.cluster.running().first().copied().unwrap_or(0));
     let put = admin.try_send(Method::PUT, "/v1/rules/flood", &[], Bytes::from(RULES));
@@ -36,13 +36,13 @@ pub(super) async fn begin(
     if taken {
         record.reached(FLOOD_HAS_RULES, String::new());
     }
-    let rate = spec.rate.map_or(1, |rate| rate.draw_whole(chance)).max(1);
+    let rate = spec.rate.map_or(1, |rate| rate.sample_integer(rng)).max(1);
     let between = Duration::from_secs(1) * SENDERS / u32::try_from(rate).unwrap_or(u32::MAX);
-    let (doors, session): (_, u32) = (world.cluster.all_clients(), chance.random());
+    let (endpoints, session): (_, u32) = (world.cluster.all_clients(), rng.random());
     let flood = tokio::spawn(async move {
         let mut senders = JoinSet::new();
         for sender in 0..SENDERS {
-            let https: Vec<Http> = doors.iter().map(|door| Http::new(*door)).collect();
+            let https: Vec<Http> = endpoints.iter().map(|endpoint| Http::new(*endpoint)).collect();
             senders.spawn(async move {
                 let mut ticks = tokio::time::interval(between);
                 ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -52,13 +52,13 @@ pub(super) async fn begin(
                     let body = json!({ "domain": "flood", "attributes": { "each": key } });
                     let header = [("content-type", "application/json")];
                     let http = &https[number % https.len()];
-                    let ask =
+                    let request =
                         http.try_send(Method::POST, "/v1/check", &header, Bytes::from(body.to_string()));
-                    let _ = tokio::time::timeout(Duration::from_secs(2), ask).await;
+                    let _ = tokio::time::timeout(Duration::from_secs(2), request).await;
                 }
             });
         }
-        tokio::time::sleep(lasts).await;
+        tokio::time::sleep(length).await;
     });
     (format!("{rate} new keys per second in a separate domain; rules applied: {taken}"), flood.abort_handle())
 }

@@ -10,8 +10,8 @@ use rand::{SeedableRng, seq::IndexedRandom};
 use tokio::net::UdpSocket;
 use tokio::task::AbortHandle;
 
-use crate::look::{figure, get};
 use crate::net::switch::{Forger, gossip_payload};
+use crate::poll::{get, metric};
 use crate::scenario::FaultSpec;
 use crate::world::World;
 
@@ -21,58 +21,58 @@ const GARBAGE_BYTES_MAX: usize = 1_400;
 pub(super) fn begin(
     world: &World,
     spec: &FaultSpec,
-    lasts: Duration,
-    chance: &mut SmallRng,
+    length: Duration,
+    rng: &mut SmallRng,
 ) -> io::Result<(String, AbortHandle)> {
-    let switch = world.net.switch().ok_or_else(|| io::Error::other("no network of our own"))?;
-    let rate = spec.rate.map_or(1, |rate| rate.draw_whole(chance)).max(1);
+    let switch = world.net.switch().ok_or_else(|| io::Error::other("the run has no network namespaces"))?;
+    let rate = spec.rate.map_or(1, |rate| rate.sample_integer(rng)).max(1);
     let between = Duration::from_secs(1) / u32::try_from(rate).unwrap_or(u32::MAX);
-    let doors: Vec<SocketAddr> =
+    let endpoints: Vec<SocketAddr> =
         world.cluster.running().into_iter().map(|node| world.cluster.gossip(node)).collect();
-    let (forger, mut chance) = (switch.forger(), SmallRng::from_rng(chance));
+    let (forger, mut rng) = (switch.forger(), SmallRng::from_rng(rng));
     let attack = tokio::spawn(async move {
         let attack = async {
             let socket = UdpSocket::bind("0.0.0.0:0").await?;
             let mut ticks = tokio::time::interval(between);
             loop {
                 ticks.tick().await;
-                if !send_one(&socket, &forger, &doors, &mut chance).await {
+                if !send_one(&socket, &forger, &endpoints, &mut rng).await {
                     return io::Result::Ok(());
                 }
             }
         };
-        let _ = tokio::time::timeout(lasts, attack).await;
+        let _ = tokio::time::timeout(length, attack).await;
     });
     Ok((format!("{rate} datagrams per second: garbage, forged and replayed"), attack.abort_handle()))
 }
 
 /// Returns false if there is no node to send to.
-async fn send_one(socket: &UdpSocket, forger: &Forger, doors: &[SocketAddr], chance: &mut SmallRng) -> bool {
-    let Some(door) = doors.choose(chance) else { return false };
+async fn send_one(socket: &UdpSocket, forger: &Forger, endpoints: &[SocketAddr], rng: &mut SmallRng) -> bool {
+    let Some(endpoint) = endpoints.choose(rng) else { return false };
     let kept = forger.kept();
-    match (chance.random_range(0..3), kept.choose(chance)) {
+    match (rng.random_range(0..3), kept.choose(rng)) {
         (0, Some(packet)) => forger.inject(packet).await,
-        (1, Some(packet)) => forger.inject(&forge(packet, chance)).await,
+        (1, Some(packet)) => forger.inject(&forge(packet, rng)).await,
         _ => {
-            let mut garbage = vec![0; chance.random_range(0..GARBAGE_BYTES_MAX)];
-            chance.fill(garbage.as_mut_slice());
+            let mut garbage = vec![0; rng.random_range(0..GARBAGE_BYTES_MAX)];
+            rng.fill(garbage.as_mut_slice());
             // A full buffer only loses this datagram.
-            let _ = socket.send_to(&garbage, door).await;
+            let _ = socket.send_to(&garbage, endpoint).await;
         }
     }
     true
 }
 
 /// Flips some payload bits of a real datagram. The UDP checksum is cleared, so that the kernel still delivers it.
-fn forge(packet: &[u8], chance: &mut SmallRng) -> Vec<u8> {
+fn forge(packet: &[u8], rng: &mut SmallRng) -> Vec<u8> {
     let mut forged = packet.to_owned();
     let Some(payload) = gossip_payload(packet).filter(|payload| *payload < packet.len()) else {
         return forged;
     };
     forged[payload - 2..payload].fill(0);
-    for _ in 0..chance.random_range(1..5) {
-        let at = chance.random_range(payload..forged.len());
-        forged[at] ^= 1 << chance.random_range(0..8);
+    for _ in 0..rng.random_range(1..5) {
+        let at = rng.random_range(payload..forged.len());
+        forged[at] ^= 1 << rng.random_range(0..8);
     }
     forged
 }
@@ -80,9 +80,9 @@ fn forge(packet: &[u8], chance: &mut SmallRng) -> Vec<u8> {
 /// Reports how many datagrams the nodes rejected.
 pub(super) async fn end(world: &World) -> String {
     let mut dropped = 0;
-    for (_, admin) in world.watched().nodes {
+    for (_, admin) in world.poller().nodes {
         let page = get(admin, "/metrics").await.unwrap_or_default();
-        dropped += figure(&page, "leasehold_cluster_gossip_dropped_total", "").unwrap_or(0);
+        dropped += metric(&page, "leasehold_cluster_gossip_dropped_total", "").unwrap_or(0);
     }
     format!("{dropped} datagrams were rejected")
 }

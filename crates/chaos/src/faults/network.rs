@@ -5,20 +5,20 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 
 use super::directions;
-use crate::net::Place;
-use crate::scenario::{Drawn, FaultSpec, OneWay};
+use crate::net::Host;
+use crate::scenario::{FaultSpec, OneWay, Parameter};
 use crate::world::{World, pairs};
 
 /// Partitions the targets from all other processes.
-pub(super) fn cut(world: &World, targets: &[Place], one_way: Option<OneWay>) -> String {
-    let (hears_none, heard_by_none) = directions(one_way);
+pub(super) fn cut(world: &World, targets: &[Host], one_way: Option<OneWay>) -> String {
+    let (inbound, outbound) = directions(one_way);
     lost(world);
-    for other in world.places() {
+    for other in world.hosts() {
         for target in targets.iter().filter(|_| !targets.contains(&other)) {
-            if hears_none {
+            if inbound {
                 world.net.cut(world.peers(), other, *target);
             }
-            if heard_by_none {
+            if outbound {
                 world.net.cut(world.peers(), *target, other);
             }
         }
@@ -38,21 +38,23 @@ pub(super) fn join(world: &World) -> String {
 }
 
 /// Applies the fault's loss and delay to every link.
-pub(super) fn weather(world: &World, spec: &FaultSpec, chance: &mut SmallRng) -> String {
-    let mut percent = |drawn: Option<Drawn>| {
-        u8::try_from(drawn.map_or(0, |drawn| drawn.draw_whole(chance))).expect("scenarios say 50 at most")
+pub(super) fn degrade(world: &World, spec: &FaultSpec, rng: &mut SmallRng) -> String {
+    let mut percent = |parameter: Option<Parameter>| {
+        u8::try_from(parameter.map_or(0, |parameter| parameter.sample_integer(rng)))
+            .expect("scenarios say 50 at most")
     };
     let (loss, twice, late) =
         (percent(spec.loss_percent), percent(spec.duplicate_percent), percent(spec.reorder_percent));
-    let mut ms =
-        |drawn: Option<Drawn>| Duration::from_millis(drawn.map_or(0, |drawn| drawn.draw_whole(chance)));
+    let mut ms = |parameter: Option<Parameter>| {
+        Duration::from_millis(parameter.map_or(0, |parameter| parameter.sample_integer(rng)))
+    };
     let (delay, jitter) = (ms(spec.delay_ms), ms(spec.jitter_ms));
-    let Some(switch) = world.net.switch() else { return "no network of our own".to_owned() };
+    let Some(switch) = world.net.switch() else { return "the run has no network namespaces".to_owned() };
     switch.take_lost();
-    for (from, to) in pairs(&world.places()) {
-        switch.change(from, to, |way| {
-            (way.loss_percent, way.duplicate_percent, way.reorder_percent) = (loss, twice, late);
-            (way.delay, way.jitter) = (delay, jitter);
+    for (from, to) in pairs(&world.hosts()) {
+        switch.change(from, to, |link| {
+            (link.loss_percent, link.duplicate_percent, link.reorder_percent) = (loss, twice, late);
+            (link.delay, link.jitter) = (delay, jitter);
         });
     }
     format!("{loss} % lost, {twice} % duplicated, {late} % reordered; delay {delay:?}, jitter {jitter:?}")
@@ -61,9 +63,11 @@ pub(super) fn weather(world: &World, spec: &FaultSpec, chance: &mut SmallRng) ->
 pub(super) fn clear(world: &World) -> String {
     let note = lost(world);
     if let Some(switch) = world.net.switch() {
-        switch.change_all(|way| *way = crate::net::Way { cut: way.cut, ..crate::net::Way::default() });
+        switch.change_all(|link| {
+            *link = crate::net::LinkFaults { cut: link.cut, ..crate::net::LinkFaults::default() }
+        });
     }
-    world.lengthen_ways();
+    world.apply_region_delays();
     note
 }
 

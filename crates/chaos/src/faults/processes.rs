@@ -4,67 +4,67 @@ use rustix::process::Signal;
 
 use super::nodes;
 use crate::history::{Event, Fault, FaultPhase};
-use crate::net::Place;
+use crate::net::Host;
 use crate::record::Record;
 use crate::world::{World, name};
 
 /// Kills all targets with SIGKILL.
-pub(super) fn kill(world: &mut World, targets: &[Place]) -> String {
-    for place in targets {
-        match place {
-            Place::Node(node) => world.cluster.kill(*node),
-            Place::Edge(edge) => world.kill_edge(*edge),
-            Place::Tester => {}
+pub(super) fn kill(world: &mut World, targets: &[Host]) -> String {
+    for host in targets {
+        match host {
+            Host::Node(node) => world.cluster.kill(*node),
+            Host::Edge(edge) => world.kill_edge(*edge),
+            Host::Tester => {}
         }
     }
     "kill -9".to_owned()
 }
 
 /// Starts the targets that are not running.
-pub(super) fn start(world: &mut World, targets: &[Place]) -> String {
-    for place in targets {
-        match place {
-            Place::Node(node) if !world.cluster.running().contains(node) => world.cluster.restart(*node),
-            Place::Edge(edge) if world.edge(*edge).is_none() => world.start_edge(*edge),
-            Place::Node(_) | Place::Edge(_) | Place::Tester => {}
+pub(super) fn start(world: &mut World, targets: &[Host]) -> String {
+    for host in targets {
+        match host {
+            Host::Node(node) if !world.cluster.running().contains(node) => world.cluster.restart(*node),
+            Host::Edge(edge) if world.edge(*edge).is_none() => world.start_edge(*edge),
+            Host::Node(_) | Host::Edge(_) | Host::Tester => {}
         }
     }
     "started".to_owned()
 }
 
 /// Suspends the targets with SIGSTOP.
-pub(super) fn stop(world: &mut World, targets: &[Place]) -> String {
-    for place in targets {
-        match place {
-            Place::Node(node) => world.cluster.pause(*node),
-            Place::Edge(edge) => {
+pub(super) fn stop(world: &mut World, targets: &[Host]) -> String {
+    for host in targets {
+        match host {
+            Host::Node(node) => world.cluster.pause(*node),
+            Host::Edge(edge) => {
                 if let Some(edge) = world.edge(*edge) {
                     edge.pause();
                 }
             }
-            Place::Tester => {}
+            Host::Tester => {}
         }
     }
     "SIGSTOP".to_owned()
 }
 
-pub(super) fn resume(world: &mut World, targets: &[Place]) -> String {
-    for place in targets {
-        match place {
-            Place::Node(node) => world.cluster.resume(*node),
-            Place::Edge(edge) => {
+pub(super) fn resume(world: &mut World, targets: &[Host]) -> String {
+    for host in targets {
+        match host {
+            Host::Node(node) => world.cluster.resume(*node),
+            Host::Edge(edge) => {
                 if let Some(edge) = world.edge(*edge) {
                     edge.signal(Signal::CONT);
                 }
             }
-            Place::Tester => {}
+            Host::Tester => {}
         }
     }
     "SIGCONT".to_owned()
 }
 
 /// Starts killed nodes with empty directories: they join as new ones.
-pub(super) fn replace(world: &mut World, targets: &[Place]) -> String {
+pub(super) fn replace(world: &mut World, targets: &[Host]) -> String {
     for node in nodes(targets) {
         world.cluster.wipe(node);
         world.cluster.restart(node);
@@ -77,7 +77,7 @@ pub(super) async fn rolling_restart(world: &mut World, record: &Record) -> Strin
     let mut unclean = Vec::new();
     for node in world.cluster.running() {
         let write = |phase, note: String| {
-            let (name, target) = ("restart".to_owned(), name(Place::Node(node)));
+            let (name, target) = ("restart".to_owned(), name(Host::Node(node)));
             record.write(&Event::Fault(Fault {
                 at: record.now_ns(),
                 name,

@@ -9,7 +9,7 @@ use super::{nodes, processes};
 use crate::check::region_changes::REGION_CHANGE;
 use crate::history::{Event, Fault, FaultPhase};
 use crate::kit::Deadline;
-use crate::net::Place;
+use crate::net::Host;
 use crate::record::Record;
 use crate::world::World;
 
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Decommissions the nodes one after the other.
-pub(super) async fn remove(world: &mut World, record: &Record, targets: &[Place]) -> io::Result<String> {
+pub(super) async fn remove(world: &mut World, record: &Record, targets: &[Host]) -> io::Result<String> {
     let change = Change::begin(world, record, targets);
     for node in nodes(targets) {
         operate(world, targets, &["decommission", &format!("n{node}")]).await?;
@@ -29,7 +29,7 @@ pub(super) async fn remove(world: &mut World, record: &Record, targets: &[Place]
 }
 
 /// Kills the nodes, and gives up their data.
-pub(super) async fn retire(world: &mut World, record: &Record, targets: &[Place]) -> io::Result<String> {
+pub(super) async fn retire(world: &mut World, record: &Record, targets: &[Host]) -> io::Result<String> {
     let change = Change::begin(world, record, targets);
     processes::kill(world, targets);
     operate(world, targets, &["members", "retire-region", &change.region, "--yes"]).await?;
@@ -38,7 +38,7 @@ pub(super) async fn retire(world: &mut World, record: &Record, targets: &[Place]
 }
 
 /// Starts the nodes with empty directories.
-pub(super) async fn add(world: &mut World, record: &Record, targets: &[Place]) -> io::Result<String> {
+pub(super) async fn add(world: &mut World, record: &Record, targets: &[Host]) -> io::Result<String> {
     let change = Change::begin(world, record, targets);
     processes::replace(world, targets);
     change.end(world, record).await?;
@@ -46,8 +46,8 @@ pub(super) async fn add(world: &mut World, record: &Record, targets: &[Place]) -
 }
 
 /// Repeats a command at a node of another region until it succeeds.
-async fn operate(world: &World, targets: &[Place], arguments: &[&str]) -> io::Result<()> {
-    let node = world.cluster.running().into_iter().find(|node| !targets.contains(&Place::Node(*node)));
+async fn operate(world: &World, targets: &[Host], arguments: &[&str]) -> io::Result<()> {
+    let node = world.cluster.running().into_iter().find(|node| !targets.contains(&Host::Node(*node)));
     let node = node.ok_or_else(|| io::Error::other("no node of another region is running"))?;
     let deadline = Deadline::after(TIMEOUT);
     loop {
@@ -70,8 +70,8 @@ struct Change {
 }
 
 impl Change {
-    fn begin(world: &World, record: &Record, targets: &[Place]) -> Self {
-        let region = targets.first().and_then(|place| world.region(*place)).unwrap_or_default().to_owned();
+    fn begin(world: &World, record: &Record, targets: &[Host]) -> Self {
+        let region = targets.first().and_then(|host| world.region(*host)).unwrap_or_default().to_owned();
         let change = Self { region, completed_before: completed(world) };
         change.write(record, FaultPhase::Begin);
         change

@@ -9,29 +9,29 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
 use crate::history::{Event, Rules};
-use crate::look::{figure, get};
+use crate::poll::{get, metric};
 use crate::record::Record;
 use crate::scenario::{DOMAIN, LimitSpec, yaml};
 use crate::world::World;
 
 /// How long a change is retried. A cluster may accept it only after another fault has ended.
-const TAKEN_WITHIN: Duration = Duration::from_secs(5);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// If a process lacks the rules after this, they are never recorded as in force.
-const FOLLOWED_WITHIN: Duration = Duration::from_secs(5);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Applies each limit's `other_amount` through a random node, or restores the original if `other` is false.
-pub(super) async fn push(world: &World, record: &Record, other: bool, chance: &mut SmallRng) -> String {
+pub(super) async fn push(world: &World, record: &Record, other: bool, rng: &mut SmallRng) -> String {
     let limits: Vec<LimitSpec> = world
         .scenario
         .limits
         .iter()
         .map(|limit| if other { limit.pushed() } else { limit.clone() })
         .collect();
-    let (text, deadline) = (yaml(&limits), Deadline::after(TAKEN_WITHIN));
+    let (text, deadline) = (yaml(&limits), Deadline::after(APPLY_TIMEOUT));
     let pushed = record.now_ns();
     while !deadline.passed() {
-        let Some(node) = world.cluster.running().choose(chance).copied() else { break };
+        let Some(node) = world.cluster.running().choose(rng).copied() else { break };
         let http = world.cluster.admin_http(node);
         let path = format!("/v1/rules/{DOMAIN}");
         let put = http.try_send(Method::PUT, &path, &[], Bytes::from(text.clone()));
@@ -39,7 +39,7 @@ pub(super) async fn push(world: &World, record: &Record, other: bool, chance: &m
             && reply.status == 200
             && let Some(version) = reply.json()["version"].as_u64()
         {
-            let in_force = followed(world, version).await.then(|| record.now_ns());
+            let in_force = propagated(world, version).await.then(|| record.now_ns());
             let limits = limits.iter().map(LimitSpec::describe).collect();
             record.write(&Event::Rules(Rules { version, pushed, in_force, limits }));
             return format!("version {version} through node-{node}");
@@ -59,13 +59,13 @@ pub(crate) async fn version(world: &World) -> Option<u64> {
 }
 
 /// Waits until every process has this version. Returns false on a timeout.
-async fn followed(world: &World, version: u64) -> bool {
-    let (watched, deadline) = (world.watched(), Deadline::after(FOLLOWED_WITHIN));
-    for (_, admin) in watched.nodes.iter().chain(&watched.edges) {
+async fn propagated(world: &World, version: u64) -> bool {
+    let (poller, deadline) = (world.poller(), Deadline::after(PROPAGATION_TIMEOUT));
+    for (_, admin) in poller.nodes.iter().chain(&poller.edges) {
         loop {
             let page = get(*admin, "/metrics").await;
             if page
-                .and_then(|page| figure(&page, "leasehold_rules_version", ""))
+                .and_then(|page| metric(&page, "leasehold_rules_version", ""))
                 .is_some_and(|now| now >= version)
             {
                 break;

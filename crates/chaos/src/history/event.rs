@@ -48,19 +48,19 @@ pub(crate) struct Run {
     #[serde(default = "leader_lease_ns")]
     pub(crate) leader_lease_ns: u64,
     /// The longest allowed failover.
-    #[serde(default = "regrant_ns")]
-    pub(crate) regrant_ns: u64,
+    #[serde(default = "failover_max_ns", rename = "regrant_ns")]
+    pub(crate) failover_max_ns: u64,
     /// The longest allowed median failover. `None`: not checked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) regrant_median_ns: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "regrant_median_ns")]
+    pub(crate) failover_p50_ns: Option<u64>,
     /// The bound on a process's resident bytes. `None`: not checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) memory_max: Option<u64>,
     /// The bound on a process's open file descriptors. `None`: not checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) descriptors_max: Option<u64>,
-    #[serde(default)]
-    pub(crate) hold: Held,
+    #[serde(default, rename = "hold")]
+    pub(crate) expectations: Thresholds,
     /// The kinds of fault that must occur, or the run is inconclusive.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) faults: Vec<String>,
@@ -103,11 +103,11 @@ impl Default for Run {
             clock_ppm: clock_ppm(),
             lease_ns: lease_ns(),
             leader_lease_ns: leader_lease_ns(),
-            regrant_ns: regrant_ns(),
-            regrant_median_ns: None,
+            failover_max_ns: failover_max_ns(),
+            failover_p50_ns: None,
             memory_max: None,
             descriptors_max: None,
-            hold: Held::default(),
+            expectations: Thresholds::default(),
             faults: Vec::new(),
             must_reach: Vec::new(),
             mode: Mode::Scenario,
@@ -119,10 +119,10 @@ impl Default for Run {
 
 /// A scenario's own thresholds, beyond the product's guarantees. `None`: not checked.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Held {
+pub(crate) struct Thresholds {
     /// A limit, and the longest time without a decision on any of its counters.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) silence_max: Option<(String, u64)>,
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "silence_max")]
+    pub(crate) stall_max: Option<(String, u64)>,
     /// The share of an exact limiter's admissions that may be refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) undershoot_max_percent: Option<f64>,
@@ -155,7 +155,7 @@ const fn leader_lease_ns() -> u64 {
     2_000_000_000
 }
 
-const fn regrant_ns() -> u64 {
+const fn failover_max_ns() -> u64 {
     2_000_000_000
 }
 
@@ -280,7 +280,8 @@ pub(crate) struct Check {
     /// The load worker that sent it.
     pub(crate) client: String,
     /// The process that answered, or the last one tried: `node-1`, `edge-2`.
-    pub(crate) door: String,
+    #[serde(rename = "door")]
+    pub(crate) endpoint: String,
     /// The request's counters, as `domain/limit` or `domain/limit=value`.
     pub(crate) keys: Vec<String>,
     /// In tokens. 0 is a peek.
@@ -304,8 +305,8 @@ pub(crate) struct Check {
     #[serde(default = "once")]
     pub(crate) tries: u32,
     /// Whether the caller gave up early on purpose. A missing response then says nothing about the server.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub(crate) hasty: bool,
+    #[serde(default, skip_serializing_if = "is_false", rename = "hasty")]
+    pub(crate) abandoned: bool,
 }
 
 const fn once() -> u32 {
@@ -405,8 +406,8 @@ pub(crate) struct State {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) shards: Vec<Shard>,
     /// Lease totals of the counters that it owns.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) lent: Option<Lent>,
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "lent")]
+    pub(crate) lease_totals: Option<LeaseTotals>,
     /// Calls to owners since it started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) hops: Option<u64>,
@@ -433,12 +434,13 @@ pub(crate) struct Shard {
 
 /// All tokens ever leased, by their state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Lent {
+pub(crate) struct LeaseTotals {
     pub(crate) granted: u64,
     pub(crate) spent: u64,
     pub(crate) returned: u64,
     /// Expired unreported.
-    pub(crate) stranded: u64,
+    #[serde(rename = "stranded")]
+    pub(crate) wasted: u64,
     pub(crate) outstanding: u64,
     /// How often the owner found tokens unaccounted for.
     #[serde(default)]
@@ -458,13 +460,17 @@ pub(crate) struct Phase {
 pub(crate) enum PhaseName {
     /// Faults are injected.
     #[default]
-    Trouble,
+    #[serde(rename = "trouble")]
+    Faults,
     /// All faults have ended, and stopped processes are restarted.
-    Heal,
+    #[serde(rename = "heal")]
+    Recovery,
     /// Every request must be decided.
-    Calm,
+    #[serde(rename = "calm")]
+    Steady,
     /// The load has stopped, and unknown outcomes are looked up.
-    Quiet,
+    #[serde(rename = "quiet")]
+    Lookups,
     End,
 }
 

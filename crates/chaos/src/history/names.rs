@@ -30,6 +30,6 @@ impl Names {
     }
 
     pub(super) fn text(&self, name: Name) -> &str {
-        usize::try_from(name.0).ok().and_then(|place| self.texts.get(place)).map_or("", AsRef::as_ref)
+        usize::try_from(name.0).ok().and_then(|index| self.texts.get(index)).map_or("", AsRef::as_ref)
     }
 }

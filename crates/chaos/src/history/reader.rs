@@ -111,10 +111,10 @@ fn fields<T: DeserializeOwned>(text: &str, line: u64, event: &str) -> Result<T, 
             let path = error.path().to_string();
             // `.` is the event itself.
             let field = if path == "." { event.to_owned() } else { format!("{event}.{path}") };
-            let said = error.inner().to_string();
+            let message = error.inner().to_string();
             // Drop serde's position, which is relative to this line.
             let problem =
-                said.rsplit_once(" at line ").map_or(said.as_str(), |(problem, _)| problem).to_owned();
+                message.rsplit_once(" at line ").map_or(message.as_str(), |(problem, _)| problem).to_owned();
             ReadError::Field { line, field, problem }
         })
     })

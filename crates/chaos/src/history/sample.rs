@@ -20,7 +20,7 @@ pub(crate) fn with_limits(limits: Vec<Limit>) -> History {
         clock_ppm: 0,
         lease_ns: 5 * SECOND,
         leader_lease_ns: 2 * SECOND,
-        regrant_ns: 2 * SECOND,
+        failover_max_ns: 2 * SECOND,
         ..Run::default()
     };
     let rules = Rules { version: 1, in_force: Some(0), limits, ..Rules::default() };
@@ -46,7 +46,7 @@ pub(crate) fn allowed(at: u64, cost: u64) -> Check {
         invoked: at,
         returned: Some(at),
         client: "c".to_owned(),
-        door: "node-1".to_owned(),
+        endpoint: "node-1".to_owned(),
         keys: vec!["shop/a=x".to_owned()],
         cost,
         outcome: Outcome::Allowed,

@@ -12,7 +12,7 @@ fn every_event() -> Vec<Event> {
             limits: vec![limit("a", 10)],
             ..Rules::default()
         }),
-        phase(0, PhaseName::Trouble),
+        phase(0, PhaseName::Faults),
         Event::Check(allowed(5, 1)),
         Event::Check(unknown(6, 1, "r1")),
         Event::Log(Resolved {
@@ -26,7 +26,12 @@ fn every_event() -> Vec<Event> {
             at: 8,
             node: "node-1".to_owned(),
             shards: vec![Shard { shard: 3, applied: 7, hash: Some("00ff".to_owned()), ..Shard::default() }],
-            lent: Some(Lent { granted: 3, spent: 1, outstanding: 2, ..Lent::default() }),
+            lease_totals: Some(LeaseTotals {
+                granted: 3,
+                spent: 1,
+                outstanding: 2,
+                ..LeaseTotals::default()
+            }),
             ..State::default()
         }),
         Event::Reached(Reached { at: 9, name: "deposed_leader_asked".to_owned(), ..Reached::default() }),
@@ -78,12 +83,12 @@ fn a_history_in_memory_knows_every_name() {
     assert_eq!((call.outcome, call.returned), (Outcome::Unknown, None));
     let keys: Vec<&str> = history.keys(call.keys).iter().map(|key| history.text(*key)).collect();
     assert_eq!(keys, ["shop/a=x"]);
-    assert_eq!(history.text(call.door), "node-1");
+    assert_eq!(history.text(call.endpoint), "node-1");
     let found = &history.resolved[&call.id.expect("it has an id")];
     assert_eq!((found.at, found.charged.as_slice()), (9, history.keys(call.keys)));
     let limit = history.limit(history.keys(call.keys)[0], &history.rules[0]).expect("its limit");
     assert_eq!((limit.amount, limit.period_ns), (10, SECOND));
-    assert_eq!((history.began(PhaseName::Trouble), history.began(PhaseName::Calm)), (Some(0), None));
+    assert_eq!((history.began(PhaseName::Faults), history.began(PhaseName::Steady)), (Some(0), None));
     assert_eq!(history.end(), 8);
 }
 
@@ -91,7 +96,7 @@ fn a_history_in_memory_knows_every_name() {
 fn unknown_fields_and_empty_lines_are_ignored() {
     let lines = third("\n{\"later\":1,\"event\":\"phase\",\"at\":3,\"name\":\"calm\",\"why\":[]}\n\n");
     let history = History::read_from(lines.as_bytes(), "h").expect("a good history");
-    assert_eq!(history.began(PhaseName::Calm), Some(3));
+    assert_eq!(history.began(PhaseName::Steady), Some(3));
 }
 
 #[test]

@@ -164,7 +164,7 @@ fn worst(operations: &[Operation], ticks: Ticks, length: u64) -> Option<Excess> 
 
 /// For each response in order, finds the worst interval shorter than `length` that ends there. The callback gets its end,
 /// its start and its excess in ticks.
-fn sweep(operations: &[Operation], ticks: Ticks, length: u64, mut tell: impl FnMut(u64, u64, i128)) {
+fn sweep(operations: &[Operation], ticks: Ticks, length: u64, mut visit: impl FnMut(u64, u64, i128)) {
     let mut by_end = operations.to_vec();
     by_end.sort_unstable_by_key(|operation| operation.returned);
     let mut starts: Vec<u64> = operations.iter().map(|operation| operation.invoked).collect();
@@ -185,10 +185,10 @@ fn sweep(operations: &[Operation], ticks: Ticks, length: u64, mut tell: impl FnM
             tree.end(over);
             over += 1;
         }
-        let place = starts.binary_search(&operation.invoked).expect("every beginning is there");
-        tree.charge(place, i128::from(operation.cost) * ticks.per_unit);
+        let index = starts.binary_search(&operation.invoked).expect("every beginning is there");
+        tree.charge(index, i128::from(operation.cost) * ticks.per_unit);
         if let Some((level, start)) = tree.highest() {
-            tell(end, starts[start], level - ticks.burst - i128::from(end) * ticks.per_ns);
+            visit(end, starts[start], level - ticks.burst - i128::from(end) * ticks.per_ns);
         }
     }
 }
@@ -226,33 +226,33 @@ impl Starts {
         Self { nodes: vec![Node::default(); 2 * leaves], leaves }
     }
 
-    fn begin(&mut self, place: usize, ticks: i128) {
-        let leaf = &mut self.nodes[self.leaves + place];
-        leaf.highest = Some((ticks + leaf.charged, place));
-        self.renew_above(place);
+    fn begin(&mut self, index: usize, ticks: i128) {
+        let leaf = &mut self.nodes[self.leaves + index];
+        leaf.highest = Some((ticks + leaf.charged, index));
+        self.update_ancestors(index);
     }
 
-    fn end(&mut self, place: usize) {
-        self.nodes[self.leaves + place].highest = None;
-        self.renew_above(place);
+    fn end(&mut self, index: usize) {
+        self.nodes[self.leaves + index].highest = None;
+        self.update_ancestors(index);
     }
 
-    fn charge(&mut self, place: usize, ticks: i128) {
-        let leaf = &mut self.nodes[self.leaves + place];
+    fn charge(&mut self, index: usize, ticks: i128) {
+        let leaf = &mut self.nodes[self.leaves + index];
         leaf.charged += ticks;
-        leaf.highest = leaf.highest.map(|(level, place)| (level + ticks, place));
-        self.renew_above(place);
+        leaf.highest = leaf.highest.map(|(level, index)| (level + ticks, index));
+        self.update_ancestors(index);
     }
 
     fn highest(&self) -> Option<(i128, usize)> {
         self.nodes[1].highest
     }
 
-    fn renew_above(&mut self, place: usize) {
-        let mut node = (self.leaves + place) / 2;
+    fn update_ancestors(&mut self, index: usize) {
+        let mut node = (self.leaves + index) / 2;
         while node > 0 {
             let (left, right) = (self.nodes[2 * node], self.nodes[2 * node + 1]);
-            let before = left.highest.map(|(level, place)| (level + right.charged, place));
+            let before = left.highest.map(|(level, index)| (level + right.charged, index));
             self.nodes[node] =
                 Node { charged: left.charged + right.charged, highest: before.max(right.highest) };
             node /= 2;

@@ -69,9 +69,9 @@ impl Deadline {
     }
 
     /// Polls until the closure returns a value or the deadline passes.
-    pub fn poll<T>(&self, mut ask: impl FnMut() -> Option<T>) -> Option<T> {
+    pub fn poll<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
         loop {
-            if let Some(answer) = ask() {
+            if let Some(answer) = attempt() {
                 return Some(answer);
             }
             if self.passed() {

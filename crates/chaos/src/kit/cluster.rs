@@ -29,7 +29,7 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Covers the bounds on handover and draining.
 const STOPPED_WITHIN: Duration = Duration::from_secs(30);
 
-const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A cluster's configuration.
 #[derive(Clone, Debug)]
@@ -109,52 +109,52 @@ impl Cluster {
     /// # Panics
     /// On a timeout.
     pub async fn add_node(&mut self) -> usize {
-        let place = self.prepare_node().await;
-        self.configure(place);
-        self.restart(place);
-        self.wait_until_ready(place).await;
-        place
+        let index = self.prepare_node().await;
+        self.configure(index);
+        self.restart(index);
+        self.wait_until_ready(index).await;
+        index
     }
 
     async fn prepare_node(&mut self) -> usize {
-        let place = self.nodes.len();
-        let seat = self.plan.seats.get(place).cloned().unwrap_or_else(Seat::own);
-        let mut node = Node::new(self.folder.path(), place, seat);
+        let index = self.nodes.len();
+        let seat = self.plan.seats.get(index).cloned().unwrap_or_else(Seat::own);
+        let mut node = Node::new(self.folder.path(), index, seat);
         if let Some(links) = &mut self.links {
             node.peers_advertised = links.add(node.seat.peers).await;
         }
         self.nodes.push(node);
-        place
+        index
     }
 
-    fn configure(&self, place: usize) {
+    fn configure(&self, index: usize) {
         let seeds: Vec<String> = self.nodes[..self.plan.founders]
             .iter()
             .map(|node| format!("'{}'", node.peers_advertised))
             .collect();
-        self.nodes[place].configure(&self.plan, self.folder.path(), &seeds.join(", "));
+        self.nodes[index].configure(&self.plan, self.folder.path(), &seeds.join(", "));
     }
 
     /// Replaces text in a node's configuration, for its next start.
     ///
     /// # Panics
     /// When the configuration does not contain `old`.
-    pub fn reconfigure(&self, place: usize, old: &str, new: &str) {
-        let path = self.config(place);
+    pub fn reconfigure(&self, index: usize, old: &str, new: &str) {
+        let path = self.config(index);
         let text = fs::read_to_string(path).expect("the configuration was written");
         assert!(text.contains(old), "no {old:?} in {text}");
         fs::write(path, text.replace(old, new)).expect("the temporary folder can be written to");
     }
 
     /// Sets a node's environment for its next start.
-    pub fn set_environment(&mut self, place: usize, variables: &[(&str, &str)]) {
+    pub fn set_environment(&mut self, index: usize, variables: &[(&str, &str)]) {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        self.nodes[place].seat.environment = variables.iter().map(owned).collect();
+        self.nodes[index].seat.environment = variables.iter().map(owned).collect();
     }
 
     /// Sets a node's binary for its next start. `None` restores the cluster's.
-    pub fn set_program(&mut self, place: usize, program: Option<&Path>) {
-        self.nodes[place].program = program.map(Path::to_owned);
+    pub fn set_program(&mut self, index: usize, program: Option<&Path>) {
+        self.nodes[index].program = program.map(Path::to_owned);
     }
 
     /// Runs a CLI command against this node's admin listener.
@@ -162,77 +162,77 @@ impl Cluster {
     /// # Panics
     /// When it can't be started.
     #[must_use]
-    pub fn operate(&self, place: usize, arguments: &[&str]) -> Output {
-        let mut command = self.operation(place, arguments);
+    pub fn operate(&self, index: usize, arguments: &[&str]) -> Output {
+        let mut command = self.operation(index, arguments);
         command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("starting {command:?}: {error}"))
     }
 
     /// Builds such a command without running it.
     #[must_use]
-    pub fn operation(&self, place: usize, arguments: &[&str]) -> Command {
-        let admin = format!("http://{}", self.admin(place));
+    pub fn operation(&self, index: usize, arguments: &[&str]) -> Command {
+        let admin = format!("http://{}", self.admin(index));
         let mut command = Command::new(&self.program);
         command.args(arguments).args(["--admin", &admin, "--timeout", "20s"]);
         command
     }
 
     /// Starts a stopped node on its existing data.
-    pub fn restart(&mut self, place: usize) {
-        self.nodes[place].start(&self.program);
-        self.tell_links(place);
+    pub fn restart(&mut self, index: usize) {
+        self.nodes[index].start(&self.program);
+        self.register_process(index);
     }
 
     /// Ends a node now, as `kill -9` does.
-    pub fn kill(&mut self, place: usize) {
-        self.nodes[place].running().kill();
-        self.nodes[place].end();
-        self.tell_links(place);
+    pub fn kill(&mut self, index: usize) {
+        self.nodes[index].running().kill();
+        self.nodes[index].end();
+        self.register_process(index);
     }
 
     /// Sends SIGTERM to a node and waits until it exits.
     ///
     /// # Panics
     /// On a timeout.
-    pub async fn stop(&mut self, place: usize) -> ExitStatus {
-        self.nodes[place].running().signal(Signal::TERM);
-        self.wait_until_ended(place).await
+    pub async fn stop(&mut self, index: usize) -> ExitStatus {
+        self.nodes[index].running().signal(Signal::TERM);
+        self.wait_until_ended(index).await
     }
 
     /// Waits until a node has ended by itself.
     ///
     /// # Panics
     /// On a timeout.
-    pub async fn wait_until_ended(&mut self, place: usize) -> ExitStatus {
-        let process = self.nodes[place].running();
+    pub async fn wait_until_ended(&mut self, index: usize) -> ExitStatus {
+        let process = self.nodes[index].running();
         let deadline = Deadline::after(STOPPED_WITHIN);
         while process.is_running() {
-            assert!(!deadline.passed(), "n{place} didn't end:\n{}", process.printed());
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            assert!(!deadline.passed(), "n{index} didn't end:\n{}", process.printed());
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let status = process.wait(STOPPED_WITHIN);
-        self.nodes[place].end();
-        self.tell_links(place);
+        self.nodes[index].end();
+        self.register_process(index);
         status
     }
 
     /// Suspends a node with SIGSTOP until [`Self::resume`].
-    pub fn pause(&mut self, place: usize) {
-        self.nodes[place].running().signal(Signal::STOP);
-        self.nodes[place].is_paused = true;
+    pub fn pause(&mut self, index: usize) {
+        self.nodes[index].running().signal(Signal::STOP);
+        self.nodes[index].is_paused = true;
     }
 
     /// Lets a paused node go on.
-    pub fn resume(&mut self, place: usize) {
-        self.nodes[place].running().signal(Signal::CONT);
-        self.nodes[place].is_paused = false;
+    pub fn resume(&mut self, index: usize) {
+        self.nodes[index].running().signal(Signal::CONT);
+        self.nodes[index].is_paused = false;
     }
 
     /// Deletes a stopped node's data directory.
     ///
     /// # Panics
     /// When the directory can't be removed.
-    pub fn wipe(&mut self, place: usize) {
-        let data = self.data(place);
+    pub fn wipe(&mut self, index: usize) {
+        let data = self.data(index);
         fs::remove_dir_all(&data).unwrap_or_else(|error| panic!("removing {}: {error}", data.display()));
     }
 
@@ -240,31 +240,31 @@ impl Cluster {
     ///
     /// # Panics
     /// When the node exits, or on a timeout.
-    pub async fn wait_until_ready(&mut self, place: usize) {
+    pub async fn wait_until_ready(&mut self, index: usize) {
         let deadline = Deadline::after(READY_WITHIN);
-        while !self.is_ready(place).await {
-            let node = &mut self.nodes[place];
-            assert!(node.running().is_running(), "n{place} ended before it was ready:\n{}", node.printed());
-            assert!(!deadline.passed(), "n{place} isn't ready:\n{}", node.printed());
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+        while !self.is_ready(index).await {
+            let node = &mut self.nodes[index];
+            assert!(node.running().is_running(), "n{index} ended before it was ready:\n{}", node.printed());
+            assert!(!deadline.passed(), "n{index} isn't ready:\n{}", node.printed());
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// The same for every node that runs.
     pub async fn wait_until_all_ready(&mut self) {
-        for place in self.running() {
-            self.wait_until_ready(place).await;
+        for index in self.running() {
+            self.wait_until_ready(index).await;
         }
     }
 
     /// Whether a node says that it is ready for clients.
-    pub async fn is_ready(&self, place: usize) -> bool {
-        self.readiness(place).await.is_some_and(|reply| reply.status == 200)
+    pub async fn is_ready(&self, index: usize) -> bool {
+        self.readiness(index).await.is_some_and(|reply| reply.status == 200)
     }
 
     /// A node's response to `/readyz`, if it answers.
-    pub async fn readiness(&self, place: usize) -> Option<Reply> {
-        let http = self.http(place);
+    pub async fn readiness(&self, index: usize) -> Option<Reply> {
+        let http = self.http(index);
         let answer = http.try_send(http::Method::GET, "/readyz", &[], bytes::Bytes::new());
         tokio::time::timeout(Duration::from_secs(2), answer).await.ok()?.ok()
     }
@@ -273,71 +273,75 @@ impl Cluster {
     ///
     /// # Panics
     /// On a timeout.
-    pub async fn wait_until_unready(&mut self, place: usize, why: &str, within: Duration) -> String {
+    pub async fn wait_until_unready(&mut self, index: usize, why: &str, within: Duration) -> String {
         let deadline = Deadline::after(within);
         loop {
-            let said = self.readiness(place).await;
-            if let Some(reply) = said.as_ref().filter(|reply| reply.status == 503)
+            let readiness = self.readiness(index).await;
+            if let Some(reply) = readiness.as_ref().filter(|reply| reply.status == 503)
                 && reply.text().contains(why)
             {
                 return reply.text();
             }
-            assert!(!deadline.passed(), "n{place} doesn't say {why:?}: {said:?}\n{}", self.printed(place));
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            assert!(
+                !deadline.passed(),
+                "n{index} doesn't say {why:?}: {readiness:?}\n{}",
+                self.printed(index)
+            );
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// The indexes of the nodes that the test has started and not stopped.
     #[must_use]
     pub fn running(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|place| self.nodes[*place].process.is_some()).collect()
+        (0..self.nodes.len()).filter(|index| self.nodes[*index].process.is_some()).collect()
     }
 
     /// Whether a node that should run has ended by itself.
-    pub fn has_ended(&mut self, place: usize) -> bool {
-        !self.nodes[place].running().is_running()
+    pub fn has_ended(&mut self, index: usize) -> bool {
+        !self.nodes[index].running().is_running()
     }
 
     /// Where a node serves clients.
     #[must_use]
-    pub fn clients(&self, place: usize) -> SocketAddr {
-        self.nodes[place].seat.clients
+    pub fn clients(&self, index: usize) -> SocketAddr {
+        self.nodes[index].seat.clients
     }
 
     /// Where all running nodes serve clients.
     #[must_use]
     pub fn all_clients(&self) -> Vec<SocketAddr> {
-        self.running().into_iter().map(|place| self.clients(place)).collect()
+        self.running().into_iter().map(|index| self.clients(index)).collect()
     }
 
     /// An HTTP client for a node's client listener.
     #[must_use]
-    pub fn http(&self, place: usize) -> Http {
-        Http::new(self.nodes[place].seat.clients)
+    pub fn http(&self, index: usize) -> Http {
+        Http::new(self.nodes[index].seat.clients)
     }
 
     /// An HTTP client for a node's admin listener.
     #[must_use]
-    pub fn admin_http(&self, place: usize) -> Http {
-        Http::new(self.nodes[place].seat.admin)
+    pub fn admin_http(&self, index: usize) -> Http {
+        Http::new(self.nodes[index].seat.admin)
     }
 
     /// A node's admin address.
     #[must_use]
-    pub fn admin(&self, place: usize) -> SocketAddr {
-        self.nodes[place].seat.admin
+    pub fn admin(&self, index: usize) -> SocketAddr {
+        self.nodes[index].seat.admin
     }
 
     /// A node's advertised peer address, as in the seed list.
     #[must_use]
-    pub fn peers(&self, place: usize) -> SocketAddr {
-        self.nodes[place].peers_advertised
+    pub fn peers(&self, index: usize) -> SocketAddr {
+        self.nodes[index].peers_advertised
     }
 
     /// A node's UDP gossip address.
     #[must_use]
-    pub fn gossip(&self, place: usize) -> SocketAddr {
-        self.nodes[place].seat.gossip
+    pub fn gossip(&self, index: usize) -> SocketAddr {
+        self.nodes[index].seat.gossip
     }
 
     /// The temporary folder with all nodes' files.
@@ -348,32 +352,32 @@ impl Cluster {
 
     /// A node's data directory.
     #[must_use]
-    pub fn data(&self, place: usize) -> PathBuf {
-        self.nodes[place].data.clone()
+    pub fn data(&self, index: usize) -> PathBuf {
+        self.nodes[index].data.clone()
     }
 
     /// A node's configuration file.
     #[must_use]
-    pub fn config(&self, place: usize) -> &Path {
-        &self.nodes[place].config
+    pub fn config(&self, index: usize) -> &Path {
+        &self.nodes[index].config
     }
 
     /// A node's process id, while it runs.
     #[must_use]
-    pub fn process_id(&self, place: usize) -> Option<u32> {
-        self.nodes[place].process.as_ref().map(|process| process.id())
+    pub fn process_id(&self, index: usize) -> Option<u32> {
+        self.nodes[index].process.as_ref().map(|process| process.id())
     }
 
     /// A node's output, including that from before restarts.
     #[must_use]
-    pub fn printed(&self, place: usize) -> String {
-        self.nodes[place].printed()
+    pub fn printed(&self, index: usize) -> String {
+        self.nodes[index].printed()
     }
 
     /// How often a node has logged that it carried used quota over to new counters, which ends a change of regions.
     #[must_use]
-    pub fn carry_overs(&self, place: usize) -> usize {
-        self.printed(place).matches("used quota is carried over").count()
+    pub fn carry_overs(&self, index: usize) -> usize {
+        self.printed(index).matches("used quota is carried over").count()
     }
 
     /// The connections between peers, to be cut.
@@ -385,9 +389,9 @@ impl Cluster {
         self.links.as_ref().expect("the plan says `links: true`")
     }
 
-    fn tell_links(&self, place: usize) {
+    fn register_process(&self, index: usize) {
         if let Some(links) = &self.links {
-            links.set_process(place, self.process_id(place));
+            links.set_process(index, self.process_id(index));
         }
     }
 }

@@ -29,7 +29,7 @@ const CHUNKS_MAX: usize = 256;
 /// Identifying a caller is retried, because it may connect before the test has registered its process id.
 const ORIGIN_TRIES: u32 = 5;
 
-const BETWEEN_LOOKS: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// From the first node to the second.
 type Direction = (usize, usize);
@@ -73,14 +73,14 @@ impl Links {
     ///
     /// # Panics
     /// When the loopback has no free port.
-    pub async fn add(&mut self, door: SocketAddr) -> SocketAddr {
+    pub async fn add(&mut self, endpoint: SocketAddr) -> SocketAddr {
         let listener = TcpListener::bind(own_port()).await.expect("the port is this process's own");
         let address = listener.local_addr().expect("a bound socket has an address");
         let mut processes = self.processes.write().unwrap_or_else(PoisonError::into_inner);
         processes.push(None);
         let proxy = Proxy {
             node: processes.len() - 1,
-            door,
+            endpoint,
             cut: self.cut.subscribe(),
             drops: self.drops.subscribe(),
             delays: Arc::clone(&self.delays),
@@ -153,7 +153,7 @@ impl Links {
 #[derive(Clone, Debug)]
 struct Proxy {
     node: usize,
-    door: SocketAddr,
+    endpoint: SocketAddr,
     cut: watch::Receiver<BTreeSet<Direction>>,
     drops: watch::Receiver<Drops>,
     delays: Delays,
@@ -174,20 +174,20 @@ impl Proxy {
         let Ok(here) = caller.local_addr() else { return };
         let earlier = self.drops.borrow().clone();
         // Connect first, which saves identifying the caller if the node is down.
-        let Ok(door) = TcpStream::connect(self.door).await else { return };
+        let Ok(endpoint) = TcpStream::connect(self.endpoint).await else { return };
         let from = self.caller(address, here).await;
         // Nagle's algorithm would delay small frames.
-        if caller.set_nodelay(true).is_err() || door.set_nodelay(true).is_err() {
+        if caller.set_nodelay(true).is_err() || endpoint.set_nodelay(true).is_err() {
             return;
         }
         let (caller_reads, caller_writes) = caller.into_split();
-        let (door_reads, door_writes) = door.into_split();
+        let (server_reads, server_writes) = endpoint.into_split();
         let to = self.node;
-        let (asks, answers) = (from.map(|from| (from, to)), from.map(|from| (to, from)));
+        let (requests, responses) = (from.map(|from| (from, to)), from.map(|from| (to, from)));
         tokio::select! {
-            () = pump(caller_reads, door_writes, asks, self.cut.clone(), &self.delays) => {}
-            () = pump(door_reads, caller_writes, answers, self.cut.clone(), &self.delays) => {}
-            () = dropped([asks, answers], &earlier, self.drops) => {}
+            () = pump(caller_reads, server_writes, requests, self.cut.clone(), &self.delays) => {}
+            () = pump(server_reads, caller_writes, responses, self.cut.clone(), &self.delays) => {}
+            () = dropped([requests, responses], &earlier, self.drops) => {}
         }
     }
 
@@ -195,15 +195,15 @@ impl Proxy {
     async fn caller(&self, from: SocketAddr, to: SocketAddr) -> Option<usize> {
         for _ in 0..ORIGIN_TRIES {
             let processes = Arc::clone(&self.processes);
-            let look = move || {
+            let find_owner = move || {
                 let processes = processes.read().unwrap_or_else(PoisonError::into_inner).clone();
                 origin::owner(&processes, from, to)
             };
-            let owner = tokio::task::spawn_blocking(look).await.ok()?;
+            let owner = tokio::task::spawn_blocking(find_owner).await.ok()?;
             if owner.is_some() {
                 return owner;
             }
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         None
     }

@@ -134,8 +134,8 @@ impl Process {
         let id =
             i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).expect("a process id is positive");
         let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
-        let look = || waitid(WaitId::Pid(id), options).ok().flatten();
-        let stopped = Deadline::after(STOPS_WITHIN).poll(look);
+        let is_stopped = || waitid(WaitId::Pid(id), options).ok().flatten();
+        let stopped = Deadline::after(STOPS_WITHIN).poll(is_stopped);
         assert!(stopped.is_some(), "{} doesn't stop:\n{}", self.name, self.printed());
     }
 

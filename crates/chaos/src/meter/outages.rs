@@ -46,7 +46,7 @@ pub(super) fn failovers_ms(
 }
 
 fn outages<'a>(history: &History, calls: impl Iterator<Item = &'a Call>) -> Vec<Period> {
-    let affected = calls.filter(|call| !call.hasty).filter_map(|call| {
+    let affected = calls.filter(|call| !call.abandoned).filter_map(|call| {
         let end = call.returned.unwrap_or(call.invoked);
         (call.is_undecided() || end - call.invoked > history.run.slow_ns).then_some((call.invoked, end))
     });

@@ -20,7 +20,7 @@ use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 
 use super::device::{self, Tun};
-use super::{Place, Way};
+use super::{Host, LinkFaults};
 
 /// Above the devices' MTU.
 const PACKET_BYTES_MAX: usize = 2_048;
@@ -54,7 +54,7 @@ pub(crate) struct Switch {
 
 struct Shared {
     ports: RwLock<BTreeMap<Ipv4Addr, Port>>,
-    ways: RwLock<BTreeMap<(Place, Place), Way>>,
+    links: RwLock<BTreeMap<(Host, Host), LinkFaults>>,
     kept: Mutex<VecDeque<Vec<u8>>>,
     held: tokio::sync::Semaphore,
     lost: AtomicU64,
@@ -62,13 +62,13 @@ struct Shared {
 
 #[derive(Clone)]
 struct Port {
-    place: Place,
+    host: Host,
     device: Arc<Tun>,
 }
 
 impl std::fmt::Debug for Shared {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("ways", &self.ways).finish_non_exhaustive()
+        f.debug_struct("Shared").field("ways", &self.links).finish_non_exhaustive()
     }
 }
 
@@ -80,7 +80,7 @@ impl Switch {
     pub(crate) fn new(seed: u64) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             ports: RwLock::default(),
-            ways: RwLock::default(),
+            links: RwLock::default(),
             kept: Mutex::default(),
             held: tokio::sync::Semaphore::new(HELD_MAX),
             lost: AtomicU64::new(0),
@@ -88,7 +88,7 @@ impl Switch {
         let mut switch = Self { shared, readers: JoinSet::new(), holders: Vec::new(), seed };
         let device = device::create("lh0")?;
         run(Command::new("sh").args(["-c", &bring_up("lh0", TESTER)]))?;
-        switch.plug(Place::Tester, TESTER, device);
+        switch.plug(Host::Tester, TESTER, device);
         Ok(switch)
     }
 
@@ -96,22 +96,22 @@ impl Switch {
     ///
     /// # Errors
     /// When it can't be made.
-    pub(crate) fn seat(&mut self, place: Place) -> io::Result<Seat> {
-        let address = address(place);
+    pub(crate) fn seat(&mut self, host: Host) -> io::Result<Seat> {
+        let address = address(host);
         let holder =
             Process::spawn("namespace", Command::new("unshare").args(["--net", "sleep", "infinity"]));
         let namespace = format!("/proc/{}/ns/net", holder.id());
         let own = fs::read_link("/proc/self/ns/net")?;
         let entered = || fs::read_link(&namespace).ok().filter(|theirs| *theirs != own);
         if Deadline::after(ENTERS_WITHIN).poll(entered).is_none() {
-            return Err(io::Error::other(format!("no namespace for {place:?}: {}", holder.printed())));
+            return Err(io::Error::other(format!("no namespace for {host:?}: {}", holder.printed())));
         }
         let name = format!("lh{}", self.holders.len() + 1);
         let device = device::create(&name)?;
         run(Command::new("ip").args(["link", "set", &name, "netns", &holder.id().to_string()]))?;
         let enter = format!("--net={namespace}");
         run(Command::new("nsenter").args([&enter, "sh", "-c", &bring_up(&name, address)]))?;
-        self.plug(place, address, device);
+        self.plug(host, address, device);
         self.holders.push(holder);
         let at = |port| SocketAddr::from((address, port));
         Ok(Seat {
@@ -125,14 +125,14 @@ impl Switch {
     }
 
     /// Changes the faults on one link.
-    pub(crate) fn change(&self, from: Place, to: Place, change: impl FnOnce(&mut Way)) {
-        let mut ways = self.shared.ways.write().unwrap_or_else(PoisonError::into_inner);
-        change(ways.entry((from, to)).or_default());
+    pub(crate) fn change(&self, from: Host, to: Host, change: impl FnOnce(&mut LinkFaults)) {
+        let mut links = self.shared.links.write().unwrap_or_else(PoisonError::into_inner);
+        change(links.entry((from, to)).or_default());
     }
 
     /// Changes every link that has ever had a fault.
-    pub(crate) fn change_all(&self, change: impl Fn(&mut Way)) {
-        self.shared.ways.write().unwrap_or_else(PoisonError::into_inner).values_mut().for_each(change);
+    pub(crate) fn change_all(&self, change: impl Fn(&mut LinkFaults)) {
+        self.shared.links.write().unwrap_or_else(PoisonError::into_inner).values_mut().for_each(change);
     }
 
     /// The number of packets lost since the last call.
@@ -145,12 +145,12 @@ impl Switch {
         Forger(Arc::clone(&self.shared))
     }
 
-    fn plug(&mut self, place: Place, address: Ipv4Addr, device: Arc<Tun>) {
-        let port = Port { place, device: Arc::clone(&device) };
+    fn plug(&mut self, host: Host, address: Ipv4Addr, device: Arc<Tun>) {
+        let port = Port { host, device: Arc::clone(&device) };
         self.shared.ports.write().unwrap_or_else(PoisonError::into_inner).insert(address, port);
         let number = u64::try_from(self.readers.len()).unwrap_or_default();
-        let chance = SmallRng::seed_from_u64(self.seed ^ number.rotate_right(8));
-        self.readers.spawn(read(Arc::clone(&self.shared), place, device, chance));
+        let rng = SmallRng::seed_from_u64(self.seed ^ number.rotate_right(8));
+        self.readers.spawn(read(Arc::clone(&self.shared), host, device, rng));
     }
 }
 
@@ -178,8 +178,13 @@ impl Shared {
         self.ports.read().unwrap_or_else(PoisonError::into_inner).get(&address).cloned()
     }
 
-    fn way(&self, from: Place, to: Place) -> Way {
-        self.ways.read().unwrap_or_else(PoisonError::into_inner).get(&(from, to)).copied().unwrap_or_default()
+    fn link(&self, from: Host, to: Host) -> LinkFaults {
+        self.links
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&(from, to))
+            .copied()
+            .unwrap_or_default()
     }
 
     fn keep(&self, packet: &[u8]) {
@@ -192,7 +197,7 @@ impl Shared {
 }
 
 /// Forwards one device's packets until the switch is dropped.
-async fn read(shared: Arc<Shared>, from: Place, device: Arc<Tun>, mut chance: SmallRng) {
+async fn read(shared: Arc<Shared>, from: Host, device: Arc<Tun>, mut rng: SmallRng) {
     let mut buffer = vec![0; PACKET_BYTES_MAX];
     while let Ok(length) = device.recv(&mut buffer).await {
         let packet = &buffer[..length];
@@ -200,11 +205,11 @@ async fn read(shared: Arc<Shared>, from: Place, device: Arc<Tun>, mut chance: Sm
         if is_gossip(packet) {
             shared.keep(packet);
         }
-        let fates = fates(shared.way(from, to.place), &mut chance);
-        if fates.is_empty() {
+        let delays = delays(shared.link(from, to.host), &mut rng);
+        if delays.is_empty() {
             shared.lost.fetch_add(1, Ordering::Relaxed);
         }
-        for wait in fates {
+        for wait in delays {
             if wait.is_zero() {
                 let _ = to.device.send(packet).await;
             } else {
@@ -215,17 +220,17 @@ async fn read(shared: Arc<Shared>, from: Place, device: Arc<Tun>, mut chance: Sm
 }
 
 /// The delay of each copy of a packet. Empty if it is lost.
-fn fates(way: Way, chance: &mut SmallRng) -> Vec<Duration> {
-    let mut hits = |percent: u8| percent > 0 && chance.random_range(0..100) < percent;
-    if way.cut || hits(way.loss_percent) {
+fn delays(link: LinkFaults, rng: &mut SmallRng) -> Vec<Duration> {
+    let mut hits = |percent: u8| percent > 0 && rng.random_range(0..100) < percent;
+    if link.cut || hits(link.loss_percent) {
         return Vec::new();
     }
-    let (copies, late) = (1 + usize::from(hits(way.duplicate_percent)), hits(way.reorder_percent));
-    let jitter = u64::try_from(way.jitter.as_micros()).unwrap_or(u64::MAX);
+    let (copies, late) = (1 + usize::from(hits(link.duplicate_percent)), hits(link.reorder_percent));
+    let jitter = u64::try_from(link.jitter.as_micros()).unwrap_or(u64::MAX);
     (0..copies)
         .map(|_| {
-            let more = if jitter == 0 { 0 } else { chance.random_range(0..jitter) };
-            let wait = way.delay + Duration::from_micros(more);
+            let more = if jitter == 0 { 0 } else { rng.random_range(0..jitter) };
+            let wait = link.delay + Duration::from_micros(more);
             if late { wait * 3 } else { wait }
         })
         .collect()
@@ -259,12 +264,12 @@ fn is_gossip(packet: &[u8]) -> bool {
     gossip_payload(packet).is_some()
 }
 
-fn address(place: Place) -> Ipv4Addr {
-    let low = |place: usize| u8::try_from(place + 10).expect("a run has few processes");
-    match place {
-        Place::Tester => TESTER,
-        Place::Node(node) => Ipv4Addr::new(10, 77, 1, low(node)),
-        Place::Edge(edge) => Ipv4Addr::new(10, 77, 2, low(edge)),
+fn address(host: Host) -> Ipv4Addr {
+    let low = |index: usize| u8::try_from(index + 10).expect("a run has few processes");
+    match host {
+        Host::Tester => TESTER,
+        Host::Node(node) => Ipv4Addr::new(10, 77, 1, low(node)),
+        Host::Edge(edge) => Ipv4Addr::new(10, 77, 2, low(edge)),
     }
 }
 
@@ -279,8 +284,8 @@ fn run(command: &mut Command) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    Err(io::Error::other(format!("{command:?}: {}", said.trim())))
+    let message = String::from_utf8_lossy(&output.stderr).into_owned();
+    Err(io::Error::other(format!("{command:?}: {}", message.trim())))
 }
 
 #[cfg(test)]
@@ -289,26 +294,29 @@ mod tests {
 
     #[test]
     fn a_dead_link_delivers_nothing_and_a_healthy_one_delivers_once_without_delay() {
-        let mut chance = SmallRng::seed_from_u64(1);
-        assert_eq!(fates(Way::default(), &mut chance), [Duration::ZERO]);
-        for way in [Way { cut: true, ..Way::default() }, Way { loss_percent: 100, ..Way::default() }] {
-            assert!(fates(way, &mut chance).is_empty());
+        let mut rng = SmallRng::seed_from_u64(1);
+        assert_eq!(delays(LinkFaults::default(), &mut rng), [Duration::ZERO]);
+        for link in [
+            LinkFaults { cut: true, ..LinkFaults::default() },
+            LinkFaults { loss_percent: 100, ..LinkFaults::default() },
+        ] {
+            assert!(delays(link, &mut rng).is_empty());
         }
     }
 
     #[test]
     fn the_same_seed_gives_the_same_losses_and_delays() {
-        let way = Way {
+        let link = LinkFaults {
             loss_percent: 10,
             duplicate_percent: 10,
             reorder_percent: 10,
             delay: Duration::from_millis(5),
             jitter: Duration::from_millis(5),
-            ..Way::default()
+            ..LinkFaults::default()
         };
         let fates_of = |seed| {
-            let mut chance = SmallRng::seed_from_u64(seed);
-            (0..200).map(|_| fates(way, &mut chance)).collect::<Vec<_>>()
+            let mut rng = SmallRng::seed_from_u64(seed);
+            (0..200).map(|_| delays(link, &mut rng)).collect::<Vec<_>>()
         };
         assert_eq!(fates_of(7), fates_of(7));
         assert_ne!(fates_of(7), fates_of(8));

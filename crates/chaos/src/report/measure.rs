@@ -3,29 +3,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::undershoot::{by_key, undershoot};
-use crate::check::{Reach, reach, regrants, unserved_when_calm};
+use crate::check::{PeakUsage, failovers, peak_usage, undecided_when_steady};
 use crate::history::{Call, History, Mode, Name, Outcome, PhaseName, Source, State};
 
 /// The source of a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum By {
+pub(crate) enum DecidedBy {
     Owner,
     Lease,
     DenyCache,
     Fallback,
     /// The check failed open or closed, or got no response.
-    Nobody,
+    Undecided,
 }
 
 /// In the order of the plot's colours.
-pub(crate) const BY: [By; 5] = [By::Lease, By::Owner, By::DenyCache, By::Fallback, By::Nobody];
+pub(crate) const SOURCES: [DecidedBy; 5] =
+    [DecidedBy::Lease, DecidedBy::Owner, DecidedBy::DenyCache, DecidedBy::Fallback, DecidedBy::Undecided];
 
-impl By {
+impl DecidedBy {
     pub(crate) fn of(call: &Call) -> Self {
         match (call.outcome, call.source) {
-            (Outcome::Unavailable | Outcome::Unknown, _) | (_, None) => Self::Nobody,
+            (Outcome::Unavailable | Outcome::Unknown, _) | (_, None) => Self::Undecided,
             (_, Some(Source::Fallback | Source::BestEffort)) => Self::Fallback,
-            (_, Some(_)) if call.degraded => Self::Nobody,
+            (_, Some(_)) if call.degraded => Self::Undecided,
             (_, Some(Source::Owner)) => Self::Owner,
             (_, Some(Source::Lease)) => Self::Lease,
             (_, Some(Source::DenyCache)) => Self::DenyCache,
@@ -38,7 +39,7 @@ impl By {
             Self::Lease => "lease",
             Self::DenyCache => "deny cache",
             Self::Fallback => "fallback",
-            Self::Nobody => "undecided",
+            Self::Undecided => "undecided",
         }
     }
 }
@@ -96,28 +97,28 @@ pub(crate) struct Measures {
     pub(crate) checks: usize,
     pub(crate) allowed: usize,
     pub(crate) over_limit: usize,
-    pub(crate) by: BTreeMap<By, usize>,
+    pub(crate) by: BTreeMap<DecidedBy, usize>,
     pub(crate) unanswered: Unanswered,
     /// Tokens beyond the bound, on the worst counter.
     pub(crate) overshoot: u64,
     /// The counter that came nearest to its bound.
-    pub(crate) fullest: Option<(Reach, String)>,
+    pub(crate) fullest: Option<(PeakUsage, String)>,
     /// For each kill, the failover time of its slowest key, in ascending order.
-    pub(crate) regrants: Vec<u64>,
+    pub(crate) failovers: Vec<u64>,
     /// Kills after which some key never got an owner.
     pub(crate) never: usize,
     /// The longest time that a key had requests but no decision.
-    pub(crate) silence: u64,
+    pub(crate) stall: u64,
     /// The tokens that an exact limiter would have admitted, and how many of them were refused.
     pub(crate) exact: u64,
     pub(crate) undershoot: u64,
     /// The tokens leased, and how many of them expired unreported.
-    pub(crate) lent: u64,
-    pub(crate) stranded: u64,
+    pub(crate) leased: u64,
+    pub(crate) wasted: u64,
     /// Calls to owners.
     pub(crate) hops: Option<u64>,
     /// The number of undecided checks in the steady phase, and of all checks in it.
-    pub(crate) unserved_when_calm: (usize, usize),
+    pub(crate) undecided_when_steady: (usize, usize),
     /// Before the first fault, during faults and recovery, and in the steady phase.
     pub(crate) latency: [Option<Latency>; 3],
 }
@@ -127,40 +128,46 @@ impl Measures {
         let count = |outcome| history.calls.iter().filter(|call| call.outcome == outcome).count();
         let mut by = BTreeMap::new();
         for call in history.waited_for() {
-            *by.entry(By::of(call)).or_default() += 1;
+            *by.entry(DecidedBy::of(call)).or_default() += 1;
         }
-        let reach = reach(history);
-        let share = |reach: &&Reach| reach.most_at_once.saturating_mul(1_000_000) / reach.at_once_max.max(1);
-        let fullest =
-            reach.iter().max_by_key(share).map(|reach| (*reach, history.text(reach.key).to_owned()));
+        let peak_usage = peak_usage(history);
+        let share = |peak_usage: &&PeakUsage| {
+            peak_usage.most_at_once.saturating_mul(1_000_000) / peak_usage.at_once_max.max(1)
+        };
+        let fullest = peak_usage
+            .iter()
+            .max_by_key(share)
+            .map(|peak_usage| (*peak_usage, history.text(peak_usage.key).to_owned()));
         let (exact, undershoot) = undershoot(history);
-        let (regrants, never) = regrants_by_kill(history);
+        let (failovers, never) = failovers_by_kill(history);
         Self {
             checks: history.calls.len(),
             allowed: count(Outcome::Allowed),
             over_limit: count(Outcome::OverLimit),
             by,
             unanswered: Unanswered::of(history),
-            overshoot: reach.iter().map(|reach| reach.overshoot).max().unwrap_or(0),
+            overshoot: peak_usage.iter().map(|peak_usage| peak_usage.overshoot).max().unwrap_or(0),
             fullest,
-            regrants,
+            failovers,
             never,
-            silence: if history.run.mode == Mode::Scenario { longest_silence(history) } else { 0 },
+            stall: if history.run.mode == Mode::Scenario { longest_stall(history) } else { 0 },
             exact,
             undershoot,
-            lent: at_end(history, |state| state.lent.map(|lent| lent.granted)).unwrap_or(0),
-            stranded: at_end(history, |state| state.lent.map(|lent| lent.stranded)).unwrap_or(0),
+            leased: at_end(history, |state| state.lease_totals.map(|lease_totals| lease_totals.granted))
+                .unwrap_or(0),
+            wasted: at_end(history, |state| state.lease_totals.map(|lease_totals| lease_totals.wasted))
+                .unwrap_or(0),
             hops: at_end(history, |state| state.hops),
-            unserved_when_calm: unserved_when_calm(history),
+            undecided_when_steady: undecided_when_steady(history),
             latency: latency(history),
         }
     }
 
-    pub(crate) fn regrant_median(&self) -> Option<u64> {
-        self.regrants.get(self.regrants.len().saturating_sub(1) / 2).copied()
+    pub(crate) fn failover_p50(&self) -> Option<u64> {
+        self.failovers.get(self.failovers.len().saturating_sub(1) / 2).copied()
     }
 
-    pub(crate) fn count(&self, by: By) -> usize {
+    pub(crate) fn count(&self, by: DecidedBy) -> usize {
         self.by.get(&by).copied().unwrap_or(0)
     }
 }
@@ -178,11 +185,11 @@ fn at_end(history: &History, number: fn(&State) -> Option<u64>) -> Option<u64> {
     (!last.is_empty()).then(|| last.values().map(|(_, now)| now).sum())
 }
 
-fn regrants_by_kill(history: &History) -> (Vec<u64>, usize) {
+fn failovers_by_kill(history: &History) -> (Vec<u64>, usize) {
     let mut kills: BTreeMap<u64, Option<u64>> = BTreeMap::new();
-    for regrant in regrants(history) {
-        let slowest = kills.entry(regrant.at).or_insert(Some(0));
-        *slowest = slowest.zip(regrant.after).map(|(before, after)| before.max(after));
+    for failover in failovers(history) {
+        let slowest = kills.entry(failover.at).or_insert(Some(0));
+        *slowest = slowest.zip(failover.after).map(|(before, after)| before.max(after));
     }
     let mut times: Vec<u64> = kills.values().flatten().copied().collect();
     times.sort_unstable();
@@ -191,19 +198,19 @@ fn regrants_by_kill(history: &History) -> (Vec<u64>, usize) {
 
 fn latency(history: &History) -> [Option<Latency>; 3] {
     let first_fault = history.faults.iter().map(|fault| fault.at).min().unwrap_or(u64::MAX);
-    let calm = history.began(PhaseName::Calm).unwrap_or(u64::MAX);
+    let steady = history.began(PhaseName::Steady).unwrap_or(u64::MAX);
     let between = |from: u64, to: u64| {
         let inside = history.waited_for().filter(|call| (from..to).contains(&call.invoked));
         Latency::of(inside.filter_map(|call| Some(call.returned? - call.invoked)).collect())
     };
-    [between(0, first_fault.min(calm)), between(first_fault, calm), between(calm, u64::MAX)]
+    [between(0, first_fault.min(steady)), between(first_fault, steady), between(steady, u64::MAX)]
 }
 
 /// The longest time that a key had requests but no decision.
-fn longest_silence(history: &History) -> u64 {
-    let (mut longest, until) = (0, history.asked_until());
+fn longest_stall(history: &History) -> u64 {
+    let (mut longest, until) = (0, history.load_end());
     for calls in by_key(history).into_values() {
-        let decided = |call: &&&Call| By::of(call) != By::Nobody;
+        let decided = |call: &&&Call| DecidedBy::of(call) != DecidedBy::Undecided;
         let ends = calls.iter().filter(decided).filter_map(|call| call.returned);
         let mut ends: Vec<u64> = ends.filter(|returned| *returned <= until).collect();
         ends.sort_unstable();
@@ -212,11 +219,11 @@ fn longest_silence(history: &History) -> u64 {
                 continue;
             }
             let waited = |call: &&&Call| {
-                let open =
-                    By::of(call) == By::Nobody || call.returned.is_some_and(|returned| returned > pair[0]);
+                let open = DecidedBy::of(call) == DecidedBy::Undecided
+                    || call.returned.is_some_and(|returned| returned > pair[0]);
                 // An unanswered call has no known end, so it counts only if it was sent during the stall.
                 let until = call.returned.unwrap_or(call.invoked);
-                open && !call.hasty && call.invoked < pair[1] && until > pair[0]
+                open && !call.abandoned && call.invoked < pair[1] && until > pair[0]
             };
             let first = calls.iter().filter(waited).map(|call| call.invoked.max(pair[0])).min();
             longest = longest.max(pair[1] - first.unwrap_or(pair[1]));
@@ -229,21 +236,21 @@ fn longest_silence(history: &History) -> u64 {
 mod tests {
     use super::*;
     use crate::history::sample::{MS, SECOND, allowed, fault, history, phase, unknown};
-    use crate::history::{Check, Event, Fault, FaultPhase, Lent, Resolved};
+    use crate::history::{Check, Event, Fault, FaultPhase, LeaseTotals, Resolved};
 
     #[test]
     fn a_key_stalls_while_it_has_requests_but_no_decision() {
         let idle = history().with_checks([allowed(0, 1), allowed(9 * SECOND, 1)]);
-        assert_eq!(Measures::of(&idle).silence, 0);
+        assert_eq!(Measures::of(&idle).stall, 0);
         let waited = Check { returned: Some(3 * SECOND), ..allowed(SECOND, 1) };
-        assert_eq!(Measures::of(&history().with_checks([allowed(0, 1), waited])).silence, 2 * SECOND);
+        assert_eq!(Measures::of(&history().with_checks([allowed(0, 1), waited])).stall, 2 * SECOND);
         let lost = history().with_checks([allowed(0, 1), unknown(SECOND, 1, "r"), allowed(5 * SECOND, 1)]);
-        assert_eq!(Measures::of(&lost).silence, 4 * SECOND);
+        assert_eq!(Measures::of(&lost).stall, 4 * SECOND);
         // Neither an earlier unanswered call nor the time after the load extends a stall.
         let idle = history().with_checks([unknown(0, 1, "r"), allowed(SECOND, 1), allowed(5 * SECOND, 1)]);
-        assert_eq!(Measures::of(&idle).silence, 0);
+        assert_eq!(Measures::of(&idle).stall, 0);
         let stopped = history().with_checks([allowed(0, 1), unknown(SECOND, 1, "r"), allowed(9 * SECOND, 1)]);
-        assert_eq!(Measures::of(&stopped.with(phase(2 * SECOND, PhaseName::Quiet))).silence, 0);
+        assert_eq!(Measures::of(&stopped.with(phase(2 * SECOND, PhaseName::Lookups))).stall, 0);
     }
 
     #[test]
@@ -256,8 +263,8 @@ mod tests {
         };
         let history = history().with(Event::Fault(kill)).with_checks([on("x", 5 * MS), on("y", 700 * MS)]);
         let measures = Measures::of(&history);
-        assert_eq!((measures.regrants.as_slice(), measures.never), (&[700 * MS][..], 0));
-        assert_eq!(measures.regrant_median(), Some(700 * MS));
+        assert_eq!((measures.failovers.as_slice(), measures.never), (&[700 * MS][..], 0));
+        assert_eq!(measures.failover_p50(), Some(700 * MS));
     }
 
     #[test]
@@ -281,9 +288,9 @@ mod tests {
 
     #[test]
     fn abandoned_calls_do_not_affect_availability() {
-        let hasty = Check { hasty: true, ..unknown(5, 1, "r") };
-        let measures = Measures::of(&history().with_checks([hasty, allowed(6, 1)]));
-        assert_eq!((measures.count(By::Nobody), measures.count(By::Owner)), (0, 1));
+        let abandoned = Check { abandoned: true, ..unknown(5, 1, "r") };
+        let measures = Measures::of(&history().with_checks([abandoned, allowed(6, 1)]));
+        assert_eq!((measures.count(DecidedBy::Undecided), measures.count(DecidedBy::Owner)), (0, 1));
     }
 
     #[test]
@@ -291,7 +298,7 @@ mod tests {
         let took = |at, ns| Check { returned: Some(at + ns), ..allowed(at, 1) };
         let history = history()
             .with(fault(10, "kill", "n", FaultPhase::Once))
-            .with(phase(20, PhaseName::Calm))
+            .with(phase(20, PhaseName::Steady))
             .with_checks([took(5, 1), took(12, 7), took(13, 9), took(30, 2)]);
         let latency = Measures::of(&history).latency.map(|latency| latency.map(|latency| latency.max));
         assert_eq!(latency, [Some(1), Some(9), Some(2)]);
@@ -299,12 +306,15 @@ mod tests {
 
     #[test]
     fn the_last_values_of_all_processes_are_summed() {
-        let lent = |at, node: &str, granted| {
-            let lent = Some(Lent { granted, stranded: 1, ..Lent::default() });
-            Event::State(State { at, node: node.to_owned(), lent, ..State::default() })
+        let lease_totals = |at, node: &str, granted| {
+            let lease_totals = Some(LeaseTotals { granted, wasted: 1, ..LeaseTotals::default() });
+            Event::State(State { at, node: node.to_owned(), lease_totals, ..State::default() })
         };
-        let history = history().with(lent(1, "n1", 5)).with(lent(2, "n1", 7)).with(lent(2, "n2", 1));
+        let history = history()
+            .with(lease_totals(1, "n1", 5))
+            .with(lease_totals(2, "n1", 7))
+            .with(lease_totals(2, "n2", 1));
         let measures = Measures::of(&history.with_checks([allowed(1, 1)]));
-        assert_eq!((measures.lent, measures.stranded, measures.hops), (8, 2, None));
+        assert_eq!((measures.leased, measures.wasted, measures.hops), (8, 2, None));
     }
 }

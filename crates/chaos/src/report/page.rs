@@ -3,9 +3,9 @@
 use leasehold_plot::escape;
 
 use super::html::{HEAD, element, table};
-use super::measure::{BY, Latency, Measures, Unanswered};
+use super::measure::{Latency, Measures, SOURCES, Unanswered};
 use super::panel::duration;
-use super::{Report, faults, regrant, rules, timeline};
+use super::{Report, failover, faults, rules, timeline};
 use crate::check::{Checked, reached};
 use crate::history::{History, Mode};
 use crate::meter::RuleFigures;
@@ -102,13 +102,13 @@ pub(super) fn details(history: &History, figures: &[RuleFigures], checked: &Chec
     page += &format!("<dl>\n{legend}</dl>\n");
     page += &rules::draw(history);
     page += &timeline::draw(history);
-    page += &regrant::draw(history, &measures).unwrap_or_default();
+    page += &failover::draw(history, &measures).unwrap_or_default();
     if !history.faults.is_empty() {
         page += &(element("h3", "Faults")
             + &table(&["at", "fault", "target", "for", "effect"], 5, faults::rows(history)));
     }
     let invariants = checked.findings.iter().map(|(invariant, findings)| {
-        vec![invariant.name.to_owned(), invariant.says.to_owned(), findings.len().to_string()]
+        vec![invariant.name.to_owned(), invariant.statement.to_owned(), findings.len().to_string()]
     });
     page += &(element("h3", "Invariants") + &table(&["name", "statement", "violations"], 2, invariants));
     let phases = ["before the first fault", "during faults and recovery", "steady state"];
@@ -144,19 +144,19 @@ fn totals(history: &History, measures: &Measures) -> Vec<Vec<String>> {
         format!("{checks}, {}, {}", measures.allowed, measures.over_limit),
     );
     row("overshoot without fail-open admissions, in tokens", measures.overshoot.to_string());
-    if let Some((reach, key)) = &measures.fullest {
+    if let Some((peak_usage, key)) = &measures.fullest {
         row(
             "closest to its bound, in tokens at once",
-            format!("{} of {} ({key})", reach.most_at_once, reach.at_once_max),
+            format!("{} of {} ({key})", peak_usage.most_at_once, peak_usage.at_once_max),
         );
     }
     row("undershoot: refused, of what exact buckets admit", share(measures.undershoot, measures.exact));
     if history.run.mode == Mode::Scenario {
-        row("failover of the slowest key: p50, max", regrants(measures));
-        row("longest stall of a key", duration(measures.silence));
+        row("failover of the slowest key: p50, max", failovers(measures));
+        row("longest stall of a key", duration(measures.stall));
     }
-    row("leased tokens wasted", share(measures.stranded, measures.lent));
-    let (undecided, steady) = measures.unserved_when_calm;
+    row("leased tokens wasted", share(measures.wasted, measures.leased));
+    let (undecided, steady) = measures.undecided_when_steady;
     row("undecided in the steady state", share(undecided as u64, steady as u64));
     if let Some(hops) = measures.hops {
         row(
@@ -171,7 +171,7 @@ fn totals(history: &History, measures: &Measures) -> Vec<Vec<String>> {
             format!("{charged}, {refused}, {absent}, {unknown}"),
         );
     }
-    for by in BY {
+    for by in SOURCES {
         row(&format!("decided by: {}", by.name()), share(measures.count(by) as u64, checks));
     }
     let states: Vec<String> = reached::reached(history).into_iter().collect();
@@ -181,8 +181,8 @@ fn totals(history: &History, measures: &Measures) -> Vec<Vec<String>> {
     rows
 }
 
-fn regrants(measures: &Measures) -> String {
-    match (measures.regrant_median(), measures.regrants.last(), measures.never) {
+fn failovers(measures: &Measures) -> String {
+    match (measures.failover_p50(), measures.failovers.last(), measures.never) {
         (Some(p50), Some(max), 0) => format!("{}, {}", duration(p50), duration(*max)),
         (Some(p50), ..) => format!("{}, never", duration(p50)),
         (None, _, 0) => "–".to_owned(),

@@ -38,7 +38,7 @@ pub(super) fn draw(history: &History) -> String {
     let time = Time { left: TIME.0, right: TIME.1, length: history.end().max(1) };
     let mut rules: Vec<(String, Vec<(&Call, usize)>)> = Vec::new();
     for ((domain, rule), counters) in counters(history) {
-        let calls = counters.into_iter().flat_map(|(.., calls)| calls).filter(|call| !call.hasty);
+        let calls = counters.into_iter().flat_map(|(.., calls)| calls).filter(|call| !call.abandoned);
         rules.push((escape(&format!("{domain}/{rule}")), calls.map(|call| (call, series(call))).collect()));
     }
     if rules.len() > PANELS_MAX {

@@ -29,19 +29,19 @@ fn eventful(scenario: &str, seed: u64, overshoot: u64) -> Vec<Event> {
         ..Fault::default()
     };
     let mut events = run(scenario, seed);
-    events.extend([phase(5 * SECOND, PhaseName::Trouble), Event::Fault(kill)]);
+    events.extend([phase(5 * SECOND, PhaseName::Faults), Event::Fault(kill)]);
     events.extend([
         fault(15 * SECOND, "cut", "edge-1", FaultPhase::Begin),
         fault(22 * SECOND, "cut", "edge-1", FaultPhase::End),
-        phase(25 * SECOND, PhaseName::Heal),
-        phase(30 * SECOND, PhaseName::Calm),
+        phase(25 * SECOND, PhaseName::Recovery),
+        phase(30 * SECOND, PhaseName::Steady),
         phase(40 * SECOND, PhaseName::End),
     ]);
     for tenth in 0..400 {
         let at = tenth * SECOND / 10;
         let took = if (80..87).contains(&tenth) { (87 - tenth) * SECOND / 10 } else { 1_000_000 };
-        let lent = Check { source: Some(Source::Lease), ..allowed(at, 1) };
-        let check = if tenth % 3 == 0 { lent } else { allowed(at, 1) };
+        let lease_totals = Check { source: Some(Source::Lease), ..allowed(at, 1) };
+        let check = if tenth % 3 == 0 { lease_totals } else { allowed(at, 1) };
         events.push(Event::Check(Check { returned: Some(at + took), ..check }));
     }
     events.push(Event::Check(over_limit(31 * SECOND, 9)));

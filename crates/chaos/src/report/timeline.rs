@@ -3,7 +3,7 @@
 use crate::kit::bound::at_once;
 use leasehold_plot::{begin, escape, finish, put};
 
-use super::measure::{BY, By, Latency};
+use super::measure::{DecidedBy, Latency, SOURCES};
 use super::panel::{Panel, Scale, Time, as_length, linear_ticks};
 use crate::check::charges::charges;
 use crate::check::spans::spans;
@@ -49,7 +49,7 @@ pub(super) fn draw(history: &History) -> String {
 }
 
 /// A panel, its name, its ticks, and what is drawn on it.
-type Drawn = (Panel, &'static str, Vec<(f64, String)>, String);
+type Plot = (Panel, &'static str, Vec<(f64, String)>, String);
 
 /// Kinds of fault, in the order in which they first came.
 fn rows(history: &History) -> Vec<String> {
@@ -68,18 +68,18 @@ fn rows(history: &History) -> Vec<String> {
 
 /// Draws a row for each kind of fault, and shades all panels while any fault is active.
 fn faults(svg: &mut String, history: &History, time: Time, rows: &[String], bottom: f64) {
-    let row_y = |place: usize| TOP + as_length(place as u64) * ROW;
+    let row_y = |index: usize| TOP + as_length(index as u64) * ROW;
     let (left, right) = (time.left, time.right);
-    for (place, row) in rows.iter().enumerate() {
-        let (x, y, row) = (left - 8.0, row_y(place), escape(row));
+    for (index, row) in rows.iter().enumerate() {
+        let (x, y, row) = (left - 8.0, row_y(index), escape(row));
         put(svg, format_args!("<text class=\"left\" x=\"{x}\" y=\"{:.1}\">{row}</text>", y + 9.0));
         let y = y + 5.0;
         put(svg, format_args!("<line class=\"grid\" x1=\"{left}\" x2=\"{right}\" y1=\"{y}\" y2=\"{y}\"/>"));
     }
     let mut shades: Vec<(f64, f64)> = Vec::new();
     for fault in history.faults.iter().filter(|fault| fault.phase != FaultPhase::End) {
-        let place = rows.iter().position(|row| *row == fault.name).unwrap_or(rows.len().saturating_sub(1));
-        let (y, x) = (row_y(place), time.x(fault.at));
+        let index = rows.iter().position(|row| *row == fault.name).unwrap_or(rows.len().saturating_sub(1));
+        let (y, x) = (row_y(index), time.x(fault.at));
         let width = (time.x(history.ended(fault)) - x).max(2.0);
         let what = escape(format!("{} {} {}", fault.name, fault.target, fault.note).trim());
         let size = format!("x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"10\" rx=\"1\"");
@@ -95,10 +95,10 @@ fn faults(svg: &mut String, history: &History, time: Time, rows: &[String], bott
 }
 
 /// Merges overlapping intervals.
-pub(super) fn joined(mut stretches: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
-    stretches.sort_by(|one, other| one.0.total_cmp(&other.0));
+pub(super) fn joined(mut intervals: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
+    intervals.sort_by(|one, other| one.0.total_cmp(&other.0));
     let mut joined: Vec<(f64, f64)> = Vec::new();
-    for (from, to) in stretches {
+    for (from, to) in intervals {
         match joined.last_mut().filter(|last| from <= last.1) {
             Some(last) => last.1 = last.1.max(to),
             None => joined.push((from, to)),
@@ -109,10 +109,10 @@ pub(super) fn joined(mut stretches: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
 
 fn phases(svg: &mut String, history: &History, time: Time, bottom: f64) {
     let names = [
-        (PhaseName::Trouble, "faults"),
-        (PhaseName::Heal, "recovery"),
-        (PhaseName::Calm, "steady"),
-        (PhaseName::Quiet, "look-ups"),
+        (PhaseName::Faults, "faults"),
+        (PhaseName::Recovery, "recovery"),
+        (PhaseName::Steady, "steady"),
+        (PhaseName::Lookups, "look-ups"),
     ];
     for (phase, name) in names {
         let Some(at) = history.began(phase) else { continue };
@@ -127,12 +127,12 @@ fn phases(svg: &mut String, history: &History, time: Time, bottom: f64) {
 
 /// Divides a run into time bins of equal width.
 #[derive(Clone, Copy, Debug)]
-struct Stretches {
+struct Bins {
     length: u64,
     count: usize,
 }
 
-impl Stretches {
+impl Bins {
     fn of(time: Time, width: f64) -> Self {
         let mut count = 1;
         while as_length(count) * width < time.right - time.left {
@@ -142,31 +142,31 @@ impl Stretches {
         Self { length: time.length.div_ceil(count).max(1), count: usize::try_from(count).unwrap_or(1) }
     }
 
-    fn place(self, at: u64) -> usize {
+    fn bin(self, at: u64) -> usize {
         usize::try_from(at / self.length).unwrap_or(0).min(self.count - 1)
     }
 
-    fn begin(self, place: usize) -> u64 {
-        self.length.saturating_mul(place as u64)
+    fn begin(self, bin: usize) -> u64 {
+        self.length.saturating_mul(bin as u64)
     }
 
     /// The middle of a bin.
-    fn at(self, place: usize) -> u64 {
-        self.begin(place).saturating_add(self.length / 2)
+    fn at(self, bin: usize) -> u64 {
+        self.begin(bin).saturating_add(self.length / 2)
     }
 }
 
 /// Plots the usage of the fullest counter as a share of its bound.
-fn fullness(history: &History, time: Time, top: f64) -> Drawn {
-    let stretches = Stretches::of(time, POINT);
-    let mut fullest = vec![0.0_f64; stretches.count];
+fn fullness(history: &History, time: Time, top: f64) -> Plot {
+    let bins = Bins::of(time, POINT);
+    let mut fullest = vec![0.0_f64; bins.count];
     for (key, operations) in charges(history) {
         for span in spans(history, key) {
             let inside = operations.iter().filter(|op| span.from <= op.invoked && op.returned <= span.to);
             let most = as_length(span.bound.burst) * (1.0 + as_length(span.bound.over_ppm) / 1e6);
             for (at, units) in at_once(&inside.copied().collect::<Vec<_>>(), span.bound) {
                 let share = 100.0 * as_length(units) / most.max(1.0);
-                let highest = &mut fullest[stretches.place(at)];
+                let highest = &mut fullest[bins.bin(at)];
                 *highest = highest.max(share);
             }
         }
@@ -175,7 +175,7 @@ fn fullness(history: &History, time: Time, top: f64) -> Drawn {
     let panel = Panel { time, top, height: HEIGHT, scale: Scale::Linear(max) };
     let mut svg = String::new();
     let points: Vec<(f64, f64)> =
-        fullest.iter().enumerate().map(|(place, share)| (time.x(stretches.at(place)), *share)).collect();
+        fullest.iter().enumerate().map(|(bin, share)| (time.x(bins.at(bin)), *share)).collect();
     panel.line(&mut svg, "l1", &points);
     let y = panel.y(100.0);
     put(
@@ -192,10 +192,12 @@ fn fullness(history: &History, time: Time, top: f64) -> Drawn {
 }
 
 /// Decisions per second by their source.
-fn deciders(history: &History, time: Time, top: f64) -> Drawn {
-    let series: Vec<_> = ["s1", "s2", "s3", "s4", "s5"].into_iter().zip(BY.map(By::name)).collect();
-    let calls =
-        history.waited_for().map(|call| (call, BY.iter().position(|by| *by == By::of(call)).unwrap_or(0)));
+fn deciders(history: &History, time: Time, top: f64) -> Plot {
+    let series: Vec<_> =
+        ["s1", "s2", "s3", "s4", "s5"].into_iter().zip(SOURCES.map(DecidedBy::name)).collect();
+    let calls = history
+        .waited_for()
+        .map(|call| (call, SOURCES.iter().position(|by| *by == DecidedBy::of(call)).unwrap_or(0)));
     let (panel, ticks, svg) = stacked(time, (top, HEIGHT), &series, &calls.collect::<Vec<_>>());
     (panel, "Decisions per second, by source", ticks, svg)
 }
@@ -207,18 +209,18 @@ pub(super) fn stacked(
     series: &[(&str, &str)],
     calls: &[(&Call, usize)],
 ) -> (Panel, Vec<(f64, String)>, String) {
-    let stretches = Stretches::of(time, BAR);
-    let mut counts = vec![vec![0_u64; series.len()]; stretches.count];
+    let bins = Bins::of(time, BAR);
+    let mut counts = vec![vec![0_u64; series.len()]; bins.count];
     for (call, index) in calls {
-        counts[stretches.place(call.returned.unwrap_or(call.invoked))][*index] += 1;
+        counts[bins.bin(call.returned.unwrap_or(call.invoked))][*index] += 1;
     }
-    let a_second = |count: u64| as_length(count) * 1e9 / as_length(stretches.length);
+    let a_second = |count: u64| as_length(count) * 1e9 / as_length(bins.length);
     let max = counts.iter().map(|bar| a_second(bar.iter().sum())).fold(1.0, f64::max);
     let panel = Panel { time, top, height, scale: Scale::Linear(max * 1.05) };
     let mut svg = String::new();
-    for (place, bar) in counts.iter().enumerate() {
-        let (x, mut below) = (time.x(stretches.begin(place)), 0);
-        let width = (time.x(stretches.begin(place + 1)) - x - 1.0).max(1.0);
+    for (bin, bar) in counts.iter().enumerate() {
+        let (x, mut below) = (time.x(bins.begin(bin)), 0);
+        let width = (time.x(bins.begin(bin + 1)) - x - 1.0).max(1.0);
         for ((class, _), count) in series.iter().zip(bar).filter(|(_, count)| **count > 0) {
             let (y, foot) = (panel.y(a_second(below + count)), panel.y(a_second(below)));
             let size = format!("x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{:.1}\"", foot - y);
@@ -241,18 +243,18 @@ pub(super) fn stacked(
 }
 
 /// Plots the p50, p99 and maximum latency of each bin.
-fn latencies(history: &History, time: Time, top: f64) -> Drawn {
-    let stretches = Stretches::of(time, BAR);
-    let mut answers: Vec<Vec<u64>> = vec![Vec::new(); stretches.count];
+fn latencies(history: &History, time: Time, top: f64) -> Plot {
+    let bins = Bins::of(time, BAR);
+    let mut answers: Vec<Vec<u64>> = vec![Vec::new(); bins.count];
     for call in history.waited_for() {
         if let Some(returned) = call.returned {
-            answers[stretches.place(call.invoked)].push(returned - call.invoked);
+            answers[bins.bin(call.invoked)].push(returned - call.invoked);
         }
     }
     let points: Vec<(f64, Latency)> = answers
         .into_iter()
         .enumerate()
-        .filter_map(|(place, ns)| Some((time.x(stretches.at(place)), Latency::of(ns)?)))
+        .filter_map(|(bin, ns)| Some((time.x(bins.at(bin)), Latency::of(ns)?)))
         .collect();
     let ms = |ns: u64| as_length(ns) / 1e6;
     let longest = points.iter().map(|(_, latency)| ms(latency.max)).fold(10.0, f64::max);

@@ -13,8 +13,8 @@ fn run(limit: Limit, checks: impl IntoIterator<Item = Check>) -> History {
     let other_key = Check { keys: vec!["shop/a=y".to_owned()], ..allowed(0, 1) };
     let mut history = with_limits(vec![limit])
         .with(fault(SECOND, "kill", "node-1", FaultPhase::Once))
-        .with(phase(5 * SECOND, PhaseName::Heal))
-        .with(phase(10 * SECOND, PhaseName::Calm))
+        .with(phase(5 * SECOND, PhaseName::Recovery))
+        .with(phase(10 * SECOND, PhaseName::Steady))
         .with(phase(60 * SECOND, PhaseName::End))
         .with_checks(checks.into_iter().chain([other_key]));
     (history.run.mode, history.run.began_unix_ns) = (Mode::UserRules, Some(100 * SECOND + 500 * MS));
@@ -77,7 +77,7 @@ fn a_busy_machine_explains_only_the_timeouts_of_its_own_time() {
 
     let slow_failover = |seconds| {
         let mut history = run(limit("a", 10), [Check { returned: Some(5 * SECOND), ..allowed(SECOND, 1) }]);
-        history.run.hold.failover_max_ms = Some(2_000);
+        history.run.expectations.failover_max_ms = Some(2_000);
         verdict(&busy(history, seconds))
     };
     assert_eq!([1..2, 1..4].map(slow_failover), [Failed, Inconclusive]);

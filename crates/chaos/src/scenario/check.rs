@@ -5,7 +5,8 @@ use leasehold_limit::rules::parse;
 
 use super::settings::NODES_PER_REGION;
 use super::{
-    Doors, Drawn, FaultKind, FaultSpec, LimitSpec, LoadSpec, Phases, Scenario, Target, Topology, yaml,
+    EndpointKind, FaultKind, FaultSpec, LimitSpec, LoadSpec, Parameter, Phases, Scenario, Target, Topology,
+    yaml,
 };
 use crate::check::reached::STATES;
 use crate::workload::RATE_MAX;
@@ -38,8 +39,8 @@ pub(super) fn mistake<T>(
 /// The first mistake.
 pub(super) fn check(scenario: &Scenario) -> Result<(), Mistake> {
     check_topology(&scenario.topology)?;
-    let Phases { trouble_s, heal_s, calm_s } = scenario.phases;
-    for (name, seconds) in [("faults_s", trouble_s), ("recovery_s", heal_s), ("steady_s", calm_s)] {
+    let Phases { faults_s, recovery_s, steady_s } = scenario.phases;
+    for (name, seconds) in [("faults_s", faults_s), ("recovery_s", recovery_s), ("steady_s", steady_s)] {
         in_range(format!("phases.{name}"), seconds, 1, PHASE_S_MAX)?;
     }
     for number in 0..scenario.limits.len() {
@@ -123,17 +124,17 @@ fn check_load(scenario: &Scenario, number: usize, load: &LoadSpec) -> Result<(),
     in_range(field("rate"), load.rate.into(), 1, RATE_MAX.into())?;
     in_range(field("workers"), load.workers.into(), 1, WORKERS_MAX)?;
     in_range(field("cost"), load.cost, 1, u32::MAX.into())?;
-    if load.doors == Doors::Edges && scenario.topology.edges == 0 {
+    if load.endpoints == EndpointKind::Edges && scenario.topology.edges == 0 {
         return mistake(
             field("endpoints"),
             "there are no sidecars",
             "set topology.sidecars, or write \"nodes\"",
         );
     }
-    if load.doors == Doors::Edges && load.ids {
+    if load.endpoints == EndpointKind::Edges && load.ids {
         return mistake(field("ids"), "a request with an id bypasses a sidecar's leases", "leave ids out");
     }
-    if load.give_up_ms.is_some() && !load.ids {
+    if load.timeout_ms.is_some() && !load.ids {
         return mistake(
             field("timeout_ms"),
             "only a request with an id can be looked up afterwards",
@@ -151,8 +152,8 @@ fn check_load(scenario: &Scenario, number: usize, load: &LoadSpec) -> Result<(),
 }
 
 fn check_expectations(scenario: &Scenario) -> Result<(), Mistake> {
-    let hold = &scenario.hold;
-    if let Some(unknown) = hold.must_reach.iter().find(|name| !STATES.contains(&name.as_str())) {
+    let expectations = &scenario.expectations;
+    if let Some(unknown) = expectations.must_reach.iter().find(|name| !STATES.contains(&name.as_str())) {
         return mistake(
             "expect.must_reach",
             format!("{unknown:?} is not a state"),
@@ -160,11 +161,11 @@ fn check_expectations(scenario: &Scenario) -> Result<(), Mistake> {
         );
     }
     let bounded = [
-        ("stall_max_ms", hold.silence_max_ms, true),
-        ("failover_p50_ms", hold.regrant_median_ms, true),
-        ("failover_max_ms", hold.regrant_ms, false),
-        ("memory_max_mib", hold.memory_max_mib, false),
-        ("clock_ppm", hold.clock_ppm, false),
+        ("stall_max_ms", expectations.stall_max_ms, true),
+        ("failover_p50_ms", expectations.failover_p50_ms, true),
+        ("failover_max_ms", expectations.failover_max_ms, false),
+        ("memory_max_mib", expectations.memory_max_mib, false),
+        ("clock_ppm", expectations.clock_ppm, false),
     ];
     for (name, value, needs_load) in bounded {
         in_range(format!("expect.{name}"), value.unwrap_or(0), 0, 1_000_000)?;
@@ -204,11 +205,11 @@ fn check_fault(scenario: &Scenario, number: usize, fault: &FaultSpec) -> Result<
         ("percent", fault.percent.is_some(), is(FaultKind::ClockDrift), true),
         ("sync_ms", fault.sync_ms.is_some(), is(FaultKind::SlowDisk), true),
         ("rate", fault.rate.is_some(), is(FaultKind::Flood) || is(FaultKind::GossipAttack), true),
-        ("loss_percent", fault.loss_percent.is_some(), is(FaultKind::Weather), false),
-        ("duplicate_percent", fault.duplicate_percent.is_some(), is(FaultKind::Weather), false),
-        ("reorder_percent", fault.reorder_percent.is_some(), is(FaultKind::Weather), false),
-        ("delay_ms", fault.delay_ms.is_some(), is(FaultKind::Weather), false),
-        ("jitter_ms", fault.jitter_ms.is_some(), is(FaultKind::Weather), false),
+        ("loss_percent", fault.loss_percent.is_some(), is(FaultKind::BadNetwork), false),
+        ("duplicate_percent", fault.duplicate_percent.is_some(), is(FaultKind::BadNetwork), false),
+        ("reorder_percent", fault.reorder_percent.is_some(), is(FaultKind::BadNetwork), false),
+        ("delay_ms", fault.delay_ms.is_some(), is(FaultKind::BadNetwork), false),
+        ("jitter_ms", fault.jitter_ms.is_some(), is(FaultKind::BadNetwork), false),
         ("for_s", fault.for_s.is_some(), true, !fault.kind.ends_by_itself()),
     ];
     for (name, given, takes, required) in parameters {
@@ -227,7 +228,7 @@ fn check_target(scenario: &Scenario, kind: FaultKind, target: &Target, field: St
     if target.is_edges() && topology.edges == 0 {
         return mistake(field, "there are no sidecars", "set topology.sidecars");
     }
-    if target.is_edges() && !kind.suits_edges() {
+    if target.is_edges() && !kind.applies_to_sidecars() {
         return mistake(field, format!("{} applies to nodes only", kind.name()), "name nodes");
     }
     if let Target::ThisNode(node) = target
@@ -243,7 +244,7 @@ fn check_target(scenario: &Scenario, kind: FaultKind, target: &Target, field: St
         if !topology.regions.contains(region) {
             return mistake(field, format!("there is no region {region:?}"), "name one of topology.regions");
         }
-        if !kind.suits_edges() && !kind.changes_regions() {
+        if !kind.applies_to_sidecars() && !kind.changes_regions() {
             return mistake(
                 field,
                 format!("{} does not apply to a region", kind.name()),
@@ -284,12 +285,12 @@ fn check_region_change(
 
 fn check_numbers(number: usize, fault: &FaultSpec) -> Result<(), Mistake> {
     let field = |name: &str| format!("fault[{number}].{name}");
-    let within = |name: &str, drawn: Option<Drawn>, least: f64, most: f64| {
-        let (from, to) = drawn.map_or((least, most), Drawn::bounds);
+    let within = |name: &str, parameter: Option<Parameter>, least: f64, most: f64| {
+        let (from, to) = parameter.map_or((least, most), Parameter::bounds);
         if !(least <= from && from <= to && to <= most) {
             return mistake(
                 field(name),
-                format!("{:?} is out of range", Drawn::Between([from, to])),
+                format!("{:?} is out of range", Parameter::Between([from, to])),
                 format!("write {least} to {most}, as one number or as [min, max]"),
             );
         }

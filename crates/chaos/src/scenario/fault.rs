@@ -16,31 +16,31 @@ pub(crate) struct FaultSpec {
     /// Resolved to processes each time the fault starts.
     pub(crate) target: Option<Target>,
     /// From the start of the fault phase.
-    pub(crate) at_s: Drawn,
+    pub(crate) at_s: Parameter,
     /// From one beginning to the next. Absent: once.
-    pub(crate) every_s: Option<Drawn>,
+    pub(crate) every_s: Option<Parameter>,
     /// How long it lasts.
-    pub(crate) for_s: Option<Drawn>,
+    pub(crate) for_s: Option<Parameter>,
     /// For `cut`: the direction, seen from the target. `None`: both.
     pub(crate) one_way: Option<OneWay>,
     /// For `clock-step`: the size of the step.
-    pub(crate) seconds: Option<Drawn>,
+    pub(crate) seconds: Option<Parameter>,
     /// For `clock-drift`: the rate error.
-    pub(crate) percent: Option<Drawn>,
+    pub(crate) percent: Option<Parameter>,
     /// For `slow-disk`: the delay added to each sync.
-    pub(crate) sync_ms: Option<Drawn>,
+    pub(crate) sync_ms: Option<Parameter>,
     /// For `flood` and `gossip-attack`: requests or datagrams per second.
-    pub(crate) rate: Option<Drawn>,
+    pub(crate) rate: Option<Parameter>,
     /// For `bad-network`: the share of packets that are lost.
-    pub(crate) loss_percent: Option<Drawn>,
+    pub(crate) loss_percent: Option<Parameter>,
     /// The share that arrive twice.
-    pub(crate) duplicate_percent: Option<Drawn>,
+    pub(crate) duplicate_percent: Option<Parameter>,
     /// The share that later packets overtake.
-    pub(crate) reorder_percent: Option<Drawn>,
+    pub(crate) reorder_percent: Option<Parameter>,
     /// The one-way delay.
-    pub(crate) delay_ms: Option<Drawn>,
+    pub(crate) delay_ms: Option<Parameter>,
     /// The most random delay that is added.
-    pub(crate) jitter_ms: Option<Drawn>,
+    pub(crate) jitter_ms: Option<Parameter>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
@@ -54,7 +54,7 @@ pub(crate) enum FaultKind {
     Cut,
     /// Packets between all processes are lost, duplicated, delayed or reordered.
     #[serde(rename = "bad-network", alias = "weather")]
-    Weather,
+    BadNetwork,
     /// The wall clock steps, and steps back at the end.
     ClockStep,
     /// All clocks run fast or slow from the next start on.
@@ -92,7 +92,7 @@ impl FaultKind {
             Self::Kill => "kill",
             Self::Stop => "stop",
             Self::Cut => "cut",
-            Self::Weather => "bad-network",
+            Self::BadNetwork => "bad-network",
             Self::ClockStep => "clock-step",
             Self::ClockDrift => "clock-drift",
             Self::DiskFull => "disk-full",
@@ -113,7 +113,7 @@ impl FaultKind {
     /// What the machine must provide for it.
     pub(crate) const fn need(self) -> Option<Need> {
         match self {
-            Self::Weather | Self::GossipAttack => Some(Need::Namespaces),
+            Self::BadNetwork | Self::GossipAttack => Some(Need::Namespaces),
             Self::ClockStep | Self::ClockDrift => Some(Need::Faketime),
             Self::DiskFull => Some(Need::Mount),
             Self::SyncFails | Self::SlowDisk | Self::PowerLoss => Some(Need::Cc),
@@ -133,7 +133,7 @@ impl FaultKind {
     /// Whether it takes a `target`.
     pub(crate) const fn has_target(self) -> bool {
         match self {
-            Self::Weather | Self::RollingRestart | Self::PushRules | Self::Flood | Self::GossipAttack => {
+            Self::BadNetwork | Self::RollingRestart | Self::PushRules | Self::Flood | Self::GossipAttack => {
                 false
             }
             Self::Kill
@@ -153,7 +153,7 @@ impl FaultKind {
     }
 
     /// Whether it can target sidecars too.
-    pub(crate) const fn suits_edges(self) -> bool {
+    pub(crate) const fn applies_to_sidecars(self) -> bool {
         matches!(self, Self::Kill | Self::Stop | Self::Cut)
     }
 
@@ -229,14 +229,14 @@ pub(crate) enum OneWay {
 /// A fixed number, or a range to sample from.
 #[derive(Clone, Copy, PartialEq, Deserialize)]
 #[serde(untagged, expecting = "expected a number, or [min, max]")]
-pub(crate) enum Drawn {
+pub(crate) enum Parameter {
     Whole(i64),
     Exact(f64),
     /// An inclusive range.
     Between([f64; 2]),
 }
 
-impl Drawn {
+impl Parameter {
     /// The minimum and the maximum.
     #[expect(clippy::cast_precision_loss, reason = "a scenario's numbers are small")]
     pub(crate) const fn bounds(self) -> (f64, f64) {
@@ -248,14 +248,14 @@ impl Drawn {
     }
 
     /// Samples uniformly.
-    pub(crate) fn draw(self, chance: &mut impl Rng) -> f64 {
+    pub(crate) fn draw(self, rng: &mut impl Rng) -> f64 {
         let (least, most) = self.bounds();
-        if least < most { chance.random_range(least..=most) } else { least }
+        if least < most { rng.random_range(least..=most) } else { least }
     }
 
     /// Samples a number of seconds.
-    pub(crate) fn draw_seconds(self, chance: &mut impl Rng) -> Duration {
-        Duration::from_secs_f64(self.draw(chance).max(0.0))
+    pub(crate) fn sample_seconds(self, rng: &mut impl Rng) -> Duration {
+        Duration::from_secs_f64(self.draw(rng).max(0.0))
     }
 
     /// Samples and rounds to a non-negative integer.
@@ -264,12 +264,12 @@ impl Drawn {
         clippy::cast_sign_loss,
         reason = "from f64 `as` saturates, and a scenario's numbers are small"
     )]
-    pub(crate) fn draw_whole(self, chance: &mut impl Rng) -> u64 {
-        self.draw(chance).round() as u64
+    pub(crate) fn sample_integer(self, rng: &mut impl Rng) -> u64 {
+        self.draw(rng).round() as u64
     }
 }
 
-impl fmt::Debug for Drawn {
+impl fmt::Debug for Parameter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (least, most) = self.bounds();
         if least.total_cmp(&most).is_ne() { write!(f, "[{least}, {most}]") } else { write!(f, "{least}") }

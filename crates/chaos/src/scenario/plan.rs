@@ -14,26 +14,26 @@ pub(crate) struct Planned {
     pub(crate) fault: usize,
     /// From the start of the fault phase.
     pub(crate) at: Duration,
-    pub(crate) lasts: Duration,
+    pub(crate) length: Duration,
     /// Seeds the choice of its parameters and target.
     pub(crate) seed: u64,
 }
 
 /// The faults in time order. One that would outlast the fault phase is left out.
-pub(crate) fn plan(scenario: &Scenario, seed: u64, trouble: Duration) -> Vec<Planned> {
+pub(crate) fn plan(scenario: &Scenario, seed: u64, fault_phase: Duration) -> Vec<Planned> {
     let mut planned = Vec::new();
     for (number, fault) in scenario.faults.iter().enumerate() {
         // Each fault has its own RNG, so that adding one does not change the others.
-        let mut chance = SmallRng::seed_from_u64(seed ^ u64::try_from(number).unwrap_or(0).rotate_right(16));
-        let mut at = fault.at_s.draw_seconds(&mut chance);
+        let mut rng = SmallRng::seed_from_u64(seed ^ u64::try_from(number).unwrap_or(0).rotate_right(16));
+        let mut at = fault.at_s.sample_seconds(&mut rng);
         loop {
-            let lasts = fault.for_s.map_or(Duration::ZERO, |lasts| lasts.draw_seconds(&mut chance));
-            if at + lasts > trouble {
+            let length = fault.for_s.map_or(Duration::ZERO, |length| length.sample_seconds(&mut rng));
+            if at + length > fault_phase {
                 break;
             }
-            planned.push(Planned { fault: number, at, lasts, seed: chance.random() });
+            planned.push(Planned { fault: number, at, length, seed: rng.random() });
             let Some(every) = fault.every_s else { break };
-            at += every.draw_seconds(&mut chance).max(lasts);
+            at += every.sample_seconds(&mut rng).max(length);
         }
     }
     planned.sort_by_key(|one| one.at);

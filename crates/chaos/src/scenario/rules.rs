@@ -84,16 +84,16 @@ pub(crate) fn yaml(limits: &[LimitSpec]) -> String {
         let LimitSpec { name, amount, period_s, algorithm, on_unavailable, .. } = limit;
         let (algorithm, on_unavailable) = (word(algorithm), word(on_unavailable));
         let mut more = String::new();
-        let mut say = |field: &str, value: Option<String>| {
+        let mut add = |field: &str, value: Option<String>| {
             if let Some(value) = value {
                 more.push_str(&format!(", {field}: {value}"));
             }
         };
-        say("burst", limit.burst.filter(|_| limit.has_burst()).map(|burst| burst.to_string()));
-        say("max_overshoot", (limit.max_overshoot > 0.0).then(|| limit.max_overshoot.to_string()));
-        say("local_share", limit.local_share.map(|share| share.to_string()));
-        say("edges", limit.edges.map(|edges| edges.to_string()));
-        say("lease", (!limit.leased).then(|| "never".to_owned()));
+        add("burst", limit.burst.filter(|_| limit.has_burst()).map(|burst| burst.to_string()));
+        add("max_overshoot", (limit.max_overshoot > 0.0).then(|| limit.max_overshoot.to_string()));
+        add("local_share", limit.local_share.map(|share| share.to_string()));
+        add("edges", limit.edges.map(|edges| edges.to_string()));
+        add("lease", (!limit.leased).then(|| "never".to_owned()));
         let _ = writeln!(
             text,
             "  - {{ name: {name}, per: [{name}], limit: {amount}/{period_s}s, algorithm: {algorithm}, \

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{FaultKind, Hold, Scenario, ScenarioError, Topology, check};
+use super::{Expectations, FaultKind, Scenario, ScenarioError, Topology, check};
 
 /// A region needs this many nodes to be the home of a shard.
 pub(super) const NODES_PER_REGION: usize = 3;
@@ -72,16 +72,19 @@ impl Scenario {
         topology.between_regions_ms =
             settings.round_trip.map_or(topology.between_regions_ms, |rtt| millis(rtt) / 2);
         topology.set_round_trips(&settings.pair_round_trips);
-        self.phases.trouble_s = settings.duration.map_or(self.phases.trouble_s, |length| length.as_secs());
+        self.phases.faults_s = settings.duration.map_or(self.phases.faults_s, |length| length.as_secs());
         if settings.user_rules && !self.loads.is_empty() {
             // The other expectations apply to the loads that are replaced.
-            let Hold { clock_ppm, memory_max_mib, descriptors_max, .. } = self.hold;
-            self.hold = Hold { clock_ppm, memory_max_mib, descriptors_max, ..Hold::default() };
+            let Expectations { clock_ppm, memory_max_mib, descriptors_max, .. } = self.expectations;
+            self.expectations =
+                Expectations { clock_ppm, memory_max_mib, descriptors_max, ..Expectations::default() };
             (self.limits, self.loads) = (Vec::new(), Vec::new());
         }
-        self.hold.false_denials_max = settings.false_denials_max.or(self.hold.false_denials_max);
-        self.hold.fail_open_max = settings.fail_open_max.or(self.hold.fail_open_max);
-        self.hold.regrant_ms = settings.failover_max.map(millis).or(self.hold.regrant_ms);
+        self.expectations.false_denials_max =
+            settings.false_denials_max.or(self.expectations.false_denials_max);
+        self.expectations.fail_open_max = settings.fail_open_max.or(self.expectations.fail_open_max);
+        self.expectations.failover_max_ms =
+            settings.failover_max.map(millis).or(self.expectations.failover_max_ms);
         let checked = if !settings.user_rules && self.loads.is_empty() {
             check::mistake("load", "there is no traffic", "add a [[limit]] and a [[load]], or pass --rules")
         } else if settings.user_rules && self.has(FaultKind::PushRules) {

@@ -112,19 +112,19 @@ fn an_unknown_field_and_an_unknown_kind_are_refused_where_they_are() {
 #[test]
 fn the_seed_determines_the_schedule() {
     let scenario = Scenario::read("small.toml", SMALL).expect("it has no mistake");
-    let trouble = scenario.trouble();
-    let planned = plan(&scenario, 7, trouble);
-    assert_eq!(planned, plan(&scenario, 7, trouble));
-    assert_ne!(planned, plan(&scenario, 8, trouble));
+    let fault_phase = scenario.fault_phase();
+    let planned = plan(&scenario, 7, fault_phase);
+    assert_eq!(planned, plan(&scenario, 7, fault_phase));
+    assert_ne!(planned, plan(&scenario, 8, fault_phase));
     assert!((3..=5).contains(&planned.len()), "{planned:?}");
-    assert!(planned.iter().all(|one| one.at + one.lasts <= trouble), "{planned:?}");
+    assert!(planned.iter().all(|one| one.at + one.length <= fault_phase), "{planned:?}");
 }
 
 #[test]
 fn every_scenario_that_comes_with_the_harness_can_be_read_and_has_a_history_of_its_faults() {
     for name in Scenario::expand("all") {
         let scenario = Scenario::named(name).unwrap_or_else(|error| panic!("{error}"));
-        let planned = plan(&scenario, 1, scenario.trouble());
+        let planned = plan(&scenario, 1, scenario.fault_phase());
         let happens = |fault: usize| planned.iter().any(|one| one.fault == fault);
         assert!((0..scenario.faults.len()).all(happens), "{name}: a fault never comes: {planned:?}");
     }
@@ -158,7 +158,7 @@ fn user_rules_replace_the_loads_and_their_expectations() {
         Settings { user_rules: true, regions: vec!["eu".into(), "us".into()], ..Settings::default() };
     let with = |name| Scenario::named(name).and_then(|scenario| scenario.with(&settings));
     let scenario = with("kill-leaders").expect("it can be run");
-    assert!(scenario.loads.is_empty() && scenario.hold.must_reach.is_empty(), "{scenario:?}");
+    assert!(scenario.loads.is_empty() && scenario.expectations.must_reach.is_empty(), "{scenario:?}");
     assert_eq!((scenario.topology.nodes, scenario.region(3)), (6, Some("us")));
     assert!(with("rules-midway").is_err_and(|error| error.fix.contains("without --rules")));
 }

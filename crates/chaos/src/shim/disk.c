@@ -2,7 +2,7 @@
  *
  * LEASEHOLD_CHAOS_DISK names a file that is read at every sync: "fail" makes it fail with EIO, "slow N" makes it take N ms
  * longer, anything else leaves it alone. LEASEHOLD_CHAOS_UNSYNCED names a file that lists what was written to log segments
- * and not synced yet, a line each: offset, length, path. Whoever pulls the plug takes that away.
+ * and not synced yet, a line each: offset, length, path. A simulated power loss erases those.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -15,7 +15,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* More than a group commit writes at once. Beyond, writes are not listed: they are taken for synced. */
+/* More than a group commit writes at once. Further writes are not listed, and count as synced. */
 #define UNSYNCED_MAX 4096
 
 struct range {
@@ -38,7 +38,7 @@ static int list_file(void)
     return file;
 }
 
-/* Renews the list. Written in one piece: whoever reads it after a kill sees the old list or the new one. */
+/* Rewrites the list in one piece, so that a kill leaves the old list or the new one. */
 static void write_list(void)
 {
     static char text[UNSYNCED_MAX * 64];

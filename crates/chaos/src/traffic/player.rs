@@ -136,10 +136,10 @@ impl Player {
             let line = Check {
                 invoked,
                 returned: Some(self.record.now_ns()),
-                door: endpoint.name.clone(),
+                endpoint: endpoint.name.clone(),
                 cost: request.cost,
                 tries: 1,
-                hasty: retried,
+                abandoned: retried,
                 ..Check::default()
             };
             let lines = lines(request, endpoint, &line, sent.ok().and_then(Result::ok));

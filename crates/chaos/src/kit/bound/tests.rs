@@ -22,8 +22,8 @@ fn by_pairs(operations: &[Operation], ticks: Ticks, length: u64) -> Option<i128>
     Some((beyond + ticks.per_unit - 1) / ticks.per_unit)
 }
 
-/// The admissions of a bucket of `units` a second that forgets `minted` tokens of usage halfway through.
-fn served(rng: &mut SmallRng, units: u64, checks: u64, minted: u64) -> Vec<Operation> {
+/// The admissions of a bucket of `units` a second that forgets `forgotten` tokens of usage halfway through.
+fn served(rng: &mut SmallRng, units: u64, checks: u64, forgotten: u64) -> Vec<Operation> {
     let (mut now, mut level, mut operations) = (SECOND, 0u64, Vec::new());
     let per_unit = SECOND / units;
     for check in 0..checks {
@@ -31,7 +31,7 @@ fn served(rng: &mut SmallRng, units: u64, checks: u64, minted: u64) -> Vec<Opera
         let step = rng.random_range(0..2 * per_unit / 3);
         (now, level) = (now + step, level.saturating_sub(step));
         if check == checks / 2 {
-            level = level.saturating_sub(minted * per_unit);
+            level = level.saturating_sub(forgotten * per_unit);
         }
         let cost = rng.random_range(1..3);
         if level + cost * per_unit > units * per_unit {

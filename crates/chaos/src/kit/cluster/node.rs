@@ -25,8 +25,8 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(folder: &Path, place: usize, seat: Seat) -> Self {
-        let name = format!("n{place}");
+    pub(super) fn new(folder: &Path, index: usize, seat: Seat) -> Self {
+        let name = format!("n{index}");
         Self {
             peers_advertised: seat.peers,
             seat,
@@ -101,8 +101,12 @@ impl Drop for Node {
     fn drop(&mut self) {
         // The current process prints its own output when it is dropped.
         if std::thread::panicking() && !self.earlier.is_empty() {
-            let _ =
-                writeln!(std::io::stderr(), "--- {} printed in former lives:\n{}", self.name, self.earlier);
+            let _ = writeln!(
+                std::io::stderr(),
+                "--- {} printed before its last start:\n{}",
+                self.name,
+                self.earlier
+            );
         }
     }
 }

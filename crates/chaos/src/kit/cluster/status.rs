@@ -7,7 +7,7 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{BETWEEN_LOOKS, Cluster};
+use super::{Cluster, POLL_INTERVAL};
 use crate::kit::clock::Deadline;
 
 const STATUS_WITHIN: Duration = Duration::from_secs(10);
@@ -135,19 +135,19 @@ impl Status {
 
 impl Cluster {
     /// The cluster's status from one node, if it answers.
-    pub async fn status_by(&self, place: usize) -> Option<Status> {
-        self.ask_status(place, "/v1/cluster").await
+    pub async fn status_by(&self, index: usize) -> Option<Status> {
+        self.fetch_status(index, "/v1/cluster").await
     }
 
     /// The same with the hashes of all states.
-    pub async fn hashes_by(&self, place: usize) -> Option<Status> {
-        self.ask_status(place, "/v1/cluster?hashes=true").await
+    pub async fn hashes_by(&self, index: usize) -> Option<Status> {
+        self.fetch_status(index, "/v1/cluster?hashes=true").await
     }
 
-    async fn ask_status(&self, place: usize, path: &str) -> Option<Status> {
-        let http = self.admin_http(place);
-        let ask = http.try_send(Method::GET, path, &[], Bytes::new());
-        let reply = tokio::time::timeout(STATUS_WITHIN, ask).await.ok()?.ok()?;
+    async fn fetch_status(&self, index: usize, path: &str) -> Option<Status> {
+        let http = self.admin_http(index);
+        let request = http.try_send(Method::GET, path, &[], Bytes::new());
+        let reply = tokio::time::timeout(STATUS_WITHIN, request).await.ok()?.ok()?;
         (reply.status == 200).then(|| {
             serde_json::from_slice(&reply.body).unwrap_or_else(|error| panic!("{error}: {}", reply.text()))
         })
@@ -156,8 +156,8 @@ impl Cluster {
     /// The cluster's status from the first running node that answers.
     pub async fn status(&self) -> Option<Status> {
         // A paused node would hold the caller up until the request times out.
-        for place in self.running().into_iter().filter(|&place| !self.nodes[place].is_paused) {
-            if let Some(status) = self.status_by(place).await {
+        for index in self.running().into_iter().filter(|&index| !self.nodes[index].is_paused) {
+            if let Some(status) = self.status_by(index).await {
                 return Some(status);
             }
         }
@@ -179,7 +179,7 @@ impl Cluster {
         let running = self.running();
         let leader = |status: &Status| {
             let shard = status.shards.iter().find(|status| status.shard == shard)?;
-            status.place(shard.group.leader?).filter(|place| running.contains(place))
+            status.place(shard.group.leader?).filter(|index| running.contains(index))
         };
         self.wait_for("the shard has a leader", within, leader).await
     }
@@ -203,32 +203,32 @@ impl Cluster {
     /// On a timeout.
     pub async fn wait_for_by<T>(
         &self,
-        place: usize,
+        index: usize,
         what: &str,
         within: Duration,
         wanted: impl Fn(&Status) -> Option<T>,
     ) -> T {
-        self.wait_for_one(Some(place), what, within, wanted).await
+        self.wait_for_one(Some(index), what, within, wanted).await
     }
 
     async fn wait_for_one<T>(
         &self,
-        place: Option<usize>,
+        index: Option<usize>,
         what: &str,
         within: Duration,
         wanted: impl Fn(&Status) -> Option<T>,
     ) -> T {
         let deadline = Deadline::after(within);
         loop {
-            let status = match place {
-                Some(place) => self.status_by(place).await,
+            let status = match index {
+                Some(index) => self.status_by(index).await,
                 None => self.status().await,
             };
             if let Some(found) = status.as_ref().and_then(&wanted) {
                 return found;
             }
             assert!(!deadline.passed(), "{what}: not within {within:?}; {status:#?}");
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -242,7 +242,7 @@ impl Cluster {
                 return;
             }
             assert!(!deadline.passed(), "replicas of shards {unequal:?} differ after {within:?}");
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -251,7 +251,7 @@ impl Cluster {
         let running = self.running();
         let led = |status: &Status| {
             let leader = |shard: &ShardStatus| shard.group.leader.and_then(|leader| status.place(leader));
-            let runs = |place: usize| running.contains(&place);
+            let runs = |index: usize| running.contains(&index);
             status.shards.iter().all(|shard| leader(shard).is_some_and(runs)).then_some(())
         };
         self.wait_for("every shard has a leader", within, led).await;

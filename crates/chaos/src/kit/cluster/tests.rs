@@ -61,14 +61,14 @@ async fn every_configuration_has_the_initial_nodes_as_seeds() {
     let cluster = Cluster::prepare(Path::new("leasehold"), plan).await;
     assert_eq!(cluster.running(), [0; 0]);
     let texts: Vec<String> =
-        (0..3).map(|place| fs::read_to_string(cluster.config(place)).expect("it was written")).collect();
+        (0..3).map(|index| fs::read_to_string(cluster.config(index)).expect("it was written")).collect();
     let seeds = |text: &str| text.lines().find(|line| line.contains("seeds:")).map(str::to_owned);
     assert_eq!(seeds(&texts[0]), seeds(&texts[2]));
-    for (place, text) in texts.iter().enumerate() {
-        let advertised = cluster.nodes[place].peers_advertised;
-        assert_ne!(advertised, cluster.nodes[place].seat.peers, "others come through the proxy");
+    for (index, text) in texts.iter().enumerate() {
+        let advertised = cluster.nodes[index].peers_advertised;
+        assert_ne!(advertised, cluster.nodes[index].seat.peers, "others come through the proxy");
         assert!(seeds(text).is_some_and(|line| line.contains(&format!("'{advertised}'"))), "{text}");
-        assert!(text.contains(&format!("node: n{place}\n")), "{text}");
+        assert!(text.contains(&format!("node: n{index}\n")), "{text}");
         assert!(text.contains("\n  zone: z\n") && text.contains("\ndrain_seconds: 3\n"), "{text}");
     }
 }

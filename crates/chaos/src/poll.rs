@@ -12,45 +12,51 @@ use bytes::Bytes;
 use http::Method;
 
 use crate::check::reached::DIRECT_STREAM_OPEN;
-use crate::history::{Event, Lent, Shard, State};
+use crate::history::{Event, LeaseTotals, Shard, State};
 use crate::record::Record;
 
-const BETWEEN_LOOKS: Duration = Duration::from_millis(1_500);
+const POLL_INTERVAL: Duration = Duration::from_millis(1_500);
 
 /// A process that does not answer within this is skipped.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// The name and admin address of each process.
 #[derive(Clone, Debug)]
-pub(crate) struct Watched {
+pub(crate) struct Poller {
     pub(crate) nodes: Vec<(String, SocketAddr)>,
     pub(crate) edges: Vec<(String, SocketAddr)>,
 }
 
-impl Watched {
+impl Poller {
     /// Polls until the future is dropped.
     pub(crate) async fn watch(self, record: Record) {
         loop {
-            self.look(&record).await;
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            self.poll(&record).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Records one sample of every process.
-    pub(crate) async fn look(&self, record: &Record) {
+    pub(crate) async fn poll(&self, record: &Record) {
         let mut replicas = self.replicas().await;
-        for (place, (name, admin)) in self.nodes.iter().enumerate() {
+        for (index, (name, admin)) in self.nodes.iter().enumerate() {
             let Some(page) = get(*admin, "/metrics").await else { continue };
-            let shards = replicas.remove(&place).unwrap_or_default();
+            let shards = replicas.remove(&index).unwrap_or_default();
             // Each node routes by its own copy of the map, so each is queried.
             let (epoch, placed) = status(*admin, "/v1/cluster").await.map(|status| map(&status)).unzip();
-            let (placed, lent) = (placed.unwrap_or_default(), Some(lent(&page)));
-            record.write(&Event::State(State { epoch, placed, shards, lent, ..state(record, name, &page) }));
+            let (placed, lease_totals) = (placed.unwrap_or_default(), Some(lease_totals(&page)));
+            record.write(&Event::State(State {
+                epoch,
+                placed,
+                shards,
+                lease_totals,
+                ..state(record, name, &page)
+            }));
         }
         for (name, admin) in &self.edges {
             if let Some(page) = get(*admin, "/metrics").await {
                 record.write(&Event::State(state(record, name, &page)));
-                if figure(&page, "leasehold_upstream_direct_streams", "") > Some(0) {
+                if metric(&page, "leasehold_upstream_direct_streams", "") > Some(0) {
                     record.reached(DIRECT_STREAM_OPEN, name.clone());
                 }
             }
@@ -64,14 +70,14 @@ impl Watched {
             let Some(status) = status(*admin, "/v1/cluster?hashes=true").await else { continue };
             for shard in &status.shards {
                 for replica in &shard.group.replicas {
-                    let Some(place) = status.place(replica.node) else { continue };
+                    let Some(index) = status.place(replica.node) else { continue };
                     // The hash is of the state after an entry that may be newer than the other figures.
                     let hash =
                         replica.hash.as_ref().and_then(|hash| Some((hash.applied?, hash.hash.clone())));
                     let Some(applied) = hash.as_ref().map(|(applied, _)| *applied).or(replica.applied) else {
                         continue;
                     };
-                    found.entry(place).or_default().push(Shard {
+                    found.entry(index).or_default().push(Shard {
                         shard: shard.shard,
                         applied,
                         hash: hash.map(|(_, hash)| hash),
@@ -98,8 +104,8 @@ fn map(status: &Status) -> (u64, Vec<(u64, u64)>) {
 }
 
 /// The body of a successful response, if it arrives in time.
-pub(crate) async fn get(door: SocketAddr, path: &str) -> Option<String> {
-    let http = Http::new(door);
+pub(crate) async fn get(endpoint: SocketAddr, path: &str) -> Option<String> {
+    let http = Http::new(endpoint);
     let answer = http.try_send(Method::GET, path, &[], Bytes::new());
     let reply = tokio::time::timeout(ANSWERS_WITHIN, answer).await.ok()?.ok()?;
     (reply.status == 200).then(|| reply.text())
@@ -110,30 +116,30 @@ fn state(record: &Record, name: &str, page: &str) -> State {
         at: record.now_ns(),
         node: name.to_owned(),
         // 0: it has none yet.
-        rules_version: figure(page, "leasehold_rules_version", "").filter(|version| *version > 0),
-        hops: figure(page, "leasehold_wallet_hops_total", ""),
-        memory: figure(page, "process_resident_memory_bytes", ""),
-        descriptors: figure(page, "process_open_fds", ""),
+        rules_version: metric(page, "leasehold_rules_version", "").filter(|version| *version > 0),
+        hops: metric(page, "leasehold_wallet_hops_total", ""),
+        memory: metric(page, "process_resident_memory_bytes", ""),
+        descriptors: metric(page, "process_open_fds", ""),
         ..State::default()
     }
 }
 
-fn lent(page: &str) -> Lent {
+fn lease_totals(page: &str) -> LeaseTotals {
     let ended = |state: &str| {
-        figure(page, "leasehold_lease_ended_units_total", &format!("state=\"{state}\"")).unwrap_or(0)
+        metric(page, "leasehold_lease_ended_units_total", &format!("state=\"{state}\"")).unwrap_or(0)
     };
-    Lent {
-        granted: figure(page, "leasehold_lease_granted_units_total", "").unwrap_or(0),
+    LeaseTotals {
+        granted: metric(page, "leasehold_lease_granted_units_total", "").unwrap_or(0),
         spent: ended("spent"),
         returned: ended("returned"),
-        stranded: ended("lapsed"),
-        outstanding: figure(page, "leasehold_lease_out_units", "").unwrap_or(0),
-        violations: figure(page, "leasehold_lease_violations_total", "").unwrap_or(0),
+        wasted: ended("lapsed"),
+        outstanding: metric(page, "leasehold_lease_out_units", "").unwrap_or(0),
+        violations: metric(page, "leasehold_lease_violations_total", "").unwrap_or(0),
     }
 }
 
 /// The sum of a metric's series whose labels contain `labels`. `None` if there is none.
-pub(crate) fn figure(page: &str, name: &str, labels: &str) -> Option<u64> {
+pub(crate) fn metric(page: &str, name: &str, labels: &str) -> Option<u64> {
     let value = |line: &str| {
         let rest = line.strip_prefix(name)?;
         let (found, value) = rest.rsplit_once(' ')?;
@@ -152,9 +158,9 @@ mod tests {
     fn a_metric_is_summed_over_matching_series() {
         let page = "# HELP x_total x\nx_total{shard=\"0\",state=\"a\"} 2\nx_total{shard=\"1\",state=\"a\"} 3\n\
                     x_total{shard=\"1\",state=\"b\"} 7\nx_totally 9\ny 4\n";
-        assert_eq!(figure(page, "x_total", "state=\"a\""), Some(5));
-        assert_eq!(figure(page, "x_total", ""), Some(12));
-        assert_eq!(figure(page, "y", ""), Some(4));
-        assert_eq!(figure(page, "z", ""), None);
+        assert_eq!(metric(page, "x_total", "state=\"a\""), Some(5));
+        assert_eq!(metric(page, "x_total", ""), Some(12));
+        assert_eq!(metric(page, "y", ""), Some(4));
+        assert_eq!(metric(page, "z", ""), None);
     }
 }

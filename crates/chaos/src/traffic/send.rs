@@ -31,19 +31,19 @@ pub(super) struct Reply {
 
 /// An HTTP client with connections to each endpoint.
 #[derive(Debug, Default)]
-pub(crate) struct Asker {
-    doors: BTreeMap<SocketAddr, Http>,
+pub(crate) struct Client {
+    endpoints: BTreeMap<SocketAddr, Http>,
 }
 
-impl Asker {
-    pub(super) async fn ask(&mut self, door: SocketAddr, request: &Request, within: Duration) -> Reply {
+impl Client {
+    pub(super) async fn send(&mut self, endpoint: SocketAddr, request: &Request, within: Duration) -> Reply {
         let attributes: Map<String, Value> =
             request.attributes.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
         let mut body = json!({ "domain": DOMAIN, "attributes": attributes, "cost": request.cost });
         if let Some(id) = &request.id {
             body["request_id"] = json!(id);
         }
-        let http = self.doors.entry(door).or_insert_with(|| Http::new(door));
+        let http = self.endpoints.entry(endpoint).or_insert_with(|| Http::new(endpoint));
         let json = [("content-type", "application/json")];
         let answer = http.try_send(Method::POST, "/v1/check", &json, Bytes::from(body.to_string()));
         match tokio::time::timeout(within, answer).await {
@@ -51,7 +51,7 @@ impl Asker {
             Ok(Err(_)) => Reply::default(),
             Err(_) => {
                 // Drop the connection, so that no later request waits behind this one.
-                self.doors.remove(&door);
+                self.endpoints.remove(&endpoint);
                 Reply::default()
             }
         }
@@ -67,11 +67,11 @@ fn read(status: u16, body: &[u8]) -> Reply {
         500..600 => Outcome::Unavailable,
         other => panic!("a check was answered {other}: {}", String::from_utf8_lossy(body)),
     };
-    let said: Value = serde_json::from_slice(body).unwrap_or_default();
-    let first = &said["matched"][0];
+    let parsed: Value = serde_json::from_slice(body).unwrap_or_default();
+    let first = &parsed["matched"][0];
     Reply {
         outcome,
-        degraded: said["degraded"] == Value::Bool(true),
+        degraded: parsed["degraded"] == Value::Bool(true),
         source: serde_json::from_value(first["source"].clone()).ok(),
         remaining: first["remaining"].as_u64(),
         retry_after_ns: first["retry_after_ns"].as_u64(),

@@ -13,9 +13,9 @@ const MS: u64 = 1_000_000;
 
 /// Draws the distribution; `None` when no owner was killed.
 pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
-    let kills = measures.regrants.len() + measures.never;
-    let slowest = *measures.regrants.last()?;
-    let length = slowest.max(history.run.regrant_ns).saturating_mul(11) / 10;
+    let kills = measures.failovers.len() + measures.never;
+    let slowest = *measures.failovers.last()?;
+    let length = slowest.max(history.run.failover_max_ns).saturating_mul(11) / 10;
     let time = Time { left: 64.0, right: SIZE.0 - 40.0, length };
     let panel = Panel { time, top: 84.0, height: 150.0, scale: Scale::Linear(100.0) };
     let title = "Failover time";
@@ -23,7 +23,9 @@ pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
     let name = format!("Share of {kills} faults after which every key had an owner again");
     let ticks = [0.0, 50.0, 100.0].map(|share| (share, format!("{share} %")));
     panel.frame(&mut svg, &name, &ticks);
-    for (at, what) in [(history.run.regrant_ns / 2, "p50 goal"), (history.run.regrant_ns, "max goal")] {
+    for (at, what) in
+        [(history.run.failover_max_ns / 2, "p50 goal"), (history.run.failover_max_ns, "max goal")]
+    {
         let x = time.x(at);
         put(
             &mut svg,
@@ -32,7 +34,7 @@ pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
         put(&mut svg, format_args!("<text class=\"warn end\" x=\"{:.1}\" y=\"229\">{what}</text>", x - 5.0));
     }
     panel.line(&mut svg, "l1", &steps(measures, kills, time));
-    let median = measures.regrant_median().unwrap_or(slowest);
+    let median = measures.failover_p50().unwrap_or(slowest);
     for (at, share, what) in [(median, 50.0, "p50"), (slowest, 100.0, "max")] {
         let (x, y) = (time.x(at), panel.y(share));
         put(&mut svg, format_args!("<circle class=\"s1\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\"/>"));
@@ -52,10 +54,10 @@ pub(super) fn draw(history: &History, measures: &Measures) -> Option<String> {
 fn steps(measures: &Measures, kills: usize, time: Time) -> Vec<(f64, f64)> {
     let share = |over: usize| 100.0 * as_length(over as u64) / as_length(kills as u64);
     let mut points = vec![(time.x(0), 0.0)];
-    for (before, ns) in measures.regrants.iter().enumerate() {
+    for (before, ns) in measures.failovers.iter().enumerate() {
         points.extend([(time.x(*ns), share(before)), (time.x(*ns), share(before + 1))]);
     }
-    points.push((time.right, share(measures.regrants.len())));
+    points.push((time.right, share(measures.failovers.len())));
     points
 }
 

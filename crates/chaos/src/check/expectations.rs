@@ -3,26 +3,32 @@
 use std::time::Duration;
 
 use super::undershoot::undershoot;
-use crate::history::{BusyPeriods, Held, History, Outcome};
+use crate::history::{BusyPeriods, History, Outcome, Thresholds};
 use crate::meter::RuleFigures;
 
 /// The expectations that were not met, outside the `excused` periods.
-pub(super) fn unheld(history: &History, rules: &[RuleFigures], excused: &BusyPeriods) -> Vec<String> {
-    let hold = &history.run.hold;
-    let silence = hold.silence_max.as_ref().and_then(|(limit, most_ns)| {
-        let (silence, most) = (longest_silence(history, limit, excused), Duration::from_nanos(*most_ns));
-        (silence > most).then(|| format!("{limit} stalled for {silence:.2?}, and the maximum is {most:.2?}"))
+pub(super) fn unmet(history: &History, rules: &[RuleFigures], excused: &BusyPeriods) -> Vec<String> {
+    let expectations = &history.run.expectations;
+    let stall = expectations.stall_max.as_ref().and_then(|(limit, most_ns)| {
+        let (stall, most) = (longest_stall(history, limit, excused), Duration::from_nanos(*most_ns));
+        (stall > most).then(|| format!("{limit} stalled for {stall:.2?}, and the maximum is {most:.2?}"))
     });
     let excused_percent = 100.0 * excused.within_ns(0, history.end()) as f64 / history.end().max(1) as f64;
-    let undershoot = hold.undershoot_max_percent.and_then(|most| too_few(history, most + excused_percent));
-    silence.into_iter().chain(undershoot).chain(rules.iter().flat_map(|rule| exceeded(hold, rule))).collect()
+    let undershoot = expectations
+        .undershoot_max_percent
+        .and_then(|most| excess_undershoot(history, most + excused_percent));
+    stall
+        .into_iter()
+        .chain(undershoot)
+        .chain(rules.iter().flat_map(|rule| exceeded(expectations, rule)))
+        .collect()
 }
 
-fn exceeded(hold: &Held, rule: &RuleFigures) -> Vec<String> {
+fn exceeded(expectations: &Thresholds, rule: &RuleFigures) -> Vec<String> {
     let figures = [
-        ("false denials", rule.false_denials, hold.false_denials_max),
-        ("fail-open admissions", Some(rule.fail_open), hold.fail_open_max),
-        ("ms of failover", rule.failover_ms_max, hold.failover_max_ms),
+        ("false denials", rule.false_denials, expectations.false_denials_max),
+        ("fail-open admissions", Some(rule.fail_open), expectations.fail_open_max),
+        ("ms of failover", rule.failover_ms_max, expectations.failover_max_ms),
     ];
     let over = figures.into_iter().filter_map(|(what, value, most)| {
         let (value, most) = value.zip(most).filter(|(value, most)| value > most)?;
@@ -31,7 +37,7 @@ fn exceeded(hold: &Held, rule: &RuleFigures) -> Vec<String> {
     over.collect()
 }
 
-fn too_few(history: &History, most_percent: f64) -> Option<String> {
+fn excess_undershoot(history: &History, most_percent: f64) -> Option<String> {
     let (exact, missing) = undershoot(history);
     if exact == 0 {
         return Some("no load has a single bucket, so undershoot cannot be computed".to_owned());
@@ -47,13 +53,13 @@ fn too_few(history: &History, most_percent: f64) -> Option<String> {
 }
 
 /// The longest time under load without a decision on any counter of a limit.
-fn longest_silence(history: &History, limit: &str, excused: &BusyPeriods) -> Duration {
+fn longest_stall(history: &History, limit: &str, excused: &BusyPeriods) -> Duration {
     let is_of =
         |name: &str| name.split_once('=').map_or(name, |(limit, _)| limit).rsplit('/').next() == Some(limit);
     let decided = |outcome| matches!(outcome, Outcome::Allowed | Outcome::OverLimit);
     let calls = history.calls.iter().filter(|call| decided(call.outcome) && !call.degraded);
     let of_limit = calls.filter(|call| history.keys(call.keys).iter().any(|key| is_of(history.text(*key))));
-    let end = history.asked_until();
+    let end = history.load_end();
     let mut ends: Vec<u64> =
         of_limit.filter_map(|call| call.returned).filter(|returned| *returned <= end).collect();
     ends.sort_unstable();
@@ -68,10 +74,10 @@ mod tests {
     use crate::history::{Check, PhaseName};
 
     #[track_caller]
-    fn check(hold: Held, history: History, expected: &[&str]) {
+    fn check(expectations: Thresholds, history: History, expected: &[&str]) {
         let mut history = history;
-        history.run.hold = hold;
-        assert_eq!(unheld(&history, &crate::meter::by_rule(&history), &BusyPeriods::NONE), expected);
+        history.run.expectations = expectations;
+        assert_eq!(unmet(&history, &crate::meter::by_rule(&history), &BusyPeriods::NONE), expected);
     }
 
     #[test]
@@ -79,19 +85,19 @@ mod tests {
         let calls = || {
             [allowed(SECOND, 1), unknown(2 * SECOND, 1, "x"), allowed(4 * SECOND, 1), allowed(5 * SECOND, 1)]
         };
-        let most = |ns| Held { silence_max: Some(("a".to_owned(), ns)), ..Held::default() };
+        let most = |ns| Thresholds { stall_max: Some(("a".to_owned(), ns)), ..Thresholds::default() };
         check(most(3 * SECOND), history().with_checks(calls()), &[]);
         let said = "a stalled for 3.00s, and the maximum is 2.00s";
         check(most(2 * SECOND), history().with_checks(calls()), &[said]);
         // Time after the load has stopped does not count.
-        let stopped = phase(2 * SECOND, PhaseName::Quiet);
+        let stopped = phase(2 * SECOND, PhaseName::Lookups);
         check(most(2 * SECOND), history().with_checks(calls()).with(stopped), &[]);
     }
 
     #[test]
     fn a_rule_may_reach_its_threshold_and_not_exceed_it() {
         let passed = || history().with_checks([Check { degraded: true, source: None, ..allowed(5, 1) }]);
-        let most = |count| Held { fail_open_max: Some(count), ..Held::default() };
+        let most = |count| Thresholds { fail_open_max: Some(count), ..Thresholds::default() };
         check(most(1), passed(), &[]);
         check(most(0), passed(), &["shop/a: 1 fail-open admissions, and the maximum is 0"]);
     }
@@ -99,7 +105,7 @@ mod tests {
     #[test]
     fn undershoot_above_the_threshold_is_reported() {
         let refused = || history().with_checks((0..8).map(|_| allowed(5, 1))).with_checks([over_limit(6, 2)]);
-        let most = |percent| Held { undershoot_max_percent: Some(percent), ..Held::default() };
+        let most = |percent| Thresholds { undershoot_max_percent: Some(percent), ..Thresholds::default() };
         check(most(20.0), refused(), &[]);
         let said =
             "2 of 10 tokens that an exact limiter admits were refused: 20.00 %, and the maximum is 19.9 %";
