@@ -3,6 +3,7 @@
 import json
 import os
 import ssl
+import subprocess
 from pathlib import Path
 
 from pods import Pod, get, project
@@ -159,11 +160,40 @@ class Release:
         self.check("a second region")
 
 
+def check_values(lab: Lab) -> None:
+    """Unquoted numbers, other ports, plaintext listeners and a removed rule file."""
+    run("kubectl", "create", "namespace", "other")
+    clients, peers, admin, gossip = ({"listen": f"0.0.0.0:{port}"} for port in range(9600, 9604))
+    helm(
+        "other",
+        image={"tag": 20250101},
+        podAnnotations={"prometheus.io/scrape": True, "build": 20250101},
+        rules={"removed": None},
+        config={
+            "clients": clients | {"plaintext": True},
+            "admin": admin | {"plaintext": True},
+            "cluster": {"shards": 1, "peers": peers, "gossip": gossip},
+        },
+        ratelimit={"enabled": True, "rules": {"edge": per_user(1)}, "env": {"PORT": 9080}},
+    )
+    nodes = [Pod(lab, "other", NODES, n) for n in range(3)]
+    pods = ready([*nodes, Pod(lab, "other", "deployment/limits-ratelimit", 0)])
+    assert nodes[0].spec["containers"][0]["image"] == "leasehold:20250101"
+    assert "limits-2" in nodes[0].execute("leasehold", "members")
+    for pod in pods:
+        pod.stop()
+    for value, field in ("rules.api.yaml=text", "rules.api"), ("config.drain_seconds=2m", "drain_seconds"):
+        done = subprocess.run(["helm", "template", CHART, "--set", value], capture_output=True, text=True, check=False)
+        assert done.returncode and field in done.stderr, done.stderr
+    print("ok: other values")
+
+
 def main() -> None:
     with open_lab() as lab:
         run("helm", "lint", "--strict", CHART, "--set", "tls.source=cert-manager,serviceMonitor.enabled=true")
         start_api_server(lab)
         run("kubectl", "apply", "-k", REPOSITORY / "deploy/kubernetes")
+        check_values(lab)
         release = Release(lab)
         release.edit_rules()
         release.restart()

@@ -18,6 +18,7 @@
 {{- end }}
 
 {{- define "leasehold.defaults" -}}
+{{- $peerPort := dig "cluster" "peers" "listen" 7601 .Values.config | include "leasehold.port" -}}
 clients: { listen: "0.0.0.0:7600" }
 admin: { listen: "0.0.0.0:7602" }
 tls: { ca: /etc/leasehold-tls/ca.crt, certificate: /etc/leasehold-tls/tls.crt, key: /etc/leasehold-tls/tls.key }
@@ -35,10 +36,10 @@ cluster:
   - {{ quote . }}
   {{- else }}
   {{- range until 3 }}
-  - {{ $.Release.Name }}-{{ . }}.{{ $.Release.Name }}-peers.{{ $.Release.Namespace }}.svc:7601
+  - {{ $.Release.Name }}-{{ . }}.{{ $.Release.Name }}-peers.{{ $.Release.Namespace }}.svc:{{ $peerPort }}
   {{- end }}
   {{- end }}
-  peers: { listen: "0.0.0.0:7601", advertise: "${POD_IP}:7601" }
+  peers: { listen: "0.0.0.0:7601", advertise: "${POD_IP}:{{ $peerPort }}" }
   gossip: { listen: "0.0.0.0:7603", key_file: /etc/leasehold-gossip/gossip.key }
 {{- end }}
 
@@ -47,9 +48,30 @@ cluster:
 {{ mergeOverwrite (include "leasehold.defaults" . | fromYaml) .Values.config | toPrettyJson }}
 {{- end }}
 
+{{/* A value as text. Helm would print 20250101 from a values file as 2.0250101e+07. */}}
+{{- define "leasehold.text" -}}
+{{ ternary (toJson .) . (kindIs "float64" .) }}
+{{- end }}
+
+{{/* The port of HOST:PORT. */}}
+{{- define "leasehold.port" -}}
+{{ regexFind "[0-9]+$" (toString .) | required (printf "the listen address %v must end in a port number" .) }}
+{{- end }}
+
+{{/* A pod's annotations: (list $ CONFIGURATION). Kubernetes accepts only strings. */}}
+{{- define "leasehold.annotations" -}}
+{{- $annotations := dict }}
+{{- range $name, $value := (first .).Values.podAnnotations }}
+{{- $_ := set $annotations $name (include "leasehold.text" $value) }}
+{{- end }}
+{{- set $annotations "checksum/config" (last . | sha256sum) | toJson }}
+{{- end }}
+
 {{- define "leasehold.env" -}}
 {{- range $name, $value := . }}
-- { name: {{ quote $name }}, value: {{ quote $value }} }
+{{- if not (kindIs "invalid" $value) }}
+- { name: {{ quote $name }}, value: {{ include "leasehold.text" $value | quote }} }
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -81,7 +103,7 @@ topologySpreadConstraints:
 {{- end }}
 
 {{- define "leasehold.container" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+image: "{{ .Values.image.repository }}:{{ include "leasehold.text" .Values.image.tag }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 # Endpoints are updated with a delay, so keep serving before SIGTERM.
 lifecycle: { preStop: { sleep: { seconds: 5 } } }
@@ -103,7 +125,11 @@ metadata:
   name: {{ first . }}
 {{- $files := dict }}
 {{- range $name, $file := $values.rules }}
+{{- if or (kindIs "string" $file) (and (kindIs "map" $file) (hasKey $file "domain")) }}
 {{- $_ := set $files (printf "%s.yaml" (trimSuffix ".yaml" $name)) (ternary $file (toYaml $file) (kindIs "string" $file)) }}
+{{- else if $file }}
+{{- fail (printf "rules.%s is not a rule file with a domain; use --set-file rules.NAME=FILE, with no dot in NAME" $name) }}
+{{- end }}
 {{- end }}
 data: {{- toYaml $files | nindent 2 }}
 {{- end }}

@@ -1,6 +1,7 @@
 {{- $labels := include "leasehold.labels" (list . "node") }}
 {{- $config := include "leasehold.config" . }}
-{{- $scheme := ternary "HTTP" "HTTPS" (fromJson $config | dig "clients" "plaintext" false) -}}
+{{- $node := fromJson $config }}
+{{- $scheme := ternary "HTTP" "HTTPS" (dig "clients" "plaintext" false $node) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -16,10 +17,10 @@ spec:
     metadata:
       labels: {{ $labels }}
       # A change of the configuration restarts the pods. A change of the rules does not.
-      annotations: {{ merge (dict "checksum/config" (print $config (include "leasehold.roles" .) | sha256sum)) .Values.podAnnotations | toJson }}
+      annotations: {{ include "leasehold.annotations" (list . (print $config (include "leasehold.roles" .))) }}
     spec:
       {{- include "leasehold.pod" (list . "node") | nindent 6 }}
-      terminationGracePeriodSeconds: {{ add 30 (fromJson $config).drain_seconds }}
+      terminationGracePeriodSeconds: {{ add 30 $node.drain_seconds }}
       containers:
       - name: leasehold
         {{- include "leasehold.container" . | nindent 8 }}
@@ -32,15 +33,18 @@ spec:
         {{- end }}
         - { name: LEASEHOLD_ROLES, value: /etc/leasehold/roles.yaml }
         # For `kubectl exec POD -- leasehold status`.
+        {{- $adminScheme := ternary "http" "https" (dig "admin" "plaintext" false $node) }}
+        - { name: LEASEHOLD_ADMIN, value: "{{ $adminScheme }}://127.0.0.1:{{ include "leasehold.port" $node.admin.listen }}" }
+        - { name: LEASEHOLD_SERVER, value: "{{ lower $scheme }}://127.0.0.1:{{ include "leasehold.port" $node.clients.listen }}" }
         - { name: LEASEHOLD_CA, value: /etc/leasehold-admin/ca.crt }
         - { name: LEASEHOLD_CERT, value: /etc/leasehold-admin/tls.crt }
         - { name: LEASEHOLD_KEY, value: /etc/leasehold-admin/tls.key }
         {{- include "leasehold.env" .Values.env | indent 8 }}
         ports:
-        - { name: clients, containerPort: 7600 }
-        - { name: peers, containerPort: 7601 }
-        - { name: admin, containerPort: 7602 }
-        - { name: gossip, containerPort: 7603, protocol: UDP }
+        - { name: clients, containerPort: {{ include "leasehold.port" $node.clients.listen }} }
+        - { name: peers, containerPort: {{ include "leasehold.port" $node.cluster.peers.listen }} }
+        - { name: admin, containerPort: {{ include "leasehold.port" $node.admin.listen }} }
+        - { name: gossip, containerPort: {{ include "leasehold.port" $node.cluster.gossip.listen }}, protocol: UDP }
         startupProbe:
           httpGet: { path: /livez, port: clients, scheme: {{ $scheme }} }
           periodSeconds: 1

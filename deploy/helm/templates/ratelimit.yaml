@@ -10,6 +10,7 @@
   "GRPC_MAX_CONNECTION_AGE" .Values.maxConnectionAge
   "USE_PROMETHEUS" "true"
   "LOG_FORMAT" "json" }}
+{{- $env = mergeOverwrite $env .Values.ratelimit.env }}
 {{ include "leasehold.rules" (list $name .Values.ratelimit) }}
 ---
 apiVersion: apps/v1
@@ -23,7 +24,7 @@ spec:
   template:
     metadata:
       labels: {{ $labels }}
-      annotations: {{ merge (dict "checksum/config" (include "leasehold.roles" . | sha256sum)) .Values.podAnnotations | toJson }}
+      annotations: {{ include "leasehold.annotations" (list . (include "leasehold.roles" .)) }}
     spec:
       {{- include "leasehold.pod" (list . "ratelimit") | nindent 6 }}
       containers:
@@ -31,11 +32,11 @@ spec:
         {{- include "leasehold.container" . | nindent 8 }}
         command: [leasehold, ratelimit]
         env:
-        {{- include "leasehold.env" (mergeOverwrite $env .Values.ratelimit.env) | indent 8 }}
+        {{- include "leasehold.env" $env | indent 8 }}
         ports:
-        - { name: http, containerPort: 8080 }
-        - { name: grpc, containerPort: 8081 }
-        - { name: metrics, containerPort: 9090 }
+        - { name: http, containerPort: {{ $env.PORT | default 8080 }} }
+        - { name: grpc, containerPort: {{ $env.GRPC_PORT | default 8081 }} }
+        - { name: metrics, containerPort: {{ $env.PROMETHEUS_ADDR | default 9090 | include "leasehold.port" }} }
         livenessProbe:
           httpGet: { path: /healthcheck, port: http }
           timeoutSeconds: 3
