@@ -31,6 +31,9 @@ pub(crate) struct Args {
     /// Exit 1 on warnings too.
     #[arg(long)]
     strict: bool,
+    /// Read folders with their subfolders, as `leasehold ratelimit` and `--follow-rules` do.
+    #[arg(long)]
+    recursive: bool,
 }
 
 /// A file name and a domain parsed from that file.
@@ -38,7 +41,14 @@ pub(in crate::commands) type Named = (String, Domain);
 
 /// Runs the command.
 pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
-    let files = rule_files(&args.paths)?;
+    let files = if args.recursive {
+        tree_files(&args.paths)?
+    } else {
+        if let Some(file) = first_skipped(&args.paths) {
+            output::note(&format!("note: {} is not checked; add --recursive to include it", file.display()));
+        }
+        rule_files(&args.paths)?
+    };
     let (domains, mistakes) = read(&files)?;
     match format {
         Format::Json => output::json(&to_json(&domains, &mistakes)),
@@ -71,6 +81,27 @@ pub(in crate::commands) fn rule_files(paths: &[PathBuf]) -> Result<Vec<PathBuf>>
         files.extend(found.with_context(|| format!("cannot read the folder {}", path.display()))?);
     }
     Ok(files)
+}
+
+/// The rule files that `paths` name, subfolders included.
+fn tree_files(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for path in paths {
+        if !path.is_dir() {
+            files.push(path.clone());
+            continue;
+        }
+        let found = leasehold_node::read_rule_tree(path)
+            .map_err(|error| anyhow::anyhow!("{} {}", error.file, error.message))?;
+        files.extend(found.into_iter().map(|(name, _)| PathBuf::from(name)));
+    }
+    Ok(files)
+}
+
+/// A file that only `--recursive` reads.
+fn first_skipped(paths: &[PathBuf]) -> Option<PathBuf> {
+    let checked = rule_files(paths).unwrap_or_default();
+    tree_files(paths).ok()?.into_iter().find(|file| !checked.contains(file))
 }
 
 /// Reads a rule file.

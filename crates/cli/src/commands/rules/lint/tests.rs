@@ -63,3 +63,16 @@ fn control_characters_are_removed_from_the_source_line() {
     let text = render(&mistake(1, 4), "a: \u{1b}]0;x\u{7}\u{202e}");
     assert!(text.contains("1 | a: \u{fffd}]0;x\u{fffd}\u{fffd}\n  |    ^\n"), "{text:?}");
 }
+
+#[test]
+fn a_file_in_a_subfolder_is_checked_recursively_or_named_as_skipped() {
+    let folder = tempfile::tempdir().unwrap();
+    let paths = [folder.path().to_owned()];
+    let (top, nested) = (folder.path().join("a.yaml"), folder.path().join("team/b.yaml"));
+    fs::write(&top, "").unwrap();
+    assert_eq!(first_skipped(&paths), None);
+    fs::create_dir(folder.path().join("team")).unwrap();
+    fs::write(&nested, "").unwrap();
+    assert_eq!(first_skipped(&paths).as_ref(), Some(&nested));
+    assert_eq!(tree_files(&paths).unwrap(), [top, nested]);
+}
