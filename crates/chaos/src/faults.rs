@@ -10,7 +10,9 @@ mod gossip;
 mod network;
 mod processes;
 mod regions;
+mod rollback;
 mod rules;
+mod throttle;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -131,6 +133,18 @@ impl<'a> Driver<'a> {
             FaultKind::SlowDisk => disks::slow(self.world, targets, spec, rng)?,
             FaultKind::PowerLoss => disks::lose_power(self.world, targets)?,
             FaultKind::FlipByte => disks::flip_byte(self.world, targets).await,
+            FaultKind::TruncateLog => rollback::truncate_log(self.world, targets)?,
+            FaultKind::RestoreVolume => rollback::copy_volume(self.world, targets).await?,
+            FaultKind::SlowLink => {
+                let kbit_per_s = spec.kbit_per_s.map_or(0, |rate| rate.sample_integer(rng));
+                network::limit_bandwidth(self.world, targets, kbit_per_s)
+            }
+            FaultKind::Throttle => {
+                let stopped = Duration::from_millis(spec.stopped_ms.map_or(0, |ms| ms.sample_integer(rng)));
+                let (note, throttle) = throttle::begin(self.world, targets, stopped);
+                task = Some(throttle);
+                note
+            }
             FaultKind::PushRules => rules::push(self.world, &self.record, true, rng).await,
             FaultKind::Flood => {
                 let (note, flood) = flood::begin(self.world, &self.record, spec, planned.length, rng).await;
@@ -152,7 +166,9 @@ impl<'a> Driver<'a> {
             task.abort();
         }
         let note = match spec.kind {
-            FaultKind::Kill | FaultKind::PowerLoss => processes::start(self.world, targets),
+            FaultKind::Kill | FaultKind::PowerLoss | FaultKind::TruncateLog => {
+                processes::start(self.world, targets)
+            }
             FaultKind::Stop => processes::resume(self.world, targets),
             FaultKind::Replace => processes::replace(self.world, targets),
             FaultKind::RemoveRegion | FaultKind::RetireRegion => {
@@ -170,7 +186,9 @@ impl<'a> Driver<'a> {
             FaultKind::PushRules => rules::push(self.world, &self.record, false, rng).await,
             FaultKind::Flood => flood::end(),
             FaultKind::GossipAttack => gossip::end(self.world).await,
-            FaultKind::RollingRestart => String::new(),
+            FaultKind::RestoreVolume => rollback::restore_volume(self.world, targets)?,
+            FaultKind::SlowLink => network::limit_bandwidth(self.world, targets, 0),
+            FaultKind::Throttle | FaultKind::RollingRestart => String::new(),
         };
         self.write(spec, targets, self.record.now_ns(), FaultPhase::End, None, &note);
         if spec.kind == FaultKind::FlipByte {

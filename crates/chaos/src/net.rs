@@ -3,9 +3,11 @@
 //! In namespaces, every packet passes through a [`Switch`], which can drop, delay or duplicate it. On loopback, TCP
 //! connections pass through the proxies of [`Links`], which can only cut or delay them.
 
+mod bandwidth;
 mod device;
 pub(crate) mod switch;
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use crate::kit::Links;
@@ -35,6 +37,8 @@ pub(crate) struct LinkFaults {
     pub(crate) delay: Duration,
     /// The most random delay that is added.
     pub(crate) jitter: Duration,
+    /// The bandwidth, if it is limited.
+    pub(crate) kbit_per_s: Option<NonZeroU64>,
 }
 
 #[derive(Debug)]

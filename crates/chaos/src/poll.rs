@@ -11,7 +11,7 @@ use crate::kit::cluster::Status;
 use bytes::Bytes;
 use http::Method;
 
-use crate::check::reached::DIRECT_STREAM_OPEN;
+use crate::check::reached::{DIRECT_STREAM_OPEN, SLOW_NODE_DRAINED};
 use crate::history::{Event, LeaseTotals, Shard, State};
 use crate::record::Record;
 
@@ -41,6 +41,11 @@ impl Poller {
         let mut replicas = self.replicas().await;
         for (index, (name, admin)) in self.nodes.iter().enumerate() {
             let Some(page) = get(*admin, "/metrics").await else { continue };
+            if metric(&page, "leasehold_cluster_alarm", "kind=\"slow\"") == Some(1)
+                && metric(&page, "leasehold_cluster_shards_led", "") == Some(0)
+            {
+                record.reached(SLOW_NODE_DRAINED, name.clone());
+            }
             let shards = replicas.remove(&index).unwrap_or_default();
             // Each node routes by its own copy of the map, so each is queried.
             let (epoch, placed) = status(*admin, "/v1/cluster").await.map(|status| map(&status)).unzip();

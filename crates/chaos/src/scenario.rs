@@ -43,6 +43,7 @@ const FILES: &[(&str, &str)] = &[
     ("late-rules", include_str!("../scenarios/late-rules.toml")),
     ("long-tail", include_str!("../scenarios/long-tail.toml")),
     ("lossy-network", include_str!("../scenarios/lossy-network.toml")),
+    ("older-volume", include_str!("../scenarios/older-volume.toml")),
     ("partitions", include_str!("../scenarios/partitions.toml")),
     ("quiet", include_str!("../scenarios/quiet.toml")),
     ("region-cut", include_str!("../scenarios/region-cut.toml")),
@@ -54,9 +55,13 @@ const FILES: &[(&str, &str)] = &[
     ("replaced-node", include_str!("../scenarios/replaced-node.toml")),
     ("rolling-restart", include_str!("../scenarios/rolling-restart.toml")),
     ("rules-midway", include_str!("../scenarios/rules-midway.toml")),
+    ("slow-disk", include_str!("../scenarios/slow-disk.toml")),
+    ("slow-link", include_str!("../scenarios/slow-link.toml")),
+    ("slow-node", include_str!("../scenarios/slow-node.toml")),
     ("spread-quotas", include_str!("../scenarios/spread-quotas.toml")),
     ("stopped-processes", include_str!("../scenarios/stopped-processes.toml")),
     ("surges", include_str!("../scenarios/surges.toml")),
+    ("truncated-log", include_str!("../scenarios/truncated-log.toml")),
     ("windows", include_str!("../scenarios/windows.toml")),
 ];
 

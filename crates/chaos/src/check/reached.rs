@@ -27,11 +27,13 @@ pub(crate) const DISK_REPORTED_FULL: &str = "disk_said_to_be_full";
 pub(crate) const FLOOD_HAS_RULES: &str = "flood_has_rules";
 /// A sidecar had a direct stream to a leader. One with little traffic opens none.
 pub(crate) const DIRECT_STREAM_OPEN: &str = "direct_stream_open";
+/// A node reported itself as slow, and led no shard.
+pub(crate) const SLOW_NODE_DRAINED: &str = "slow_node_drained";
 /// A request was admitted from leased tokens. Keys with little traffic get no lease.
 const LEASE_SPENT: &str = "lease_spent";
 
 /// The states that a scenario can require.
-pub(crate) const STATES: [&str; 10] = [
+pub(crate) const STATES: [&str; 11] = [
     UNKNOWN_FOUND_COMMITTED,
     UNKNOWN_FOUND_ABSENT,
     RETRY_ANSWERED_FROM_CACHE,
@@ -41,6 +43,7 @@ pub(crate) const STATES: [&str; 10] = [
     DISK_REPORTED_FULL,
     FLOOD_HAS_RULES,
     DIRECT_STREAM_OPEN,
+    SLOW_NODE_DRAINED,
     LEASE_SPENT,
 ];
 

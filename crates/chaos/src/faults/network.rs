@@ -1,5 +1,6 @@
 //! Network faults: partitions, and packet loss, duplication, delay and reordering.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
@@ -64,7 +65,11 @@ pub(super) fn clear(world: &World) -> String {
     let note = lost(world);
     if let Some(switch) = world.net.switch() {
         switch.change_all(|link| {
-            *link = crate::net::LinkFaults { cut: link.cut, ..crate::net::LinkFaults::default() }
+            *link = crate::net::LinkFaults {
+                cut: link.cut,
+                kbit_per_s: link.kbit_per_s,
+                ..crate::net::LinkFaults::default()
+            }
         });
     }
     world.apply_region_delays();
@@ -74,4 +79,17 @@ pub(super) fn clear(world: &World) -> String {
 /// Reports the packets lost since the last call, which shows whether a fault had any effect.
 fn lost(world: &World) -> String {
     world.net.switch().map_or_else(String::new, |switch| format!("{} packets were lost", switch.take_lost()))
+}
+
+/// Limits each direction of each link of the targets. 0 lifts the limit.
+pub(super) fn limit_bandwidth(world: &World, targets: &[Host], kbit_per_s: u64) -> String {
+    let dropped = lost(world);
+    for (from, to) in pairs(&world.hosts()) {
+        if let Some(switch) = world.net.switch()
+            && (targets.contains(&from) || targets.contains(&to))
+        {
+            switch.change(from, to, |link| link.kbit_per_s = NonZeroU64::new(kbit_per_s));
+        }
+    }
+    if kbit_per_s == 0 { dropped } else { format!("{kbit_per_s} kbit/s on each of its links") }
 }

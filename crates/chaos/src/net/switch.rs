@@ -14,11 +14,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use crate::kit::{Deadline, Process, Seat};
+use crate::kit::{Deadline, Process, Seat, Timeline};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 
+use super::bandwidth::Queue;
 use super::device::{self, Tun};
 use super::{Host, LinkFaults};
 
@@ -199,13 +200,20 @@ impl Shared {
 /// Forwards one device's packets until the switch is dropped.
 async fn read(shared: Arc<Shared>, from: Host, device: Arc<Tun>, mut rng: SmallRng) {
     let mut buffer = vec![0; PACKET_BYTES_MAX];
+    let (clock, mut queues) = (Timeline::start(), BTreeMap::<Host, Queue>::new());
     while let Ok(length) = device.recv(&mut buffer).await {
         let packet = &buffer[..length];
         let Some(to) = destination(packet).and_then(|to| shared.port(to)) else { continue };
         if is_gossip(packet) {
             shared.keep(packet);
         }
-        let delays = delays(shared.link(from, to.host), &mut rng);
+        let link = shared.link(from, to.host);
+        let mut delays = delays(link, &mut rng);
+        if let Some(rate) = link.kbit_per_s {
+            let queue = queues.entry(to.host).or_default();
+            let queued = |delay| Some(queue.admit(clock.elapsed(), length, rate)? + delay);
+            delays = delays.into_iter().filter_map(queued).collect();
+        }
         if delays.is_empty() {
             shared.lost.fetch_add(1, Ordering::Relaxed);
         }

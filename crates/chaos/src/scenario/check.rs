@@ -204,6 +204,8 @@ fn check_fault(scenario: &Scenario, number: usize, fault: &FaultSpec) -> Result<
         ("seconds", fault.seconds.is_some(), is(FaultKind::ClockStep), true),
         ("percent", fault.percent.is_some(), is(FaultKind::ClockDrift), true),
         ("sync_ms", fault.sync_ms.is_some(), is(FaultKind::SlowDisk), true),
+        ("kbit_per_s", fault.kbit_per_s.is_some(), is(FaultKind::SlowLink), true),
+        ("stopped_ms", fault.stopped_ms.is_some(), is(FaultKind::Throttle), true),
         ("rate", fault.rate.is_some(), is(FaultKind::Flood) || is(FaultKind::GossipAttack), true),
         ("loss_percent", fault.loss_percent.is_some(), is(FaultKind::BadNetwork), false),
         ("duplicate_percent", fault.duplicate_percent.is_some(), is(FaultKind::BadNetwork), false),
@@ -302,6 +304,8 @@ fn check_numbers(number: usize, fault: &FaultSpec) -> Result<(), Mistake> {
     within("seconds", fault.seconds, -1_000_000.0, 1_000_000.0)?;
     within("percent", fault.percent, -10.0, 10.0)?;
     within("sync_ms", fault.sync_ms, 1.0, 2_000.0)?;
+    within("kbit_per_s", fault.kbit_per_s, 100.0, 1_000_000.0)?;
+    within("stopped_ms", fault.stopped_ms, 1.0, 99.0)?;
     within("rate", fault.rate, 1.0, FLOOD_MAX)?;
     within("loss_percent", fault.loss_percent, 0.0, 50.0)?;
     within("duplicate_percent", fault.duplicate_percent, 0.0, 50.0)?;

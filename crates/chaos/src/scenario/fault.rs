@@ -29,6 +29,10 @@ pub(crate) struct FaultSpec {
     pub(crate) percent: Option<Parameter>,
     /// For `slow-disk`: the delay added to each sync.
     pub(crate) sync_ms: Option<Parameter>,
+    /// For `slow-link`: the bandwidth.
+    pub(crate) kbit_per_s: Option<Parameter>,
+    /// For `throttle`: how much of every 100 ms the node is stopped.
+    pub(crate) stopped_ms: Option<Parameter>,
     /// For `flood` and `gossip-attack`: requests or datagrams per second.
     pub(crate) rate: Option<Parameter>,
     /// For `bad-network`: the share of packets that are lost.
@@ -69,6 +73,14 @@ pub(crate) enum FaultKind {
     PowerLoss,
     /// The node is killed and its log corrupted, so it must refuse to start. At the end it joins as a new node.
     FlipByte,
+    /// Killed, and its newest log segment is cut to half. It starts again at the end.
+    TruncateLog,
+    /// Its data directory is copied. At the end it is killed and started on that copy.
+    RestoreVolume,
+    /// Its links to the other processes have limited bandwidth.
+    SlowLink,
+    /// Stopped for part of every 100 ms, as under a CPU quota.
+    Throttle,
     /// Killed, and started with an empty directory at the end.
     Replace,
     /// Each node is restarted gracefully in turn.
@@ -100,6 +112,10 @@ impl FaultKind {
             Self::SlowDisk => "slow-disk",
             Self::PowerLoss => "power-loss",
             Self::FlipByte => "flip-byte",
+            Self::TruncateLog => "truncate-log",
+            Self::RestoreVolume => "restore-volume",
+            Self::SlowLink => "slow-link",
+            Self::Throttle => "throttle",
             Self::Replace => "replace",
             Self::RollingRestart => "rolling-restart",
             Self::RemoveRegion => "remove-region",
@@ -113,7 +129,7 @@ impl FaultKind {
     /// What the machine must provide for it.
     pub(crate) const fn need(self) -> Option<Need> {
         match self {
-            Self::BadNetwork | Self::GossipAttack => Some(Need::Namespaces),
+            Self::BadNetwork | Self::SlowLink | Self::GossipAttack => Some(Need::Namespaces),
             Self::ClockStep | Self::ClockDrift => Some(Need::Faketime),
             Self::DiskFull => Some(Need::Mount),
             Self::SyncFails | Self::SlowDisk | Self::PowerLoss => Some(Need::Cc),
@@ -126,6 +142,9 @@ impl FaultKind {
             | Self::RemoveRegion
             | Self::RetireRegion
             | Self::PushRules
+            | Self::TruncateLog
+            | Self::RestoreVolume
+            | Self::Throttle
             | Self::Flood => None,
         }
     }
@@ -148,7 +167,11 @@ impl FaultKind {
             | Self::FlipByte
             | Self::Replace
             | Self::RemoveRegion
-            | Self::RetireRegion => true,
+            | Self::RetireRegion
+            | Self::TruncateLog
+            | Self::RestoreVolume
+            | Self::SlowLink
+            | Self::Throttle => true,
         }
     }
 

@@ -1,0 +1,77 @@
+//! Disks that lose acknowledged writes: a truncated log, and an older copy of a volume.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::nodes;
+use crate::kit::disk::newest_segment;
+use crate::net::Host;
+use crate::world::World;
+
+/// Time for a stopped node's system calls to finish.
+const QUIESCE: Duration = Duration::from_millis(50);
+/// Truncation spares the start of a segment. A node refuses a damaged one, which `flip-byte` tests.
+const HEADER_BYTES_MAX: usize = 512;
+
+/// Kills the nodes and cuts their newest log segments to half of what was written.
+pub(super) fn truncate_log(world: &mut World, targets: &[Host]) -> io::Result<String> {
+    let mut lost = 0;
+    for node in nodes(targets) {
+        world.cluster.kill(node);
+        let segment = newest_segment(&world.cluster.data(node));
+        let bytes = fs::read(&segment)?;
+        // Segments are preallocated with zeros.
+        let written = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        let kept = (written / 2).max(HEADER_BYTES_MAX).min(written);
+        fs::write(&segment, &bytes[..kept])?;
+        lost += written - kept;
+    }
+    Ok(format!("kill -9, and the last {lost} bytes of the log are cut off"))
+}
+
+/// Copies the nodes' data directories at one instant, as a volume snapshot does.
+pub(super) async fn copy_volume(world: &mut World, targets: &[Host]) -> io::Result<String> {
+    for node in nodes(targets) {
+        world.cluster.pause(node);
+        tokio::time::sleep(QUIESCE).await;
+        mirror(&world.cluster.data(node), &copy_of(world, node))?;
+        world.cluster.resume(node);
+    }
+    Ok("its volume is copied".to_owned())
+}
+
+/// Kills the nodes and starts them on the copies. A node that another fault has killed stays down.
+pub(super) fn restore_volume(world: &mut World, targets: &[Host]) -> io::Result<String> {
+    for node in nodes(targets) {
+        let was_running = world.cluster.running().contains(&node);
+        if was_running {
+            world.cluster.kill(node);
+        }
+        mirror(&copy_of(world, node), &world.cluster.data(node))?;
+        if was_running {
+            world.cluster.restart(node);
+        }
+    }
+    Ok("kill -9, and a start on the copy".to_owned())
+}
+
+fn copy_of(world: &World, node: usize) -> PathBuf {
+    world.cluster.data(node).with_extension("copy")
+}
+
+/// Replaces the contents of `to`, which may be a mount point, with those of `from`.
+fn mirror(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(to)? {
+        let path = entry?.path();
+        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
+    }
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        let (from, to) = (from.join(&name), to.join(&name));
+        if from.is_dir() { mirror(&from, &to) } else { fs::copy(from, to).map(drop) }?;
+    }
+    Ok(())
+}
