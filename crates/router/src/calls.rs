@@ -292,7 +292,7 @@ impl Calls {
             | Response::Malformed { .. }
             | Response::TimedOut) => response,
         };
-        let (asked, failed) = judge(&response, &flight, now);
+        let (asked, failed) = judge(&response, &flight, self.node, now);
         let is_remote = flight.to != self.node;
         self.queue(flight.group, flight.kind).messages -= usize::from(flight.is_batch);
         if let Some(asked) = asked.filter(|_| is_remote) {
@@ -528,14 +528,22 @@ impl Kind {
 }
 
 /// What a response says about the node that it came from, and why the attempt failed if it did.
-fn judge(response: &Response, flight: &Flight, now: Time) -> (Option<Asked>, Option<AttemptError>) {
+fn judge(
+    response: &Response,
+    flight: &Flight,
+    me: NodeId,
+    now: Time,
+) -> (Option<Asked>, Option<AttemptError>) {
     let unless_unsent = |sent| Some(if sent { AttemptError::Unknown } else { AttemptError::NotLeader });
     match *response {
         Response::Replies(_) | Response::Control(_) => {
             (Some(Asked::Answered { took: Some(now.since(flight.sent_at)) }), None)
         }
         Response::Failed(AttemptError::Overloaded, _) => (None, Some(AttemptError::Overloaded)),
-        Response::Failed(failed, hint) => (Some(Asked::Elsewhere { hint }), Some(failed)),
+        // Only this node knows whether it leads. The route never learns of local attempts, so it would keep such a hint.
+        Response::Failed(failed, hint) => {
+            (Some(Asked::Elsewhere { hint: hint.filter(|hint| *hint != me) }), Some(failed))
+        }
         Response::Unreachable { sent } => (Some(Asked::Unreachable), unless_unsent(sent)),
         Response::Malformed { sent } => (Some(Asked::Silent), unless_unsent(sent)),
         Response::TimedOut if flight.hurried => {

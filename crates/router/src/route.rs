@@ -54,6 +54,10 @@ pub(crate) enum Asked {
 pub(crate) struct Route {
     /// Who leads by the last answer.
     last: Option<NodeId>,
+    /// The leader that the local replica names.
+    followed: Option<NodeId>,
+    /// That node has named another. A replica on a full disk never learns of later leaders.
+    followed_is_stale: bool,
     /// Passed over until then.
     avoided: BTreeMap<NodeId, Time>,
     /// Silences of each since a leader answered.
@@ -65,7 +69,8 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// The first candidate that isn't passed over now; the one that leads by the last answer comes second.
+    /// The first candidate that isn't passed over now; the one that leads by the last answer comes second,
+    /// unless `first` has itself named another leader.
     pub(crate) fn pick(
         &mut self,
         first: Option<NodeId>,
@@ -73,7 +78,11 @@ impl Route {
         now: Time,
     ) -> Option<NodeId> {
         self.avoided.retain(|_, until| *until > now);
-        let mut candidates = first.into_iter().chain(self.last).chain(others);
+        if std::mem::replace(&mut self.followed, first) != first {
+            self.followed_is_stale = false;
+        }
+        let newer = self.last.filter(|_| self.followed_is_stale);
+        let mut candidates = newer.into_iter().chain(first).chain(self.last).chain(others);
         candidates.find(|node| !self.avoided.contains_key(node))
     }
 
@@ -109,6 +118,7 @@ impl Route {
             }
             Asked::Elsewhere { hint } => {
                 self.last = hint.filter(|hint| *hint != node);
+                self.followed_is_stale |= self.followed == Some(node) && self.last.is_some();
                 now + FOLLOWS_FOR
             }
             Asked::Unreachable => now + UNREACHABLE_FOR,

@@ -123,6 +123,15 @@ fn checks_from_memory_wait_for_each_other_and_never_for_a_commit() {
 }
 
 #[test]
+fn a_former_leader_does_not_follow_a_hint_to_itself() {
+    let mut node = Node::new();
+    let _call = node.start(1);
+    let messages = node.poll();
+    node.respond(&messages[0], Response::Failed(AttemptError::NotLeader, Some(NodeId(1))));
+    assert_eq!(node.poll()[0].to, NodeId(3));
+}
+
+#[test]
 fn messages_and_queues_are_bounded() {
     let mut node = Node::new();
     let _all: Vec<_> = (0..COMMANDS_WAITING_MAX).map(|_| node.start(1)).collect();

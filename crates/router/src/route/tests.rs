@@ -34,6 +34,15 @@ fn a_hint_is_followed_and_who_gave_it_is_passed_over_for_a_moment() {
 }
 
 #[test]
+fn a_stuck_replicas_former_leader_is_not_tried_first_after_every_pause() {
+    let (mut route, [former, leader, next]) = (Route::default(), ALL);
+    assert_eq!(route.pick(Some(former), ALL, Time(0)), Some(former));
+    route.note(former, Asked::Elsewhere { hint: Some(leader) }, Time(0));
+    assert_eq!(route.pick(Some(former), ALL, Time(0) + FOLLOWS_FOR), Some(leader));
+    assert_eq!(route.pick(Some(next), ALL, Time(0) + FOLLOWS_FOR), Some(next));
+}
+
+#[test]
 fn a_silent_node_is_passed_over_even_when_others_name_it() {
     let (mut route, now) = (Route::default(), Time(0));
     route.note(NodeId(3), Asked::Answered { took: None }, now);
