@@ -66,6 +66,29 @@ async fn three_nodes_become_five_and_three_again_under_load_without_a_failed_che
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killing_all_nodes_during_and_after_growth_loses_no_charge() {
+    let _permit = Permit::busy();
+    let mut cluster = three().await;
+    let keys = || (0..40).map(|key| key.to_string());
+    for key in keys() {
+        assert!(super::take(&cluster, 0, "ten", &key).await);
+    }
+    cluster.add_node().await;
+    cluster.add_node().await;
+    // The second restart replays shard maps that name replicas which have moved away.
+    for _ in 0..2 {
+        (0..5).for_each(|node| cluster.kill(node));
+        (0..5).for_each(|node| cluster.restart(node));
+        cluster.wait_until_all_ready().await;
+        wait_until_spread(&cluster, 5).await;
+    }
+    assert_replicas_become_equal(&cluster).await;
+    for key in keys() {
+        assert_eq!(remaining(&cluster, 4, "ten", &key).await, 9, "key {key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_stays_dead_is_replaced_after_the_grace() {
     let plan = Plan { cluster_config: "  replace_after_seconds: 10".to_owned(), ..Plan::of_three(RULES) };
     let mut cluster = TestCluster::start(plan).await;
