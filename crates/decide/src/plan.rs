@@ -195,7 +195,7 @@ impl Plan {
     /// Notes that these demands, by place, would find no room for the counter they need.
     pub(crate) fn no_room_for(&mut self, places: &[usize]) {
         for &place in places {
-            self.answer_mut(place).outcome = Outcome::Unavailable;
+            self.answer_mut(place).set_at_key_bound();
         }
     }
 
@@ -216,6 +216,9 @@ impl Plan {
     pub(crate) fn give_up_new(&mut self, looks: &[Decision]) {
         let given_up: Vec<_> =
             looks.iter().enumerate().map(|(index, look)| self.needs_room(index, look)).collect();
+        for index in (0..given_up.len()).filter(|&index| given_up[index]) {
+            self.answer_mut(index).set_at_key_bound();
+        }
         let mut each = given_up.iter();
         self.demands.retain(|_| each.next() != Some(&true));
         let mut each = given_up.iter();
@@ -282,7 +285,7 @@ impl Plan {
             let nothing =
                 matches!(answer.outcome, Outcome::Decided(Decision { allowed: true, granted: 0, .. }));
             if is_check && nothing && !answer.rule.shadow {
-                answer.outcome = Outcome::Unavailable;
+                answer.set_at_key_bound();
             }
         }
     }

@@ -163,6 +163,18 @@ impl RuleAnswer {
         }
     }
 
+    /// Records that the limit is undecided because its owner has no room for another key.
+    pub const fn set_at_key_bound(&mut self) {
+        // `Outcome` cannot gain a variant, and `source` is otherwise unused without a decision.
+        (self.outcome, self.source) = (Outcome::Unavailable, Source::DenyCache);
+    }
+
+    /// Whether the limit is undecided because its owner has no room for another key.
+    #[must_use]
+    pub const fn is_at_key_bound(&self) -> bool {
+        matches!((self.outcome, self.source), (Outcome::Unavailable, Source::DenyCache))
+    }
+
     /// What the counter answered, if it was asked.
     #[must_use]
     pub fn decision(&self) -> Option<&Decision> {
@@ -215,6 +227,16 @@ impl Answer {
     #[must_use]
     pub fn is_allowed(&self) -> bool {
         self.verdict == Verdict::Allowed
+    }
+
+    /// Why limits are undecided, for messages to callers. Meaningful only if some are.
+    #[must_use]
+    pub fn unavailable_reason(&self) -> &'static str {
+        if self.matched().any(RuleAnswer::is_at_key_bound) {
+            "there is no room for new keys (counters.keys_per_domain_max or counters.keys_max)"
+        } else {
+            "the counter's owner is unavailable"
+        }
     }
 
     /// Every limit that spoke, over all descriptors.

@@ -67,11 +67,13 @@ async fn a_node_that_is_stopped_most_of_the_time_gives_up_its_shards_and_is_name
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_key_bound_is_named_in_the_log_the_metrics_and_the_health_of_every_node() {
+async fn the_key_bound_is_named_in_the_reply_the_log_the_metrics_and_the_health_of_every_node() {
     let config = "counters: { keys_per_domain_max: 1 }\n".to_owned();
     let cluster = TestCluster::start(Plan { config, shards: Some(1), ..Plan::of_three(RULES) }).await;
     assert!(take(&cluster, 0, "ten", "first").await);
-    cluster.http(0).post("/v1/check", &json!({ "domain": "shop", "attributes": { "ten": "second" } })).await;
+    let second = json!({ "domain": "shop", "attributes": { "ten": "second" } });
+    let reply = cluster.http(0).post("/v1/check", &second).await;
+    assert!(reply.text().contains("no room for new keys"), "{}", reply.text());
     assert!(cluster.admin_http(0).get("/metrics").await.text().contains("leasehold_keys_refused_total 1"));
     let health = health(&cluster, 1);
     assert!(health.contains("FAIL keys n0: domain shop has no room for new keys"), "{health}");

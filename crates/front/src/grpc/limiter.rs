@@ -233,7 +233,7 @@ fn refusal(answer: &Answer) -> Option<Status> {
     let (code, what) = match answer.verdict {
         Verdict::Allowed => return None,
         Verdict::OverLimit => (Code::ResourceExhausted, "over the limit"),
-        Verdict::Unavailable => (Code::Unavailable, "the counter's owner is unavailable"),
+        Verdict::Unavailable => (Code::Unavailable, answer.unavailable_reason()),
     };
     let names: Vec<_> = answer.violated().map(|matched| &*matched.rule.name).collect();
     let message = format!("{what}: {}", names.join(", "));

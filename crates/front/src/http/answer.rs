@@ -294,10 +294,10 @@ struct Detail<'a> {
 
 impl fmt::Display for Detail<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.answer.verdict {
-            Verdict::Unavailable => "the owner of a counter can't be reached and its rule refuses then: ",
-            Verdict::Allowed | Verdict::OverLimit => "over the limit of ",
-        })?;
+        match self.answer.verdict {
+            Verdict::Unavailable => write!(f, "{}; failing closed: ", self.answer.unavailable_reason())?,
+            Verdict::Allowed | Verdict::OverLimit => f.write_str("over the limit of ")?,
+        }
         let names = RuleNames { answer: self.answer, of: RuleAnswer::violated };
         for (index, name) in names.iter().enumerate() {
             write!(f, "{}{name}", if index == 0 { "" } else { ", " })?;

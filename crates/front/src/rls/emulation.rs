@@ -155,7 +155,7 @@ pub(crate) fn respond(
         None => ResponseOptions::default().response(message, answer),
     };
     response.ok_or_else(|| CheckError::Overloaded {
-        reason: "the owner of a counter is unavailable".to_owned(),
+        reason: answer.unavailable_reason().to_owned(),
         retry_after: RETRY_UNDECIDED,
     })
 }
