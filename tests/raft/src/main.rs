@@ -11,6 +11,7 @@ mod machine;
 mod node;
 mod observed;
 mod rollback;
+mod slow;
 mod world;
 mod write_behind;
 

@@ -11,7 +11,7 @@ use leasehold_consensus::disk::sim::SimDisk;
 use leasehold_consensus::log::{Log, LogConfig};
 use leasehold_consensus::machine::Machine;
 use leasehold_consensus::runner::{CreateError, ProposeError, Runner, RunnerConfig};
-use leasehold_consensus::transport::{ClusterId, Identity, Plain, Transport, TransportConfig};
+use leasehold_consensus::transport::{ClusterId, Identity, Transport, TransportConfig};
 use leasehold_consensus::types::GroupId;
 use leasehold_lease::Leased;
 use leasehold_limit::Limit;
@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::machine::{ShardMachine, now, wall};
 use crate::observed::Observed;
+use crate::slow::{Network, Schedule};
 use crate::write_behind::{self, Traffic};
 
 /// Ids of the nodes.
@@ -118,6 +119,8 @@ pub struct Shared {
     pub write_behind: Traffic,
     /// Whether leaders resign now and then.
     pub hands_over: bool,
+    /// Which node is slow when.
+    pub slow: Schedule,
     starts: u64,
 }
 
@@ -178,8 +181,10 @@ async fn start(me: u64, disk: SimDisk, dir: PathBuf, world: &World) -> Result<(R
     let listener =
         turmoil::net::TcpListener::bind(("0.0.0.0", PORT)).await.map_err(|error| error.to_string())?;
     let identity = Some(Identity { cluster: ClusterId(1), node: NodeId(me) });
-    let transport =
-        Transport::start(listener, TransportConfig { identity, seed: me, secure: Arc::new(Plain) });
+    let transport = Transport::start(
+        listener,
+        TransportConfig { identity, seed: me, secure: Arc::new(Network::new(me, world)) },
+    );
     let transport = transport.map_err(|error| error.to_string())?;
     for peer in NODES {
         transport.set_peer(NodeId(peer), &format!("{}:{PORT}", name(peer)));

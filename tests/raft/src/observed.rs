@@ -46,6 +46,10 @@ pub struct Reached {
     pub resignations: u64,
     /// A node started on an older copy of its log.
     pub rollbacks: u64,
+    /// A read or write waited for a slow link.
+    pub queued_transfers: u64,
+    /// A read or write waited for a stalled node.
+    pub stalled_transfers: u64,
 }
 
 impl Reached {
@@ -63,10 +67,12 @@ impl Reached {
         self.answered_from_memory += other.answered_from_memory;
         self.resignations += other.resignations;
         self.rollbacks += other.rollbacks;
+        self.queued_transfers += other.queued_transfers;
+        self.stalled_transfers += other.stalled_transfers;
     }
 
     /// Name and count of each.
-    pub fn rows(&self) -> [(&'static str, u64); 12] {
+    pub fn rows(&self) -> [(&'static str, u64); 14] {
         [
             ("a leader killed while it was asked", self.killed_while_asked),
             ("a lost answer, later found committed", self.unknown_committed),
@@ -80,6 +86,8 @@ impl Reached {
             ("a check answered from memory", self.answered_from_memory),
             ("a handover by resignation", self.resignations),
             ("a log that went back in time", self.rollbacks),
+            ("a wait for a slow link", self.queued_transfers),
+            ("a wait for a stalled node", self.stalled_transfers),
         ]
     }
 }

@@ -17,6 +17,7 @@ use crate::edges::{Edges, LIFETIME_MAX_NS};
 use crate::node::{self, ALL_GROUPS, Asker, ENTRIES_MAX, GROUPS, NODES, World, name, open};
 use crate::observed::{Breach, Reached};
 use crate::rollback::{self, Files, is_segment};
+use crate::slow::Schedule;
 
 /// One step, in nanoseconds.
 pub const MS: u64 = 1_000_000;
@@ -117,6 +118,7 @@ pub fn run(seed: u64) -> Outcome {
     let mut sim = builder.build();
     let world = World::default();
     open(&world).hands_over = seed % 2 == 1;
+    open(&world).slow = Schedule::new(seed);
     let mut disks = Vec::new();
     for me in NODES {
         let (disk, dir, shared) = (SimDisk::new(), folder.path().join(name(me)), Arc::clone(&world));
@@ -146,7 +148,8 @@ impl Run<'_> {
         let quiet = self.chance.random_ratio(1, 8);
         let classes: Vec<Class> =
             CLASSES.into_iter().filter(|_| self.chance.random_bool(0.5) && !quiet).collect();
-        self.tell(format!("faults: {classes:?}"));
+        let slow = open(&self.world).slow.clone();
+        self.tell(format!("faults: {classes:?}, slow nodes: {slow:?}"));
         self.clients.want_left(&mut open(&self.world));
         let mut next = 1_500 * MS;
         let mut older = Vec::new();
@@ -236,6 +239,9 @@ impl Run<'_> {
     /// One millisecond.
     fn step(&mut self) {
         open(&self.world).tick += 1;
+        for (node, disk) in NODES.into_iter().zip(&self.disks) {
+            disk.set_sync_delay(open(&self.world).slow.sync_delay(node, self.now));
+        }
         self.sim.step().expect("the simulation runs");
         self.now += MS;
         self.bury();

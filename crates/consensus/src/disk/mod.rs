@@ -51,6 +51,12 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// On an I/O error, after which their durability is unknown.
     fn sync_dir(&self) -> io::Result<()>;
+
+    /// The simulated time that a sync takes on top of the usual.
+    #[cfg(feature = "simulated")]
+    fn sync_delay(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
 }
 
 /// One open file.

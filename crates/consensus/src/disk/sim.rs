@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -28,6 +29,7 @@ struct State {
     calls_until_power_cut: Option<u64>,
     syncs_until_failure: Option<u64>,
     syncs: u64,
+    sync_delay: Duration,
     ignores_syncs: bool,
 }
 
@@ -65,6 +67,11 @@ impl SimDisk {
     /// File syncs fail after this many more. Their data is lost at the next crash.
     pub fn fail_sync_after(&self, syncs: u64) {
         self.0.lock().syncs_until_failure = Some(syncs);
+    }
+
+    /// Slows the log's syncs down. Takes effect with the `simulated` feature only.
+    pub fn set_sync_delay(&self, delay: Duration) {
+        self.0.lock().sync_delay = delay;
     }
 
     /// Makes file syncs succeed without persisting anything, which simulates a faulty disk or a missing sync.
@@ -243,6 +250,11 @@ impl Disk for SimDisk {
 
     fn list(&self) -> io::Result<Vec<String>> {
         Ok(self.0.lock().names.keys().cloned().collect())
+    }
+
+    #[cfg(feature = "simulated")]
+    fn sync_delay(&self) -> Duration {
+        self.0.lock().sync_delay
     }
 
     fn sync_dir(&self) -> io::Result<()> {

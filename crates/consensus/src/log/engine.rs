@@ -166,6 +166,11 @@ impl Engine {
         self.full_sender.subscribe()
     }
 
+    #[cfg(feature = "simulated")]
+    pub(super) fn sync_delay(&self) -> Duration {
+        self.disk.sync_delay()
+    }
+
     /// How long to wait for changes before calling [`Self::probe`]; `None` means indefinitely.
     pub(super) const fn probe_interval(&self) -> Option<Duration> {
         if self.full { Some(PROBE_EVERY) } else { None }

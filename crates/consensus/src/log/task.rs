@@ -45,7 +45,7 @@ async fn run(mut engine: Engine, mut requests: UnboundedReceiver<Vec<Request>>) 
         };
         match next {
             Ok(Some(batch)) => {
-                sleep(SYNC).await;
+                sleep(SYNC + engine.sync_delay()).await;
                 engine.process(batch);
             }
             Ok(None) => return engine.close(),
