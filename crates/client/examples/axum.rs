@@ -1,6 +1,6 @@
-//! Limits in front of an axum service: `cargo run -p leasehold-client --example axum -- http://127.0.0.1:7600`.
+//! Rate limits an axum service: `cargo run -p leasehold-client --example axum -- http://127.0.0.1:7600`.
 //!
-//! Rules are the node's, here those of the domain `api`.
+//! Uses the node's rules for the domain `api`.
 
 use std::error::Error;
 use std::time::Duration;

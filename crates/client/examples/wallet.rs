@@ -1,6 +1,6 @@
-//! Checks in process, without a door: `cargo run -p leasehold-client --example wallet -- http://127.0.0.1:7600`.
+//! In-process checks: `cargo run -p leasehold-client --example wallet -- http://127.0.0.1:7600`.
 //!
-//! A handle is for what is asked over and over: most of its checks are one compare-and-swap.
+//! Use a handle for a key that is checked often: most of its checks are one compare-and-swap.
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,16 +1,16 @@
-//! Keys that were asked for here, drawn at random, until a node is told of them: its operators look for what is hot there.
+//! Buffers the keys of sampled requests until they are reported to a node for its top-keys list.
 //!
-//! Invariant: each request that is drawn is told once, to one node, or never. Bounded; noting one waits for nobody.
+//! Invariant: each sample is reported at most once, to one node. The buffer is bounded, and recording never blocks.
 
 use std::mem;
 
 use leasehold_decide::top_keys::AskedKey;
 use parking_lot::Mutex;
 
-/// Keys that are told of at once. Further ones are left out until those have been told: what is hot comes again.
+/// Distinct keys per report. Further keys are dropped until the next report; a hot key will be sampled again.
 const KEYS_MAX: usize = 256;
 
-/// See the module.
+/// Sampled keys that have not been reported to a node yet.
 #[derive(Debug)]
 pub struct AskedKeys(Mutex<Vec<AskedKey>>);
 
@@ -21,7 +21,7 @@ impl Default for AskedKeys {
 }
 
 impl AskedKeys {
-    /// Notes a key. Left out while another thread notes one.
+    /// Records a sample, or drops it if another thread holds the lock.
     pub fn note(&self, asked: AskedKey) {
         let Some(mut keys) = self.0.try_lock() else { return };
         if let Some(known) = keys.iter_mut().find(|known| known.key == asked.key) {
@@ -32,12 +32,10 @@ impl AskedKeys {
         }
     }
 
-    /// Whether there is anything to tell.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.lock().is_empty()
     }
 
-    /// Takes all of it, to be told.
     pub(crate) fn take(&self) -> Vec<AskedKey> {
         mem::replace(&mut *self.0.lock(), Vec::with_capacity(KEYS_MAX))
     }

@@ -1,6 +1,6 @@
-//! Checks in a service's own process: rules and tokens come from a node, decisions are taken here.
+//! The in-process client: gets rules and tokens from a node, and decides checks locally.
 //!
-//! Invariant: what a client holds goes back by [`Client::close`], or ends with its leases.
+//! Invariant: leased tokens are returned by [`Client::close`], or expire with their leases.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,21 +27,21 @@ use crate::{
 /// Counters that one request may be charged to; more are refused as invalid, as a node would.
 const DEMANDS_MAX: usize = 256;
 
-/// What a client is made with.
+/// Configuration of a [`Client`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Nodes of one cluster, or one node that runs alone.
+    /// Nodes of one cluster, or one standalone node.
     pub addresses: Vec<Address>,
-    /// Where this process is: nodes of that region are asked, and others only while none of them answers. `None`: any is,
-    /// and limits with `scope: region` count in its region.
+    /// This process's region. Nodes of other regions are used only while none of this one answers. With `None` any node
+    /// is used, and limits with `scope: region` count in that node's region.
     pub region: Option<String>,
-    /// What operators see of this client; at most 128 bytes.
+    /// The name shown to operators; at most 128 bytes.
     pub name: String,
-    /// What this client shows nodes at `https://` addresses, and whom it takes for one: an edge's certificate.
+    /// The edge certificate and trusted CAs for mTLS to `https://` addresses.
     pub credentials: Option<Credentials>,
     /// How long to wait for a node's rules before giving up.
     pub connect_max: Duration,
-    /// How tokens are held, and how long a check waits for them.
+    /// Lease settings and timeouts.
     pub authority: AuthoritySettings,
 }
 
@@ -59,23 +59,23 @@ impl Config {
     }
 }
 
-/// Why there is no client.
+/// Why [`Client::connect`] failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
-    /// Name at least one.
+    /// The address list is empty.
     #[error("addresses: there is none; name at least one node")]
     NoAddress,
-    /// No node handed out its rules in time. Check the addresses, or wait longer.
+    /// No node sent its rules in time. Check the addresses, or wait longer.
     #[error("no node handed out its rules within {} ms: {why}", within.as_millis())]
     NoRules {
-        /// How long was waited.
+        /// The timeout that elapsed.
         within: Duration,
-        /// What the last attempt to connect ended with.
+        /// The error of the last connection attempt.
         why: Arc<str>,
     },
 }
 
-/// Checks requests. Clones are handles to the same one.
+/// Checks requests against rate limits. Clones share their state.
 #[derive(Debug)]
 pub struct Client<U: Upstream = NodeStream> {
     inner: Arc<Inner<U>>,
@@ -94,10 +94,10 @@ impl<U: Upstream> Clone for Client<U> {
 }
 
 impl Client {
-    /// Connects to a node and waits for its rules. From then on it decides, whether nodes can be reached or not.
+    /// Connects to a node and waits for its rules. From then on the client answers checks even if no node is reachable.
     ///
     /// # Errors
-    /// [`ConnectError`]: there is nothing to decide by.
+    /// There is no address, or no rules arrived in time.
     pub async fn connect(config: Config) -> Result<Self, ConnectError> {
         let Config { addresses, region, name, credentials, connect_max, authority } = config;
         if addresses.is_empty() {
@@ -114,8 +114,8 @@ impl Client {
         Ok(Self::over(Arc::new(stream), rules, Arc::new(SystemClock), authority))
     }
 
-    /// Hands back everything that is held and ends the connection. Returns whether all of that was done within the time;
-    /// what is left ends with its leases. Checks after it are refused as overload.
+    /// Returns all leases and closes the connection. The result says whether that finished in time; leases that were
+    /// not returned expire. Later checks fail as overloaded.
     pub async fn close(&self, within: Duration) -> bool {
         let deadline = Instant::now() + within;
         let returned = self.return_all(deadline).await;
@@ -125,7 +125,7 @@ impl Client {
 }
 
 impl<U: Upstream> Client<U> {
-    /// Decides by rules from anywhere, over any upstream. `clock` is the process's one.
+    /// Builds a client from any upstream and source of rules. A process must use a single `clock`.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -145,10 +145,10 @@ impl<U: Upstream> Client<U> {
         Self { inner: Arc::new(Inner { engine, _follow: follow }) }
     }
 
-    /// Decides one request: `cost` units of every limit of `domain` that applies to these names and values.
+    /// Charges `cost` tokens to every limit of `domain` that matches the attributes.
     ///
     /// # Errors
-    /// The request is malformed, or too much is going on. Being over a limit is an answer.
+    /// The request is malformed, or the client is overloaded. Exceeding a limit is not an error.
     pub async fn check<V: AsRef<[u8]> + Sync>(
         &self,
         domain: &str,
@@ -195,10 +195,10 @@ impl<U: Upstream> Client<U> {
         self.inner.engine.check(&request(domain, attributes, cost)?, None).await
     }
 
-    /// The counter of requests that all have these names and values, resolved once: for a hot path.
+    /// Resolves the counter for these attributes once, for use on a hot path.
     ///
     /// # Errors
-    /// The names or values are none.
+    /// The domain or an attribute is invalid.
     pub fn handle<V: AsRef<[u8]>>(
         &self,
         domain: &str,
@@ -207,13 +207,13 @@ impl<U: Upstream> Client<U> {
         Handle::new(self.clone(), domain, attributes)
     }
 
-    /// Hands back everything that is held, and holds nothing from here on: every check is decided by the owners. Returns
-    /// whether they confirmed it by `deadline`.
+    /// Returns all leases and takes no new ones, so that owners decide every later check. The result says whether they
+    /// confirmed the return by `deadline`.
     pub async fn return_all(&self, deadline: Instant) -> bool {
         self.authority().return_all(deadline).await
     }
 
-    /// What it did so far.
+    /// Statistics since the client was created.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.authority().counts()
@@ -228,7 +228,7 @@ impl<U: Upstream> Client<U> {
     }
 }
 
-/// With everything that a request may carry: several descriptors, a request id, a budget.
+/// The full interface, with several descriptors, a request id and a timeout.
 impl<U: Upstream> Decider for Client<U> {
     async fn check<'a>(
         &'a self,
@@ -292,13 +292,13 @@ async fn follow<U: Upstream>(
     }
 }
 
-/// The rules in force here.
+/// The rule set that the client currently applies.
 #[derive(Debug, Default)]
 pub(crate) struct InForce {
     active: ArcSwapOption<Active<()>>,
-    /// Counts the sets that were put in force; whoever resolved anything by one of them compares.
+    /// Incremented for each new rule set, so that a [`Handle`] can tell when it is stale.
     generation: AtomicU64,
-    /// Told what is asked for here, if anybody wants to know.
+    /// Present if the upstream collects key samples.
     asked: Option<Arc<AskedKeys>>,
 }
 
@@ -309,7 +309,7 @@ impl InForce {
         self.generation.fetch_add(1, Ordering::Release);
     }
 
-    /// Where to note this request, if it is one that was drawn.
+    /// The sample buffer, if the current request is chosen for sampling.
     #[inline]
     pub(crate) fn drawn(&self) -> Option<&AskedKeys> {
         self.asked.as_deref().filter(|_| top_keys::draws())

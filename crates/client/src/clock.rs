@@ -1,16 +1,16 @@
-//! The boot-time clock of this process, as an argument: tests bring their own.
+//! The boot-time clock, behind a trait so that tests can replace it.
 
 use std::fmt;
 
 use leasehold_model::BootTime;
 
-/// What leases are counted by. One a process: readings of two don't compare.
+/// The clock for lease expiry. Use one per process: readings of different clocks are not comparable.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
-    /// Goes on in suspend and never steps.
+    /// Monotonic time that includes time spent suspended.
     fn boot(&self) -> BootTime;
 }
 
-/// The machine's own.
+/// The operating system's boot-time clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 

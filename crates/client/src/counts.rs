@@ -1,6 +1,6 @@
-//! What the edge of a process did so far, in numbers.
+//! Statistics of a lease holder.
 //!
-//! Every decision is counted, so the counters that all of them touch are spread over lanes, a thread using one of them.
+//! Every decision increments a counter, so those counters are striped by thread to avoid contention.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -9,42 +9,42 @@ use leasehold_lease::Totals;
 use leasehold_limit::check::Source;
 use leasehold_model::Nanos;
 
-/// Lanes of a spread counter. More threads than this share some.
+/// With more threads than this, some share a stripe.
 const LANES: usize = 16;
 
 thread_local! {
     static LANE: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-/// Counts since the start. They only rise, but for [`Counts::keys`].
+/// Statistics since startup. All are monotonic except [`Counts::keys`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Decisions by the counters' owners, asked for by one request or for several that waited.
+    /// Decisions made by a counter's owner, for a single request or for several queued ones.
     pub by_owner: u64,
-    /// Decisions by leases held here.
+    /// Decisions made from a local lease.
     pub by_lease: u64,
-    /// Refusals that were known from before.
+    /// Denials served from the cache.
     pub by_deny_cache: u64,
-    /// Decisions by what is set aside for when nobody can be asked.
+    /// Decisions made from a fallback reserve or overshoot allowance.
     pub by_fallback: u64,
-    /// Demands that nobody decided.
+    /// Demands that got no decision.
     pub undecided: u64,
-    /// Asks of owners, lease asks and exact ones: a message's part each.
+    /// Lease requests and exact checks sent to owners. One message can carry several.
     pub hops: u64,
     /// Requests that waited for an answer.
     pub waited: u64,
-    /// How long they did, in all.
+    /// Their total waiting time.
     pub waited_for: Nanos,
-    /// Units put back because another limit of the request refused.
+    /// Tokens put back because another limit denied the request.
     pub put_back: u64,
     /// Keys held now.
     pub keys: u64,
-    /// What the wallets say.
+    /// Totals of the lease tables.
     pub wallet: Totals,
 }
 
 impl Counts {
-    /// Decisions, whoever took them.
+    /// Decisions from all sources.
     #[must_use]
     pub const fn decisions(&self) -> u64 {
         self.by_owner
@@ -54,7 +54,7 @@ impl Counts {
     }
 }
 
-/// See [`Counts`].
+/// The atomic counters behind [`Counts`].
 #[derive(Debug, Default)]
 pub(crate) struct Meters {
     lanes: [Lane; LANES],
@@ -65,7 +65,7 @@ pub(crate) struct Meters {
     put_back: AtomicU64,
 }
 
-/// On cache lines of its own.
+/// Aligned to avoid false sharing.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Lane {
@@ -73,7 +73,6 @@ struct Lane {
 }
 
 impl Meters {
-    /// A demand was decided.
     #[inline]
     pub(crate) fn decided(&self, source: Source) {
         let source = match source {
@@ -85,23 +84,20 @@ impl Meters {
         self.lanes[lane()].sources[source].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// So many demands were decided by nobody.
     pub(crate) fn undecided(&self, demands: usize) {
         self.undecided.fetch_add(u64::try_from(demands).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// An owner was asked for one request.
+    /// Counts a check forwarded to its owner.
     pub(crate) fn exact(&self) {
         self.exact.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A request waited.
     pub(crate) fn waited(&self, time: Nanos) {
         self.waited.fetch_add(1, Ordering::Relaxed);
         self.waited_for_ns.fetch_add(time.0, Ordering::Relaxed);
     }
 
-    /// Units were put back.
     pub(crate) fn put_back(&self, units: u64) {
         self.put_back.fetch_add(units, Ordering::Relaxed);
     }
@@ -126,7 +122,6 @@ impl Meters {
     }
 }
 
-/// The lane of this thread.
 #[inline]
 fn lane() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);

@@ -1,7 +1,7 @@
-//! A counter that many requests in a row are charged to, resolved once.
+//! A fast path for repeated checks of one counter, which is resolved only once.
 //!
-//! Invariant: nothing is taken here that [`Client::check`] would not take: as soon as other rules hold, or several limits
-//! apply, or the limit is one that isn't leased, the check is the general one.
+//! Invariant: a handle admits nothing that [`Client::check`] would deny. It falls back to the general path if the rules
+//! change, several limits match, or the limit cannot be leased.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use leasehold_model::{Key, Nanos};
 use crate::holder::Spent;
 use crate::{AskedKeys, Client, Upstream};
 
-/// Requests with one set of names and values. To be kept and shared.
+/// Checks requests with a fixed set of attributes. Keep it and share it between tasks.
 pub struct Handle<U: Upstream> {
     client: Client<U>,
     domain: String,
@@ -25,29 +25,29 @@ pub struct Handle<U: Upstream> {
     resolved: ArcSwap<Resolved>,
 }
 
-/// What is known without asking or waiting.
+/// The result of [`Handle::spend`], which uses only local state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AtOnce {
-    /// Go ahead; the units are charged.
+    /// The request is allowed and charged.
     Allowed {
-        /// Units left of the lease.
+        /// Tokens left in the lease.
         left: u64,
     },
-    /// Nothing is to be had.
+    /// A cached denial applies.
     Denied {
-        /// When to come back.
+        /// When to retry.
         retry_after: Nanos,
     },
-    /// It takes a [`Handle::check`].
+    /// Local state cannot decide. Call [`Handle::check`].
     Unknown,
 }
 
 #[derive(Debug)]
 struct Resolved {
     generation: u64,
-    /// The only one that applies.
+    /// The matching rule, if there is exactly one.
     rule: Option<Arc<Rule>>,
-    /// What operators know the counter as, which is the same in all regions for a global limit.
+    /// The key shown to operators for a global limit, which is the same in all regions.
     reported: Option<Key>,
     counter: Option<Key>,
     cell: Option<Held>,
@@ -74,8 +74,7 @@ impl<U: Upstream> Handle<U> {
         Ok(Self { client, domain: domain.to_owned(), attributes, resolved: ArcSwap::from_pointee(resolved) })
     }
 
-    /// Takes `cost` units out of a lease that is held, or says what is known of a refusal. Waits for no lock, allocates
-    /// nothing and never waits.
+    /// Spends `cost` tokens from a lease, or returns a cached denial. Does not block or allocate.
     #[inline]
     #[must_use]
     pub fn spend(&self, cost: u64) -> AtOnce {
@@ -98,7 +97,7 @@ impl<U: Upstream> Handle<U> {
         self.look_up(&resolved, cost)
     }
 
-    /// As [`Handle::spend`], and asks when that doesn't know.
+    /// Tries [`Handle::spend`], then falls back to [`Handle::check`].
     ///
     /// # Errors
     /// As [`Client::check`].
@@ -118,7 +117,7 @@ impl<U: Upstream> Handle<U> {
         self.client.check_attributes(&self.domain, borrowed(&self.attributes), cost).await
     }
 
-    /// The cell is not known, or has nothing: the key may have another by now.
+    /// Slow path for a missing, stale or empty cell: the key may have a new cell by now.
     #[cold]
     fn look_up(&self, known: &Resolved, cost: u64) -> AtOnce {
         let generation = self.client.in_force().generation();
@@ -146,7 +145,7 @@ impl<U: Upstream> Handle<U> {
     }
 }
 
-/// Tells operators of a request that was drawn.
+/// Records a sampled request for the top-keys list.
 #[cold]
 fn note(keys: &AskedKeys, resolved: &Resolved, said: AtOnce) {
     let (Some(rule), Some(key)) = (&resolved.rule, resolved.reported.or(resolved.counter)) else { return };
@@ -168,9 +167,9 @@ const fn at_once(spent: Spent) -> AtOnce {
     }
 }
 
-/// The one counter that these are charged to, if it is one and may be held here.
+/// Finds the counter for these attributes, if exactly one matches and it can be leased.
 fn resolve<U: Upstream>(client: &Client<U>, domain: &str, attributes: &[(String, Vec<u8>)]) -> Resolved {
-    // Read first: rules that come in between are noticed at the next spend.
+    // Read the generation first, so that the next spend notices a concurrent rule change.
     let generation = client.in_force().generation();
     let (mut rule, mut reported) = (None, None);
     let counter = client.in_force().active().and_then(|active| {

@@ -1,10 +1,10 @@
-//! The wallet of a process with many threads: what it holds of every key, and who waits for more.
+//! A thread-safe lease holder, made of lock-striped [`Wallet`]s (lease tables).
 //!
-//! Invariant: whoever touches a stripe's wallet has, by the time the stripe is unlocked, taken out everything that
-//! came of it; it is acted on right after. So no ask waits for another caller, and none is sent under a lock.
+//! Invariant: a thread that changes a wallet collects all its effects before unlocking, and runs them right after. So
+//! no lease request waits for another caller, and none is sent under a lock.
 //!
-//! What to hold, when to ask and whom to serve is the [`Wallet`]'s to say. Here are its locks, its clock, its timer and
-//! its way to the upstream. A key's tokens are spent from its cell without a lock.
+//! The wallet decides what to lease and which waiter to serve. This module adds locks, the clock, timers and the
+//! upstream. Tokens are spent from a key's atomic cell without a lock.
 
 mod children;
 mod numbers;
@@ -35,69 +35,66 @@ use numbers::Numbers;
 use stripe::{Inside, Stripe, Work};
 pub(crate) use wait::Wait;
 
-/// Wallets, each with a lock of its own. Many more than there are cores, so that two threads rarely meet at one; all of
-/// them are looked through for the next timer.
+/// Separately locked wallets. Far more than cores, to keep contention rare, but few enough to scan for the next timer.
 const STRIPES: usize = 64;
 const STRIPES_MASK: u128 = STRIPES as u128 - 1;
 
-/// What an ask for a key needs on its way.
+/// The limit and rule options that accompany a key's lease requests.
 #[derive(Clone, Debug)]
 pub(crate) struct Way {
     pub(crate) spec: Arc<LimitSpec>,
     pub(crate) terms: Terms,
 }
 
-/// What a request that waited hears.
+/// The result delivered to a queued request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Heard {
-    /// What the wallet says.
     Answer(Answer),
-    /// The owner refused to carry the ask out.
+    /// The owner rejected the lease request.
     Refused(Refusal),
-    /// Too much was going on, and nothing was done.
+    /// The upstream was overloaded and did nothing.
     Overloaded,
 }
 
-/// What came of asking the wallet.
 #[derive(Debug)]
 pub(crate) enum Begun<'a, U: Upstream> {
     Answered(Answer),
     Waiting(Wait<'a, U>),
-    /// It is full, or being emptied.
+    /// The wallet is full or draining.
     NoRoom,
 }
 
-/// How long a request is worth waiting for.
+/// How long a request may wait for tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Patience {
     Until(Instant),
-    /// Only for what is held.
+    /// Use only tokens that are already leased.
     None,
 }
 
-/// The wallet, and the task that keeps its time. The task ends with it.
+/// The wallets and their driver task, which is aborted on drop.
 #[derive(Debug)]
 pub(crate) struct Holder<U: Upstream> {
     shared: Arc<Shared<U>>,
     _pump: AbortOnDropHandle<()>,
 }
 
-/// What callers and the pump share.
+/// State shared by callers and the driver task.
 struct Shared<U> {
     upstream: Arc<U>,
     clock: Arc<dyn Clock>,
     stripes: Box<[Stripe]>,
-    /// The stripes' cells, apart from what changes under their locks.
+    /// Each stripe's cells, stored apart from the state that changes under its lock.
     cells: Box<[Arc<Cells>]>,
-    /// Random but for the low bits, which are a stripe's number.
+    /// Random, except that the low bits are reserved for a stripe's index.
     session: u128,
     answers: Answers,
     set_aside: SetAside,
     numbers: Numbers,
-    /// Until when the pump sleeps.
+    /// The boot time at which the driver task next wakes.
     asleep_until: AtomicU64,
     poke: Notify,
-    /// How many stripes are known to hold nothing, once everything goes back.
+    /// How many stripes have finished draining.
     emptied: watch::Sender<usize>,
 }
 
@@ -108,7 +105,7 @@ impl<U: Upstream> fmt::Debug for Shared<U> {
 }
 
 impl<U: Upstream> Holder<U> {
-    /// Holds nothing yet. The bounds of `settings` are those of the whole process.
+    /// Starts an empty holder. The bounds in `settings` apply to all stripes together.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -144,44 +141,41 @@ impl<U: Upstream> Holder<U> {
         Self { shared, _pump: pump }
     }
 
-    /// Who is asked for what isn't held.
     pub(crate) fn upstream(&self) -> &U {
         &self.shared.upstream
     }
 
-    /// What may be spent when nobody can be asked.
     pub(crate) fn set_aside(&self) -> &SetAside {
         &self.shared.set_aside
     }
 
-    /// The time that leases are counted by.
     #[inline]
     pub(crate) fn now(&self) -> BootTime {
         self.shared.clock.boot()
     }
 
-    /// Takes units out of a key's cell; `None` without one. Call [`Holder::low`] when the cell says so.
+    /// Spends from the key's cell, if it has one. Call [`Holder::low`] if the result has `low` set.
     #[inline]
     pub(crate) fn spend(&self, key: Key, cost: u64, now: BootTime) -> Option<Spent> {
         Some(Spent::from(self.shared.cells(key).find(key)?, cost, now))
     }
 
-    /// A key's cell. It spends nothing once the key is no longer held; then ask again.
+    /// The key's cell. It stops spending once the key leaves the wallet, and must then be looked up again.
     pub(crate) fn cell(&self, key: Key) -> Option<Held> {
         self.shared.cells(key).hold(key)
     }
 
-    /// What is known of a key's counter besides.
+    /// The counter's state as its owner last reported it.
     pub(crate) fn known(&self, key: Key, now: BootTime) -> Known {
         self.shared.cells(key).find(key).map(|cell| cell.known(now)).unwrap_or_default()
     }
 
-    /// A cell runs low. Whoever has the stripe's lock will notice as well, so it isn't waited for.
+    /// Reports that a cell is running low. Skipped if the stripe is locked, because the lock's holder will notice too.
     pub(crate) fn low(&self, key: Key, now: BootTime) {
         self.shared.try_touch(key, now, |wallet| wallet.handle_low(key, now));
     }
 
-    /// Asks the wallet for what the cell hadn't.
+    /// The slow path for a check that the cell could not serve.
     pub(crate) fn check(&self, key: Key, way: &Way, cost: u64, patience: Patience) -> Begun<'_, U> {
         let now = self.now();
         let deadline = match patience {
@@ -200,7 +194,7 @@ impl<U: Upstream> Holder<U> {
         })
     }
 
-    /// Asks the wallet whether what its owner refused is here, or on its way here.
+    /// After an owner's denial, checks whether this holder has the missing tokens or is about to receive them.
     pub(crate) fn refused_elsewhere(&self, key: Key, deadline: Instant) -> Begun<'_, U> {
         let now = self.now();
         let deadline = self.boot_time(deadline, now);
@@ -220,7 +214,7 @@ impl<U: Upstream> Holder<U> {
         }
     }
 
-    /// Notes what the owner decided without the wallet, so that the next request finds a lease or a refusal.
+    /// Records an owner's decision that bypassed the wallet, so that the next request finds a lease or a cached denial.
     pub(crate) fn decided_elsewhere(&self, key: Key, way: &Way, cost: u64, decision: &Decision) {
         let now = self.now();
         self.shared.touch(key, now, |inside| {
@@ -228,7 +222,7 @@ impl<U: Upstream> Holder<U> {
         });
     }
 
-    /// Makes sure of a number with the owner of a key, for when it can't be asked.
+    /// Requests a fallback slot on the key's shard, unless this holder has one.
     pub(crate) fn keep_number(&self, key: Key, way: &Way) {
         self.shared.keep_number(key, way);
     }
@@ -258,7 +252,7 @@ impl<U: Upstream> Holder<U> {
         self.shared.notify(notice)
     }
 
-    /// Forgets refusals: other rules hold. Leases stay.
+    /// Clears cached denials after a rule change. Leases are kept.
     pub(crate) fn forget_refusals(&self) {
         let now = self.now();
         for stripe in 0..STRIPES {
@@ -268,14 +262,14 @@ impl<U: Upstream> Holder<U> {
         }
     }
 
-    /// Hands everything back; from here on nothing is held. Whether all of it was told by `deadline`.
+    /// Returns all leases and takes no new ones. The result says whether that finished by `deadline`.
     pub(crate) async fn return_all(&self, deadline: Instant) -> bool {
         let now = self.now();
         for stripe in 0..STRIPES {
             self.shared.touch_stripe(stripe, now, |inside| inside.drain(now));
         }
-        // Numbers last, since an ask that is still on its way would take one anew; but a shard that doesn't answer must leave
-        // time for those of the others.
+        // Release fallback slots last, because a lease request in flight would take one again. Wait only half the time,
+        // so that an unresponsive shard does not prevent the release on the others.
         let halfway = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
         self.is_emptied_by(halfway).await;
         self.shared.release_numbers(halfway, deadline).await;
@@ -288,7 +282,7 @@ impl<U: Upstream> Holder<U> {
         tokio::time::timeout_at(deadline, all).await.is_ok_and(|all| all.is_ok())
     }
 
-    /// Shards on which rules set something aside, and nothing of it is this edge's.
+    /// Counts shards on which this holder needs a fallback slot and has no usable one.
     pub(crate) fn shards_without_share(&self) -> usize {
         self.shared.unnumbered()
     }
@@ -310,7 +304,7 @@ impl<U: Upstream> Holder<U> {
     }
 }
 
-/// What a cell said.
+/// The result of spending from a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Spent {
     Taken {
@@ -320,7 +314,7 @@ pub(crate) enum Spent {
         known: Known,
     },
     Denied(Denial),
-    /// Ask the wallet.
+    /// The cell cannot decide; use the wallet.
     No,
 }
 
@@ -354,7 +348,7 @@ impl<U: Upstream> Shared<U> {
         self.touch(key, now, |inside| inside.wallet.handle_notice(notice, now))
     }
 
-    /// Does something to the wallet of a key's stripe, and acts on what came of it.
+    /// Runs `with` under the lock of the key's stripe, then runs the resulting effects.
     fn touch<R>(&self, key: Key, now: BootTime, with: impl FnOnce(&mut stripe::Inside) -> R) -> R {
         self.touch_stripe(Self::stripe_of(key), now, with)
     }

@@ -1,14 +1,14 @@
-//! Limits in front of a service: a `tower` layer for axum, tonic and anything else over `http`.
+//! A rate limiting `tower` layer for axum, tonic and other services built on `http`.
 //!
-//! | answer | HTTP | gRPC (by the request's content type) |
+//! | result | HTTP | gRPC (by the request's content type) |
 //! |---|---|---|
-//! | allowed, or nothing to count | the service's response, with `RateLimit` headers | the same |
+//! | allowed, or no limit applies | the service's response, with `RateLimit` headers | the same |
 //! | over the limit | 429, `Retry-After` | `RESOURCE_EXHAUSTED` |
-//! | undecided, declared `deny` | 503, `Retry-After` | `UNAVAILABLE` |
-//! | too much is going on | 503, `Retry-After` | `UNAVAILABLE` |
-//! | attributes that are none | 400 | `INVALID_ARGUMENT` |
+//! | owner unavailable, and the rule fails closed | 503, `Retry-After` | `UNAVAILABLE` |
+//! | overloaded | 503, `Retry-After` | `UNAVAILABLE` |
+//! | invalid attributes | 400 | `INVALID_ARGUMENT` |
 //!
-//! A refusal has no body: what there is to say is in its headers. A shaper's wait is waited for before the service is called.
+//! Rejections have headers but no body. Under a shaper, the layer delays the request before it calls the service.
 
 use std::fmt;
 use std::future::Future;
@@ -33,7 +33,7 @@ const INVALID_ARGUMENT: u8 = 3;
 const RESOURCE_EXHAUSTED: u8 = 8;
 const UNAVAILABLE: u8 = 14;
 
-/// What a request is counted by.
+/// The attributes and cost of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attributes {
     named: Vec<(&'static str, Vec<u8>)>,
@@ -41,20 +41,20 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// None yet, at a cost of one unit.
+    /// No attributes, and a cost of one token.
     #[must_use]
     pub const fn new() -> Self {
         Self { named: Vec::new(), cost: 1 }
     }
 
-    /// With another, under the name that rules give it.
+    /// Adds an attribute, under the name that rules use for it.
     #[must_use]
     pub fn with(mut self, name: &'static str, value: impl AsRef<[u8]>) -> Self {
         self.named.push((name, value.as_ref().to_vec()));
         self
     }
 
-    /// With a header's value, if the request has it.
+    /// Adds a header's value as an attribute, if the header is present.
     #[must_use]
     pub fn with_header(self, name: &'static str, headers: &HeaderMap, header: &str) -> Self {
         match headers.get(header) {
@@ -63,7 +63,7 @@ impl Attributes {
         }
     }
 
-    /// At so many units.
+    /// Sets the cost in tokens.
     #[must_use]
     pub const fn at_cost(mut self, cost: u64) -> Self {
         self.cost = cost;
@@ -77,8 +77,8 @@ impl Default for Attributes {
     }
 }
 
-/// Puts limits in front of services. `D` decides: a [`Client`](crate::Client); `F` says what a request is counted by,
-/// `None`: by nothing.
+/// Rate limits a service. `D` is usually a [`Client`](crate::Client). `F` extracts a request's [`Attributes`], or
+/// returns `None` to exempt it.
 #[derive(Clone)]
 pub struct RateLimitLayer<D, F> {
     decider: D,
@@ -87,7 +87,7 @@ pub struct RateLimitLayer<D, F> {
 }
 
 impl<D, F> RateLimitLayer<D, F> {
-    /// By the rules of `domain`.
+    /// Creates a layer that applies the rules of `domain`.
     pub fn new(decider: D, domain: impl Into<Arc<str>>, attributes: F) -> Self {
         Self { decider, domain: domain.into(), attributes }
     }
@@ -107,7 +107,7 @@ impl<S, D: Clone, F: Clone> Layer<S> for RateLimitLayer<D, F> {
     }
 }
 
-/// A service behind limits.
+/// A service wrapped by [`RateLimitLayer`].
 #[derive(Clone, Debug)]
 pub struct RateLimit<S, D, F> {
     inner: S,
@@ -132,7 +132,7 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        // The one that is ready is called; the clone takes its place.
+        // Only the original was polled for readiness, so call it and keep the clone.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
         let Some(attributes) = (self.limits.attributes)(&request) else {
@@ -203,7 +203,7 @@ fn failure<B, R: Default>(request: &Request<B>, error: &CheckError) -> Response<
     }
 }
 
-/// A response without a body: of HTTP a status, of gRPC a call that ends with its headers.
+/// A response without a body: an HTTP status, or a trailers-only gRPC response.
 fn empty<B, R: Default>(
     request: &Request<B>,
     status: StatusCode,

@@ -1,9 +1,9 @@
-//! What spends tokens where the requests are: in a service's own process, in a sidecar, or in a node for the counters that
-//! other nodes lead.
+//! Leases tokens and spends them where requests arrive: in an application, a sidecar or a node.
 //!
-//! Invariant: whoever is asked for tokens is an [`Upstream`]; it may be a node at the other end of a [`NodeStream`], or a
-//! cluster from within. Nothing here decides what an owner would decide otherwise, and nothing is asked twice under
-//! two ids.
+//! Tokens come from an [`Upstream`]: a remote node behind a [`NodeStream`], or a node's own cluster. In type and field
+//! names, an *ask* is a request to the upstream, an *edge* is a lease holder, and a *wallet* is its lease table.
+//!
+//! Invariant: local decisions agree with the owner's, and a retried request keeps its id.
 
 mod asked;
 mod authority;

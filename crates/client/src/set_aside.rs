@@ -1,8 +1,7 @@
-//! What this edge may spend without its owners: its part of what they keep back (`on_unavailable: local`) and of what a
-//! limit may be exceeded by (`max_overshoot`).
+//! Tokens that a holder may spend without the owner: its share of a rule's fallback reserve (`on_unavailable: local`)
+//! and of its overshoot allowance (`max_overshoot`).
 //!
-//! Invariant: the two are counted apart, so that neither is spent for the other; and a request under several limits takes
-//! of all or of none.
+//! Invariant: the two are counted separately, and a request under several limits is charged to all or none.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,11 +12,11 @@ use leasehold_limit::{Decision, Limit, RetryAfter};
 use leasehold_model::{BootTime, Key, ShardId};
 use parking_lot::Mutex;
 
-/// Keys of one shard that are counted here. Beyond, a further one is refused by its declared behaviour until another's
-/// share is full again; a counter takes some 200 bytes.
+/// Keys tracked per shard, at about 200 bytes each. A further key gets its rule's failure mode until another key's
+/// share has refilled.
 const KEYS_MAX: usize = 65_536;
 
-/// By shard, since numbers are given by shard.
+/// Kept per shard, because each shard assigns its own fallback slots.
 #[derive(Debug, Default)]
 pub(crate) struct SetAside {
     shards: Mutex<BTreeMap<ShardId, Shares>>,
@@ -25,7 +24,7 @@ pub(crate) struct SetAside {
     given_up: AtomicBool,
 }
 
-/// One demand on what is set aside.
+/// One counter's part of a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted<'a> {
     pub(crate) shard: ShardId,
@@ -38,13 +37,12 @@ pub(crate) struct Wanted<'a> {
 
 #[derive(Debug)]
 struct Shares {
-    /// Into how many parts this edge's share is divided, one being its own.
+    /// This holder gets `1 / parts` of its slot's share.
     parts: u32,
     kept_back: Allowances,
     on_top: Allowances,
 }
 
-/// Which of the two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     KeptBack,
@@ -52,7 +50,7 @@ enum Kind {
 }
 
 impl SetAside {
-    /// An owner gave this edge a number, in the answer to an ask that was sent at `sent`.
+    /// Records a fallback slot, granted for a request sent at `sent`.
     pub(crate) fn slot(&self, shard: ShardId, number: u16, parts: u32, sent: BootTime, now: BootTime) {
         let mut shards = self.shards.lock();
         if self.is_given_up() {
@@ -68,14 +66,14 @@ impl SetAside {
         shares.on_top.handle_slot(number, sent, now);
     }
 
-    /// Whether this edge has a number below `edges` that holds for a while yet.
+    /// Whether this holder has a slot below `edges` that is not about to expire.
     pub(crate) fn is_numbered(&self, shard: ShardId, edges: u16, now: BootTime) -> bool {
         let soon = BootTime(now.0.saturating_add(SLOT_LIFETIME.0 / 4));
         let number = self.shards.lock().get(&shard).and_then(|shares| shares.kept_back.slot(soon));
         number.is_some_and(|number| number < edges)
     }
 
-    /// Acts on no number any more, whatever answers are still to come.
+    /// Stops using all slots, including any that are granted later.
     pub(crate) fn give_up(&self) {
         let mut shards = self.shards.lock();
         self.given_up.store(true, Ordering::Relaxed);
@@ -86,14 +84,14 @@ impl SetAside {
         self.given_up.load(Ordering::Relaxed)
     }
 
-    /// Decides without waiting, by what the limit may be exceeded by. `None`: ask, or wait.
+    /// Admits a request from the overshoot allowance. On `None` the caller must wait for the owner.
     pub(crate) fn at_once(&self, wanted: Wanted<'_>, now: BootTime) -> Option<Decision> {
         let mut shards = self.shards.lock();
         let shares = shards.get_mut(&wanted.shard)?;
         shares.acquire(Kind::OnTop, &wanted, wanted.cost, now).filter(|decision| decision.allowed)
     }
 
-    /// Decides what nobody could be asked: one for each, `None` where nothing is set aside. All are taken, or none.
+    /// Decides demands whose owners are unreachable, charging all or none. A demand without a reserve gets `None`.
     pub(crate) fn stand_in(&self, wanted: &[Wanted<'_>], now: BootTime) -> Vec<Option<Decision>> {
         let mut shards = self.shards.lock();
         let mut looks: Vec<Look> = Vec::with_capacity(wanted.len());
@@ -104,7 +102,7 @@ impl SetAside {
         }
         let admitted = wanted.iter().zip(&looks).all(|(one, look)| one.shadow || look.passes(one.terms));
         let decide = |(one, look): (&Wanted<'_>, Look)| {
-            // Whoever declared that it passes then isn't refused for want of a share.
+            // A rule that fails open is not denied because its share is empty.
             let (kind, decision) = look.found.filter(|_| look.fits || !one.terms.lets_pass())?;
             if !admitted && look.fits {
                 return Some(decision);
@@ -119,14 +117,14 @@ impl SetAside {
     }
 }
 
-/// What one demand would find.
+/// The result of a dry run for one demand.
 #[derive(Clone, Copy, Debug)]
 struct Look {
     key: Option<Key>,
     cost: u64,
     found: Option<(Kind, Decision)>,
     fits: bool,
-    /// It would fit, but for what others of the request take of the same.
+    /// The demand fits alone, but not after the request's earlier demands on the same counter.
     comes_second: bool,
 }
 
@@ -139,7 +137,7 @@ impl Look {
 }
 
 impl Shares {
-    /// The first of the two that has enough, besides what `before` it takes; else the first that there is.
+    /// Picks the first allowance that has enough tokens after the demands in `before`, or else the first that exists.
     fn look(&mut self, one: &Wanted<'_>, before: &[Look], now: BootTime) -> Look {
         let mut first = None;
         for kind in [Kind::KeptBack, Kind::OnTop] {

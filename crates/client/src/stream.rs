@@ -1,7 +1,8 @@
-//! An [`Upstream`] over gRPC streams: a primary one to any node of a cluster, and direct ones to shard leaders while it is busy.
+//! An [`Upstream`] over gRPC streams: a primary one to any node of a cluster, and direct ones to shard leaders while it
+//! is busy.
 //!
-//! Invariant: an ask is sent under one id only, however often connections are lost, so that owners carry it out once; it is
-//! answered once, by its deadline. Asks wait here, bounded, while there is no connection or the node has enough.
+//! Invariant: a request keeps its id across reconnects, so that owners apply it once, and it gets one response by its
+//! deadline. Requests wait in a bounded queue while there is no connection or the node's in-flight limit is reached.
 
 mod address;
 mod desk;
@@ -43,42 +44,40 @@ pub use rules::KnownRules;
 use standing::Standing;
 pub use standing::{Counts, Peer};
 
-/// Notices that wait for the wallet: as many as one message holds. Beyond, the oldest are lost.
+/// Notices buffered for the holder: one full message. On overflow the oldest are dropped.
 const NOTICES_MAX: usize = 4 << 10;
-/// Too much waits already.
 const FULL: &str = "too many requests are waiting for the node";
-/// The stream is closed.
 const CLOSED: &str = "the connection to the node was closed";
 
-/// What a stream is opened with.
+/// Configuration of a [`NodeStream`].
 #[derive(Clone, Debug)]
 pub struct StreamConfig {
-    /// Nodes of one cluster, or one node that runs alone. At least one. Their order says nothing: which is tried is drawn.
+    /// Nodes of one cluster, or one standalone node. Must not be empty. They are tried in random order.
     pub addresses: Vec<Address>,
-    /// Where this edge is. Nodes of that region are tried first; one of another serves only while none of them answers.
-    /// `None`: any node serves, and what counts by region counts in the node's.
+    /// This process's region. Nodes of other regions are used only while none of this one answers. With `None` any node
+    /// is used, and regional limits count in that node's region.
     pub region: Option<String>,
-    /// What the node's operators see of this edge; at most 128 bytes.
+    /// The name shown to the node's operators; at most 128 bytes.
     pub name: String,
-    /// What this edge shows nodes at `https://` addresses, and whom it takes for one.
+    /// The certificate and trusted CAs for mTLS to `https://` addresses.
     pub credentials: Option<Credentials>,
 }
 
-/// See the module. It connects for as long as it lives; clones are handles to the same one.
+/// A connection to a cluster that reconnects until it is closed or dropped. Clones share the connection.
 #[derive(Clone, Debug)]
 pub struct NodeStream {
     shared: Arc<Shared>,
-    /// Ends it when the last handle is gone.
+    /// Stops the background task when the last clone is dropped.
     _stop: Arc<DropGuard>,
 }
 
-/// What handles share with the tasks behind them.
+/// State shared with the background tasks.
 #[derive(Debug)]
 struct Shared {
     config: StreamConfig,
     edge: EdgeId,
     desk: Mutex<Desk>,
-    /// A deadline is nearer than those before it.
+    /// Wakes the expiry task when a new request has the earliest deadline.
     nearer: Notify,
     standing: Standing,
     round_trip_ns: AtomicU64,
@@ -87,14 +86,14 @@ struct Shared {
     /// The report that waits to be sent.
     decisions: Mutex<Option<Decisions>>,
     rules: watch::Sender<Option<Arc<KnownRules>>>,
-    /// No more asks are taken; what is on the desk is finished.
+    /// Graceful shutdown: reject new requests and finish the pending ones.
     closing: CancellationToken,
     stop: CancellationToken,
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl NodeStream {
-    /// Begins to connect. Asks may be put at once; they wait for the connection.
+    /// Starts connecting in the background. Requests are queued until there is a connection.
     ///
     /// # Panics
     /// Without an address, or outside a tokio runtime.
@@ -131,7 +130,7 @@ impl NodeStream {
         Self { shared, _stop: Arc::new(stop.drop_guard()) }
     }
 
-    /// The rules that nodes handed out; none until the first have come.
+    /// Watches the rules received from nodes. The value is `None` until the first set arrives.
     #[must_use]
     pub fn rules(&self) -> watch::Receiver<Option<Arc<KnownRules>>> {
         self.shared.rules.subscribe()
@@ -146,7 +145,7 @@ impl NodeStream {
         }
     }
 
-    /// Who is at the other end; `None` while nobody is.
+    /// The node of the primary stream, or `None` while disconnected.
     #[must_use]
     pub fn peer(&self) -> Option<Arc<Peer>> {
         self.shared.standing.peer()
@@ -158,20 +157,20 @@ impl NodeStream {
         self.shared.desk.lock().queues.direct_streams()
     }
 
-    /// What was counted since it was opened.
+    /// Statistics since the stream was opened.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.shared.standing.counts()
     }
 
-    /// Asks without an answer.
+    /// The number of pending requests.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.shared.desk.lock().open()
     }
 
-    /// Takes no more asks, has those that were put answered within `within`, and says goodbye. Returns whether that is so;
-    /// else what is left is answered as unreachable.
+    /// Rejects new requests, waits up to `within` for pending ones, and closes the stream. Returns whether all
+    /// completed. The rest fail as unreachable.
     pub async fn close(&self, within: Duration) -> bool {
         self.shared.closing.cancel();
         let task = self.shared.task.lock().take();
@@ -181,7 +180,6 @@ impl NodeStream {
         done && self.waiting() == 0
     }
 
-    /// Puts a question and waits for its answer.
     async fn ask(
         &self,
         id: Option<RequestId>,
@@ -194,7 +192,7 @@ impl NodeStream {
         let times = (Instant::now(), deadline);
         self.shared
             .put(deadline, Asker::Caller(caller), |desk, asker| desk.put_exact(id, asked, times, asker));
-        // The desk answers by the deadline, or everything has ended.
+        // No timeout is needed: the expiry task replies at the deadline, and shutdown fails all requests.
         let outcome = answer.await.unwrap_or(Outcome::Unanswered(Unanswered::Unreachable));
         match outcome {
             Outcome::Acquired(acquired) => Ok(Reply::Acquired(acquired)),
@@ -205,7 +203,7 @@ impl NodeStream {
                 Err(ProposeError::Overloaded(CLOSED))
             }
             Outcome::Unanswered(Unanswered::Overloaded) => Err(ProposeError::Overloaded(FULL)),
-            // The answer to another question is none.
+            // A response of the wrong type counts as no response.
             Outcome::Unanswered(Unanswered::Unreachable) | Outcome::Leased { .. } => {
                 Err(ProposeError::Unreachable)
             }
@@ -214,7 +212,7 @@ impl NodeStream {
 }
 
 impl Shared {
-    /// Puts something on the desk. When that is full or closed, the asker is told at once.
+    /// Queues a request, or fails it as overloaded if the queue is full or closed.
     fn put(&self, deadline: Instant, asker: Asker, put: impl FnOnce(&mut Desk, Asker) -> Result<(), Asker>) {
         let refused = if self.is_closed() {
             Err(asker)
@@ -236,7 +234,7 @@ impl Shared {
         self.closing.is_cancelled() || self.stop.is_cancelled()
     }
 
-    /// Answers those whose deadline passes.
+    /// Fails requests as their deadlines pass.
     async fn expire(&self) {
         loop {
             let next = self.desk.lock().next_deadline();
@@ -258,7 +256,7 @@ impl Shared {
         }
     }
 
-    /// Nothing will be answered any more.
+    /// Stops the stream and fails all pending requests.
     fn end(&self) {
         self.stop.cancel();
         self.standing.gone("the stream was closed");
@@ -268,11 +266,11 @@ impl Shared {
         }
     }
 
-    /// Smooths over the last few answers.
+    /// Updates the exponential moving average of the round-trip time.
     fn note_round_trip(&self, took: Duration) {
         let took = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         let smooth = |before: u64| if before == 0 { took } else { before - before / 8 + took / 8 };
-        // Answers are noted by one task.
+        // Only one task writes this, so a load and a store are enough.
         let before = self.round_trip_ns.load(Ordering::Relaxed);
         self.round_trip_ns.store(smooth(before).max(1), Ordering::Relaxed);
     }

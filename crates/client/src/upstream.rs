@@ -1,4 +1,4 @@
-//! Whoever is asked when what is held can't answer.
+//! The interface through which a lease holder reaches the owners of counters.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -13,36 +13,32 @@ use tokio::time::Instant;
 
 use crate::AskedKeys;
 
-/// Asks the owners of counters. What it sends again after a loss it sends under the same id, so that an owner carries it
-/// out once.
+/// Sends requests to the owners of counters. Retries keep their id, so that an owner applies each request once.
 pub trait Upstream: Send + Sync + 'static {
-    /// As whom leases are asked for: one life of this process.
+    /// The holder id for lease requests, unique to this run of the process.
     fn edge(&self) -> EdgeId;
 
-    /// Has asks sent, and returns at once. Each one's answer goes into `answers` by itself as soon as it is there, so that
-    /// a slow owner delays no other: one answer for each ask, by `deadline` at the latest, unless the receiving end is gone.
-    /// An ask that is put again before it has its answer is answered once.
+    /// Queues lease requests and returns immediately. Each gets one response on `answers` by `deadline`, delivered
+    /// separately so that a slow owner delays no other. A duplicate of a pending request gets no second response.
     ///
-    /// An ask without an answer by the deadline may still be carried out. `settled` says what of the asks' session is asked
-    /// no more.
+    /// A request that times out may still be applied. `settled` says which requests of the session will not be retried.
     fn lease(&self, asks: Vec<UpstreamAsk>, settled: Settled, deadline: Instant, answers: &Answers);
 
-    /// Has one command carried out by the owners of its counters. Nothing happens before the future is polled, and it ends
-    /// by `deadline`.
+    /// Sends one command to the owners of its counters. The future does nothing until polled, and completes by
+    /// `deadline`.
     ///
     /// # Errors
-    /// It could not be carried out, or it isn't known whether it was.
+    /// The command was not applied, or its outcome is unknown.
     fn propose(
         &self,
         proposal: Proposal,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, ProposeError>> + Send;
 
-    /// What the owners would answer an acquire now. Takes and records nothing, and ends by `deadline`. `terms[i]` belongs
-    /// to `limits[i]`.
+    /// A dry run of an acquire, which changes nothing and completes by `deadline`. `terms[i]` belongs to `limits[i]`.
     ///
     /// # Errors
-    /// Nobody who knows can be asked.
+    /// An owner is unreachable.
     fn preview(
         &self,
         limits: &[LimitSpec],
@@ -57,7 +53,7 @@ pub trait Upstream: Send + Sync + 'static {
         None
     }
 
-    /// The shard that the counter is on: what edges are numbered by.
+    /// The counter's shard. Fallback slots are assigned per shard.
     fn shard(&self, key: Key) -> ShardId {
         let _ = key;
         ShardId(0)
@@ -76,12 +72,12 @@ pub trait Upstream: Send + Sync + 'static {
         false
     }
 
-    /// Why nobody can be asked now, if that is known: what stands in for an answer is used without waiting then.
+    /// `Some` if the upstream is known to be unavailable. Checks then use their failure mode without waiting.
     fn away(&self) -> Option<Away> {
         None
     }
 
-    /// Where to note what is asked for here, for the operators of whoever is asked. `None`: they know.
+    /// The buffer for sampled keys to report upstream, or `None` if no reports are needed.
     fn asked_keys(&self) -> Option<Arc<AskedKeys>> {
         None
     }
@@ -92,64 +88,64 @@ pub trait Upstream: Send + Sync + 'static {
         None
     }
 
-    /// How long an answer has taken lately, from the sending of an ask.
+    /// The recent round-trip time of requests.
     fn round_trip(&self) -> Nanos;
 }
 
-/// Takes the answers to leases' asks. Not bounded by itself: there is at most one answer for each ask under way.
+/// Receives lease responses. The requests in flight bound its length, because each gets at most one.
 pub type Answers = mpsc::UnboundedSender<UpstreamAnswer>;
 
-/// One ask for tokens.
+/// A lease request with its id and limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UpstreamAsk {
-    /// Under this it is carried out once.
+    /// The idempotency key.
     pub id: RequestId,
     /// The limit.
     pub spec: Arc<LimitSpec>,
-    /// What its rule says besides.
+    /// The rule's lease and failure options.
     pub terms: Terms,
-    /// What is asked, as [`Upstream::edge`].
+    /// The request, made under the id from [`Upstream::edge`].
     pub ask: LeaseAsk,
 }
 
 /// The answer to one [`UpstreamAsk`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UpstreamAnswer {
-    /// The ask's.
+    /// The request's id.
     pub id: RequestId,
-    /// What became of it.
+    /// The grant or error.
     pub outcome: Result<Grant, NoGrant>,
 }
 
-/// What an owner, or a broker in its place, answers.
+/// A lease response from an owner or broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// What is lent, or why nothing is.
+    /// The leased tokens, or the denial.
     pub leased: Leased,
-    /// Into how many parts the share of [`Leased::slot`] is divided, this edge having one; at least 1.
+    /// This holder gets `1 / slot_parts` of the share of [`Leased::slot`]. At least 1.
     pub slot_parts: u32,
 }
 
-/// Why an ask has no grant.
+/// Why a lease request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoGrant {
-    /// Nobody answered in time. Whether it was carried out isn't known.
+    /// The request timed out, and may or may not have been applied.
     #[error("no node answered in time")]
     Unreachable,
-    /// Nothing was done: too much is going on.
+    /// The request was not applied because of overload.
     #[error("too much is going on")]
     Overloaded,
-    /// The owner refuses it; the same again would be refused again.
+    /// The owner rejected the request, and would reject a retry too.
     #[error("{0}")]
     Refused(Refusal),
 }
 
-/// Nobody can be asked at the moment.
+/// The upstream is currently unavailable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no node can be reached: {why}")]
 pub struct Away {
-    /// Since when.
+    /// When the connection was lost.
     pub since: Instant,
-    /// What the last attempt ended with.
+    /// The error of the last connection attempt.
     pub why: Arc<str>,
 }

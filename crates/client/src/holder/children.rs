@@ -1,6 +1,6 @@
-//! Children: edges that ask this process in the place of their owners, and are lent what it holds.
+//! Brokering: sub-leases this holder's tokens to children, the sidecars that lease through it.
 //!
-//! Invariant: a child's ask goes to the wallet of its key, so that it is answered once however often it comes.
+//! Invariant: a child's request always goes to the wallet of its key, which deduplicates retries.
 
 use std::collections::BTreeSet;
 
@@ -13,18 +13,18 @@ use tokio::time::Instant;
 use super::{Holder, STRIPES_MASK, Way};
 use crate::Upstream;
 
-/// What came of a child's ask.
+/// The result of a child's lease request.
 #[derive(Debug)]
 pub(crate) enum Lending {
     Answered(Leased),
-    /// `None` comes when nobody could say.
+    /// Yields `None` if the request could not be decided.
     Waiting(oneshot::Receiver<Option<Leased>>),
-    /// A bound is reached, or everything is going back.
+    /// The wallet is full or draining.
     NoRoom,
 }
 
 impl<U: Upstream> Holder<U> {
-    /// Lends to a child, which waits until `deadline` at the latest.
+    /// Handles a child's lease request, which may be queued until `deadline`.
     pub(crate) fn lend(&self, id: RequestId, ask: &LeaseAsk, way: &Way, deadline: Instant) -> Lending {
         let now = self.now();
         let deadline = self.boot_time(deadline, now);
@@ -37,15 +37,15 @@ impl<U: Upstream> Holder<U> {
         })
     }
 
-    /// A child asks under none of its session's sequences below a number again. Edges number a session as the stripe of its
-    /// keys, here as there; what a child of another make was answered is forgotten in time.
+    /// Drops cached replies that the child will not request again. The low bits of its session select the stripe,
+    /// because it stripes keys as this holder does. Replies to a child that does not are dropped when they expire.
     pub(crate) fn child_settled(&self, settled: Settled) {
         let stripe = usize::try_from(settled.session & STRIPES_MASK).expect("a stripe's number is small");
         let mut inside = self.shared.stripes[stripe].lock();
         inside.wallet.handle_child_settled(settled.session, settled.below);
     }
 
-    /// Sub-leases that children hold now, and how many children do. Walks everything that is held.
+    /// Counts live sub-leases, and the children that hold them. Scans every key.
     pub(crate) fn sub_leases(&self) -> (usize, usize) {
         let (mut sub_leases, mut children) = (0, BTreeSet::<EdgeId>::new());
         for stripe in &self.shared.stripes {

@@ -1,7 +1,9 @@
-//! Numbers for shares: asked for along with leases, by themselves for what is never leased, and handed back at the end.
+//! Acquires and releases fallback slots, each of which entitles a holder to a share of a shard's reserves.
 //!
-//! Invariant: a number is asked for only under a rule that sets something aside, and released only once nothing here can act on
-//! it any more.
+//! A slot is requested with a lease, or separately for rules that never lease.
+//!
+//! Invariant: a slot is requested only under a rule with a reserve, and released only once this holder can no longer
+//! use it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,13 +19,13 @@ use tokio::time::{Instant, timeout_at};
 use super::{Shared, Way};
 use crate::{Grant, Upstream, UpstreamAnswer, UpstreamAsk};
 
-/// How long an answer is waited for; then the next request for the shard asks anew.
+/// After this timeout, the next check on the shard requests a slot again.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// How long until a shard that has answered is asked again, if it had no number to give.
+/// Delay before retrying a shard that had no free slot.
 const REST: Nanos = Nanos::from_secs(10);
 
-/// Asks for numbers that are under way, at most one a shard.
+/// Tracks slot requests. At most one per shard is in flight.
 #[derive(Debug)]
 pub(super) struct Numbers {
     session: u128,
@@ -35,9 +37,10 @@ pub(super) struct Numbers {
 struct Asks {
     next: u64,
     under_way: BTreeMap<ShardId, Ask>,
-    /// Shards that have answered, and when to ask again.
+    /// The earliest retry time of each shard that has answered.
     resting: BTreeMap<ShardId, BootTime>,
-    /// Shards that were asked for one, and with which counter last: an ask finds its shard by a key.
+    /// The last key for which a slot was requested on each shard. The release needs it, because requests are routed by
+    /// key.
     wanted: BTreeMap<ShardId, (Key, Way)>,
 }
 
@@ -52,7 +55,7 @@ impl Numbers {
         Self { session, asks: Mutex::default(), answered: Notify::new() }
     }
 
-    /// The id of a new ask, and what is settled; `None` while one for the shard is under way.
+    /// Allocates a request id, unless the shard has a request in flight or its retry time has not come.
     fn begin(&self, shard: ShardId, now: BootTime) -> Option<(RequestId, Settled)> {
         let mut asks = self.asks.lock();
         let rests = asks.resting.get(&shard).is_some_and(|&until| now < until);
@@ -67,7 +70,7 @@ impl Numbers {
         Some((RequestId { session, seq }, Settled { session, below }))
     }
 
-    /// The shard that an answer is of, and when it was asked.
+    /// Completes a request. Returns its shard and send time.
     fn end(&self, id: RequestId) -> Option<(ShardId, BootTime)> {
         let mut asks = self.asks.lock();
         let (&shard, &Ask { sent, .. }) = asks.under_way.iter().find(|(_, ask)| ask.seq == id.seq)?;
@@ -76,7 +79,7 @@ impl Numbers {
         Some((shard, sent))
     }
 
-    /// For each shard that was asked for a number, an id and a counter to release it by; and what is settled.
+    /// Allocates an id and a routing key for the release on each shard where a slot was requested.
     fn end_all(&self) -> (Vec<(RequestId, Key, Way)>, Settled) {
         let (mut asks, session) = (self.asks.lock(), self.session);
         let settled = Settled { session, below: asks.next };
@@ -94,7 +97,7 @@ impl Numbers {
 }
 
 impl<U: Upstream> Shared<U> {
-    /// Has an ask bring a number, where its rule has use for one.
+    /// Adds a slot request to a lease request, if its rule has a reserve.
     pub(super) fn want_number(&self, ask: &mut UpstreamAsk) {
         if ask.terms.sets_aside() && !self.set_aside.is_given_up() {
             ask.ask.slot = SlotAsk::Below(ask.terms.edges);
@@ -103,7 +106,7 @@ impl<U: Upstream> Shared<U> {
         }
     }
 
-    /// Asks the owner of a key for a number, unless this edge has one there.
+    /// Requests a slot on the key's shard, unless this holder has one.
     pub(super) fn keep_number(&self, key: Key, way: &Way) {
         let (shard, now) = (self.upstream.shard(key), self.clock.boot());
         if self.set_aside.is_given_up() || self.set_aside.is_numbered(shard, way.terms.edges, now) {
@@ -115,8 +118,8 @@ impl<U: Upstream> Shared<U> {
         self.upstream.lease(vec![ask], settled, Instant::now() + ANSWER_MAX, &self.answers);
     }
 
-    /// Hands all numbers back, for whoever takes this edge's place: once asks for them are answered, or at `latest`. Those that
-    /// aren't back by `deadline` end in their time.
+    /// Releases all slots for a successor to use, after waiting until `latest` for slot requests in flight. Slots that
+    /// are not released by `deadline` expire.
     pub(super) async fn release_numbers(&self, latest: Instant, deadline: Instant) {
         if self.upstream.away().is_some() {
             return;
@@ -140,7 +143,7 @@ impl<U: Upstream> Shared<U> {
         }
     }
 
-    /// Shards that were asked for a number and have given none that is of use.
+    /// Counts shards on which a slot was requested and no usable one is held.
     pub(super) fn unnumbered(&self) -> usize {
         let (wanted, now) = (self.numbers.asks.lock().wanted.clone(), self.clock.boot());
         wanted
@@ -149,7 +152,7 @@ impl<U: Upstream> Shared<U> {
             .count()
     }
 
-    /// An ask for no units.
+    /// A lease request for zero tokens.
     fn bare_ask(&self, id: RequestId, key: Key, Way { spec, terms }: Way, slot: SlotAsk) -> UpstreamAsk {
         let ask = LeaseAsk {
             edge: self.upstream.edge(),
@@ -164,7 +167,7 @@ impl<U: Upstream> Shared<U> {
         UpstreamAsk { id, spec, terms, ask }
     }
 
-    /// Takes an answer that is one to such an ask. `false`: it isn't.
+    /// Handles the response to a slot request. Returns `false` for any other response.
     pub(super) fn numbered(&self, answer: &UpstreamAnswer) -> bool {
         if answer.id.session != self.numbers.session {
             return false;

@@ -1,4 +1,4 @@
-//! The task that brings the upstream's answers and notices into the wallets and looks at them when their time comes.
+//! The background task that feeds upstream responses and notices to the wallets, and fires their timers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,9 +14,9 @@ use super::Shared;
 use super::stripe::{Slot, Work};
 use crate::{NoGrant, Upstream, UpstreamAnswer};
 
-/// Answers taken at once. Beyond, the timers get their turn first.
+/// Responses handled before timers are checked again.
 const ANSWERS_MAX: usize = 1_024;
-/// The longest sleep. Timers and the boot-time clock may drift apart in suspend by as much as it was long.
+/// Bounds the delay after a suspend, during which the boot-time clock advances but tokio's timers may not.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 pub(super) async fn run<U: Upstream>(
@@ -45,9 +45,10 @@ pub(super) async fn run<U: Upstream>(
 }
 
 impl<U: Upstream> Shared<U> {
-    /// How long there is nothing to do, unless something happens.
+    /// Publishes the next wake-up time and returns the time until then.
     fn rest(&self) -> Duration {
-        // Whoever sets a timer from here on sees that it is looked for, or is seen.
+        // A thread that sets a timer concurrently either sees this value and wakes the task, or is seen by the scan
+        // below.
         self.asleep_until.store(u64::MAX, Ordering::SeqCst);
         let due = self.stripes.iter().map(|stripe| stripe.due().0).min().unwrap_or(u64::MAX);
         self.asleep_until.store(due, Ordering::SeqCst);
@@ -80,7 +81,7 @@ impl<U: Upstream> Shared<U> {
                 inside.wallet.handle_leased(*id, &grant.leased, now);
             }
             Err(NoGrant::Overloaded | NoGrant::Refused(_)) => inside.wallet.handle_refused(*id, now),
-            // The wallet sends it again in its own time.
+            // The wallet retries on its own timer.
             Err(NoGrant::Unreachable) => {}
         }
         inside.collect(now, Some(outcome), &mut work);
@@ -88,7 +89,7 @@ impl<U: Upstream> Shared<U> {
         self.act(work);
     }
 
-    /// Acts on what came of touching a wallet.
+    /// Call this after unlocking the stripe.
     pub(super) fn act(&self, work: Work) {
         let Work { tell, lent, mut asks, settled, slots, emptied, due } = work;
         for Slot { key, number, parts, sent } in slots {
@@ -101,7 +102,7 @@ impl<U: Upstream> Shared<U> {
             self.upstream.lease(asks, settled, deadline, &self.answers);
         }
         for (waiting, heard) in tell {
-            // Whoever waited may be gone.
+            // The waiter may have been dropped.
             let _ = waiting.send(heard);
         }
         for (waiting, leased) in lent {

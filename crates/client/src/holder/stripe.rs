@@ -1,4 +1,4 @@
-//! One of the wallets, behind its lock, with those who wait for it.
+//! One stripe of a holder: a wallet behind a lock, and the reply channels of its queued requests.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,13 +12,13 @@ use tokio::sync::oneshot;
 use super::{Heard, Way};
 use crate::{Grant, NoGrant, UpstreamAsk};
 
-/// A wallet's timer when it has nothing to do.
+/// The value of `due` when no timer is set.
 const NEVER: u64 = u64::MAX;
 
 #[derive(Debug)]
 pub(super) struct Stripe {
     inside: Mutex<Inside>,
-    /// When the wallet is to be looked at, for whoever doesn't hold the lock.
+    /// The wallet's next deadline, readable without the lock.
     due: AtomicU64,
 }
 
@@ -26,27 +26,27 @@ pub(super) struct Stripe {
 pub(super) struct Inside {
     pub(super) wallet: Wallet<Way>,
     waiting: BTreeMap<Ticket, oneshot::Sender<Heard>>,
-    /// Children's asks that wait. One that came again waits twice, and its answer goes to both.
+    /// Queued sub-lease requests. A retry adds a second channel, and both get the response.
     lending: BTreeMap<RequestId, Vec<oneshot::Sender<Option<Leased>>>>,
     drains: bool,
     emptied: bool,
 }
 
-/// What came of touching a wallet, to be acted on without its lock.
+/// The outputs of a wallet operation, to be run after unlocking.
 #[derive(Debug, Default)]
 pub(super) struct Work {
     pub(super) tell: Vec<(oneshot::Sender<Heard>, Heard)>,
     pub(super) lent: Vec<(oneshot::Sender<Option<Leased>>, Option<Leased>)>,
     pub(super) asks: Vec<UpstreamAsk>,
-    /// Of the asks' session.
+    /// The sequence number below which this stripe will retry no request.
     pub(super) settled: Option<Settled>,
     pub(super) slots: Vec<Slot>,
     pub(super) emptied: bool,
-    /// When the wallet is to be looked at next; `None`: at no time.
+    /// The wallet's next deadline.
     pub(super) due: Option<BootTime>,
 }
 
-/// A number that an owner gave this edge.
+/// A fallback slot assigned by an owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Slot {
     pub(super) key: Key,
@@ -67,7 +67,7 @@ impl Stripe {
         Self { inside: Mutex::new(inside), due: AtomicU64::new(NEVER) }
     }
 
-    /// Whoever locks it collects what came of it, and unlocks it by [`Stripe::unlock`].
+    /// After a change, the caller must collect the effects and call [`Stripe::unlock`].
     pub(super) fn lock(&self) -> MutexGuard<'_, Inside> {
         self.inside.lock()
     }
@@ -85,7 +85,7 @@ impl Stripe {
         BootTime(self.due.load(Ordering::SeqCst))
     }
 
-    /// What its wallet did so far, and how many keys it holds.
+    /// The wallet's statistics and key count.
     pub(super) fn totals(&self) -> (Totals, usize) {
         let wallet = &self.inside.lock().wallet;
         (wallet.totals(), wallet.keys())
@@ -93,21 +93,20 @@ impl Stripe {
 }
 
 impl Inside {
-    /// Where the answer of a request that waits will come from.
+    /// Registers the reply channel of a queued request.
     pub(super) fn wait_for(&mut self, ticket: Ticket) -> oneshot::Receiver<Heard> {
         let (sender, receiver) = oneshot::channel();
         self.waiting.insert(ticket, sender);
         receiver
     }
 
-    /// Where the answer to a child's ask that waits will come from: whatever ends its wait tells.
+    /// Registers the reply channel of a queued sub-lease request. It gets a reply however the wait ends.
     pub(super) fn lend_for(&mut self, id: RequestId) -> oneshot::Receiver<Option<Leased>> {
         let (sender, receiver) = oneshot::channel();
         self.lending.entry(id).or_default().push(sender);
         receiver
     }
 
-    /// A request goes away.
     pub(super) fn forget(&mut self, key: Key, ticket: Ticket, now: BootTime) {
         if self.waiting.remove(&ticket).is_some() {
             self.wallet.give_up(key, ticket, now);
@@ -119,7 +118,7 @@ impl Inside {
         self.wallet.return_all(now);
     }
 
-    /// Takes out everything that came of what was done. `outcome` is the upstream's answer, if that was it.
+    /// Drains the wallet's events and outgoing requests. `outcome` is the upstream response that caused them, if any.
     pub(super) fn collect(
         &mut self,
         now: BootTime,
@@ -165,7 +164,7 @@ impl Inside {
     }
 }
 
-/// What a request is told: a refusal of its ask in the refusal's own words.
+/// Replaces `Undecided` with the upstream's specific error, if there is one.
 fn heard(answer: Answer, outcome: Option<&Result<Grant, NoGrant>>) -> Heard {
     match (answer, outcome) {
         (Answer::Undecided, Some(Err(NoGrant::Refused(refusal)))) => Heard::Refused(*refusal),

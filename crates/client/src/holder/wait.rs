@@ -1,4 +1,4 @@
-//! A request that waits for its wallet.
+//! A request queued in a wallet until tokens arrive.
 
 use std::fmt;
 
@@ -10,11 +10,11 @@ use tokio::time::{Instant, timeout_at};
 use super::{Heard, Shared};
 use crate::Upstream;
 
-/// A place in a key's queue, given up when it is dropped.
+/// An entry in a key's queue. Dropping it cancels the request.
 pub(crate) struct Wait<'a, U: Upstream> {
     shared: &'a Shared<U>,
     key: Key,
-    /// `None`: it has been answered, or goes on without anybody.
+    /// `None` once answered or detached.
     ticket: Option<Ticket>,
     answer: oneshot::Receiver<Heard>,
 }
@@ -35,7 +35,7 @@ impl<'a, U: Upstream> Wait<'a, U> {
         Self { shared, key, ticket: Some(ticket), answer }
     }
 
-    /// What it hears; `None` when the deadline comes first.
+    /// Waits for the result. Returns `None` on timeout.
     pub(crate) async fn until(mut self, deadline: Instant) -> Option<Heard> {
         let answered = timeout_at(deadline, &mut self.answer).await.ok().and_then(Result::ok);
         if answered.is_some() {
@@ -43,11 +43,11 @@ impl<'a, U: Upstream> Wait<'a, U> {
             return answered;
         }
         self.give_up();
-        // It may have come in the last moment; then it is charged for.
+        // An answer that raced with the cancellation has been charged, so use it.
         self.answer.try_recv().ok()
     }
 
-    /// Leaves it in the queue without waiting: its units are charged when there are any.
+    /// Detaches the request. It stays queued, and is charged when tokens arrive.
     pub(crate) fn leave(mut self) {
         self.ticket = None;
     }

@@ -1,4 +1,4 @@
-//! Where a node is reached.
+//! Parses a node's address and connects to it.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -10,33 +10,33 @@ use leasehold_wire::lease::RESPONSE_BYTES_MAX;
 use leasehold_wire::proto::leasehold::v1::lease_service_client::LeaseServiceClient;
 use tonic::transport::{Channel, Endpoint};
 
-/// How long a connection may take to be made; then another address is tried.
+/// After this timeout another address is tried.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// How often a silent connection is pinged.
 const PING_EVERY: Duration = Duration::from_secs(1);
-/// How long a ping may stay unanswered. With its period, how long a node that has fallen silent goes unnoticed.
+/// A dead node is detected within this timeout plus the ping interval.
 const PING_MAX: Duration = Duration::from_secs(1);
-/// Bytes that a node may send ahead: a message with rules at once.
+/// The HTTP/2 flow-control window, large enough for one message of rules.
 const WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes of a node's headers, decoded. More end the stream.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// Streams that are remembered after their reset, so that what is still on its way for them is dropped.
+/// Reset HTTP/2 streams to remember, so that their late frames are ignored.
 const RESET_STREAMS_MAX: usize = 8;
-/// Resets because of a node's errors; beyond, the connection ends.
+/// Stream resets caused by a node's protocol errors before the connection is closed.
 const LOCAL_ERROR_RESETS_MAX: usize = 16;
 
-/// Where a node's clients are served: `https://HOST:PORT`, `http://HOST:PORT` or `unix:/PATH`.
+/// The address of a node's client listener: `https://HOST:PORT`, `http://HOST:PORT` or `unix:/PATH`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Address {
     /// A host or address with its port, over TLS.
     Tls(String),
     /// The same in plaintext.
     Tcp(String),
-    /// A socket of this machine.
+    /// A Unix domain socket.
     Unix(PathBuf),
 }
 
-/// A text that is no address.
+/// A string is not a valid [`Address`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a node's address: write https://HOST:PORT, http://HOST:PORT or unix:/PATH")]
 pub struct AddressError(String);
@@ -64,7 +64,7 @@ impl FromStr for Address {
     }
 }
 
-/// An address that nobody was reached at.
+/// Why a connection attempt failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotConnected {
     #[error(transparent)]
@@ -84,7 +84,6 @@ impl fmt::Display for Address {
 }
 
 impl Address {
-    /// A connection to there.
     pub(super) async fn connect(
         &self,
         credentials: Option<&Credentials>,

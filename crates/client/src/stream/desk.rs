@@ -1,8 +1,7 @@
-//! The asks that have no answer yet, and which of them to send next. No connection, no clock: time is an argument.
+//! Tracks pending requests and chooses which to send next. It does no I/O and reads no clock.
 //!
-//! Invariant: an ask is open from when it is put until it is answered or its deadline passes. An open ask that was under way
-//! on a connection that is gone is sent again, as it was, under its id; one that isn't open is not sent again. An ask for
-//! tokens is open once, however often it is put.
+//! Invariant: a request is open until it is answered or its deadline passes. If its connection is lost, it is resent
+//! unchanged under the same id, but only while it is open. Lease requests are deduplicated by id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,33 +17,32 @@ use super::queues::{Queues, Via};
 use super::reach::Reach;
 use crate::{Answers, Grant, NoGrant, UpstreamAnswer};
 
-/// Open asks. Beyond, further ones are refused as overload: a node answers some ten thousand a second, and who waits for
-/// longer than a few of them has no use for the answer.
+/// Further requests fail as overloaded. This is a few seconds of a node's throughput, and a later response would be
+/// useless.
 const OPEN_MAX: usize = 64 << 10;
-/// Sessions that there is something to tell of; of further ones nothing is told until the next message, and what is
-/// remembered of them is forgotten later.
+/// Sessions with an unsent [`Settled`] watermark. Further updates are dropped until the next message, which only makes
+/// the node keep its cached replies longer.
 const SESSIONS_UNTOLD_MAX: usize = 512;
 
-/// While the primary node reaches no owner, one check in this many skips the direct streams. That node may otherwise get only
-/// the checks of a failed shard, and be given up for it.
+/// While the primary node reaches no owner, one check in this many skips the direct streams. That node may otherwise
+/// get only the checks of a failed shard, and be wrongly abandoned.
 const PROBE_EVERY: u64 = 16;
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Desk {
     next_tag: u64,
-    /// Of the asks that came without an id.
+    /// The session for ids generated here, for requests that have none.
     session: u128,
     next_seq: u64,
-    /// By tag, which is their order.
+    /// Keyed by tag, a serial number that the response echoes.
     open: BTreeMap<u64, Open>,
-    /// Open asks for tokens.
+    /// Tags of open lease requests.
     leases: BTreeMap<RequestId, u64>,
-    /// Open asks that came without an id, by their sequence.
+    /// Tags of open requests with a generated id, by sequence number.
     own: BTreeMap<u64, u64>,
     deadlines: BTreeSet<(Instant, u64)>,
     pub(super) queues: Queues,
-    /// What of its session is settled, as far as the node wasn't told.
+    /// Per session, the [`Settled`] watermark that has yet to be sent.
     untold: BTreeMap<u128, u64>,
     reach: Reach,
 }
@@ -57,17 +55,17 @@ struct Open {
     asker: Asker,
 }
 
-/// Who gets the answer.
+/// Where a response is delivered.
 #[derive(Debug)]
 pub(super) enum Asker {
-    /// Whoever pools the answers of many.
+    /// A channel shared by many lease requests.
     Pool { id: RequestId, answers: Answers },
-    /// Whoever waits for just this one.
+    /// A caller that waits for this response alone.
     Caller(oneshot::Sender<Outcome>),
 }
 
 impl Asker {
-    /// Who asked may be gone.
+    /// Ignores a receiver that has been dropped.
     pub(super) fn tell(self, outcome: Outcome) {
         match self {
             Self::Pool { id, answers } => {
@@ -86,7 +84,7 @@ fn grant(outcome: Outcome) -> Result<Grant, NoGrant> {
         Outcome::Leased { leased, slot_parts } => Ok(Grant { leased, slot_parts }),
         Outcome::Refused(refusal) => Err(NoGrant::Refused(refusal)),
         Outcome::Unanswered(Overloaded) => Err(NoGrant::Overloaded),
-        // The answer to another question is none.
+        // A response of the wrong type counts as no response.
         Outcome::Unanswered(Unreachable)
         | Outcome::Acquired(_)
         | Outcome::Refunded(_)
@@ -94,7 +92,7 @@ fn grant(outcome: Outcome) -> Result<Grant, NoGrant> {
     }
 }
 
-/// An answer that somebody waits for.
+/// A response that is ready to be delivered.
 #[derive(Debug)]
 pub(super) struct Due {
     pub(super) asker: Asker,
@@ -102,12 +100,12 @@ pub(super) struct Due {
 }
 
 impl Desk {
-    /// An empty desk. `session` is drawn at random: asks without an id get one of it.
+    /// `session` must be random. It is used to generate request ids.
     pub(super) fn new(session: u128) -> Self {
         Self {
             next_tag: 1,
             session,
-            // From 1, so that nothing is settled before the first is.
+            // Starts at 1, because a watermark of 0 means that nothing is settled.
             next_seq: 1,
             open: BTreeMap::new(),
             leases: BTreeMap::new(),
@@ -119,8 +117,7 @@ impl Desk {
         }
     }
 
-    /// Takes an ask for tokens, or hands its asker back when there are too many. One that is open already is only waited
-    /// for longer.
+    /// Queues a lease request, or returns the responder if the queue is full. A duplicate only extends the deadline.
     pub(super) fn put_lease(
         &mut self,
         id: RequestId,
@@ -140,7 +137,7 @@ impl Desk {
         Ok(())
     }
 
-    /// Takes an ask for owners, or hands its asker back when there are too many. Without an id it gets one.
+    /// Queues a command for an owner, or returns the responder if the queue is full. Generates an id if there is none.
     pub(super) fn put_exact(
         &mut self,
         id: Option<RequestId>,
@@ -176,7 +173,7 @@ impl Desk {
         self.open.insert(tag, Open { id, asked, deadline, asker });
         self.deadlines.insert((deadline, tag));
         let queue = self.queues.of(via);
-        // Its task sends until none are left.
+        // The stream's task drains the queue, so only the first request needs to wake it.
         if queue.unsent.is_empty() {
             queue.wake.notify_one();
         }
@@ -184,7 +181,7 @@ impl Desk {
         Ok(tag)
     }
 
-    /// A session asks none of its sequences below a number again; the node is told with the next asks.
+    /// Records that a session will not retry requests below a sequence number. The next message tells the node.
     pub(super) fn settle(&mut self, settled: Settled) {
         if settled.below == 0 || self.untold.len() >= SESSIONS_UNTOLD_MAX {
             return;
@@ -193,10 +190,11 @@ impl Desk {
         *below = settled.below.max(*below);
     }
 
-    /// The connection is gone: what is open has to be sent again.
+    /// Requeues the open requests of a lost connection.
     ///
-    /// The former node may still be at such an ask, so its session settles nothing more, and another begins. A shard that had
-    /// forgotten the ask could refuse that late copy, which would return what another shard charged for the admitted one.
+    /// The old node may still be processing one of them, so its session is never settled further and a new one begins.
+    /// Otherwise a shard that had forgotten the request could deny the late copy, which would refund what another shard
+    /// charged for the admitted one.
     pub(super) fn lost(&mut self, via: Via) {
         let in_flight = &self.queues.of(via).in_flight;
         if self.own.values().any(|tag| in_flight.contains_key(tag)) {
@@ -210,7 +208,8 @@ impl Desk {
         self.queues.lost(via, |tag| self.open.contains_key(&tag));
     }
 
-    /// The next message of a stream, oldest asks first. `None` when there is nothing to send, or no room for it.
+    /// Builds a stream's next message, oldest requests first. `None` if the queue is empty or the in-flight limit is
+    /// reached.
     pub(super) fn fill(&mut self, via: Via, asks_max: usize, now: Instant) -> Option<Asks> {
         let queue = self.queues.of(via);
         let room = asks_max.saturating_sub(queue.in_flight.len()).min(ASKS_MAX).min(queue.unsent.len());
@@ -229,12 +228,13 @@ impl Desk {
         Some(Asks { settled: self.news(via), ..asks })
     }
 
-    /// What the stream's node wasn't told of yet.
+    /// The watermarks that this stream's node has not received yet.
     fn news(&mut self, via: Via) -> Vec<Settled> {
         let mut news = if via == Via::Primary { std::mem::take(&mut self.untold) } else { BTreeMap::new() };
         let below = self.own.keys().next().copied().unwrap_or(self.next_seq);
         let queue = self.queues.of(via);
-        // Even before anything is settled: a node takes the ids of a session that it does not know for a caller's own.
+        // Send one even before anything is settled: a node treats the ids of an unknown session as supplied by the
+        // caller.
         if below > queue.settled_below && self.next_seq > 1 {
             queue.settled_below = below;
             news.insert(self.session, below);
@@ -242,7 +242,7 @@ impl Desk {
         news.into_iter().map(|(session, below)| Settled { session, below }).collect()
     }
 
-    /// Notes what an answer on the primary stream says of its node. Returns whether to leave that for the next one.
+    /// Updates the primary node's health from a response. Returns whether to switch to another node.
     pub(super) fn gives_node_up(&mut self, answer: &Answer, now: Instant) -> bool {
         let Outcome::Unanswered(why) = &answer.outcome else {
             self.reach.reached(now);
@@ -252,7 +252,7 @@ impl Desk {
         sent.is_some_and(|&sent| self.reach.missed(sent, now))
     }
 
-    /// An answer came. Returns who waits for it, and how long it took; `None` when nobody does.
+    /// Completes a request, and returns its response and latency. `None` if it is no longer open.
     pub(super) fn answered(&mut self, via: Via, answer: Answer, now: Instant) -> Option<(Due, Duration)> {
         let queue = self.queues.of(via);
         let sent = queue.in_flight.remove(&answer.tag)?;
@@ -261,7 +261,7 @@ impl Desk {
         Some((Due { asker: open.asker, outcome: answer.outcome }, now - sent))
     }
 
-    /// The askers whose deadline has passed. Their asks are never sent again, though they may have been carried out.
+    /// Removes expired requests and returns their responders. They are never resent, but may have been applied.
     pub(super) fn expired(&mut self, now: Instant) -> Vec<Asker> {
         let mut askers = Vec::new();
         while let Some(&(deadline, tag)) = self.deadlines.first() {
@@ -274,7 +274,7 @@ impl Desk {
         askers
     }
 
-    /// All askers: nothing will be sent any more.
+    /// Removes all requests at shutdown and returns their responders.
     pub(super) fn clear(&mut self) -> Vec<Asker> {
         self.deadlines.clear();
         self.leases.clear();
@@ -283,12 +283,10 @@ impl Desk {
         std::mem::take(&mut self.open).into_values().map(|open| open.asker).collect()
     }
 
-    /// When the next deadline passes.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Asks without an answer.
     pub(super) fn open(&self) -> usize {
         self.open.len()
     }
@@ -305,7 +303,6 @@ impl Desk {
     }
 }
 
-/// What is left until the deadline.
 fn left(deadline: Instant, now: Instant) -> Nanos {
     let left = deadline.saturating_duration_since(now).as_nanos();
     Nanos(u64::try_from(left).unwrap_or(u64::MAX))

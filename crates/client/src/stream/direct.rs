@@ -66,7 +66,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
     }
 }
 
-/// Connects to an address, and serves the stream to its end if a leader without one answers.
+/// Connects to an address. If the node is a leader without a direct stream, serves the stream until it ends.
 async fn serve(shared: Arc<Shared>, index: usize, backoff: Arc<Mutex<Backoff>>) {
     let address = &shared.config.addresses[index];
     let mut link = match greet(&shared, index, Role::Direct).await {

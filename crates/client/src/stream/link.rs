@@ -1,7 +1,7 @@
-//! One connection after the other: greeting, asks out, answers and rules in, until it ends.
+//! The reconnect loop and the life of one connection: handshake, sending requests, receiving responses and rules.
 //!
-//! Invariant: nothing is sent before the node's welcome, and never more than it keeps. How a connection ends says nothing
-//! about what became of the asks on it.
+//! Invariant: no request is sent before the node's `Welcome`, or beyond its in-flight limit. The way a connection ends
+//! does not show whether its requests were applied.
 
 use std::ops::ControlFlow;
 use std::pin::pin;
@@ -29,24 +29,25 @@ use super::rules::{KnownRules, Parts, PartsError, publish};
 use super::standing::count;
 use super::turns::Turns;
 
-/// How long connecting and greeting may take in all.
+/// Covers both connecting and the `Hello`/`Welcome` exchange.
 const GREETING_MAX: Duration = Duration::from_secs(3);
-/// An ask without an answer for so long ends its connection, and is sent again on the next: longer than a node tries.
+/// A request unanswered for this long ends its connection and is resent on the next. It exceeds the node's own retry
+/// time.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// A direct stream that owes answers and sends none for this long is ended, and its checks are sent on the primary one.
 const DIRECT_SILENCE_MAX: Duration = Duration::from_millis(200);
 /// A direct stream without a check for this long is closed.
 const DIRECT_IDLE_MAX: Duration = Duration::from_secs(30);
-/// How long answers are waited for when the node stops, or this side does.
+/// How long to wait for outstanding responses when either side shuts down.
 const LEAVING_MAX: Duration = Duration::from_secs(2);
-/// How often a node of the own region is looked for while one of another serves: when it is back, all its edges come within
-/// this.
+/// How often to probe the local region while connected to another. All holders return within this time after it
+/// recovers.
 const NEARER_EVERY: Duration = Duration::from_secs(5);
-/// How often at most the node is told what was asked for here.
+/// The minimum interval between reports of sampled keys.
 const ASKED_EVERY: Duration = Duration::from_secs(1);
-/// Messages that wait to be written. With more, asks would go into small messages although the connection is busy.
+/// The outgoing message buffer. It is small so that requests form large batches when the connection is busy.
 const MESSAGES_WAITING_MAX: usize = 2;
-/// Asks under way at most, whatever a node says it takes.
+/// Caps the in-flight limit that a node advertises.
 const ASKS_MAX: usize = 16 << 10;
 
 /// Why a connection ended.
@@ -89,7 +90,7 @@ impl From<tonic::Status> for Ended {
 }
 
 impl Ended {
-    /// Whether the node may well serve the next connection: no reason to leave its region.
+    /// Whether reconnecting to the same node may work, so that there is no reason to leave its region.
     const fn is_lost(&self) -> bool {
         matches!(self, Self::Stream | Self::Status(_) | Self::NoOwner)
     }
@@ -109,7 +110,7 @@ fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     text
 }
 
-/// Connects again and again, until this side is closed.
+/// Keeps the primary stream connected until shutdown.
 pub(super) async fn run(shared: &Arc<Shared>) {
     let mut turns = Turns::new(shared.config.region.clone(), shared.config.addresses.len());
     let mut pauses = Pauses::default();
@@ -131,7 +132,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
                     turns.in_vain(place);
                 }
             }
-            // It is of another region, and one of the own may answer.
+            // This node is in another region, and a local one may still answer.
             Ok(_) => continue,
             Err(failed) => {
                 turns.in_vain(place);
@@ -169,31 +170,31 @@ pub(super) enum Role {
 /// What a stream does next.
 struct Step {
     has_message: bool,
-    /// When to look again if nothing happens.
+    /// When to wake up if nothing happens.
     until: Instant,
 }
 
-/// A connection that was welcomed.
+/// A connection that has completed its handshake.
 pub(super) struct Link<'a> {
     shared: &'a Arc<Shared>,
-    /// Of the node's address among all.
+    /// Index into the configured addresses.
     place: usize,
     welcome: Welcome,
-    /// How long it took to be welcome.
+    /// The duration of the handshake.
     took: Duration,
     asks_max: usize,
-    /// When the node was last told what was asked for here.
+    /// When sampled keys were last reported.
     told: Instant,
     sent_at: Instant,
     requests: mpsc::Sender<proto::LeaseRequest>,
     responses: Streaming<proto::LeaseResponse>,
     parts: Parts,
     share_map: Option<ShareMap>,
-    /// Nothing more is sent; ends then at the latest.
+    /// Set once no more requests are sent: the deadline for closing, and the reason.
     leaving: Option<(Instant, Ended)>,
 }
 
-/// Connects to the node at a place. Nothing is asked of it yet.
+/// Connects to the address at `index` and waits for the node's `Welcome`.
 pub(super) async fn greet(shared: &Arc<Shared>, place: usize, role: Role) -> Result<Link<'_>, Ended> {
     timeout(GREETING_MAX, connect(shared, place, role)).await.unwrap_or(Err(Ended::Greeting))
 }
@@ -207,7 +208,7 @@ async fn connect(shared: &Arc<Shared>, place: usize, role: Role) -> Result<Link<
         Role::Primary => LeaseRequest::Hello(hello(shared)),
         Role::Direct => LeaseRequest::DirectHello(hello(shared)),
     };
-    // There is room for the first.
+    // The channel is empty, so this cannot fail.
     let _ = requests.try_send(hello.into());
     let mut responses = client.lease(ReceiverStream::new(sent)).await?.into_inner();
     let first = responses.message().await?.ok_or(Ended::Stream)?;
@@ -233,8 +234,7 @@ async fn connect(shared: &Arc<Shared>, place: usize, role: Role) -> Result<Link<
     })
 }
 
-/// Looks for a node of the own region while one of another serves, and returns its connection. Never ends where none is
-/// missing.
+/// While connected to another region, probes until a local node answers. Never completes if the current node is local.
 async fn nearer_node<'a>(shared: &'a Arc<Shared>, turns: &mut Turns) -> Link<'a> {
     loop {
         sleep(spread(NEARER_EVERY, rand::random())).await;
@@ -256,12 +256,12 @@ fn hello(shared: &Shared) -> Hello {
 }
 
 impl<'a> Link<'a> {
-    /// Serves to the end, or until a node of the own region answers: then only what is under way is finished here. Returns
-    /// that node's connection.
+    /// Serves the primary stream until it ends. If a node of the local region comes back first, drains this connection
+    /// and returns the new one.
     async fn stay(mut self, turns: &mut Turns) -> (Ended, Option<Self>) {
         self.say_who_is_there(turns.is_far());
         let shared = self.shared;
-        // Each node has its own view, and an older one sends none.
+        // Each node has its own view of the leaders, and older versions send none.
         shared.desk.lock().queues.set_leaders(Vec::new());
         let nearer = tokio::select! {
             served = self.serve(Via::Primary) => {
@@ -315,7 +315,7 @@ impl Link<'_> {
                     self.take(via, response.try_into()?)?;
                 }
                 permit = requests.reserve(), if has_message => {
-                    // The other end goes with the stream, which says why.
+                    // The receiver is dropped with the stream. The response branch reports the error.
                     let Ok(permit) = permit else { continue };
                     if let Some(request) = self.next_message(via) {
                         permit.send(request);
@@ -355,7 +355,7 @@ impl Link<'_> {
         let (now, is_primary) = (Instant::now(), via == Via::Primary);
         let mut desk = self.shared.desk.lock();
         if self.leaving.is_none() && is_primary && is_closing && desk.open() == 0 {
-            // Whether it arrives makes no difference to what is held.
+            // Best effort: a lost `Bye` does not affect leases.
             let _ = self.requests.try_send(LeaseRequest::Bye.into());
             self.leaving = Some((now + LEAVING_MAX, Ended::Bye));
         }
@@ -378,7 +378,7 @@ impl Link<'_> {
         if now >= until {
             return ControlFlow::Break(Ended::Silent(wait_max));
         }
-        // After goodbye the node ends the stream, when it has read it.
+        // After `Bye`, wait for the node to read it and end the stream.
         let is_over = |(until, ended): &mut (Instant, Ended)| {
             now >= *until || waits_since.is_none() && !matches!(ended, Ended::Bye)
         };
@@ -427,7 +427,7 @@ impl Link<'_> {
             let due = desk.answered(via, answer, now);
             drop(desk);
             if let Some((due, took)) = due {
-                // Leases are sized by it, and they go through the primary stream.
+                // The round-trip time sizes leases, which use only the primary stream.
                 if via == Via::Primary {
                     self.shared.note_round_trip(took);
                 }
@@ -438,12 +438,12 @@ impl Link<'_> {
         Ok(())
     }
 
-    /// Puts rules in force, off this task: reading them takes its time.
+    /// Parses and activates rules on a blocking thread, because parsing is slow.
     fn adopt(&self, set: RuleSet) {
         let shared = Arc::clone(self.shared);
         let (region, share_map) = (self.welcome.region.clone(), self.share_map.clone());
         tokio::task::spawn_blocking(move || match KnownRules::read(&set, &region) {
-            // Those of another region were read too late: a node of one's own has handed out its own since.
+            // The stream moved to another region during parsing, so these rules are stale.
             Ok(_) if shared.standing.peer().is_some_and(|peer| peer.region != region) => {}
             Ok(known) => {
                 if publish(&shared.rules, known.with_shares(share_map)) {

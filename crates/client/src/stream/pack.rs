@@ -1,7 +1,6 @@
-//! Many questions become one message, each distinct limit once.
+//! Packs requests into one message, which lists each distinct limit once.
 //!
-//! Invariant: what is packed keeps within the bounds of a message, by number and by bytes, and every ask refers to the limit
-//! that its question named.
+//! Invariant: a message stays within its count and size bounds, and every request still refers to its original limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,25 +14,24 @@ use leasehold_wire::lease::{
 };
 use smallvec::SmallVec;
 
-/// Bytes at most of a limit, its calendar's zone included.
+/// Upper bound on an encoded limit, including its time zone.
 const LIMIT_BYTES: usize = 160;
-/// Bytes at most of an ask without what it lists.
+/// Upper bound on an encoded request, excluding its list items.
 const ASK_BYTES: usize = 128;
-/// Bytes at most of each lease, demand, item or key that an ask lists.
+/// Upper bound on each lease, demand, refund item or key in a request.
 const LISTED_BYTES: usize = 64;
-/// Half of what a node reads: the estimate needn't be exact.
+/// Half of what a node accepts, so the estimates need not be exact.
 const MESSAGE_BYTES: usize = REQUEST_BYTES_MAX / 2;
 
-/// What is asked, under which limits.
+/// A request's content and the limits that it refers to.
 #[derive(Clone, Debug)]
 pub(super) enum Question {
-    /// For tokens.
     Lease { spec: Arc<LimitSpec>, scope: Scope, ask: LeaseAsk },
-    /// What only owners decide. Positions in it are those of `limits`.
+    /// A command that only an owner can decide. Its limit indexes refer to `limits`.
     Exact { limits: Vec<(LimitSpec, Scope)>, what: What },
 }
 
-/// A question, and the request that it is asked for, where that is traced.
+/// An operation with its trace context, if it has one.
 #[derive(Clone, Debug)]
 pub(super) struct Asked {
     pub(super) question: Question,
@@ -47,29 +45,28 @@ impl From<Question> for Asked {
 }
 
 impl Question {
-    /// Asked for a request that may be traced.
     pub(super) const fn under(self, trace: Option<TraceContext>) -> Asked {
         Asked { question: self, trace }
     }
 
-    /// For tokens. `None`: no node would read it.
+    /// A lease request, or `None` if a node would reject it as malformed.
     pub(super) fn lease(spec: Arc<LimitSpec>, scope: Scope, ask: LeaseAsk) -> Option<Self> {
         (ask.usage.len() <= USAGE_MAX).then_some(Self::Lease { spec, scope, ask })
     }
 
-    /// A command for owners. `None`: no node would read it.
+    /// A command for an owner, or `None` if a node would reject it as malformed.
     pub(super) fn exact(limits: Vec<(LimitSpec, Scope)>, command: Command) -> Option<Self> {
         let what = match command {
             Command::Acquire(acquire) => What::Acquire(acquire.demands),
             Command::Refund(refund) => What::Refund(refund.items),
             Command::Reset(reset) => What::Reset(reset.keys),
-            // Its ask has a way of its own, on which the edge's own name goes along.
+            // Leases use `Self::lease`, which is sent under the holder's own id.
             Command::Lease(_) => return None,
         };
         Self::checked(limits, what)
     }
 
-    /// What an acquire would be answered. `None`: no node would read it.
+    /// A dry run of an acquire, or `None` if a node would reject it as malformed.
     pub(super) fn preview(limits: Vec<(LimitSpec, Scope)>, demands: Vec<Demand>) -> Option<Self> {
         Self::checked(limits, What::Preview(demands))
     }
@@ -129,7 +126,7 @@ impl<'a> Packer<'a> {
         Self { asks: Vec::with_capacity(asks), ..Self::default() }
     }
 
-    /// Adds a question. `false`: the message is full, and it goes into the next.
+    /// Adds a request. Returns `false` if the message is full.
     pub(super) fn add(&mut self, tag: u64, id: RequestId, asked: &'a Asked, budget: Nanos) -> bool {
         let Asked { question, trace } = asked;
         let bytes = question.bytes();
@@ -162,7 +159,7 @@ impl<'a> Packer<'a> {
         Asks { limits: self.limits, asks: self.asks, settled: Vec::new() }
     }
 
-    /// Where the limit stands in the message.
+    /// The limit's index in the message. Adds the limit if it is new.
     fn place(&mut self, spec: &'a LimitSpec, scope: Scope) -> u32 {
         *self.places.entry((spec, scope == Scope::Region)).or_insert_with(|| {
             self.limits.push(AskedLimit { spec: spec.clone(), scope });
@@ -171,7 +168,7 @@ impl<'a> Packer<'a> {
     }
 }
 
-/// The same, with each position changed to the one in `places`.
+/// Rewrites limit indexes from the request's list to the message's.
 fn moved(mut what: What, places: &[u32]) -> What {
     if let What::Acquire(demands) | What::Preview(demands) = &mut what {
         for demand in demands {

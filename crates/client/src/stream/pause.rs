@@ -1,25 +1,25 @@
-//! How long to wait before the next attempt to connect. Chance is an argument.
+//! Exponential backoff with jitter for reconnects. The caller supplies the randomness.
 
 use std::time::Duration;
 
-/// Before the attempt after a connection that served: all edges of a node lose it at one moment.
+/// Even the first reconnect is delayed, because all of a node's clients lose it at the same moment.
 const FIRST: Duration = Duration::from_millis(50);
-/// The longest pause: a node that comes back has all its edges within this.
+/// All clients reconnect within this time after a node comes back.
 const LONGEST: Duration = Duration::from_secs(2);
 
-/// Pauses that double with each attempt in vain.
+/// A delay that doubles with each failed attempt.
 #[derive(Debug, Default)]
 pub(super) struct Pauses {
     in_vain: u32,
 }
 
 impl Pauses {
-    /// A connection served: what comes next is a first attempt again.
+    /// Call after a successful connection.
     pub(super) fn served(&mut self) {
         self.in_vain = 0;
     }
 
-    /// The next one: between half of what is due and all of it, by `chance` out of 256.
+    /// The next delay, with jitter.
     pub(super) fn next(&mut self, chance: u8) -> Duration {
         let due = FIRST.saturating_mul(1 << self.in_vain.min(16)).min(LONGEST);
         self.in_vain = self.in_vain.saturating_add(1);
@@ -27,7 +27,7 @@ impl Pauses {
     }
 }
 
-/// Between half of what is due and all of it, by `chance` out of 256: who begins together doesn't go on together.
+/// Scales `due` to between 50 % and 100 %, so that clients do not retry in lockstep.
 pub(super) fn spread(due: Duration, chance: u8) -> Duration {
     due / 2 + due / 2 * u32::from(chance) / 255
 }

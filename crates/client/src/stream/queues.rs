@@ -30,9 +30,9 @@ pub(super) enum Via {
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     pub(super) unsent: BTreeSet<u64>,
-    /// Sent on the present connection and not answered, expired ones too, with when.
+    /// Send times of unanswered requests on the current connection, including expired ones.
     pub(super) in_flight: BTreeMap<u64, Instant>,
-    /// Below which sequence number its node knows the sidecar's own session to be settled.
+    /// The last watermark sent to this node: the sidecar will not retry its own sequence numbers below it.
     pub(super) settled_below: u64,
     /// Since when its node owes an answer and has sent none.
     pub(super) silent_since: Option<Instant>,
@@ -41,7 +41,6 @@ pub(super) struct Queue {
     is_closing: bool,
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Queues {
     pub(super) primary: Queue,
@@ -90,7 +89,7 @@ impl Queues {
         })
     }
 
-    /// A direct stream sends nothing more.
+    /// Stops sending on a direct stream, and moves its unsent requests to the primary one.
     pub(super) fn close(&mut self, via: Via) {
         if via != Via::Primary {
             let queue = self.of(via);

@@ -1,33 +1,32 @@
-//! Whether the node at the other end reaches any owner, judged by its answers. Time is an argument.
+//! Detects from a node's responses that it cannot reach any owner.
 //!
-//! A node that is cut off from its cluster goes on answering, though only that it reaches nobody. Another may do better.
+//! A node that is partitioned from its cluster still responds, but only with "unreachable". Another node may do better.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a node may reach nobody: longer than an election, and shorter than it tries one ask.
+/// How long a node may reach no owner: longer than an election, and shorter than its retry time for one request.
 const PATIENCE: Duration = Duration::from_millis(1_500);
-/// How often that doubles while node after node reaches nobody. Each new connection is handed all rules.
+/// The timeout doubles for each consecutive node that fails, because every reconnect transfers all rules.
 const DOUBLINGS_MAX: u32 = 4;
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Reach {
-    /// When an ask was last carried out.
+    /// When a request last reached an owner.
     reached: Option<Instant>,
-    /// Since when all asks of this connection were in vain.
+    /// Since when every request on this connection has failed.
     in_vain: Option<Instant>,
     doublings: u32,
 }
 
 impl Reach {
-    /// An ask was carried out.
+    /// Records that a request reached its owner.
     pub(super) fn reached(&mut self, now: Instant) {
         *self = Self { reached: Some(now), ..Self::default() };
     }
 
-    /// An ask that was sent at `sent` reached no owner. Returns whether to leave the node.
+    /// Records that a request sent at `sent` reached no owner. Returns whether to switch nodes.
     pub(super) fn missed(&mut self, sent: Instant, now: Instant) -> bool {
         let since = *self.in_vain.get_or_insert(self.reached.map_or(sent, |reached| reached.max(sent)));
         let leaves = now - since >= PATIENCE * (1 << self.doublings);
@@ -40,7 +39,7 @@ impl Reach {
         self.in_vain.is_some()
     }
 
-    /// The next node isn't blamed for the last one.
+    /// Clears the failure time on disconnect, so that it does not count against the next node.
     pub(super) fn lost(&mut self) {
         self.in_vain = None;
     }

@@ -1,7 +1,7 @@
-//! The rules that a node hands out: put together from their messages, parsed, and kept for whoever decides by them.
+//! Reassembles, parses and publishes the rule sets that a node sends.
 //!
-//! Invariant: a set is put in force whole or not at all; one that isn't understood leaves the old one in force, and an older
-//! one of the same cluster never replaces a newer.
+//! Invariant: a set is activated atomically. One that fails to parse leaves the old one active, and an older set of the
+//! same cluster never replaces a newer one.
 
 mod cache;
 
@@ -15,29 +15,29 @@ use leasehold_placement::{Shards, ShareMap};
 use leasehold_wire::lease::{DOMAINS_MAX, RuleSet};
 use tokio::sync::watch;
 
-/// Bytes of a set's rule files in all. A larger one is not taken, so that a broken node can't fill an edge's memory.
+/// Total size of a set's rule files. Larger sets are rejected, so that a faulty node cannot exhaust a client's memory.
 const RULES_BYTES_MAX: usize = 64 << 20;
 
-/// Rules as a node handed them out.
+/// A rule set received from a node.
 #[derive(Clone, Debug)]
 pub struct KnownRules {
-    /// By domain.
+    /// The rules, by domain.
     pub book: Arc<RuleBook>,
-    /// The region of the node, which an edge counts in as well.
+    /// The node's region, in which this process's usage also counts.
     pub region: Option<Region>,
-    /// Shards that counters are spread over; 0: there is only one.
+    /// The cluster's shard count. 0 means a single shard.
     pub shards: u32,
-    /// Of the secret that their counters' names follow from.
+    /// A fingerprint of the secret from which counter keys are derived.
     origin: [u8; 16],
     /// The set as a node sent it, and that node's region.
     received: Option<Arc<(RuleSet, String)>>,
 }
 
 impl KnownRules {
-    /// Rules that no node handed out: the texts of rule files, for counters whose names `secret` keys.
+    /// Parses the texts of rule files without a node. Counter keys are derived from `secret`.
     ///
     /// # Errors
-    /// Every mistake in them.
+    /// Returns every error in the files.
     pub fn of(
         version: RulesVersion,
         secret: [u8; 16],
@@ -63,10 +63,10 @@ impl KnownRules {
         })
     }
 
-    /// Reads a whole set, which a node in `region` handed out.
+    /// Parses a complete set from a node in `region`.
     ///
     /// # Errors
-    /// Every mistake in it: it was made for a later version, which knows more.
+    /// Returns every parse error. The usual cause is rules written for a later version.
     pub(super) fn read(set: &RuleSet, region: &str) -> Result<Self, Vec<RuleError>> {
         let domains = read(set.domains.iter().map(|one| parse_one(SENT_TEXT, &one.text, &one.secret)))?;
         let book = RuleBook { since: set.since, ..RuleBook::new(set.version, domains)? };
@@ -80,7 +80,7 @@ impl KnownRules {
         Self { region: Region::with_shares(self.region, share_map), ..self }
     }
 
-    /// Whether these replace those that are known.
+    /// Whether this set supersedes `known`.
     fn replace(&self, known: &Self) -> bool {
         self.origin != known.origin
             || self.book.version > known.book.version
@@ -91,7 +91,7 @@ impl KnownRules {
     }
 }
 
-/// All domains, each with the name that mistakes are reported under, or every mistake.
+/// Collects all domains, each with its source name for error messages, or else all errors.
 fn read(
     texts: impl Iterator<Item = Result<Domain, Vec<RuleError>>>,
 ) -> Result<Vec<(String, Domain)>, Vec<RuleError>> {
@@ -105,7 +105,7 @@ fn read(
     if mistakes.is_empty() { Ok(domains) } else { Err(mistakes) }
 }
 
-/// Puts rules in force unless newer ones are. Returns whether they are in force now and weren't before.
+/// Activates `next` if it supersedes the current rules, and returns whether it did.
 pub(super) fn publish(rules: &watch::Sender<Option<Arc<KnownRules>>>, next: KnownRules) -> bool {
     rules.send_if_modified(|known| {
         if known.as_ref().is_some_and(|known| !next.replace(known)) {
@@ -116,13 +116,13 @@ pub(super) fn publish(rules: &watch::Sender<Option<Arc<KnownRules>>>, next: Know
     })
 }
 
-/// Puts sets together from their messages.
+/// Reassembles a rule set that spans several messages.
 #[derive(Debug, Default)]
 pub(super) struct Parts {
     begun: Option<RuleSet>,
 }
 
-/// A set that isn't taken.
+/// Why a rule set was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PartsError {
     #[error("rules of version {began} go on as those of version {goes_on}")]

@@ -1,4 +1,4 @@
-//! How it stands with the node: who is there, since when nobody is, and what was counted.
+//! The primary stream's connection state and statistics.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use super::Address;
 use crate::Away;
 
-/// A node that can't be reached for so long is away, even while there are addresses that weren't tried yet: about the time
-/// in which a healthy one takes a connection, a few times over.
+/// After this long without a connection the upstream counts as unavailable, even if some addresses are untried. It is
+/// several times a healthy node's connect time.
 const AWAY_AFTER: Duration = Duration::from_secs(1);
-/// Attempts in vain between two warnings: about a minute.
+/// Failed attempts between two warnings: about a minute.
 const WARNS_EVERY: u64 = 40;
 
 /// The node at the other end.
@@ -29,33 +29,31 @@ pub struct Peer {
     pub name: String,
     /// Its region.
     pub region: String,
-    /// What both sides speak.
+    /// The negotiated feature level.
     pub feature_level: u32,
 }
 
-/// What a stream counted since it was opened.
+/// A stream's statistics since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts<N = u64> {
-    /// Connections that a node welcomed.
+    /// Completed handshakes.
     pub connections: N,
-    /// Attempts to connect that came to nothing.
+    /// Failed connection attempts.
     pub failures: N,
-    /// Messages with asks.
+    /// Request batches sent.
     pub messages: N,
-    /// Asks in them, those sent again included.
+    /// Requests sent, including retries.
     pub asks: N,
-    /// Answers that somebody waited for.
+    /// Responses to requests that were still pending.
     pub answers: N,
-    /// Asks whose deadline passed without an answer.
+    /// Requests that timed out.
     pub expired: N,
-    /// Rule sets that were not understood.
+    /// Rule sets that failed to parse.
     pub rules_refused: N,
 }
 
-/// The same, while it is being counted.
 pub(super) type Meters = Counts<AtomicU64>;
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Standing {
     addresses: u64,
@@ -68,7 +66,7 @@ enum State {
     There(Arc<Peer>),
     Gone {
         since: Instant,
-        /// Attempts since then.
+        /// Failed attempts since the disconnect.
         in_vain: u64,
         why: Arc<str>,
     },
@@ -81,7 +79,6 @@ impl Standing {
         Self { addresses, state: Mutex::new(state), meters: Meters::default() }
     }
 
-    /// A node welcomed us.
     pub(super) fn there(&self, address: &Address, welcome: Welcome) {
         count(&self.meters.connections, 1);
         let Welcome { feature_level, node, node_name, region, asks_max: _ } = welcome;
@@ -89,7 +86,7 @@ impl Standing {
         *self.state.lock() = State::There(Arc::new(peer));
     }
 
-    /// A connection ended, or an attempt to make one.
+    /// Records a lost connection or a failed attempt.
     pub(super) fn gone(&self, why: &str) {
         let mut state = self.state.lock();
         let next = match &*state {
@@ -102,7 +99,7 @@ impl Standing {
         *state = next;
     }
 
-    /// Whether the last attempt is one to warn of: the first at each address, and then one now and then.
+    /// Rate limits warnings: one for the first failure at each address, then one in [`WARNS_EVERY`].
     pub(super) fn is_worth_a_warning(&self) -> bool {
         match &*self.state.lock() {
             State::There(_) | State::Gone { in_vain: 0, .. } => false,
@@ -117,7 +114,7 @@ impl Standing {
         }
     }
 
-    /// Every address was tried in vain, or nobody was reached for long enough.
+    /// `Some` once every address has failed, or after [`AWAY_AFTER`] without a connection.
     pub(super) fn away(&self, now: Instant) -> Option<Away> {
         match &*self.state.lock() {
             State::There(_) => None,

@@ -1,33 +1,33 @@
-//! Which node is tried next, of several that know the same cluster. Chance is an argument.
+//! Chooses the node to connect to next. The caller supplies the randomness.
 //!
-//! Invariant: whoever names a region takes a node of another only after every other address was tried in vain since a node
-//! of its own last served. Which region a node is of it says itself, and is remembered by address.
+//! Invariant: a client with a region uses a node of another only after every other address has failed since its last
+//! local connection. A node reports its region in the handshake, and that is remembered per address.
 
-/// See the module. Nodes are told apart by their places among the addresses.
+/// Identifies nodes by their index in the address list.
 #[derive(Debug)]
 pub(super) struct Turns {
-    /// One's own. `None`: all nodes are equals.
+    /// The client's region. With `None`, no node is preferred.
     region: Option<String>,
     places: Vec<Place>,
-    /// The last that was tried: others come first.
+    /// The address tried last, which loses ties.
     last: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Place {
-    /// The node said that it is of another region.
+    /// The node is in another region.
     far: bool,
-    /// Nobody was there, or nobody who served.
+    /// The last attempt failed.
     in_vain: bool,
 }
 
 impl Turns {
-    /// With at least one address.
+    /// `addresses` must be at least 1.
     pub(super) fn new(region: Option<String>, addresses: usize) -> Self {
         Self { region, places: vec![Place::default(); addresses], last: None }
     }
 
-    /// The next to try: any of those that are equally good.
+    /// Picks at random among the best candidates.
     pub(super) fn next(&mut self, chance: u16) -> usize {
         if self.places.iter().all(|place| place.in_vain) {
             self.places.iter_mut().for_each(|place| place.in_vain = false);
@@ -40,35 +40,36 @@ impl Turns {
         next
     }
 
-    /// Notes the region of the node that welcomed us. Returns whether to stay: not while a nearer one may answer.
+    /// Records a handshake. Returns whether to keep the connection: `false` if it is remote and a local node may still
+    /// answer.
     pub(super) fn welcomed(&mut self, at: usize, region: &str) -> bool {
         let far = !self.is_near(at, region);
         if far && self.places.iter().any(|place| !place.far && !place.in_vain) {
             return false;
         }
         self.last = Some(at);
-        // Those of the own region stay tried while a far one serves: they are looked after meanwhile.
+        // Local nodes stay marked as failed while a remote one serves. They are probed in the background.
         self.places.iter_mut().filter(|place| place.far || !far).for_each(|place| place.in_vain = false);
         true
     }
 
-    /// Notes the region of a node. Returns whether it is one's own, or there is none.
+    /// Records a node's region. Returns whether it is local, which every node is for a client without a region.
     pub(super) fn is_near(&mut self, at: usize, region: &str) -> bool {
         self.places[at].far = self.region.as_deref().is_some_and(|own| own != region);
         !self.places[at].far
     }
 
-    /// The node didn't answer, or sent us away.
+    /// Records that the node did not answer, or asked the client to leave.
     pub(super) fn in_vain(&mut self, at: usize) {
         self.places[at].in_vain = true;
     }
 
-    /// Whether the node that welcomed us last is of another region than one's own.
+    /// Whether the current node is in another region.
     pub(super) fn is_far(&self) -> bool {
         self.last.is_some_and(|at| self.places[at].far)
     }
 
-    /// Those that may be nearer than the node that serves, beginning anywhere. None, where that one is near.
+    /// The addresses that may be local, from a random starting point. Empty if the current node is local.
     pub(super) fn nearer(&self, chance: u16) -> Vec<usize> {
         let mut nearer: Vec<_> =
             (0..self.places.len()).filter(|at| self.is_far() && !self.places[*at].far).collect();
@@ -82,7 +83,6 @@ impl Turns {
 mod tests {
     use super::*;
 
-    /// Tries so many in vain.
     fn in_vain(turns: &mut Turns, many: usize) -> Vec<usize> {
         let mut tried = Vec::new();
         for chance in (0..).take(many) {
