@@ -1,11 +1,11 @@
-//! Shares of a limit that an edge may spend alone, while its owner can't be reached.
+//! A holder's share of a fallback reserve, which it spends while the owner is unreachable.
 //!
-//! Invariant: over all edges that hold a number below N, shares sum to no more than what the owner keeps back (or, with
-//! `max_overshoot`, to no more than what a limit may be overshot by): every part is rounded down. A share begins empty and
-//! fills at its own rate, so whoever held the number before has no bearing on it. It has no say in how the owner counts.
+//! Invariant: shares are rounded down, so those of all fallback slots sum to at most the reserve (or `max_overshoot`).
+//! A share starts empty and refills at its own rate, so a slot's previous holder does not matter. It never affects the
+//! owner's counter.
 //!
-//! An edge can't tell where the owner's windows begin. So a window's share is kept as a log over at least as long a span:
-//! what fits into *every* span of a window's length fits into each window.
+//! A holder does not know where the owner's windows begin. It therefore counts a window's share in a sliding log of at
+//! least that length: usage that fits every such interval fits every window.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,11 @@ use leasehold_model::{BootTime, Key, Nanos, Stamp};
 
 use crate::{SLOT_LIFETIME, edge_lifetime};
 
-/// Entries of a window's log: spends are kept as of the end of their part of the span, in so many parts.
+/// Bounds the log's size: its period is divided into this many intervals, and a spend is recorded at the end of its
+/// interval.
 const PARTS: u64 = 64;
 
-/// A share of a limit as an edge counts it by itself.
+/// The limit that enforces a share locally.
 fn local(limit: &Limit, share: Share) -> Option<Limit> {
     let scaled = share.scale(limit)?;
     let spans = match scaled.algorithm() {
@@ -51,7 +52,7 @@ fn part_of(span: Nanos) -> Nanos {
     Nanos(span.0.div_ceil(PARTS).max(1))
 }
 
-/// What an edge may spend by itself of the keys of one shard, by virtue of its number there.
+/// A holder's fallback slot on one shard, and its share of each key there.
 #[derive(Debug)]
 pub struct Allowances {
     slot: Option<Slot>,
@@ -62,7 +63,7 @@ pub struct Allowances {
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     number: u16,
-    /// It has been this edge's without a break since then.
+    /// The slot has been held without a break since then.
     since: BootTime,
     until: BootTime,
 }
@@ -75,20 +76,20 @@ struct Allowance {
 }
 
 impl Allowances {
-    /// None yet. At `keys_max` keys a new key has no allowance until another's is full again.
+    /// Starts without a slot. At `keys_max` keys, a new key gets no allowance until another key's has refilled.
     #[must_use]
     pub const fn new(keys_max: usize) -> Self {
         Self { slot: None, keys: BTreeMap::new(), keys_max }
     }
 
-    /// An answer to an ask that was sent at `sent` gave this edge a number, or confirmed it. Shares of a new one fill
-    /// from `now` on: while the ask was on its way the number may still have been another's.
+    /// Records a slot that was granted or renewed for a request sent at `sent`. A new slot's shares fill from `now`,
+    /// because another holder may have had it while the request was in flight.
     pub fn handle_slot(&mut self, number: u16, sent: BootTime, now: BootTime) {
         let sent = if planted::is(Bug::SlotTtlFromReply) { now } else { sent };
         let until = BootTime(sent.0.saturating_add(edge_lifetime(SLOT_LIFETIME).0));
         match &mut self.slot {
             Some(slot) if slot.number == number && sent <= slot.until => slot.until = slot.until.max(until),
-            // An answer that was long under way.
+            // A stale response.
             Some(slot) if sent < slot.since => {}
             Some(_) | None => {
                 self.keys.clear();
@@ -97,14 +98,14 @@ impl Allowances {
         }
     }
 
-    /// The number this edge holds at `now`.
+    /// The fallback slot held at `now`.
     #[must_use]
     pub fn slot(&self, now: BootTime) -> Option<u16> {
         self.slot.filter(|slot| now < slot.until).map(|slot| slot.number)
     }
 
-    /// Decides `cost` units by this edge's share of a limit, shared by `edges`. `None`: it has none, since it holds no
-    /// number below `edges`, the share comes to nothing, or it keeps as many keys as it may.
+    /// Charges `cost` tokens to this holder's share. `None` if it has no slot below `edges`, the share rounds to zero,
+    /// or the key table is full.
     pub fn acquire(
         &mut self,
         key: Key,
@@ -142,7 +143,7 @@ impl Allowances {
 }
 
 impl Allowance {
-    /// Empty as of when the number became the edge's; of changed numbers, empty as of now.
+    /// Starts empty at the time the slot was acquired, or at `now` if the limit or share has changed.
     fn new(
         limit: &Limit,
         share: Share,
@@ -164,7 +165,7 @@ impl Allowance {
         state
     }
 
-    /// Its time line is the edge's clock; a log's in whole parts, the begun one counted whole.
+    /// Converts boot time to a timestamp. For a log, rounds up to the end of the interval.
     fn stamp(&self, now: BootTime) -> Stamp {
         match self.limit.algorithm() {
             Algorithm::SlidingLog => {

@@ -1,50 +1,46 @@
-//! One key's current lease as atomics: what spending touches. One line of a processor's cache, key and all.
+//! A cell: one key's current lease as atomics in a single cache line, so that spending needs no lock.
 //!
-//! Invariant: a token leaves the cell once, to a spender of the very key and before the deadline of the very lease that it
-//! is of, and never after the wallet withdrew it. The wallet fills, withdraws and gives the cell to another key behind its
-//! lock, so there is one such writer at a time. Each withdrawal counts the generation up, and so does each change of key:
-//! all that a cell says in one generation is of one key, and a spender that read anything else's numbers fails its
-//! compare-and-swap. What was withdrawn to be reported can't be put back either: by then its owner may know it as spent.
-//!
-//! Not here: where a key's cell is, which lease comes next, and anything else that looks further than one load.
+//! Invariant: each token is spent at most once, for the right key, before its lease expires and before the wallet
+//! withdraws it. Only the wallet, under its lock, fills, empties or reassigns a cell. Each withdrawal or change of key
+//! increments the generation, so a spender that read stale fields fails its compare-and-swap. Tokens cannot be put back
+//! after a withdrawal, because they may have been reported as spent.
 
 use leasehold_model::planted::{self, Bug};
 use leasehold_model::{BootTime, Key, Nanos};
 
 use crate::sync::{AtomicU32, AtomicU64, Ordering};
 
-/// Bits of the word that count tokens; above them stands the generation, which wraps after 16 million withdrawals. A
-/// spender would have to sleep through exactly that many between two of its instructions to be fooled.
+/// The low bits of the word count tokens. The high 24 hold the generation, so an ABA error needs a spender to stall for
+/// exactly 2^24 withdrawals.
 const TOKEN_BITS: u32 = 40;
-/// The most tokens that a cell holds. What a lease has besides stays in the wallet until there is room.
+/// A cell's capacity. The rest of a larger lease stays in the wallet until there is room.
 pub(crate) const TOKENS_MAX: u64 = (1 << TOKEN_BITS) - 1;
-/// Whose a cell is that is nobody's. It holds nothing, so that it makes no difference should a key be so by chance.
+/// The key of a vacant cell. Such a cell has no tokens, so a collision with a real key is harmless.
 const NOBODY: Key = Key::MIN;
 
-/// Room for what one key may spend now without asking anybody.
 #[derive(Debug)]
 #[repr(align(64))]
 pub(crate) struct Cell {
-    /// Whose it is. Written only while the word holds no token.
+    /// The key is written only while the word holds no tokens.
     key_high: AtomicU64,
     key_low: AtomicU64,
     /// Generation and tokens: one word, so that they change together.
     word: AtomicU64,
     /// When the lease ends, in nanoseconds of boot time. Written only while the word holds no token.
     deadline: AtomicU64,
-    /// Until when nothing is to be had. Informs only: no token depends on it, nor on what follows.
+    /// The end of the cached denial. This and the following fields are advisory: they cannot cause over-admission.
     denied_until: AtomicU64,
-    /// Units left at the owner and in the key's other leases when they were last heard of.
+    /// The last known tokens at the owner and in the key's other leases.
     beside: AtomicU64,
     /// When the counter will equal a fresh one.
     reset_at: AtomicU64,
-    /// Below so many tokens the wallet wants to be told. What doesn't fit is far from low.
+    /// The low-water mark, below which the spender notifies the wallet. Saturates.
     low: AtomicU32,
-    /// Units refused since the wallet last looked: demand, too. As many as fit.
+    /// Tokens denied since the wallet last read this, which count as demand. Saturates.
     refused: AtomicU32,
 }
 
-/// A key's cell, or what was its cell: whoever holds it may find it empty, once the key has none or another.
+/// A reference to a key's cell. It behaves as empty once the cell is vacated or reassigned.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyCell<'a> {
     cell: &'a Cell,
@@ -52,77 +48,75 @@ pub struct KeyCell<'a> {
     slot: u32,
 }
 
-/// Which filling of a cell units were taken from; [`KeyCell::put_back`] takes them back as long as it is the current one.
+/// Identifies one filling of a cell. [`KeyCell::put_back`] succeeds only while it is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation {
     slot: u32,
     count: u32,
 }
 
-/// What became of an attempt to spend.
+/// The result of [`KeyCell::spend`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spend {
-    /// The units are the caller's.
+    /// The tokens were spent.
     Taken {
         /// Tokens left in the cell.
         left: u64,
-        /// It is time for the wallet to look ([`Wallet::handle_low`](crate::Wallet::handle_low)), as soon as its lock is free.
+        /// The cell is below its low-water mark. Call [`Wallet::handle_low`](crate::Wallet::handle_low) when the lock
+        /// is free.
         low: bool,
-        /// Where they came from.
+        /// Needed to put the tokens back.
         generation: Generation,
-        /// What is known of the counter besides.
+        /// The counter's last known state.
         known: Known,
     },
-    /// The cell holds fewer units than that.
+    /// The cell has too few tokens.
     Short,
-    /// The lease is over, or there is none.
+    /// The lease has expired, or there is none.
     Over,
 }
 
-/// What was last heard of a counter.
+/// A counter's state as its owner last reported it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Known {
-    /// Units that the owner and the key's other leases had: with what [`Spend::Taken`] says is left, an estimate of what
-    /// remains.
+    /// Tokens at the owner and in the key's other leases. Add those in the cell to estimate what remains.
     pub beside: u64,
     /// Time until the counter equals a fresh one.
     pub reset_after: Nanos,
 }
 
-/// A refusal that was heard of before and still stands.
+/// A cached denial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Denial {
-    /// How long it stands.
+    /// Time until it expires.
     pub retry_after: Nanos,
     /// Time until the counter equals a fresh one, as far as is known.
     pub reset_after: Nanos,
 }
 
 impl Cell {
-    /// Nobody's.
     pub(crate) fn new() -> Self {
         Self::of(([0; 7], [0; 2]))
     }
 
-    /// One that says this.
     fn of((words, halves): ([u64; 7], [u32; 2])) -> Self {
         let [key_high, key_low, word, deadline, denied_until, beside, reset_at] = words.map(AtomicU64::new);
         let [low, refused] = halves.map(AtomicU32::new);
         Self { key_high, key_low, word, deadline, denied_until, beside, reset_at, low, refused }
     }
 
-    /// Whose it is, to its wallet.
+    /// For the wallet only: the loads are not synchronized.
     pub(crate) fn key(&self) -> Key {
         Key { high: self.key_high.load(Ordering::Relaxed), low: self.key_low.load(Ordering::Relaxed) }
     }
 
-    /// Whether it is this key's now. Of what follows in a thread, nothing is older than that.
+    /// Whether the cell belongs to `key`. The acquire loads keep later reads from seeing older values.
     #[inline]
     pub(crate) fn is_of(&self, key: Key) -> bool {
         self.key_low.load(Ordering::Acquire) == key.low && self.key_high.load(Ordering::Acquire) == key.high
     }
 
-    /// Makes it a key's. It is nobody's until now.
+    /// Assigns a vacant cell to a key.
     pub(crate) fn open(&self, key: Key) {
         debug_assert_eq!(self.key(), NOBODY, "a cell is left before it is another's");
         for number in [&self.deadline, &self.denied_until, &self.beside, &self.reset_at] {
@@ -131,12 +125,12 @@ impl Cell {
         for number in [&self.low, &self.refused] {
             number.store(0, Ordering::Relaxed);
         }
-        // What was said in the generation before was the last key's, or nothing.
+        // Invalidates reads that began under the previous key.
         self.next_generation();
         self.set_key(key);
     }
 
-    /// Makes it nobody's, and says how many tokens it still had.
+    /// Makes the cell vacant, and returns its remaining tokens.
     pub(crate) fn vacate(&self) -> u64 {
         let tokens = self.next_generation();
         self.set_key(NOBODY);
@@ -148,7 +142,7 @@ impl Cell {
         self.key_low.store(key.low, Ordering::Release);
     }
 
-    /// Takes all tokens out, and says how many. Only the wallet that holds the lock.
+    /// Empties the cell and returns the token count. Requires the wallet's lock.
     fn next_generation(&self) -> u64 {
         let generation = self.word.load(Ordering::Relaxed) >> TOKEN_BITS;
         let next = generation.wrapping_add(1) << TOKEN_BITS;
@@ -167,8 +161,8 @@ impl<'a> KeyCell<'a> {
         Self { cell, key, slot }
     }
 
-    /// Takes `cost` units if the key's lease has them and `now` is before its end. A cost of 0 peeks: it is answered as 1
-    /// would be, and takes nothing.
+    /// Takes `cost` tokens if the lease has them and has not expired. A cost of 0 is answered as 1 would be, but takes
+    /// nothing.
     #[inline]
     #[must_use]
     pub fn spend(self, cost: u64, now: BootTime) -> Spend {
@@ -211,8 +205,8 @@ impl<'a> KeyCell<'a> {
         Generation { slot: self.slot, count }
     }
 
-    /// Puts back units that [`KeyCell::spend`] took and nobody used. `false`: the wallet has looked at that filling since;
-    /// ask it ([`Wallet::handle_put_back`](crate::Wallet::handle_put_back)).
+    /// Puts back unused tokens from [`KeyCell::spend`]. Returns `false` if the generation has changed; then call
+    /// [`Wallet::handle_put_back`](crate::Wallet::handle_put_back).
     #[must_use]
     pub fn put_back(self, cost: u64, from: Generation) -> bool {
         let mut word = self.cell.word.load(Ordering::Acquire);
@@ -226,8 +220,7 @@ impl<'a> KeyCell<'a> {
         false
     }
 
-    /// Whether the key is known to have nothing at `now`. Counts `cost` as demand that was refused. Ask after
-    /// [`KeyCell::spend`] took nothing.
+    /// Returns the cached denial, if any, and counts `cost` as denied demand. Call this after [`KeyCell::spend`] fails.
     #[must_use]
     pub fn refuse(self, cost: u64, now: BootTime) -> Option<Denial> {
         let (denied_until, known) =
@@ -238,18 +231,18 @@ impl<'a> KeyCell<'a> {
         }
         let cost = u32::try_from(cost).unwrap_or(u32::MAX);
         let add = |refused: u32| Some(refused.saturating_add(cost));
-        // Should the cell become another key's right now, that one's demand is thought to be so much higher.
+        // A race with reassignment only inflates the new key's demand estimate.
         let _was = self.cell.refused.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
         Some(Denial { retry_after, reset_after: known.reset_after.max(retry_after) })
     }
 
-    /// What is known of the key's counter; nothing if the cell is another's.
+    /// The counter's last known state, or the default if the cell has been reassigned.
     #[must_use]
     pub fn known(self, now: BootTime) -> Known {
         self.read(|cell| cell.known(now)).unwrap_or_default()
     }
 
-    /// Reads what was said of this key within one generation.
+    /// Reads like a seqlock: retries until the generation is the same before and after.
     fn read<T>(self, read: impl Fn(&Cell) -> T) -> Option<T> {
         let cell = self.cell;
         let mut word = cell.word.load(Ordering::Acquire);
@@ -264,12 +257,12 @@ impl<'a> KeyCell<'a> {
         None
     }
 
-    /// Takes all tokens out and says how many there were. From here on no spender gets one of them.
+    /// Empties the cell and returns the token count. No spender can take those tokens afterwards.
     pub(crate) fn withdraw(self) -> u64 {
         self.cell.next_generation()
     }
 
-    /// Puts in tokens of a lease that ends at `deadline`. The cell was withdrawn from and not filled since.
+    /// Loads tokens of a lease that expires at `deadline`. Must follow a withdrawal.
     pub(crate) fn fill(self, tokens: u64, deadline: BootTime, low: u64) -> Generation {
         let word = self.cell.word.load(Ordering::Relaxed);
         debug_assert_eq!(word & TOKENS_MAX, 0, "a cell is withdrawn from before it is filled");
@@ -280,22 +273,21 @@ impl<'a> KeyCell<'a> {
         self.generation(word)
     }
 
-    /// Tokens in it now.
     pub(crate) fn tokens(self) -> u64 {
         self.cell.word.load(Ordering::Acquire) & TOKENS_MAX
     }
 
-    /// From how few tokens on the wallet wants to be told; 0: not at all.
+    /// Sets the low-water mark; 0 disables it.
     pub(crate) fn set_low(self, low: u64) {
         self.cell.low.store(u32::try_from(low).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
 
-    /// Until when nothing is to be had.
+    /// Caches a denial.
     pub(crate) fn deny(self, until: BootTime) {
         self.cell.denied_until.store(until.0, Ordering::Release);
     }
 
-    /// What is known of the counter besides the tokens in here.
+    /// Stores the counter's last known state.
     pub(crate) fn inform(self, beside: u64, reset_at: BootTime) {
         self.cell.beside.store(beside, Ordering::Release);
         self.cell.reset_at.store(reset_at.0, Ordering::Release);
@@ -309,7 +301,6 @@ impl<'a> KeyCell<'a> {
 
 #[cfg(test)]
 impl Cell {
-    /// All that is in it.
     fn numbers(&self) -> ([u64; 7], [u32; 2]) {
         let Self { key_high, key_low, word, deadline, denied_until, beside, reset_at, low, refused } = self;
         let words = [key_high, key_low, word, deadline, denied_until, beside, reset_at];
@@ -317,13 +308,11 @@ impl Cell {
         (words, [low, refused].map(|atomic| atomic.load(Ordering::Relaxed)))
     }
 
-    /// Another that says the same.
     pub(crate) fn copy(&self) -> Self {
         Self::of(self.numbers())
     }
 }
 
-/// Alike are those that say the same.
 #[cfg(test)]
 impl std::hash::Hash for KeyCell<'_> {
     fn hash<H: std::hash::Hasher>(&self, hasher: &mut H) {

@@ -1,12 +1,11 @@
-//! The cells of all keys of one wallet, found without a lock while keys come and go.
+//! A lock-free lookup table from keys to the cells of one wallet.
 //!
-//! Invariant: a cell never moves, and only its wallet changes whose it is. Where a key's cell is said to be is a hint: the
-//! cell itself says whose it is, so a reader that is misled finds nothing, and asks the wallet. It is misled only while
-//! the wallet's lock is held.
+//! Invariant: cells never move, and only the wallet reassigns them. The index is a hint, checked against the key in the
+//! cell. A reader can miss a key only while the wallet's lock is held, and then falls back to the wallet.
 //!
-//! Cells lie in segments, each as large as all before it. A key's is found by an index of four bytes a place, at most half
-//! full, and one look at the cell: keys are keyed hashes already, so nobody outside can aim at a place, and their own bits
-//! place them. Nothing shrinks: what a flood of keys took is kept for the next.
+//! Cells are stored in segments of doubling size. The index uses linear probing over four-byte entries, and is at most
+//! half full. Keys are already keyed hashes, so their bits select the bucket and an attacker cannot force collisions.
+//! The table never shrinks.
 
 use std::array;
 use std::sync::{Arc, OnceLock};
@@ -19,24 +18,25 @@ use crate::sync::{AtomicU32, Ordering};
 /// Cells in the first segment, as a power of two. Tests begin with two, to grow soon.
 const FIRST_BITS: u32 = if cfg!(test) { 1 } else { 4 };
 const FIRST: u32 = 1 << FIRST_BITS;
-/// Bits of an index's entry that say where; the others are bits of the key, so that few other keys' cells are looked at.
+/// Bits of an index entry that hold the slot. The rest hold a tag from the key, which avoids loading most other keys'
+/// cells.
 const SLOT_BITS: u32 = 22;
 const SLOT_MASK: u32 = (1 << SLOT_BITS) - 1;
-/// Segments until the slots run out. A wallet has room for some 4 million keys; beyond, it holds no more.
+/// Limits a wallet to about 4 million keys.
 const SEGMENTS: usize = (SLOT_BITS - FIRST_BITS) as usize;
 const SLOTS_MAX: u32 = FIRST * ((1 << SEGMENTS) - 1);
 
-/// Where the keys of a wallet have their cells. Read by everybody.
+/// The read side of the table, shared by all threads.
 #[derive(Debug)]
 pub struct Cells {
     segments: [OnceLock<Arc<[Cell]>>; SEGMENTS],
-    /// One for each size, the last of which is in use. An entry is 0, or bits of a key and one more than its slot.
+    /// One index per table size. An entry is 0 if empty, or else a tag and the slot plus one.
     indexes: [OnceLock<Box<[AtomicU32]>>; SEGMENTS],
     /// Which index is in use.
     level: AtomicU32,
 }
 
-/// A key's cell, to be looked at more than once without being searched for.
+/// An owned reference to a key's cell, which avoids repeated lookups.
 #[derive(Clone, Debug)]
 pub struct Held {
     segment: Arc<[Cell]>,
@@ -45,25 +45,24 @@ pub struct Held {
     key: Key,
 }
 
-/// The writer's side: which cells are free. One for all [`Cells`], behind the wallet's lock.
+/// The write side of the table, which allocates cells under the wallet's lock.
 #[derive(Debug)]
 pub(crate) struct Slab {
     cells: Arc<Cells>,
-    /// Those that were left.
+    /// Vacated slots.
     free: Vec<u32>,
-    /// From here on none was ever used.
+    /// The first slot that has never been used.
     unused: u32,
 }
 
 impl Held {
-    /// The cell, as its key's.
     #[inline]
     #[must_use]
     pub fn cell(&self) -> KeyCell<'_> {
         KeyCell::new(&self.segment[self.place], self.key, self.slot)
     }
 
-    /// Whether both are of one key and one cell. Both come from one wallet.
+    /// Whether both refer to the same key and cell. They must come from one wallet.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         (self.slot, self.key) == (other.slot, other.key)
@@ -87,7 +86,8 @@ impl Cells {
         Some(KeyCell::new(cell, key, slot))
     }
 
-    /// As [`Cells::find`], to be kept. It spends nothing once the key is no longer held; then look again.
+    /// An owned version of [`Cells::find`]. It stops spending once the key leaves the wallet, and must then be looked
+    /// up again.
     #[must_use]
     pub fn hold(&self, key: Key) -> Option<Held> {
         let (_, slot) = self.search(key)?;
@@ -140,7 +140,7 @@ impl Slab {
         &self.cells
     }
 
-    /// Gives a key that has none a cell. `None`: there is no room.
+    /// Allocates a cell for a new key. `None` if the table is full.
     pub(crate) fn open(&mut self, key: Key) -> Option<Held> {
         let slot = self.free.pop().or_else(|| self.next_slot())?;
         self.known_cell(slot).open(key);
@@ -149,7 +149,7 @@ impl Slab {
         self.cells.held(key, slot)
     }
 
-    /// Takes a key's cell back.
+    /// Frees a key's cell.
     pub(crate) fn close(&mut self, held: &Held) {
         let left = self.known_cell(held.slot).vacate();
         debug_assert_eq!(left, 0, "what a cell holds is withdrawn before it is left");
@@ -168,7 +168,7 @@ impl Slab {
         Some(self.unused - 1)
     }
 
-    /// Another segment, and an index that is twice as large. None of its cells is free, so all are in it.
+    /// Adds a segment and builds an index twice as large. No cell is free at this point, so all are indexed.
     fn grow(&self) {
         let (level, _) = place(self.unused);
         let size = wide(FIRST) << level;
@@ -182,8 +182,7 @@ impl Slab {
         self.cells.level.store(u32::try_from(level).expect("a few segments"), Ordering::Release);
     }
 
-    /// Closes the gap that a key leaves in the index, so that a search ends at the first. Whoever searches meanwhile may
-    /// miss a key.
+    /// Backward-shift deletion, so that a search can stop at the first empty entry. A concurrent search may miss a key.
     fn remove(&self, key: Key, slot: u32) {
         let index = self.cells.index().expect("an index, if there is a key");
         let mask = index.len() - 1;
@@ -213,7 +212,7 @@ impl Slab {
     }
 }
 
-/// Puts a key into the first free place from its home on. There is one: half of them are.
+/// Linear probing. It terminates because the index is at most half full.
 fn insert(index: &[AtomicU32], key: Key, slot: u32) {
     let mut at = home(key, index.len());
     while index[at].load(Ordering::Relaxed) != 0 {
@@ -222,21 +221,21 @@ fn insert(index: &[AtomicU32], key: Key, slot: u32) {
     index[at].store(tag(key) | (slot + 1), Ordering::Release);
 }
 
-/// Where a key is first looked for. Wallets are told apart by the low bits of the high half, and shards by those of the low
-/// half: the keys of one shard are spread by the others.
+/// The key's first bucket. The low bits of `key.high` select the wallet and those of `key.low` the shard, so higher
+/// bits are mixed in to spread one shard's keys.
 #[inline]
 fn home(key: Key, places: usize) -> usize {
     let bits = (key.low ^ (key.low >> 32)) & (u64::from(u32::MAX) >> 1);
     usize::try_from(bits).expect("31 bits") & (places - 1)
 }
 
-/// Bits of a key that don't say where it is.
+/// Key bits that are independent of the bucket.
 #[inline]
 fn tag(key: Key) -> u32 {
     u32::try_from(key.high >> 32).expect("32 bits") & !SLOT_MASK
 }
 
-/// A slot's segment, and where in it.
+/// A slot's segment and offset.
 #[inline]
 fn place(slot: u32) -> (usize, usize) {
     let number = slot + FIRST;
@@ -249,7 +248,7 @@ fn wide(number: u32) -> usize {
     usize::try_from(number).expect("32 bits or more")
 }
 
-/// Another with the same keys in the same cells, that say the same: for models.
+/// A deep copy, for the model checker.
 #[cfg(test)]
 impl Clone for Slab {
     fn clone(&self) -> Self {

@@ -1,7 +1,7 @@
-//! Shares of what isn't enough for all. Pure arithmetic.
+//! Max-min fair division of a scarce amount.
 
-/// The max-min fair share of `left` for whoever wants `own` of it, beside `others`: nobody gets more than it wants, and
-/// nobody who gets less than another could have more of what that one gets.
+/// The max-min fair share of `left` for the demand `own`. Small demands are met in full, and the others split the rest
+/// equally.
 pub(crate) fn max_min(mut left: u128, own: u64, others: impl Iterator<Item = u64>) -> u64 {
     let mut wanted: Vec<u64> = others.chain([own]).collect();
     wanted.sort_unstable();

@@ -1,11 +1,11 @@
-//! The owner's side of leases: who holds how many units of which counter, until when.
+//! The owner's record of leases: which holder has how many tokens of which counter, and until when.
 //!
-//! Invariant: every unit that was ever lent is spent, returned, lapsed or live, for each key and in total; and of a
-//! counter, what is left and what is out never pass its capacity together. Counters themselves are the caller's: their
-//! state and limit are arguments, and whoever has a key here keeps its counter.
+//! Invariant: every leased token is spent, returned, expired or live, per key and in total. A counter's remaining and
+//! outstanding tokens together never exceed its capacity. The caller stores the counters, and must keep those with
+//! leases.
 //!
-//! Leases end lazily: when their ends are looked at changes nothing, since each is settled at its own, in order, before
-//! anything else is.
+//! Leases expire lazily. Each is charged at its own expiry time, in order and before any other change, so the time of
+//! processing does not affect the result.
 
 mod held;
 mod record;
@@ -31,35 +31,36 @@ use crate::{LeaseAsk, LeaseId, Leased};
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     keys: BTreeMap<Key, Held>,
-    /// When to look at which key though nobody asks.
+    /// The next expiry of each key.
     wakes: BTreeSet<(Stamp, Key)>,
     slots: Slots,
     next: u64,
     totals: Totals,
-    /// Entries under all keys.
+    /// Leases plus holder entries, over all keys.
     held: usize,
     /// Of those, leases.
     leases: usize,
-    /// For operators, as is the next; influences nothing.
+    /// This and `excess_max` are metrics only.
     violations: u64,
     excess_max: u64,
 }
 
-/// The answer to an ask, and whether anything is to be kept.
+/// The result of [`Ledger::ask`]: the response, and what the caller must store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
-    /// The answer.
+    /// The response.
     pub leased: Leased,
-    /// Whether the counter changed: its state is to be kept.
+    /// Whether the counter's state changed and must be stored.
     pub counter: bool,
     /// Whether the counter or the ledger changed.
     pub changed: bool,
 }
 
 impl Ledger {
-    /// What is out of a counter at `at`. Leases that have ended by then become spent in `state`, each at its end.
+    /// Charges leases that have expired by `at` to `state`, and returns the tokens still outstanding.
     ///
-    /// The ledger itself stays: whoever keeps `state` calls [`Ledger::drop_ended`] with the same stamp, before anything else.
+    /// The ledger is not changed. A caller that stores `state` must next call [`Ledger::drop_ended`] with the same
+    /// timestamp.
     pub fn beside(&self, key: Key, limit: &Limit, state: &mut State, at: Stamp) -> Out<'_> {
         match self.keys.get(&key) {
             Some(held) => held.beside(&mut Counter { limit, state, at }),
@@ -67,29 +68,29 @@ impl Ledger {
         }
     }
 
-    /// What is out of a counter at `at`, for a state that [`Ledger::beside`] has seen at `at` already.
+    /// The counter's outstanding tokens, for a state that [`Ledger::beside`] has already advanced to `at`.
     #[must_use]
     pub fn out(&self, key: Key, at: Stamp) -> Out<'_> {
         self.keys.get(&key).map_or(Out::NONE, |held| held.out_at(at))
     }
 
-    /// Drops the leases of a key that have ended by `at`, which are spent in its state.
+    /// Removes the key's leases that have expired by `at`. They must already be charged to its state.
     pub fn drop_ended(&mut self, key: Key, at: Stamp) {
         if self.keys.contains_key(&key) {
             self.change(key, |held, totals| held.drop_ended(at, totals));
         }
     }
 
-    /// Lets the leases of a counter end that have ended by `at`.
+    /// Charges and removes the counter's leases that have expired by `at`.
     pub fn settle(&mut self, key: Key, limit: &Limit, state: &mut State, at: Stamp) {
         self.beside(key, limit, state, at);
         self.drop_ended(key, at);
     }
 
-    /// Takes in what became of the edge's leases, then gives what there is of the counter: all of `need` that is left, and
-    /// of `want` what may be lent. `held_max` bounds the entries of the whole ledger.
+    /// Handles a lease request: applies its usage reports, charges what is available of `need`, and leases what it may
+    /// of `want`. `held_max` bounds the entries of the whole ledger.
     ///
-    /// `state` is the counter's, under `limit`; keep it if anything changed.
+    /// The caller must store `state` if it changed.
     pub fn ask(
         &mut self,
         limit: &Limit,
@@ -113,8 +114,8 @@ impl Ledger {
         Asked { leased, counter, changed: changed || slot_due }
     }
 
-    /// The answer to `ask` if it would change nothing: none of the units wanted are there, and nothing told is news.
-    /// For a state that [`Ledger::beside`] has seen at `at`.
+    /// The response to `ask` if it would change nothing, because no tokens are available and it reports no new usage.
+    /// [`Ledger::beside`] must have advanced `state` to `at`.
     #[must_use]
     pub fn settled(
         &self,
@@ -147,19 +148,19 @@ impl Ledger {
         (!outcome.changed).then_some(outcome.leased)
     }
 
-    /// A key with something that has ended by `at`; the caller settles its counter, and asks again.
+    /// A key with an entry that has expired by `at`. Call [`Ledger::settle`] on it and repeat.
     #[must_use]
     pub fn next_ended(&self, at: Stamp) -> Option<Key> {
         self.wakes.first().filter(|(wake, _)| *wake <= at).map(|&(_, key)| key)
     }
 
-    /// Whether units of the key are out, for all that was settled: its counter must be kept.
+    /// Whether the key has leases, including expired ones not yet removed. If so, its counter must be kept.
     #[must_use]
     pub fn holds(&self, key: Key) -> bool {
         self.keys.get(&key).is_some_and(Held::has_leases)
     }
 
-    /// Leases and edges' demands held under all keys.
+    /// The number of leases plus holder entries, over all keys.
     #[must_use]
     pub fn held(&self) -> usize {
         self.held
@@ -177,20 +178,20 @@ impl Ledger {
         self.next
     }
 
-    /// What became of all units that were ever lent.
+    /// Cumulative token accounting.
     #[must_use]
     pub fn totals(&self) -> Totals {
         self.totals
     }
 
-    /// How often, in this process, units were not accounted for or capacity was passed. Anything but 0 is a bug.
+    /// Violations of the module's invariant seen in this process. Anything but 0 is a bug.
     #[must_use]
     pub fn violations(&self) -> u64 {
         self.violations
     }
 
-    /// The most units, in this process, by which what a counter had left and what was out of it passed its capacity
-    /// together. The measured side of the proof that leases add nothing to a limit: anything but 0 is a bug.
+    /// The most by which a counter's remaining plus outstanding tokens exceeded its capacity in this process. Anything
+    /// but 0 is a bug.
     #[must_use]
     pub fn excess_max(&self) -> u64 {
         self.excess_max
@@ -219,7 +220,7 @@ impl Ledger {
         holders.map(|holder| u128::from(holder.rate.0)).sum::<u128>() >= sizing::rate(limit)
     }
 
-    /// Changes one key, and keeps count.
+    /// Changes one key's entry, and updates the counts and the expiry index.
     fn change<R>(&mut self, key: Key, change: impl FnOnce(&mut Held, &mut Totals) -> R) -> R {
         let held = self.keys.entry(key).or_default();
         let (wake, len, leases) = (held.wake(), held.len(), held.lease_count());
@@ -237,7 +238,7 @@ impl Ledger {
         result
     }
 
-    /// Looks, in release builds too, whether conservation and coupling hold.
+    /// Checks the module's invariant, in release builds too.
     fn inspect(&mut self, key: Key, limit: &Limit, leased: &Leased) {
         let held = self.keys.get(&key);
         let out = held.map_or(0, |held| held.out().units());
@@ -251,10 +252,10 @@ impl Ledger {
     }
 }
 
-/// Units by which what is left of a counter and what is out of it pass its capacity together.
+/// The amount by which remaining plus outstanding tokens exceed the capacity.
 ///
-/// Units may be out beyond a capacity that was lowered: then nothing is left. A limit that lends nothing has units out only
-/// since it replaced one that did.
+/// Two cases are exempt: a lowered capacity, which leaves nothing remaining, and a limit without leases that replaced
+/// one with them.
 fn excess(limit: &Limit, left: u64, out: u64) -> u64 {
     if left == 0 || !limit.lends() { 0 } else { left.saturating_add(out).saturating_sub(limit.cap()) }
 }

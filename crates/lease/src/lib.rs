@@ -1,8 +1,17 @@
-//! Both ends of a lease: the owner's ledger and the edge's wallet.
+//! Both ends of a lease: the owner's [`Ledger`], and the holder's lease table, the [`Wallet`].
 //!
-//! Invariant (coupling): what a counter has left plus what is out on leases never exceeds its capacity, so leases of any
-//! size, number and order admit no unit more than the counter alone would. What leasing costs is tokens that end unspent.
-//! Time, chance and order are arguments; nothing here sends, waits or logs.
+//! Invariant: a counter's remaining and outstanding tokens together never exceed its capacity. Leases can waste tokens,
+//! but never over-admit. Time and randomness are arguments; nothing here does I/O, waits or logs.
+//!
+//! | in names | meaning |
+//! |---|---|
+//! | edge | a lease holder: a sidecar, client or node |
+//! | ask | a lease request |
+//! | unit | a token |
+//! | out | outstanding: leased, and not yet reported, returned or expired |
+//! | sync | tokens charged immediately for waiting requests, instead of being leased |
+//! | gate | a period in which a holder denies locally, because tokens are scarce |
+//! | broker, child | a holder that sub-leases its tokens, and a holder that leases from it |
 
 pub mod allowance;
 pub mod cell;

@@ -19,7 +19,7 @@ pub const PROVISIONAL: RetryAfter = RetryAfter::In(Nanos(1));
 pub const WAIT_MAX: Nanos = Nanos::from_secs(1);
 /// The longest retry time while outstanding tokens could cover a request that does not wait for them.
 const RETRY_LEASED_OUT: Nanos = Nanos::from_millis(100);
-/// The longest gate in that case.
+/// The longest [gate](Leased::gate) in that case.
 const GATE_LEASED_OUT: Nanos = Nanos::from_millis(500);
 /// How long a counter stays overloaded after the last sign of it.
 const OVERLOAD: Nanos = Nanos::from_secs(1);

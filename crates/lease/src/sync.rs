@@ -1,3 +1,3 @@
-//! The atomics that [`Cells`](crate::Cells) are made of. The tests of their interleavings put a model checker's here.
+//! The atomics behind [`Cells`](crate::Cells). The interleaving tests substitute a model checker's.
 
 pub(crate) use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

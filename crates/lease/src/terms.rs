@@ -1,33 +1,33 @@
-//! What an edge asks for one key and what its owner answers: the words that both ends and the wire share.
+//! The lease protocol's request and response types, and its lifetimes.
 //!
-//! An exact check is `need = want = cost`: all of it is consumed at the owner and nothing is ever out.
+//! An exact check is `need = want = cost`: the owner charges all of it and leases nothing.
 
 use leasehold_limit::RetryAfter;
 use leasehold_model::{Key, Nanos, Stamp};
 
-/// Clocks run at the right speed but for one part in a thousand: ten times what crystals are off by. The edge counts a
-/// lease shorter by twice that, the owner longer.
+/// The assumed maximum clock drift, ten times that of a typical crystal. The holder shortens a lease by twice this, and
+/// the owner lengthens it by as much.
 pub const DRIFT_PER_MILLE: u64 = 1;
-/// How long a lease lasts when nobody says otherwise: so long what a dead edge held keeps its counter from refilling.
+/// The default lease lifetime. A dead holder's tokens block the counter's refill for this long.
 pub const LIFETIME_DEFAULT: Nanos = Nanos::from_secs(5);
-/// The longest lease. Whoever asks for a longer one gets this.
+/// Longer requested lifetimes are clamped to this.
 pub const LIFETIME_MAX: Nanos = Nanos::from_secs(60);
 
-/// The shortest lease. Whoever asks for a shorter one gets this; where less is left of a window, nothing is lent.
+/// Shorter requested lifetimes are clamped to this. No lease is granted when less of a window remains.
 pub const LIFETIME_MIN: Nanos = Nanos::from_millis(100);
-/// How long an edge may act on its slot, from when it sent any ask that was answered and on its own boot-time clock.
+/// How long a holder may use its fallback slot, on its own boot-time clock, after sending a request that was answered.
 pub const SLOT_LIFETIME: Nanos = Nanos::from_secs(3_600);
 
-/// One life of a process that spends leases: drawn when it starts, so that no two lives share leases.
+/// Identifies a lease holder. It is chosen at random on startup, so a restarted process inherits no leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EdgeId(pub u128);
 
 impl EdgeId {
-    /// Holds what is taken from its edge for good. None is drawn so.
+    /// The holder of voided leases. No process has this id.
     pub const NOBODY: Self = Self(0);
 }
 
-/// A lease, among all that its ledger ever gave: never used twice, not even after a restore.
+/// Identifies a lease within its ledger. Never reused, even after a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub u64);
 
@@ -35,66 +35,67 @@ pub struct LeaseId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MilliRate(pub u64);
 
-/// What an edge asks of one counter, with word of what became of its leases on it.
+/// A holder's lease request for one counter, with usage reports on its existing leases.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseAsk {
-    /// Who asks.
+    /// The holder.
     pub edge: EdgeId,
     /// The counter.
     pub key: Key,
-    /// Units that requests are waiting for now. As many of them as there are get consumed at once and are never out.
+    /// Tokens that requests are waiting for. Those available are charged immediately instead of being leased.
     pub need: u64,
-    /// `need` and what to hold besides. Below `need`: as `need`. 0: only the usage is told.
+    /// `need` plus the tokens to lease; a smaller value counts as `need`. With 0, the request only reports usage.
     pub want: u64,
-    /// The edge's demand, for fair shares when units are short.
+    /// The holder's demand, for fair shares when tokens are scarce.
     pub rate: MilliRate,
     /// How long the lease should last, counted by the owner; at most [`LIFETIME_MAX`].
     pub lifetime: Nanos,
-    /// What became of its leases so far. Those it doesn't name are as they were.
+    /// Usage reports. Leases that are not listed are unchanged.
     pub usage: Vec<Usage>,
-    /// What it wants of the numbers that shares go by.
+    /// The fallback slot to request or release.
     pub slot: SlotAsk,
 }
 
-/// What an edge asks about its number on a shard: see [`Leased::slot`].
+/// A request about the holder's fallback slot on a shard. See [`Leased::slot`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SlotAsk {
-    /// One below this, a rule's `edges`, if it has none such and one is free. Else it keeps what it has.
+    /// Requests a slot below this bound, a rule's `edges`. The holder keeps its current slot if that qualifies or none
+    /// is free.
     Below(u16),
-    /// It has stopped acting on its numbers for good: others may have them.
+    /// The holder has permanently stopped using its slots, so they may be reassigned.
     Release,
 }
 
 impl SlotAsk {
-    /// Any that there is.
+    /// Requests any slot.
     pub const ANY: Self = Self::Below(u16::MAX);
-    /// None is given or renewed.
+    /// Neither requests nor renews a slot.
     pub const NONE: Self = Self::Below(0);
 }
 
-/// What became of one lease so far. Totals, so that a message lost, repeated or late changes nothing.
+/// A usage report for one lease. It is cumulative, so lost, repeated or late messages are harmless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Usage {
     /// The lease.
     pub lease: LeaseId,
     /// Units spent since it was granted.
     pub spent_total: u64,
-    /// Units handed back since it was granted. The edge lowers what it holds before it says so.
+    /// Tokens returned since the grant. The holder removes them from its balance before it reports them.
     pub returned_total: u64,
 }
 
 /// The owner's answer to a [`LeaseAsk`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Leased {
-    /// The new lease; `None` when nothing was lent.
+    /// The new lease, if one was granted.
     pub lease: Option<LeaseId>,
-    /// Units lent under it.
+    /// Tokens in the new lease.
     pub granted: u64,
-    /// Of the units that were needed at once, those consumed now: for requests that wait, and for nothing else.
+    /// The part of `need` that was charged immediately. Only waiting requests may use it.
     pub sync: u64,
     /// How long the lease lasts from its grant: see [`edge_lifetime`].
     pub lifetime: Nanos,
-    /// How long the edge shall refuse by itself, units being short: its share comes then.
+    /// When tokens are scarce, how long the holder should deny locally until its fair share has accrued.
     pub gate: Option<Nanos>,
     /// When the counter has a unit again; `None` when all that was needed was there.
     pub retry_after: Option<RetryAfter>,
@@ -102,13 +103,13 @@ pub struct Leased {
     pub remaining: u64,
     /// Time until the counter equals a fresh one, if nothing more is taken.
     pub reset_after: Nanos,
-    /// The edge's number among those that may hold a share of what the owner keeps back; `None`: it has or wants none.
+    /// The holder's fallback slot, which entitles it to a share of the reserve. `None` if it has or wants none.
     pub slot: Option<u16>,
-    /// When it was decided, on the counter's time line.
+    /// The time of the decision, on the shard's clock.
     pub at: Stamp,
 }
 
-/// How long an edge may spend a lease of `lifetime`, from when it *sent* the ask and on its own boot-time clock.
+/// How long a holder may spend a lease, measured on its own boot-time clock from when it *sent* the request.
 #[must_use]
 pub const fn edge_lifetime(lifetime: Nanos) -> Nanos {
     Nanos(lifetime.0.saturating_sub(margin(lifetime)))

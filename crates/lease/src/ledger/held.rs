@@ -1,7 +1,7 @@
-//! One key's leases and the edges that want its units.
+//! The ledger's entry for one key: its leases and its holders' demand.
 //!
-//! Invariant: `due` and `leases` stand side by side, soonest end first, and no lease is without units. The counter's state
-//! is an argument: it is always settled with what was out before that changes.
+//! Invariant: `due` and `leases` are parallel vectors sorted by expiry, and every lease has outstanding tokens. The
+//! counter's state is always advanced before the outstanding amount changes.
 
 use leasehold_limit::{Ask, Decision, Due, Limit, Out, RetryAfter, State};
 use leasehold_model::planted::{self, Bug};
@@ -12,14 +12,13 @@ use super::{HolderRecord, LeaseRecord, Totals};
 use crate::{EdgeId, LIFETIME_MAX, LIFETIME_MIN, LeaseAsk, LeaseId, Leased, MilliRate, Usage};
 use crate::{edge_lifetime, owner_lifetime};
 
-/// Leases of one key. At the bound nothing more is lent of it: all is consumed where it is asked.
+/// At this many leases on a key, requests get only the tokens that they need immediately.
 pub const LEASES_PER_KEY_MAX: usize = 1_024;
-/// Edges that one key knows the demand of. At the bound another gets no lease, but what it needs at once.
+/// Holders whose demand is tracked per key. Further holders get no lease, only the tokens that they need immediately.
 pub const HOLDERS_PER_KEY_MAX: usize = 256;
-/// Items of usage in one ask. What is beyond is not looked at: totals are told again with the next ask.
+/// Usage reports processed per request. The rest are ignored; reports are cumulative, so the next request repeats them.
 pub const USAGE_MAX: usize = 256;
 
-/// One key's share of the ledger.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Held {
     due: Vec<Due>,
@@ -27,7 +26,7 @@ pub(super) struct Held {
     holders: Vec<Holder>,
 }
 
-/// A lease. What is out of it is in its [`Due`].
+/// A lease. Its outstanding tokens and expiry are in the matching [`Due`].
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     id: LeaseId,
@@ -38,7 +37,7 @@ struct Lease {
     granted_at: Stamp,
 }
 
-/// An edge that wants units to hold.
+/// A holder's reported demand.
 #[derive(Clone, Copy, Debug)]
 struct Holder {
     edge: EdgeId,
@@ -53,7 +52,7 @@ pub(super) struct Counter<'a> {
     pub(super) at: Stamp,
 }
 
-/// What an ask may use of the ledger.
+/// The lease id, fallback slot and ledger space available to a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
     pub(super) id: LeaseId,
@@ -62,20 +61,19 @@ pub(super) struct Terms {
     pub(super) room: usize,
 }
 
-/// What came of an ask.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Outcome {
     pub(super) leased: Leased,
     /// Whether the counter changed.
     pub(super) counter: bool,
-    /// Whether anything is to be kept of it, the counter or what is known of the edge.
+    /// Whether the counter or the holder's entry changed.
     pub(super) changed: bool,
 }
 
 impl Held {
-    /// What is out at `at`. Leases that have ended by then become spent in `state`: each at its own end, in order.
+    /// Charges expired leases to the counter, each at its expiry time, and returns the tokens still outstanding.
     ///
-    /// No further than the last of them is `state` brought, so that it is the same whenever that is done.
+    /// The state advances only to the last expiry, so the result does not depend on when this runs.
     pub(super) fn beside(&self, counter: &mut Counter<'_>) -> Out<'_> {
         let mut out = Out::new(&self.due);
         while let Some((ended, rest)) = out.due().split_first()
@@ -91,7 +89,7 @@ impl Held {
         out
     }
 
-    /// Drops the leases that have ended and the edges that were not heard of.
+    /// Removes expired leases and holder entries.
     pub(super) fn drop_ended(&mut self, at: Stamp, totals: &mut Totals) {
         let ended = self.due.partition_point(|due| due.at <= at);
         self.leases.drain(..ended);
@@ -106,7 +104,7 @@ impl Held {
         Out::new(&self.due)
     }
 
-    /// What is out at `at`, whether leases that have ended were dropped or not.
+    /// Outstanding tokens at `at`, ignoring expired leases that are still stored.
     pub(super) fn out_at(&self, at: Stamp) -> Out<'_> {
         Out::new(&self.due[self.due.partition_point(|due| due.at <= at)..])
     }
@@ -128,13 +126,13 @@ impl Held {
         self.leases.len() + self.holders.len()
     }
 
-    /// When to look at it again though nobody asks.
+    /// The next expiry to process.
     pub(super) fn wake(&self) -> Option<Stamp> {
         let ended = self.due.first().map(|due| due.at);
         ended.or_else(|| self.holders.iter().map(|holder| holder.until).max())
     }
 
-    /// Whether any of it would change anything.
+    /// Whether any report exceeds the recorded totals.
     pub(super) fn is_news(&self, edge: EdgeId, usage: &[Usage]) -> bool {
         usage.iter().take(USAGE_MAX).any(|usage| {
             self.place(edge, usage.lease).is_some_and(|place| {
@@ -144,7 +142,7 @@ impl Held {
         })
     }
 
-    /// Takes in what became of the edge's leases, then gives what there is. Everything that ended has been dropped.
+    /// Applies the usage reports, then grants what is available. Expired entries must have been removed.
     pub(super) fn ask(
         &mut self,
         counter: &mut Counter<'_>,
@@ -203,7 +201,7 @@ impl Held {
         Outcome { leased, counter: counted, changed }
     }
 
-    /// What the totals say beyond what was known. Only of the edge's own leases, and never beyond what was granted.
+    /// Applies the new part of a cumulative report, capped at the grant. Ignores reports on another holder's lease.
     fn usage(&mut self, counter: &mut Counter<'_>, edge: EdgeId, usage: Usage, totals: &mut Totals) -> bool {
         let Some(place) = self.place(edge, usage.lease) else { return false };
         let (lease, out) = (self.leases[place], self.out().units());
@@ -244,7 +242,7 @@ impl Held {
         sizing::fair(limit, ask.rate, others)
     }
 
-    /// Charges what is consumed at once and lends the rest.
+    /// Charges the tokens needed immediately, and leases the rest.
     fn give(
         &mut self,
         counter: &mut Counter<'_>,
@@ -272,8 +270,8 @@ impl Held {
         Some(id)
     }
 
-    /// Notes an edge's demand. What was noted stands as long as it is about right and not about to run out, so that an
-    /// edge that is refused again and again changes nothing.
+    /// Records a holder's demand, and returns whether the entry changed. Without a grant, an entry within a factor of
+    /// two and not close to expiry is left alone, so that repeated denials need no write.
     fn register(&mut self, place: Option<usize>, holder: Holder, at: Stamp, taken: bool) -> bool {
         let Some(noted) = place.map(|place| &mut self.holders[place]) else {
             self.holders.push(holder);
@@ -289,7 +287,7 @@ impl Held {
         false
     }
 
-    /// Whether one more lease, and the edge's own entry, find room.
+    /// Whether there is room for one more lease and its holder's entry.
     fn fits(&self, room: usize) -> bool {
         room >= 2 && self.leases.len() < LEASES_PER_KEY_MAX
     }
@@ -325,7 +323,7 @@ impl Held {
         self.holders.iter().map(move |&Holder { edge, rate, until }| HolderRecord { key, edge, rate, until })
     }
 
-    /// Takes over a record; `false` when it is out of order or has nothing out.
+    /// Returns `false` if the record is out of order or has no outstanding tokens.
     pub(super) fn restore_lease(&mut self, record: &LeaseRecord) -> bool {
         let LeaseRecord { id, edge, granted, spent, returned, granted_at, expires, .. } = *record;
         let gone = spent.checked_add(returned);
@@ -347,7 +345,7 @@ impl Held {
     }
 }
 
-/// An ask's numbers in order: need ≤ want.
+/// A request normalized so that need ≤ want.
 #[derive(Clone, Copy)]
 struct Wanted {
     edge: EdgeId,
@@ -369,7 +367,7 @@ fn lifetime(limit: &Limit, at: Stamp, asked: Nanos) -> Option<Nanos> {
     (lasts >= LIFETIME_MIN).then_some(lasts)
 }
 
-/// How long the edge refuses by itself. Where leases don't pay (`exact`) that is until there is a unit again.
+/// How long the holder should deny locally. If the limit is too small to lease (`exact`), that is until the next token.
 fn gate(
     limit: &Limit,
     wanted: Wanted,

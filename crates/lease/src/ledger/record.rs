@@ -1,4 +1,4 @@
-//! The ledger as plain values, for snapshots and for operators, and the way back with every reference checked.
+//! The ledger as plain records for snapshots and inspection, and its validated restore.
 
 use std::collections::BTreeSet;
 
@@ -10,51 +10,51 @@ use crate::{EdgeId, LeaseId, MilliRate};
 /// A lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseRecord {
-    /// Of which counter.
+    /// The counter.
     pub key: Key,
-    /// Its name.
+    /// The lease's id.
     pub id: LeaseId,
-    /// Whose.
+    /// The holder.
     pub edge: EdgeId,
-    /// Units lent.
+    /// Tokens leased.
     pub granted: u64,
-    /// Of those, units known to be spent.
+    /// Tokens reported as spent.
     pub spent: u64,
-    /// Of those, units that came back. What is neither is out.
+    /// Tokens returned. Those neither spent nor returned are outstanding.
     pub returned: u64,
     /// When it was granted.
     pub granted_at: Stamp,
-    /// When all that is out counts as spent.
+    /// When the outstanding tokens count as spent.
     pub expires: Stamp,
 }
 
-/// An edge's demand on a counter.
+/// A holder's demand on a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HolderRecord {
-    /// Which counter.
+    /// The counter.
     pub key: Key,
-    /// Whose demand.
+    /// The holder.
     pub edge: EdgeId,
-    /// How much.
+    /// The reported demand.
     pub rate: MilliRate,
-    /// When it counts no more.
+    /// When this entry expires.
     pub until: Stamp,
 }
 
-/// What became of all units that were ever lent. Units consumed at once were never lent.
+/// Cumulative accounting of leased tokens. Excludes tokens that were charged immediately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Units lent.
+    /// Tokens leased.
     pub granted: u128,
     /// Reported as spent.
     pub spent: u128,
-    /// Came back.
+    /// Returned unspent.
     pub returned: u128,
-    /// Not heard of until their lease ended: spent or stranded, nobody knows.
+    /// Expired without a report: either spent or wasted.
     pub lapsed: u128,
-    /// Out now.
+    /// Currently outstanding.
     pub live: u128,
-    /// Times an edge was told to refuse by itself.
+    /// How often a holder was told to deny locally.
     pub gates: u64,
 }
 
@@ -69,9 +69,9 @@ impl Totals {
 /// A ledger as plain values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LedgerRecord {
-    /// The next lease's name.
+    /// The next lease id.
     pub next: u64,
-    /// What became of all units.
+    /// Cumulative token accounting.
     pub totals: Totals,
     /// By key, then soonest end first.
     pub leases: Vec<LeaseRecord>,
@@ -81,15 +81,15 @@ pub struct LedgerRecord {
     pub slots: Vec<SlotRecord>,
 }
 
-/// Names that a voided record leaves out. Leases that were granted after the record was made have them, and an edge may
-/// still tell of one.
+/// Lease ids that [`LedgerRecord::void`] skips. Leases granted after the record was made have them, and may still be
+/// reported.
 pub const VOIDED_NAMES: u64 = 1 << 40;
 
 impl LedgerRecord {
-    /// Takes every lease from its edge: nobody can report or return what is out of it any more. It stays out until the lease
-    /// ends and counts as spent then, so however long its edge goes on spending, no unit can be had twice.
+    /// Detaches every lease from its holder, so that it can be neither reported nor returned. Its tokens stay
+    /// outstanding and count as spent at expiry, so none is admitted twice even if the holder keeps spending.
     ///
-    /// Edges keep their slots: by those they count their shares while they are cut off.
+    /// Holders keep their fallback slots, which they use while disconnected.
     pub fn void(&mut self) {
         for lease in &mut self.leases {
             lease.edge = EdgeId::NOBODY;
@@ -99,10 +99,10 @@ impl LedgerRecord {
     }
 }
 
-/// A record that no ledger can have made.
+/// An inconsistency in a [`LedgerRecord`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LedgerError {
-    /// A lease is out of order, has nothing out, or has a name that is still to come or there twice.
+    /// A lease is out of order, has no outstanding tokens, or has a duplicate or unissued id.
     #[error("lease {index} contradicts the others")]
     Lease {
         /// Its position.
@@ -126,7 +126,7 @@ pub enum LedgerError {
 }
 
 impl Ledger {
-    /// All of it.
+    /// Exports the whole ledger.
     #[must_use]
     pub fn record(&self) -> LedgerRecord {
         LedgerRecord {
@@ -138,10 +138,10 @@ impl Ledger {
         }
     }
 
-    /// The ledger that `record` was made of.
+    /// Rebuilds a ledger from its record.
     ///
     /// # Errors
-    /// [`LedgerError`] names the first thing that contradicts another.
+    /// Returns the first inconsistency.
     pub fn restore(record: &LedgerRecord) -> Result<Self, LedgerError> {
         let mut ledger = Self { next: record.next, totals: record.totals, ..Self::default() };
         let mut names = BTreeSet::new();

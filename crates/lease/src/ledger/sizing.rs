@@ -1,6 +1,7 @@
-//! How much an ask gets: the numbers of a grant, from what is left and who else wants it. Integers, no state.
+//! Sizes a grant from the remaining tokens and the demand of all holders, and computes the *gate*: the time for which a
+//! holder denies locally when tokens are scarce.
 //!
-//! None of it matters to the bound, which holds for leases of any size: it decides who waits and what ends unspent.
+//! The limit holds for leases of any size. Sizing affects only fairness, waiting and waste.
 
 use leasehold_limit::{Algorithm, Limit};
 use leasehold_model::Nanos;
@@ -8,59 +9,56 @@ use leasehold_model::Nanos;
 use crate::MilliRate;
 use crate::fair::max_min;
 
-/// The share of a counter's capacity that may be out on leases: three quarters. The rest serves exact checks and edges
-/// that have nothing yet, and is what remains exact should an edge's clock be broken.
+/// The fraction of a counter's capacity that may be leased. The rest serves exact checks and new holders, and stays
+/// exact even if a holder's clock is broken.
 const OUT_MAX: (u64, u64) = (3, 4);
-/// A counter is short when it has less left than its edges spend in this part of a second: 0.1 s.
+/// Tokens are scarce when fewer remain than all holders spend in 1/n seconds.
 const SHORT_PER_SECOND: u128 = 10;
-/// When short, an edge gets the part of what is left that this many times its fair share is of the rate.
+/// Under scarcity, a holder gets `SHARE_TIMES * fair rate / limit rate` of the remaining tokens.
 const SHARE_TIMES: u128 = 4;
-/// An edge that is refused for want of its share comes back when this many units of it have come.
+/// A gated holder retries once its fair share has accrued this many tokens.
 const GATE_UNITS: u128 = 2;
-/// No gate is shorter, or gated edges would ask for every unit.
+/// With a shorter gate, holders would send a request for every token.
 const GATE_MIN: Nanos = Nanos::from_millis(100);
-/// No gate is longer than this part of the time in which the counter fills: 0.2 of it.
+/// A gate lasts at most 1/n of the counter's refill time.
 const GATE_PER_FILL: u128 = 5;
-/// Leases pay where an edge can hold at least this many units. Below it everything is consumed where it is asked.
+/// Leasing is worthwhile only if the capacity has this many tokens per holder.
 const UNITS_PER_EDGE_MIN: u64 = 2;
 
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 const MILLI: u128 = 1_000;
 
-/// What there is.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Supply {
     /// Whole units left.
     pub(super) left: u64,
-    /// Units out on leases.
+    /// Tokens outstanding in leases.
     pub(super) out: u64,
 }
 
-/// What is wanted of it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
     /// Units that requests wait for.
     pub(super) need: u64,
-    /// Those and what to hold; not below `need`.
+    /// `need` plus the tokens to lease.
     pub(super) want: u64,
-    /// What the edge may expect of the rate.
+    /// The holder's fair share of the rate.
     pub(super) fair: MilliRate,
-    /// What all edges together spend, this one among them, in thousandths of a unit a second.
+    /// The demand of all holders including this one, in thousandths of a token per second.
     pub(super) total: u128,
 }
 
-/// What comes of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Share {
     /// Consumed at once.
     pub(super) sync: u64,
-    /// Lent.
+    /// Tokens leased.
     pub(super) granted: u64,
-    /// Whether units are short and some that were wanted were not given for it.
+    /// Whether scarcity reduced the grant.
     pub(super) cut: bool,
 }
 
-/// How `demand` is met from `supply`; `lends` says whether anything may be lent.
+/// Sizes a grant. Without `lends`, only the immediate need is met.
 pub(super) fn share(limit: &Limit, supply: Supply, demand: Demand, lends: bool) -> Share {
     let Demand { need, want, .. } = demand;
     if !lends {
@@ -71,24 +69,23 @@ pub(super) fn share(limit: &Limit, supply: Supply, demand: Demand, lends: bool) 
     let sync = need.min(most);
     let room = out_max(limit).saturating_sub(supply.out);
     let granted = (want - sync).min(most - sync).min(room);
-    // What may not be lent is there for requests that wait, so an edge that got all it may hold goes on asking.
+    // A holder that only hit `OUT_MAX` is not gated, because the other tokens are still available to waiting requests.
     Share { sync, granted, cut: short && most < want && sync.saturating_add(granted) == most }
 }
 
-/// Whether edges that many get enough each for leases to pay.
+/// Whether the capacity is large enough to lease to this many holders.
 pub(super) fn pays(limit: &Limit, edges: usize) -> bool {
     let edges = u64::try_from(edges).unwrap_or(u64::MAX);
     limit.cap() >= edges.saturating_mul(UNITS_PER_EDGE_MIN)
 }
 
-/// The max-min fair share of the limit's rate for an edge that wants `own`, beside `others`: nobody gets more than it
-/// asks for, and nobody who gets less than another could have more of what that one gets.
+/// The max-min fair share of the limit's rate for a holder with demand `own`.
 pub(super) fn fair(limit: &Limit, own: MilliRate, others: impl Iterator<Item = MilliRate>) -> MilliRate {
     MilliRate(max_min(rate(limit), own.0, others.map(|MilliRate(rate)| rate)))
 }
 
-/// How long an edge that was cut refuses by itself. Units of a bucket come one by one, so it waits for its share of them;
-/// those of a window come together, so it waits no longer than until then (`next_unit_after`).
+/// The gate after a reduced grant. A bucket refills gradually, so the holder waits for its share. A window refills all
+/// at once, so it waits at most until `next_unit_after`.
 pub(super) fn gate(limit: &Limit, fair: MilliRate, next_unit_after: Nanos) -> Nanos {
     let fill = u128::from(limit.cap()) * u128::from(limit.period().0) / u128::from(limit.n().max(1));
     let longest = match limit.algorithm() {
@@ -105,7 +102,7 @@ pub(super) fn gate(limit: &Limit, fair: MilliRate, next_unit_after: Nanos) -> Na
     share.min(longest).max(GATE_MIN)
 }
 
-/// The part of `left` that an edge gets when units are short; at least one of them.
+/// A holder's part of `left` under scarcity: at least one token, if any remain.
 fn fair_part(limit: &Limit, left: u64, fair: MilliRate) -> u64 {
     // A limit of less than a thousandth of a unit a second has no rate to share; whoever asks first gets what is left.
     let (times, whole) = (SHARE_TIMES * u128::from(fair.0), rate(limit));

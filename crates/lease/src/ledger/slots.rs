@@ -1,9 +1,10 @@
-//! Numbers for edges: who holds a small one may spend a share of what owners keep back while no owner can be reached.
+//! Assigns fallback slots. A holder with a slot below a rule's `edges` may spend a share of its reserve during an
+//! outage.
 //!
-//! Invariant: no number is an edge's while another may still act on it. An edge counts [`SLOT_LIFETIME`] from any ask that was
-//! answered; the owner counts twice that from when it last wrote the edge down, and does so again before less than what
-//! an edge counts is left. So most asks write nothing. An edge that moves to a smaller number may never hear of it: its
-//! former one stays its own until its time is over.
+//! Invariant: a slot is never reassigned while its previous holder may still use it. A holder uses it for
+//! [`SLOT_LIFETIME`] after any answered request. The owner reserves it for twice that, and renews it only when less
+//! than one lifetime remains, so most requests need no write. A holder that is moved to a lower slot may miss the
+//! response, so its old slot stays reserved until it expires.
 
 use std::collections::BTreeMap;
 
@@ -11,40 +12,38 @@ use leasehold_model::Stamp;
 
 use crate::{EdgeId, SLOT_LIFETIME, SlotAsk, owner_lifetime};
 
-/// Edges with a number. The next one gets none, and has no share to fall back on, until a number's time has run out.
+/// Fallback slots per shard. Further holders get no share until a slot is free.
 pub const SLOTS_MAX: u16 = 1_024;
 
-/// One edge's number, and until when it is nobody else's.
+/// A fallback slot's assignment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotRecord {
-    /// Whose.
+    /// The holder.
     pub edge: EdgeId,
-    /// The number.
+    /// The slot's index.
     pub slot: u16,
-    /// When it may be given to another.
+    /// When the slot may be reassigned.
     pub until: Stamp,
 }
 
-/// Numbers by edge.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Slots {
-    /// Until when. Of an edge's numbers only the smallest is told and renewed.
+    /// Expiry times. Only a holder's lowest slot is reported and renewed.
     held: BTreeMap<(EdgeId, u16), Stamp>,
 }
 
-/// What an edge has, before anything is written down.
+/// The result of a read-only lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slot {
-    /// It has a number, for long enough.
+    /// The holder's slot needs no renewal yet.
     Kept(u16),
-    /// It is told of none.
+    /// The holder gets no slot.
     None,
-    /// It needs to be written down.
+    /// A slot must be assigned, renewed or released.
     Due,
 }
 
 impl Slots {
-    /// What `edge` has at `at`.
     pub(super) fn look(&self, edge: EdgeId, ask: SlotAsk, at: Stamp) -> Slot {
         match (self.of(edge), ask) {
             (_, SlotAsk::NONE) => Slot::None,
@@ -57,7 +56,7 @@ impl Slots {
         }
     }
 
-    /// Gives `edge` a number, keeps it in its own for longer, or frees what it releases.
+    /// Assigns, renews or releases the holder's slot.
     pub(super) fn take(&mut self, edge: EdgeId, ask: SlotAsk, at: Stamp) -> Option<u16> {
         match self.look(edge, ask, at) {
             Slot::Kept(slot) => return Some(slot),
@@ -83,18 +82,18 @@ impl Slots {
         self.held.iter().map(|(&(edge, slot), &until)| SlotRecord { edge, slot, until })
     }
 
-    /// Takes over a record; `false` when its number is there already, or out of bounds.
+    /// Returns `false` if the slot is taken or out of range.
     pub(super) fn restore(&mut self, SlotRecord { edge, slot, until }: SlotRecord) -> bool {
         let free = slot < SLOTS_MAX && self.held.keys().all(|&(_, taken)| taken != slot);
         free && self.held.insert((edge, slot), until).is_none()
     }
 
-    /// An edge's number, and until when.
+    /// The holder's lowest slot and its expiry.
     fn of(&self, edge: EdgeId) -> Option<(u16, Stamp)> {
         self.held.range((edge, 0)..(edge, SLOTS_MAX)).next().map(|(&(_, slot), &until)| (slot, until))
     }
 
-    /// The smallest free number below `below`, unless the edge has one there.
+    /// The lowest free slot below `below`, unless the holder already has one in that range.
     fn better(&self, edge: EdgeId, below: u16, at: Stamp) -> Option<u16> {
         if self.of(edge).is_some_and(|(slot, _)| slot < below) {
             return None;
@@ -120,7 +119,7 @@ mod tests {
             assert_eq!(slots.take(EdgeId(edge), SlotAsk::ANY, Stamp(5)), u16::try_from(edge).ok());
         }
         assert_eq!(slots.take(EdgeId(9_999), SlotAsk::ANY, Stamp(5)), None);
-        // The last moment at which edge 7 is answered without being written down again.
+        // The last moment at which holder 7 needs no renewal.
         let last = Stamp(5).after(SLOT_LIFETIME);
         assert_eq!(slots.look(EdgeId(7), SlotAsk::ANY, last), Slot::Kept(7));
         assert_eq!(slots.look(EdgeId(7), SlotAsk::ANY, last.after(Nanos(1))), Slot::Due);
