@@ -1,7 +1,7 @@
-//! Decides by what is held, and asks the owners for the rest.
+//! Decides checks from local leases, and forwards the rest to the counters' owners.
 //!
-//! Invariant: units leave a wallet for a request that is admitted, or they are put back. What can't be lent (a caller's
-//! own request id, a limit that is never leased, a shaper) is decided by its owner, exactly.
+//! Invariant: tokens taken from a lease are put back unless the request is admitted. Checks with a request id, shapers
+//! and limits that never lease are always decided by the owner.
 
 mod cold;
 mod decision;
@@ -33,9 +33,9 @@ use heat::Heat;
 /// How a [`LeaseAuthority`] behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthoritySettings {
-    /// How long a request waits that names no time.
+    /// The timeout for requests without a deadline.
     pub patience: Duration,
-    /// What is held, and for how long.
+    /// Lease sizes, lifetimes and bounds.
     pub wallet: WalletSettings,
 }
 
@@ -59,7 +59,7 @@ pub struct LeaseAuthority<U: Upstream> {
 enum Path {
     /// By its owners alone.
     Exact,
-    /// From what is held, and by one request to the owners for the rest.
+    /// From local leases, and by one request to the owners for the rest.
     Several,
     /// By its owner, because the key is not hot enough for a lease.
     Cold { demand: Demand },
@@ -68,10 +68,10 @@ enum Path {
 }
 
 impl<U: Upstream> LeaseAuthority<U> {
-    /// Holds nothing yet. `clock` is the process's one.
+    /// Starts without leases. A process must use a single `clock`.
     ///
     /// # Panics
-    /// Outside a tokio runtime: a task brings in the answers.
+    /// Outside a tokio runtime, because it spawns a background task.
     #[must_use]
     pub fn start(upstream: Arc<U>, clock: Arc<dyn Clock>, settings: AuthoritySettings) -> Self {
         let AuthoritySettings { patience, wallet } = settings;
@@ -83,12 +83,12 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
-    /// Who is asked for what isn't held.
+    /// The connection to the owners.
     pub fn upstream(&self) -> &U {
         self.holder.upstream()
     }
 
-    /// Other rules hold: refusals are forgotten. What is held stays, and goes back as it isn't used any more.
+    /// Clears cached denials after a rule change. Leases are kept, and returned once they are idle.
     pub fn rules_changed(&self) {
         self.holder.forget_refusals();
     }
@@ -98,17 +98,17 @@ impl<U: Upstream> LeaseAuthority<U> {
         self.holder.notify(notice)
     }
 
-    /// Hands back everything that is held, and holds nothing from here on; requests are decided by the owners. Returns
-    /// whether they had confirmed all of it by `deadline`; what is left then ends with its leases.
+    /// Returns all leases and takes no new ones, so that owners decide every later check. The result says whether they
+    /// confirmed the return by `deadline`; leases that were not returned expire.
     pub async fn return_all(&self, deadline: Instant) -> bool {
         self.holder.return_all(deadline).await
     }
 
-    /// Lends to a child, as its owner would, out of what is held here; it waits until `deadline` at the latest. The same ask
-    /// gets the same answer, until [`Self::child_settled`] says that it isn't asked again.
+    /// As a broker, answers the lease request of another holder (a child) from local leases, waiting until `deadline`
+    /// at most. A retry gets the same response until [`Self::child_settled`] covers it.
     ///
     /// # Errors
-    /// Why nothing is lent, or known.
+    /// The owner is unreachable, or this holder is full or draining.
     pub async fn lend(&self, ask: UpstreamAsk, deadline: Instant) -> Result<Leased, NoGrant> {
         let UpstreamAsk { id, spec, terms, ask } = ask;
         match self.holder.lend(id, &ask, &Way { spec, terms }, deadline) {
@@ -118,23 +118,23 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
-    /// A child asks under none of its session's sequences below a number again.
+    /// Drops cached responses to requests that a child will not retry.
     pub fn child_settled(&self, settled: Settled) {
         self.holder.child_settled(settled);
     }
 
-    /// Sub-leases that children hold now, and how many children do. Walks everything that is held: for a metrics page.
+    /// Counts live sub-leases, and the children that hold them. Scans every key, so use it only for metrics.
     pub fn sub_leases(&self) -> (usize, usize) {
         self.holder.sub_leases()
     }
 
-    /// Shards that were asked for a share of what rules set aside and have none for this edge: all of a rule's `edges` are
-    /// taken, or it hasn't asked there for most of an hour.
+    /// Counts shards on which this holder requested a fallback slot and has none: all of a rule's `edges` slots are
+    /// taken, or it has sent that shard no request for most of an hour.
     pub fn shards_without_share(&self) -> u64 {
         u64::try_from(self.holder.shards_without_share()).unwrap_or(u64::MAX)
     }
 
-    /// What it did so far.
+    /// Statistics since startup.
     pub fn counts(&self) -> Counts {
         let (totals, keys) = self.holder.totals();
         self.meters.read(totals, keys)
@@ -154,7 +154,6 @@ impl<U: Upstream> LeaseAuthority<U> {
         spent
     }
 
-    /// Whether units of the counter may be held here.
     pub(crate) fn is_leasable(&self, key: Key, limit: &Limit, terms: &Terms) -> bool {
         // A leader's lease from itself would waste tokens in a crash, which a limit that commits first is spared.
         let may_lease_own = || limit.writes_behind(1) && self.is_leased_only_when_hot(key, terms);
@@ -166,16 +165,16 @@ impl<U: Upstream> LeaseAuthority<U> {
         !terms.sets_aside() && self.upstream().is_near(key)
     }
 
-    /// The units that a demand asks of a counter that may be held here.
+    /// The demand's cost, if a lease may pay it.
     fn leased_cost(&self, demand: &Demand, limits: &[LimitSpec], terms: &[Terms]) -> Option<u64> {
         let (spec, terms) = at(demand, limits, terms)?;
         let cost = demand.ask.max;
-        // What its limit can never hold, its owner refuses in so many words.
+        // A cost above the capacity goes to the owner, which answers that it can never succeed.
         let fits = demand.ask.min == cost && cost <= spec.limit.cap();
         (fits && self.is_leasable(demand.key, &spec.limit, terms)).then_some(cost)
     }
 
-    /// Counts what a cell said, and has its wallet look when it runs low.
+    /// Counts a cell's decision, and notifies the wallet if the cell is running low.
     #[inline]
     fn note(&self, key: Key, spent: &Spent, now: BootTime) {
         match spent {
@@ -272,7 +271,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                 let heard = wait.until(deadline).await;
                 self.meters.waited(self.holder.now().since(started));
                 if way.terms.sets_aside() {
-                    // A broker's answers bring none.
+                    // A broker's responses carry no fallback slot.
                     self.holder.keep_number(demand.key, &way);
                 }
                 heard
@@ -289,7 +288,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         self.heard(&demand, &way.spec.limit, cost, heard)
     }
 
-    /// What a request hears of its wallet.
+    /// Converts the wallet's result, or `None` for a timeout, to a reply.
     fn heard(
         &self,
         demand: &Demand,
@@ -323,7 +322,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         Ok(proposed(demand, decision, source))
     }
 
-    /// A command that its owners carry out.
+    /// Forwards a command to its owners.
     async fn exact(&self, proposal: Proposal, deadline: Instant) -> Result<Proposed, ProposeError> {
         let demands = match proposal.batch.commands.first() {
             Some(Command::Acquire(acquire)) => acquire.demands.len(),
@@ -349,7 +348,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         reply.map(Proposed::by_owner)
     }
 
-    /// Sees to it that there is a share of what is asked exactly, too, for when nobody can be asked.
+    /// Requests fallback slots for forwarded checks, so that they too have a reserve during an outage.
     fn keep_numbers(&self, proposal: &Proposal) {
         let Proposal { batch, terms } = proposal;
         if !terms.iter().any(Terms::sets_aside) {
@@ -444,7 +443,7 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         decisions
     }
 
-    /// An edge that can't reach its owners decides as the rules declare: that is what it is for.
+    /// Always healthy: without its owners, a holder still answers by each rule's failure mode.
     fn health(&self) -> Result<(), String> {
         Ok(())
     }
@@ -480,7 +479,7 @@ fn proposed(demand: &Demand, decision: Decision, source: Source) -> Proposed {
     Proposed { reply: Reply::Acquired(acquired), sources: vec![source] }
 }
 
-/// Who decided, in a word.
+/// The decision's source, as a span attribute.
 fn said_by(proposed: &Result<Proposed, ProposeError>) -> &'static str {
     match proposed {
         Ok(Proposed { sources, .. }) => match sources[..] {
@@ -493,5 +492,5 @@ fn said_by(proposed: &Result<Proposed, ProposeError>) -> &'static str {
     }
 }
 
-/// The stamp of what was decided here: the owner's time line isn't this process's, and nothing is refunded by it.
+/// The timestamp of local decisions. The shard's clock is not available here, and no refund depends on it.
 const UNKNOWN: Stamp = Stamp::ZERO;

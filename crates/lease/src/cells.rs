@@ -56,6 +56,7 @@ pub(crate) struct Slab {
 }
 
 impl Held {
+    /// Borrows the cell.
     #[inline]
     #[must_use]
     pub fn cell(&self) -> KeyCell<'_> {

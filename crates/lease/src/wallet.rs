@@ -1,27 +1,21 @@
-//! The edge's side: what a process holds of every key, when it asks for more, and when it hands back.
+//! The holder's lease table: tracks each key's tokens, requests more, and returns unused ones.
 //!
-//! Invariant: it spends only what an owner charged before, never past a deadline counted from when the ask was first sent,
-//! and never after it said that it wouldn't. Whatever is lost on the way strands units; nothing makes any.
+//! Invariant: it spends only tokens that an owner has charged, never after returning them, and never past a deadline
+//! measured from when their request was first sent. A lost message can waste tokens, but never over-admits.
 //!
-//! Single-threaded, without a clock: every call takes the time, and whatever it gives rise to is polled for.
-//! [`Cells`] are the part that other threads touch. A shell with many threads holds
+//! A wallet is single-threaded and reads no clock: every call takes the time, and the caller polls for the effects. A
+//! multi-threaded caller stripes keys by `key.high` over several locked wallets, each with its own session, and reads
+//! their [`Cells`] without the lock. To decide a request:
 //!
-//! ```text
-//! wallets: [Mutex<Wallet<L>>; N]                      a key's by bits of its high half, each with a session of its own
-//! cells:   [Arc<Cells>; N]                            each wallet's ([`Wallet::cells`]), read without its lock
-//! ```
+//! - Call `cells.find(key)`, then `cell.spend(cost, now)`. `Taken` admits it. If `low` is set, try the wallet's lock
+//!   and call [`Wallet::handle_low`].
+//! - Otherwise call `cell.refuse(cost, now)`. `Some` denies it.
+//! - Otherwise, or without a cell, lock the wallet and call [`Wallet::handle_check`]. On `Waiting`, unlock and await
+//!   the ticket's [`Event::Answered`], or cancel with [`Wallet::give_up`].
 //!
-//! and decides a request for `cost` units of a key so:
-//!
-//! 1. `cells.find(key)`, then `cell.spend(cost, now)`. `Taken`: done; when it says `low`, try the wallet's lock and call [`Wallet::handle_low`].
-//! 2. Otherwise `cell.refuse(cost, now)`. `Some`: denied, done.
-//! 3. Otherwise (or without a cell) lock the wallet and call [`Wallet::handle_check`]. `Waiting`: drop the lock and await
-//!    the [`Event::Answered`] of that ticket; [`Wallet::give_up`] when the caller goes away.
-//!
-//! Whoever called anything then polls, under the same lock: [`Wallet::poll_event`], and [`Wallet::poll_ask`], whose asks
-//! go out in batches. One task a wallet sleeps until [`Wallet::next_deadline`] and calls [`Wallet::handle_timeout`]. Units
-//! that a request took and can't use, because another of its limits refused, go back by [`KeyCell::put_back`], or, when
-//! that says no, by [`Wallet::handle_put_back`].
+//! After any call, and under the same lock, drain [`Wallet::poll_event`] and [`Wallet::poll_ask`]. A timer calls
+//! [`Wallet::handle_timeout`] at [`Wallet::next_deadline`]. If another limit denies a request, return its tokens with
+//! [`KeyCell::put_back`], or with [`Wallet::handle_put_back`] if that fails.
 
 mod answer;
 mod broker;
@@ -58,7 +52,7 @@ use crate::cells::{Cells, Slab};
 use crate::recall::Pace;
 use crate::{EdgeId, LeaseAsk, LeaseId, Leased};
 
-/// What a process holds of every key. `L` is what the shell needs to send a key's ask: its limit, its way.
+/// A holder's leases, by key. `L` is the caller's data for sending a key's lease requests, such as its limit.
 #[derive(Debug)]
 pub struct Wallet<L> {
     shared: Shared,
@@ -67,11 +61,11 @@ pub struct Wallet<L> {
     next_seq: u64,
     next_ticket: u64,
     keys: BTreeMap<Key, Entry<L>>,
-    /// Keys by when they are to be looked at.
+    /// Each key's next deadline.
     timers: BTreeSet<(BootTime, Key)>,
     /// Keys with something to send.
     ready: VecDeque<Key>,
-    /// Asks under way.
+    /// The keys of lease requests in flight, by sequence number.
     flights: BTreeMap<u64, Key>,
     replies: Replies,
     /// See [`Wallet::shrinking`].
@@ -79,8 +73,7 @@ pub struct Wallet<L> {
 }
 
 impl<L: Clone> Wallet<L> {
-    /// A wallet that holds nothing. `session` is drawn at random for each wallet of each life of a process: its asks are
-    /// carried out once under it, and its sub-leases are numbered from it.
+    /// An empty wallet. `session` must be random and never reused: request ids and sub-lease ids are derived from it.
     #[must_use]
     pub fn new(edge: EdgeId, session: u128, settings: Settings) -> Self {
         let shared = Shared {
@@ -117,15 +110,16 @@ impl<L: Clone> Wallet<L> {
         Self { pace, ..self }
     }
 
-    /// Denies a request for several units that no lease covers, for a shell that then makes an exact check. Otherwise the
-    /// owner is asked to consume them, and wastes them if it has only a part.
+    /// Denies a multi-token request that no lease covers, for a caller that then makes an exact check. By default the
+    /// owner is asked to charge the tokens, which wastes them if only some are available.
     #[must_use]
     pub const fn without_partial_charges(mut self) -> Self {
         self.shared.charges_in_part = false;
         self
     }
 
-    /// A request for `cost` units (0: a look) that its cell couldn't serve; it waits until `deadline` at the latest.
+    /// Handles a request that the key's cell could not serve. It may be queued until `deadline`. A cost of 0 only
+    /// peeks.
     pub fn handle_check(
         &mut self,
         key: Key,
@@ -168,19 +162,20 @@ impl<L: Clone> Wallet<L> {
         checked
     }
 
-    /// A cell said that it runs low.
+    /// Handles a cell that has fallen below its low-water mark.
     pub fn handle_low(&mut self, key: Key, now: BootTime) {
         self.review(key, now);
     }
 
-    /// A request waits no longer. What the owner charges for it may serve another that waits; otherwise it is lost.
+    /// Cancels a queued request. Tokens that the owner charges for it go to another waiter, or are wasted.
     pub fn give_up(&mut self, key: Key, ticket: Ticket, now: BootTime) {
         if self.keys.get_mut(&key).is_some_and(|entry| entry.waiters.give_up(ticket)) {
             self.review(key, now);
         }
     }
 
-    /// Puts back units that [`KeyCell::put_back`] wouldn't take. `false`: their owner may know them as spent; so they are.
+    /// Puts back tokens that [`KeyCell::put_back`] rejected. Returns `false` if they may have been reported, and so
+    /// stay spent.
     pub fn handle_put_back(&mut self, key: Key, units: u64, from: Generation, now: BootTime) -> bool {
         let back = self.keys.get_mut(&key).is_some_and(|entry| {
             entry.look(&mut self.shared, now);
@@ -194,8 +189,8 @@ impl<L: Clone> Wallet<L> {
         back
     }
 
-    /// The owner decided a request for `cost` units that asked it past this wallet, being under several limits: the next
-    /// may find units held, or a refusal known.
+    /// Records an owner's decision on a check that bypassed this wallet, so that the next may find a lease or a cached
+    /// denial.
     pub fn handle_decided_elsewhere(
         &mut self,
         key: Key,
@@ -213,9 +208,11 @@ impl<L: Clone> Wallet<L> {
         self.review(key, now);
     }
 
-    /// The owner refused a request that asked it past this wallet: maybe for want of just those units that an ask of this
-    /// wallet has taken meanwhile. [`Checked::Answered`]: some are held, so it is worth trying again;
-    /// [`Checked::Waiting`]: an ask for some is under way; [`Checked::NoRoom`]: none are to come.
+    /// Handles an owner's denial of a check that bypassed this wallet, whose own lease may have taken the missing
+    /// tokens.
+    ///
+    /// Returns [`Checked::Answered`] if it holds tokens, so that a retry is worthwhile, [`Checked::Waiting`] if a lease
+    /// request is in flight, and [`Checked::NoRoom`] otherwise.
     pub fn handle_refused_elsewhere(&mut self, key: Key, deadline: BootTime, now: BootTime) -> Checked {
         let waiters_max = self.shared.settings.waiters_max;
         let Some(entry) = self.keys.get_mut(&key) else { return Checked::NoRoom };
@@ -232,7 +229,7 @@ impl<L: Clone> Wallet<L> {
                 extra: 0,
                 exact: true,
                 deadline,
-                // That ask's answer is all that it waits for.
+                // It waits only for the request that is already in flight.
                 asked: true,
                 recall: None,
             });
@@ -244,11 +241,11 @@ impl<L: Clone> Wallet<L> {
         checked
     }
 
-    /// The owner's answer to an ask. `false`: to none that is under way; it changes nothing.
+    /// Handles the owner's response. Returns `false`, and ignores it, if the request is no longer in flight.
     pub fn handle_leased(&mut self, id: RequestId, leased: &Leased, now: BootTime) -> bool {
         let Some(key) = self.under_way(id) else { return false };
         let entry = self.keys.get_mut(&key).expect("a key with an ask under way is held");
-        // A lease of an ask so old is over; the ask is given up for another.
+        // A lease from so old a request would already have expired, so a new request replaces it.
         let Some(flight) = entry.flight.take_if(|flight| !flight.is_stale(now)) else {
             self.review(key, now);
             return false;
@@ -264,7 +261,7 @@ impl<L: Clone> Wallet<L> {
         true
     }
 
-    /// Upstream won't carry an ask out, now or later. Whoever waits for it is told that nobody could say.
+    /// Handles the permanent rejection of a lease request. Its waiters get no decision.
     pub fn handle_refused(&mut self, id: RequestId, now: BootTime) {
         let Some(key) = self.under_way(id) else { return };
         self.flights.remove(&id.seq);
@@ -275,7 +272,7 @@ impl<L: Clone> Wallet<L> {
         self.review(key, now);
     }
 
-    /// An ask got lost, or has to go another way: it is sent again at once.
+    /// Resends a lease request immediately, because it was lost or must be rerouted.
     pub fn handle_lost(&mut self, id: RequestId, now: BootTime) {
         let Some(key) = self.under_way(id) else { return };
         let entry = self.keys.get_mut(&key).expect("a key with an ask under way is held");
@@ -285,7 +282,7 @@ impl<L: Clone> Wallet<L> {
         self.review(key, now);
     }
 
-    /// All that is under way got lost, with the connection that it went by.
+    /// Resends all requests in flight, after a lost connection.
     pub fn handle_all_lost(&mut self, now: BootTime) {
         let ids: Vec<u64> = self.flights.keys().copied().collect();
         for seq in ids {
@@ -293,8 +290,8 @@ impl<L: Clone> Wallet<L> {
         }
     }
 
-    /// Other rules hold: refusals are forgotten, leases kept. `replace` says what each key's limit is now; `None`: it has
-    /// none, and everything that is held of it goes back.
+    /// Clears cached denials after a rule change, and keeps leases. `replace` gives each key's new limit, or `None` to
+    /// return all of its tokens.
     pub fn handle_rules_changed(&mut self, mut replace: impl FnMut(Key, &L) -> Option<L>, now: BootTime) {
         let keys: Vec<Key> = self.keys.keys().copied().collect();
         for key in keys {
@@ -312,7 +309,8 @@ impl<L: Clone> Wallet<L> {
         }
     }
 
-    /// Hands everything back and takes nothing more: before the process ends. [`Wallet::is_empty`] says when all is told.
+    /// Starts draining for shutdown: returns all tokens and takes no new leases. [`Wallet::is_empty`] says when that is
+    /// done.
     pub fn return_all(&mut self, now: BootTime) {
         self.shared.draining = true;
         let keys: Vec<Key> = self.keys.keys().copied().collect();
@@ -321,14 +319,14 @@ impl<L: Clone> Wallet<L> {
         }
     }
 
-    /// Whether no lease is held, no return untold and no ask under way.
+    /// Whether there is no lease, unreported return or request in flight.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.flights.is_empty()
             && self.keys.values().all(|entry| entry.leases.is_empty() && entry.waiters.is_empty())
     }
 
-    /// What a child asks of a key, as an edge asks its owner. It waits until `deadline` at the latest.
+    /// As a broker, handles a child's lease request. It may be queued until `deadline`.
     pub fn handle_child_ask(
         &mut self,
         id: RequestId,
@@ -382,7 +380,7 @@ impl<L: Clone> Wallet<L> {
         Lent::Waiting
     }
 
-    /// A child has its answers: it asks again under none of its session's sequences below a number.
+    /// Drops cached responses to a child's session below a sequence number, which it will not retry.
     pub fn handle_child_settled(&mut self, session: u128, below: u64) {
         self.replies.settle(session, below);
     }
@@ -404,7 +402,7 @@ impl<L: Clone> Wallet<L> {
         self.timers.first().map(|&(due, _)| due)
     }
 
-    /// The next ask to send. Its lease is counted from `now`: send it at once, or report it lost.
+    /// The next lease request to send. Its lease's lifetime starts at `now`, so send it immediately or report it lost.
     pub fn poll_ask(&mut self, now: BootTime) -> Option<Outgoing<L>> {
         while let Some(key) = self.ready.pop_front() {
             let Some(entry) = self.keys.get_mut(&key) else { continue };
@@ -433,7 +431,7 @@ impl<L: Clone> Wallet<L> {
         self.shared.events.pop_front()
     }
 
-    /// The session of its asks, and the smallest sequence that may still be sent again: what an owner may forget.
+    /// The session, and the lowest sequence number that may still be retried. Owners may drop cached replies below it.
     #[must_use]
     pub fn settled(&self) -> (u128, u64) {
         (self.session, self.flights.first_key_value().map_or(self.next_seq, |(&seq, _)| seq))
@@ -451,25 +449,24 @@ impl<L: Clone> Wallet<L> {
         self.keys.get(&key).map(|entry| entry.leases.cell())
     }
 
-    /// Units that could be spent of a key now, in its cell and beside it.
+    /// The key's spendable tokens, over all its leases.
     #[must_use]
     pub fn held(&self, key: Key, now: BootTime) -> u64 {
         self.keys.get(&key).map_or(0, |entry| entry.leases.held(now))
     }
 
-    /// What has become so far of every lease held of a key, what was spent from its cell among it. For tests that count
-    /// along: nothing here depends on it.
+    /// The accounting of each lease on a key, including spends from its cell. For tests.
     pub fn holdings(&self, key: Key) -> impl Iterator<Item = Holding> {
         self.keys.get(&key).into_iter().flat_map(|entry| entry.leases.holdings())
     }
 
-    /// Of which lease a sub-lease is a part, until it is settled. For tests that count along.
+    /// The lease that a live sub-lease was taken from. For tests.
     #[must_use]
     pub fn parent(&self, key: Key, sub_lease: LeaseId) -> Option<LeaseId> {
         self.keys.get(&key).and_then(|entry| entry.children.parent(sub_lease))
     }
 
-    /// The children that hold sub-leases, once for each. Walks all keys.
+    /// The holder of each sub-lease, with duplicates. Scans all keys.
     pub fn children(&self) -> impl Iterator<Item = EdgeId> {
         self.keys.values().flat_map(|entry| entry.children.holders())
     }
@@ -480,13 +477,13 @@ impl<L: Clone> Wallet<L> {
         self.keys.len()
     }
 
-    /// Counts since it was made.
+    /// Cumulative statistics.
     #[must_use]
     pub const fn totals(&self) -> Totals {
         self.shared.totals
     }
 
-    /// Makes sure that the key is held under these numbers. `false`: there is no room.
+    /// Creates the key's entry, or updates its limit. Returns `false` if the wallet is full.
     fn open(&mut self, key: Key, limit: &L, now: BootTime) -> bool {
         let pace = (self.pace)(limit);
         let slow = pace == Pace::Slow;
@@ -508,17 +505,16 @@ impl<L: Clone> Wallet<L> {
         true
     }
 
-    /// The key whose ask under way this is.
     fn under_way(&self, id: RequestId) -> Option<Key> {
         self.flights.get(&id.seq).filter(|_| id.session == self.session).copied()
     }
 
-    /// Has a key do what is due, and files what it needs next.
+    /// Runs the key's due work, then updates its timer and the send queue.
     fn review(&mut self, key: Key, now: BootTime) {
         let Some(entry) = self.keys.get_mut(&key) else { return };
         let was = entry.flight.as_ref().map(|flight| flight.id.seq);
         let Next { ask, due, gone } = entry.review(&mut self.shared, now);
-        // First of all: a key may give its ask up and go in one look.
+        // This comes first, because one review can both abandon the request and remove the key.
         if entry.flight.is_none()
             && let Some(seq) = was
         {

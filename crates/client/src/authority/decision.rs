@@ -1,10 +1,10 @@
-//! What is known of a counter, as its decision. Exact as to what is granted; estimates as to what is left.
+//! Builds [`Decision`]s from local state. The granted amount is exact; the remaining amount is an estimate.
 
 use leasehold_lease::Denial;
 use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter};
 use leasehold_model::Nanos;
 
-/// Units were taken. `left` are those held here and at the owner when it was last heard of.
+/// An admission. `left` is the local tokens plus those that the owner last reported.
 pub(super) fn taken(limit: &Limit, granted: u64, left: u64, reset_after: Nanos) -> Decision {
     let remaining = left.min(limit.whole_cap().saturating_sub(granted));
     Decision {
@@ -70,7 +70,7 @@ pub(super) fn denied_by(
     }
 }
 
-/// The same, of a request that another limit refused: nothing was taken.
+/// Undoes the grant in a decision, because another limit denied the request.
 pub(super) fn untaken(decision: Decision) -> Decision {
     if decision.granted == 0 {
         return decision;
@@ -79,7 +79,7 @@ pub(super) fn untaken(decision: Decision) -> Decision {
     Decision { granted: 0, remaining, next_unit_after: Nanos::ZERO, ..decision }
 }
 
-/// At most how long until a counter without units has one.
+/// An upper bound on the time until an empty counter has a token.
 fn unit_after(limit: &Limit, reset_after: Nanos) -> Nanos {
     match limit.algorithm() {
         Algorithm::TokenBucket { .. } | Algorithm::LeakyBucket { .. } | Algorithm::Shaper { .. } => {

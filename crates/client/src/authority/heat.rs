@@ -1,13 +1,14 @@
-//! Tells the keys that are worth a lease from the long tail, in fixed memory.
+//! Detects the keys that are hot enough for a lease, in fixed memory.
 //!
-//! Invariant: only a hint. A wrong verdict costs a round trip or an unused lease, and never changes what a limit admits.
+//! Invariant: only a hint. A wrong verdict costs a round trip or an unused lease, and never changes what a limit
+//! admits.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use leasehold_limit::Limit;
 use leasehold_model::{BootTime, Key};
 
-/// Keys that share a slot displace each other. They are keyed hashes, so nobody can aim at one.
+/// Keys that share a slot displace each other. They are keyed hashes, so an attacker cannot force a collision.
 const SLOTS: usize = 1 << 14;
 /// The low bits of a slot count requests. The others identify the key and the window.
 const COUNT_MASK: u32 = 0b111;
@@ -31,7 +32,6 @@ impl Threshold {
     }
 }
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct Heat(Box<[AtomicU32]>);
 

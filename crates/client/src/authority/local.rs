@@ -40,7 +40,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     fn spend_all(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
-        // Looks first: a hot key beside a cold one would otherwise be taken and put back for every request.
+        // Peek first: a hot key beside a cold one would otherwise be taken and put back for every request.
         let is_held = |demand| self.seen(demand, limits, terms).is_some_and(|(decision, _)| decision.allowed);
         if !demands.iter().all(is_held) {
             return None;

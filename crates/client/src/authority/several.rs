@@ -1,7 +1,7 @@
-//! Several demands at once, and looks: what is at hand first, the rest of its owners in one acquire.
+//! Checks of several counters, and dry runs: uses local leases first, and sends the rest to the owners in one acquire.
 //!
-//! Invariant: what was taken from cells is put back unless the request is known to be admitted, also when its caller goes
-//! away meanwhile.
+//! Invariant: tokens taken from leases are put back unless the request is known to be admitted, even if it is
+//! cancelled.
 
 use leasehold_decide::{Proposal, ProposeError, Proposed, Terms};
 use leasehold_lease::recall::{self, Pace};
@@ -19,7 +19,7 @@ use super::{LeaseAuthority, UNKNOWN, at};
 use crate::Upstream;
 use crate::holder::{Begun, Heard, Spent, Way};
 
-/// What is at hand for the demands of one request, a place each.
+/// One request's decisions so far, indexed like its demands. Dropping it rolls back a request that was not admitted.
 #[derive(Debug)]
 struct AtHand<'a, U: Upstream> {
     authority: &'a LeaseAuthority<U>,
@@ -29,7 +29,7 @@ struct AtHand<'a, U: Upstream> {
     is_admitted: bool,
 }
 
-/// Units out of a cell.
+/// Tokens taken from a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Taken {
     key: Key,
@@ -55,12 +55,12 @@ impl<U: Upstream> Drop for AtHand<'_, U> {
 }
 
 impl<U: Upstream> AtHand<'_, U> {
-    /// Whether a place's demand was refused or isn't known: what was taken stays where it is.
+    /// Whether the demand must go to its owner, because it is undecided or was denied locally.
     fn is_open(&self, place: usize) -> bool {
         self.found.get(place).is_none_or(|found| found.is_none_or(|(decision, _)| !decision.allowed))
     }
 
-    /// The answer when the rest can't be asked: a refusal that is known stands, whatever the others declare for that case.
+    /// The result when the owners are unreachable. A cached denial stands, whatever the other rules' failure modes are.
     fn without_owners(mut self, demands: &[Demand], error: ProposeError) -> Result<Proposed, ProposeError> {
         let mut enforced = demands.iter().zip(&self.found).filter(|(demand, _)| !demand.shadow);
         if !enforced.any(|(_, found)| found.is_some_and(|(decision, _)| !decision.allowed)) {
@@ -72,7 +72,7 @@ impl<U: Upstream> AtHand<'_, U> {
         Ok(self.answer(demands))
     }
 
-    /// The answer, all demands being decided.
+    /// Builds the reply once every demand is decided.
     fn answer(mut self, demands: &[Demand]) -> Proposed {
         let passes = |(demand, found): (&Demand, &Option<(Decision, Source)>)| {
             demand.shadow || found.is_some_and(|(decision, _)| decision.allowed)
@@ -88,10 +88,10 @@ impl<U: Upstream> AtHand<'_, U> {
 }
 
 impl<U: Upstream> LeaseAuthority<U> {
-    /// Takes from every counter, or from none.
+    /// Charges every counter, or none.
     ///
-    /// What an owner refuses may be just what an ask of this process has taken from it meanwhile, so that a refusal is
-    /// final only once no units are on their way here.
+    /// An owner may deny a check because this process has just leased the missing tokens, so a denial is final only
+    /// once no lease is in flight.
     pub(super) async fn several(
         &self,
         proposal: &Proposal,
@@ -134,7 +134,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         proposed
     }
 
-    /// Whether units of a counter that its owner refused are here, now or with the answer to the ask under way.
+    /// Whether this holder has tokens of a denied counter, after waiting for any lease request in flight.
     async fn has_come(&self, key: Key, deadline: Instant) -> bool {
         match self.holder.refused_elsewhere(key, deadline) {
             Begun::Answered(_) => true,
@@ -145,7 +145,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         }
     }
 
-    /// Takes from every counter, or from none, and says what could be held here of that for which owners refused it.
+    /// One attempt to charge every counter or none. Also returns the leasable keys that their owners denied.
     async fn acquire(
         &self,
         proposal: &Proposal,
@@ -255,7 +255,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         (!is_cold).then(|| Way { spec: Arc::new(spec.clone()), terms: *terms })
     }
 
-    /// What an acquire would be answered: by what is held, and by the owners for the rest.
+    /// A dry run of an acquire, from local state where possible and otherwise from the owners.
     pub(super) async fn look(
         &self,
         limits: &[LimitSpec],
@@ -291,7 +291,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         Ok(hand.answer(demands))
     }
 
-    /// What is known of a counter without asking.
+    /// The decision that local state would give, without spending anything.
     pub(super) fn seen(
         &self,
         demand: &Demand,

@@ -1,4 +1,4 @@
-//! What a wallet tells its shell.
+//! The results, events and statistics that a wallet returns to its caller.
 
 use leasehold_limit::RetryAfter;
 use leasehold_model::{Key, Nanos, RequestId};
@@ -9,26 +9,26 @@ use crate::{LeaseAsk, Leased};
 /// The answer to one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The units are the request's.
+    /// The request is admitted and charged.
     Taken {
-        /// Where they came from.
+        /// Where its tokens came from.
         paid: Paid,
         /// Units left, here and at the owner, as far as is known.
         remaining: u64,
         /// Time until the counter equals a fresh one, as far as is known.
         reset_after: Nanos,
     },
-    /// They are not to be had.
+    /// The request is denied.
     Denied {
-        /// When to come back.
+        /// When to retry.
         retry_after: RetryAfter,
         /// Time until the counter equals a fresh one, as far as is known.
         reset_after: Nanos,
-        /// Whether the owner said so to this very request; otherwise it is known from before.
+        /// Whether the owner denied this very request. Otherwise the denial was cached.
         asked: bool,
     },
-    /// Nobody could say: the request's time is over, or upstream won't carry the ask out. Its rule's `on_unavailable`
-    /// stands in. Nothing was taken for it here; what the owner may have charged for it stays charged.
+    /// The request timed out or the upstream rejected it, so its rule's `on_unavailable` applies. No leased tokens were
+    /// spent, but any charge at the owner remains.
     Undecided,
 }
 
@@ -41,110 +41,110 @@ pub enum Paid {
     Lease,
 }
 
-/// What came of a check.
+/// The result of [`Wallet::handle_check`](super::Wallet::handle_check).
 #[derive(Clone, Debug)]
 pub enum Checked {
-    /// Known now.
+    /// Decided immediately.
     Answered(Answer),
-    /// It waits: [`Event::Answered`] follows under this ticket.
+    /// Queued. An [`Event::Answered`] with this ticket follows.
     Waiting(Ticket),
-    /// Ask upstream for exactly this one: a bound is reached, the wallet is being emptied, or several units are wanted of a
-    /// limit that isn't lent, of which a part would be consumed for nothing.
+    /// The caller must make an exact check at the owner: the wallet is full or draining, or a multi-token request on a
+    /// limit without leases would risk a partial charge.
     NoRoom,
 }
 
-/// What came of a child's ask.
+/// The result of a child's lease request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lent {
-    /// Known now.
+    /// Decided immediately.
     Answered(Leased),
-    /// It waits: [`Event::Lent`] follows under its id.
+    /// Queued. An [`Event::Lent`] with its id follows.
     Waiting,
-    /// A bound is reached, or the wallet is being emptied: the child asks elsewhere, or later.
+    /// The wallet is full or draining. The child should retry later or elsewhere.
     NoRoom,
 }
 
-/// Something that the shell has to act on.
+/// An output that the wallet's caller must act on.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A request that waited has its answer.
     Answered {
-        /// Which.
+        /// The request's ticket.
         ticket: Ticket,
         /// Its answer.
         answer: Answer,
     },
-    /// A child's ask that waited has its answer.
+    /// A child's queued lease request has its response.
     Lent {
-        /// Which.
+        /// The request's id.
         id: RequestId,
-        /// `None`: nobody could say. The child asks again under the same id.
+        /// `None` if it was not decided. The child then retries under the same id.
         leased: Option<Leased>,
     },
-    /// The owner gave this edge a number among those that may hold a share (see [`crate::Allowances`]).
+    /// The owner assigned or renewed this holder's fallback slot (see [`crate::Allowances`]).
     Slot {
-        /// A key that the owner leads: slots are numbered for each shard.
+        /// A key that identifies the slot's shard.
         key: Key,
-        /// The number.
+        /// The slot's index.
         slot: u16,
-        /// When the ask that brought it was sent.
+        /// When the request for it was sent.
         sent: leasehold_model::BootTime,
     },
 }
 
-/// An ask to be sent upstream.
+/// A lease request to send upstream.
 #[derive(Clone, Debug)]
 pub struct Outgoing<L> {
-    /// Under this id it is carried out once.
+    /// The idempotency key.
     pub id: RequestId,
-    /// What is asked. Sent again, it is the same.
+    /// The request, which is identical on a retry.
     pub ask: LeaseAsk,
-    /// What the shell gave for the key: its limit, and whatever else an ask needs on its way.
+    /// The caller's data for the key, such as its limit.
     pub limit: L,
     /// Whether it was sent before.
     pub again: bool,
 }
 
-/// What has become of a lease so far.
+/// A holder's accounting of one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holding {
     /// The lease.
     pub id: crate::LeaseId,
-    /// When this side stops spending it.
+    /// When the holder stops spending it.
     pub deadline: leasehold_model::BootTime,
-    /// Units that came with it.
+    /// Tokens granted.
     pub granted: u64,
-    /// Of those, units spent, by this process or, as far as it was told, by its children.
+    /// Tokens spent by this process, or reported as spent by its children.
     pub spent: u64,
-    /// Of those, units handed back.
+    /// Tokens returned to the owner.
     pub returned: u64,
-    /// Of those, units that children may spend.
+    /// Tokens sub-leased to children.
     pub lent: u64,
 }
 
 /// Counts since the wallet was made, for metrics. They only rise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Asks sent, without those sent again.
+    /// Lease requests sent, excluding retries.
     pub asks: u64,
-    /// Asks sent again.
+    /// Retries of lease requests.
     pub resends: u64,
     /// Leases received.
     pub leases: u64,
-    /// Units lent to this wallet.
+    /// Tokens leased to this wallet.
     pub granted: u64,
-    /// Units handed back.
+    /// Tokens returned to the owner.
     pub returned: u64,
-    /// Units charged by the owner for requests that had gone by then.
+    /// Tokens that the owner charged for requests that were no longer waiting.
     pub sync_lost: u64,
-    /// Units put back after their owner was told that they are spent.
+    /// Tokens that could not be put back, because they were already reported as spent.
     pub put_back_lost: u64,
     /// Requests that waited.
     pub waited: u64,
     /// Sub-leases given.
     pub sub_leases: u64,
-    /// Units lent to children.
+    /// Tokens sub-leased to children.
     pub lent: u64,
-    /// Units that children never said a word of.
+    /// Tokens of sub-leases that expired without a report.
     pub stranded: u64,
 }

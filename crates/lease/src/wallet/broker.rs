@@ -1,8 +1,8 @@
-//! The owner's side towards children: a broker answers their asks out of what it holds, in the owner's own words.
+//! Brokering: answers the lease requests of other holders (children) from this wallet's leases, as an owner would.
 //!
-//! Invariant: what a child gets was held here and is held no longer, or was consumed at the owner for that very ask. An ask
-//! that comes again under its id gets the same answer; one whose answer is forgotten gets other units, and those that
-//! went with the first count as spent when their time is over.
+//! Invariant: a child's tokens are moved out of a lease here, or were charged at the owner for that request. A retry
+//! gets the cached response. If that was evicted, the retry gets new tokens and the first ones count as spent when they
+//! expire.
 
 use leasehold_limit::RetryAfter;
 use leasehold_model::{BootTime, Nanos};
@@ -13,7 +13,7 @@ use super::waiters::{Waiter, Who};
 use crate::{EdgeId, LIFETIME_MAX, LeaseAsk, LeaseId, Leased};
 
 impl<L> Entry<L> {
-    /// Takes in what a child tells.
+    /// Applies a child's usage reports and records its demand.
     pub(super) fn hear_child(&mut self, ask: &LeaseAsk, shared: &mut Shared, now: BootTime) {
         self.look(shared, now);
         self.withdraw(now);
@@ -53,7 +53,7 @@ impl<L> Entry<L> {
         Some(Leased { lease, granted, lifetime, sync: ask.need, ..self.leased_nothing(now) })
     }
 
-    /// What a child that waited gets from an answer of the owner; `None`: it goes on waiting.
+    /// Serves a queued child from the owner's response. On `None` it keeps waiting.
     pub(super) fn serve_child(
         &mut self,
         waiter: &Waiter,
@@ -99,7 +99,7 @@ impl<L> Entry<L> {
         (Some(id), units, lifetime)
     }
 
-    /// What a child may hold: all that it wants, or its fair share while the owner gives less than is wanted.
+    /// The size of a child's sub-lease: what it requested, capped at its fair share while tokens are scarce.
     fn extra(&self, child: &Child, shared: &Shared, now: BootTime) -> u64 {
         if !self.short {
             return child.extra;
@@ -108,7 +108,7 @@ impl<L> Entry<L> {
         child.extra.min(share)
     }
 
-    /// An answer that brings nothing.
+    /// A response that grants no tokens.
     fn leased_nothing(&self, now: BootTime) -> Leased {
         Leased {
             lease: None,
@@ -125,7 +125,6 @@ impl<L> Entry<L> {
     }
 }
 
-/// What a child would hold.
 struct Child {
     edge: EdgeId,
     lifetime: Nanos,

@@ -1,7 +1,7 @@
-//! What a broker lent on: sub-leases of one key, each a part of one of its own leases.
+//! A broker's sub-leases on one key, and the demand of the holders (children) that lease from it.
 //!
-//! Invariant: a sub-lease is a move. Its units leave what the parent lease holds, and come out of it once: as spent, as
-//! handed back, or, when its time is over, as spent. It ends before its parent does, so they come out in time.
+//! Invariant: a sub-lease moves tokens out of a parent lease. Each is accounted for once, as spent or returned, and
+//! expired ones count as spent. A sub-lease expires before its parent, so they can still be reported.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,9 @@ use super::leases::Leases;
 use crate::fair::max_min;
 use crate::{EdgeId, LeaseId, MilliRate, Usage, owner_lifetime};
 
-/// A child's demand counts until it was silent for so long.
+/// How long a child's reported demand is valid.
 const RATE_FRESH: Nanos = Nanos::from_secs(2);
-/// Children whose demand is known, a key. At the bound another's demand isn't counted until one falls silent.
+/// Children whose demand is tracked per key. Further ones are ignored until an entry expires.
 const RATES_MAX: usize = 256;
 
 #[cfg_attr(test, derive(Hash))]
@@ -25,7 +25,7 @@ struct SubLease {
     granted: u64,
     spent: u64,
     returned: u64,
-    /// From here on its rest counts as spent.
+    /// When its unreported tokens count as spent.
     void_at: BootTime,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Children {
     rates: BTreeMap<EdgeId, (MilliRate, BootTime)>,
 }
 
-/// What a child's word changed.
+/// The tokens newly accounted for by a child's report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Moved {
     pub(super) spent: u64,
@@ -53,7 +53,6 @@ impl Children {
         self.all.get(&sub_lease).map(|sub| sub.parent)
     }
 
-    /// Whose they are.
     pub(super) fn holders(&self) -> impl Iterator<Item = EdgeId> {
         self.all.values().map(|sub| sub.edge)
     }
@@ -62,15 +61,15 @@ impl Children {
         self.all.is_empty() && self.rates.is_empty()
     }
 
-    /// Demand of all children that were heard of lately.
+    /// The total recent demand of all children.
     pub(super) fn rate(&self, now: BootTime) -> MilliRate {
         let fresh = self.rates.values().filter(|(_, heard)| now.since(*heard) < RATE_FRESH);
         MilliRate(fresh.fold(0, |sum, (rate, _)| sum.saturating_add(rate.0)))
     }
 
-    /// How many units a child may get, of which `held` are here and too few: its max-min share of those and of what all
-    /// children hold, less what it holds. Each wants what it spends in `span`; one at least, or who tells of no demand would
-    /// never begin.
+    /// How many of the scarce `held` tokens a child may get: its max-min fair share of those and all sub-leased tokens,
+    /// less what it has. Each child wants its demand over `span`. The result is at least 1, so that a new child can
+    /// start.
     pub(super) fn share(&self, edge: EdgeId, held: u64, span: Nanos, now: BootTime) -> u64 {
         let fresh = self.rates.iter().filter(|(_, (_, heard))| now.since(*heard) < RATE_FRESH);
         let (mut own, mut others) = (1, Vec::new());
@@ -87,7 +86,7 @@ impl Children {
         max_min(all, own, others.into_iter()).saturating_sub(has).max(1)
     }
 
-    /// A child tells its demand.
+    /// A rate of 0 removes the child's entry.
     pub(super) fn hear(&mut self, edge: EdgeId, rate: MilliRate, now: BootTime) {
         if rate == MilliRate(0) {
             self.rates.remove(&edge);
@@ -110,7 +109,7 @@ impl Children {
         self.all.insert(id, SubLease { edge, parent, granted, spent: 0, returned: 0, void_at });
     }
 
-    /// What a child says became of its leases. Totals: what is known already, unknown or another's changes nothing.
+    /// Applies a child's cumulative usage reports. Ignores duplicates, unknown leases and those of other children.
     pub(super) fn report(&mut self, edge: EdgeId, usage: &[Usage], leases: &mut Leases) -> Moved {
         let mut moved = Moved::default();
         for told in usage {
@@ -129,7 +128,7 @@ impl Children {
         moved
     }
 
-    /// Counts as spent what is left of sub-leases whose time is over. Returns how many units.
+    /// Counts the rest of expired sub-leases as spent, and returns that amount.
     pub(super) fn expire(&mut self, leases: &mut Leases, now: BootTime) -> u64 {
         let mut stranded = 0;
         self.all.retain(|_, sub| {
@@ -145,7 +144,7 @@ impl Children {
         stranded
     }
 
-    /// When the next sub-lease is over, or a child's demand forgotten.
+    /// The next expiry of a sub-lease or a demand entry.
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
         let voids = self.all.values().map(|sub| sub.void_at);
         let silences = self.rates.values().map(|(_, heard)| BootTime(heard.0.saturating_add(RATE_FRESH.0)));
@@ -153,10 +152,10 @@ impl Children {
     }
 }
 
-/// How long a sub-lease may last, of a lease with `left` to go: its rest is settled here `guard` before the lease ends.
-/// `None` when that leaves too little to be worth it.
+/// The lifetime of a sub-lease that must expire `guard` before its parent, which has `left` to run. `None` if too short
+/// to use.
 pub(super) fn sub_lifetime(asked: Nanos, left: Nanos, guard: Nanos) -> Option<Nanos> {
-    /// Shorter than this, a sub-lease is mostly round trip.
+    /// A shorter sub-lease would spend most of its life in transit.
     const WORTH_IT: Nanos = Nanos::from_millis(20);
     let whole = left.0.saturating_sub(guard.0);
     // Room for the owner's margin, with a nanosecond or two to spare for rounding.

@@ -1,8 +1,8 @@
-//! How fast a key is asked for: an average whose weight falls by the factor e every [`TIME_CONSTANT`].
+//! Estimates a key's request rate as an exponentially weighted moving average.
 //!
-//! Invariant: integers only, so the same looks give the same rate everywhere. With x the time since the last look over
-//! the time constant, the old rate weighs 1/(1 + x + x²/2 + x³/6), within 2.5 % of e⁻ˣ; what came meanwhile is taken as
-//! spread evenly over that time.
+//! It uses integers only, so it is deterministic. With x the time since the last update over [`TIME_CONSTANT`], the old
+//! rate has the weight 1/(1 + x + x²/2 + x³/6), within 2.5 % of e⁻ˣ. New demand is assumed to be spread evenly over
+//! that time.
 
 use leasehold_model::{BootTime, Nanos};
 
@@ -14,7 +14,7 @@ pub(super) const TIME_CONSTANT: Nanos = Nanos::from_millis(250);
 const FORGOTTEN_AFTER: u64 = 16;
 /// Fixed point: one is 2¹⁶.
 const ONE: u128 = 1 << 16;
-/// Thousandths of a unit a second in one unit a nanosecond.
+/// Converts tokens per nanosecond to a [`MilliRate`].
 const MILLIS_PER_UNIT_NANO: u128 = 1_000_000_000_000;
 
 /// One key's demand.
@@ -30,13 +30,13 @@ impl Demand {
         Self { rate: MilliRate(0), at: now }
     }
 
-    /// Counts units that came since the last look.
+    /// Adds the tokens requested since the last update.
     pub(super) fn add(&mut self, units: u64, now: BootTime) {
         self.rate = self.after(units, now);
         self.at = BootTime(self.at.0.max(now.0));
     }
 
-    /// The rate at `now`, if nothing came since the last look.
+    /// The rate at `now`, assuming no demand since the last update.
     pub(super) fn rate(&self, now: BootTime) -> MilliRate {
         self.after(0, now)
     }
@@ -78,7 +78,7 @@ mod tests {
 
     const MILLI: u64 = 1_000_000;
 
-    /// 100 a second for `seconds`, looked at every `look` milliseconds.
+    /// The estimate after 100 tokens a second for `seconds`, updated every `look` milliseconds.
     fn steady(look: u64, seconds: u64) -> u64 {
         let mut demand = Demand::new(BootTime(0));
         let looks = seconds * 1_000 / look;

@@ -1,7 +1,7 @@
-//! One key: what it holds, who waits for it, and what to do about it at a moment.
+//! The wallet's state machine for one key: its leases, queued requests, cached denial and timers.
 //!
-//! Invariant: whatever changes a key ends in [`Entry::review`], which leaves it with everything done that is due at `now`
-//! and says what comes next. Looking twice at one moment changes nothing more.
+//! Invariant: every change ends with [`Entry::review`], which does all work that is due and returns the next step. A
+//! second review at the same time changes nothing.
 
 use std::collections::VecDeque;
 
@@ -19,9 +19,9 @@ use crate::cells::Held;
 use crate::recall::PROVISIONAL;
 use crate::{EdgeId, LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk};
 
-/// A key without anything is kept for so long, so that its demand isn't forgotten between two requests.
+/// How long an empty entry is kept, so that its demand estimate survives between requests.
 const KEEP: Nanos = Nanos(4 * TIME_CONSTANT.0);
-/// A lease that ended is told of for so long; its owner has settled it by then.
+/// How long an expired lease is still reported. After that its owner has expired it too.
 const TELL_FOR: Nanos = Nanos::from_secs(1);
 
 /// What all keys of a wallet share.
@@ -32,15 +32,15 @@ pub(super) struct Shared {
     pub(super) settings: Settings,
     pub(super) totals: Totals,
     pub(super) events: VecDeque<Event>,
-    /// Smoothed over all keys: what a key starts from.
+    /// Averaged over all keys. A new key starts with this estimate.
     pub(super) round_trip: Option<Nanos>,
     pub(super) draining: bool,
     /// See [`Wallet::without_partial_charges`](super::Wallet::without_partial_charges).
     pub(super) charges_in_part: bool,
-    /// Answers to children that waited, to be remembered.
+    /// Responses to queued children, to be added to the reply cache.
     pub(super) answered: Vec<(RequestId, Leased)>,
     pub(super) sub_leases: u64,
-    /// Where ids of sub-leases start: drawn with the wallet's session, so that no two lives share one.
+    /// The base for sub-lease ids. It comes from the random session, so a restarted process reuses none.
     pub(super) sub_lease_base: u64,
 }
 
@@ -51,13 +51,13 @@ impl Shared {
     }
 }
 
-/// What the owner last said of the counter.
+/// The counter's state in the owner's last response.
 #[cfg_attr(test, derive(Hash))]
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Heard {
     pub(super) remaining: u64,
     pub(super) reset_at: BootTime,
-    /// The counter's time line, and this edge's when it was read.
+    /// The shard's timestamp for that response. `when` is the corresponding local time.
     pub(super) at: Stamp,
     pub(super) when: BootTime,
 }
@@ -81,7 +81,7 @@ pub(super) struct Entry<L> {
     pub(super) flight: Option<Flight>,
     pub(super) heard: Heard,
     pub(super) round_trip: Option<Nanos>,
-    /// Nothing is to be had until then.
+    /// When the cached denial expires.
     pub(super) denied_until: BootTime,
     /// When the counter has a unit again, which may be long after the cached denial expires.
     pub(super) retry_at: BootTime,
@@ -91,24 +91,24 @@ pub(super) struct Entry<L> {
     pub(super) scarce_until: BootTime,
     /// No new lease until then, so that recalled tokens go to the request that waits for them.
     pub(super) yields_until: BootTime,
-    /// When this edge's share comes, by the owner's word: ask then, unbidden.
+    /// When the owner's gate ends and this holder's fair share is ready. It is requested then, even with no waiter.
     pub(super) share_at: Option<BootTime>,
-    /// Units are asked for past this wallet: hold some.
+    /// Checks are bypassing the wallet for lack of tokens, so a lease should be prefetched.
     pub(super) wished: bool,
-    /// No asking for units to hold until then.
+    /// No prefetch before this time.
     pub(super) quiet_until: BootTime,
-    /// Whether the owner lends this key at all, as far as is known.
+    /// `false` once a response shows that the owner does not lease this key.
     pub(super) lends: bool,
     /// The owner had less than was wanted.
     pub(super) short: bool,
     pub(super) told_at: BootTime,
     pub(super) used_at: BootTime,
     looked_at: BootTime,
-    /// The way to the owner broke: what is under way is sent again at once.
+    /// The request in flight is due to be resent.
     pub(super) resend: bool,
     /// In the wallet's queue of keys with something to send.
     pub(super) queued: bool,
-    /// Where the wallet's timers have it.
+    /// This key's entry in the wallet's timers.
     pub(super) timer: Option<BootTime>,
 }
 
@@ -179,12 +179,12 @@ impl<L> Entry<L> {
         }
     }
 
-    /// Whether an ask is under way that may bring units to hold.
+    /// Whether a request in flight may bring a lease.
     pub(super) fn awaits_lease(&self) -> bool {
         self.flight.as_ref().is_some_and(|flight| flight.ask.want > flight.ask.need)
     }
 
-    /// Counts what was spent and refused without the wallet's knowing, and ends what is over.
+    /// Adds the cell's lock-free spends and denials to the demand estimate, and expires leases and sub-leases.
     pub(super) fn look(&mut self, shared: &mut Shared, now: BootTime) {
         let news = self.leases.look().saturating_add(self.leases.cell().take_refused());
         self.count(news, now);
@@ -250,7 +250,8 @@ impl<L> Entry<L> {
         }
     }
 
-    /// Hands back what isn't used: everything when recalled, idle or on the way out, what is above the mark otherwise.
+    /// Returns unused tokens: all of them when recalled, idle or draining, and otherwise any large excess over the
+    /// target.
     fn hand_back(&mut self, shared: &mut Shared, now: BootTime) {
         if self.waiters.is_empty() && self.leases.holds_recalled() {
             self.withdraw(now);
@@ -274,7 +275,7 @@ impl<L> Entry<L> {
         shared.totals.returned += self.leases.give_back(held.saturating_sub(keep), now);
     }
 
-    /// What to ask for now, if anything: (need, want).
+    /// The `(need, want)` of the lease request to send now, if any.
     fn intent(&self, shared: &Shared, now: BootTime) -> Option<(u64, u64)> {
         if self.flight.is_some() || self.waiters.paused_until(now).is_some() {
             return None;
@@ -290,11 +291,11 @@ impl<L> Entry<L> {
         }
         // Spent tokens refill only once they are reported, so the end of a burst does not wait for the next interval.
         let ended = self.used_at > self.told_at && now.since(self.used_at) >= shared.settings.idle;
-        // Only a report frees the place of a used-up lease.
+        // A used-up lease counts towards `LEASES_MAX` until it is reported.
         let needs_room = self.leases.len() >= LEASES_MAX && self.leases.has_used_up();
         let report = ended || needs_room || now.since(self.told_at) >= self.report_every(shared);
         let tells = self.leases.has_urgent_report() || (report && self.leases.has_news());
-        // The next ask waits until this one is answered, so it takes along what is wanted.
+        // Only one request can be in flight, so a report also requests the tokens that are wanted.
         let rides = self.may_hold(shared, now) && self.in_use(shared, now);
         tells.then_some((0, if rides { hold } else { 0 }))
     }
@@ -312,8 +313,8 @@ impl<L> Entry<L> {
         if scarce { target.min(self.heard.remaining / SCARCE_DIVISOR) } else { target }
     }
 
-    /// Units short of the target, but for those that end before an answer could come. The request that waits first
-    /// doesn't count: a key that is asked for once has no use for a lease.
+    /// Tokens needed to reach the target, not counting those that expire before a response could arrive. The first
+    /// waiter's demand is excluded, so that a key with a single request gets no lease.
     pub(super) fn to_hold(&self, shared: &Shared, now: BootTime) -> u64 {
         let first = self.waiters.front().map_or(MilliRate(0), |waiter| match waiter.who {
             Who::Request(_) => demand::bump(waiter.need),
@@ -329,7 +330,7 @@ impl<L> Entry<L> {
         self.leases.held_at(now, BootTime(answer_comes))
     }
 
-    /// Whether to ask before anybody waits: units run low while they are being used, or the gate has opened.
+    /// Whether to request tokens with no waiter: they are running low while in use, or the gate has ended.
     fn may_prefetch(&self, shared: &Shared, now: BootTime) -> bool {
         if !self.may_hold(shared, now) || now < self.quiet_until {
             return false;
@@ -339,7 +340,7 @@ impl<L> Entry<L> {
         self.share_at.is_some() || self.wished || runs_low
     }
 
-    /// Whether units to hold may be asked for at all.
+    /// Whether a new lease may be requested at all.
     fn may_hold(&self, shared: &Shared, now: BootTime) -> bool {
         !shared.draining && self.lends && self.leases.len() < LEASES_MAX && now >= self.asks_from(shared)
     }
@@ -348,13 +349,13 @@ impl<L> Entry<L> {
         !self.leases.is_empty() && now.since(self.used_at) < shared.settings.look_every()
     }
 
-    /// Fills the cell, and says when it is to call.
+    /// Refills the cell, and updates its low-water mark, counter state and cached denial.
     fn place(&mut self, shared: &Shared, now: BootTime) {
         let low_water = shared.settings.low_water(self.rate(now), self.round_trip(shared));
         let calls = self.flight.is_none() && !shared.draining && self.lends && now >= self.quiet_until;
         let low = |beside: u64, inside: u64| match calls {
             true => low_water.saturating_sub(beside).max(inside / 2).saturating_add(1),
-            // An empty cell still calls, to be filled from the next lease.
+            // An emptied cell must still notify the wallet, to be filled from the next lease.
             false => u64::from(beside > 0),
         };
         if self.leases.cell().tokens() == 0 {
@@ -374,7 +375,7 @@ impl<L> Entry<L> {
         });
     }
 
-    /// The ask to send, under an id of its own; it is under way from here on.
+    /// Builds the next lease request and marks it as in flight.
     pub(super) fn ask(
         &mut self,
         key: Key,
@@ -393,7 +394,7 @@ impl<L> Entry<L> {
             rate: self.rate(now),
             lifetime: shared.settings.lifetime,
             usage: self.leases.tell(),
-            // Shares are not a wallet's matter: whoever keeps some asks for a number with it.
+            // The wallet's caller manages fallback slots, and sets this if it needs one.
             slot: SlotAsk::NONE,
         };
         if self.share_at.is_some() && need == 0 {
@@ -408,7 +409,7 @@ impl<L> Entry<L> {
         Some(ask)
     }
 
-    /// The ask under way, to be sent again.
+    /// The request in flight, if it is due to be resent.
     pub(super) fn ask_again(&mut self, shared: &mut Shared, now: BootTime) -> Option<(RequestId, LeaseAsk)> {
         let round_trip = self.round_trip(shared);
         if !std::mem::take(&mut self.resend) {
@@ -428,10 +429,10 @@ impl<L> Entry<L> {
         self.is_empty() && !self.is_denied(now) && now.since(self.used_at) >= KEEP
     }
 
-    /// When to look again, whoever calls or doesn't.
+    /// The time of the next review.
     fn next_due(&self, shared: &Shared, now: BootTime) -> Option<BootTime> {
         let later = |at: BootTime, by: Nanos| BootTime(at.0.saturating_add(by.0));
-        // A gate that opened while nothing is wanted waits for the next request, not for the next nanosecond.
+        // A gate that has already ended sets no timer, which would spin. The next request handles it.
         let opens = self.share_at.map(|_| self.asks_from(shared)).filter(|&opens| opens > now);
         let expires = Some(self.denied_until).filter(|&until| now < until && until < self.retry_at);
         if self.is_empty() {

@@ -1,7 +1,7 @@
-//! The one ask of a key that is under way.
+//! A key's single lease request in flight, and its retry timer.
 //!
-//! Invariant: sent again, it is the same ask under the same id, and a lease that it brings is counted from its *first*
-//! sending, since the owner may have granted it then. When a lease from then would be over, the ask is given up for a new one.
+//! Invariant: a retry is identical and keeps its id. The lease's lifetime counts from the *first* attempt, because the
+//! owner may have granted it then. Once such a lease would have expired, the request is abandoned.
 
 use leasehold_model::{BootTime, Nanos, RequestId};
 
@@ -24,7 +24,7 @@ impl Flight {
         Self { id, ask, sent: now, tries: 0, resend_at: sizing::resend_at(now, 0, round_trip) }
     }
 
-    /// Whether a round trip can be told from its answer.
+    /// Only then does the response give an unambiguous round-trip time.
     pub(super) const fn was_sent_once(&self) -> bool {
         self.tries == 0
     }
@@ -41,13 +41,12 @@ impl Flight {
         BootTime(self.sent.0.saturating_add(edge_lifetime(self.ask.lifetime).0))
     }
 
-    /// Sent again now.
     pub(super) fn resent(&mut self, now: BootTime, round_trip: Nanos) {
         self.tries = self.tries.saturating_add(1);
         self.resend_at = sizing::resend_at(now, self.tries, round_trip);
     }
 
-    /// The way it went is known to be broken: sent again at the next occasion.
+    /// Makes the retry due now, because the request is known to be lost.
     pub(super) fn hurry(&mut self, now: BootTime) {
         self.resend_at = self.resend_at.min(now);
     }

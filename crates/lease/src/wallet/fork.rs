@@ -1,6 +1,6 @@
-//! Copies of wallets, and when two are alike: for models that look at every way things can go on.
+//! `Clone` and `Hash` for wallets, so that the model checker can branch and deduplicate states.
 //!
-//! Only in tests: two copies of one wallet would spend the same units.
+//! Only in tests: two copies of one wallet would spend the same tokens.
 
 use std::hash::{Hash, Hasher};
 
@@ -54,7 +54,7 @@ impl Hash for Leases {
     }
 }
 
-/// Alike are those that go on alike; what they counted for metrics, and what they call the next of anything, is no part of it.
+/// Covers the state that affects behaviour, but not statistics or id counters.
 impl<L: Hash> Hash for Wallet<L> {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let Self { shared, session, keys, ready, replies, .. } = self;

@@ -1,8 +1,8 @@
-//! A key's leases, laid side by side: each with its own deadline and its own totals, and one of them in the cell.
+//! A holder's leases on one key. Each has its own deadline and totals, and one at a time is loaded into the atomic
+//! cell.
 //!
-//! Invariant: granted = spent + returned + lent + held, for each lease and always; what is in the cell is part of what is
-//! held, and counts as spent or held as soon as it is withdrawn. Totals only rise, but for units that are put back before
-//! anybody was told that they were spent.
+//! Invariant: for each lease, granted = spent + returned + sub-leased + held. Tokens loaded into the cell count as held
+//! until it is withdrawn. Totals only rise, except when tokens are put back before they were reported.
 
 use leasehold_model::BootTime;
 
@@ -11,10 +11,9 @@ use crate::cell::{Generation, KeyCell, TOKENS_MAX};
 use crate::cells::Held;
 use crate::{LeaseId, Usage};
 
-/// Fillings of the cell that a lease remembers since its last report, to put units back by. Older ones stay spent.
+/// Cell generations remembered per lease since its last report. Tokens from older ones cannot be put back.
 const FILLINGS_MAX: usize = 8;
 
-/// One lease as its edge keeps it.
 #[cfg_attr(test, derive(Hash))]
 #[derive(Clone, Debug)]
 pub(super) struct Lease {
@@ -24,9 +23,9 @@ pub(super) struct Lease {
     spent: u64,
     returned: u64,
     lent: u64,
-    /// What went into messages so far. The owner may know it, so it isn't taken back.
+    /// The `(spent, returned)` totals sent to the owner, which cannot be taken back.
     told: (u64, u64),
-    /// What the owner said it has.
+    /// The totals that the owner has acknowledged.
     known: (u64, u64),
     fillings: Vec<Generation>,
     /// The owner wants it back.
@@ -46,7 +45,7 @@ impl Lease {
         Usage { lease: self.id, spent_total: self.spent, returned_total: self.returned }
     }
 
-    /// Nothing more will happen to it, and its owner knows all that did.
+    /// Whether every token is spent or returned, and the owner has acknowledged that.
     fn is_done(&self) -> bool {
         self.spent + self.returned == self.granted && self.known == (self.spent, self.returned)
     }
@@ -57,16 +56,16 @@ impl Lease {
 #[derive(Debug)]
 pub(super) struct Leases {
     held: Held,
-    /// By deadline, the first to end first; few.
+    /// A short list, sorted by deadline.
     all: Vec<Lease>,
     /// The lease in the cell and how many of its units went in.
     placed: Option<(LeaseId, u64)>,
-    /// Of those that went in, how many were counted as demand already.
+    /// Spends from the cell that are already in the demand estimate.
     counted: u64,
 }
 
 impl Leases {
-    /// None yet. Nobody else fills the cell, or withdraws from it.
+    /// The new value must be the only one that fills or withdraws from the cell.
     pub(super) const fn new(held: Held) -> Self {
         Self { held, all: Vec::new(), placed: None, counted: 0 }
     }
@@ -87,7 +86,6 @@ impl Leases {
         self.all.is_empty()
     }
 
-    /// A new lease, beside those that are there.
     pub(super) fn add(&mut self, id: LeaseId, granted: u64, deadline: BootTime) {
         if self.find(id).is_some() {
             return;
@@ -108,7 +106,7 @@ impl Leases {
         self.all.insert(place, lease);
     }
 
-    /// Units spent since this was last asked, without touching the cell.
+    /// Tokens spent from the cell since the last call. Does not modify the cell.
     pub(super) fn look(&mut self) -> u64 {
         let Some((_, units)) = self.placed else { return 0 };
         let spent = units.saturating_sub(self.cell().tokens());
@@ -117,7 +115,7 @@ impl Leases {
         news
     }
 
-    /// Takes everything out of the cell: from here on the totals are exact. Returns what [`Leases::look`] would.
+    /// Empties the cell, which makes the totals exact. Returns what [`Leases::new_spends`] would.
     pub(super) fn withdraw(&mut self) -> u64 {
         let Some((id, units)) = self.placed.take() else { return 0 };
         let spent = units.saturating_sub(self.cell().withdraw());
@@ -128,7 +126,8 @@ impl Leases {
         news
     }
 
-    /// Puts the live lease that ends first into the cell. `low` is told how many units lie beside it, and how many are in.
+    /// Loads the live lease that expires first into the cell. `low` computes the low-water mark from the tokens outside
+    /// and inside it.
     pub(super) fn place(&mut self, now: BootTime, low: impl FnOnce(u64, u64) -> u64) {
         if self.placed.is_some() {
             return;
@@ -145,7 +144,7 @@ impl Leases {
         self.placed = Some((lease.id, units));
     }
 
-    /// Units that could be spent now. What was spent from the cell since it was filled counts until it is withdrawn from.
+    /// Tokens that can be spent now.
     pub(super) fn held(&self, now: BootTime) -> u64 {
         let live = self.all.iter().filter(|lease| lease.lives(now));
         live.fold(0_u64, |sum, lease| sum.saturating_add(lease.held())) - self.spent_in_cell(now)
@@ -165,7 +164,7 @@ impl Leases {
         self.held(BootTime(now.0.max(then.0)))
     }
 
-    /// Spends from what is not in the cell, the lease that ends first first. All or nothing.
+    /// Spends all of `units` or nothing, in order of expiry. Withdraw first.
     pub(super) fn spend(&mut self, units: u64, now: BootTime) -> bool {
         if self.held(now) < units {
             return false;
@@ -179,7 +178,7 @@ impl Leases {
         true
     }
 
-    /// Hands back up to `units`, the lease that ends first first.
+    /// Returns up to `units` to the owner, in order of expiry.
     pub(super) fn give_back(&mut self, units: u64, now: BootTime) -> u64 {
         let mut rest = units;
         for lease in self.all.iter_mut().filter(|lease| lease.lives(now)) {
@@ -190,8 +189,7 @@ impl Leases {
         units - rest
     }
 
-    /// Hands back whatever the leases that ended still hold: this side has stopped spending them, and their owner hasn't
-    /// counted them as spent yet.
+    /// Returns the rest of expired leases. The owner expires them slightly later, so it may still credit them.
     pub(super) fn expire(&mut self, now: BootTime) -> u64 {
         self.return_where(|lease| !lease.lives(now))
     }
@@ -220,7 +218,7 @@ impl Leases {
         units
     }
 
-    /// Takes back units of a filling that is over, unless its lease's owner may know them as spent.
+    /// Puts back tokens from an earlier cell generation, unless they were reported as spent.
     pub(super) fn put_back(&mut self, units: u64, from: Generation) -> bool {
         self.unspend(units, from).is_some()
     }
@@ -242,7 +240,8 @@ impl Leases {
         Some(lease)
     }
 
-    /// Moves units to a child: the live lease that lasts longest and has any. Returns which, and how many.
+    /// Sub-leases up to `units` from the non-empty live lease that expires last. Returns its id, the amount and its
+    /// deadline.
     pub(super) fn lend(&mut self, units: u64, not_before: BootTime) -> Option<(LeaseId, u64, BootTime)> {
         let lease = self.all.iter_mut().rev().find(|lease| lease.lives(not_before) && lease.held() > 0)?;
         let units = units.min(lease.held());
@@ -250,7 +249,7 @@ impl Leases {
         Some((lease.id, units, lease.deadline))
     }
 
-    /// What a child spent of units lent from a lease.
+    /// Records sub-leased tokens as spent.
     pub(super) fn lent_spent(&mut self, parent: LeaseId, units: u64) {
         if let Some(lease) = self.find_mut(parent) {
             lease.lent -= units;
@@ -258,7 +257,7 @@ impl Leases {
         }
     }
 
-    /// What a child handed back of units lent from a lease: held again; the next expiry takes it if the lease is over.
+    /// Makes sub-leased tokens available again. If the parent has expired, the next [`Self::expire`] returns them.
     pub(super) fn lent_returned(&mut self, parent: LeaseId, units: u64) {
         if let Some(lease) = self.find_mut(parent) {
             lease.lent -= units;
@@ -277,13 +276,13 @@ impl Leases {
         self.all.iter().any(|lease| lease.spent + lease.returned == lease.granted)
     }
 
-    /// Whether anything happened that the owner doesn't know, as of the last withdrawal.
+    /// Whether there is usage that the owner has not acknowledged.
     pub(super) fn has_news(&self) -> bool {
         self.spent_in_cell(BootTime(0)) > 0
             || self.all.iter().any(|lease| lease.known != (lease.spent, lease.returned))
     }
 
-    /// What became of each lease, for a message to its owner; counts as told. Withdraw first.
+    /// Builds usage reports for the owner, and marks them as sent. Withdraw first.
     pub(super) fn tell(&mut self) -> Vec<Usage> {
         debug_assert!(self.placed.is_none(), "what is told is withdrawn first");
         let news = self.all.iter_mut().filter(|lease| lease.known != (lease.spent, lease.returned));
@@ -295,7 +294,7 @@ impl Leases {
         .collect()
     }
 
-    /// The owner has this. Leases with nothing left and nothing to tell go.
+    /// Records that the owner received these reports, and removes finished leases.
     pub(super) fn known(&mut self, usage: &[Usage]) {
         for told in usage {
             if let Some(lease) = self.find_mut(told.lease) {
@@ -305,7 +304,7 @@ impl Leases {
         self.drop_done();
     }
 
-    /// Forgets leases that ended before `then`: their owner has settled them, told or not.
+    /// Removes leases that expired before `then`. Their owner has expired them too, reported or not.
     pub(super) fn forget(&mut self, then: BootTime) {
         let placed = self.placed.map(|(id, _)| id);
         self.all.retain(|lease| lease.deadline > then || Some(lease.id) == placed || lease.lent > 0);
@@ -321,7 +320,7 @@ impl Leases {
         self.all.iter().find(|lease| lease.lives(now)).map(|lease| lease.deadline)
     }
 
-    /// When the last of those that ended did.
+    /// The earliest deadline, which may have passed.
     pub(super) fn first_deadline(&self) -> Option<BootTime> {
         self.all.first().map(|lease| lease.deadline)
     }
@@ -349,7 +348,7 @@ impl Leases {
         (&self.all, self.placed, self.counted)
     }
 
-    /// A copy's own cell, that says the same.
+    /// Points a cloned value at its cloned cell.
     #[cfg(test)]
     pub(super) fn rebind(&mut self, held: Held) {
         self.held = held;

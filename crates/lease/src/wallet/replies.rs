@@ -1,6 +1,6 @@
-//! What a broker answered its children, for those that ask again.
+//! A broker's reply cache, which makes its children's retries idempotent.
 //!
-//! Invariant: forgetting an answer is safe at any time: see [`broker`](super::broker).
+//! Invariant: eviction is always safe; see [`broker`](super::broker).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,14 +8,14 @@ use leasehold_model::{BootTime, Nanos, RequestId};
 
 use crate::{LIFETIME_MAX, Leased};
 
-/// Longer than any ask is sent again: its lease would be over.
+/// No request is retried for longer, because its lease would have expired.
 const KEPT: Nanos = LIFETIME_MAX;
 
 #[cfg_attr(test, derive(Clone, Hash))]
 #[derive(Debug, Default)]
 pub(super) struct Replies {
     by_id: BTreeMap<(u128, u64), Leased>,
-    /// In the order they were given, to forget by.
+    /// Insertion order, for eviction.
     given: VecDeque<(BootTime, RequestId)>,
 }
 
@@ -24,7 +24,7 @@ impl Replies {
         self.by_id.get(&(id.session, id.seq)).copied()
     }
 
-    /// Keeps an answer; at `max` the oldest goes.
+    /// Caches a response, and evicts the oldest beyond `max`.
     pub(super) fn remember(&mut self, id: RequestId, leased: Leased, max: usize, now: BootTime) {
         if self.by_id.insert((id.session, id.seq), leased).is_some() {
             return;
@@ -43,7 +43,7 @@ impl Replies {
         }
     }
 
-    /// Drops what nobody asks for any more.
+    /// Drops expired responses.
     pub(super) fn forget(&mut self, now: BootTime) {
         while self.given.front().is_some_and(|&(given, _)| now.since(given) >= KEPT) {
             self.forget_oldest();

@@ -1,7 +1,7 @@
-//! An answer from the owner: what it brought is laid beside what is held, and those who wait are served in order.
+//! Handles an owner's response: stores the new lease, then serves queued requests in order.
 //!
-//! Invariant: units consumed at the owner go to those who were part of the ask, or to nobody. Everything else comes out of
-//! leases, for which it makes no difference who came when.
+//! Invariant: tokens that the owner charged immediately (`sync`) go only to waiters that the lease request included.
+//! Leased tokens may serve any waiter.
 
 use leasehold_limit::{Decision, RetryAfter};
 use leasehold_model::planted::{self, Bug};
@@ -14,14 +14,13 @@ use super::waiters::{Waiter, Who};
 use crate::recall::PROVISIONAL;
 use crate::{LIFETIME_MAX, Leased, edge_lifetime};
 
-/// The longest that a denial is kept. A quota of a day that is used up is asked for once a minute, so that a change is seen
-/// and a flood of such keys doesn't fill the wallet for a day.
+/// The longest that a denial is cached. An exhausted daily quota is rechecked once a minute, so that changes are
+/// noticed and a flood of such keys does not fill the wallet for a day.
 const DENIED_MAX: Nanos = Nanos::from_secs(60);
-/// When to come back if the owner didn't say.
+/// The retry time if the owner gave none.
 const RETRY_UNKNOWN: Nanos = Nanos::from_millis(100);
 
 impl<L> Entry<L> {
-    /// The answer to the ask that was under way.
     pub(super) fn answered(
         &mut self,
         key: Key,
@@ -47,7 +46,8 @@ impl<L> Entry<L> {
         self.serve(leased, shared, now);
     }
 
-    /// When the owner decided, about: half a round trip ago. Earlier is safe, so the first sending when there were more.
+    /// Updates the round-trip time, and estimates when the owner decided: half a round trip ago. After a retry it uses
+    /// the first send time, because an early estimate is safe.
     fn measure(&mut self, flight: &Flight, shared: &mut Shared, now: BootTime) -> BootTime {
         if !flight.was_sent_once() {
             return flight.sent;
@@ -65,11 +65,11 @@ impl<L> Entry<L> {
         self.leases.add(id, leased.granted, after(from, lifetime));
         shared.totals.leases += 1;
         shared.totals.granted += leased.granted;
-        // It may have been over before it came.
+        // The lease may have expired in transit.
         self.look(shared, now);
     }
 
-    /// What the answer says about asking again.
+    /// Updates the cached denial, the gate and the prefetch backoff from a response.
     fn learn(&mut self, flight: &Flight, leased: &Leased, shared: &Shared, when: BootTime, now: BootTime) {
         let wanted = flight.ask.want.max(flight.ask.need);
         let got = leased.granted.saturating_add(leased.sync);
@@ -90,7 +90,7 @@ impl<L> Entry<L> {
         if leased.lease.is_some() {
             self.lends = true;
         } else if wanted > flight.ask.need && leased.gate.is_none() && leased.remaining > 0 {
-            // Units to hold were wanted, there are some, and none were lent: this limit isn't lent.
+            // The owner had tokens but granted no lease, so this limit cannot be leased.
             self.lends = false;
         }
         let empty_for = match leased.retry_after {
@@ -102,24 +102,25 @@ impl<L> Entry<L> {
         self.denied_until = wait.map_or(BootTime(0), |wait| after(when, wait));
         self.share_at = leased.gate.and(wait).map(|wait| after(when, wait));
         if self.share_at.is_some() && self.asks_from(shared) <= now {
-            // The way is so long that the next ask leaves at once.
+            // The round trip is so long that the next request must be sent now.
             self.refuse_until_answered(shared, now);
         }
         self.quiet_until = match refused {
-            // The gate says when.
+            // The gate sets the time of the next request.
             true if self.share_at.is_some() => BootTime(0),
             true => after(now, shared.settings.quiet(self.round_trip(shared))),
             false => BootTime(0),
         };
     }
 
-    /// Until when nothing is asked for unbidden. An ask for this edge's share reaches the owner when the share comes.
+    /// The earliest time for a prefetch. Under a gate, the request is timed to reach the owner as the gate ends.
     pub(super) fn asks_from(&self, shared: &Shared) -> BootTime {
         let way = self.round_trip(shared).0 / 2;
         self.share_at.map_or(self.denied_until, |share| BootTime(share.0.saturating_sub(way)))
     }
 
-    /// While an ask for this edge's share is under way: what comes meanwhile would wait for units that are spoken for.
+    /// Keeps denying while the request for this holder's share is in flight. New checks would otherwise wait for tokens
+    /// that are already promised.
     pub(super) fn refuse_until_answered(&mut self, shared: &Shared, now: BootTime) {
         let answered = now.0.saturating_add(self.round_trip(shared).0.saturating_mul(9) / 8);
         self.denied_until = BootTime(self.denied_until.0.max(answered));
@@ -160,7 +161,7 @@ impl<L> Entry<L> {
         shared.totals.sync_lost += sync;
     }
 
-    /// What a request that waited gets; `None`: it goes on waiting, for an ask of its own.
+    /// Decides a queued request. On `None` it waits for the next lease request.
     fn answer(
         &mut self,
         waiter: &Waiter,
@@ -177,7 +178,7 @@ impl<L> Entry<L> {
             if self.leases.spend(waiter.need, now) {
                 return Some(self.taken(Paid::Lease, now));
             }
-            // There are enough, but not to be lent: the rest is asked for to be consumed.
+            // If the owner has enough tokens but did not lease them, the next request has them charged directly.
             let enough = leased.remaining.saturating_add(self.leases.held(now)) >= waiter.need;
             return (!enough || leased.gate.is_some()).then(|| self.denied(leased, now));
         }
@@ -202,21 +203,21 @@ impl<L> Entry<L> {
 
     fn denied(&self, leased: &Leased, now: BootTime) -> Answer {
         let wait = RetryAfter::In(leased.gate.unwrap_or(RETRY_UNKNOWN));
-        // Some were there, but not enough: when enough are, the owner wasn't asked.
+        // A zero retry time only says that one token is available, not enough for this request.
         let told = leased.retry_after.filter(|&told| told > RetryAfter::In(Nanos::ZERO));
         let retry_after = told.unwrap_or(wait);
         Answer::Denied { retry_after, reset_after: self.heard.reset_at.since(now), asked: true }
     }
 
-    /// A refusal that was heard of before.
+    /// The cached denial.
     pub(super) fn denied_before(&self, now: BootTime) -> Answer {
         let retry_after = self.admits_at().since(now);
         let reset_after = self.heard.reset_at.since(now).max(retry_after);
         Answer::Denied { retry_after: RetryAfter::In(retry_after), reset_after, asked: false }
     }
 
-    /// The owner decided a request for `cost` units that this wallet had no part in. As with those that wait, the first one
-    /// says nothing of a need to hold any.
+    /// Records an owner's decision on a check that bypassed the wallet. As with queued requests, the first one triggers
+    /// no lease.
     pub(super) fn decided_elsewhere(
         &mut self,
         cost: u64,
@@ -230,7 +231,7 @@ impl<L> Entry<L> {
             self.withdraw(now);
             shared.totals.returned += self.leases.give_back(remainder, now);
         }
-        // Topping up after every such request would fill the places for leases with tiny ones.
+        // Topping up after every such request would use up `LEASES_MAX` on tiny leases.
         self.wished = decision.allowed && self.to_hold(shared, now) > self.leases.held(now);
         self.demand.add(cost, now);
         self.used_at = now;
@@ -248,7 +249,7 @@ impl<L> Entry<L> {
         }
     }
 
-    /// Nobody will answer the ask that was under way.
+    /// Fails all waiters after the upstream rejected the request in flight.
     pub(super) fn refused(&mut self, shared: &mut Shared, now: BootTime) {
         self.quiet_until = after(now, shared.settings.quiet(self.round_trip(shared)));
         for waiter in self.waiters.take_all() {
@@ -261,7 +262,7 @@ pub(super) fn after(at: BootTime, by: Nanos) -> BootTime {
     BootTime(at.0.saturating_add(by.0))
 }
 
-/// An eighth of the new, seven of the old.
+/// An exponential moving average with a weight of 1/8.
 fn smoothed(old: Option<Nanos>, new: Nanos) -> Nanos {
     old.map_or(new, |old| Nanos(old.0 - old.0 / 8 + new.0 / 8))
 }

@@ -1,4 +1,4 @@
-//! How many units to hold, when to ask for more and when to hand some back: functions of demand, round trip and what is held.
+//! A holder's lease sizes, water marks and retry intervals, as functions of demand and round-trip time.
 
 use leasehold_model::{BootTime, Nanos};
 
@@ -8,24 +8,25 @@ use crate::{LIFETIME_DEFAULT, MilliRate, recall};
 /// How a wallet behaves. The defaults are those that a simulation of three regions measured best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// For how long to ask for leases.
+    /// The lease lifetime to request.
     pub lifetime: Nanos,
-    /// Demand of so much time is held, besides that of a round trip.
+    /// A lease covers the demand of this period plus one round trip.
     pub horizon: Nanos,
-    /// After so long without a spend everything goes back.
+    /// All of a key's tokens are returned after this long without a spend.
     pub idle: Nanos,
     /// Round trip to assume until one was measured.
     pub round_trip: Nanos,
-    /// By how much a sub-lease ends before the lease it is of.
+    /// How long before its parent a sub-lease expires.
     pub guard: Nanos,
-    /// Keys held. At the bound a new key is [`Checked::NoRoom`](super::Checked::NoRoom) until another goes.
+    /// The most keys. Further ones get [`Checked::NoRoom`](super::Checked::NoRoom).
     pub keys_max: usize,
-    /// Requests and children that wait, a key. At the bound the next is [`Checked::NoRoom`](super::Checked::NoRoom).
+    /// The most queued requests per key, including children's. Further ones get
+    /// [`Checked::NoRoom`](super::Checked::NoRoom).
     pub waiters_max: usize,
-    /// Sub-leases, a key. At the bound children get only what they need at once.
+    /// The most sub-leases per key. At the bound, children get only the tokens that they need immediately.
     pub sub_leases_max: usize,
-    /// Answers remembered for children that ask again. At the bound the oldest goes; a child that asks for it again gets
-    /// another, and what the first lent counts as spent.
+    /// The size of a broker's reply cache. A retry whose reply was evicted gets a new grant, and the first counts as
+    /// spent.
     pub child_replies_max: usize,
 }
 
@@ -45,19 +46,19 @@ impl Default for Settings {
     }
 }
 
-/// Leases a key. At the bound a key asks only for what it needs at once, until one of them ends.
+/// The most leases per key. At the bound, the holder requests only the tokens that it needs immediately.
 pub(super) const LEASES_MAX: usize = 8;
 /// While tokens are scarce, a holder keeps at most this fraction (1/n) of what the owner has left.
 pub(super) const SCARCE_DIVISOR: u64 = 8;
 /// How long tokens count as scarce after a sign of it.
 pub(super) const SCARCE_FOR: Nanos = Nanos::from_millis(250);
-/// The longest time whose demand is held.
+/// The longest period whose demand is leased ahead.
 const HORIZON_MAX: Nanos = Nanos::from_secs(1);
-/// An ask without an answer is sent again after so long at least, and twice as long each time.
+/// The minimum delay before the first retry. It doubles with each further one.
 const RESEND_MIN: Nanos = Nanos::from_millis(200);
-/// Word of what was spent goes no more often than this, however near the owner is.
+/// The minimum interval between usage reports.
 const REPORT_MIN: Nanos = Nanos::from_millis(50);
-/// The longest time between two sendings of an ask.
+/// Caps the doubling of the retry delay.
 const RESEND_MAX: Nanos = Nanos::from_secs(2);
 
 impl Settings {
@@ -74,23 +75,23 @@ impl Settings {
         demand::units(rate, Nanos(horizon.0.saturating_add(round_trip.0)))
     }
 
-    /// With so little left it is time to ask, or the next answer comes too late.
+    /// The balance at which more must be requested, for the response to arrive in time.
     pub(super) fn low_water(&self, rate: MilliRate, round_trip: Nanos) -> u64 {
         demand::units(rate, Nanos(round_trip.0.saturating_mul(5) / 2))
     }
 
-    /// With more than this, what is above the target goes back.
+    /// The balance above which the excess over the target is returned.
     pub(super) fn excess_mark(&self, target: u64) -> u64 {
         target.saturating_add(target / 2).saturating_add(2)
     }
 
-    /// How often to look at a key that holds something: often enough to see it idle.
+    /// How often a key with leases is reviewed, to detect that it is idle.
     pub(super) fn look_every(&self) -> Nanos {
         Nanos((self.idle.0 / 2).max(1))
     }
 
-    /// How long word of what was spent may wait for an ask to go along with. While units are short the owner lends again
-    /// what it hears of, so it hears sooner: the sooner, the nearer it is.
+    /// How long a usage report may wait to be piggybacked on a request. Under scarcity that is only a few round trips,
+    /// because tokens refill only once they are reported.
     pub(super) fn report_every(&self, short: bool, round_trip: Nanos) -> Nanos {
         let half = |length: Nanos| (length.0 / 2).max(1);
         if !short {
@@ -99,13 +100,13 @@ impl Settings {
         Nanos(round_trip.0.saturating_mul(4).max(REPORT_MIN.0).min(half(self.horizon)))
     }
 
-    /// How long to keep from asking for units to hold after an answer that brought too few.
+    /// The prefetch backoff after a response that granted too few tokens.
     pub(super) fn quiet(&self, round_trip: Nanos) -> Nanos {
         Nanos(round_trip.0.max(REPORT_MIN.0).min((self.horizon.0 / 2).max(1)))
     }
 }
 
-/// When an ask that was sent `tries` times, last at `sent`, is sent again.
+/// The time of the next attempt, after `tries` retries of which the last was at `sent`.
 pub(super) fn resend_at(sent: BootTime, tries: u32, round_trip: Nanos) -> BootTime {
     let first = round_trip.0.saturating_mul(4).max(RESEND_MIN.0);
     let wait = first.saturating_mul(1 << tries.min(16)).min(RESEND_MAX.0.max(first));

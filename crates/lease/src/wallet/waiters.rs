@@ -1,7 +1,7 @@
-//! Those who wait for an answer from upstream: requests of this process, and asks of children.
+//! The queue of local checks and children's lease requests that wait for an upstream response.
 //!
-//! Invariant: in the order of their arrival. Units consumed at the owner (`sync`) go only to those who were there when
-//! the ask left: whoever came later came after the units were charged.
+//! Invariant: it is in arrival order. Tokens that the owner charged immediately (`sync`) go only to waiters that were
+//! queued when the request was sent, because later ones may have arrived after the charge.
 
 use std::collections::VecDeque;
 
@@ -10,11 +10,10 @@ use leasehold_model::{BootTime, Nanos, RequestId};
 use super::serve::after;
 use crate::{EdgeId, recall};
 
-/// One request that waits; its wallet's own number.
+/// Identifies a queued request within its wallet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// Who waits.
 #[cfg_attr(test, derive(Hash))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Who {
@@ -28,14 +27,13 @@ pub(super) struct Waiter {
     pub(super) who: Who,
     /// Units needed at once.
     pub(super) need: u64,
-    /// Units that a child would hold besides.
+    /// Further tokens that a child wants as a sub-lease.
     pub(super) extra: u64,
-    /// Whether its units are asked for to be consumed at once. A request for more than one is served out of leases where
-    /// that can be: half of what it needs would be consumed for nothing, half a lease is kept.
+    /// Whether its tokens are to be charged immediately. Multi-token requests prefer leases: a partial charge is
+    /// wasted, while a partial lease is kept.
     pub(super) exact: bool,
-    /// When it gives up.
     pub(super) deadline: BootTime,
-    /// Whether the ask under way counts it.
+    /// Whether the request in flight includes it.
     pub(super) asked: bool,
     /// Set by its first provisional denial.
     pub(super) recall: Option<RecallWait>,
@@ -90,7 +88,8 @@ impl Waiters {
         self.queue.front()
     }
 
-    /// Units to be consumed at once, and units to be lent for those who wait, beside so many that are held.
+    /// The tokens to charge immediately and the tokens to lease for all waiters, given that `held` are available
+    /// locally.
     pub(super) fn wanted(&self, held: u64) -> (u64, u64) {
         let sum = |units: &dyn Fn(&Waiter) -> u64| {
             self.queue.iter().fold(0_u64, |sum, waiter| sum.saturating_add(units(waiter)))
@@ -109,7 +108,7 @@ impl Waiters {
         pauses.try_fold(first, |first, pause| Some(first.min(pause?))).filter(|&until| until > now)
     }
 
-    /// From here on they are part of an ask under way.
+    /// Marks all waiters as included in the request being sent.
     pub(super) fn mark_asked(&mut self) {
         for waiter in &mut self.queue {
             waiter.asked = true;
@@ -124,14 +123,14 @@ impl Waiters {
         self.queue.iter().any(|waiter| matches!(waiter.who, Who::Child { id: other, .. } if other == id))
     }
 
-    /// Takes out a request that waits no longer. Whether it was there.
+    /// Removes a cancelled request, and returns whether it was queued.
     pub(super) fn give_up(&mut self, ticket: Ticket) -> bool {
         let before = self.queue.len();
         self.queue.retain(|waiter| waiter.who != Who::Request(ticket));
         self.queue.len() < before
     }
 
-    /// Takes out those whose time is over.
+    /// Removes and returns the waiters whose deadline has passed.
     pub(super) fn overdue(&mut self, now: BootTime) -> Vec<Waiter> {
         let (over, waiting) = self.queue.drain(..).partition(|waiter| waiter.deadline <= now);
         self.queue = waiting;
