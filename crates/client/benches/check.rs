@@ -28,8 +28,8 @@ use owner::{Edge, Faults, Owner};
 const RULES: &str = "domain: api\nlimits:\n  - { name: hot, per: [user], limit: 1000000000/s }\n";
 /// Few enough that each is hot.
 const HOT: usize = 100;
-/// So many that each is asked for a few times a second: too seldom to hold a lease for long, so its owner is asked for
-/// every other one, and the figure is what asking costs in this process.
+/// Enough keys that each gets only a few checks a second. About half of those go to the owner, so this measures the
+/// in-process cost of that path.
 const USERS: usize = 10_000;
 
 /// Nothing here waits: who would is asked again.

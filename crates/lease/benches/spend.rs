@@ -1,11 +1,9 @@
-//! What spending one unit of a lease costs, beside `governor` and beside the least it could cost, in one run.
+//! The cost of spending one leased token, compared with `governor` and with a bare compare-and-swap.
 //!
-//! `cargo bench -p leasehold-lease --bench spend`. Each line is the median of rounds that take turns, so that a machine
-//! that slows down slows all of them, and counts processor time. A hot key, then 100,000 keys of 32 bytes picked at random:
-//! hashed as a node hashes them, or hashed before, and found among the cells of as many wallets as a client has. Beside
-//! them the least that it could cost: one exchange of a word of its own cache line, as many lines, picked in the same way.
-//! Clocks: the system's boot-time clock, which is what a lease is counted on, and `quanta`, which reads the processor's
-//! counter and doesn't promise to go on in suspend.
+//! `cargo bench -p leasehold-lease --bench spend`. Each line is the median CPU time of interleaved rounds, so that a
+//! slowdown affects all lines alike. It measures one hot key, then 100,000 random 32-byte keys, with and without
+//! hashing, over as many wallets as a client has. The baseline touches the same number of cache lines. The clocks are
+//! the boot-time clock, which leases use, and `quanta`, which reads the CPU's counter and may stop during suspend.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
 
@@ -66,12 +64,12 @@ fn key_names() -> Vec<[u8; 32]> {
     (0..KEYS).map(name).collect()
 }
 
-/// A live lease in the cell of every key. Asked for in an hour, so that it lasts until then, however slow the machine is.
+/// Gives every key a lease. It is dated an hour ahead, so that it cannot expire on a slow machine.
 fn lease(wallet: &mut Wallet<()>, keys: &[Key]) {
     let now = BootTime(boot().0 + 3_600_000_000_000);
     for &key in keys {
         let far = BootTime(u64::MAX);
-        // A demand of as much as is lent, so that none of it is too much to hold.
+        // Demand as large as the lease, so that none of it is returned as excess.
         let _waits = wallet.handle_check(key, &(), UNITS, far, now);
     }
     let mut id = now.0;
@@ -117,8 +115,7 @@ impl Pick {
     }
 }
 
-/// Nanoseconds of its processor that a call takes, of so many on each of so many threads at once. Whoever else keeps the
-/// machine busy takes time, not processor time.
+/// CPU nanoseconds per call with `threads` concurrent threads. CPU time excludes other load on the machine.
 fn round(threads: u64, calls: u64, body: &(dyn Fn(u64, u64) + Sync)) -> f64 {
     let timed = |thread| {
         let start = clock(ClockId::ThreadCPUTime);
@@ -204,7 +201,7 @@ fn hot_key(counter: &Counter) {
     run("hot key", &lines);
 }
 
-/// The cells of all keys, as a shell has them.
+/// The cells of all keys, striped as in a client.
 struct Shell {
     cells: Vec<Arc<Cells>>,
     _wallets: Vec<Wallet<()>>,

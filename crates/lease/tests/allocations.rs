@@ -9,7 +9,7 @@ const NOW: BootTime = BootTime(1_000_000_000);
 const FAR: BootTime = BootTime(u64::MAX);
 const SPENDS: u64 = 10_000;
 
-/// A wallet that asked once for a key, and was lent so much.
+/// A wallet with one lease of `granted` tokens.
 fn wallet(key: Key, granted: u64) -> Wallet<()> {
     let mut wallet = Wallet::new(EdgeId(1), 1, Settings::default());
     let _waits = wallet.handle_check(key, &(), SPENDS, FAR, NOW);
@@ -46,6 +46,6 @@ fn units_are_taken_and_refused_without_an_allocation() {
     });
     assert_eq!((taken, refused), (SPENDS, SPENDS));
     assert_eq!((spending.count_total, spending.bytes_total), (0, 0), "allocations and bytes");
-    // The counter counts.
+    // Checks the measurement itself.
     assert!(measure(|| drop(wallet(rich, 1))).count_total > 0);
 }

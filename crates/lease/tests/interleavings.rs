@@ -26,7 +26,7 @@ use cells::{Cells, Held, Slab};
 /// Ends of a first and of a second lease.
 const FIRST: BootTime = BootTime(10);
 const SECOND: BootTime = BootTime(20);
-/// One key, and another that is looked for at the same place.
+/// Two keys that hash to the same bucket.
 const KEY: Key = Key { high: 0, low: 1 };
 const OTHER: Key = Key { high: 0, low: 1 << 40 | 1 };
 
@@ -157,7 +157,7 @@ fn a_refusal_is_read_without_taking_anything() {
     });
 }
 
-/// Every interleaving in which no more than so many threads are interrupted: there are too many to see all.
+/// Explores interleavings with a bounded number of preemptions, because there are too many to try all.
 fn with_interruptions(most: usize, model: impl Fn() + Sync + Send + 'static) {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(most);
@@ -199,7 +199,7 @@ fn a_key_spends_nothing_of_the_key_that_had_its_cell() {
 }
 
 #[test]
-fn a_look_at_one_key_sees_no_token_of_another() {
+fn a_peek_at_one_key_sees_no_token_of_another() {
     loom::model(|| {
         let (mut slab, held) = opened();
         let looker = {
@@ -213,7 +213,7 @@ fn a_look_at_one_key_sees_no_token_of_another() {
 }
 
 #[test]
-fn units_put_back_late_are_nobodys() {
+fn tokens_put_back_late_go_to_no_key() {
     loom::model(|| {
         let (mut slab, held) = opened();
         held.cell().fill(1, FIRST, 0);
@@ -245,12 +245,12 @@ fn refusal_read_meanwhile(key: Key, own: Nanos) {
 }
 
 #[test]
-fn a_refusal_is_none_of_the_key_that_gets_the_cell() {
+fn a_key_never_reads_the_denial_of_its_cells_next_key() {
     refusal_read_meanwhile(KEY, Nanos(2));
 }
 
 #[test]
-fn a_refusal_is_none_of_the_key_that_had_the_cell() {
+fn a_key_never_reads_the_denial_of_its_cells_previous_key() {
     refusal_read_meanwhile(OTHER, Nanos(4));
 }
 
@@ -269,7 +269,7 @@ fn a_key_is_spent_from_once_while_others_come_and_cells_are_added() {
 }
 
 #[test]
-fn a_key_behind_another_that_goes_is_found_or_asked_for() {
+fn a_lookup_during_a_removal_finds_the_key_or_falls_back() {
     loom::model(|| {
         let (mut slab, held) = opened();
         let other = slab.open(OTHER).expect("room");

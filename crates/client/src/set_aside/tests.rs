@@ -1,4 +1,4 @@
-//! Shares of one shard's keys, as the rules give them.
+//! Fallback reserves and overshoot allowances on one shard.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ fn at(secs: u64) -> BootTime {
     BootTime(Nanos::from_secs(secs).0)
 }
 
-/// An edge with a number, and a share that has had time to fill.
+/// A holder with a fallback slot whose share has had time to fill.
 fn numbered() -> SetAside {
     let set_aside = SetAside::default();
     set_aside.slot(SHARD, 0, 1, at(0), at(0));
@@ -45,14 +45,14 @@ fn allowed(decisions: &[Option<Decision>]) -> Vec<Option<(bool, u64)>> {
 }
 
 #[test]
-fn without_a_number_nothing_is_set_aside() {
+fn there_is_no_reserve_without_a_fallback_slot() {
     let one = matched("limit: 3200/s, on_unavailable: local", "a");
     assert_eq!(allowed(&SetAside::default().stand_in(&[wanted(&one, 1)], at(9))), [None]);
 }
 
 #[test]
 fn one_key_wanted_twice_pays_for_both_or_neither() {
-    // Ten units at once are this edge's.
+    // This holder's share has a burst of ten.
     let one = matched("limit: 3200/s, on_unavailable: local", "a");
     let set_aside = numbered();
     let both = [wanted(&one, 6), wanted(&one, 6)];
@@ -62,7 +62,7 @@ fn one_key_wanted_twice_pays_for_both_or_neither() {
 }
 
 #[test]
-fn what_declares_that_it_refuses_has_the_others_keep_theirs() {
+fn a_demand_that_fails_closed_leaves_other_reserves_uncharged() {
     let (local, deny) = (
         matched("limit: 3200/s, on_unavailable: local", "a"),
         matched("limit: 3200/s, on_unavailable: deny", "b"),
@@ -74,7 +74,7 @@ fn what_declares_that_it_refuses_has_the_others_keep_theirs() {
 }
 
 #[test]
-fn what_declares_that_it_lets_pass_hinders_nobody() {
+fn a_demand_that_fails_open_does_not_block_the_others() {
     let (local, allow) = (
         matched("limit: 3200/s, on_unavailable: local", "a"),
         matched("limit: 3200/s, on_unavailable: allow", "b"),
@@ -84,7 +84,7 @@ fn what_declares_that_it_lets_pass_hinders_nobody() {
 }
 
 #[test]
-fn what_is_on_top_stands_beside_what_is_kept_back() {
+fn the_overshoot_allowance_adds_to_the_reserve() {
     let one = matched("limit: 3200/s, on_unavailable: local, max_overshoot: 0.1", "a");
     let set_aside = numbered();
     let ten = || allowed(&set_aside.stand_in(&[wanted(&one, 9)], at(9)));
@@ -92,7 +92,7 @@ fn what_is_on_top_stands_beside_what_is_kept_back() {
 }
 
 #[test]
-fn a_broker_s_edge_has_its_part_of_the_share() {
+fn a_holder_behind_a_broker_gets_its_part_of_the_share() {
     let one = matched("limit: 3200/s, on_unavailable: local", "a");
     let set_aside = SetAside::default();
     set_aside.slot(SHARD, 0, 5, at(0), at(0));
@@ -101,7 +101,7 @@ fn a_broker_s_edge_has_its_part_of_the_share() {
 }
 
 #[test]
-fn a_number_is_to_be_renewed_before_it_ends() {
+fn a_slot_needs_renewal_before_it_expires() {
     let set_aside = numbered();
     assert!(set_aside.is_numbered(SHARD, 32, at(2_600)));
     assert!(!set_aside.is_numbered(SHARD, 32, at(2_800)));

@@ -1,4 +1,4 @@
-//! The stream against a node that does as the test says, over real sockets.
+//! The stream against a scripted node, over real sockets.
 
 mod direct;
 
@@ -82,7 +82,7 @@ impl Node {
         Self { address, streams, serving }
     }
 
-    /// The next stream, greeted.
+    /// Accepts the next stream and completes its handshake.
     async fn welcome(&mut self, asks_max: u32) -> (Talk, Hello) {
         let mut talk = within(self.streams.recv()).await.unwrap();
         let LeaseRequest::Hello(hello) = talk.hear().await else { panic!("no greeting") };
@@ -90,7 +90,7 @@ impl Node {
         (talk, hello)
     }
 
-    /// Greets every edge as a node of a region does, and keeps its streams open.
+    /// Completes every handshake as a node of `region`, and keeps the streams open.
     fn greet_all(self, region: &'static str) -> Greeting {
         let Self { address: _, mut streams, serving } = self;
         let greeting = tokio::spawn(async move {
@@ -106,14 +106,14 @@ impl Node {
     }
 }
 
-/// A node that only greets.
+/// A node that only completes handshakes.
 struct Greeting {
     greeting: tokio::task::JoinHandle<()>,
     serving: tokio::task::JoinHandle<()>,
 }
 
 impl Greeting {
-    /// Takes nobody any more, and ends its streams.
+    /// Stops accepting connections, and ends its streams.
     async fn kill(self) {
         for task in [self.serving, self.greeting] {
             task.abort();
@@ -157,7 +157,7 @@ impl Talk {
     }
 }
 
-/// Looks every few milliseconds until it is so.
+/// Polls until the condition holds.
 async fn eventually(is_so: impl Fn() -> bool) {
     within(async {
         while !is_so() {
@@ -190,7 +190,6 @@ fn stream(nodes: &[&Node]) -> NodeStream {
     stream_in(None, nodes)
 }
 
-/// An edge that says where it is.
 fn stream_in(region: Option<&str>, nodes: &[&Node]) -> NodeStream {
     let addresses = nodes.iter().map(|node| node.address.clone()).collect();
     let region = region.map(str::to_owned);
@@ -227,7 +226,7 @@ struct Open {
     wallet: Wallet,
 }
 
-/// An edge of a node of its own, which takes so many asks at once.
+/// Connects to a new node with this in-flight limit.
 async fn open(asks_max: u32) -> Open {
     open_at(Node::start().await, asks_max).await
 }
@@ -278,7 +277,7 @@ fn reset(keys: usize) -> Proposal {
 }
 
 #[tokio::test]
-async fn an_edge_says_who_it_is_and_asks_nothing_before_it_is_welcome() {
+async fn a_holder_sends_hello_and_no_request_before_the_welcome() {
     let mut node = Node::start().await;
     let stream = stream(&[&node]);
     let wallet = Wallet::of(&stream);
@@ -309,7 +308,7 @@ async fn a_slow_answer_delays_no_other() {
 }
 
 #[tokio::test]
-async fn an_ask_is_sent_again_under_its_id_after_a_lost_connection_and_answered_once() {
+async fn a_request_is_resent_under_its_id_after_a_reconnect_and_answered_once() {
     let Open { mut node, mut talk, hello: first, stream, mut wallet } = open(8).await;
     wallet.ask([1]);
     let before = talk.hear_asks().await.asks;
@@ -329,7 +328,7 @@ async fn an_ask_is_sent_again_under_its_id_after_a_lost_connection_and_answered_
 }
 
 #[tokio::test]
-async fn no_more_asks_are_under_way_than_the_node_takes() {
+async fn the_stream_respects_the_nodes_in_flight_limit() {
     let Open { mut talk, wallet, .. } = open(2).await;
     wallet.ask(0..5);
     let first = talk.hear_asks().await.asks;
@@ -340,7 +339,7 @@ async fn no_more_asks_are_under_way_than_the_node_takes() {
 }
 
 #[tokio::test]
-async fn an_ask_without_an_answer_ends_at_its_deadline() {
+async fn an_unanswered_request_fails_at_its_deadline() {
     let mut node = Node::start().await;
     let stream = stream(&[&node]);
     let mut wallet = Wallet::of(&stream);
@@ -354,7 +353,7 @@ async fn an_ask_without_an_answer_ends_at_its_deadline() {
 }
 
 #[tokio::test]
-async fn what_only_owners_decide_is_asked_and_answered_as_it_is() {
+async fn exact_commands_and_their_replies_pass_unchanged() {
     let Open { mut talk, stream, .. } = open(8).await;
     let asking = {
         let stream = stream.clone();
@@ -383,7 +382,7 @@ async fn why_nobody_answers_is_told() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_understood_is_left_and_its_asks_go_on() {
+async fn an_invalid_message_ends_the_connection_and_requests_are_resent() {
     let Open { mut node, mut talk, mut wallet, .. } = open(8).await;
     wallet.ask([1]);
     let tag = talk.hear_asks().await.asks[0].tag;
@@ -407,7 +406,7 @@ async fn a_node_of_a_level_that_was_not_offered_is_left() {
     assert!(within(talk.requests.message()).await.is_ok_and(|heard| heard.is_none()));
     drop(stream);
     let Open { talk, stream, .. } = open(8).await;
-    // What a later version says is passed over.
+    // A message from a later version is ignored.
     talk.say(LeaseResponse::Later).await;
     assert_eq!(stream.away(), None);
 }
@@ -434,7 +433,7 @@ async fn a_node_that_stops_is_left_for_another_after_its_answers() {
 }
 
 #[tokio::test]
-async fn rules_are_put_in_force_and_mistaken_ones_are_not() {
+async fn valid_rules_are_activated_and_invalid_ones_are_not() {
     let Open { talk, stream, .. } = open(8).await;
     let mut rules = stream.rules();
     let set = |version, text: &str| {
@@ -453,7 +452,7 @@ async fn rules_are_put_in_force_and_mistaken_ones_are_not() {
     let known = rules.borrow_and_update().clone().unwrap();
     assert_eq!((known.book.version, known.book.domains.len()), (RulesVersion(1), 1));
     talk.say(set(2, "{domain: d, limits: [{name: a, dance: 5/s}]}")).await;
-    // Sets are read beside each other, and an older one that is read late is passed over: this one is awaited.
+    // Sets are parsed concurrently, and an older one that finishes late is ignored, so wait for this one.
     eventually(|| stream.counts().rules_refused > 0).await;
     talk.say(set(3, "{domain: e, limits: [{name: a, limit: 5/s}]}")).await;
     within(rules.wait_for(|known| known.as_ref().is_some_and(|known| known.book.version.0 == 3)))
@@ -463,7 +462,7 @@ async fn rules_are_put_in_force_and_mistaken_ones_are_not() {
 }
 
 #[tokio::test]
-async fn nobody_is_there_is_known_and_over_when_somebody_is() {
+async fn the_upstream_is_unavailable_until_a_node_answers() {
     let gone = {
         let node = Node::start().await;
         node.serving.abort();
@@ -481,7 +480,7 @@ async fn nobody_is_there_is_known_and_over_when_somebody_is() {
 }
 
 #[tokio::test]
-async fn a_closed_stream_has_its_answers_says_goodbye_and_takes_nothing_more() {
+async fn closing_finishes_pending_requests_and_rejects_new_ones() {
     let Open { mut talk, stream, mut wallet, .. } = open(8).await;
     wallet.ask([1]);
     let tag = talk.hear_asks().await.asks[0].tag;
@@ -500,7 +499,7 @@ async fn a_closed_stream_has_its_answers_says_goodbye_and_takes_nothing_more() {
 }
 
 #[tokio::test]
-async fn a_node_is_reached_over_a_socket_of_the_machine() {
+async fn a_node_is_reached_over_a_unix_socket() {
     let folder = std::env::temp_dir().join(format!("leasehold-{}", rand::random::<u64>()));
     std::fs::create_dir(&folder).unwrap();
     let Open { mut talk, mut wallet, .. } = open_at(Node::at(&folder.join("node.sock")), 8).await;

@@ -8,7 +8,7 @@ use leasehold_client::AtOnce;
 use crate::owner::Faults;
 use crate::support::World;
 
-/// Spends that are counted: enough that more than a hundred of them are drawn, to be told to operators.
+/// Enough spends that more than a hundred are sampled for the top-keys list.
 const SPENDS: u64 = 10_000;
 
 #[tokio::test(start_paused = true)]
@@ -16,7 +16,7 @@ async fn spending_from_a_live_lease_allocates_nothing() {
     let world = World::new("  - { name: some, per: [user], limit: 100000000/s }", Faults::default());
     let client = world.client(1);
     let handle = client.handle("api", &[("user", "a")]).expect("a handle");
-    // A demand at which so much is held that the spends below don't make it low: then more would be asked for.
+    // Raise the demand until the lease is so large that the spends below trigger no prefetch.
     let mut held = 0;
     for _ in 0..1_000 {
         assert!(handle.is_allowed(1_000).await.expect("an answer"));
@@ -44,7 +44,7 @@ async fn spending_from_a_live_lease_allocates_nothing() {
         "allocations and bytes of {SPENDS} spends"
     );
     assert_eq!(client.counts().wallet.asks, asks.wallet.asks, "the lease didn't last");
-    // The counter counts: what is resolved anew allocates.
+    // Checks the measurement itself: resolving a new handle does allocate.
     let resolving = measure(|| drop(client.handle("api", &[("user", "a")])));
     assert!(resolving.count_total > 0);
 }

@@ -1,4 +1,4 @@
-//! Owners that can't be reached: what each rule declares for that.
+//! Failure modes while the owner is unreachable.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ async fn cut_off(rule: &str) -> (World, TestClient) {
     let world = World::new(&format!("  - {{ name: some, per: [user], {rule} }}"), Faults::default());
     let client = world.client(1);
     allowed(&client, "warm").await;
-    // What was held of it goes back.
+    // Let the idle lease be returned.
     tokio::time::sleep(Duration::from_secs(3)).await;
     world.owner.set(|faults| faults.away = true);
     (world, client)
@@ -30,12 +30,12 @@ async fn declared(rule: &str, verdict: Verdict) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn allow_lets_pass_without_waiting_and_ends_by_itself() {
+async fn allow_fails_open_without_waiting_and_recovers() {
     declared("allow", Verdict::Allowed).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn deny_refuses_without_waiting_and_ends_by_itself() {
+async fn deny_fails_closed_without_waiting_and_recovers() {
     declared("deny", Verdict::Unavailable).await;
 }
 
@@ -79,7 +79,7 @@ async fn spend_for(client: &TestClient, user: &str, time: Duration) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn local_spends_the_share_that_is_kept_back_and_no_more() {
+async fn local_spends_only_its_share_of_the_reserve() {
     // A tenth of it over 32 edges: 100/s, and a burst of 100.
     let (_world, client) = cut_off("limit: 32000/s, on_unavailable: local").await;
     let answer = check(&client, "a").await;
@@ -126,7 +126,7 @@ async fn with_an_overshoot_declared_a_cold_key_does_not_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_set_aside_for_several_limits_is_taken_of_all_or_of_none() {
+async fn reserves_of_several_limits_are_charged_all_or_none() {
     // 10/s and 1/s of them are this edge's.
     let rules = "  - { name: wide, limit: 3200/s, on_unavailable: local }
   - { name: narrow, per: [user], limit: 320/s, on_unavailable: local }";
@@ -145,7 +145,7 @@ async fn what_is_set_aside_for_several_limits_is_taken_of_all_or_of_none() {
     }
 }
 
-/// Whether a client that has been asked for a while goes on by a share of its own when it is cut off.
+/// Whether a client with recent traffic can spend a fallback share when it is disconnected.
 async fn has_a_share(world: &World, client: &TestClient) -> bool {
     for _ in 0..3 {
         allowed(client, "warm").await;
@@ -175,7 +175,7 @@ async fn a_share_passes_from_each_edge_to_the_one_that_replaces_it_and_is_never_
 }
 
 #[tokio::test(start_paused = true)]
-async fn edges_of_rules_that_set_nothing_aside_take_nobodys_share() {
+async fn rules_without_a_reserve_take_no_fallback_slot() {
     let rules = "  - { name: some, per: [user], limit: 100/s, on_unavailable: local, edges: 1 }
   - { name: plain, per: [ip], limit: 100/s }";
     let world = World::new(rules, Faults::default());
@@ -185,7 +185,7 @@ async fn edges_of_rules_that_set_nothing_aside_take_nobodys_share() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_limit_that_is_known_to_refuse_does_so_although_another_cannot_be_asked() {
+async fn a_cached_denial_stands_when_another_limits_owner_is_unreachable() {
     let rules = "  - { name: few, per: [user], limit: 1/h }\n  - { name: exact, limit: 100/s, lease: never }";
     let world = World::new(rules, Faults::default());
     let client = world.client(1);

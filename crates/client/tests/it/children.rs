@@ -1,4 +1,4 @@
-//! Children: edges that ask another edge in their owner's place.
+//! Brokering: holders (children) that lease from another holder instead of the owner.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ fn broker(world: &World) -> LeaseAuthority<Edge> {
     LeaseAuthority::start(Edge::new(&world.owner, 1), clock, AuthoritySettings::default())
 }
 
-/// Numbered as an edge's own wallets number theirs.
+/// A session whose low bits select the key's stripe, as a real holder's do.
 fn session(world: &World) -> u128 {
     (1 << 64) | u128::from(world.counter("some", &[("user", "a")]).0.high % 64)
 }
@@ -56,7 +56,7 @@ async fn lend(broker: &LeaseAuthority<Edge>, ask: UpstreamAsk) -> Result<Leased,
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_childs_ask_that_comes_again_while_it_waits_or_later_is_answered_alike_and_charged_once() {
+async fn a_childs_retry_gets_the_same_response_and_is_charged_once() {
     let delay = Duration::from_millis(40);
     let world = World::new(LIMIT, Faults { delay, ..Faults::default() });
     let broker = broker(&world);
@@ -72,12 +72,12 @@ async fn a_childs_ask_that_comes_again_while_it_waits_or_later_is_answered_alike
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_children_hand_back_is_lent_again_or_goes_back_to_the_owner() {
+async fn tokens_that_children_return_are_leased_again_or_returned_to_the_owner() {
     let world = World::new(LIMIT, Faults::default());
     let broker = broker(&world);
     let leased = lend(&broker, ask(&world, 2, 1, (1, 51), Vec::new())).await.expect("lent");
     let usage = Usage { lease: leased.lease.expect("one"), spent_total: 20, returned_total: 30 };
-    // What is lent from here on was here.
+    // From here on, sub-leases can only come from the broker's own tokens.
     world.owner.set(|faults| faults.silent = true);
     assert!(lend(&broker, ask(&world, 2, 2, (0, 0), vec![usage])).await.is_ok());
     let other = lend(&broker, ask(&world, 3, 3, (1, 21), Vec::new())).await.expect("lent");
@@ -92,7 +92,7 @@ async fn what_children_hand_back_is_lent_again_or_goes_back_to_the_owner() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_child_hears_in_time_that_nobody_could_be_asked() {
+async fn a_child_learns_by_its_deadline_that_the_owner_is_unreachable() {
     let world = World::new(LIMIT, Faults { silent: true, ..Faults::default() });
     let broker = broker(&world);
     let asked = Instant::now();

@@ -1,4 +1,4 @@
-//! Handing everything back.
+//! Returning all leases at shutdown.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::support::{World, allowed, check, sources};
 const RULES: &str = "  - { name: some, per: [user], limit: 1000/8760h }";
 
 #[tokio::test(start_paused = true)]
-async fn everything_that_is_held_goes_back_and_the_owner_decides_from_then_on() {
+async fn after_returning_all_leases_the_owner_decides() {
     let delay = Duration::from_millis(20);
     let world = World::new(RULES, Faults { delay, ..Faults::default() });
     let client = world.client(1);
@@ -31,7 +31,7 @@ async fn everything_that_is_held_goes_back_and_the_owner_decides_from_then_on() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_owner_has_not_confirmed_by_the_deadline_ends_with_its_leases() {
+async fn unconfirmed_returns_expire_with_their_leases() {
     let world = World::new(RULES, Faults::default());
     let client = world.client(1);
     for _ in 0..50 {

@@ -44,7 +44,7 @@ async fn a_small_limit_admits_exactly_as_many_as_it_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_a_limit_that_is_leased_each_unit_is_admitted_or_still_there() {
+async fn every_token_of_a_leased_limit_is_admitted_or_still_available() {
     for limit in ["2000/8760h", "2000/8760h, algorithm: fixed_window", "2000/8760h, algorithm: sliding_log"] {
         let rule = format!("  - {{ name: many, per: [user], limit: {limit} }}");
         let world = World::new(&rule, Faults::default());
@@ -58,7 +58,7 @@ async fn of_a_limit_that_is_leased_each_unit_is_admitted_or_still_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edges_admit_no_unit_too_many_and_strand_none_when_nothing_is_lost() {
+async fn without_message_loss_holders_neither_over_admit_nor_waste_tokens() {
     let world = World::new("  - { name: many, per: [user], limit: 3000/8760h }", Faults::default());
     let clients: Vec<_> = (0..4).map(|edge| world.client(edge)).collect();
     let admitted = hammer(clients.clone(), 8, 1000).await;
@@ -70,7 +70,7 @@ async fn edges_admit_no_unit_too_many_and_strand_none_when_nothing_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_messages_strand_units_and_make_none() {
+async fn lost_messages_waste_tokens_but_never_over_admit() {
     let faults = Faults { loses_every: 5, ..Faults::default() };
     let world = World::new("  - { name: many, per: [user], limit: 500/8760h, on_unavailable: deny }", faults);
     let clients = (0..3).map(|edge| world.client(edge)).collect();
@@ -80,7 +80,7 @@ async fn lost_messages_strand_units_and_make_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_is_remembered_until_its_time_and_asked_for_once() {
+async fn a_denial_is_cached_until_its_retry_time() {
     let delay = Duration::from_millis(5);
     let world =
         World::new("  - { name: one, per: [user], limit: 1/10s }", Faults { delay, ..Faults::default() });
@@ -160,7 +160,7 @@ async fn overload_is_an_error_and_lets_nobody_pass() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_goes_away_while_waiting_leaves_nobody_waiting() {
+async fn a_cancelled_request_leaves_the_queue() {
     let delay = Duration::from_millis(50);
     let world =
         World::new("  - { name: few, per: [user], limit: 5/8760h }", Faults { delay, ..Faults::default() });
@@ -172,13 +172,13 @@ async fn who_goes_away_while_waiting_leaves_nobody_waiting() {
     tokio::time::sleep(Duration::from_millis(10)).await;
     waiting.abort();
     assert!(waiting.await.is_err());
-    // The ask was sent: its unit is lost, and no other.
+    // The request was already sent, so exactly its token is wasted.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(hammer(vec![client.as_ref().clone()], 1, 10).await, 4);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_look_takes_nothing_and_sees_what_is_held() {
+async fn a_peek_sees_leased_tokens_and_takes_none() {
     let delay = Duration::from_millis(5);
     let world =
         World::new("  - { name: some, per: [user], limit: 1000/s }", Faults { delay, ..Faults::default() });

@@ -24,7 +24,7 @@ async fn a_handle_spends_the_same_units_as_checks_do() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handle_notices_that_other_rules_hold() {
+async fn a_handle_notices_a_rule_change() {
     let world = World::new("  - { name: some, per: [user], limit: 1000/s }", Faults::default());
     let client = world.client(1);
     let handle = client.handle("api", &[("user", "a")]).expect("a handle");

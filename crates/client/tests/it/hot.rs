@@ -27,7 +27,7 @@ async fn of_a_hot_key_less_than_one_decision_in_a_hundred_asks_the_owner() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_that_is_asked_for_no_more_is_handed_back_and_forgotten() {
+async fn an_idle_key_is_returned_and_forgotten() {
     let world = World::new("  - { name: some, per: [user], limit: 1000/8760h }", Faults::default());
     let client = world.client(1);
     for _ in 0..100 {

@@ -1,4 +1,4 @@
-//! Clients in front of an owner: a real shard, in this process, behind a network that does as it is told.
+//! Clients against a real in-process shard, behind a network with injected faults.
 
 mod allocations;
 mod away;

@@ -1,5 +1,4 @@
-//! An owner of counters, and a network between it and edges that loses, delays and refuses as it is told. What is decided
-//! is decided by a real shard.
+//! A test upstream: a real shard behind a network that can drop, delay and reject messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Where the shard's time line begins: the middle of a year, so that no window ends during a test.
+/// The start of the shard's clock, chosen so that no window ends during a test.
 const EPOCH: u64 = 1_800_000_000_000_000_000;
 
 /// tokio's time, so that a test that stops it stops leases, too.
@@ -47,17 +46,17 @@ impl Clock for TestClock {
 pub(crate) struct Faults {
     /// Time a message takes each way.
     pub(crate) delay: Duration,
-    /// How much longer an answer to an ask for a lease takes.
+    /// Extra delay for lease responses.
     pub(crate) lending: Duration,
-    /// Every so many-th message each way is lost; 0: none.
+    /// Drops every nth message in each direction; 0 drops none.
     pub(crate) loses_every: u64,
     /// Nothing gets through, and the edge knows.
     pub(crate) away: bool,
     /// Nothing gets through, and the edge doesn't know.
     pub(crate) silent: bool,
-    /// Asks for leases and commands are turned away.
+    /// Rejects lease requests and commands as overloaded.
     pub(crate) overloaded: bool,
-    /// Asks for leases are refused so.
+    /// Rejects lease requests with this error.
     pub(crate) refuses: Option<Refusal>,
     /// The owner is in the sidecar's region, so only hot keys are leased.
     pub(crate) near: bool,
@@ -88,12 +87,11 @@ impl Owner {
         })
     }
 
-    /// From here on the network is so.
     pub(crate) fn set(&self, change: impl FnOnce(&mut Faults)) {
         change(&mut self.faults.lock());
     }
 
-    /// Commands that reached it, but for asks for leases.
+    /// The commands received, except lease requests.
     pub(crate) fn commands(&self) -> Vec<Command> {
         self.commands.lock().clone()
     }
@@ -110,7 +108,7 @@ impl Owner {
         }
     }
 
-    /// Leases that are out.
+    /// Outstanding leases.
     pub(crate) fn leases(&self) -> usize {
         self.apply(&Batch::default());
         self.shard.lock().leases().count()
@@ -185,7 +183,7 @@ impl Owner {
     }
 }
 
-/// One edge's way to the owner.
+/// One holder's connection to the owner.
 #[derive(Debug)]
 pub(crate) struct Edge {
     owner: Arc<Owner>,
@@ -253,7 +251,7 @@ impl Upstream for Edge {
         self.owner.faults().away.then(|| Away { since: Instant::now(), why: "cut off".into() })
     }
 
-    /// As a node does, it wants to know what is asked for.
+    /// Collects key samples, as a node does.
     fn asked_keys(&self) -> Option<Arc<AskedKeys>> {
         Some(Arc::default())
     }

@@ -29,12 +29,12 @@ async fn used_units_stay_used_when_rules_change() {
     for _ in 0..60 {
         admitted += u32::from(allowed(&client, "a").await);
     }
-    // What was lent under the old numbers may still be spent.
+    // Tokens leased under the old limit may still be spent.
     assert!((20..=40).contains(&admitted), "{admitted}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_limit_that_is_leased_no_more_goes_back_by_itself() {
+async fn a_lease_is_returned_when_its_rule_stops_leasing() {
     let world = World::new("  - { name: some, per: [user], limit: 100/8760h }", Faults::default());
     let client = world.client(1);
     for _ in 0..50 {

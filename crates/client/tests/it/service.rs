@@ -33,7 +33,7 @@ fn header<'a>(response: &'a Response<String>, name: &str) -> &'a str {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_admitted_is_served_and_told_what_is_left() {
+async fn an_admitted_request_is_served_with_rate_limit_headers() {
     let world = World::new(RULES, Faults::default());
     let response = call(&world.client(1), &[("user", "a")]).await;
     assert_eq!((response.status().as_u16(), response.body().as_str()), (200, "served"));
@@ -42,7 +42,7 @@ async fn what_is_admitted_is_served_and_told_what_is_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_over_the_limit_is_answered_429_with_the_time_to_come_back() {
+async fn a_request_over_the_limit_gets_429_with_retry_after() {
     let world = World::new(RULES, Faults::default());
     let client = world.client(1);
     for _ in 0..2 {
@@ -56,7 +56,7 @@ async fn what_is_over_the_limit_is_answered_429_with_the_time_to_come_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_grpc_call_over_the_limit_ends_as_one() {
+async fn a_grpc_call_over_the_limit_gets_a_grpc_status() {
     let world = World::new(RULES, Faults::default());
     let client = world.client(1);
     let grpc = [("user", "a"), ("content-type", "application/grpc+proto")];
@@ -69,7 +69,7 @@ async fn a_grpc_call_over_the_limit_ends_as_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_nobody_can_decide_is_answered_503_where_its_rule_refuses() {
+async fn an_undecided_request_gets_503_if_its_rule_fails_closed() {
     let world = World::new("  - { name: few, limit: 2/h, on_unavailable: deny }", Faults::default());
     world.owner.set(|faults| faults.away = true);
     let response = call(&world.client(1), &[("user", "a")]).await;
@@ -94,7 +94,7 @@ async fn a_long_value_is_counted_like_any_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_is_counted_by_nothing_is_served() {
+async fn an_exempt_request_is_served() {
     let world = World::new(RULES, Faults { silent: true, ..Faults::default() });
     assert_eq!(call(&world.client(1), &[]).await.body(), "served");
 }

@@ -36,7 +36,7 @@ async fn each_of_several_limits_is_charged_for_exactly_what_was_admitted() {
     }
     assert!(client.return_all(Instant::now() + Duration::from_secs(5)).await);
     let total: u64 = admitted.values().sum();
-    // What was put back only after an ask had told of it as spent stays spent.
+    // Tokens that were reported before they were put back stay spent.
     let lost = client.counts().wallet.put_back_lost;
     assert!((1000 - lost..=1000).contains(&total), "{admitted:?}, {lost} lost");
     let mut missing = vec![1000 - total - world.left("all", &[("user", "a")])];
@@ -70,7 +70,7 @@ async fn an_edge_alone_gets_all_of_a_small_limit_one_right_after_the_other() {
     for user in ["a", "b", "c", "d"] {
         for turn in 1..=3 {
             assert!(allowed(&client, user).await, "{turn} of {user}");
-            // What was asked for to be held is out before the next comes.
+            // Let the prefetch reach the owner before the next check.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert!(!allowed(&client, user).await, "a fourth of {user}");
@@ -110,7 +110,7 @@ async fn nothing_is_taken_when_the_owner_of_one_limit_is_silent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_known_of_one_limit_spares_the_question_of_all() {
+async fn a_cached_denial_of_one_limit_avoids_the_call_to_the_owners() {
     let rules = "  - { name: wide, limit: 10000/s }\n  - { name: narrow, per: [user], limit: 20/h }";
     let world = World::new(rules, Faults::default());
     let client = world.client(1);

@@ -12,7 +12,7 @@ use crate::owner::{Edge, Faults, Owner};
 
 const SECRET: [u8; 16] = [7; 16];
 
-/// Edges before one owner, all under the same rules.
+/// Holders that share one owner and one rule set.
 pub(crate) struct World {
     pub(crate) owner: Arc<Owner>,
     rules: watch::Sender<Option<Arc<KnownRules>>>,

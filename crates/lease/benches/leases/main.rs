@@ -1,9 +1,8 @@
-//! What leasing costs beside other ways to share a limit: 12 edges in 3 regions, 60–150 ms apart, in virtual time over
+//! Compares leasing with other ways to share a limit: 12 holders in 3 regions, 60–150 ms apart, in virtual time over
 //! the real ledger and wallet.
 //!
-//! `just bench-leases`. A seed gives one table. Then each goal for leases that go by brokers is said to be met or missed, and
-//! by how much. All were met when they were written down: it ends with an error when one isn't any more, or when leases
-//! admit more than their limits in any table.
+//! Run it with `just bench-leases`. Tables are deterministic for a seed. It fails if brokered leases miss one of their
+//! goals, or if leases over-admit in any table.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
 
@@ -66,7 +65,7 @@ impl Goal {
     }
 }
 
-/// Prints one, and returns what it is of.
+/// Prints a table and returns its reports.
 fn table(title: &str, workload: Workload, policies: &[Which], crashes: bool) -> Vec<(Which, Report)> {
     let Workload { keys, per_second, limit_per_second, limit_burst, seconds, seed, .. } = workload;
     println!(

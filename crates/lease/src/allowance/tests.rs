@@ -18,7 +18,7 @@ fn secs(secs: u64) -> BootTime {
     BootTime(secs * 1_000_000_000)
 }
 
-/// With number 3 since second 0.
+/// Holds fallback slot 3 since second 0.
 fn allowances() -> Allowances {
     let mut allowances = Allowances::new(2);
     allowances.handle_slot(3, secs(0), secs(0));
@@ -59,7 +59,7 @@ fn a_windows_share_holds_in_every_span_as_long_as_a_window() {
 }
 
 #[test]
-fn a_calendar_windows_share_reckons_with_the_longest_there_is() {
+fn a_calendar_windows_share_assumes_the_longest_window() {
     let day = Window::Calendar { unit: CalendarUnit::Day, zone: Zone::utc() };
     let limit = Limit::new(Algorithm::FixedWindow(day), 100, Nanos::ZERO).expect("a day");
     let local = local(&limit, Share::WHOLE).expect("all of it");
@@ -68,7 +68,7 @@ fn a_calendar_windows_share_reckons_with_the_longest_there_is() {
 }
 
 #[test]
-fn only_a_live_number_below_n_has_a_share() {
+fn only_a_live_slot_below_the_bound_has_a_share() {
     let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(500_000, 8));
     let mut allowances = Allowances::new(1);
     assert_eq!(allowances.acquire(KEY, &limit, share, 8, 1, secs(9)), None);
@@ -81,7 +81,7 @@ fn only_a_live_number_below_n_has_a_share() {
 }
 
 #[test]
-fn a_number_renewed_in_time_goes_on_and_another_begins_empty() {
+fn a_renewed_slot_keeps_its_share_and_a_new_one_starts_empty() {
     let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(800_000, 8));
     let mut allowances = allowances();
     allowances.handle_slot(3, secs(50), secs(50));
@@ -105,7 +105,7 @@ fn at_the_bound_only_allowances_that_are_full_make_room() {
 }
 
 #[test]
-fn a_share_does_not_fill_while_its_number_is_on_the_way() {
+fn a_share_does_not_fill_while_its_slot_request_is_in_flight() {
     let (limit, share) = (bucket(100, 10, Nanos::from_secs(1)), Share::each(800_000, 8));
     let mut allowances = Allowances::new(1);
     allowances.handle_slot(3, secs(0), secs(5));

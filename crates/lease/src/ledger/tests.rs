@@ -1,4 +1,4 @@
-//! What the ledger promises, trap by trap. Schedules at random are in `tests/it/bounds.rs`.
+//! The ledger's guarantees, case by case. Random schedules are in `tests/it/bounds.rs`.
 
 use leasehold_limit::{Algorithm, Ask, Limit, RetryAfter, State, Window};
 use leasehold_model::{Key, Nanos, Stamp};
@@ -116,7 +116,7 @@ fn what_is_out_does_not_refill() {
 }
 
 #[test]
-fn a_report_told_twice_counts_once() {
+fn a_duplicate_report_counts_once() {
     for limit in every_kind() {
         let mut owner = Owner::of(limit);
         let lease = owner.lend(6);
@@ -140,7 +140,7 @@ fn no_report_lifts_a_lease_above_what_was_granted() {
 }
 
 #[test]
-fn what_comes_back_is_there_at_once() {
+fn returned_tokens_are_available_immediately() {
     for limit in every_kind() {
         let mut owner = Owner::of(limit);
         let lease = owner.lend(7);
@@ -159,7 +159,7 @@ fn a_report_of_an_ended_lease_changes_nothing() {
 }
 
 #[test]
-fn a_lease_of_another_edge_or_another_key_can_not_be_told_of() {
+fn a_report_on_another_holders_or_keys_lease_is_ignored() {
     let mut owner = Owner::of(bucket());
     let lease = owner.lend(10);
     owner.ask(&LeaseAsk { edge: EdgeId(2), ..told(lease, 0, 10) });
@@ -196,7 +196,7 @@ fn no_order_of_expiries_changes_the_state() {
 }
 
 #[test]
-fn units_needed_at_once_are_consumed_and_never_out() {
+fn tokens_needed_immediately_are_charged_and_never_outstanding() {
     let mut owner = Owner::of(bucket());
     let leased = owner.ask(&wants(1, 5, 5));
     assert_eq!((leased.sync, leased.granted, leased.lease), (5, 0, None));
@@ -218,7 +218,7 @@ fn a_lease_ends_in_its_window() {
 }
 
 #[test]
-fn who_is_refused_for_what_is_out_learns_when_it_ends() {
+fn a_denial_due_to_outstanding_tokens_reports_their_expiry() {
     let mut owner = Owner::of(bucket());
     owner.lend(75);
     let refused = |owner: &mut Owner, cost| {
@@ -233,7 +233,7 @@ fn who_is_refused_for_what_is_out_learns_when_it_ends() {
 }
 
 #[test]
-fn few_units_for_many_edges_are_never_lent() {
+fn a_small_limit_with_many_holders_is_never_leased() {
     let mut owner = Owner::of(limit(Algorithm::TokenBucket { burst: 10 }));
     for edge in 1..=5 {
         owner.ask(&wants(edge, 0, 1));
@@ -253,14 +253,14 @@ fn a_shaper_lends_nothing() {
 }
 
 #[test]
-fn at_the_bound_nothing_is_lent_and_needs_are_met() {
+fn a_full_ledger_grants_no_lease_but_meets_immediate_needs() {
     let mut owner = Owner::of(bucket());
     let full = owner.ledger.ask(&owner.limit, &mut owner.state, owner.at, &wants(1, 2, 9), 1).leased;
     assert_eq!((full.sync, full.granted), (2, 0));
 }
 
 #[test]
-fn an_ask_that_is_refused_again_changes_nothing() {
+fn a_repeated_denial_changes_nothing() {
     let mut owner = Owner::of(bucket());
     owner.ask(&wants(1, 100, 100));
     assert!(owner.ledger.ask(&owner.limit, &mut owner.state, owner.at, &wants(1, 1, 9), ROOM).changed);
@@ -292,7 +292,7 @@ fn edges_that_are_gone_count_no_more() {
 }
 
 #[test]
-fn a_restored_ledger_is_the_same_and_uses_no_name_twice() {
+fn a_restored_ledger_is_equal_and_reuses_no_lease_id() {
     let mut owner = Owner::of(bucket());
     let first = owner.lend(10);
     owner.wait(Nanos::from_secs(1)).lend(5);
@@ -344,7 +344,7 @@ fn a_voided_lease_stays_counted_and_its_edge_can_neither_report_nor_return_it() 
 }
 
 #[test]
-fn a_voided_ledger_gives_no_name_that_was_given_after_its_record() {
+fn a_voided_ledger_skips_ids_issued_after_its_record() {
     let mut owner = Owner::of(bucket());
     owner.lend(1);
     let mut record = owner.ledger.record();
@@ -355,7 +355,7 @@ fn a_voided_ledger_gives_no_name_that_was_given_after_its_record() {
 }
 
 #[test]
-fn what_passes_a_capacity_is_measured_in_units() {
+fn excess_over_the_capacity_is_measured_in_tokens() {
     let (bucket, capacity) = (bucket(), 100);
     assert_eq!(bucket.cap(), capacity);
     assert_eq!(excess(&bucket, 40, 60), 0);
@@ -364,7 +364,7 @@ fn what_passes_a_capacity_is_measured_in_units() {
 }
 
 #[test]
-fn a_ledger_whose_counter_is_lent_spent_and_lent_again_measures_no_excess() {
+fn leasing_spending_and_leasing_again_causes_no_excess() {
     let mut owner = Owner::of(bucket());
     for _ in 0..20 {
         owner.wait(Nanos::from_secs(3)).ask(&wants(1, 0, 30));

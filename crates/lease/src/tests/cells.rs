@@ -9,7 +9,7 @@ use crate::cell::Cell;
 use crate::cells::{Held, Slab};
 use crate::{Known, Spend};
 
-/// Few places for many keys, so that they stand in each other's way.
+/// Maps many keys to few buckets, to force collisions.
 fn key(number: u64) -> Key {
     Key { high: number << 60, low: number % 5 }
 }
@@ -43,7 +43,7 @@ fn a_cell_is_one_line_of_the_cache() {
 }
 
 #[test]
-fn a_cell_left_by_a_key_says_nothing_of_it_to_the_next() {
+fn a_reused_cell_keeps_no_state_of_its_previous_key() {
     let mut slab = Slab::new();
     let (one, two) = (key(1), key(2));
     let now = BootTime(5);
@@ -61,7 +61,7 @@ fn a_cell_left_by_a_key_says_nothing_of_it_to_the_next() {
 }
 
 #[test]
-fn who_kept_a_cell_spends_nothing_once_it_is_anothers() {
+fn a_stale_reference_spends_nothing_from_a_reassigned_cell() {
     let mut slab = Slab::new();
     let (one, two) = (key(1), key(2));
     let now = BootTime(5);

@@ -1,8 +1,8 @@
-//! The real ledger and the real wallet in every small world: all orders of granting, spending, reporting, returning and
-//! ending, with messages lost, repeated and reordered, edges and owners that die, and a broker in between.
+//! Model checks the real ledger and wallet: every order of grants, spends, reports, returns and expiries in small
+//! setups, with lost, repeated and reordered messages, crashes and a broker. A *world* is one state of the model.
 //!
-//! `just lease-model` looks at larger ones. Each search ends when it has seen every world of its setup. The exact meter
-//! (see `meter`) must find nothing; and to show that it would, each known mistake is planted in turn and must be found.
+//! `just lease-model` runs larger setups. The exact meter must find no overshoot. To test the meter, each known bug is
+//! injected in turn and must be found.
 
 mod bugs;
 mod meter;
@@ -67,7 +67,7 @@ fn setup(limit: Limit, parents: &[Option<usize>], left: Left) -> Setup {
     }
 }
 
-/// One edge, and somebody who asks exactly: room for more to happen than with two.
+/// One holder and a caller that makes exact checks, which allows longer histories than two holders.
 const EDGE: &[Option<usize>] = &[None];
 
 fn busy() -> Left {
@@ -78,7 +78,7 @@ fn calm() -> Left {
     Left { bursts: 1, requests: 1, directs: 1, ticks: 2, ..Left::default() }
 }
 
-/// Sees every world of a setup and finds nothing wrong with any.
+/// Explores every state of a setup, and asserts that none has a violation.
 #[track_caller]
 fn check(mut setup: Setup) {
     let mut worlds_max = WORLDS_MAX;
@@ -130,7 +130,7 @@ fn two_edges_never_overshoot() {
 }
 
 #[test]
-fn what_befalls_one_of_two_edges_mints_nothing_for_the_other() {
+fn a_fault_at_one_holder_does_not_let_the_other_over_admit() {
     let few = Left { directs: 0, ..calm() };
     for left in [
         Left { losses: 1, ..few },
@@ -143,12 +143,12 @@ fn what_befalls_one_of_two_edges_mints_nothing_for_the_other() {
 }
 
 #[test]
-fn lost_and_repeated_messages_mint_nothing() {
+fn lost_and_repeated_messages_never_over_admit() {
     check(setup(bucket(), EDGE, Left { losses: 1, repeats: 1, bursts: 2, ..calm() }));
 }
 
 #[test]
-fn an_edge_that_dies_mints_nothing() {
+fn a_holder_crash_never_over_admits() {
     check(setup(bucket(), EDGE, Left { crashes: 1, bursts: 2, ..calm() }));
 }
 
@@ -158,7 +158,7 @@ fn a_new_leader_mints_nothing() {
 }
 
 #[test]
-fn a_new_leader_mints_nothing_in_a_window() {
+fn a_new_leader_never_over_admits_in_a_window() {
     check(setup(window(), EDGE, Left { failovers: 1, losses: 1, ..calm() }));
 }
 
@@ -168,12 +168,12 @@ fn a_broker_and_its_child_never_overshoot() {
 }
 
 #[test]
-fn a_broker_or_a_child_that_dies_mints_nothing() {
+fn a_broker_or_child_crash_never_over_admits() {
     check(setup(bucket(), BROKER, Left { crashes: 1, requests: 0, ticks: 3, ..calm() }));
 }
 
 #[test]
-fn lost_and_repeated_messages_around_a_broker_mint_nothing() {
+fn lost_and_repeated_messages_around_a_broker_never_over_admit() {
     check(setup(bucket(), BROKER, Left { losses: 1, repeats: 1, requests: 0, ..calm() }));
 }
 
@@ -195,7 +195,7 @@ fn brisk(drifts: &[i64], line_drift: i64) -> Setup {
 }
 
 #[test]
-fn clocks_that_are_off_by_no_more_than_they_may_mint_nothing() {
+fn clock_drift_within_the_bound_never_over_admits() {
     let off = i64::try_from(DRIFT_PER_MILLE).expect("small");
     for (edge, line) in [(-off, off), (off, -off), (-off, 0), (0, off)] {
         check(brisk(&[edge], line));
@@ -203,7 +203,7 @@ fn clocks_that_are_off_by_no_more_than_they_may_mint_nothing() {
 }
 
 #[test]
-fn a_child_and_a_broker_whose_clocks_part_mint_nothing() {
+fn clock_drift_between_child_and_broker_never_over_admits() {
     let off = i64::try_from(DRIFT_PER_MILLE).expect("small");
     let parents = BROKER.to_vec();
     check(Setup { parents, left: calm(), ..brisk(&[off, -off], off) });
@@ -218,8 +218,8 @@ fn the_model_catches_a_clock_that_is_slower_than_it_may_be() {
     println!("{wrong} after {} worlds: {path:?}", found.worlds);
 }
 
-/// Plants a mistake in a world of one edge, and somebody who asks for every unit exactly: the meter finds it, and finds
-/// nothing in the same world without it, as far as it looks.
+/// Injects a bug into a setup with one holder and exact checks. The search must find a violation with it, and none
+/// without it.
 #[track_caller]
 fn catches(bug: Bug, planted: Setup) {
     let control = search(&planted, 2 * WORLDS_MAX);
@@ -271,7 +271,7 @@ fn the_model_catches_a_deadline_counted_from_receipt() {
 }
 
 #[test]
-fn the_model_catches_a_line_that_jumps_ahead() {
+fn the_model_catches_a_shard_clock_that_jumps_ahead() {
     catches(Bug::ClockJumps, planted(2, 3, Left { ticks: 0, failovers: 1, ..troubled() }));
 }
 

@@ -59,7 +59,7 @@ impl Edge {
         }
     }
 
-    /// A demand of so much that no unit is one too many.
+    /// Creates enough demand that no token is returned as excess.
     fn waits_often(&mut self, at: u64) {
         for _ in 0..10 {
             let _ticket = self.waits(1, at);
@@ -156,7 +156,7 @@ fn one_ask_a_key_is_under_way() {
 }
 
 #[test]
-fn units_consumed_at_the_owner_never_serve_a_request_that_came_after_the_ask() {
+fn tokens_charged_at_the_owner_never_serve_a_later_request() {
     let mut edge = edge();
     let gone = edge.waits(1, 0);
     let asked = edge.ask(0);
@@ -167,7 +167,7 @@ fn units_consumed_at_the_owner_never_serve_a_request_that_came_after_the_ask() {
 }
 
 #[test]
-fn an_unanswered_ask_is_sent_again_the_same() {
+fn an_unanswered_request_is_resent_unchanged() {
     let mut edge = edge();
     let _ticket = edge.waits(1, 0);
     let first = edge.ask(0);
@@ -180,7 +180,7 @@ fn an_unanswered_ask_is_sent_again_the_same() {
 }
 
 #[test]
-fn a_lease_counts_from_the_first_sending_of_its_ask() {
+fn a_lease_counts_from_the_first_attempt_of_its_request() {
     let mut edge = edge();
     edge.waits_often(0);
     let first = edge.ask(0);
@@ -194,7 +194,7 @@ fn a_lease_counts_from_the_first_sending_of_its_ask() {
 }
 
 #[test]
-fn an_ask_whose_lease_would_be_over_is_given_up_for_a_new_one() {
+fn a_request_whose_lease_would_have_expired_is_replaced() {
     let mut edge = edge();
     let _ticket = edge.waits(1, 0);
     let first = edge.ask(0);
@@ -216,7 +216,7 @@ fn leases_lie_side_by_side_and_the_first_to_end_is_spent_first() {
 }
 
 #[test]
-fn what_was_spent_goes_along_with_the_next_ask_as_totals() {
+fn cumulative_usage_is_reported_with_the_next_request() {
     let mut edge = edge();
     edge.hold(1, 3, 0);
     edge.spend_all(3, TRIP);
@@ -256,7 +256,7 @@ fn what_a_lease_still_holds_at_its_deadline_goes_back() {
 }
 
 #[test]
-fn a_return_is_told_until_it_is_known() {
+fn a_return_is_reported_until_it_is_acknowledged() {
     let mut edge = edge();
     edge.hold(1, 5, 0);
     edge.time(900);
@@ -284,7 +284,7 @@ fn units_that_were_reported_as_spent_are_never_put_back() {
 }
 
 #[test]
-fn units_that_nobody_was_told_of_are_put_back_even_after_the_wallet_looked() {
+fn unreported_tokens_can_be_put_back_after_a_withdrawal() {
     let mut edge = edge();
     edge.hold(1, 5, 0);
     let Spend::Taken { generation, .. } = edge.spend(2, TRIP) else { panic!("five are there") };
@@ -384,7 +384,7 @@ fn running_low_asks_ahead() {
 }
 
 #[test]
-fn a_request_that_waits_too_long_is_told_that_nobody_could_say() {
+fn a_request_that_times_out_is_undecided() {
     let mut edge = edge();
     let Checked::Waiting(ticket) = edge.wallet.handle_check(KEY, &"limit", 1, ms(20), ms(0)) else {
         panic!("nothing is held")
@@ -396,7 +396,7 @@ fn a_request_that_waits_too_long_is_told_that_nobody_could_say() {
 }
 
 #[test]
-fn a_refused_ask_frees_the_key_for_another() {
+fn a_rejected_lease_request_frees_the_key_for_another() {
     let mut edge = edge();
     let ticket = edge.waits(1, 0);
     let asked = edge.ask(0);
@@ -418,7 +418,7 @@ fn bounds_turn_newcomers_away() {
 }
 
 #[test]
-fn a_key_without_anything_is_let_go() {
+fn an_empty_key_is_removed() {
     let mut edge = edge();
     let _ticket = edge.waits(1, 0);
     let asked = edge.ask(0);
@@ -428,7 +428,7 @@ fn a_key_without_anything_is_let_go() {
 }
 
 #[test]
-fn an_answer_that_comes_when_its_key_was_let_go_is_none_and_leaves_nothing_under_way() {
+fn a_response_for_a_removed_key_leaves_nothing_in_flight() {
     let mut edge = edge();
     let _ticket = edge.waits(1, 0);
     let asked = edge.ask(0);
@@ -441,7 +441,7 @@ fn an_answer_that_comes_when_its_key_was_let_go_is_none_and_leaves_nothing_under
 }
 
 #[test]
-fn on_the_way_out_everything_goes_back_and_nothing_more_is_taken() {
+fn draining_returns_everything_and_takes_no_new_lease() {
     let mut edge = edge();
     edge.hold(1, 5, 0);
     edge.wallet.return_all(ms(20));
@@ -481,7 +481,7 @@ fn decided(allowed: bool, remaining: u64) -> Decision {
 }
 
 #[test]
-fn units_asked_for_past_the_wallet_are_held_from_the_second_request_on() {
+fn checks_that_bypass_the_wallet_trigger_a_lease_from_the_second_on() {
     let mut edge = edge();
     edge.wallet.handle_decided_elsewhere(KEY, &"limit", 1, &decided(true, 50), ms(0));
     edge.asks_nothing(0);
@@ -492,7 +492,7 @@ fn units_asked_for_past_the_wallet_are_held_from_the_second_request_on() {
 }
 
 #[test]
-fn a_refusal_that_came_past_the_wallet_is_kept_until_its_time() {
+fn a_denial_that_bypassed_the_wallet_is_cached() {
     let mut edge = edge();
     edge.wallet.handle_decided_elsewhere(KEY, &"limit", 1, &decided(false, 0), ms(0));
     let cell = edge.wallet.cell(KEY).expect("the key is held");
@@ -502,7 +502,7 @@ fn a_refusal_that_came_past_the_wallet_is_kept_until_its_time() {
 }
 
 #[test]
-fn a_refusal_that_came_past_the_wallet_waits_for_the_units_that_an_ask_has_taken() {
+fn a_denial_that_bypassed_the_wallet_waits_for_a_lease_in_flight() {
     let mut edge = edge();
     let unknown = edge.wallet.handle_refused_elsewhere(KEY, ms(900), ms(0));
     assert!(matches!(unknown, Checked::NoRoom), "nothing is known of it");
@@ -525,7 +525,7 @@ fn a_refusal_that_came_past_the_wallet_waits_for_the_units_that_an_ask_has_taken
 }
 
 #[test]
-fn a_refusal_that_came_past_the_wallet_stands_when_no_units_are_to_come() {
+fn a_denial_that_bypassed_the_wallet_stands_without_a_lease_in_flight() {
     let mut edge = edge();
     let _ticket = edge.waits(1, 0);
     let _asked = edge.ask(0);
@@ -563,7 +563,7 @@ fn what_a_large_request_lacks_of_a_lease_is_consumed_at_the_owner() {
 }
 
 #[test]
-fn several_units_of_a_limit_that_is_not_lent_are_asked_for_exactly() {
+fn a_multi_token_request_on_an_unleased_limit_needs_an_exact_check() {
     let mut edge = edge();
     edge.waits_often(0);
     let asked = edge.ask(0);
@@ -573,7 +573,7 @@ fn several_units_of_a_limit_that_is_not_lent_are_asked_for_exactly() {
 }
 
 #[test]
-fn an_answer_to_an_ask_whose_key_has_gone_changes_nothing() {
+fn a_response_for_a_key_removed_after_a_suspend_changes_nothing() {
     let ways: [fn(&mut Wallet<&'static str>, RequestId); 4] = [
         |wallet, id| assert!(!wallet.handle_leased(id, &nothing(), ms(20_001))),
         |wallet, id| wallet.handle_refused(id, ms(20_001)),

@@ -1,9 +1,8 @@
-//! No interval admits more than its limit, whatever edges do with their leases and whenever they say so.
+//! Property tests: no interval admits more than its limit, however holders use and report their leases.
 //!
-//! The meter counts units as they are spent: by edges, up to the last nanosecond before the owner counts their leases as
-//! over, and at the owner. Words of edges get lost, come twice, late and in any order; replies get lost; limits change.
-//! Beside the owner runs another that lets leases end at once and is restored from its record before each step: it must
-//! answer the same.
+//! The meter counts spends at holders, up to the last nanosecond before expiry, and at the owner. Reports are lost,
+//! repeated, delayed and reordered, replies are lost, and limits change. A second owner, which expires leases eagerly
+//! and is restored from its record before each step, must give the same answers.
 
 use leasehold_lease::{
     EdgeId, LeaseAsk, LeaseId, Leased, Ledger, MilliRate, SlotAsk, Usage, edge_lifetime, owner_lifetime,
@@ -24,22 +23,22 @@ enum Step {
     Ask { edge: usize, need: u64, want: u64, lifetime: Nanos, tells: Tells, lost: bool },
     /// An edge spends of what it holds.
     Spend { edge: usize, units: u64 },
-    /// An edge lowers what it holds, to give it back with its next word.
+    /// A holder gives up tokens, to return them with its next report.
     Lower { edge: usize, units: u64 },
-    /// Somebody asks the owner.
+    /// An exact check.
     Acquire(u64),
-    /// Of the last charges of that kind one comes back in part.
+    /// Partly refunds a recent exact check.
     Refund { which: usize, units: u64 },
-    /// Other numbers.
+    /// Changes the limit.
     Change(u64),
 }
 
-/// What an edge says of its leases.
+/// Which usage reports a holder sends.
 #[derive(Clone, Copy, Debug)]
 enum Tells {
     Nothing,
     Everything,
-    /// What it said so many words ago, again.
+    /// Repeats the nth most recent report.
     Old(usize),
 }
 
@@ -92,7 +91,7 @@ impl Owner {
         new.carry_over_beside(old, &mut self.state, at, self.ledger.out(KEY, at));
     }
 
-    /// Lets every lease end that has, at its own end, and comes back from its record.
+    /// Expires leases eagerly, then restores the ledger from its record.
     fn hurry(&mut self, limit: &Limit, at: Stamp) {
         while let Some(ended) = self.ledger.leases().map(|lease| lease.expires).min().filter(|end| *end <= at)
         {
@@ -177,7 +176,7 @@ impl World {
         // Requests waited for them, whether they were told or not.
         self.meter.push((self.at, leased.sync));
         let Leased { lease: Some(lease), granted, lifetime, .. } = leased else { return };
-        // An old word may have been another edge's; it has no lease of it then.
+        // A replayed report may be another holder's, in which case this one gets no lease.
         let own = ask.edge == EdgeId(u128::try_from(edge).expect("small"));
         if !lost && own {
             assert!(edge_lifetime(lifetime) < owner_lifetime(lifetime));
@@ -328,7 +327,7 @@ proptest! {
 }
 
 #[test]
-fn schedules_lend_spend_return_and_strand() {
+fn schedules_lease_spend_return_and_waste_tokens() {
     let mut world = World::new(Algorithm::TokenBucket { burst: 40 });
     let ask = |need, want, tells| Step::Ask {
         edge: 0,

@@ -1,8 +1,7 @@
-//! What a limit loses when a broker dies without a word: as much as the broker and its child held, and as was on its way to
-//! it, once.
+//! A broker's crash wastes, once, the tokens that it and its child held and those in flight to it.
 //!
-//! The real wallets and the real ledger, in virtual time. The owner is far, and the broker dies at many moments: with
-//! renewals and returns on their way. The limit doesn't refill, so what is left of it tells all.
+//! Runs the real wallets and ledger in virtual time with a distant owner, and crashes the broker at many moments. The
+//! limit does not refill, so its remainder shows the loss.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -132,7 +131,7 @@ impl World {
     }
 }
 
-/// Has the broker die at a moment. Returns what was charged when it died, and when its last words had arrived.
+/// Crashes the broker at `dead_ms`. Returns the tokens charged at that time, and after its last messages arrived.
 fn dies_at(dead_ms: u64) -> (u64, u64) {
     let mut world = World::new();
     for at_ms in 0..dead_ms {
@@ -163,7 +162,7 @@ fn dies_at(dead_ms: u64) -> (u64, u64) {
 }
 
 #[test]
-fn what_a_dead_broker_held_or_was_on_its_way_to_it_is_charged_once_and_nothing_after_that() {
+fn a_dead_brokers_held_and_in_flight_tokens_are_charged_exactly_once() {
     let deaths: Vec<_> = (1..25).map(|death| dies_at(death * 97)).collect();
     println!("charged when it died, and when its last words had arrived: {deaths:?}");
     assert!(deaths.iter().any(|(charged, arrived)| arrived > charged), "no renewal was on its way");

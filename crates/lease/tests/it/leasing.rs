@@ -17,7 +17,7 @@ const SMALL: Workload = Workload {
     seconds: 8,
     seed: 7,
 };
-/// Timers of a wallet for each 1,000 decisions. One that doesn't sleep rings a million times.
+/// Timer wake-ups per 1,000 decisions. A wallet that spins has about a million.
 const WAKES_MAX: u64 = 400;
 
 fn run(which: Which) -> Report {

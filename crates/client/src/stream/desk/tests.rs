@@ -1,4 +1,4 @@
-//! What is sent, sent again, and told, without a connection.
+//! Batching, retries and watermarks of pending requests, without a connection.
 
 use leasehold_lease::{EdgeId, LeaseAsk, MilliRate, SlotAsk};
 use leasehold_limit::rules::Scope;
@@ -81,7 +81,7 @@ fn answer(tag: u64) -> Answer {
 }
 
 #[test]
-fn what_has_no_answer_is_sent_again_under_its_id_and_what_has_one_is_not() {
+fn only_unanswered_requests_are_resent_and_keep_their_ids() {
     let (mut desk, now) = desk();
     for seq in 10..13 {
         put_lease(&mut desk, seq, later(now, 5));
@@ -98,7 +98,7 @@ fn what_has_no_answer_is_sent_again_under_its_id_and_what_has_one_is_not() {
 }
 
 #[test]
-fn no_more_is_under_way_than_the_node_takes() {
+fn batches_respect_the_in_flight_limit() {
     let (mut desk, now) = desk();
     for seq in 0..5 {
         put_lease(&mut desk, seq, later(now, 5));
@@ -111,7 +111,7 @@ fn no_more_is_under_way_than_the_node_takes() {
 }
 
 #[test]
-fn an_ask_whose_deadline_passed_is_never_sent_again_but_keeps_its_place_at_the_node() {
+fn an_expired_request_is_never_resent_but_still_counts_as_in_flight() {
     let (mut desk, now) = desk();
     put_lease(&mut desk, 1, later(now, 1));
     let sent = desk.fill(Via::Primary, 1, now).unwrap();
@@ -126,7 +126,7 @@ fn an_ask_whose_deadline_passed_is_never_sent_again_but_keeps_its_place_at_the_n
 }
 
 #[test]
-fn an_ask_for_tokens_that_is_put_twice_is_sent_once_and_waited_for_longer() {
+fn a_duplicate_lease_request_only_extends_the_deadline() {
     let (mut desk, now) = desk();
     put_lease(&mut desk, 1, later(now, 1));
     assert_eq!(ids(&desk.fill(Via::Primary, 8, now).unwrap()), [1]);
@@ -147,7 +147,7 @@ fn two_requests_under_one_callers_id_are_both_asked() {
 }
 
 #[test]
-fn nothing_that_may_be_asked_again_is_told_as_settled() {
+fn a_request_that_may_be_retried_is_not_settled() {
     let (mut desk, now) = desk();
     put_exact(&mut desk, later(now, 5));
     put_exact(&mut desk, later(now, 5));
@@ -164,7 +164,7 @@ fn nothing_that_may_be_asked_again_is_told_as_settled() {
 }
 
 #[test]
-fn an_ask_that_two_nodes_were_sent_is_never_told_as_settled_and_later_ones_are() {
+fn a_request_sent_to_two_nodes_is_never_settled_but_later_ones_are() {
     let (mut desk, now) = desk();
     put_exact(&mut desk, later(now, 5));
     let twice = desk.fill(Via::Primary, 8, now).unwrap().asks[0].id;
@@ -184,7 +184,7 @@ fn an_ask_that_two_nodes_were_sent_is_never_told_as_settled_and_later_ones_are()
 }
 
 #[test]
-fn what_wallets_have_settled_goes_with_the_next_asks() {
+fn wallet_watermarks_are_sent_with_the_next_batch() {
     let (mut desk, now) = desk();
     desk.settle(Settled { session: WALLET, below: 4 });
     desk.settle(Settled { session: WALLET, below: 3 });
@@ -194,7 +194,7 @@ fn what_wallets_have_settled_goes_with_the_next_asks() {
 }
 
 #[test]
-fn at_its_bound_the_desk_takes_nothing_more() {
+fn a_full_queue_rejects_requests() {
     let (mut desk, now) = desk();
     for seq in 0..OPEN_MAX {
         put_lease(&mut desk, u64::try_from(seq).unwrap(), later(now, 5));
@@ -221,7 +221,7 @@ fn a_message_keeps_within_what_a_node_reads() {
 }
 
 #[test]
-fn a_question_that_no_node_would_read_is_none() {
+fn a_malformed_operation_is_rejected() {
     assert!(lease(USAGE_MAX).is_some());
     assert!(lease(USAGE_MAX + 1).is_none());
     assert!(reset(ITEMS_MAX).is_some());
@@ -261,7 +261,7 @@ fn each_limit_is_sent_once_a_message() {
 }
 
 #[test]
-fn an_answer_to_another_question_is_no_grant() {
+fn a_response_of_the_wrong_type_is_not_a_grant() {
     let (asker, mut received) = pool(id(3));
     asker.tell(Outcome::Reset(1));
     let told = received.try_recv().unwrap();

@@ -1,4 +1,4 @@
-//! Sets of rules from their messages, and which of two is in force.
+//! Reassembling rule sets, and which of two becomes active.
 
 use leasehold_limit::DomainSecret;
 use leasehold_model::{ShardId, Stamp};
@@ -47,7 +47,7 @@ fn a_set_in_parts_is_whole_when_its_last_part_is_there() {
 }
 
 #[test]
-fn parts_of_two_versions_are_no_set() {
+fn parts_of_different_versions_are_rejected() {
     let mut parts = Parts::default();
     parts.add(RuleSet { more: true, ..set(4, &[ONE]) }).unwrap();
     let mixed = PartsError::Mixed { began: RulesVersion(4), goes_on: RulesVersion(5) };
@@ -83,7 +83,7 @@ fn rules_of_a_node_in_another_region_replace_those_that_are_known() {
 }
 
 #[test]
-fn a_set_that_is_not_understood_is_none() {
+fn a_set_that_fails_to_parse_is_rejected() {
     let mistakes = KnownRules::read(&set(4, &[ONE, "{domain: three, limits: [{name: a, dance: 5}]}"]), "eu");
     assert!(!mistakes.unwrap_err().is_empty());
     let twice = KnownRules::read(&set(4, &[ONE, ONE]), "eu");

@@ -1,4 +1,4 @@
-//! Chance from a seed: the same seed gives the same run everywhere. SplitMix64 (Steele, Lea, Flood 2014).
+//! A seeded, portable random number generator: SplitMix64 (Steele, Lea, Flood 2014).
 
 #[derive(Clone, Debug)]
 pub(crate) struct Chance(u64);

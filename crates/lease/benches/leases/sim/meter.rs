@@ -1,7 +1,7 @@
-//! What a policy costs and how far it goes: every request is counted, none is sampled.
+//! Measures a policy's cost and accuracy over every request.
 //!
-//! Two exact limiters stand beside it for each key. One is fed every arrival and says what should have been admitted; the
-//! other is charged with what was spent, when it was, and goes below zero where a limiter would have refused.
+//! Each key has two reference limiters. One sees every arrival and gives the ideal admissions. The other is charged
+//! with the actual spends, and goes negative on overshoot.
 
 use std::fmt;
 
@@ -27,19 +27,19 @@ pub(crate) struct Report {
     pub(crate) exact: u64,
     /// Requests that passed and had to wait for it.
     pub(crate) waited: u64,
-    /// Asks of one key each, whomever they went to.
+    /// Requests for one key each, to any peer.
     pub(crate) calls: u64,
     /// Of them, those to another region.
     pub(crate) wan_calls: u64,
     /// Messages to another region, each with all that its sender asked of that peer within a millisecond.
     pub(crate) wan_messages: u64,
-    /// Timers that rang.
+    /// Timers that fired.
     pub(crate) wakes: u64,
     /// The deepest that any key's bucket went below zero, in millionths of its burst.
     pub(crate) overshoot_ppm: u64,
     /// Time that requests waited, all together.
     pub(crate) added_nanos: u64,
-    /// The longest wait of all but the hundredth that waited longest.
+    /// The p99 wait.
     pub(crate) added_p99_nanos: u64,
 }
 
@@ -59,8 +59,9 @@ impl Report {
         ratio(self.wan_messages * 1_000, self.decisions)
     }
 
-    /// What the exact limiter admitted more, in percent of it. Net: of a key over its limit, which requests pass is anybody's
-    /// luck, and even asking for each refuses a tenth of those that the exact limiter lets pass.
+    /// The net shortfall against the exact limiter, in percent. Totals are compared because it is arbitrary which
+    /// requests of an overloaded key pass: even an owner call per request denies a tenth of those that the exact
+    /// limiter admits.
     pub(crate) fn undershoot_percent(&self) -> f64 {
         100.0 - ratio(self.admitted * 100, self.exact)
     }
@@ -80,7 +81,7 @@ impl Report {
         ratio(self.added_nanos, self.decisions) / 1e6
     }
 
-    /// Milliseconds that all but one in a hundred waited at most.
+    /// The p99 wait in milliseconds.
     fn added_p99_ms(&self) -> f64 {
         ratio(self.added_p99_nanos, 1_000_000)
     }
@@ -108,7 +109,7 @@ fn ratio(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }
 
-/// A bucket that lends what it doesn't have.
+/// A bucket that can go negative.
 #[derive(Clone, Copy)]
 struct Shadow {
     /// In units × nanoseconds of the period.

@@ -26,13 +26,13 @@ pub(crate) enum Which {
     AskPerRequest,
     /// Each edge has a twelfth of the limit.
     Static,
-    /// Each edge decides by what it last heard and tells every 100 ms what it admitted.
+    /// Each holder decides from a stale copy, and reports its usage every 100 ms.
     Optimistic,
     /// Batches of so many tokens, for two seconds.
     FixedBatch(u64),
     /// Batches of a quarter of what the owner has left.
     QuarterOfRemaining,
-    /// Leases as large as demand, but what is out doesn't hold back refilling.
+    /// Demand-sized leases whose outstanding tokens do not hold back the refill.
     Uncoupled,
     /// Leases.
     Leases,

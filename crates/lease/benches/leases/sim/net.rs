@@ -1,7 +1,7 @@
-//! Virtual time, and the ways between edges and nodes: 3 regions with one node and 4 edges each.
+//! Virtual time and the network: 3 regions with one node and 4 holders each.
 //!
-//! Invariant: what happens is a function of the seed. Events of one moment happen in the order in which they were put in.
-//! A node that is down hears nothing, and what it had not sent by then is never sent.
+//! Invariant: a run is determined by its seed, and simultaneous events run in insertion order. A node that is down
+//! receives nothing and loses its unsent messages.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -23,7 +23,7 @@ const ROUND_TRIPS: [[u64; REGIONS]; REGIONS] =
 const JITTER: u64 = 500 * MICRO;
 /// A decision is on a majority's disks after so long.
 const COMMIT: u64 = 2 * MILLI;
-/// Asks to one peer within so long go out in one message.
+/// Requests to one peer within this time share a message.
 const GATHERED_WITHIN: u64 = MILLI;
 
 /// Owners that crash.
@@ -52,7 +52,7 @@ impl Place {
 
 /// Where the counter of a key is.
 pub(crate) const fn owner(key: usize) -> Place {
-    // Turned against the traffic, so that a key's owner may be in any of the regions that ask for it.
+    // Independent of the traffic's rotation, so that a key's owner may be in any region that uses it.
     Place::Node(key / REGIONS % REGIONS)
 }
 
@@ -119,7 +119,7 @@ impl<M> Net<M> {
         self.now
     }
 
-    /// Something is asked: one call.
+    /// Sends a request, which counts as one call.
     pub(crate) fn call(&mut self, from: Place, to: Place, message: M) {
         let turn = self.now / GATHERED_WITHIN;
         let gathered = self.batches.insert((from, to), turn) == Some(turn);
@@ -127,12 +127,12 @@ impl<M> Net<M> {
         self.send(from, to, self.now, message);
     }
 
-    /// An answer that nothing has to be kept for.
+    /// Sends a response that needs no commit.
     pub(crate) fn reply(&mut self, from: Place, to: Place, message: M) {
         self.send(from, to, self.now, message);
     }
 
-    /// An answer that says what was decided: it leaves once that is kept.
+    /// Sends a response after the commit delay.
     pub(crate) fn reply_committed(&mut self, from: Place, to: Place, message: M) {
         self.send(from, to, self.now + COMMIT, message);
     }
@@ -191,7 +191,7 @@ impl<M> Net<M> {
             match self.events.remove(&id).expect("each event is there until it happens") {
                 Event::Deliver { to, from, message } => policy.receive(to, from, message, self),
                 Event::Restart { region } => policy.restart(region, self),
-                // An earlier time was asked for since; this one will be again.
+                // Superseded by an earlier timer, after which the policy sets this one again.
                 Event::Wake { at: place } if self.wakes.get(&place) != Some(&at) => {}
                 Event::Wake { at: place } => {
                     self.wakes.remove(&place);

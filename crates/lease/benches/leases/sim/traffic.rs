@@ -1,9 +1,8 @@
-//! Who asks for what when: open loop, a request at a time, nobody comes back after a refusal.
+//! Generates open-loop traffic without retries.
 //!
-//! A key's part of all requests falls with its rank (zipf, exponent 1). Of a key's requests six tenths come from one region,
-//! three from another, one from the third; which is drawn by key. Within a region edges share evenly.
-//! With bursts, each key is asked for 2.5 times as fast, everywhere at once, for half a second out of every 2.5; when, is drawn
-//! by key.
+//! Keys follow a Zipf distribution with exponent 1. Each key's requests are split 6:3:1 over the regions, in an order
+//! that depends on the key, and evenly within a region. With bursts, a key's rate rises 2.5-fold everywhere for 0.5 s
+//! of every 2.5 s, at a phase that depends on the key.
 
 use super::chance::{Chance, mix};
 use super::net::{EDGES_PER_REGION, REGIONS};

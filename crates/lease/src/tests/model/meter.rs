@@ -1,7 +1,7 @@
-//! Exact meters: what a limit without leases would have had left, at every unit that was really spent.
+//! Detects overshoot by replaying every actual spend against a limit without leases.
 //!
-//! A unit counts when it is taken out of a lease, or when the owner consumes it for a request that waits. No meter knows
-//! anything of leases. Buckets and logs run on true time; windows on the shard's line, which is what defines them.
+//! A token counts when it is spent from a lease, or when the owner charges it for a waiting request. Buckets and logs
+//! use true time; windows use the shard's clock, which defines them.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash as _, Hasher};
@@ -31,7 +31,7 @@ impl Meter {
         self.spent.hash(hash);
     }
 
-    /// Units that are spent at a moment, which is `line` on the shard's line.
+    /// Records a spend at the true time `now`, when the shard's clock reads `line`.
     pub(super) fn spend(&mut self, units: u64, now: Stamp, line: Stamp) {
         let n = self.limit.n();
         let period = self.limit.period().0;

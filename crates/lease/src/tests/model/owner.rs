@@ -1,4 +1,4 @@
-//! The owner: the real ledger and the real algorithm, with the shard's line, its memory of replies, and failovers.
+//! The model's owner: the real ledger and algorithm, with a shard clock, a reply cache and failovers.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash as _, Hasher};
@@ -25,7 +25,7 @@ pub(super) struct Owner {
     replica: Replica,
     /// The replica as it was before the last thing that it answered; only a planted bug goes back to it.
     before: Option<Box<Replica>>,
-    /// By how much the line is behind true time; a failover may add to it.
+    /// How far the shard's clock lags true time. A failover may increase it.
     behind: i64,
     last: Stamp,
 }
@@ -49,13 +49,13 @@ impl Owner {
         Self { replica, before: None, behind: 0, last: Stamp::ZERO }
     }
 
-    /// The shard's line at a true time.
+    /// The shard's clock at a true time.
     pub(super) fn line(&self, now: Stamp) -> Stamp {
         let line = now.0.checked_add_signed(-self.behind).expect("far from either end");
         Stamp(line).max(self.last)
     }
 
-    /// An ask, carried out once. Also says how many units it consumed now.
+    /// Handles a lease request idempotently. Also returns the tokens that it charged immediately.
     pub(super) fn ask(
         &mut self,
         limit: &Limit,
@@ -109,7 +109,7 @@ impl Owner {
         (leased, leased.sync)
     }
 
-    /// One unit, asked for exactly by somebody who holds nothing. Says whether it was there.
+    /// An exact check for one token. Returns whether it was admitted.
     pub(super) fn direct(&mut self, limit: &Limit, key: Key, now: Stamp, bug: Option<Bug>) -> bool {
         let at = self.begin(now, bug);
         let expired = self.unreported(at);
@@ -145,7 +145,7 @@ impl Owner {
         limit.decide_beside(&state, at, Ask::PEEK, out).allowed
     }
 
-    /// Another leader: it knows all that was answered, and its line may lag, but never leads.
+    /// Switches to a leader with the same state, whose clock may lag but never leads.
     pub(super) fn fail_over(&mut self, lag: Nanos, bug: Option<Bug>) {
         let lag = i64::try_from(lag.0).expect("short");
         match bug {
@@ -159,7 +159,7 @@ impl Owner {
         }
     }
 
-    /// What it goes on from; of its replies, those to `ids`.
+    /// Hashes the state, including only the cached replies to `ids`.
     pub(super) fn hash(&self, ids: impl Iterator<Item = RequestId>, hash: &mut impl Hasher) {
         (self.behind, self.last).hash(hash);
         self.replica.hash(hash);

@@ -1,4 +1,4 @@
-//! Every world that a setup can come to: depth first, each looked at once.
+//! Depth-first search over all reachable states of the model, visiting each once.
 
 use std::collections::HashSet;
 

@@ -1,7 +1,7 @@
-//! An owner, its edges (or a broker and its children), what is under way between them, and one step at a time.
+//! One state of the model: an owner, its holders or a broker and its children, and the messages in flight.
 //!
-//! Everything that isn't a choice happens at once: asks are sent as soon as they are there. How long they take, whether
-//! they arrive, how often and in which order is a choice, and so is everything that anybody does.
+//! Requests are sent as soon as they exist. The search chooses everything else: each participant's actions, and each
+//! message's delay, loss, duplication and order.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -33,12 +33,12 @@ pub(super) struct Setup {
     pub(super) left: Left,
     /// By how much each node's clock is fast, or slow, in thousandths.
     pub(super) drifts: Vec<i64>,
-    /// By how much the owner's line is fast.
+    /// How fast the shard's clock runs, in the same unit.
     pub(super) line_drift: i64,
     pub(super) bug: Option<Bug>,
 }
 
-/// How much of everything may still happen.
+/// The remaining budget for each kind of action.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct Left {
     /// Two requests at once at one node.
@@ -83,7 +83,7 @@ enum Body {
 
 #[derive(Clone, Debug, Hash)]
 struct Message {
-    /// Whose ask it is, or belongs to; `life` is which of its lives.
+    /// The node that made the request. `life` identifies its incarnation.
     node: usize,
     life: u128,
     id: RequestId,
@@ -100,7 +100,7 @@ pub(super) struct World<'a> {
     nodes: Vec<Node>,
     wires: Vec<Message>,
     meter: Meter,
-    /// Answers to children by the broker's life: given again, one moves nothing.
+    /// Responses to children per broker incarnation, so that a replayed one is not metered again.
     lent: BTreeSet<(u128, u128, u64)>,
     left: Left,
 }
@@ -148,7 +148,7 @@ impl<'a> World<'a> {
         (self.owner.violations() > 0).then(|| "the ledger lost count".to_owned())
     }
 
-    /// Equal for worlds that go on alike.
+    /// Equal for states with the same future behaviour.
     pub(super) fn fingerprint(&self) -> u64 {
         let mut hash = DefaultHasher::new();
         let Self { now, owner, nodes, wires, meter, left, .. } = self;
@@ -254,7 +254,7 @@ impl<'a> World<'a> {
         self.meter.spend(units, Stamp(self.now), line);
     }
 
-    /// One unit, as a shell asks for it.
+    /// Checks one token, as a client would.
     fn request(&mut self, node: usize) {
         let now = self.boot(node);
         let wallet = &mut self.nodes[node].wallet;

@@ -110,7 +110,7 @@ impl Broker {
         broker.all_lent().iter().map(|leased| leased.granted).collect()
     }
 
-    /// What it would tell its owner of the lease that it holds.
+    /// The broker's next usage report on its lease.
     fn tells(&mut self, at: u64) -> Usage {
         self.wallet.return_all(ms(at));
         self.asked(at).ask.usage[0]
@@ -166,7 +166,7 @@ fn a_childs_totals_count_once_and_only_for_its_own_leases() {
 }
 
 #[test]
-fn what_a_child_never_tells_of_counts_as_spent() {
+fn a_childs_unreported_tokens_count_as_spent() {
     let mut broker = Broker::holding(20);
     let leased = broker.lends(&child_ask(0, 8, vec![]), 20);
     let over = 20 + owner_lifetime(leased.lifetime).millis_ceil();
@@ -180,7 +180,7 @@ fn what_a_child_never_tells_of_counts_as_spent() {
 }
 
 #[test]
-fn an_ask_that_comes_again_gets_the_same_answer() {
+fn a_retry_gets_the_same_response() {
     let mut broker = Broker::holding(20);
     let id = RequestId { session: 5, seq: 1 };
     let ask = child_ask(1, 6, vec![]);
@@ -192,7 +192,7 @@ fn an_ask_that_comes_again_gets_the_same_answer() {
 }
 
 #[test]
-fn what_a_child_needs_and_isnt_here_is_asked_of_the_owner() {
+fn a_childs_unmet_need_is_requested_from_the_owner() {
     let mut broker = Broker::new(99);
     assert_eq!(broker.child(&child_ask(3, 10, vec![]), 0), Lent::Waiting);
     let asked = broker.asked(0);
@@ -221,13 +221,13 @@ fn a_child_is_told_what_the_owner_refused() {
 }
 
 #[test]
-fn two_lives_of_a_broker_share_no_sub_lease() {
+fn a_restarted_broker_reuses_no_sub_lease_id() {
     let lease = |session| Broker::of(session, 20).lends(&child_ask(0, 8, vec![]), 20).lease;
     assert_ne!(lease(1 << 40), lease(1 << 41));
 }
 
 #[test]
-fn units_that_are_short_are_shared_by_what_children_spend_and_nobody_gets_more_than_it_wants() {
+fn scarce_tokens_are_shared_fairly_by_the_childrens_demand() {
     assert_eq!(Broker::short([400, 400]), [10, 10], "evenly");
     assert_eq!(Broker::short([8, 400]), [4, 16], "who wants little gets it");
     assert_eq!(Broker::short([400, 8]), [16, 4], "whoever came first");

@@ -1,4 +1,4 @@
-//! What an edge does while units are short: when it asks for its share, and what comes meanwhile.
+//! A holder under scarcity: when it requests its fair share, and how it answers checks meanwhile.
 
 use super::*;
 
@@ -24,7 +24,7 @@ fn is_refused(checked: &Checked) -> bool {
 }
 
 #[test]
-fn an_ask_for_a_share_reaches_the_owner_when_the_share_comes() {
+fn a_share_request_reaches_the_owner_as_the_gate_ends() {
     // The owner said so at 50 ms.
     let mut edge = gated(200, 100);
     edge.time(199);
@@ -34,7 +34,7 @@ fn an_ask_for_a_share_reaches_the_owner_when_the_share_comes() {
 }
 
 #[test]
-fn requests_are_refused_while_an_ask_for_a_share_is_under_way() {
+fn checks_are_denied_while_a_share_request_is_in_flight() {
     let mut edge = gated(200, 100);
     edge.time(200);
     let asked = edge.ask(200);
@@ -60,7 +60,7 @@ fn an_owner_so_far_away_that_the_share_has_come_is_asked_at_once() {
 }
 
 #[test]
-fn a_gate_that_opens_when_nothing_is_wanted_any_more_keeps_nobody_busy() {
+fn a_gate_that_ends_without_demand_does_not_spin() {
     let mut edge = gated_after(8, 980, TRIP);
     edge.time(981);
     edge.asks_nothing(981);
@@ -68,7 +68,7 @@ fn a_gate_that_opens_when_nothing_is_wanted_any_more_keeps_nobody_busy() {
 }
 
 #[test]
-fn while_units_are_short_what_was_spent_is_told_soon_and_more_is_asked_for_with_it() {
+fn under_scarcity_usage_is_reported_early_with_a_request_for_more() {
     let mut edge = edge();
     edge.waits_often(0);
     let asked = edge.ask(0);

@@ -1,7 +1,7 @@
-//! Tokens in batches: charged when they are handed out, good for two seconds, never handed back.
+//! Tokens in batches that are charged when granted, last two seconds and are never returned.
 //!
-//! An edge that has none lets requests wait and asks for a batch, or for as many as wait, if they are more. One that is
-//! refused refuses until the time it was told, as are those who asked for more than there was.
+//! A holder without tokens queues its checks and requests a batch, or enough for the queue if that is more. After a
+//! denial or a short grant it denies until the retry time.
 
 use std::collections::VecDeque;
 
@@ -29,7 +29,7 @@ struct Batch {
     good_until: u64,
     refused_until: u64,
     waiting: VecDeque<Arrival>,
-    /// Of those who wait, how many the ask under way is for.
+    /// How many waiters the request in flight covers.
     asked_for: usize,
 }
 

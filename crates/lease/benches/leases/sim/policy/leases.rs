@@ -1,7 +1,7 @@
-//! The protocol: a wallet an edge, the owners' ledgers, and, if wished, a wallet a region that the edges lease from.
+//! The real lease protocol: a wallet per holder, the owners' ledgers, and optionally a broker per region.
 //!
-//! Edges do what the shell of a wallet does: spend from the cell, refuse by the cell, else let the wallet say, and send
-//! whatever it wants sent. Units are metered when they are consumed: at the owner, at the broker, or out of a lease.
+//! Holders drive their wallets as the client crate does. Tokens are metered when they are consumed: at the owner, at
+//! the broker, or from a lease.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,6 @@ use super::owners::{Owners, index, key};
 /// A request waits for its owner no longer than this.
 const BUDGET: Nanos = Nanos::from_millis(1_000);
 
-/// Somebody with a wallet.
 struct Holder {
     wallet: Wallet<()>,
     waiting: BTreeMap<Ticket, Arrival>,
@@ -217,7 +216,7 @@ impl Policy for Leases {
         self.go_on(at, net);
     }
 
-    /// The owner goes on; the broker begins anew, and what it held is stranded.
+    /// The owner recovers its state. The broker starts empty, and its tokens are wasted.
     fn restart(&mut self, region: usize, _net: &mut Net<Message>) {
         self.owners.restart(region);
         if let Some(brokers) = &mut self.brokers {

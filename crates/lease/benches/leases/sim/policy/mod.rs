@@ -1,4 +1,4 @@
-//! The policies, one a file, none larger than it must be.
+//! The policies under comparison, one per file.
 
 mod asking;
 mod batches;

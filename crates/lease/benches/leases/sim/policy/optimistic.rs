@@ -1,5 +1,5 @@
-//! Each edge decides by a copy of the counter: the owner's, as last heard of, and what it has admitted itself since.
-//! Every 100 ms it tells the owner what that was.
+//! Each holder decides from the owner's last known counter plus its own admissions since, which it reports every 100
+//! ms.
 
 use leasehold_limit::{Algorithm, Limit};
 
@@ -20,7 +20,7 @@ struct Level {
 #[derive(Clone, Copy)]
 struct Copied {
     level: Level,
-    /// Admitted and not told yet.
+    /// Admitted but not yet reported.
     untold: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The owners of all keys: the ledger that lends, and beside it one that doesn't couple what it lends to what refills.
+//! The owners of all keys: the real ledger, or an "uncoupled" variant in which outstanding tokens refill.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub(crate) struct Owners {
     counters: Vec<State>,
     lending: Lending,
     recalls: Recalls,
-    /// Answers by ask, as a majority keeps them: an ask that comes again is not carried out again.
+    /// The replicated reply cache, which makes retries idempotent.
     answered: BTreeMap<RequestId, Leased>,
 }
 
@@ -43,7 +43,7 @@ impl Owners {
         Self { counters: vec![limit.fresh(); keys], limit, lending, recalls, answered: BTreeMap::new() }
     }
 
-    /// Answers an ask at `at`; says besides how many units are consumed by it now.
+    /// Handles a lease request, and also returns the tokens that it charged immediately.
     pub(crate) fn ask(&mut self, id: RequestId, ask: &LeaseAsk, at: Stamp) -> (Leased, u64) {
         if let Some(&leased) = self.answered.get(&id) {
             return (leased, 0);
@@ -116,7 +116,6 @@ pub(super) fn key(index: usize) -> Key {
     Key { high: 0, low: u64::try_from(index).expect("few keys") }
 }
 
-/// And back.
 pub(super) fn index(key: Key) -> usize {
     usize::try_from(key.low).expect("made of an index")
 }

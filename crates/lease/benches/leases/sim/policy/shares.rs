@@ -1,4 +1,4 @@
-//! Each edge has an even part of each limit for itself, whoever is asked for it.
+//! Each holder has a fixed, equal part of each limit, regardless of demand.
 
 use leasehold_limit::{Algorithm, Ask, Limit, State};
 use leasehold_model::Stamp;
@@ -12,7 +12,7 @@ pub(crate) struct Static {
     counters: Vec<Vec<State>>,
 }
 
-/// Nothing is told.
+/// This policy sends no messages.
 pub(crate) enum Message {}
 
 impl Static {
