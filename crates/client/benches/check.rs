@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
-use leasehold_client::{AtOnce, AuthoritySettings, Client, Clock, KnownRules, LeaseAuthority, SystemClock};
+use leasehold_client::{
+    AuthoritySettings, Client, Clock, KnownRules, LeaseAuthority, LocalDecision, SystemClock,
+};
 use leasehold_decide::{Authority, Proposal, Terms};
 use leasehold_limit::Ask;
 use leasehold_limit::check::Attribute;
@@ -76,8 +78,8 @@ fn through_a_client(criterion: &mut Criterion) {
     (0..1_000).for_each(|step| drop(warm(step)));
     criterion.bench_function("handle.spend, one key", |bencher| {
         bencher.iter(|| match handle.spend(1) {
-            AtOnce::Allowed { left } => left,
-            AtOnce::Denied { .. } | AtOnce::Unknown => {
+            LocalDecision::Allowed { left } => left,
+            LocalDecision::Denied { .. } | LocalDecision::Unknown => {
                 drop(warm(0));
                 0
             }

@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use leasehold_decide::{Authority, LocalReply, Proposal, ProposeError, Proposed, Terms};
 use leasehold_lease::recall::{Notice, Pace};
-use leasehold_lease::{Answer, Held, KeyCell, Known, Leased, Paid, Settings as WalletSettings};
+use leasehold_lease::{
+    Answer, CellHandle, CounterEstimate, KeyCell, Leased, Paid, Settings as WalletSettings,
+};
 use leasehold_limit::check::Source;
 use leasehold_limit::rules::Lease;
 use leasehold_limit::{Decision, Limit, Operation};
@@ -24,8 +26,8 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use crate::counts::Meters;
-use crate::holder::{Begun, Heard, Holder, Lending, Patience, Spent, Way};
-use crate::set_aside::Wanted;
+use crate::holder::{CheckState, Holder, LeasePolicy, Spent, SubLeaseState, WaitLimit, WaitResult};
+use crate::reserves::ReserveDemand;
 use crate::{Clock, Counts, NoGrant, Upstream, UpstreamAsk};
 use decision::{denied, denied_by, taken};
 use heat::Heat;
@@ -51,7 +53,7 @@ pub struct LeaseAuthority<U: Upstream> {
     holder: Holder<U>,
     heat: Heat,
     meters: Meters,
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// How a proposal is decided.
@@ -79,7 +81,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             holder: Holder::start(upstream, clock, wallet),
             heat: Heat::default(),
             meters: Meters::default(),
-            patience,
+            timeout: patience,
         }
     }
 
@@ -90,7 +92,7 @@ impl<U: Upstream> LeaseAuthority<U> {
 
     /// Clears cached denials after a rule change. Leases are kept, and returned once they are idle.
     pub fn rules_changed(&self) {
-        self.holder.forget_refusals();
+        self.holder.clear_denials();
     }
 
     /// Acts on an owner's notice, and returns the recalls to pass on to the children that hold sub-leases.
@@ -111,10 +113,10 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// The owner is unreachable, or this holder is full or draining.
     pub async fn lend(&self, ask: UpstreamAsk, deadline: Instant) -> Result<Leased, NoGrant> {
         let UpstreamAsk { id, spec, terms, ask } = ask;
-        match self.holder.lend(id, &ask, &Way { spec, terms }, deadline) {
-            Lending::Answered(leased) => Ok(leased),
-            Lending::Waiting(answer) => answer.await.ok().flatten().ok_or(NoGrant::Unreachable),
-            Lending::NoRoom => Err(NoGrant::Overloaded),
+        match self.holder.lend(id, &ask, &LeasePolicy { spec, terms }, deadline) {
+            SubLeaseState::Answered(leased) => Ok(leased),
+            SubLeaseState::Waiting(answer) => answer.await.ok().flatten().ok_or(NoGrant::Unreachable),
+            SubLeaseState::NoRoom => Err(NoGrant::Overloaded),
         }
     }
 
@@ -141,7 +143,7 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// A key's cell, if the key is held.
-    pub(crate) fn cell(&self, key: Key) -> Option<Held> {
+    pub(crate) fn cell(&self, key: Key) -> Option<CellHandle> {
         self.holder.cell(key)
     }
 
@@ -167,7 +169,7 @@ impl<U: Upstream> LeaseAuthority<U> {
 
     /// The demand's cost, if a lease may pay it.
     fn leased_cost(&self, demand: &Demand, limits: &[LimitSpec], terms: &[Terms]) -> Option<u64> {
-        let (spec, terms) = at(demand, limits, terms)?;
+        let (spec, terms) = limit_of(demand, limits, terms)?;
         let cost = demand.ask.max;
         // A cost above the capacity goes to the owner, which answers that it can never succeed.
         let fits = demand.ask.min == cost && cost <= spec.limit.cap();
@@ -185,7 +187,7 @@ impl<U: Upstream> LeaseAuthority<U> {
                 }
             }
             Spent::Denied(_) => self.meters.decided(Source::DenyCache),
-            Spent::No => {}
+            Spent::Miss => {}
         }
     }
 
@@ -201,7 +203,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             let is_leased = acquire.demands.iter().any(|demand| leased(demand).is_some());
             return if is_leased { Path::Several } else { Path::Exact };
         };
-        let Some((cost, (spec, terms))) = leased(&demand).zip(at(&demand, limits, terms)) else {
+        let Some((cost, (spec, terms))) = leased(&demand).zip(limit_of(&demand, limits, terms)) else {
             return Path::Exact;
         };
         // A lease request can be met in part, which wastes that part, and it tells when one unit is back, not `cost` of them.
@@ -225,95 +227,95 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) -> Result<Proposed, ProposeError> {
         let now = self.holder.now();
         let (spec, terms) =
-            at(&demand, &proposal.batch.limits, &proposal.terms).expect("a leased demand has a limit");
+            limit_of(&demand, &proposal.batch.limits, &proposal.terms).expect("a leased demand has a limit");
         let limit = &spec.limit;
         if let Some(spent) = self.holder.spend(demand.key, cost, now) {
             self.note(demand.key, &spent, now);
             match spent {
-                Spent::Taken { left, known: Known { beside, reset_after }, .. } => {
+                Spent::Taken { left, known: CounterEstimate { beside, reset_after }, .. } => {
                     let decision = taken(limit, cost, left.saturating_add(beside), reset_after);
                     return Ok(proposed(&demand, decision, Source::Lease));
                 }
                 Spent::Denied(denial) => {
                     return Ok(proposed(&demand, denied(limit, cost, denial), Source::DenyCache));
                 }
-                Spent::No => {}
+                Spent::Miss => {}
             }
         }
-        let way = Way { spec: Arc::new(spec.clone()), terms: *terms };
-        self.wait(proposal, demand, way, cost, deadline).await
+        let policy = LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms };
+        self.wait(proposal, demand, policy, cost, deadline).await
     }
 
     async fn wait(
         &self,
         proposal: Proposal,
         demand: Demand,
-        way: Way,
+        policy: LeasePolicy,
         cost: u64,
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
-        let patience =
-            if self.upstream().away().is_some() { Patience::None } else { Patience::Until(deadline) };
+        let wait_limit =
+            if self.upstream().away().is_some() { WaitLimit::None } else { WaitLimit::Until(deadline) };
         let started = self.holder.now();
-        let heard = match self.holder.check(demand.key, &way, cost, patience) {
-            Begun::NoRoom => return self.exact(proposal, deadline).await,
-            Begun::Answered(answer) => Some(Heard::Answer(answer)),
-            Begun::Waiting(wait) => {
-                let wanted = self.wanted(&demand, &way.spec, way.terms);
+        let result = match self.holder.check(demand.key, &policy, cost, wait_limit) {
+            CheckState::NoRoom => return self.exact(proposal, deadline).await,
+            CheckState::Answered(answer) => Some(WaitResult::Answer(answer)),
+            CheckState::Waiting(wait) => {
+                let wanted = self.reserve_demand(&demand, &policy.spec, policy.terms);
                 // An owner in this region answers in time, and knows what remains.
                 if !self.upstream().is_near(demand.key)
-                    && let Some(decision) = self.holder.set_aside().at_once(wanted, started)
+                    && let Some(decision) = self.holder.reserves().try_overshoot(wanted, started)
                 {
-                    wait.leave();
+                    wait.detach();
                     self.meters.decided(Source::Fallback);
                     return Ok(proposed(&demand, decision, Source::Fallback));
                 }
-                let heard = wait.until(deadline).await;
+                let result = wait.until(deadline).await;
                 self.meters.waited(self.holder.now().since(started));
-                if way.terms.sets_aside() {
+                if policy.terms.sets_aside() {
                     // A broker's responses carry no fallback slot.
-                    self.holder.keep_number(demand.key, &way);
+                    self.holder.ensure_fallback_slot(demand.key, &policy);
                 }
-                heard
+                result
             }
         };
         // The owner has not seen this cost, so it has recalled nothing for it. A cached denial shows that it would not.
         if cost > 1
-            && matches!(heard, Some(Heard::Answer(Answer::Denied { asked: true, .. })))
+            && matches!(result, Some(WaitResult::Answer(Answer::Denied { asked: true, .. })))
             && !matches!(self.holder.spend(demand.key, 0, self.holder.now()), Some(Spent::Denied(_)))
             && let Ok(proposed) = self.several(&proposal, deadline).await
         {
             return Ok(proposed);
         }
-        self.heard(&demand, &way.spec.limit, cost, heard)
+        self.reply_from(&demand, &policy.spec.limit, cost, result)
     }
 
     /// Converts the wallet's result, or `None` for a timeout, to a reply.
-    fn heard(
+    fn reply_from(
         &self,
         demand: &Demand,
         limit: &Limit,
         cost: u64,
-        heard: Option<Heard>,
+        result: Option<WaitResult>,
     ) -> Result<Proposed, ProposeError> {
-        let (decision, source) = match heard {
-            Some(Heard::Answer(Answer::Taken { paid, remaining, reset_after })) => {
+        let (decision, source) = match result {
+            Some(WaitResult::Answer(Answer::Taken { paid, remaining, reset_after })) => {
                 let source = match paid {
                     Paid::Owner => Source::Owner,
                     Paid::Lease => Source::Lease,
                 };
                 (taken(limit, cost, remaining, reset_after), source)
             }
-            Some(Heard::Answer(Answer::Denied { retry_after, reset_after, asked })) => {
-                let Known { beside, .. } = self.holder.known(demand.key, self.holder.now());
+            Some(WaitResult::Answer(Answer::Denied { retry_after, reset_after, asked })) => {
+                let CounterEstimate { beside, .. } = self.holder.known(demand.key, self.holder.now());
                 let source = if asked { Source::Owner } else { Source::DenyCache };
                 (denied_by(limit, cost, beside, retry_after, reset_after), source)
             }
-            Some(Heard::Refused(refusal)) => return Ok(Proposed::by_owner(Reply::Refused(refusal))),
-            Some(Heard::Overloaded) => {
-                return Err(ProposeError::Overloaded("the counter's owner has too much to do"));
+            Some(WaitResult::Refused(refusal)) => return Ok(Proposed::by_owner(Reply::Refused(refusal))),
+            Some(WaitResult::Overloaded) => {
+                return Err(ProposeError::Overloaded("the counter's owner is overloaded"));
             }
-            Some(Heard::Answer(Answer::Undecided)) | None => {
+            Some(WaitResult::Answer(Answer::Undecided)) | None => {
                 self.meters.undecided(1);
                 return Err(ProposeError::Unreachable);
             }
@@ -334,7 +336,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             return Err(ProposeError::Unreachable);
         }
         self.meters.exact();
-        self.keep_numbers(&proposal);
+        self.ensure_fallback_slots(&proposal);
         let reply = self.upstream().propose(proposal, deadline).await;
         // The owner's notice may arrive after this caller's next check.
         for key in credited.into_iter().filter(|_| reply.is_ok()) {
@@ -349,23 +351,26 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// Requests fallback slots for forwarded checks, so that they too have a reserve during an outage.
-    fn keep_numbers(&self, proposal: &Proposal) {
+    fn ensure_fallback_slots(&self, proposal: &Proposal) {
         let Proposal { batch, terms } = proposal;
         if !terms.iter().any(Terms::sets_aside) {
             return;
         }
         let Some(Command::Acquire(acquire)) = batch.commands.first() else { return };
         for demand in &acquire.demands {
-            if let Some((spec, terms)) = at(demand, &batch.limits, terms)
+            if let Some((spec, terms)) = limit_of(demand, &batch.limits, terms)
                 && terms.sets_aside()
             {
-                self.holder.keep_number(demand.key, &Way { spec: Arc::new(spec.clone()), terms: *terms });
+                self.holder.ensure_fallback_slot(
+                    demand.key,
+                    &LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms },
+                );
             }
         }
     }
 
-    fn wanted<'a>(&self, demand: &Demand, spec: &'a LimitSpec, terms: Terms) -> Wanted<'a> {
-        Wanted {
+    fn reserve_demand<'a>(&self, demand: &Demand, spec: &'a LimitSpec, terms: Terms) -> ReserveDemand<'a> {
+        ReserveDemand {
             shard: self.upstream().shard(demand.key),
             key: demand.key,
             limit: &spec.limit,
@@ -376,13 +381,13 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     fn until(&self, deadline: Option<Instant>) -> Instant {
-        deadline.unwrap_or_else(|| Instant::now() + self.patience)
+        deadline.unwrap_or_else(|| Instant::now() + self.timeout)
     }
 }
 
 impl<U: Upstream> Authority for LeaseAuthority<U> {
     fn patience(&self) -> Option<Duration> {
-        Some(self.patience)
+        Some(self.timeout)
     }
 
     fn try_local(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
@@ -406,7 +411,7 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
             }
         };
         if !span.is_none() {
-            span.record("leasehold.source", said_by(&proposed));
+            span.record("leasehold.source", source_name(&proposed));
         }
         proposed
     }
@@ -418,7 +423,7 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         acquire: &Acquire,
         deadline: Option<Instant>,
     ) -> Result<Proposed, ProposeError> {
-        self.look(limits, terms, acquire, self.until(deadline)).await
+        self.dry_run(limits, terms, acquire, self.until(deadline)).await
     }
 
     fn shard(&self, key: Key) -> ShardId {
@@ -426,7 +431,7 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
     }
 
     fn decides_locally(&self, demand: &Demand, limits: &[LimitSpec], terms: &[Terms]) -> bool {
-        let decides = self.seen(demand, limits, terms).is_some();
+        let decides = self.peek(demand, limits, terms).is_some();
         self.meters.undecided(usize::from(!decides));
         decides
     }
@@ -435,10 +440,12 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
         let wanted: Option<Vec<_>> = acquire
             .demands
             .iter()
-            .map(|demand| at(demand, limits, terms).map(|(spec, terms)| self.wanted(demand, spec, *terms)))
+            .map(|demand| {
+                limit_of(demand, limits, terms).map(|(spec, terms)| self.reserve_demand(demand, spec, *terms))
+            })
             .collect();
         let Some(wanted) = wanted else { return Vec::new() };
-        let decisions = self.holder.set_aside().stand_in(&wanted, self.holder.now());
+        let decisions = self.holder.reserves().fallback(&wanted, self.holder.now());
         decisions.iter().flatten().for_each(|_| self.meters.decided(Source::Fallback));
         decisions
     }
@@ -450,13 +457,13 @@ impl<U: Upstream> Authority for LeaseAuthority<U> {
 }
 
 /// A demand's limit and terms. A proposal has both for each; a broken one is refused by its owner.
-fn at<'a>(
+fn limit_of<'a>(
     demand: &Demand,
     limits: &'a [LimitSpec],
     terms: &'a [Terms],
 ) -> Option<(&'a LimitSpec, &'a Terms)> {
-    let place = usize::try_from(demand.limit).ok()?;
-    limits.get(place).zip(terms.get(place))
+    let index = usize::try_from(demand.limit).ok()?;
+    limits.get(index).zip(terms.get(index))
 }
 
 /// The counters that a proposal resets or refunds.
@@ -475,12 +482,12 @@ fn credited(Proposal { batch, .. }: &Proposal) -> Vec<Key> {
 /// The answer to a single demand.
 fn proposed(demand: &Demand, decision: Decision, source: Source) -> Proposed {
     let acquired =
-        Acquired { admitted: decision.allowed || demand.shadow, at: UNKNOWN, decisions: vec![decision] };
+        Acquired { admitted: decision.allowed || demand.shadow, at: NO_TIMESTAMP, decisions: vec![decision] };
     Proposed { reply: Reply::Acquired(acquired), sources: vec![source] }
 }
 
 /// The decision's source, as a span attribute.
-fn said_by(proposed: &Result<Proposed, ProposeError>) -> &'static str {
+fn source_name(proposed: &Result<Proposed, ProposeError>) -> &'static str {
     match proposed {
         Ok(Proposed { sources, .. }) => match sources[..] {
             [] => "owner",
@@ -493,4 +500,4 @@ fn said_by(proposed: &Result<Proposed, ProposeError>) -> &'static str {
 }
 
 /// The timestamp of local decisions. The shard's clock is not available here, and no refund depends on it.
-const UNKNOWN: Stamp = Stamp::ZERO;
+const NO_TIMESTAMP: Stamp = Stamp::ZERO;

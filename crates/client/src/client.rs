@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::handle::Handle;
 use crate::stream::{Address, StreamConfig};
 use crate::{
-    AskedKeys, AuthoritySettings, Clock, Counts, KnownRules, LeaseAuthority, NodeStream, SystemClock,
+    AuthoritySettings, Clock, Counts, KeySamples, KnownRules, LeaseAuthority, NodeStream, SystemClock,
     Upstream,
 };
 
@@ -66,7 +66,7 @@ pub enum ConnectError {
     #[error("addresses: there is none; name at least one node")]
     NoAddress,
     /// No node sent its rules in time. Check the addresses, or wait longer.
-    #[error("no node handed out its rules within {} ms: {why}", within.as_millis())]
+    #[error("no node sent its rules within {} ms: {why}", within.as_millis())]
     NoRules {
         /// The timeout that elapsed.
         within: Duration,
@@ -83,7 +83,7 @@ pub struct Client<U: Upstream = NodeStream> {
 
 #[derive(Debug)]
 struct Inner<U: Upstream> {
-    engine: Arc<Engine<LeaseAuthority<U>, InForce>>,
+    engine: Arc<Engine<LeaseAuthority<U>, ActiveRules>>,
     _follow: AbortOnDropHandle<()>,
 }
 
@@ -107,7 +107,7 @@ impl Client {
         let mut rules = stream.rules();
         let known = timeout(connect_max, rules.wait_for(Option::is_some)).await;
         if known.is_err() {
-            let why = stream.away().map_or_else(|| "it is silent".into(), |away| away.why);
+            let why = stream.away().map_or_else(|| "the node did not respond".into(), |away| away.why);
             return Err(ConnectError::NoRules { within: connect_max, why });
         }
         drop(known);
@@ -137,8 +137,9 @@ impl<U: Upstream> Client<U> {
         settings: AuthoritySettings,
     ) -> Self {
         let authority = Arc::new(LeaseAuthority::start(upstream, clock, settings));
-        let in_force = InForce { asked: authority.upstream().asked_keys(), ..InForce::default() };
-        let engine = Arc::new(Engine::new(in_force, authority, DEMANDS_MAX));
+        let active_rules =
+            ActiveRules { samples: authority.upstream().asked_keys(), ..ActiveRules::default() };
+        let engine = Arc::new(Engine::new(active_rules, authority, DEMANDS_MAX));
         let known = rules.borrow_and_update().clone();
         known.into_iter().for_each(|known| engine.host().put(&known));
         let follow = AbortOnDropHandle::new(tokio::spawn(follow(rules, Arc::clone(&engine))));
@@ -223,7 +224,7 @@ impl<U: Upstream> Client<U> {
         self.inner.engine.authority()
     }
 
-    pub(crate) fn in_force(&self) -> &InForce {
+    pub(crate) fn active_rules(&self) -> &ActiveRules {
         self.inner.engine.host()
     }
 }
@@ -281,7 +282,7 @@ pub(crate) fn request<'a>(
 
 async fn follow<U: Upstream>(
     mut rules: watch::Receiver<Option<Arc<KnownRules>>>,
-    engine: Arc<Engine<LeaseAuthority<U>, InForce>>,
+    engine: Arc<Engine<LeaseAuthority<U>, ActiveRules>>,
 ) {
     while rules.changed().await.is_ok() {
         let known = rules.borrow_and_update().clone();
@@ -294,15 +295,15 @@ async fn follow<U: Upstream>(
 
 /// The rule set that the client currently applies.
 #[derive(Debug, Default)]
-pub(crate) struct InForce {
+pub(crate) struct ActiveRules {
     active: ArcSwapOption<Active<()>>,
     /// Incremented for each new rule set, so that a [`Handle`] can tell when it is stale.
     generation: AtomicU64,
     /// Present if the upstream collects key samples.
-    asked: Option<Arc<AskedKeys>>,
+    samples: Option<Arc<KeySamples>>,
 }
 
-impl InForce {
+impl ActiveRules {
     fn put(&self, known: &KnownRules) {
         let active = Active { book: Arc::clone(&known.book), meters: (), region: known.region.clone() };
         self.active.store(Some(Arc::new(active)));
@@ -311,8 +312,8 @@ impl InForce {
 
     /// The sample buffer, if the current request is chosen for sampling.
     #[inline]
-    pub(crate) fn drawn(&self) -> Option<&AskedKeys> {
-        self.asked.as_deref().filter(|_| top_keys::draws())
+    pub(crate) fn sampler(&self) -> Option<&KeySamples> {
+        self.samples.as_deref().filter(|_| top_keys::draws())
     }
 
     #[inline]
@@ -321,7 +322,7 @@ impl InForce {
     }
 }
 
-impl Host for InForce {
+impl Host for ActiveRules {
     type Meters = ();
 
     fn active(&self) -> Option<Arc<Active<()>>> {
@@ -332,13 +333,13 @@ impl Host for InForce {
         if self.active.load().is_some() {
             return Readiness::Ready;
         }
-        Readiness::NotReady("no node has handed out its rules yet".to_owned())
+        Readiness::NotReady("no node has sent its rules yet".to_owned())
     }
 
     fn decided(&self, (): &(), _: &Answer, _: Nanos) {}
 
     fn asked(&self, active: &Active<()>, request: &Request<'_>, answer: &Answer) {
-        if let Some(keys) = self.drawn() {
+        if let Some(keys) = self.sampler() {
             let asked = top_keys::asked_keys(active.region.as_ref(), request, answer);
             asked.into_iter().for_each(|key| keys.note(key));
         }
@@ -347,6 +348,6 @@ impl Host for InForce {
     fn unmatched(&self, _: bool) {}
 
     fn full(&self, domain: &str) {
-        tracing::debug!(domain, "the domain holds as many counters as it may");
+        tracing::debug!(domain, "the domain has reached its counter limit");
     }
 }

@@ -10,10 +10,10 @@ use leasehold_limit::check::Source;
 use leasehold_model::Nanos;
 
 /// With more threads than this, some share a stripe.
-const LANES: usize = 16;
+const STRIPES: usize = 16;
 
 thread_local! {
-    static LANE: Cell<Option<usize>> = const { Cell::new(None) };
+    static STRIPE: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
 /// Statistics since startup. All are monotonic except [`Counts::keys`].
@@ -57,7 +57,7 @@ impl Counts {
 /// The atomic counters behind [`Counts`].
 #[derive(Debug, Default)]
 pub(crate) struct Meters {
-    lanes: [Lane; LANES],
+    stripes: [Stripe; STRIPES],
     undecided: AtomicU64,
     exact: AtomicU64,
     waited: AtomicU64,
@@ -68,7 +68,7 @@ pub(crate) struct Meters {
 /// Aligned to avoid false sharing.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct Lane {
+struct Stripe {
     sources: [AtomicU64; 4],
 }
 
@@ -81,7 +81,7 @@ impl Meters {
             Source::DenyCache => 2,
             Source::Fallback => 3,
         };
-        self.lanes[lane()].sources[source].fetch_add(1, Ordering::Relaxed);
+        self.stripes[stripe()].sources[source].fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn undecided(&self, demands: usize) {
@@ -104,7 +104,7 @@ impl Meters {
 
     pub(crate) fn read(&self, wallet: Totals, keys: usize) -> Counts {
         let source = |index: usize| {
-            self.lanes.iter().map(|lane| lane.sources[index].load(Ordering::Relaxed)).sum::<u64>()
+            self.stripes.iter().map(|stripe| stripe.sources[index].load(Ordering::Relaxed)).sum::<u64>()
         };
         Counts {
             by_owner: source(0),
@@ -123,12 +123,12 @@ impl Meters {
 }
 
 #[inline]
-fn lane() -> usize {
+fn stripe() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
-    LANE.with(|lane| {
-        lane.get().unwrap_or_else(|| {
-            let next = NEXT.fetch_add(1, Ordering::Relaxed) % LANES;
-            lane.set(Some(next));
+    STRIPE.with(|stripe| {
+        stripe.get().unwrap_or_else(|| {
+            let next = NEXT.fetch_add(1, Ordering::Relaxed) % STRIPES;
+            stripe.set(Some(next));
             next
         })
     })

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use leasehold_decide::top_keys::AskedKey;
 use leasehold_decide::{CheckError, Host, Terms, bounds};
-use leasehold_lease::Held;
+use leasehold_lease::CellHandle;
 use leasehold_limit::check::{Answer, Attribute, Verdict};
 use leasehold_limit::rules::{Rule, Scope};
 use leasehold_model::{Key, Nanos};
 
 use crate::holder::Spent;
-use crate::{AskedKeys, Client, Upstream};
+use crate::{Client, KeySamples, Upstream};
 
 /// Checks requests with a fixed set of attributes. Keep it and share it between tasks.
 pub struct Handle<U: Upstream> {
@@ -27,7 +27,7 @@ pub struct Handle<U: Upstream> {
 
 /// The result of [`Handle::spend`], which uses only local state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AtOnce {
+pub enum LocalDecision {
     /// The request is allowed and charged.
     Allowed {
         /// Tokens left in the lease.
@@ -50,7 +50,7 @@ struct Resolved {
     /// The key shown to operators for a global limit, which is the same in all regions.
     reported: Option<Key>,
     counter: Option<Key>,
-    cell: Option<Held>,
+    cell: Option<CellHandle>,
 }
 
 impl<U: Upstream> fmt::Debug for Handle<U> {
@@ -77,16 +77,16 @@ impl<U: Upstream> Handle<U> {
     /// Spends `cost` tokens from a lease, or returns a cached denial. Does not block or allocate.
     #[inline]
     #[must_use]
-    pub fn spend(&self, cost: u64) -> AtOnce {
+    pub fn spend(&self, cost: u64) -> LocalDecision {
         let resolved = self.resolved.load();
-        if resolved.generation == self.client.in_force().generation()
+        if resolved.generation == self.client.active_rules().generation()
             && let (Some(key), Some(cell)) = (resolved.counter, &resolved.cell)
         {
-            match at_once(self.client.authority().spend(key, cell.cell(), cost)) {
-                AtOnce::Unknown => {}
-                known @ (AtOnce::Allowed { .. } | AtOnce::Denied { .. }) => {
+            match local_decision(self.client.authority().spend(key, cell.cell(), cost)) {
+                LocalDecision::Unknown => {}
+                known @ (LocalDecision::Allowed { .. } | LocalDecision::Denied { .. }) => {
                     if cost > 0
-                        && let Some(keys) = self.client.in_force().drawn()
+                        && let Some(keys) = self.client.active_rules().sampler()
                     {
                         note(keys, &resolved, known);
                     }
@@ -103,9 +103,9 @@ impl<U: Upstream> Handle<U> {
     /// As [`Client::check`].
     pub async fn is_allowed(&self, cost: u64) -> Result<bool, CheckError> {
         match self.spend(cost) {
-            AtOnce::Allowed { .. } => Ok(true),
-            AtOnce::Denied { .. } => Ok(false),
-            AtOnce::Unknown => Ok(self.check(cost).await?.verdict == Verdict::Allowed),
+            LocalDecision::Allowed { .. } => Ok(true),
+            LocalDecision::Denied { .. } => Ok(false),
+            LocalDecision::Unknown => Ok(self.check(cost).await?.verdict == Verdict::Allowed),
         }
     }
 
@@ -119,10 +119,10 @@ impl<U: Upstream> Handle<U> {
 
     /// Slow path for a missing, stale or empty cell: the key may have a new cell by now.
     #[cold]
-    fn look_up(&self, known: &Resolved, cost: u64) -> AtOnce {
-        let generation = self.client.in_force().generation();
+    fn look_up(&self, known: &Resolved, cost: u64) -> LocalDecision {
+        let generation = self.client.active_rules().generation();
         let next = if known.generation == generation {
-            let Some(key) = known.counter else { return AtOnce::Unknown };
+            let Some(key) = known.counter else { return LocalDecision::Unknown };
             let cell = self.client.authority().cell(key);
             let same = match (&cell, &known.cell) {
                 (Some(cell), Some(known)) => cell.is_same(known),
@@ -130,15 +130,15 @@ impl<U: Upstream> Handle<U> {
                 (Some(_), None) => false,
             };
             if same {
-                return AtOnce::Unknown;
+                return LocalDecision::Unknown;
             }
             Resolved { cell, rule: known.rule.clone(), ..*known }
         } else {
             resolve(&self.client, &self.domain, &self.attributes)
         };
         let spent = match (next.counter, &next.cell) {
-            (Some(key), Some(cell)) => at_once(self.client.authority().spend(key, cell.cell(), cost)),
-            _ => AtOnce::Unknown,
+            (Some(key), Some(cell)) => local_decision(self.client.authority().spend(key, cell.cell(), cost)),
+            _ => LocalDecision::Unknown,
         };
         self.resolved.store(Arc::new(next));
         spent
@@ -147,7 +147,7 @@ impl<U: Upstream> Handle<U> {
 
 /// Records a sampled request for the top-keys list.
 #[cold]
-fn note(keys: &AskedKeys, resolved: &Resolved, said: AtOnce) {
+fn note(keys: &KeySamples, resolved: &Resolved, decision: LocalDecision) {
     let (Some(rule), Some(key)) = (&resolved.rule, resolved.reported.or(resolved.counter)) else { return };
     let (domain, rule) = (Arc::clone(&rule.domain), Arc::clone(&rule.name));
     keys.note(AskedKey {
@@ -155,24 +155,24 @@ fn note(keys: &AskedKeys, resolved: &Resolved, said: AtOnce) {
         rule,
         key,
         drawn: 1,
-        refused: matches!(said, AtOnce::Denied { .. }).into(),
+        refused: matches!(decision, LocalDecision::Denied { .. }).into(),
     });
 }
 
-const fn at_once(spent: Spent) -> AtOnce {
+const fn local_decision(spent: Spent) -> LocalDecision {
     match spent {
-        Spent::Taken { left, .. } => AtOnce::Allowed { left },
-        Spent::Denied(denial) => AtOnce::Denied { retry_after: denial.retry_after },
-        Spent::No => AtOnce::Unknown,
+        Spent::Taken { left, .. } => LocalDecision::Allowed { left },
+        Spent::Denied(denial) => LocalDecision::Denied { retry_after: denial.retry_after },
+        Spent::Miss => LocalDecision::Unknown,
     }
 }
 
 /// Finds the counter for these attributes, if exactly one matches and it can be leased.
 fn resolve<U: Upstream>(client: &Client<U>, domain: &str, attributes: &[(String, Vec<u8>)]) -> Resolved {
     // Read the generation first, so that the next spend notices a concurrent rule change.
-    let generation = client.in_force().generation();
+    let generation = client.active_rules().generation();
     let (mut rule, mut reported) = (None, None);
-    let counter = client.in_force().active().and_then(|active| {
+    let counter = client.active_rules().active().and_then(|active| {
         let matched = active.book.matching(domain, &borrowed(attributes))?;
         let [only] = &matched[..] else { return None };
         let leasable = |key: &Key| {

@@ -7,8 +7,8 @@
 //! upstream. Tokens are spent from a key's atomic cell without a lock.
 
 mod children;
-mod numbers;
-mod pump;
+mod driver;
+mod fallback_slots;
 mod stripe;
 mod wait;
 
@@ -19,7 +19,8 @@ use std::sync::atomic::AtomicU64;
 use leasehold_decide::Terms;
 use leasehold_lease::recall::{Notice, Pace};
 use leasehold_lease::{
-    Answer, Cells, Checked, Denial, Generation, Held, KeyCell, Known, Settings, Spend, Totals, Wallet,
+    Answer, CellHandle, Cells, Checked, CounterEstimate, Denial, Generation, KeyCell, Settings, Spend,
+    Totals, Wallet,
 };
 use leasehold_limit::Decision;
 use leasehold_model::{BootTime, Key};
@@ -28,11 +29,11 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::set_aside::SetAside;
+use crate::reserves::Reserves;
 use crate::{Answers, Clock, Upstream};
-pub(crate) use children::Lending;
-use numbers::Numbers;
-use stripe::{Inside, Stripe, Work};
+pub(crate) use children::SubLeaseState;
+use fallback_slots::SlotRequests;
+use stripe::{Effects, Stripe, StripeState};
 pub(crate) use wait::Wait;
 
 /// Separately locked wallets. Far more than cores, to keep contention rare, but few enough to scan for the next timer.
@@ -41,14 +42,14 @@ const STRIPES_MASK: u128 = STRIPES as u128 - 1;
 
 /// The limit and rule options that accompany a key's lease requests.
 #[derive(Clone, Debug)]
-pub(crate) struct Way {
+pub(crate) struct LeasePolicy {
     pub(crate) spec: Arc<LimitSpec>,
     pub(crate) terms: Terms,
 }
 
 /// The result delivered to a queued request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Heard {
+pub(crate) enum WaitResult {
     Answer(Answer),
     /// The owner rejected the lease request.
     Refused(Refusal),
@@ -57,7 +58,7 @@ pub(crate) enum Heard {
 }
 
 #[derive(Debug)]
-pub(crate) enum Begun<'a, U: Upstream> {
+pub(crate) enum CheckState<'a, U: Upstream> {
     Answered(Answer),
     Waiting(Wait<'a, U>),
     /// The wallet is full or draining.
@@ -66,7 +67,7 @@ pub(crate) enum Begun<'a, U: Upstream> {
 
 /// How long a request may wait for tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum WaitLimit {
     Until(Instant),
     /// Use only tokens that are already leased.
     None,
@@ -76,7 +77,7 @@ pub(crate) enum Patience {
 #[derive(Debug)]
 pub(crate) struct Holder<U: Upstream> {
     shared: Arc<Shared<U>>,
-    _pump: AbortOnDropHandle<()>,
+    _driver: AbortOnDropHandle<()>,
 }
 
 /// State shared by callers and the driver task.
@@ -89,13 +90,13 @@ struct Shared<U> {
     /// Random, except that the low bits are reserved for a stripe's index.
     session: u128,
     answers: Answers,
-    set_aside: SetAside,
-    numbers: Numbers,
+    reserves: Reserves,
+    fallback_slots: SlotRequests,
     /// The boot time at which the driver task next wakes.
     asleep_until: AtomicU64,
-    poke: Notify,
+    wake_driver: Notify,
     /// How many stripes have finished draining.
-    emptied: watch::Sender<usize>,
+    drained: watch::Sender<usize>,
 }
 
 impl<U: Upstream> fmt::Debug for Shared<U> {
@@ -120,7 +121,7 @@ impl<U: Upstream> Holder<U> {
         let edge = upstream.edge();
         let wallet = |number: u128| {
             Wallet::new(edge, session | number, each)
-                .shrinking(|way: &Way| Pace::of(&way.spec.limit))
+                .shrinking(|policy: &LeasePolicy| Pace::of(&policy.spec.limit))
                 .without_partial_charges()
         };
         let wallets: Vec<_> = (0..=STRIPES_MASK).map(wallet).collect();
@@ -131,22 +132,22 @@ impl<U: Upstream> Holder<U> {
             stripes: wallets.into_iter().map(Stripe::new).collect(),
             session,
             answers,
-            set_aside: SetAside::default(),
-            numbers: Numbers::new(rand::random()),
+            reserves: Reserves::default(),
+            fallback_slots: SlotRequests::new(rand::random()),
             asleep_until: AtomicU64::new(0),
-            poke: Notify::new(),
-            emptied: watch::Sender::new(0),
+            wake_driver: Notify::new(),
+            drained: watch::Sender::new(0),
         });
-        let pump = AbortOnDropHandle::new(tokio::spawn(pump::run(Arc::clone(&shared), answered)));
-        Self { shared, _pump: pump }
+        let driver = AbortOnDropHandle::new(tokio::spawn(driver::run(Arc::clone(&shared), answered)));
+        Self { shared, _driver: driver }
     }
 
     pub(crate) fn upstream(&self) -> &U {
         &self.shared.upstream
     }
 
-    pub(crate) fn set_aside(&self) -> &SetAside {
-        &self.shared.set_aside
+    pub(crate) fn reserves(&self) -> &Reserves {
+        &self.shared.reserves
     }
 
     #[inline]
@@ -161,90 +162,96 @@ impl<U: Upstream> Holder<U> {
     }
 
     /// The key's cell. It stops spending once the key leaves the wallet, and must then be looked up again.
-    pub(crate) fn cell(&self, key: Key) -> Option<Held> {
+    pub(crate) fn cell(&self, key: Key) -> Option<CellHandle> {
         self.shared.cells(key).hold(key)
     }
 
     /// The counter's state as its owner last reported it.
-    pub(crate) fn known(&self, key: Key, now: BootTime) -> Known {
+    pub(crate) fn known(&self, key: Key, now: BootTime) -> CounterEstimate {
         self.shared.cells(key).find(key).map(|cell| cell.known(now)).unwrap_or_default()
     }
 
     /// Reports that a cell is running low. Skipped if the stripe is locked, because the lock's holder will notice too.
     pub(crate) fn low(&self, key: Key, now: BootTime) {
-        self.shared.try_touch(key, now, |wallet| wallet.handle_low(key, now));
+        self.shared.try_with_key(key, now, |wallet| wallet.handle_low(key, now));
     }
 
     /// The slow path for a check that the cell could not serve.
-    pub(crate) fn check(&self, key: Key, way: &Way, cost: u64, patience: Patience) -> Begun<'_, U> {
+    pub(crate) fn check(
+        &self,
+        key: Key,
+        policy: &LeasePolicy,
+        cost: u64,
+        wait_limit: WaitLimit,
+    ) -> CheckState<'_, U> {
         let now = self.now();
-        let deadline = match patience {
-            Patience::Until(deadline) => self.boot_time(deadline, now),
-            Patience::None => now,
+        let deadline = match wait_limit {
+            WaitLimit::Until(deadline) => self.boot_time(deadline, now),
+            WaitLimit::None => now,
         };
-        self.shared.touch(key, now, |inside| {
-            let checked = inside.wallet.handle_check(key, way, cost, deadline, now);
+        self.shared.with_key(key, now, |state| {
+            let checked = state.wallet.handle_check(key, policy, cost, deadline, now);
             if let Checked::Waiting(ticket) = checked
-                && patience == Patience::None
+                && wait_limit == WaitLimit::None
             {
-                inside.wallet.give_up(key, ticket, now);
-                return Begun::Answered(Answer::Undecided);
+                state.wallet.give_up(key, ticket, now);
+                return CheckState::Answered(Answer::Undecided);
             }
-            self.begun(key, inside, checked)
+            self.check_state(key, state, checked)
         })
     }
 
     /// After an owner's denial, checks whether this holder has the missing tokens or is about to receive them.
-    pub(crate) fn refused_elsewhere(&self, key: Key, deadline: Instant) -> Begun<'_, U> {
+    pub(crate) fn refused_elsewhere(&self, key: Key, deadline: Instant) -> CheckState<'_, U> {
         let now = self.now();
         let deadline = self.boot_time(deadline, now);
-        self.shared.touch(key, now, |inside| {
-            let checked = inside.wallet.handle_refused_elsewhere(key, deadline, now);
-            self.begun(key, inside, checked)
+        self.shared.with_key(key, now, |state| {
+            let checked = state.wallet.handle_refused_elsewhere(key, deadline, now);
+            self.check_state(key, state, checked)
         })
     }
 
-    fn begun(&self, key: Key, inside: &mut Inside, checked: Checked) -> Begun<'_, U> {
+    fn check_state(&self, key: Key, state: &mut StripeState, checked: Checked) -> CheckState<'_, U> {
         match checked {
-            Checked::Answered(answer) => Begun::Answered(answer),
-            Checked::NoRoom => Begun::NoRoom,
+            Checked::Answered(answer) => CheckState::Answered(answer),
+            Checked::NoRoom => CheckState::NoRoom,
             Checked::Waiting(ticket) => {
-                Begun::Waiting(Wait::new(&self.shared, key, ticket, inside.wait_for(ticket)))
+                CheckState::Waiting(Wait::new(&self.shared, key, ticket, state.wait_for(ticket)))
             }
         }
     }
 
     /// Records an owner's decision that bypassed the wallet, so that the next request finds a lease or a cached denial.
-    pub(crate) fn decided_elsewhere(&self, key: Key, way: &Way, cost: u64, decision: &Decision) {
+    pub(crate) fn decided_elsewhere(&self, key: Key, policy: &LeasePolicy, cost: u64, decision: &Decision) {
         let now = self.now();
-        self.shared.touch(key, now, |inside| {
-            inside.wallet.handle_decided_elsewhere(key, way, cost, decision, now);
+        self.shared.with_key(key, now, |state| {
+            state.wallet.handle_decided_elsewhere(key, policy, cost, decision, now);
         });
     }
 
     /// Requests a fallback slot on the key's shard, unless this holder has one.
-    pub(crate) fn keep_number(&self, key: Key, way: &Way) {
-        self.shared.keep_number(key, way);
+    pub(crate) fn ensure_fallback_slot(&self, key: Key, policy: &LeasePolicy) {
+        self.shared.ensure_fallback_slot(key, policy);
     }
 
     /// Puts back units that were taken from a cell and not used.
     pub(crate) fn put_back(&self, key: Key, units: u64, from: Generation) {
         if !self.shared.cells(key).find(key).is_some_and(|cell| cell.put_back(units, from)) {
             let now = self.now();
-            self.shared.touch(key, now, |inside| inside.wallet.handle_put_back(key, units, from, now));
+            self.shared.with_key(key, now, |state| state.wallet.handle_put_back(key, units, from, now));
         }
     }
 
     /// See [`leasehold_lease::Wallet::pin`].
     pub(crate) fn pin(&self, key: Key, units: u64, from: Generation) -> Option<leasehold_lease::LeaseId> {
         let now = self.now();
-        self.shared.touch(key, now, |inside| inside.wallet.pin(key, units, from, now))
+        self.shared.with_key(key, now, |state| state.wallet.pin(key, units, from, now))
     }
 
     /// See [`leasehold_lease::Wallet::unpin`].
     pub(crate) fn unpin(&self, key: Key, units: u64, lease: leasehold_lease::LeaseId, is_spent: bool) {
         let now = self.now();
-        self.shared.touch(key, now, |inside| inside.wallet.unpin(key, units, lease, is_spent, now));
+        self.shared.with_key(key, now, |state| state.wallet.unpin(key, units, lease, is_spent, now));
     }
 
     /// See [`Wallet::handle_notice`].
@@ -253,11 +260,11 @@ impl<U: Upstream> Holder<U> {
     }
 
     /// Clears cached denials after a rule change. Leases are kept.
-    pub(crate) fn forget_refusals(&self) {
+    pub(crate) fn clear_denials(&self) {
         let now = self.now();
         for stripe in 0..STRIPES {
-            self.shared.touch_stripe(stripe, now, |inside| {
-                inside.wallet.handle_rules_changed(|_, way| Some(way.clone()), now);
+            self.shared.with_stripe(stripe, now, |state| {
+                state.wallet.handle_rules_changed(|_, policy| Some(policy.clone()), now);
             });
         }
     }
@@ -266,25 +273,25 @@ impl<U: Upstream> Holder<U> {
     pub(crate) async fn return_all(&self, deadline: Instant) -> bool {
         let now = self.now();
         for stripe in 0..STRIPES {
-            self.shared.touch_stripe(stripe, now, |inside| inside.drain(now));
+            self.shared.with_stripe(stripe, now, |state| state.drain(now));
         }
         // Release fallback slots last, because a lease request in flight would take one again. Wait only half the time,
         // so that an unresponsive shard does not prevent the release on the others.
         let halfway = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-        self.is_emptied_by(halfway).await;
-        self.shared.release_numbers(halfway, deadline).await;
-        self.is_emptied_by(deadline).await
+        self.is_drained_by(halfway).await;
+        self.shared.release_slots(halfway, deadline).await;
+        self.is_drained_by(deadline).await
     }
 
-    async fn is_emptied_by(&self, deadline: Instant) -> bool {
-        let mut emptied = self.shared.emptied.subscribe();
-        let all = emptied.wait_for(|&stripes| stripes == STRIPES);
+    async fn is_drained_by(&self, deadline: Instant) -> bool {
+        let mut drained = self.shared.drained.subscribe();
+        let all = drained.wait_for(|&stripes| stripes == STRIPES);
         tokio::time::timeout_at(deadline, all).await.is_ok_and(|all| all.is_ok())
     }
 
     /// Counts shards on which this holder needs a fallback slot and has no usable one.
     pub(crate) fn shards_without_share(&self) -> usize {
-        self.shared.unnumbered()
+        self.shared.shards_without_slot()
     }
 
     /// Sums over all wallets, and how many keys they hold.
@@ -311,11 +318,11 @@ pub(crate) enum Spent {
         left: u64,
         low: bool,
         generation: Generation,
-        known: Known,
+        known: CounterEstimate,
     },
     Denied(Denial),
     /// The cell cannot decide; use the wallet.
-    No,
+    Miss,
 }
 
 impl Spent {
@@ -323,7 +330,7 @@ impl Spent {
     pub(crate) fn from(cell: KeyCell<'_>, cost: u64, now: BootTime) -> Self {
         match cell.spend(cost, now) {
             Spend::Taken { left, low, generation, known } => Self::Taken { left, low, generation, known },
-            Spend::Short | Spend::Over => cell.refuse(cost, now).map_or(Self::No, Self::Denied),
+            Spend::Short | Spend::Over => cell.refuse(cost, now).map_or(Self::Miss, Self::Denied),
         }
     }
 }
@@ -345,37 +352,37 @@ impl<U: Upstream> Shared<U> {
             Notice::Credit { key_high } => Key { high: key_high, low: 0 },
         };
         let now = self.clock.boot();
-        self.touch(key, now, |inside| inside.wallet.handle_notice(notice, now))
+        self.with_key(key, now, |state| state.wallet.handle_notice(notice, now))
     }
 
     /// Runs `with` under the lock of the key's stripe, then runs the resulting effects.
-    fn touch<R>(&self, key: Key, now: BootTime, with: impl FnOnce(&mut stripe::Inside) -> R) -> R {
-        self.touch_stripe(Self::stripe_of(key), now, with)
+    fn with_key<R>(&self, key: Key, now: BootTime, with: impl FnOnce(&mut stripe::StripeState) -> R) -> R {
+        self.with_stripe(Self::stripe_of(key), now, with)
     }
 
-    fn touch_stripe<R>(
+    fn with_stripe<R>(
         &self,
         stripe: usize,
         now: BootTime,
-        with: impl FnOnce(&mut stripe::Inside) -> R,
+        with: impl FnOnce(&mut stripe::StripeState) -> R,
     ) -> R {
-        let mut work = Work::default();
-        let mut inside = self.stripes[stripe].lock();
-        let result = with(&mut inside);
-        inside.collect(now, None, &mut work);
-        self.stripes[stripe].unlock(inside);
-        self.act(work);
+        let mut effects = Effects::default();
+        let mut state = self.stripes[stripe].lock();
+        let result = with(&mut state);
+        state.collect(now, None, &mut effects);
+        self.stripes[stripe].unlock(state);
+        self.run_effects(effects);
         result
     }
 
-    fn try_touch(&self, key: Key, now: BootTime, with: impl FnOnce(&mut Wallet<Way>)) {
+    fn try_with_key(&self, key: Key, now: BootTime, with: impl FnOnce(&mut Wallet<LeasePolicy>)) {
         let stripe = Self::stripe_of(key);
-        let Some(mut inside) = self.stripes[stripe].try_lock() else { return };
-        let mut work = Work::default();
-        with(&mut inside.wallet);
-        inside.collect(now, None, &mut work);
-        self.stripes[stripe].unlock(inside);
-        self.act(work);
+        let Some(mut state) = self.stripes[stripe].try_lock() else { return };
+        let mut effects = Effects::default();
+        with(&mut state.wallet);
+        state.collect(now, None, &mut effects);
+        self.stripes[stripe].unlock(state);
+        self.run_effects(effects);
     }
 }
 

@@ -186,18 +186,18 @@ fn failure<B, R: Default>(request: &Request<B>, error: &CheckError) -> Response<
     match error {
         CheckError::Overloaded { retry_after, .. } => {
             let status = StatusCode::SERVICE_UNAVAILABLE;
-            let mut response = empty(request, status, UNAVAILABLE, "too much is going on");
+            let mut response = empty(request, status, UNAVAILABLE, "the rate limiter is overloaded");
             headers::insert_retry_after(response.headers_mut(), *retry_after);
             response.headers_mut().insert(CACHE_CONTROL, NO_STORE);
             response
         }
         CheckError::Invalid { .. } | CheckError::Forbidden(_) | CheckError::RequestIdReused => {
-            tracing::debug!(%error, "a request's attributes are none");
+            tracing::debug!(%error, "a request's attributes are invalid");
             empty(
                 request,
                 StatusCode::BAD_REQUEST,
                 INVALID_ARGUMENT,
-                "what the request is counted by is malformed",
+                "the request's rate limit attributes are malformed",
             )
         }
     }

@@ -5,25 +5,25 @@
 //!
 //! Invariant: local decisions agree with the owner's, and a retried request keeps its id.
 
-mod asked;
 mod authority;
 mod client;
 mod clock;
 mod counts;
 mod handle;
 mod holder;
+mod key_samples;
 pub mod layer;
-mod set_aside;
+mod reserves;
 pub mod stream;
 mod upstream;
 mod wait;
 
-pub use asked::AskedKeys;
 pub use authority::{AuthoritySettings, LeaseAuthority};
 pub use client::{Client, Config, ConnectError};
 pub use clock::{Clock, SystemClock};
 pub use counts::Counts;
-pub use handle::{AtOnce, Handle};
+pub use handle::{Handle, LocalDecision};
+pub use key_samples::KeySamples;
 pub use leasehold_decide::top_keys::AskedKey;
 pub use leasehold_decide::{
     Authority, CheckError, CheckOptions, Decider, Hits, Proposal, ProposeError, Proposed, Readiness, Region,
@@ -44,3 +44,9 @@ pub use leasehold_model::{BootTime, Key, Nanos, NodeId, RequestId, RulesVersion,
 pub use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refusal, Reply, Settled};
 pub use stream::{KnownRules, NodeStream};
 pub use upstream::{Answers, Away, Grant, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk};
+
+/// The former name of [`KeySamples`].
+#[deprecated(note = "use `KeySamples`")]
+pub type AskedKeys = KeySamples;
+/// The former name of [`LocalDecision`].
+pub use handle::LocalDecision as AtOnce;

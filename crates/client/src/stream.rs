@@ -5,16 +5,16 @@
 //! deadline. Requests wait in a bounded queue while there is no connection or the node's in-flight limit is reached.
 
 mod address;
-mod desk;
+mod backoff;
+mod connection;
 mod direct;
-mod link;
 mod pack;
-mod pause;
+mod pending;
+mod picker;
 mod queues;
-mod reach;
+mod reachability;
 mod rules;
-mod standing;
-mod turns;
+mod status;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -36,13 +36,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{Answers, AskedKeys, Away, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk};
+use crate::{Answers, Away, KeySamples, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk};
 pub use address::{Address, AddressError};
-use desk::{Asker, Desk};
-use pack::Question;
+use pack::Operation;
+use pending::{PendingRequests, Responder};
 pub use rules::KnownRules;
-use standing::Standing;
-pub use standing::{Counts, Peer};
+use status::ConnectionStatus;
+pub use status::{Counts, Peer};
 
 /// Notices buffered for the holder: one full message. On overflow the oldest are dropped.
 const NOTICES_MAX: usize = 4 << 10;
@@ -76,12 +76,12 @@ pub struct NodeStream {
 struct Shared {
     config: StreamConfig,
     edge: EdgeId,
-    desk: Mutex<Desk>,
+    pending: Mutex<PendingRequests>,
     /// Wakes the expiry task when a new request has the earliest deadline.
-    nearer: Notify,
-    standing: Standing,
+    earlier_deadline: Notify,
+    status: ConnectionStatus,
     round_trip_ns: AtomicU64,
-    asked: Arc<AskedKeys>,
+    samples: Arc<KeySamples>,
     notices: broadcast::Sender<Notice>,
     /// The report that waits to be sent.
     decisions: Mutex<Option<Decisions>>,
@@ -102,13 +102,13 @@ impl NodeStream {
         assert!(!config.addresses.is_empty(), "a stream needs an address");
         let stop = CancellationToken::new();
         let shared = Arc::new(Shared {
-            standing: Standing::new(config.addresses.len(), Instant::now()),
+            status: ConnectionStatus::new(config.addresses.len(), Instant::now()),
             config,
             edge: EdgeId(rand::random()),
-            desk: Mutex::new(Desk::new(rand::random())),
-            nearer: Notify::new(),
+            pending: Mutex::new(PendingRequests::new(rand::random())),
+            earlier_deadline: Notify::new(),
             round_trip_ns: AtomicU64::new(0),
-            asked: Arc::default(),
+            samples: Arc::default(),
             notices: broadcast::Sender::new(NOTICES_MAX),
             decisions: Mutex::new(None),
             rules: watch::Sender::new(None),
@@ -121,7 +121,7 @@ impl NodeStream {
             let stop = running.stop.clone();
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = link::run(&running) => {}
+                () = connection::run(&running) => {}
                 () = direct::run(&running) => {}
                 () = running.expire() => {}
             }
@@ -141,32 +141,32 @@ impl NodeStream {
         let is_free = self.shared.decisions.lock().is_none();
         if is_free && let Some(decisions) = report() {
             *self.shared.decisions.lock() = Some(decisions);
-            self.shared.desk.lock().queues.primary.wake.notify_one();
+            self.shared.pending.lock().queues.primary.wake.notify_one();
         }
     }
 
     /// The node of the primary stream, or `None` while disconnected.
     #[must_use]
     pub fn peer(&self) -> Option<Arc<Peer>> {
-        self.shared.standing.peer()
+        self.shared.status.peer()
     }
 
     /// How many direct streams to shard leaders are open, besides the one to [`Self::peer`].
     #[must_use]
     pub fn direct_streams(&self) -> usize {
-        self.shared.desk.lock().queues.direct_streams()
+        self.shared.pending.lock().queues.direct_streams()
     }
 
     /// Statistics since the stream was opened.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        self.shared.standing.counts()
+        self.shared.status.counts()
     }
 
     /// The number of pending requests.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.shared.desk.lock().open()
+        self.shared.pending.lock().open()
     }
 
     /// Rejects new requests, waits up to `within` for pending ones, and closes the stream. Returns whether all
@@ -180,18 +180,19 @@ impl NodeStream {
         done && self.waiting() == 0
     }
 
-    async fn ask(
+    async fn request(
         &self,
         id: Option<RequestId>,
-        question: Option<Question>,
+        operation: Option<Operation>,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        let Some(question) = question else { return Ok(Reply::Refused(Refusal::Malformed)) };
+        let Some(operation) = operation else { return Ok(Reply::Refused(Refusal::Malformed)) };
         let (caller, answer) = oneshot::channel();
-        let asked = question.under(leasehold_observe::trace::current());
+        let traced = operation.with_trace(leasehold_observe::trace::current());
         let times = (Instant::now(), deadline);
-        self.shared
-            .put(deadline, Asker::Caller(caller), |desk, asker| desk.put_exact(id, asked, times, asker));
+        self.shared.put(deadline, Responder::Caller(caller), |pending, responder| {
+            pending.put_exact(id, traced, times, responder)
+        });
         // No timeout is needed: the expiry task replies at the deadline, and shutdown fails all requests.
         let outcome = answer.await.unwrap_or(Outcome::Unanswered(Unanswered::Unreachable));
         match outcome {
@@ -213,20 +214,25 @@ impl NodeStream {
 
 impl Shared {
     /// Queues a request, or fails it as overloaded if the queue is full or closed.
-    fn put(&self, deadline: Instant, asker: Asker, put: impl FnOnce(&mut Desk, Asker) -> Result<(), Asker>) {
+    fn put(
+        &self,
+        deadline: Instant,
+        responder: Responder,
+        put: impl FnOnce(&mut PendingRequests, Responder) -> Result<(), Responder>,
+    ) {
         let refused = if self.is_closed() {
-            Err(asker)
+            Err(responder)
         } else {
-            let mut desk = self.desk.lock();
-            let before = desk.next_deadline();
-            let put = put(&mut desk, asker);
+            let mut pending = self.pending.lock();
+            let before = pending.next_deadline();
+            let put = put(&mut pending, responder);
             if before.is_none_or(|before| deadline < before) {
-                self.nearer.notify_one();
+                self.earlier_deadline.notify_one();
             }
             put
         };
-        if let Err(asker) = refused {
-            asker.tell(Outcome::Unanswered(Unanswered::Overloaded));
+        if let Err(responder) = refused {
+            responder.respond(Outcome::Unanswered(Unanswered::Overloaded));
         }
     }
 
@@ -237,7 +243,7 @@ impl Shared {
     /// Fails requests as their deadlines pass.
     async fn expire(&self) {
         loop {
-            let next = self.desk.lock().next_deadline();
+            let next = self.pending.lock().next_deadline();
             let passes = async {
                 match next {
                     Some(deadline) => sleep_until(deadline).await,
@@ -246,12 +252,12 @@ impl Shared {
             };
             tokio::select! {
                 () = passes => {}
-                () = self.nearer.notified() => continue,
+                () = self.earlier_deadline.notified() => continue,
             }
-            let expired = self.desk.lock().expired(Instant::now());
-            self.standing.count_expired(expired.len());
-            for asker in expired {
-                asker.tell(Outcome::Unanswered(Unanswered::Unreachable));
+            let expired = self.pending.lock().expired(Instant::now());
+            self.status.count_expired(expired.len());
+            for responder in expired {
+                responder.respond(Outcome::Unanswered(Unanswered::Unreachable));
             }
         }
     }
@@ -259,10 +265,10 @@ impl Shared {
     /// Stops the stream and fails all pending requests.
     fn end(&self) {
         self.stop.cancel();
-        self.standing.gone("the stream was closed");
-        let askers = self.desk.lock().clear();
-        for asker in askers {
-            asker.tell(Outcome::Unanswered(Unanswered::Unreachable));
+        self.status.disconnected("the stream was closed");
+        let responders = self.pending.lock().clear();
+        for responder in responders {
+            responder.respond(Outcome::Unanswered(Unanswered::Unreachable));
         }
     }
 
@@ -282,17 +288,19 @@ impl Upstream for NodeStream {
     }
 
     fn lease(&self, asks: Vec<UpstreamAsk>, settled: Settled, deadline: Instant, answers: &Answers) {
-        self.shared.desk.lock().settle(settled);
+        self.shared.pending.lock().settle(settled);
         let (trace, times) = (leasehold_observe::trace::current(), (Instant::now(), deadline));
         for UpstreamAsk { id, spec, terms, ask } in asks {
-            let Some(question) = Question::lease(spec, terms.scope, ask) else {
+            let Some(operation) = Operation::lease(spec, terms.scope, ask) else {
                 let outcome = Err(NoGrant::Refused(Refusal::Malformed));
                 let _ = answers.send(UpstreamAnswer { id, outcome });
                 continue;
             };
-            let asker = Asker::Pool { id, answers: answers.clone() };
-            let asked = question.under(trace);
-            self.shared.put(deadline, asker, |desk, asker| desk.put_lease(id, asked, times, asker));
+            let responder = Responder::Pool { id, answers: answers.clone() };
+            let traced = operation.with_trace(trace);
+            self.shared.put(deadline, responder, |pending, responder| {
+                pending.put_lease(id, traced, times, responder)
+            });
         }
     }
 
@@ -310,7 +318,7 @@ impl Upstream for NodeStream {
             Some(Command::Lease(lease)) => lease.id,
             Some(Command::Reset(_)) | None => None,
         };
-        self.ask(id, command.and_then(|command| Question::exact(limits, command)), deadline)
+        self.request(id, command.and_then(|command| Operation::exact(limits, command)), deadline)
     }
 
     fn preview(
@@ -321,7 +329,7 @@ impl Upstream for NodeStream {
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, ProposeError>> + Send {
         let limits = with_scopes(limits.to_vec(), terms);
-        self.ask(None, Question::preview(limits, acquire.demands.clone()), deadline)
+        self.request(None, Operation::preview(limits, acquire.demands.clone()), deadline)
     }
 
     fn shard(&self, key: Key) -> ShardId {
@@ -334,11 +342,11 @@ impl Upstream for NodeStream {
     }
 
     fn away(&self) -> Option<Away> {
-        self.shared.standing.away(Instant::now())
+        self.shared.status.away(Instant::now())
     }
 
-    fn asked_keys(&self) -> Option<Arc<AskedKeys>> {
-        Some(Arc::clone(&self.shared.asked))
+    fn asked_keys(&self) -> Option<Arc<KeySamples>> {
+        Some(Arc::clone(&self.shared.samples))
     }
 
     fn notices(&self) -> Option<broadcast::Receiver<Notice>> {

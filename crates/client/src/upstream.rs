@@ -11,7 +11,7 @@ use leasehold_shard::{Acquire, Demand, LimitSpec, Refusal, Reply, Settled};
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::Instant;
 
-use crate::AskedKeys;
+use crate::KeySamples;
 
 /// Sends requests to the owners of counters. Retries keep their id, so that an owner applies each request once.
 pub trait Upstream: Send + Sync + 'static {
@@ -78,7 +78,7 @@ pub trait Upstream: Send + Sync + 'static {
     }
 
     /// The buffer for sampled keys to report upstream, or `None` if no reports are needed.
-    fn asked_keys(&self) -> Option<Arc<AskedKeys>> {
+    fn asked_keys(&self) -> Option<Arc<KeySamples>> {
         None
     }
 
@@ -133,7 +133,7 @@ pub enum NoGrant {
     #[error("no node answered in time")]
     Unreachable,
     /// The request was not applied because of overload.
-    #[error("too much is going on")]
+    #[error("the upstream is overloaded")]
     Overloaded,
     /// The owner rejected the request, and would reject a retry too.
     #[error("{0}")]

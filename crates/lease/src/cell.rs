@@ -16,7 +16,7 @@ const TOKEN_BITS: u32 = 40;
 /// A cell's capacity. The rest of a larger lease stays in the wallet until there is room.
 pub(crate) const TOKENS_MAX: u64 = (1 << TOKEN_BITS) - 1;
 /// The key of a vacant cell. Such a cell has no tokens, so a collision with a real key is harmless.
-const NOBODY: Key = Key::MIN;
+const VACANT: Key = Key::MIN;
 
 #[derive(Debug)]
 #[repr(align(64))]
@@ -68,7 +68,7 @@ pub enum Spend {
         /// Needed to put the tokens back.
         generation: Generation,
         /// The counter's last known state.
-        known: Known,
+        known: CounterEstimate,
     },
     /// The cell has too few tokens.
     Short,
@@ -78,12 +78,16 @@ pub enum Spend {
 
 /// A counter's state as its owner last reported it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Known {
+pub struct CounterEstimate {
     /// Tokens at the owner and in the key's other leases. Add those in the cell to estimate what remains.
     pub beside: u64,
     /// Time until the counter equals a fresh one.
     pub reset_after: Nanos,
 }
+
+/// The former name of [`CounterEstimate`].
+#[deprecated(note = "use `CounterEstimate`")]
+pub type Known = CounterEstimate;
 
 /// A cached denial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,13 +116,13 @@ impl Cell {
 
     /// Whether the cell belongs to `key`. The acquire loads keep later reads from seeing older values.
     #[inline]
-    pub(crate) fn is_of(&self, key: Key) -> bool {
+    pub(crate) fn belongs_to(&self, key: Key) -> bool {
         self.key_low.load(Ordering::Acquire) == key.low && self.key_high.load(Ordering::Acquire) == key.high
     }
 
     /// Assigns a vacant cell to a key.
     pub(crate) fn open(&self, key: Key) {
-        debug_assert_eq!(self.key(), NOBODY, "a cell is left before it is another's");
+        debug_assert_eq!(self.key(), VACANT, "a cell is vacated before it is reassigned");
         for number in [&self.deadline, &self.denied_until, &self.beside, &self.reset_at] {
             number.store(0, Ordering::Release);
         }
@@ -133,7 +137,7 @@ impl Cell {
     /// Makes the cell vacant, and returns its remaining tokens.
     pub(crate) fn vacate(&self) -> u64 {
         let tokens = self.next_generation();
-        self.set_key(NOBODY);
+        self.set_key(VACANT);
         tokens
     }
 
@@ -150,9 +154,9 @@ impl Cell {
     }
 
     #[inline]
-    fn known(&self, now: BootTime) -> Known {
+    fn known(&self, now: BootTime) -> CounterEstimate {
         let reset_at = BootTime(self.reset_at.load(Ordering::Acquire));
-        Known { beside: self.beside.load(Ordering::Acquire), reset_after: reset_at.since(now) }
+        CounterEstimate { beside: self.beside.load(Ordering::Acquire), reset_after: reset_at.since(now) }
     }
 }
 
@@ -172,7 +176,7 @@ impl<'a> KeyCell<'a> {
         let mut word = cell.word.load(Ordering::Acquire);
         loop {
             let over = now.0 >= cell.deadline.load(Ordering::Acquire) && !planted::is(Bug::NoExpiryCheck);
-            if over || !cell.is_of(self.key) {
+            if over || !cell.belongs_to(self.key) {
                 return Spend::Over;
             }
             let tokens = word & TOKENS_MAX;
@@ -238,7 +242,7 @@ impl<'a> KeyCell<'a> {
 
     /// The counter's last known state, or the default if the cell has been reassigned.
     #[must_use]
-    pub fn known(self, now: BootTime) -> Known {
+    pub fn known(self, now: BootTime) -> CounterEstimate {
         self.read(|cell| cell.known(now)).unwrap_or_default()
     }
 
@@ -246,11 +250,11 @@ impl<'a> KeyCell<'a> {
     fn read<T>(self, read: impl Fn(&Cell) -> T) -> Option<T> {
         let cell = self.cell;
         let mut word = cell.word.load(Ordering::Acquire);
-        while cell.is_of(self.key) {
-            let said = read(cell);
+        while cell.belongs_to(self.key) {
+            let value = read(cell);
             let after = cell.word.load(Ordering::Acquire);
             if after >> TOKEN_BITS == word >> TOKEN_BITS {
-                return Some(said);
+                return Some(value);
             }
             word = after;
         }
@@ -288,7 +292,7 @@ impl<'a> KeyCell<'a> {
     }
 
     /// Stores the counter's last known state.
-    pub(crate) fn inform(self, beside: u64, reset_at: BootTime) {
+    pub(crate) fn set_estimate(self, beside: u64, reset_at: BootTime) {
         self.cell.beside.store(beside, Ordering::Release);
         self.cell.reset_at.store(reset_at.0, Ordering::Release);
     }

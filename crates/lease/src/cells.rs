@@ -38,9 +38,9 @@ pub struct Cells {
 
 /// An owned reference to a key's cell, which avoids repeated lookups.
 #[derive(Clone, Debug)]
-pub struct Held {
+pub struct CellHandle {
     segment: Arc<[Cell]>,
-    place: usize,
+    offset: usize,
     slot: u32,
     key: Key,
 }
@@ -55,12 +55,16 @@ pub(crate) struct Slab {
     unused: u32,
 }
 
-impl Held {
+/// The former name of [`CellHandle`].
+#[deprecated(note = "use `CellHandle`")]
+pub type Held = CellHandle;
+
+impl CellHandle {
     /// Borrows the cell.
     #[inline]
     #[must_use]
     pub fn cell(&self) -> KeyCell<'_> {
-        KeyCell::new(&self.segment[self.place], self.key, self.slot)
+        KeyCell::new(&self.segment[self.offset], self.key, self.slot)
     }
 
     /// Whether both refer to the same key and cell. They must come from one wallet.
@@ -90,7 +94,7 @@ impl Cells {
     /// An owned version of [`Cells::find`]. It stops spending once the key leaves the wallet, and must then be looked
     /// up again.
     #[must_use]
-    pub fn hold(&self, key: Key) -> Option<Held> {
+    pub fn hold(&self, key: Key) -> Option<CellHandle> {
         let (_, slot) = self.search(key)?;
         self.held(key, slot)
     }
@@ -98,16 +102,16 @@ impl Cells {
     #[inline]
     fn search(&self, key: Key) -> Option<(&Cell, u32)> {
         let index = self.index()?;
-        let (tag, home) = (tag(key), home(key, index.len()));
+        let (tag, bucket) = (tag(key), bucket(key, index.len()));
         for distance in 0..index.len() {
-            let entry = index[(home + distance) & (index.len() - 1)].load(Ordering::Acquire);
+            let entry = index[(bucket + distance) & (index.len() - 1)].load(Ordering::Acquire);
             if entry == 0 {
                 return None;
             }
             let slot = (entry & SLOT_MASK) - 1;
             if entry & !SLOT_MASK == tag
                 && let Some(cell) = self.cell(slot)
-                && cell.is_of(key)
+                && cell.belongs_to(key)
             {
                 return Some((cell, slot));
             }
@@ -117,18 +121,18 @@ impl Cells {
 
     #[inline]
     fn index(&self) -> Option<&[AtomicU32]> {
-        self.indexes[wide(self.level.load(Ordering::Acquire))].get().map(AsRef::as_ref)
+        self.indexes[to_usize(self.level.load(Ordering::Acquire))].get().map(AsRef::as_ref)
     }
 
     #[inline]
     fn cell(&self, slot: u32) -> Option<&Cell> {
-        let (segment, place) = place(slot);
-        self.segments[segment].get()?.get(place)
+        let (segment, offset) = locate(slot);
+        self.segments[segment].get()?.get(offset)
     }
 
-    fn held(&self, key: Key, slot: u32) -> Option<Held> {
-        let (segment, place) = place(slot);
-        Some(Held { segment: Arc::clone(self.segments[segment].get()?), place, slot, key })
+    fn held(&self, key: Key, slot: u32) -> Option<CellHandle> {
+        let (segment, offset) = locate(slot);
+        Some(CellHandle { segment: Arc::clone(self.segments[segment].get()?), offset, slot, key })
     }
 }
 
@@ -142,7 +146,7 @@ impl Slab {
     }
 
     /// Allocates a cell for a new key. `None` if the table is full.
-    pub(crate) fn open(&mut self, key: Key) -> Option<Held> {
+    pub(crate) fn open(&mut self, key: Key) -> Option<CellHandle> {
         let slot = self.free.pop().or_else(|| self.next_slot())?;
         self.known_cell(slot).open(key);
         let index = self.cells.index().expect("an index of every size that is in use");
@@ -151,7 +155,7 @@ impl Slab {
     }
 
     /// Frees a key's cell.
-    pub(crate) fn close(&mut self, held: &Held) {
+    pub(crate) fn close(&mut self, held: &CellHandle) {
         let left = self.known_cell(held.slot).vacate();
         debug_assert_eq!(left, 0, "what a cell holds is withdrawn before it is left");
         self.remove(held.key, held.slot);
@@ -171,8 +175,8 @@ impl Slab {
 
     /// Adds a segment and builds an index twice as large. No cell is free at this point, so all are indexed.
     fn grow(&self) {
-        let (level, _) = place(self.unused);
-        let size = wide(FIRST) << level;
+        let (level, _) = locate(self.unused);
+        let size = to_usize(FIRST) << level;
         let segment: Arc<[Cell]> = (0..size).map(|_| Cell::new()).collect();
         self.cells.segments[level].set(segment).expect("a segment is made once");
         let index: Box<[AtomicU32]> = (0..size * 4).map(|_| AtomicU32::new(0)).collect();
@@ -187,7 +191,7 @@ impl Slab {
     fn remove(&self, key: Key, slot: u32) {
         let index = self.cells.index().expect("an index, if there is a key");
         let mask = index.len() - 1;
-        let mut gap = home(key, index.len());
+        let mut gap = bucket(key, index.len());
         while index[gap].load(Ordering::Relaxed) & SLOT_MASK != slot + 1 {
             gap = (gap + 1) & mask;
         }
@@ -198,9 +202,9 @@ impl Slab {
             if entry == 0 {
                 break;
             }
-            let home = home(self.known_cell((entry & SLOT_MASK) - 1).key(), index.len());
-            let from = |place: usize| next.wrapping_sub(place) & mask;
-            if from(home) >= from(gap) {
+            let bucket = bucket(self.known_cell((entry & SLOT_MASK) - 1).key(), index.len());
+            let from = |offset: usize| next.wrapping_sub(offset) & mask;
+            if from(bucket) >= from(gap) {
                 index[gap].store(entry, Ordering::Release);
                 gap = next;
             }
@@ -215,7 +219,7 @@ impl Slab {
 
 /// Linear probing. It terminates because the index is at most half full.
 fn insert(index: &[AtomicU32], key: Key, slot: u32) {
-    let mut at = home(key, index.len());
+    let mut at = bucket(key, index.len());
     while index[at].load(Ordering::Relaxed) != 0 {
         at = (at + 1) & (index.len() - 1);
     }
@@ -225,9 +229,9 @@ fn insert(index: &[AtomicU32], key: Key, slot: u32) {
 /// The key's first bucket. The low bits of `key.high` select the wallet and those of `key.low` the shard, so higher
 /// bits are mixed in to spread one shard's keys.
 #[inline]
-fn home(key: Key, places: usize) -> usize {
+fn bucket(key: Key, buckets: usize) -> usize {
     let bits = (key.low ^ (key.low >> 32)) & (u64::from(u32::MAX) >> 1);
-    usize::try_from(bits).expect("31 bits") & (places - 1)
+    usize::try_from(bits).expect("31 bits") & (buckets - 1)
 }
 
 /// Key bits that are independent of the bucket.
@@ -238,14 +242,14 @@ fn tag(key: Key) -> u32 {
 
 /// A slot's segment and offset.
 #[inline]
-fn place(slot: u32) -> (usize, usize) {
+fn locate(slot: u32) -> (usize, usize) {
     let number = slot + FIRST;
     let top = u32::BITS - 1 - number.leading_zeros();
-    (wide(top - FIRST_BITS), wide(number - (1 << top)))
+    (to_usize(top - FIRST_BITS), to_usize(number - (1 << top)))
 }
 
 #[inline]
-fn wide(number: u32) -> usize {
+fn to_usize(number: u32) -> usize {
     usize::try_from(number).expect("32 bits or more")
 }
 

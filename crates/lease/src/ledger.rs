@@ -7,14 +7,14 @@
 //! Leases expire lazily. Each is charged at its own expiry time, in order and before any other change, so the time of
 //! processing does not affect the result.
 
-mod held;
+mod entry;
 mod record;
 mod sizing;
 mod slots;
 #[cfg(test)]
 mod tests;
 
-pub use held::{HOLDERS_PER_KEY_MAX, LEASES_PER_KEY_MAX, USAGE_MAX};
+pub use entry::{HOLDERS_PER_KEY_MAX, LEASES_PER_KEY_MAX, USAGE_MAX};
 pub use record::{HolderRecord, LeaseRecord, LedgerError, LedgerRecord, Totals, VOIDED_NAMES};
 pub use slots::{SLOTS_MAX, SlotRecord};
 
@@ -23,21 +23,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use leasehold_limit::{Limit, Out, State};
 use leasehold_model::{Key, Stamp};
 
-use self::held::{Counter, Held, Outcome, Terms};
+use self::entry::{Allotment, Counter, KeyEntry, Outcome};
 use self::slots::{Slot, Slots};
 use crate::{LeaseAsk, LeaseId, Leased};
 
 /// All leases of one shard.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
-    keys: BTreeMap<Key, Held>,
+    keys: BTreeMap<Key, KeyEntry>,
     /// The next expiry of each key.
-    wakes: BTreeSet<(Stamp, Key)>,
+    expiries: BTreeSet<(Stamp, Key)>,
     slots: Slots,
     next: u64,
     totals: Totals,
     /// Leases plus holder entries, over all keys.
-    held: usize,
+    entries: usize,
     /// Of those, leases.
     leases: usize,
     /// This and `excess_max` are metrics only.
@@ -63,7 +63,7 @@ impl Ledger {
     /// timestamp.
     pub fn beside(&self, key: Key, limit: &Limit, state: &mut State, at: Stamp) -> Out<'_> {
         match self.keys.get(&key) {
-            Some(held) => held.beside(&mut Counter { limit, state, at }),
+            Some(entry) => entry.beside(&mut Counter { limit, state, at }),
             None => Out::NONE,
         }
     }
@@ -71,13 +71,13 @@ impl Ledger {
     /// The counter's outstanding tokens, for a state that [`Ledger::beside`] has already advanced to `at`.
     #[must_use]
     pub fn out(&self, key: Key, at: Stamp) -> Out<'_> {
-        self.keys.get(&key).map_or(Out::NONE, |held| held.out_at(at))
+        self.keys.get(&key).map_or(Out::NONE, |entry| entry.out_at(at))
     }
 
     /// Removes the key's leases that have expired by `at`. They must already be charged to its state.
     pub fn drop_ended(&mut self, key: Key, at: Stamp) {
         if self.keys.contains_key(&key) {
-            self.change(key, |held, totals| held.drop_ended(at, totals));
+            self.change(key, |entry, totals| entry.drop_ended(at, totals));
         }
     }
 
@@ -100,17 +100,17 @@ impl Ledger {
         held_max: usize,
     ) -> Asked {
         self.settle(ask.key, limit, state, at);
-        let slot_due = self.slots.look(ask.edge, ask.slot, at) == Slot::Due;
-        let terms = Terms {
+        let slot_due = self.slots.peek(ask.edge, ask.slot, at) == Slot::NeedsWrite;
+        let allotment = Allotment {
             id: LeaseId(self.next),
             slot: self.slots.take(ask.edge, ask.slot, at),
-            room: held_max.saturating_sub(self.held),
+            room: held_max.saturating_sub(self.entries),
         };
         let mut counter = Counter { limit, state, at };
         let Outcome { leased, counter, changed } =
-            self.change(ask.key, |held, totals| held.ask(&mut counter, ask, terms, totals));
+            self.change(ask.key, |entry, totals| entry.ask(&mut counter, ask, allotment, totals));
         self.next += u64::from(leased.lease.is_some());
-        self.inspect(ask.key, limit, &leased);
+        self.check_invariants(ask.key, limit, &leased);
         Asked { leased, counter, changed: changed || slot_due }
     }
 
@@ -125,45 +125,45 @@ impl Ledger {
         ask: &LeaseAsk,
         held_max: usize,
     ) -> Option<Leased> {
-        let slot = match self.slots.look(ask.edge, ask.slot, at) {
+        let slot = match self.slots.peek(ask.edge, ask.slot, at) {
             Slot::Kept(slot) => Some(slot),
             Slot::None => None,
-            Slot::Due => return None,
+            Slot::NeedsWrite => return None,
         };
         let left = limit.decide_beside(state, at, leasehold_limit::Ask::PEEK, self.out(ask.key, at)).allowed;
         if left && ask.need > 0 {
             return None;
         }
-        let mut held = self.keys.get(&ask.key).cloned().unwrap_or_default();
-        if held.is_news(ask.edge, &ask.usage) {
+        let mut entry = self.keys.get(&ask.key).cloned().unwrap_or_default();
+        if entry.has_new_usage(ask.edge, &ask.usage) {
             return None;
         }
         let mut totals = self.totals;
-        held.drop_ended(at, &mut totals);
-        let dropped = self.keys.get(&ask.key).map_or(0, Held::len) - held.len();
-        let room = held_max.saturating_sub(self.held - dropped);
-        let terms = Terms { id: LeaseId(self.next), slot, room };
+        entry.drop_ended(at, &mut totals);
+        let dropped = self.keys.get(&ask.key).map_or(0, KeyEntry::len) - entry.len();
+        let room = held_max.saturating_sub(self.entries - dropped);
+        let allotment = Allotment { id: LeaseId(self.next), slot, room };
         let mut state = state.clone();
-        let outcome = held.ask(&mut Counter { limit, state: &mut state, at }, ask, terms, &mut totals);
+        let outcome = entry.ask(&mut Counter { limit, state: &mut state, at }, ask, allotment, &mut totals);
         (!outcome.changed).then_some(outcome.leased)
     }
 
     /// A key with an entry that has expired by `at`. Call [`Ledger::settle`] on it and repeat.
     #[must_use]
     pub fn next_ended(&self, at: Stamp) -> Option<Key> {
-        self.wakes.first().filter(|(wake, _)| *wake <= at).map(|&(_, key)| key)
+        self.expiries.first().filter(|(expiry, _)| *expiry <= at).map(|&(_, key)| key)
     }
 
     /// Whether the key has leases, including expired ones not yet removed. If so, its counter must be kept.
     #[must_use]
     pub fn holds(&self, key: Key) -> bool {
-        self.keys.get(&key).is_some_and(Held::has_leases)
+        self.keys.get(&key).is_some_and(KeyEntry::has_leases)
     }
 
     /// The number of leases plus holder entries, over all keys.
     #[must_use]
     pub fn held(&self) -> usize {
-        self.held
+        self.entries
     }
 
     /// Leases held under all keys.
@@ -199,7 +199,7 @@ impl Ledger {
 
     /// Every lease, by key and then soonest end first. Some may have ended since.
     pub fn leases(&self) -> impl Iterator<Item = LeaseRecord> {
-        self.keys.iter().flat_map(|(&key, held)| held.leases(key))
+        self.keys.iter().flat_map(|(&key, entry)| entry.leases(key))
     }
 
     /// When the oldest lease of a key that lasts beyond `at` was granted.
@@ -210,42 +210,42 @@ impl Ledger {
 
     /// The leases of one key that last beyond `at`.
     pub(crate) fn live_leases(&self, key: Key, at: Stamp) -> impl Iterator<Item = LeaseRecord> {
-        let leases = self.keys.get(&key).into_iter().flat_map(move |held| held.leases(key));
+        let leases = self.keys.get(&key).into_iter().flat_map(move |entry| entry.leases(key));
         leases.filter(move |lease| lease.expires > at)
     }
 
     /// Whether the holders of a key together have reported a demand of at least the limit's rate.
     pub(crate) fn demand_reaches_rate(&self, key: Key, limit: &Limit) -> bool {
-        let holders = self.keys.get(&key).into_iter().flat_map(|held| held.holders(key));
+        let holders = self.keys.get(&key).into_iter().flat_map(|entry| entry.holders(key));
         holders.map(|holder| u128::from(holder.rate.0)).sum::<u128>() >= sizing::rate(limit)
     }
 
     /// Changes one key's entry, and updates the counts and the expiry index.
-    fn change<R>(&mut self, key: Key, change: impl FnOnce(&mut Held, &mut Totals) -> R) -> R {
-        let held = self.keys.entry(key).or_default();
-        let (wake, len, leases) = (held.wake(), held.len(), held.lease_count());
-        let result = change(held, &mut self.totals);
-        let woken = held.wake();
-        self.held = self.held - len + held.len();
-        self.leases = self.leases - leases + held.lease_count();
-        if held.is_empty() {
+    fn change<R>(&mut self, key: Key, change: impl FnOnce(&mut KeyEntry, &mut Totals) -> R) -> R {
+        let entry = self.keys.entry(key).or_default();
+        let (old_expiry, len, leases) = (entry.next_expiry(), entry.len(), entry.lease_count());
+        let result = change(entry, &mut self.totals);
+        let new_expiry = entry.next_expiry();
+        self.entries = self.entries - len + entry.len();
+        self.leases = self.leases - leases + entry.lease_count();
+        if entry.is_empty() {
             self.keys.remove(&key);
         }
-        if wake != woken {
-            wake.map(|wake| self.wakes.remove(&(wake, key)));
-            woken.map(|wake| self.wakes.insert((wake, key)));
+        if old_expiry != new_expiry {
+            old_expiry.map(|expiry| self.expiries.remove(&(expiry, key)));
+            new_expiry.map(|expiry| self.expiries.insert((expiry, key)));
         }
         result
     }
 
     /// Checks the module's invariant, in release builds too.
-    fn inspect(&mut self, key: Key, limit: &Limit, leased: &Leased) {
-        let held = self.keys.get(&key);
-        let out = held.map_or(0, |held| held.out().units());
+    fn check_invariants(&mut self, key: Key, limit: &Limit, leased: &Leased) {
+        let entry = self.keys.get(&key);
+        let out = entry.map_or(0, |entry| entry.out().units());
         let excess = excess(limit, leased.remaining, out);
         self.excess_max = self.excess_max.max(excess);
         let coupled = excess == 0;
-        let conserved = self.totals.conserved() && held.is_none_or(Held::conserves);
+        let conserved = self.totals.conserved() && entry.is_none_or(KeyEntry::conserves);
         debug_assert!(conserved, "granted = spent + returned + lapsed + live: {:?}", self.totals);
         debug_assert!(coupled, "{} left and {out} out of {}", leased.remaining, limit.cap());
         self.violations += u64::from(!(coupled && conserved));

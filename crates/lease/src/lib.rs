@@ -18,19 +18,22 @@ pub mod cell;
 pub mod cells;
 mod fair;
 pub mod ledger;
+mod protocol;
 pub mod recall;
 mod sync;
-mod terms;
 #[cfg(test)]
 mod tests;
 pub mod wallet;
 
 pub use allowance::Allowances;
-pub use cell::{Denial, Generation, KeyCell, Known, Spend};
-pub use cells::{Cells, Held};
+pub use cell::{CounterEstimate, Denial, Generation, KeyCell, Spend};
+pub use cells::{CellHandle, Cells};
 pub use ledger::{Asked, Ledger};
-pub use terms::{
+pub use protocol::{
     DRIFT_PER_MILLE, EdgeId, LIFETIME_DEFAULT, LIFETIME_MAX, LIFETIME_MIN, LeaseAsk, LeaseId, Leased,
     MilliRate, SLOT_LIFETIME, SlotAsk, Usage, edge_lifetime, owner_lifetime,
 };
 pub use wallet::{Answer, Checked, Event, Holding, Lent, Outgoing, Paid, Settings, Ticket, Totals, Wallet};
+
+#[expect(deprecated, reason = "released names stay available")]
+pub use {cell::Known, cells::Held};

@@ -22,9 +22,9 @@ mod broker;
 mod children;
 mod demand;
 mod entry;
-mod flight;
 #[cfg(test)]
 mod fork;
+mod in_flight;
 mod leases;
 mod notice;
 mod pin;
@@ -46,7 +46,7 @@ use self::entry::{Entry, Next, Shared};
 use self::replies::Replies;
 pub use self::sizing::Settings;
 pub use self::waiters::Ticket;
-use self::waiters::{Waiter, Who};
+use self::waiters::{Requester, Waiter};
 use crate::cell::{Generation, KeyCell};
 use crate::cells::{Cells, Slab};
 use crate::recall::Pace;
@@ -66,7 +66,7 @@ pub struct Wallet<L> {
     /// Keys with something to send.
     ready: VecDeque<Key>,
     /// The keys of lease requests in flight, by sequence number.
-    flights: BTreeMap<u64, Key>,
+    in_flight_keys: BTreeMap<u64, Key>,
     replies: Replies,
     /// See [`Wallet::shrinking`].
     pace: fn(&L) -> Pace,
@@ -97,7 +97,7 @@ impl<L: Clone> Wallet<L> {
             keys: BTreeMap::new(),
             timers: BTreeSet::new(),
             ready: VecDeque::new(),
-            flights: BTreeMap::new(),
+            in_flight_keys: BTreeMap::new(),
             replies: Replies::default(),
             pace: |_| Pace::Fast,
         }
@@ -135,20 +135,20 @@ impl<L: Clone> Wallet<L> {
         let settings = self.shared.settings;
         let shared = &mut self.shared;
         let entry = self.keys.get_mut(&key).expect("the key was opened");
-        entry.look(shared, now);
+        entry.refresh(shared, now);
         entry.demand.add(cost, now);
         entry.used_at = now;
         let checked = if entry.spend(cost, now) {
             Checked::Answered(entry.taken(Paid::Lease, now))
         } else if entry.is_denied(now) && entry.leases.held(now) == 0 {
-            Checked::Answered(entry.denied_before(now))
-        } else if entry.waiters.len() >= settings.waiters_max || (cost > 1 && !entry.lends) {
+            Checked::Answered(entry.cached_denial(now))
+        } else if entry.waiters.len() >= settings.waiters_max || (cost > 1 && !entry.is_leasable) {
             Checked::NoRoom
         } else {
             self.next_ticket += 1;
             shared.totals.waited += 1;
             entry.waiters.push(Waiter {
-                who: Who::Request(ticket),
+                requester: Requester::Request(ticket),
                 need: cost,
                 extra: 0,
                 exact: cost <= 1,
@@ -178,7 +178,7 @@ impl<L: Clone> Wallet<L> {
     /// stay spent.
     pub fn handle_put_back(&mut self, key: Key, units: u64, from: Generation, now: BootTime) -> bool {
         let back = self.keys.get_mut(&key).is_some_and(|entry| {
-            entry.look(&mut self.shared, now);
+            entry.refresh(&mut self.shared, now);
             entry.withdraw(now);
             entry.leases.put_back(units, from)
         });
@@ -203,7 +203,7 @@ impl<L: Clone> Wallet<L> {
             return;
         }
         let entry = self.keys.get_mut(&key).expect("the key was opened");
-        entry.look(&mut self.shared, now);
+        entry.refresh(&mut self.shared, now);
         entry.decided_elsewhere(cost, decision, &mut self.shared, now);
         self.review(key, now);
     }
@@ -216,7 +216,7 @@ impl<L: Clone> Wallet<L> {
     pub fn handle_refused_elsewhere(&mut self, key: Key, deadline: BootTime, now: BootTime) -> Checked {
         let waiters_max = self.shared.settings.waiters_max;
         let Some(entry) = self.keys.get_mut(&key) else { return Checked::NoRoom };
-        entry.look(&mut self.shared, now);
+        entry.refresh(&mut self.shared, now);
         let checked = if entry.leases.held(now) > 0 {
             Checked::Answered(entry.taken(Paid::Lease, now))
         } else if entry.awaits_lease() && entry.waiters.len() < waiters_max {
@@ -224,7 +224,7 @@ impl<L: Clone> Wallet<L> {
             self.next_ticket += 1;
             self.shared.totals.waited += 1;
             entry.waiters.push(Waiter {
-                who: Who::Request(ticket),
+                requester: Requester::Request(ticket),
                 need: 0,
                 extra: 0,
                 exact: true,
@@ -243,16 +243,16 @@ impl<L: Clone> Wallet<L> {
 
     /// Handles the owner's response. Returns `false`, and ignores it, if the request is no longer in flight.
     pub fn handle_leased(&mut self, id: RequestId, leased: &Leased, now: BootTime) -> bool {
-        let Some(key) = self.under_way(id) else { return false };
-        let entry = self.keys.get_mut(&key).expect("a key with an ask under way is held");
+        let Some(key) = self.in_flight_key(id) else { return false };
+        let entry = self.keys.get_mut(&key).expect("a key with a request in flight has an entry");
         // A lease from so old a request would already have expired, so a new request replaces it.
-        let Some(flight) = entry.flight.take_if(|flight| !flight.is_stale(now)) else {
+        let Some(in_flight) = entry.in_flight.take_if(|in_flight| !in_flight.is_stale(now)) else {
             self.review(key, now);
             return false;
         };
-        self.flights.remove(&id.seq);
+        self.in_flight_keys.remove(&id.seq);
         entry.resend = false;
-        entry.answered(key, &flight, leased, &mut self.shared, now);
+        entry.handle_response(key, &in_flight, leased, &mut self.shared, now);
         let answered = std::mem::take(&mut self.shared.answered);
         for (id, leased) in answered {
             self.replies.remember(id, leased, self.shared.settings.child_replies_max, now);
@@ -263,28 +263,28 @@ impl<L: Clone> Wallet<L> {
 
     /// Handles the permanent rejection of a lease request. Its waiters get no decision.
     pub fn handle_refused(&mut self, id: RequestId, now: BootTime) {
-        let Some(key) = self.under_way(id) else { return };
-        self.flights.remove(&id.seq);
-        let entry = self.keys.get_mut(&key).expect("a key with an ask under way is held");
-        entry.flight = None;
+        let Some(key) = self.in_flight_key(id) else { return };
+        self.in_flight_keys.remove(&id.seq);
+        let entry = self.keys.get_mut(&key).expect("a key with a request in flight has an entry");
+        entry.in_flight = None;
         entry.resend = false;
-        entry.refused(&mut self.shared, now);
+        entry.handle_rejection(&mut self.shared, now);
         self.review(key, now);
     }
 
     /// Resends a lease request immediately, because it was lost or must be rerouted.
     pub fn handle_lost(&mut self, id: RequestId, now: BootTime) {
-        let Some(key) = self.under_way(id) else { return };
-        let entry = self.keys.get_mut(&key).expect("a key with an ask under way is held");
-        if let Some(flight) = entry.flight.as_mut() {
-            flight.hurry(now);
+        let Some(key) = self.in_flight_key(id) else { return };
+        let entry = self.keys.get_mut(&key).expect("a key with a request in flight has an entry");
+        if let Some(in_flight) = entry.in_flight.as_mut() {
+            in_flight.retry_now(now);
         }
         self.review(key, now);
     }
 
     /// Resends all requests in flight, after a lost connection.
     pub fn handle_all_lost(&mut self, now: BootTime) {
-        let ids: Vec<u64> = self.flights.keys().copied().collect();
+        let ids: Vec<u64> = self.in_flight_keys.keys().copied().collect();
         for seq in ids {
             self.handle_lost(RequestId { session: self.session, seq }, now);
         }
@@ -295,12 +295,12 @@ impl<L: Clone> Wallet<L> {
     pub fn handle_rules_changed(&mut self, mut replace: impl FnMut(Key, &L) -> Option<L>, now: BootTime) {
         let keys: Vec<Key> = self.keys.keys().copied().collect();
         for key in keys {
-            let entry = self.keys.get_mut(&key).expect("no key goes while they are walked");
+            let entry = self.keys.get_mut(&key).expect("a review removes only its own key");
             entry.forget_denial();
             match replace(key, &entry.limit) {
                 Some(limit) => entry.limit = limit,
                 None => {
-                    entry.look(&mut self.shared, now);
+                    entry.refresh(&mut self.shared, now);
                     entry.withdraw(now);
                     self.shared.totals.returned += entry.leases.give_back(u64::MAX, now);
                 }
@@ -322,7 +322,7 @@ impl<L: Clone> Wallet<L> {
     /// Whether there is no lease, unreported return or request in flight.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.flights.is_empty()
+        self.in_flight_keys.is_empty()
             && self.keys.values().all(|entry| entry.leases.is_empty() && entry.waiters.is_empty())
     }
 
@@ -341,7 +341,7 @@ impl<L: Clone> Wallet<L> {
         if !self.open(ask.key, limit, now) {
             return Lent::NoRoom;
         }
-        let lent = self.lend(id, ask, deadline, now);
+        let lent = self.sub_lease(id, ask, deadline, now);
         if let Lent::Answered(leased) = lent {
             self.replies.remember(id, leased, self.shared.settings.child_replies_max, now);
         }
@@ -349,14 +349,14 @@ impl<L: Clone> Wallet<L> {
         lent
     }
 
-    fn lend(&mut self, id: RequestId, ask: &LeaseAsk, deadline: BootTime, now: BootTime) -> Lent {
+    fn sub_lease(&mut self, id: RequestId, ask: &LeaseAsk, deadline: BootTime, now: BootTime) -> Lent {
         let settings = self.shared.settings;
         let shared = &mut self.shared;
         let entry = self.keys.get_mut(&ask.key).expect("the key was opened");
         if entry.waiters.has_child(id) {
             return Lent::Waiting;
         }
-        entry.hear_child(ask, shared, now);
+        entry.apply_child_report(ask, shared, now);
         let (need, want) = (ask.need, ask.want.max(ask.need));
         if shared.draining && want > 0 {
             return Lent::NoRoom;
@@ -367,9 +367,9 @@ impl<L: Clone> Wallet<L> {
         if entry.waiters.len() >= settings.waiters_max {
             return Lent::NoRoom;
         }
-        let who = Who::Child { id, edge: ask.edge, lifetime: ask.lifetime };
+        let requester = Requester::Child { id, edge: ask.edge, lifetime: ask.lifetime };
         entry.waiters.push(Waiter {
-            who,
+            requester,
             need,
             extra: want - need,
             exact: true,
@@ -408,14 +408,14 @@ impl<L: Clone> Wallet<L> {
             let Some(entry) = self.keys.get_mut(&key) else { continue };
             entry.queued = false;
             let limit = entry.limit.clone();
-            let again = entry.ask_again(&mut self.shared, now);
+            let again = entry.retry_request(&mut self.shared, now);
             let outgoing = again
                 .map(|(id, ask)| Outgoing { id, ask, limit: limit.clone(), again: true })
                 .or_else(|| {
                     let id = RequestId { session: self.session, seq: self.next_seq };
-                    let ask = entry.ask(key, id, &mut self.shared, now)?;
+                    let ask = entry.start_request(key, id, &mut self.shared, now)?;
                     self.next_seq += 1;
-                    self.flights.insert(id.seq, key);
+                    self.in_flight_keys.insert(id.seq, key);
                     Some(Outgoing { id, ask, limit, again: false })
                 });
             self.review(key, now);
@@ -434,7 +434,7 @@ impl<L: Clone> Wallet<L> {
     /// The session, and the lowest sequence number that may still be retried. Owners may drop cached replies below it.
     #[must_use]
     pub fn settled(&self) -> (u128, u64) {
-        (self.session, self.flights.first_key_value().map_or(self.next_seq, |(&seq, _)| seq))
+        (self.session, self.in_flight_keys.first_key_value().map_or(self.next_seq, |(&seq, _)| seq))
     }
 
     /// The cells of all keys held, for others to spend from without this wallet's lock.
@@ -505,20 +505,20 @@ impl<L: Clone> Wallet<L> {
         true
     }
 
-    fn under_way(&self, id: RequestId) -> Option<Key> {
-        self.flights.get(&id.seq).filter(|_| id.session == self.session).copied()
+    fn in_flight_key(&self, id: RequestId) -> Option<Key> {
+        self.in_flight_keys.get(&id.seq).filter(|_| id.session == self.session).copied()
     }
 
     /// Runs the key's due work, then updates its timer and the send queue.
     fn review(&mut self, key: Key, now: BootTime) {
         let Some(entry) = self.keys.get_mut(&key) else { return };
-        let was = entry.flight.as_ref().map(|flight| flight.id.seq);
-        let Next { ask, due, gone } = entry.review(&mut self.shared, now);
+        let was = entry.in_flight.as_ref().map(|in_flight| in_flight.id.seq);
+        let Next { ask, due, remove } = entry.review(&mut self.shared, now);
         // This comes first, because one review can both abandon the request and remove the key.
-        if entry.flight.is_none()
+        if entry.in_flight.is_none()
             && let Some(seq) = was
         {
-            self.flights.remove(&seq);
+            self.in_flight_keys.remove(&seq);
         }
         if ask && !entry.queued {
             entry.queued = true;
@@ -527,7 +527,7 @@ impl<L: Clone> Wallet<L> {
         if let Some(timer) = entry.timer.take() {
             self.timers.remove(&(timer, key));
         }
-        if gone {
+        if remove {
             self.slab.close(entry.leases.held_cell());
             self.keys.remove(&key);
             return;

@@ -21,7 +21,7 @@ use leasehold_model::{BootTime, Key, Nanos};
 use loom::thread;
 
 use cell::{KeyCell, Spend};
-use cells::{Cells, Held, Slab};
+use cells::{CellHandle, Cells, Slab};
 
 /// Ends of a first and of a second lease.
 const FIRST: BootTime = BootTime(10);
@@ -31,7 +31,7 @@ const KEY: Key = Key { high: 0, low: 1 };
 const OTHER: Key = Key { high: 0, low: 1 << 40 | 1 };
 
 /// A key's cell, as its wallet has it.
-fn opened() -> (Slab, Held) {
+fn opened() -> (Slab, CellHandle) {
     let mut slab = Slab::new();
     let held = slab.open(KEY).expect("room");
     (slab, held)
@@ -45,7 +45,7 @@ fn take(cell: KeyCell<'_>, cost: u64, now: u64) -> u64 {
     }
 }
 
-fn spender(held: &Held, costs: &'static [u64], now: u64) -> thread::JoinHandle<u64> {
+fn spender(held: &CellHandle, costs: &'static [u64], now: u64) -> thread::JoinHandle<u64> {
     let held = held.clone();
     thread::spawn(move || costs.iter().map(|&cost| take(held.cell(), cost, now)).sum())
 }
@@ -165,7 +165,7 @@ fn with_interruptions(most: usize, model: impl Fn() + Sync + Send + 'static) {
 }
 
 /// Gives a key's cell, of which everything is withdrawn, to another key.
-fn give_to_other(slab: &mut Slab, held: &Held) -> Held {
+fn give_to_other(slab: &mut Slab, held: &CellHandle) -> CellHandle {
     slab.close(held);
     slab.open(OTHER).expect("room")
 }

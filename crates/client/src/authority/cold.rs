@@ -10,9 +10,9 @@ use leasehold_limit::check::Source;
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Reply};
 use tokio::time::Instant;
 
-use super::{LeaseAuthority, UNKNOWN, at};
+use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
 use crate::Upstream;
-use crate::holder::Way;
+use crate::holder::LeasePolicy;
 
 impl<U: Upstream> LeaseAuthority<U> {
     /// Has an owner in this process decide the check from memory. A leasable key's denial goes through [`Self::cold`], which retries it.
@@ -23,7 +23,7 @@ impl<U: Upstream> LeaseAuthority<U> {
         terms: &[Terms],
     ) -> Option<LocalReply> {
         let &[demand] = demands else { return None };
-        let (spec, terms) = at(&demand, limits, terms)?;
+        let (spec, terms) = limit_of(&demand, limits, terms)?;
         let is_cold = spec.limit.fits_allowance(demand.ask.max)
             && self.upstream().is_here(demand.key)
             && !terms.sets_aside()
@@ -46,8 +46,8 @@ impl<U: Upstream> LeaseAuthority<U> {
     /// Tells the wallet of a key that is denied or has become hot.
     fn note_cold(&self, demand: Demand, spec: &LimitSpec, terms: Terms, decision: &Decision) {
         if !decision.allowed || self.heat.note(demand.key, &spec.limit, self.holder.now()) {
-            let way = Way { spec: Arc::new(spec.clone()), terms };
-            self.holder.decided_elsewhere(demand.key, &way, demand.ask.max, decision);
+            let policy = LeasePolicy { spec: Arc::new(spec.clone()), terms };
+            self.holder.decided_elsewhere(demand.key, &policy, demand.ask.max, decision);
         }
     }
 
@@ -60,12 +60,12 @@ impl<U: Upstream> LeaseAuthority<U> {
     ) -> Result<Proposed, ProposeError> {
         let started = Instant::now();
         let (spec, terms) =
-            at(&demand, &proposal.batch.limits, &proposal.terms).expect("a leased demand has a limit");
+            limit_of(&demand, &proposal.batch.limits, &proposal.terms).expect("a leased demand has a limit");
         let (spec, terms) = (spec.clone(), *terms);
         let mut proposed = self.exact(proposal, deadline).await?;
         let Reply::Acquired(acquired) = &mut proposed.reply else { return Ok(proposed) };
         let [decision] = acquired.decisions[..] else { return Ok(proposed) };
-        acquired.at = UNKNOWN;
+        acquired.at = NO_TIMESTAMP;
         self.note_cold(demand, &spec, terms, &decision);
         if decision.allowed || demand.shadow {
             return Ok(proposed);

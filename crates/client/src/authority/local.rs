@@ -2,14 +2,14 @@
 
 use leasehold_decide::{LocalReply, Terms};
 use leasehold_lease::recall::Pace;
-use leasehold_lease::{Generation, Known};
+use leasehold_lease::{CounterEstimate, Generation};
 use leasehold_limit::check::Source;
 use leasehold_limit::{Decision, Limit};
 use leasehold_shard::{Demand, LimitSpec};
 use smallvec::SmallVec;
 
 use super::decision::{denied, taken};
-use super::{LeaseAuthority, at};
+use super::{LeaseAuthority, limit_of};
 use crate::Upstream;
 use crate::holder::Spent;
 
@@ -33,7 +33,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             // The cache tells when one unit is back. Under a slow limit, only the owner knows when more are.
             Spent::Denied(_) if cost > 1 && Pace::of(limit) == Pace::Slow => return None,
             Spent::Denied(denial) => (denied(limit, cost, denial), Source::DenyCache),
-            Spent::No => return None,
+            Spent::Miss => return None,
         };
         self.note(demand.key, &spent, now);
         Some(LocalReply::new(decision.allowed || demand.shadow, [(decision, source)]))
@@ -41,7 +41,7 @@ impl<U: Upstream> LeaseAuthority<U> {
 
     fn spend_all(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> Option<LocalReply> {
         // Peek first: a hot key beside a cold one would otherwise be taken and put back for every request.
-        let is_held = |demand| self.seen(demand, limits, terms).is_some_and(|(decision, _)| decision.allowed);
+        let is_held = |demand| self.peek(demand, limits, terms).is_some_and(|(decision, _)| decision.allowed);
         if !demands.iter().all(is_held) {
             return None;
         }
@@ -78,10 +78,15 @@ impl<U: Upstream> LeaseAuthority<U> {
         terms: &'a [Terms],
     ) -> Option<(u64, &'a Limit)> {
         let cost = self.leased_cost(demand, limits, terms).filter(|&cost| cost > 0)?;
-        Some((cost, &at(demand, limits, terms)?.0.limit))
+        Some((cost, &limit_of(demand, limits, terms)?.0.limit))
     }
 }
 
-fn leased(limit: &Limit, cost: u64, left: u64, Known { beside, reset_after }: Known) -> (Decision, Source) {
+fn leased(
+    limit: &Limit,
+    cost: u64,
+    left: u64,
+    CounterEstimate { beside, reset_after }: CounterEstimate,
+) -> (Decision, Source) {
     (taken(limit, cost, left.saturating_add(beside), reset_after), Source::Lease)
 }

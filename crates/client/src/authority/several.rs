@@ -5,7 +5,7 @@
 
 use leasehold_decide::{Proposal, ProposeError, Proposed, Terms};
 use leasehold_lease::recall::{self, Pace};
-use leasehold_lease::{Answer, Generation, Known};
+use leasehold_lease::{Answer, CounterEstimate, Generation};
 use leasehold_limit::Decision;
 use leasehold_limit::check::Source;
 use leasehold_model::{Key, Nanos};
@@ -15,13 +15,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::decision::{denied, further_wait, taken, untaken};
-use super::{LeaseAuthority, UNKNOWN, at};
+use super::{LeaseAuthority, NO_TIMESTAMP, limit_of};
 use crate::Upstream;
-use crate::holder::{Begun, Heard, Spent, Way};
+use crate::holder::{CheckState, LeasePolicy, Spent, WaitResult};
 
 /// One request's decisions so far, indexed like its demands. Dropping it rolls back a request that was not admitted.
 #[derive(Debug)]
-struct AtHand<'a, U: Upstream> {
+struct PartialCheck<'a, U: Upstream> {
     authority: &'a LeaseAuthority<U>,
     found: Vec<Option<(Decision, Source)>>,
     /// To be put back, unless the request is admitted.
@@ -39,7 +39,7 @@ struct Taken {
     pinned: Option<leasehold_lease::LeaseId>,
 }
 
-impl<U: Upstream> Drop for AtHand<'_, U> {
+impl<U: Upstream> Drop for PartialCheck<'_, U> {
     fn drop(&mut self) {
         for Taken { key, units, from, pinned } in self.taken.drain(..) {
             if !self.is_admitted {
@@ -54,10 +54,10 @@ impl<U: Upstream> Drop for AtHand<'_, U> {
     }
 }
 
-impl<U: Upstream> AtHand<'_, U> {
+impl<U: Upstream> PartialCheck<'_, U> {
     /// Whether the demand must go to its owner, because it is undecided or was denied locally.
-    fn is_open(&self, place: usize) -> bool {
-        self.found.get(place).is_none_or(|found| found.is_none_or(|(decision, _)| !decision.allowed))
+    fn needs_owner(&self, index: usize) -> bool {
+        self.found.get(index).is_none_or(|found| found.is_none_or(|(decision, _)| !decision.allowed))
     }
 
     /// The result when the owners are unreachable. A cached denial stands, whatever the other rules' failure modes are.
@@ -82,7 +82,7 @@ impl<U: Upstream> AtHand<'_, U> {
         let found: Vec<_> = self.found.iter().copied().flatten().collect();
         let decisions =
             found.iter().map(|&(decision, _)| if admitted { decision } else { untaken(decision) });
-        let reply = Reply::Acquired(Acquired { admitted, at: UNKNOWN, decisions: decisions.collect() });
+        let reply = Reply::Acquired(Acquired { admitted, at: NO_TIMESTAMP, decisions: decisions.collect() });
         Proposed { reply, sources: found.iter().map(|&(_, source)| source).collect() }
     }
 }
@@ -127,7 +127,7 @@ impl<U: Upstream> LeaseAuthority<U> {
             (proposed, refused) = attempt;
         }
         for key in refused {
-            if self.has_come(key, deadline).await {
+            if self.has_tokens(key, deadline).await {
                 return self.acquire(proposal, deadline).await.map_or(proposed, |(attempt, _)| attempt);
             }
         }
@@ -135,12 +135,12 @@ impl<U: Upstream> LeaseAuthority<U> {
     }
 
     /// Whether this holder has tokens of a denied counter, after waiting for any lease request in flight.
-    async fn has_come(&self, key: Key, deadline: Instant) -> bool {
+    async fn has_tokens(&self, key: Key, deadline: Instant) -> bool {
         match self.holder.refused_elsewhere(key, deadline) {
-            Begun::Answered(_) => true,
-            Begun::NoRoom => false,
-            Begun::Waiting(wait) => {
-                matches!(wait.until(deadline).await, Some(Heard::Answer(Answer::Taken { .. })))
+            CheckState::Answered(_) => true,
+            CheckState::NoRoom => false,
+            CheckState::Waiting(wait) => {
+                matches!(wait.until(deadline).await, Some(WaitResult::Answer(Answer::Taken { .. })))
             }
         }
     }
@@ -156,20 +156,20 @@ impl<U: Upstream> LeaseAuthority<U> {
             return Err(ProposeError::Unreachable);
         };
         let demands = &acquire.demands;
-        let mut hand = self.take(demands, &batch.limits, terms);
+        let mut partial = self.take(demands, &batch.limits, terms);
         let is_complete = |(demand, found): (&Demand, &Option<(Decision, Source)>)| {
             found.is_some_and(|(decision, _)| {
                 decision.allowed || !needs_owners_retry_time(demand, &batch.limits)
             })
         };
-        if demands.iter().zip(&hand.found).all(is_complete) {
-            for (_, source) in hand.found.iter().flatten() {
+        if demands.iter().zip(&partial.found).all(is_complete) {
+            for (_, source) in partial.found.iter().flatten() {
                 self.meters.decided(*source);
             }
-            return Ok((hand.answer(demands), Vec::new()));
+            return Ok((partial.answer(demands), Vec::new()));
         }
-        let open: Vec<usize> = (0..demands.len()).filter(|&place| hand.is_open(place)).collect();
-        let rest = open.iter().map(|&place| demands[place]).collect();
+        let open: Vec<usize> = (0..demands.len()).filter(|&index| partial.needs_owner(index)).collect();
+        let rest = open.iter().map(|&index| demands[index]).collect();
         let commands = vec![Command::Acquire(Acquire { demands: rest, ..*acquire })];
         let rest = Batch {
             limits: batch.limits.clone(),
@@ -179,17 +179,17 @@ impl<U: Upstream> LeaseAuthority<U> {
         };
         let answered = match self.exact(Proposal { batch: rest, terms: terms.clone() }, deadline).await {
             Ok(answered) => answered,
-            Err(error) => return Ok((hand.without_owners(demands, error)?, Vec::new())),
+            Err(error) => return Ok((partial.without_owners(demands, error)?, Vec::new())),
         };
         let Proposed { reply: Reply::Acquired(acquired), .. } = answered else {
             return Ok((answered, Vec::new()));
         };
         let mut refused = Vec::new();
-        for (&place, decision) in open.iter().zip(&acquired.decisions) {
-            hand.found[place] = Some((*decision, Source::Owner));
-            let demand = &demands[place];
-            if let Some(way) = self.way_to_hold(demand, decision, &batch.limits, terms) {
-                self.holder.decided_elsewhere(demand.key, &way, demand.ask.max, decision);
+        for (&index, decision) in open.iter().zip(&acquired.decisions) {
+            partial.found[index] = Some((*decision, Source::Owner));
+            let demand = &demands[index];
+            if let Some(policy) = self.policy_if_tracked(demand, decision, &batch.limits, terms) {
+                self.holder.decided_elsewhere(demand.key, &policy, demand.ask.max, decision);
                 if !decision.allowed && !demand.shadow {
                     refused.push(demand.key);
                 }
@@ -198,32 +198,37 @@ impl<U: Upstream> LeaseAuthority<U> {
         for _ in 0..demands.len() - open.len() {
             self.meters.decided(Source::Lease);
         }
-        Ok((hand.answer(demands), refused))
+        Ok((partial.answer(demands), refused))
     }
 
     /// Takes what the cells have.
-    fn take(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> AtHand<'_, U> {
-        let mut hand = AtHand {
+    fn take(&self, demands: &[Demand], limits: &[LimitSpec], terms: &[Terms]) -> PartialCheck<'_, U> {
+        let mut partial = PartialCheck {
             authority: self,
             is_admitted: false,
             found: vec![None; demands.len()],
             taken: Vec::with_capacity(demands.len()),
         };
         let now = self.holder.now();
-        for (found, demand) in hand.found.iter_mut().zip(demands) {
+        for (found, demand) in partial.found.iter_mut().zip(demands) {
             let Some((cost, (spec, _))) =
-                self.leased_cost(demand, limits, terms).zip(at(demand, limits, terms))
+                self.leased_cost(demand, limits, terms).zip(limit_of(demand, limits, terms))
             else {
                 continue;
             };
             match self.holder.spend(demand.key, cost, now) {
-                Some(Spent::Taken { left, low, generation, known: Known { beside, reset_after } }) => {
+                Some(Spent::Taken {
+                    left,
+                    low,
+                    generation,
+                    known: CounterEstimate { beside, reset_after },
+                }) => {
                     // Pinning takes a lock, which is not worth it where a lost token is back within moments.
                     let is_lasting = Pace::of(&spec.limit) == Pace::Slow || spec.limit.uncommitted_max() == 0;
                     let pinned = (is_lasting && cost > 0 && demands.len() > 1)
                         .then(|| self.holder.pin(demand.key, cost, generation))
                         .flatten();
-                    hand.taken.push(Taken { key: demand.key, units: cost, from: generation, pinned });
+                    partial.taken.push(Taken { key: demand.key, units: cost, from: generation, pinned });
                     let decision = taken(&spec.limit, cost, left.saturating_add(beside), reset_after);
                     *found = Some((decision, Source::Lease));
                     if low {
@@ -233,30 +238,30 @@ impl<U: Upstream> LeaseAuthority<U> {
                 Some(Spent::Denied(denial)) => {
                     *found = Some((denied(&spec.limit, cost, denial), Source::DenyCache))
                 }
-                Some(Spent::No) | None => {}
+                Some(Spent::Miss) | None => {}
             }
         }
-        hand
+        partial
     }
 
     /// What the wallet needs, if it is to cache the owner's denial of a demand or to lease its counter.
-    fn way_to_hold(
+    fn policy_if_tracked(
         &self,
         demand: &Demand,
         decision: &Decision,
         limits: &[LimitSpec],
         terms: &[Terms],
-    ) -> Option<Way> {
+    ) -> Option<LeasePolicy> {
         self.leased_cost(demand, limits, terms).filter(|&cost| cost > 0)?;
-        let (spec, terms) = at(demand, limits, terms)?;
+        let (spec, terms) = limit_of(demand, limits, terms)?;
         let is_cold = decision.allowed
             && self.is_leased_only_when_hot(demand.key, terms)
             && !self.heat.note(demand.key, &spec.limit, self.holder.now());
-        (!is_cold).then(|| Way { spec: Arc::new(spec.clone()), terms: *terms })
+        (!is_cold).then(|| LeasePolicy { spec: Arc::new(spec.clone()), terms: *terms })
     }
 
     /// A dry run of an acquire, from local state where possible and otherwise from the owners.
-    pub(super) async fn look(
+    pub(super) async fn dry_run(
         &self,
         limits: &[LimitSpec],
         terms: &[Terms],
@@ -264,49 +269,51 @@ impl<U: Upstream> LeaseAuthority<U> {
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
         let Acquire { id, remember_denial, demands } = acquire;
-        let mut hand = AtHand {
+        let mut partial = PartialCheck {
             authority: self,
             is_admitted: false,
             found: Vec::with_capacity(demands.len()),
             taken: Vec::new(),
         };
-        hand.found.extend(demands.iter().map(|demand| self.seen(demand, limits, terms)));
-        let open: Vec<usize> = (0..demands.len()).filter(|&place| hand.found[place].is_none()).collect();
+        partial.found.extend(demands.iter().map(|demand| self.peek(demand, limits, terms)));
+        let open: Vec<usize> = (0..demands.len()).filter(|&index| partial.found[index].is_none()).collect();
         if !open.is_empty() {
             if self.upstream().away().is_some() {
-                return hand.without_owners(demands, ProposeError::Unreachable);
+                return partial.without_owners(demands, ProposeError::Unreachable);
             }
-            let rest = open.iter().map(|&place| demands[place]).collect();
+            let rest = open.iter().map(|&index| demands[index]).collect();
             let rest = Acquire { id: *id, remember_denial: *remember_denial, demands: rest };
             self.meters.exact();
             let reply = match self.upstream().preview(limits, terms, &rest, deadline).await {
                 Ok(reply) => reply,
-                Err(error) => return hand.without_owners(demands, error),
+                Err(error) => return partial.without_owners(demands, error),
             };
             let Reply::Acquired(acquired) = reply else { return Ok(Proposed::by_owner(reply)) };
-            for (&place, decision) in open.iter().zip(&acquired.decisions) {
-                hand.found[place] = Some((*decision, Source::Owner));
+            for (&index, decision) in open.iter().zip(&acquired.decisions) {
+                partial.found[index] = Some((*decision, Source::Owner));
             }
         }
-        Ok(hand.answer(demands))
+        Ok(partial.answer(demands))
     }
 
     /// The decision that local state would give, without spending anything.
-    pub(super) fn seen(
+    pub(super) fn peek(
         &self,
         demand: &Demand,
         limits: &[LimitSpec],
         terms: &[Terms],
     ) -> Option<(Decision, Source)> {
         let cost = self.leased_cost(demand, limits, terms)?;
-        let (spec, _) = at(demand, limits, terms)?;
+        let (spec, _) = limit_of(demand, limits, terms)?;
         match self.holder.spend(demand.key, 0, self.holder.now())? {
-            Spent::Taken { left, known: Known { beside, reset_after }, .. } if left >= cost.max(1) => {
+            Spent::Taken { left, known: CounterEstimate { beside, reset_after }, .. }
+                if left >= cost.max(1) =>
+            {
                 let left = (left - cost).saturating_add(beside);
                 Some((taken(&spec.limit, cost, left, reset_after), Source::Lease))
             }
             Spent::Denied(denial) => Some((denied(&spec.limit, cost, denial), Source::DenyCache)),
-            Spent::Taken { .. } | Spent::No => None,
+            Spent::Taken { .. } | Spent::Miss => None,
         }
     }
 }

@@ -10,12 +10,12 @@ use leasehold_shard::Settled;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Holder, STRIPES_MASK, Way};
+use super::{Holder, LeasePolicy, STRIPES_MASK};
 use crate::Upstream;
 
 /// The result of a child's lease request.
 #[derive(Debug)]
-pub(crate) enum Lending {
+pub(crate) enum SubLeaseState {
     Answered(Leased),
     /// Yields `None` if the request could not be decided.
     Waiting(oneshot::Receiver<Option<Leased>>),
@@ -25,14 +25,20 @@ pub(crate) enum Lending {
 
 impl<U: Upstream> Holder<U> {
     /// Handles a child's lease request, which may be queued until `deadline`.
-    pub(crate) fn lend(&self, id: RequestId, ask: &LeaseAsk, way: &Way, deadline: Instant) -> Lending {
+    pub(crate) fn lend(
+        &self,
+        id: RequestId,
+        ask: &LeaseAsk,
+        policy: &LeasePolicy,
+        deadline: Instant,
+    ) -> SubLeaseState {
         let now = self.now();
         let deadline = self.boot_time(deadline, now);
-        self.shared.touch(ask.key, now, |inside| {
-            match inside.wallet.handle_child_ask(id, ask, way, deadline, now) {
-                Lent::Answered(leased) => Lending::Answered(leased),
-                Lent::Waiting => Lending::Waiting(inside.lend_for(id)),
-                Lent::NoRoom => Lending::NoRoom,
+        self.shared.with_key(ask.key, now, |state| {
+            match state.wallet.handle_child_ask(id, ask, policy, deadline, now) {
+                Lent::Answered(leased) => SubLeaseState::Answered(leased),
+                Lent::Waiting => SubLeaseState::Waiting(state.wait_for_sub_lease(id)),
+                Lent::NoRoom => SubLeaseState::NoRoom,
             }
         })
     }
@@ -41,16 +47,16 @@ impl<U: Upstream> Holder<U> {
     /// because it stripes keys as this holder does. Replies to a child that does not are dropped when they expire.
     pub(crate) fn child_settled(&self, settled: Settled) {
         let stripe = usize::try_from(settled.session & STRIPES_MASK).expect("a stripe's number is small");
-        let mut inside = self.shared.stripes[stripe].lock();
-        inside.wallet.handle_child_settled(settled.session, settled.below);
+        let mut state = self.shared.stripes[stripe].lock();
+        state.wallet.handle_child_settled(settled.session, settled.below);
     }
 
     /// Counts live sub-leases, and the children that hold them. Scans every key.
     pub(crate) fn sub_leases(&self) -> (usize, usize) {
         let (mut sub_leases, mut children) = (0, BTreeSet::<EdgeId>::new());
         for stripe in &self.shared.stripes {
-            let inside = stripe.lock();
-            children.extend(inside.wallet.children().inspect(|_| sub_leases += 1));
+            let state = stripe.lock();
+            children.extend(state.wallet.children().inspect(|_| sub_leases += 1));
         }
         (sub_leases, children.len())
     }

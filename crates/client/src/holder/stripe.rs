@@ -9,7 +9,7 @@ use leasehold_shard::Settled;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-use super::{Heard, Way};
+use super::{LeasePolicy, WaitResult};
 use crate::{Grant, NoGrant, UpstreamAsk};
 
 /// The value of `due` when no timer is set.
@@ -17,31 +17,31 @@ const NEVER: u64 = u64::MAX;
 
 #[derive(Debug)]
 pub(super) struct Stripe {
-    inside: Mutex<Inside>,
+    state: Mutex<StripeState>,
     /// The wallet's next deadline, readable without the lock.
     due: AtomicU64,
 }
 
 #[derive(Debug)]
-pub(super) struct Inside {
-    pub(super) wallet: Wallet<Way>,
-    waiting: BTreeMap<Ticket, oneshot::Sender<Heard>>,
+pub(super) struct StripeState {
+    pub(super) wallet: Wallet<LeasePolicy>,
+    waiting: BTreeMap<Ticket, oneshot::Sender<WaitResult>>,
     /// Queued sub-lease requests. A retry adds a second channel, and both get the response.
-    lending: BTreeMap<RequestId, Vec<oneshot::Sender<Option<Leased>>>>,
-    drains: bool,
-    emptied: bool,
+    waiting_children: BTreeMap<RequestId, Vec<oneshot::Sender<Option<Leased>>>>,
+    is_draining: bool,
+    drained: bool,
 }
 
 /// The outputs of a wallet operation, to be run after unlocking.
 #[derive(Debug, Default)]
-pub(super) struct Work {
-    pub(super) tell: Vec<(oneshot::Sender<Heard>, Heard)>,
+pub(super) struct Effects {
+    pub(super) replies: Vec<(oneshot::Sender<WaitResult>, WaitResult)>,
     pub(super) lent: Vec<(oneshot::Sender<Option<Leased>>, Option<Leased>)>,
     pub(super) asks: Vec<UpstreamAsk>,
     /// The sequence number below which this stripe will retry no request.
     pub(super) settled: Option<Settled>,
     pub(super) slots: Vec<Slot>,
-    pub(super) emptied: bool,
+    pub(super) drained: bool,
     /// The wallet's next deadline.
     pub(super) due: Option<BootTime>,
 }
@@ -56,28 +56,28 @@ pub(super) struct Slot {
 }
 
 impl Stripe {
-    pub(super) fn new(wallet: Wallet<Way>) -> Self {
-        let inside = Inside {
+    pub(super) fn new(wallet: Wallet<LeasePolicy>) -> Self {
+        let state = StripeState {
             wallet,
             waiting: BTreeMap::new(),
-            lending: BTreeMap::new(),
-            drains: false,
-            emptied: false,
+            waiting_children: BTreeMap::new(),
+            is_draining: false,
+            drained: false,
         };
-        Self { inside: Mutex::new(inside), due: AtomicU64::new(NEVER) }
+        Self { state: Mutex::new(state), due: AtomicU64::new(NEVER) }
     }
 
     /// After a change, the caller must collect the effects and call [`Stripe::unlock`].
-    pub(super) fn lock(&self) -> MutexGuard<'_, Inside> {
-        self.inside.lock()
+    pub(super) fn lock(&self) -> MutexGuard<'_, StripeState> {
+        self.state.lock()
     }
 
-    pub(super) fn try_lock(&self) -> Option<MutexGuard<'_, Inside>> {
-        self.inside.try_lock()
+    pub(super) fn try_lock(&self) -> Option<MutexGuard<'_, StripeState>> {
+        self.state.try_lock()
     }
 
-    pub(super) fn unlock(&self, inside: MutexGuard<'_, Inside>) {
-        let due = inside.wallet.next_deadline().map_or(NEVER, |due| due.0);
+    pub(super) fn unlock(&self, state: MutexGuard<'_, StripeState>) {
+        let due = state.wallet.next_deadline().map_or(NEVER, |due| due.0);
         self.due.store(due, Ordering::SeqCst);
     }
 
@@ -87,23 +87,23 @@ impl Stripe {
 
     /// The wallet's statistics and key count.
     pub(super) fn totals(&self) -> (Totals, usize) {
-        let wallet = &self.inside.lock().wallet;
+        let wallet = &self.state.lock().wallet;
         (wallet.totals(), wallet.keys())
     }
 }
 
-impl Inside {
+impl StripeState {
     /// Registers the reply channel of a queued request.
-    pub(super) fn wait_for(&mut self, ticket: Ticket) -> oneshot::Receiver<Heard> {
+    pub(super) fn wait_for(&mut self, ticket: Ticket) -> oneshot::Receiver<WaitResult> {
         let (sender, receiver) = oneshot::channel();
         self.waiting.insert(ticket, sender);
         receiver
     }
 
     /// Registers the reply channel of a queued sub-lease request. It gets a reply however the wait ends.
-    pub(super) fn lend_for(&mut self, id: RequestId) -> oneshot::Receiver<Option<Leased>> {
+    pub(super) fn wait_for_sub_lease(&mut self, id: RequestId) -> oneshot::Receiver<Option<Leased>> {
         let (sender, receiver) = oneshot::channel();
-        self.lending.entry(id).or_default().push(sender);
+        self.waiting_children.entry(id).or_default().push(sender);
         receiver
     }
 
@@ -114,7 +114,7 @@ impl Inside {
     }
 
     pub(super) fn drain(&mut self, now: BootTime) {
-        self.drains = true;
+        self.is_draining = true;
         self.wallet.return_all(now);
     }
 
@@ -123,52 +123,52 @@ impl Inside {
         &mut self,
         now: BootTime,
         outcome: Option<&Result<Grant, NoGrant>>,
-        work: &mut Work,
+        effects: &mut Effects,
     ) {
         loop {
             while let Some(event) = self.wallet.poll_event() {
-                self.event(event, outcome, work);
+                self.event(event, outcome, effects);
             }
             let Some(outgoing) = self.wallet.poll_ask(now) else { break };
-            let Way { spec, terms } = outgoing.limit;
-            work.asks.push(UpstreamAsk { id: outgoing.id, spec, terms, ask: outgoing.ask });
+            let LeasePolicy { spec, terms } = outgoing.limit;
+            effects.asks.push(UpstreamAsk { id: outgoing.id, spec, terms, ask: outgoing.ask });
         }
-        if !work.asks.is_empty() {
+        if !effects.asks.is_empty() {
             let (session, below) = self.wallet.settled();
-            work.settled = Some(Settled { session, below });
+            effects.settled = Some(Settled { session, below });
         }
-        if self.drains && !self.emptied && self.wallet.is_empty() {
-            self.emptied = true;
-            work.emptied = true;
+        if self.is_draining && !self.drained && self.wallet.is_empty() {
+            self.drained = true;
+            effects.drained = true;
         }
-        work.due = self.wallet.next_deadline();
+        effects.due = self.wallet.next_deadline();
     }
 
-    fn event(&mut self, event: Event, outcome: Option<&Result<Grant, NoGrant>>, work: &mut Work) {
+    fn event(&mut self, event: Event, outcome: Option<&Result<Grant, NoGrant>>, effects: &mut Effects) {
         match event {
             Event::Answered { ticket, answer } => {
                 if let Some(waiting) = self.waiting.remove(&ticket) {
-                    work.tell.push((waiting, heard(answer, outcome)));
+                    effects.replies.push((waiting, wait_result(answer, outcome)));
                 }
             }
             Event::Slot { key, slot, sent } => {
                 let parts =
                     outcome.and_then(|outcome| outcome.as_ref().ok()).map_or(1, |grant| grant.slot_parts);
-                work.slots.push(Slot { key, number: slot, parts, sent });
+                effects.slots.push(Slot { key, number: slot, parts, sent });
             }
             Event::Lent { id, leased } => {
-                let waiting = self.lending.remove(&id).unwrap_or_default();
-                work.lent.extend(waiting.into_iter().map(|waiting| (waiting, leased)));
+                let waiting = self.waiting_children.remove(&id).unwrap_or_default();
+                effects.lent.extend(waiting.into_iter().map(|waiting| (waiting, leased)));
             }
         }
     }
 }
 
 /// Replaces `Undecided` with the upstream's specific error, if there is one.
-fn heard(answer: Answer, outcome: Option<&Result<Grant, NoGrant>>) -> Heard {
+fn wait_result(answer: Answer, outcome: Option<&Result<Grant, NoGrant>>) -> WaitResult {
     match (answer, outcome) {
-        (Answer::Undecided, Some(Err(NoGrant::Refused(refusal)))) => Heard::Refused(*refusal),
-        (Answer::Undecided, Some(Err(NoGrant::Overloaded))) => Heard::Overloaded,
-        (answer, _) => Heard::Answer(answer),
+        (Answer::Undecided, Some(Err(NoGrant::Refused(refusal)))) => WaitResult::Refused(*refusal),
+        (Answer::Undecided, Some(Err(NoGrant::Overloaded))) => WaitResult::Overloaded,
+        (answer, _) => WaitResult::Answer(answer),
     }
 }

@@ -7,7 +7,7 @@ use leasehold_model::Key;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Heard, Shared};
+use super::{Shared, WaitResult};
 use crate::Upstream;
 
 /// An entry in a key's queue. Dropping it cancels the request.
@@ -16,7 +16,7 @@ pub(crate) struct Wait<'a, U: Upstream> {
     key: Key,
     /// `None` once answered or detached.
     ticket: Option<Ticket>,
-    answer: oneshot::Receiver<Heard>,
+    answer: oneshot::Receiver<WaitResult>,
 }
 
 impl<U: Upstream> fmt::Debug for Wait<'_, U> {
@@ -30,13 +30,13 @@ impl<'a, U: Upstream> Wait<'a, U> {
         shared: &'a Shared<U>,
         key: Key,
         ticket: Ticket,
-        answer: oneshot::Receiver<Heard>,
+        answer: oneshot::Receiver<WaitResult>,
     ) -> Self {
         Self { shared, key, ticket: Some(ticket), answer }
     }
 
     /// Waits for the result. Returns `None` on timeout.
-    pub(crate) async fn until(mut self, deadline: Instant) -> Option<Heard> {
+    pub(crate) async fn until(mut self, deadline: Instant) -> Option<WaitResult> {
         let answered = timeout_at(deadline, &mut self.answer).await.ok().and_then(Result::ok);
         if answered.is_some() {
             self.ticket = None;
@@ -48,14 +48,14 @@ impl<'a, U: Upstream> Wait<'a, U> {
     }
 
     /// Detaches the request. It stays queued, and is charged when tokens arrive.
-    pub(crate) fn leave(mut self) {
+    pub(crate) fn detach(mut self) {
         self.ticket = None;
     }
 
     fn give_up(&mut self) {
         if let Some(ticket) = self.ticket.take() {
             let now = self.shared.clock.boot();
-            self.shared.touch(self.key, now, |inside| inside.forget(self.key, ticket, now));
+            self.shared.with_key(self.key, now, |state| state.forget(self.key, ticket, now));
         }
     }
 }

@@ -11,11 +11,11 @@ use leasehold_wire::proto::leasehold::v1::lease_service_client::LeaseServiceClie
 use tonic::transport::{Channel, Endpoint};
 
 /// After this timeout another address is tried.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a silent connection is pinged.
 const PING_EVERY: Duration = Duration::from_secs(1);
 /// A dead node is detected within this timeout plus the ping interval.
-const PING_MAX: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// The HTTP/2 flow-control window, large enough for one message of rules.
 const WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes of a node's headers, decoded. More end the stream.
@@ -66,10 +66,10 @@ impl FromStr for Address {
 
 /// Why a connection attempt failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NotConnected {
+pub(super) enum ConnectFailure {
     #[error(transparent)]
     Transport(#[from] tonic::transport::Error),
-    #[error("an https:// address takes certificates")]
+    #[error("an https:// address requires certificates")]
     NoCredentials,
 }
 
@@ -87,12 +87,12 @@ impl Address {
     pub(super) async fn connect(
         &self,
         credentials: Option<&Credentials>,
-    ) -> Result<LeaseServiceClient<Channel>, NotConnected> {
+    ) -> Result<LeaseServiceClient<Channel>, ConnectFailure> {
         let endpoint = Endpoint::from_shared(self.to_string())?
-            .connect_timeout(CONNECT_MAX)
+            .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(PING_EVERY)
-            .keep_alive_timeout(PING_MAX)
+            .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
@@ -100,7 +100,7 @@ impl Address {
             .http2_max_concurrent_reset_streams(RESET_STREAMS_MAX)
             .http2_max_local_error_reset_streams(LOCAL_ERROR_RESETS_MAX);
         let channel = match (self, credentials) {
-            (Self::Tls(_), None) => return Err(NotConnected::NoCredentials),
+            (Self::Tls(_), None) => return Err(ConnectFailure::NoCredentials),
             (Self::Tls(_), Some(credentials)) => {
                 endpoint.connect_with_connector(Connector::new(credentials.clone(), Callee::Node)).await?
             }

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Shared;
-use super::link::{Role, greet};
+use super::connection::{Role, handshake};
 
 /// Direct streams, and attempts to open one. With more, each would carry too few checks to batch them.
 const STREAMS_MAX: usize = 8;
@@ -51,7 +51,7 @@ impl Backoff {
 
 /// Never ends. Dropping it closes the streams.
 pub(super) async fn run(shared: &Arc<Shared>) {
-    let wanted = Arc::clone(&shared.desk.lock().queues.wants_direct);
+    let wanted = Arc::clone(&shared.pending.lock().queues.wants_direct);
     let backoff = |_| Arc::new(Mutex::new(Backoff::new(Instant::now())));
     let backoffs: Vec<_> = shared.config.addresses.iter().map(backoff).collect();
     let mut streams = JoinSet::new();
@@ -69,16 +69,16 @@ pub(super) async fn run(shared: &Arc<Shared>) {
 /// Connects to an address. If the node is a leader without a direct stream, serves the stream until it ends.
 async fn serve(shared: Arc<Shared>, index: usize, backoff: Arc<Mutex<Backoff>>) {
     let address = &shared.config.addresses[index];
-    let mut link = match greet(&shared, index, Role::Direct).await {
-        Ok(link) => link,
+    let mut connection = match handshake(&shared, index, Role::Direct).await {
+        Ok(connection) => connection,
         Err(reason) => return tracing::debug!(%address, %reason, "no direct stream"),
     };
-    let Some(via) = shared.desk.lock().queues.open(link.node()) else { return };
+    let Some(via) = shared.pending.lock().queues.open(connection.node()) else { return };
     let opened = Instant::now();
     // Other leaders may be behind the same address.
     backoff.lock().due = opened + PAUSE_FIRST;
-    let Err(reason) = link.serve(via).await;
-    shared.desk.lock().lost(via);
+    let Err(reason) = connection.serve(via).await;
+    shared.pending.lock().lost(via);
     backoff.lock().ended(opened.elapsed(), Instant::now());
     tracing::debug!(%address, %reason, "a direct stream ended");
 }

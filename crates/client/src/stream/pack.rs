@@ -25,7 +25,8 @@ const MESSAGE_BYTES: usize = REQUEST_BYTES_MAX / 2;
 
 /// A request's content and the limits that it refers to.
 #[derive(Clone, Debug)]
-pub(super) enum Question {
+pub(super) enum Operation {
+    /// A lease request.
     Lease { spec: Arc<LimitSpec>, scope: Scope, ask: LeaseAsk },
     /// A command that only an owner can decide. Its limit indexes refer to `limits`.
     Exact { limits: Vec<(LimitSpec, Scope)>, what: What },
@@ -33,20 +34,20 @@ pub(super) enum Question {
 
 /// An operation with its trace context, if it has one.
 #[derive(Clone, Debug)]
-pub(super) struct Asked {
-    pub(super) question: Question,
+pub(super) struct Traced {
+    pub(super) operation: Operation,
     pub(super) trace: Option<TraceContext>,
 }
 
-impl From<Question> for Asked {
-    fn from(question: Question) -> Self {
-        Self { question, trace: None }
+impl From<Operation> for Traced {
+    fn from(operation: Operation) -> Self {
+        Self { operation, trace: None }
     }
 }
 
-impl Question {
-    pub(super) const fn under(self, trace: Option<TraceContext>) -> Asked {
-        Asked { question: self, trace }
+impl Operation {
+    pub(super) const fn with_trace(self, trace: Option<TraceContext>) -> Traced {
+        Traced { operation: self, trace }
     }
 
     /// A lease request, or `None` if a node would reject it as malformed.
@@ -79,11 +80,11 @@ impl Question {
 
     fn checked(limits: Vec<(LimitSpec, Scope)>, what: What) -> Option<Self> {
         let listed = listed(&what);
-        let points = |demand: &Demand| usize::try_from(demand.limit).is_ok_and(|at| at < limits.len());
-        let sound = (1..=ITEMS_MAX).contains(&listed)
+        let has_limit = |demand: &Demand| usize::try_from(demand.limit).is_ok_and(|at| at < limits.len());
+        let is_valid = (1..=ITEMS_MAX).contains(&listed)
             && limits.len() <= ITEMS_MAX
-            && demands(&what).iter().all(points);
-        sound.then_some(Self::Exact { limits, what })
+            && demands(&what).iter().all(has_limit);
+        is_valid.then_some(Self::Exact { limits, what })
     }
 
     fn bytes(&self) -> usize {
@@ -115,7 +116,7 @@ fn listed(what: &What) -> usize {
 /// Makes one message.
 #[derive(Debug, Default)]
 pub(super) struct Packer<'a> {
-    places: BTreeMap<(&'a LimitSpec, bool), u32>,
+    indexes: BTreeMap<(&'a LimitSpec, bool), u32>,
     limits: Vec<AskedLimit>,
     asks: Vec<Ask>,
     bytes: usize,
@@ -127,12 +128,12 @@ impl<'a> Packer<'a> {
     }
 
     /// Adds a request. Returns `false` if the message is full.
-    pub(super) fn add(&mut self, tag: u64, id: RequestId, asked: &'a Asked, budget: Nanos) -> bool {
-        let Asked { question, trace } = asked;
-        let bytes = question.bytes();
-        let limits = match question {
-            Question::Lease { .. } => 1,
-            Question::Exact { limits, .. } => limits.len(),
+    pub(super) fn add(&mut self, tag: u64, id: RequestId, traced: &'a Traced, budget: Nanos) -> bool {
+        let Traced { operation, trace } = traced;
+        let bytes = operation.bytes();
+        let limits = match operation {
+            Operation::Lease { .. } => 1,
+            Operation::Exact { limits, .. } => limits.len(),
         };
         let full = self.asks.len() >= ASKS_MAX
             || self.limits.len() + limits > ASKS_MAX
@@ -141,14 +142,14 @@ impl<'a> Packer<'a> {
             return false;
         }
         self.bytes += bytes;
-        let what = match question {
-            Question::Lease { spec, scope, ask } => {
-                What::Lease(AskedLease::new(ask, self.place(spec, *scope)))
+        let what = match operation {
+            Operation::Lease { spec, scope, ask } => {
+                What::Lease(AskedLease::new(ask, self.limit_index(spec, *scope)))
             }
-            Question::Exact { limits, what } => {
-                let places: SmallVec<[u32; 4]> =
-                    limits.iter().map(|(spec, scope)| self.place(spec, *scope)).collect();
-                moved(what.clone(), &places)
+            Operation::Exact { limits, what } => {
+                let indexes: SmallVec<[u32; 4]> =
+                    limits.iter().map(|(spec, scope)| self.limit_index(spec, *scope)).collect();
+                reindex(what.clone(), &indexes)
             }
         };
         self.asks.push(Ask { tag, id, budget: Some(budget), trace: *trace, what });
@@ -160,8 +161,8 @@ impl<'a> Packer<'a> {
     }
 
     /// The limit's index in the message. Adds the limit if it is new.
-    fn place(&mut self, spec: &'a LimitSpec, scope: Scope) -> u32 {
-        *self.places.entry((spec, scope == Scope::Region)).or_insert_with(|| {
+    fn limit_index(&mut self, spec: &'a LimitSpec, scope: Scope) -> u32 {
+        *self.indexes.entry((spec, scope == Scope::Region)).or_insert_with(|| {
             self.limits.push(AskedLimit { spec: spec.clone(), scope });
             u32::try_from(self.limits.len() - 1).expect("a message has few limits")
         })
@@ -169,11 +170,11 @@ impl<'a> Packer<'a> {
 }
 
 /// Rewrites limit indexes from the request's list to the message's.
-fn moved(mut what: What, places: &[u32]) -> What {
+fn reindex(mut what: What, indexes: &[u32]) -> What {
     if let What::Acquire(demands) | What::Preview(demands) = &mut what {
         for demand in demands {
-            let at = usize::try_from(demand.limit).ok().and_then(|at| places.get(at));
-            demand.limit = *at.expect("a question's positions were checked");
+            let at = usize::try_from(demand.limit).ok().and_then(|at| indexes.get(at));
+            demand.limit = *at.expect("an operation's limit indexes were checked");
         }
     }
     what

@@ -95,14 +95,14 @@ impl KnownRules {
 fn read(
     texts: impl Iterator<Item = Result<Domain, Vec<RuleError>>>,
 ) -> Result<Vec<(String, Domain)>, Vec<RuleError>> {
-    let (mut domains, mut mistakes) = (Vec::new(), Vec::new());
+    let (mut domains, mut errors) = (Vec::new(), Vec::new());
     for parsed in texts {
         match parsed {
             Ok(domain) => domains.push((SENT_TEXT.to_owned(), domain)),
-            Err(found) => mistakes.extend(found),
+            Err(found) => errors.extend(found),
         }
     }
-    if mistakes.is_empty() { Ok(domains) } else { Err(mistakes) }
+    if errors.is_empty() { Ok(domains) } else { Err(errors) }
 }
 
 /// Activates `next` if it supersedes the current rules, and returns whether it did.
@@ -125,8 +125,8 @@ pub(super) struct Parts {
 /// Why a rule set was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PartsError {
-    #[error("rules of version {began} go on as those of version {goes_on}")]
-    Mixed { began: RulesVersion, goes_on: RulesVersion },
+    #[error("a rule set of version {first} continues with version {next}")]
+    Mixed { first: RulesVersion, next: RulesVersion },
     #[error("rules of more than {DOMAINS_MAX} domains, or {RULES_BYTES_MAX} bytes")]
     TooMany,
 }
@@ -137,7 +137,7 @@ impl Parts {
         let set = match self.begun.take() {
             None => part,
             Some(begun) if begun.version != part.version => {
-                return Err(PartsError::Mixed { began: begun.version, goes_on: part.version });
+                return Err(PartsError::Mixed { first: begun.version, next: part.version });
             }
             Some(mut begun) => {
                 begun.domains.extend(part.domains);

@@ -28,22 +28,22 @@ use super::*;
 use crate::{Grant, UpstreamAnswer};
 
 /// Longer than anything here may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node at a port, whose streams are handed to the test.
 struct Node {
     address: Address,
-    streams: mpsc::Receiver<Talk>,
+    streams: mpsc::Receiver<Session>,
     serving: tokio::task::JoinHandle<()>,
 }
 
 /// The node's end of one stream.
-struct Talk {
+struct Session {
     requests: Streaming<proto::LeaseRequest>,
     responses: mpsc::Sender<Result<proto::LeaseResponse, Status>>,
 }
 
-struct Service(mpsc::Sender<Talk>);
+struct Service(mpsc::Sender<Session>);
 
 #[tonic::async_trait]
 impl LeaseService for Service {
@@ -54,8 +54,8 @@ impl LeaseService for Service {
         request: Request<Streaming<proto::LeaseRequest>>,
     ) -> Result<Response<Self::LeaseStream>, Status> {
         let (responses, received) = mpsc::channel(16);
-        let talk = Talk { requests: request.into_inner(), responses };
-        self.0.send(talk).await.map_err(|_| Status::unavailable("the test is over"))?;
+        let session = Session { requests: request.into_inner(), responses };
+        self.0.send(session).await.map_err(|_| Status::unavailable("the test is over"))?;
         Ok(Response::new(ReceiverStream::new(received)))
     }
 }
@@ -76,30 +76,31 @@ impl Node {
     where
         IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
     {
-        let (talks, streams) = mpsc::channel(16);
-        let server = tonic::transport::Server::builder().add_service(LeaseServiceServer::new(Service(talks)));
+        let (sessions, streams) = mpsc::channel(16);
+        let server =
+            tonic::transport::Server::builder().add_service(LeaseServiceServer::new(Service(sessions)));
         let serving = tokio::spawn(async move { server.serve_with_incoming(incoming).await.unwrap() });
         Self { address, streams, serving }
     }
 
     /// Accepts the next stream and completes its handshake.
-    async fn welcome(&mut self, asks_max: u32) -> (Talk, Hello) {
-        let mut talk = within(self.streams.recv()).await.unwrap();
-        let LeaseRequest::Hello(hello) = talk.hear().await else { panic!("no greeting") };
-        talk.say(welcome(1, asks_max)).await;
-        (talk, hello)
+    async fn welcome(&mut self, asks_max: u32) -> (Session, Hello) {
+        let mut session = within(self.streams.recv()).await.unwrap();
+        let LeaseRequest::Hello(hello) = session.receive().await else { panic!("no greeting") };
+        session.send(welcome(1, asks_max)).await;
+        (session, hello)
     }
 
     /// Completes every handshake as a node of `region`, and keeps the streams open.
     fn greet_all(self, region: &'static str) -> Greeting {
         let Self { address: _, mut streams, serving } = self;
         let greeting = tokio::spawn(async move {
-            let mut talks = Vec::new();
-            while let Some(mut talk) = streams.recv().await {
+            let mut sessions = Vec::new();
+            while let Some(mut session) = streams.recv().await {
                 let LeaseResponse::Welcome(welcome) = welcome(1, 8) else { unreachable!() };
-                talk.hear().await;
-                talk.say(LeaseResponse::Welcome(Welcome { region: region.into(), ..welcome })).await;
-                talks.push(talk);
+                session.receive().await;
+                session.send(LeaseResponse::Welcome(Welcome { region: region.into(), ..welcome })).await;
+                sessions.push(session);
             }
         });
         Greeting { greeting, serving }
@@ -127,24 +128,24 @@ fn welcome(feature_level: u32, asks_max: u32) -> LeaseResponse {
     LeaseResponse::Welcome(Welcome { feature_level, node: NodeId(4), node_name, region, asks_max })
 }
 
-impl Talk {
-    async fn hear(&mut self) -> LeaseRequest {
+impl Session {
+    async fn receive(&mut self) -> LeaseRequest {
         let heard = within(self.requests.message()).await.unwrap();
         heard.expect("the edge goes on").try_into().unwrap()
     }
 
-    async fn hear_asks(&mut self) -> Asks {
-        let heard = self.hear().await;
+    async fn receive_asks(&mut self) -> Asks {
+        let heard = self.receive().await;
         let LeaseRequest::Asks(asks) = heard else { panic!("no asks: {heard:?}") };
         asks
     }
 
-    async fn say(&self, response: LeaseResponse) {
+    async fn send(&self, response: LeaseResponse) {
         self.responses.send(Ok(response.into())).await.unwrap();
     }
 
     async fn answer(&self, tag: u64, outcome: Outcome) {
-        self.say(LeaseResponse::Answers(vec![Answer { tag, outcome }])).await;
+        self.send(LeaseResponse::Answers(vec![Answer { tag, outcome }])).await;
     }
 
     async fn grant(&self, tag: u64, granted: u64) {
@@ -168,7 +169,7 @@ async fn eventually(is_so: impl Fn() -> bool) {
 }
 
 async fn within<T>(future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future).await.expect("it should not take so long")
+    timeout(TIMEOUT, future).await.expect("it should not take so long")
 }
 
 fn leased(granted: u64) -> Leased {
@@ -220,7 +221,7 @@ fn ask(stream: &NodeStream, seq: u64) -> UpstreamAsk {
 /// An edge whose stream a node has welcomed.
 struct Open {
     node: Node,
-    talk: Talk,
+    session: Session,
     hello: Hello,
     stream: NodeStream,
     wallet: Wallet,
@@ -234,8 +235,8 @@ async fn open(asks_max: u32) -> Open {
 async fn open_at(mut node: Node, asks_max: u32) -> Open {
     let stream = stream(&[&node]);
     let wallet = Wallet::of(&stream);
-    let (talk, hello) = node.welcome(asks_max).await;
-    Open { node, talk, hello, stream, wallet }
+    let (session, hello) = node.welcome(asks_max).await;
+    Open { node, session, hello, stream, wallet }
 }
 
 /// Asks for tokens and takes the answers.
@@ -252,7 +253,7 @@ impl Wallet {
     }
 
     fn ask(&self, seqs: impl IntoIterator<Item = u64>) {
-        self.ask_until(seqs, Instant::now() + PATIENCE);
+        self.ask_until(seqs, Instant::now() + TIMEOUT);
     }
 
     fn ask_until(&self, seqs: impl IntoIterator<Item = u64>, deadline: Instant) {
@@ -282,26 +283,26 @@ async fn a_holder_sends_hello_and_no_request_before_the_welcome() {
     let stream = stream(&[&node]);
     let wallet = Wallet::of(&stream);
     wallet.ask([1]);
-    let mut talk = within(node.streams.recv()).await.unwrap();
-    let LeaseRequest::Hello(hello) = talk.hear().await else { panic!("no greeting") };
+    let mut session = within(node.streams.recv()).await.unwrap();
+    let LeaseRequest::Hello(hello) = session.receive().await else { panic!("no greeting") };
     assert_eq!((hello.edge, hello.feature_level, &*hello.name), (stream.edge(), FEATURE_LEVEL, "edge-1"));
-    assert!(talk.is_quiet().await);
+    assert!(session.is_quiet().await);
     assert_eq!(stream.peer(), None);
-    talk.say(welcome(1, 8)).await;
-    assert_eq!(talk.hear_asks().await.asks[0].id, RequestId { session: 77, seq: 1 });
+    session.send(welcome(1, 8)).await;
+    assert_eq!(session.receive_asks().await.asks[0].id, RequestId { session: 77, seq: 1 });
     let peer = stream.peer().unwrap();
     assert_eq!((peer.node, &*peer.name, &*peer.region), (NodeId(4), "n1", "eu"));
 }
 
 #[tokio::test]
 async fn a_slow_answer_delays_no_other() {
-    let Open { mut talk, stream, mut wallet, .. } = open(8).await;
+    let Open { mut session, stream, mut wallet, .. } = open(8).await;
     wallet.ask([1, 2, 3]);
-    let asks = talk.hear_asks().await.asks;
+    let asks = session.receive_asks().await.asks;
     assert_eq!(asks.len(), 3, "one message carries all");
-    talk.grant(asks[2].tag, 30).await;
+    session.grant(asks[2].tag, 30).await;
     assert_eq!(wallet.granted().await, (3, 30));
-    talk.grant(asks[0].tag, 10).await;
+    session.grant(asks[0].tag, 10).await;
     assert_eq!(wallet.granted().await, (1, 10));
     assert!(stream.round_trip() > Nanos::ZERO);
     assert_eq!(stream.waiting(), 1);
@@ -309,33 +310,33 @@ async fn a_slow_answer_delays_no_other() {
 
 #[tokio::test]
 async fn a_request_is_resent_under_its_id_after_a_reconnect_and_answered_once() {
-    let Open { mut node, mut talk, hello: first, stream, mut wallet } = open(8).await;
+    let Open { mut node, mut session, hello: first, stream, mut wallet } = open(8).await;
     wallet.ask([1]);
-    let before = talk.hear_asks().await.asks;
-    drop(talk);
-    let (mut talk, second) = node.welcome(8).await;
+    let before = session.receive_asks().await.asks;
+    drop(session);
+    let (mut session, second) = node.welcome(8).await;
     assert_eq!(first.edge, second.edge);
-    let again = talk.hear_asks().await.asks;
+    let again = session.receive_asks().await.asks;
     assert_eq!((again[0].id, &again[0].what), (before[0].id, &before[0].what));
-    talk.grant(again[0].tag, 5).await;
-    talk.grant(again[0].tag, 5).await;
+    session.grant(again[0].tag, 5).await;
+    session.grant(again[0].tag, 5).await;
     assert_eq!(wallet.granted().await, (1, 5));
     wallet.ask([2]);
-    let tag = talk.hear_asks().await.asks[0].tag;
-    talk.grant(tag, 6).await;
+    let tag = session.receive_asks().await.asks[0].tag;
+    session.grant(tag, 6).await;
     assert_eq!(wallet.granted().await, (2, 6));
     assert_eq!((stream.counts().connections, stream.counts().answers), (2, 2));
 }
 
 #[tokio::test]
 async fn the_stream_respects_the_nodes_in_flight_limit() {
-    let Open { mut talk, wallet, .. } = open(2).await;
+    let Open { mut session, wallet, .. } = open(2).await;
     wallet.ask(0..5);
-    let first = talk.hear_asks().await.asks;
+    let first = session.receive_asks().await.asks;
     assert_eq!(first.len(), 2);
-    assert!(talk.is_quiet().await);
-    talk.grant(first[0].tag, 1).await;
-    assert_eq!(talk.hear_asks().await.asks.len(), 1);
+    assert!(session.is_quiet().await);
+    session.grant(first[0].tag, 1).await;
+    assert_eq!(session.receive_asks().await.asks.len(), 1);
 }
 
 #[tokio::test]
@@ -347,52 +348,52 @@ async fn an_unanswered_request_fails_at_its_deadline() {
     assert_eq!(wallet.next().await, (1, Err(NoGrant::Unreachable)));
     let deadline = Instant::now() + Duration::from_millis(50);
     assert_eq!(within(stream.propose(reset(1), deadline)).await, Err(ProposeError::Unreachable));
-    let (mut talk, _) = node.welcome(2).await;
-    assert!(talk.is_quiet().await, "nobody waits for it any more");
+    let (mut session, _) = node.welcome(2).await;
+    assert!(session.is_quiet().await, "nobody waits for it any more");
     assert_eq!(stream.counts().expired, 2);
 }
 
 #[tokio::test]
 async fn exact_commands_and_their_replies_pass_unchanged() {
-    let Open { mut talk, stream, .. } = open(8).await;
+    let Open { mut session, stream, .. } = open(8).await;
     let asking = {
         let stream = stream.clone();
-        tokio::spawn(async move { stream.propose(reset(2), Instant::now() + PATIENCE).await })
+        tokio::spawn(async move { stream.propose(reset(2), Instant::now() + TIMEOUT).await })
     };
-    let asked = talk.hear_asks().await.asks.remove(0);
+    let asked = session.receive_asks().await.asks.remove(0);
     assert_eq!(asked.what, What::Reset(vec![Key::MIN; 2]));
     assert!(asked.budget.is_some_and(|budget| budget <= Nanos::from_secs(10)));
-    talk.answer(asked.tag, Outcome::Reset(2)).await;
+    session.answer(asked.tag, Outcome::Reset(2)).await;
     assert_eq!(within(asking).await.unwrap(), Ok(Reply::Reset(2)));
-    let malformed = within(stream.propose(reset(0), Instant::now() + PATIENCE)).await;
+    let malformed = within(stream.propose(reset(0), Instant::now() + TIMEOUT)).await;
     assert_eq!(malformed, Ok(Reply::Refused(Refusal::Malformed)), "no node is bothered with it");
 }
 
 #[tokio::test]
 async fn why_nobody_answers_is_told() {
-    let Open { mut talk, mut wallet, .. } = open(8).await;
+    let Open { mut session, mut wallet, .. } = open(8).await;
     wallet.ask([1, 2, 3]);
-    let asks = talk.hear_asks().await.asks;
-    talk.answer(asks[0].tag, Outcome::Unanswered(Unanswered::Overloaded)).await;
+    let asks = session.receive_asks().await.asks;
+    session.answer(asks[0].tag, Outcome::Unanswered(Unanswered::Overloaded)).await;
     assert_eq!(wallet.next().await, (1, Err(NoGrant::Overloaded)));
-    talk.answer(asks[1].tag, Outcome::Unanswered(Unanswered::Unreachable)).await;
+    session.answer(asks[1].tag, Outcome::Unanswered(Unanswered::Unreachable)).await;
     assert_eq!(wallet.next().await, (2, Err(NoGrant::Unreachable)));
-    talk.answer(asks[2].tag, Outcome::Refused(Refusal::KeysFull(TenantId(1)))).await;
+    session.answer(asks[2].tag, Outcome::Refused(Refusal::KeysFull(TenantId(1)))).await;
     assert_eq!(wallet.next().await, (3, Err(NoGrant::Refused(Refusal::KeysFull(TenantId(1))))));
 }
 
 #[tokio::test]
 async fn an_invalid_message_ends_the_connection_and_requests_are_resent() {
-    let Open { mut node, mut talk, mut wallet, .. } = open(8).await;
+    let Open { mut node, mut session, mut wallet, .. } = open(8).await;
     wallet.ask([1]);
-    let tag = talk.hear_asks().await.asks[0].tag;
+    let tag = session.receive_asks().await.asks[0].tag;
     let granted = proto::Granted { granted: 5, ..proto::Granted::default() };
     let answer = proto::LeaseAnswer { tag, answer: Some(proto::lease_answer::Answer::Granted(granted)) };
     let message = Some(proto::lease_response::Message::Answers(proto::Answers { answers: vec![answer] }));
-    talk.responses.send(Ok(proto::LeaseResponse { message })).await.unwrap();
-    let (mut talk, _) = node.welcome(8).await;
-    let tag = talk.hear_asks().await.asks[0].tag;
-    talk.grant(tag, 5).await;
+    session.responses.send(Ok(proto::LeaseResponse { message })).await.unwrap();
+    let (mut session, _) = node.welcome(8).await;
+    let tag = session.receive_asks().await.asks[0].tag;
+    session.grant(tag, 5).await;
     assert_eq!(wallet.granted().await, (1, 5));
 }
 
@@ -400,14 +401,14 @@ async fn an_invalid_message_ends_the_connection_and_requests_are_resent() {
 async fn a_node_of_a_level_that_was_not_offered_is_left() {
     let mut newer = Node::start().await;
     let stream = stream(&[&newer]);
-    let mut talk = within(newer.streams.recv()).await.unwrap();
-    talk.hear().await;
-    talk.say(welcome(FEATURE_LEVEL + 1, 8)).await;
-    assert!(within(talk.requests.message()).await.is_ok_and(|heard| heard.is_none()));
+    let mut session = within(newer.streams.recv()).await.unwrap();
+    session.receive().await;
+    session.send(welcome(FEATURE_LEVEL + 1, 8)).await;
+    assert!(within(session.requests.message()).await.is_ok_and(|heard| heard.is_none()));
     drop(stream);
-    let Open { talk, stream, .. } = open(8).await;
+    let Open { session, stream, .. } = open(8).await;
     // A message from a later version is ignored.
-    talk.say(LeaseResponse::Later).await;
+    session.send(LeaseResponse::Later).await;
     assert_eq!(stream.away(), None);
 }
 
@@ -416,25 +417,25 @@ async fn a_node_that_stops_is_left_for_another_after_its_answers() {
     let (mut first, mut second) = (Node::start().await, Node::start().await);
     let stream = stream(&[&first, &second]);
     let mut wallet = Wallet::of(&stream);
-    let (mut talk, mut other) = tokio::select! {
-        (talk, _) = first.welcome(8) => (talk, second),
-        (talk, _) = second.welcome(8) => (talk, first),
+    let (mut session, mut other) = tokio::select! {
+        (session, _) = first.welcome(8) => (session, second),
+        (session, _) = second.welcome(8) => (session, first),
     };
     wallet.ask([1]);
-    let tag = talk.hear_asks().await.asks[0].tag;
-    talk.say(LeaseResponse::GoAway).await;
+    let tag = session.receive_asks().await.asks[0].tag;
+    session.send(LeaseResponse::GoAway).await;
     tokio::time::sleep(Duration::from_millis(20)).await;
     wallet.ask([2]);
-    assert!(talk.is_quiet().await, "nothing new is asked of it");
-    talk.grant(tag, 5).await;
+    assert!(session.is_quiet().await, "nothing new is asked of it");
+    session.grant(tag, 5).await;
     assert_eq!(wallet.granted().await, (1, 5));
-    let (mut talk, _) = other.welcome(8).await;
-    assert_eq!(talk.hear_asks().await.asks[0].id.seq, 2);
+    let (mut session, _) = other.welcome(8).await;
+    assert_eq!(session.receive_asks().await.asks[0].id.seq, 2);
 }
 
 #[tokio::test]
 async fn valid_rules_are_activated_and_invalid_ones_are_not() {
-    let Open { talk, stream, .. } = open(8).await;
+    let Open { session, stream, .. } = open(8).await;
     let mut rules = stream.rules();
     let set = |version, text: &str| {
         LeaseResponse::Rules(RuleSet {
@@ -447,14 +448,14 @@ async fn valid_rules_are_activated_and_invalid_ones_are_not() {
             home_shards: vec![ShardId(1)],
         })
     };
-    talk.say(set(1, "{domain: d, limits: [{name: a, limit: 5/s}]}")).await;
+    session.send(set(1, "{domain: d, limits: [{name: a, limit: 5/s}]}")).await;
     within(rules.changed()).await.unwrap();
     let known = rules.borrow_and_update().clone().unwrap();
     assert_eq!((known.book.version, known.book.domains.len()), (RulesVersion(1), 1));
-    talk.say(set(2, "{domain: d, limits: [{name: a, dance: 5/s}]}")).await;
+    session.send(set(2, "{domain: d, limits: [{name: a, dance: 5/s}]}")).await;
     // Sets are parsed concurrently, and an older one that finishes late is ignored, so wait for this one.
     eventually(|| stream.counts().rules_refused > 0).await;
-    talk.say(set(3, "{domain: e, limits: [{name: a, limit: 5/s}]}")).await;
+    session.send(set(3, "{domain: e, limits: [{name: a, limit: 5/s}]}")).await;
     within(rules.wait_for(|known| known.as_ref().is_some_and(|known| known.book.version.0 == 3)))
         .await
         .unwrap();
@@ -474,24 +475,24 @@ async fn the_upstream_is_unavailable_until_a_node_answers() {
     let alone = NodeStream::open(config);
     eventually(|| alone.away().is_some()).await;
     assert!(alone.away().unwrap().why.starts_with("connecting: "), "{:?}", alone.away());
-    let Open { talk: _talk, stream, .. } = open(8).await;
+    let Open { session: _session, stream, .. } = open(8).await;
     eventually(|| stream.peer().is_some()).await;
     assert_eq!(stream.away(), None);
 }
 
 #[tokio::test]
 async fn closing_finishes_pending_requests_and_rejects_new_ones() {
-    let Open { mut talk, stream, mut wallet, .. } = open(8).await;
+    let Open { mut session, stream, mut wallet, .. } = open(8).await;
     wallet.ask([1]);
-    let tag = talk.hear_asks().await.asks[0].tag;
+    let tag = session.receive_asks().await.asks[0].tag;
     let closing = {
         let stream = stream.clone();
-        tokio::spawn(async move { stream.close(PATIENCE).await })
+        tokio::spawn(async move { stream.close(TIMEOUT).await })
     };
-    assert!(talk.is_quiet().await);
-    talk.grant(tag, 5).await;
-    assert_eq!(talk.hear().await, LeaseRequest::Bye);
-    drop(talk);
+    assert!(session.is_quiet().await);
+    session.grant(tag, 5).await;
+    assert_eq!(session.receive().await, LeaseRequest::Bye);
+    drop(session);
     assert!(within(closing).await.unwrap());
     assert_eq!(wallet.granted().await, (1, 5));
     wallet.ask([2]);
@@ -502,10 +503,10 @@ async fn closing_finishes_pending_requests_and_rejects_new_ones() {
 async fn a_node_is_reached_over_a_unix_socket() {
     let folder = std::env::temp_dir().join(format!("leasehold-{}", rand::random::<u64>()));
     std::fs::create_dir(&folder).unwrap();
-    let Open { mut talk, mut wallet, .. } = open_at(Node::at(&folder.join("node.sock")), 8).await;
+    let Open { mut session, mut wallet, .. } = open_at(Node::at(&folder.join("node.sock")), 8).await;
     wallet.ask([1]);
-    let tag = talk.hear_asks().await.asks[0].tag;
-    talk.grant(tag, 5).await;
+    let tag = session.receive_asks().await.asks[0].tag;
+    session.grant(tag, 5).await;
     assert_eq!(wallet.granted().await, (1, 5));
     std::fs::remove_dir_all(folder).unwrap();
 }

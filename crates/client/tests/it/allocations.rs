@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use allocation_counter::measure;
-use leasehold_client::AtOnce;
+use leasehold_client::LocalDecision;
 
 use crate::owner::Faults;
 use crate::support::World;
@@ -21,7 +21,7 @@ async fn spending_from_a_live_lease_allocates_nothing() {
     for _ in 0..1_000 {
         assert!(handle.is_allowed(1_000).await.expect("an answer"));
         tokio::time::sleep(Duration::from_millis(1)).await;
-        if let AtOnce::Allowed { left } = handle.spend(1) {
+        if let LocalDecision::Allowed { left } = handle.spend(1) {
             held = left;
         }
         if held > 4 * SPENDS {
@@ -34,7 +34,7 @@ async fn spending_from_a_live_lease_allocates_nothing() {
     let mut allowed = 0;
     let spending = measure(|| {
         for _ in 0..SPENDS {
-            allowed += u64::from(matches!(handle.spend(1), AtOnce::Allowed { .. }));
+            allowed += u64::from(matches!(handle.spend(1), LocalDecision::Allowed { .. }));
         }
     });
     assert_eq!(allowed, SPENDS);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_client::AtOnce;
+use leasehold_client::LocalDecision;
 
 use crate::owner::Faults;
 use crate::support::{World, allowed};
@@ -12,7 +12,7 @@ async fn a_handle_spends_the_same_units_as_checks_do() {
     let world = World::new("  - { name: some, per: [user], limit: 1000/8760h }", Faults::default());
     let client = world.client(1);
     let handle = client.handle("api", &[("user", "a")]).expect("a handle");
-    assert_eq!(handle.spend(1), AtOnce::Unknown);
+    assert_eq!(handle.spend(1), LocalDecision::Unknown);
     let mut admitted = 0_u64;
     for _ in 0..1_200 {
         admitted += u64::from(handle.is_allowed(1).await.expect("an answer"));
@@ -20,7 +20,7 @@ async fn a_handle_spends_the_same_units_as_checks_do() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(admitted, 1000);
-    assert!(matches!(handle.spend(1), AtOnce::Denied { .. }));
+    assert!(matches!(handle.spend(1), LocalDecision::Denied { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -31,10 +31,10 @@ async fn a_handle_notices_a_rule_change() {
     for _ in 0..50 {
         assert!(handle.is_allowed(1).await.expect("an answer"));
     }
-    assert!(matches!(handle.spend(1), AtOnce::Allowed { .. }));
+    assert!(matches!(handle.spend(1), LocalDecision::Allowed { .. }));
     world.change_rules(2, "  - { name: some, per: [user], limit: 1000/s, lease: never }");
     tokio::time::sleep(Duration::from_millis(10)).await;
-    assert_eq!(handle.spend(1), AtOnce::Unknown);
+    assert_eq!(handle.spend(1), LocalDecision::Unknown);
     assert!(handle.is_allowed(1).await.expect("an answer"));
 }
 
@@ -47,7 +47,7 @@ async fn a_handle_finds_its_key_again_after_a_pause() {
         for _ in 0..50 {
             assert!(handle.is_allowed(1).await.expect("an answer"));
         }
-        assert!(matches!(handle.spend(1), AtOnce::Allowed { .. }));
+        assert!(matches!(handle.spend(1), LocalDecision::Allowed { .. }));
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(client.counts().keys, 0);
     }

@@ -1,7 +1,6 @@
 //! Clients against a real in-process shard, behind a network with injected faults.
 
 mod allocations;
-mod away;
 mod children;
 mod close;
 mod exact;
@@ -13,3 +12,4 @@ mod rules;
 mod service;
 mod several;
 mod support;
+mod unavailable;

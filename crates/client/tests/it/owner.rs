@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_client::{
-    Answers, AskedKeys, Away, Clock, Grant, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk,
+    Answers, Away, Clock, Grant, KeySamples, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk,
 };
 use leasehold_decide::{Proposal, ProposeError, Terms};
 use leasehold_lease::EdgeId;
@@ -252,7 +252,7 @@ impl Upstream for Edge {
     }
 
     /// Collects key samples, as a node does.
-    fn asked_keys(&self) -> Option<Arc<AskedKeys>> {
+    fn asked_keys(&self) -> Option<Arc<KeySamples>> {
         Some(Arc::default())
     }
 

@@ -133,7 +133,7 @@ impl Ledger {
             next: self.next,
             totals: self.totals,
             leases: self.leases().collect(),
-            holders: self.keys.iter().flat_map(|(&key, held)| held.holders(key)).collect(),
+            holders: self.keys.iter().flat_map(|(&key, entry)| entry.holders(key)).collect(),
             slots: self.slots.iter().collect(),
         }
     }
@@ -144,13 +144,13 @@ impl Ledger {
     /// Returns the first inconsistency.
     pub fn restore(record: &LedgerRecord) -> Result<Self, LedgerError> {
         let mut ledger = Self { next: record.next, totals: record.totals, ..Self::default() };
-        let mut names = BTreeSet::new();
+        let mut ids = BTreeSet::new();
         let mut before = Key::MIN;
         let mut live: u128 = 0;
         for (index, lease) in record.leases.iter().enumerate() {
-            let named = lease.id.0 < record.next && names.insert(lease.id);
-            let restored = ledger.change(lease.key, |held, _| held.restore_lease(lease));
-            if lease.key < before || !named || !restored {
+            let has_valid_id = lease.id.0 < record.next && ids.insert(lease.id);
+            let restored = ledger.change(lease.key, |entry, _| entry.restore_lease(lease));
+            if lease.key < before || !has_valid_id || !restored {
                 return Err(LedgerError::Lease { index });
             }
             before = lease.key;
@@ -158,7 +158,7 @@ impl Ledger {
         }
         let mut before = Key::MIN;
         for (index, holder) in record.holders.iter().enumerate() {
-            if holder.key < before || !ledger.change(holder.key, |held, _| held.restore_holder(*holder)) {
+            if holder.key < before || !ledger.change(holder.key, |entry, _| entry.restore_holder(*holder)) {
                 return Err(LedgerError::Holder { index });
             }
             before = holder.key;

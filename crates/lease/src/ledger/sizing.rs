@@ -64,17 +64,18 @@ pub(super) fn share(limit: &Limit, supply: Supply, demand: Demand, lends: bool) 
     if !lends {
         return Share { sync: need.min(supply.left), granted: 0, cut: false };
     }
-    let short = supply.left == 0 || u128::from(supply.left) * MILLI * SHORT_PER_SECOND < demand.total;
-    let most = if short { fair_part(limit, supply.left, demand.fair) } else { supply.left };
+    let is_supply_short =
+        supply.left == 0 || u128::from(supply.left) * MILLI * SHORT_PER_SECOND < demand.total;
+    let most = if is_supply_short { fair_part(limit, supply.left, demand.fair) } else { supply.left };
     let sync = need.min(most);
     let room = out_max(limit).saturating_sub(supply.out);
     let granted = (want - sync).min(most - sync).min(room);
     // A holder that only hit `OUT_MAX` is not gated, because the other tokens are still available to waiting requests.
-    Share { sync, granted, cut: short && most < want && sync.saturating_add(granted) == most }
+    Share { sync, granted, cut: is_supply_short && most < want && sync.saturating_add(granted) == most }
 }
 
 /// Whether the capacity is large enough to lease to this many holders.
-pub(super) fn pays(limit: &Limit, edges: usize) -> bool {
+pub(super) fn is_worth_leasing(limit: &Limit, edges: usize) -> bool {
     let edges = u64::try_from(edges).unwrap_or(u64::MAX);
     limit.cap() >= edges.saturating_mul(UNITS_PER_EDGE_MIN)
 }

@@ -40,34 +40,34 @@ pub(super) enum Slot {
     /// The holder gets no slot.
     None,
     /// A slot must be assigned, renewed or released.
-    Due,
+    NeedsWrite,
 }
 
 impl Slots {
-    pub(super) fn look(&self, edge: EdgeId, ask: SlotAsk, at: Stamp) -> Slot {
+    pub(super) fn peek(&self, edge: EdgeId, ask: SlotAsk, at: Stamp) -> Slot {
         match (self.of(edge), ask) {
             (_, SlotAsk::NONE) => Slot::None,
-            (_, SlotAsk::Below(below)) if self.better(edge, below, at).is_some() => Slot::Due,
+            (_, SlotAsk::Below(below)) if self.lower_free_slot(edge, below, at).is_some() => Slot::NeedsWrite,
             (Some((slot, until)), SlotAsk::Below(_)) if until.since(at) >= owner_lifetime(SLOT_LIFETIME) => {
                 Slot::Kept(slot)
             }
-            (Some(_), _) => Slot::Due,
+            (Some(_), _) => Slot::NeedsWrite,
             (None, _) => Slot::None,
         }
     }
 
     /// Assigns, renews or releases the holder's slot.
     pub(super) fn take(&mut self, edge: EdgeId, ask: SlotAsk, at: Stamp) -> Option<u16> {
-        match self.look(edge, ask, at) {
+        match self.peek(edge, ask, at) {
             Slot::Kept(slot) => return Some(slot),
             Slot::None => return None,
-            Slot::Due => {}
+            Slot::NeedsWrite => {}
         }
         let SlotAsk::Below(below) = ask else {
             self.held.retain(|&(holder, _), _| holder != edge);
             return None;
         };
-        let slot = match self.better(edge, below, at) {
+        let slot = match self.lower_free_slot(edge, below, at) {
             Some(free) => {
                 self.held.retain(|_, until| *until > at);
                 free
@@ -94,7 +94,7 @@ impl Slots {
     }
 
     /// The lowest free slot below `below`, unless the holder already has one in that range.
-    fn better(&self, edge: EdgeId, below: u16, at: Stamp) -> Option<u16> {
+    fn lower_free_slot(&self, edge: EdgeId, below: u16, at: Stamp) -> Option<u16> {
         if self.of(edge).is_some_and(|(slot, _)| slot < below) {
             return None;
         }
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_goes_to_another_edge_only_after_the_last_that_may_act_on_it() {
+    fn a_slot_is_reassigned_only_after_its_holder_must_have_stopped_using_it() {
         let mut slots = Slots::default();
         for edge in 0..u128::from(SLOTS_MAX) {
             assert_eq!(slots.take(EdgeId(edge), SlotAsk::ANY, Stamp(5)), u16::try_from(edge).ok());
@@ -121,15 +121,15 @@ mod tests {
         assert_eq!(slots.take(EdgeId(9_999), SlotAsk::ANY, Stamp(5)), None);
         // The last moment at which holder 7 needs no renewal.
         let last = Stamp(5).after(SLOT_LIFETIME);
-        assert_eq!(slots.look(EdgeId(7), SlotAsk::ANY, last), Slot::Kept(7));
-        assert_eq!(slots.look(EdgeId(7), SlotAsk::ANY, last.after(Nanos(1))), Slot::Due);
+        assert_eq!(slots.peek(EdgeId(7), SlotAsk::ANY, last), Slot::Kept(7));
+        assert_eq!(slots.peek(EdgeId(7), SlotAsk::ANY, last.after(Nanos(1))), Slot::NeedsWrite);
         let over = last.after(owner_lifetime(SLOT_LIFETIME));
         assert_eq!(slots.take(EdgeId(9_999), SlotAsk::ANY, over.before(Nanos(1))), None);
         assert_eq!(slots.take(EdgeId(9_999), SlotAsk::ANY, over), Some(0));
     }
 
     #[test]
-    fn an_edge_keeps_its_number_as_long_as_it_asks() {
+    fn a_holder_keeps_its_slot_while_it_sends_requests() {
         let mut slots = Slots::default();
         slots.take(EdgeId(1), SlotAsk::ANY, Stamp(0));
         slots.take(EdgeId(2), SlotAsk::ANY, Stamp(0));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_no_use_for_a_number_takes_none() {
+    fn a_holder_gets_no_slot_that_it_cannot_use() {
         let mut slots = Slots::default();
         assert_eq!(slots.take(EdgeId(1), SlotAsk::NONE, Stamp(0)), None);
         assert_eq!(slots.take(EdgeId(2), SlotAsk::Below(1), Stamp(0)), Some(0));
@@ -152,11 +152,11 @@ mod tests {
     }
 
     #[test]
-    fn an_edge_moves_down_to_a_released_number_and_its_former_stays_its_own_for_its_time() {
+    fn a_holder_moves_to_a_released_slot_and_its_old_one_stays_reserved() {
         let mut slots = Slots::default();
         slots.take(EdgeId(1), SlotAsk::ANY, Stamp(0));
         slots.take(EdgeId(2), SlotAsk::ANY, Stamp(0));
-        assert_eq!(slots.look(EdgeId(2), SlotAsk::Below(1), Stamp(1)), Slot::Kept(1));
+        assert_eq!(slots.peek(EdgeId(2), SlotAsk::Below(1), Stamp(1)), Slot::Kept(1));
         assert_eq!(slots.take(EdgeId(1), SlotAsk::Release, Stamp(1)), None);
         assert_eq!(slots.take(EdgeId(2), SlotAsk::Below(1), Stamp(1)), Some(0));
 

@@ -6,8 +6,8 @@ use leasehold_model::{BootTime, Key};
 use proptest::prelude::*;
 
 use crate::cell::Cell;
-use crate::cells::{Held, Slab};
-use crate::{Known, Spend};
+use crate::cells::{CellHandle, Slab};
+use crate::{CounterEstimate, Spend};
 
 /// Maps many keys to few buckets, to force collisions.
 fn key(number: u64) -> Key {
@@ -22,7 +22,7 @@ proptest! {
     #[test]
     fn keys_are_found_as_long_as_they_are_held(steps in prop::collection::vec(0..40_u64, 1..200)) {
         let mut slab = Slab::new();
-        let mut held: BTreeMap<u64, Held> = BTreeMap::new();
+        let mut held: BTreeMap<u64, CellHandle> = BTreeMap::new();
         for number in steps {
             match held.remove(&number) {
                 Some(held) => slab.close(&held),
@@ -49,13 +49,13 @@ fn a_reused_cell_keeps_no_state_of_its_previous_key() {
     let now = BootTime(5);
     let held = slab.open(one).expect("room");
     held.cell().fill(3, BootTime(10), 1);
-    held.cell().inform(7, BootTime(9));
+    held.cell().set_estimate(7, BootTime(9));
     held.cell().deny(BootTime(8));
     assert!(held.cell().refuse(1, now).is_some());
     held.cell().withdraw();
     slab.close(&held);
     let next = slab.open(two).expect("room");
-    assert_eq!((next.cell().refuse(1, now), next.cell().known(now)), (None, Known::default()));
+    assert_eq!((next.cell().refuse(1, now), next.cell().known(now)), (None, CounterEstimate::default()));
     assert_eq!(next.cell().take_refused(), 0);
     assert!(!is_taken(next.cell().spend(1, now)));
 }

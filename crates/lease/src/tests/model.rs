@@ -153,7 +153,7 @@ fn a_holder_crash_never_over_admits() {
 }
 
 #[test]
-fn a_new_leader_mints_nothing() {
+fn a_new_leader_never_over_admits() {
     check(setup(bucket(), EDGE, Left { failovers: 1, losses: 1, ticks: 3, ..calm() }));
 }
 

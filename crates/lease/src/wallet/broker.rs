@@ -9,16 +9,16 @@ use leasehold_model::{BootTime, Nanos};
 
 use super::children::sub_lifetime;
 use super::entry::{Entry, Shared};
-use super::waiters::{Waiter, Who};
+use super::waiters::{Requester, Waiter};
 use crate::{EdgeId, LIFETIME_MAX, LeaseAsk, LeaseId, Leased};
 
 impl<L> Entry<L> {
     /// Applies a child's usage reports and records its demand.
-    pub(super) fn hear_child(&mut self, ask: &LeaseAsk, shared: &mut Shared, now: BootTime) {
-        self.look(shared, now);
+    pub(super) fn apply_child_report(&mut self, ask: &LeaseAsk, shared: &mut Shared, now: BootTime) {
+        self.refresh(shared, now);
         self.withdraw(now);
         let _moved = self.children.report(ask.edge, &ask.usage, &mut self.leases);
-        self.children.hear(ask.edge, ask.rate, now);
+        self.children.record_demand(ask.edge, ask.rate, now);
         if ask.want > 0 || ask.need > 0 {
             self.used_at = now;
         }
@@ -33,24 +33,24 @@ impl<L> Entry<L> {
     ) -> Option<Leased> {
         let want = ask.want.max(ask.need);
         if want == 0 {
-            return Some(self.leased_nothing(now));
+            return Some(self.empty_response(now));
         }
         let held = self.leases.held(now);
         if held == 0 && self.is_denied(now) {
             let gate = (!self.slow).then(|| self.denied_until.since(now));
             let retry_after = Some(RetryAfter::In(self.admits_at().since(now)));
-            return Some(Leased { gate, retry_after, ..self.leased_nothing(now) });
+            return Some(Leased { gate, retry_after, ..self.empty_response(now) });
         }
         if held < ask.need || held == 0 {
             return None;
         }
         let child = Child { edge: ask.edge, lifetime: ask.lifetime, extra: want - ask.need };
         self.leases.spend(ask.need, now);
-        let (lease, granted, lifetime) = self.lend(&child, shared, now);
+        let (lease, granted, lifetime) = self.sub_lease(&child, shared, now);
         if ask.need == 0 && lease.is_none() {
             return None;
         }
-        Some(Leased { lease, granted, lifetime, sync: ask.need, ..self.leased_nothing(now) })
+        Some(Leased { lease, granted, lifetime, sync: ask.need, ..self.empty_response(now) })
     }
 
     /// Serves a queued child from the owner's response. On `None` it keeps waiting.
@@ -62,7 +62,7 @@ impl<L> Entry<L> {
         shared: &mut Shared,
         now: BootTime,
     ) -> Option<Leased> {
-        let Who::Child { edge, lifetime, .. } = waiter.who else { return None };
+        let Requester::Child { edge, lifetime, .. } = waiter.requester else { return None };
         if !waiter.asked && self.leases.held(now) < waiter.need.max(1) {
             return None;
         }
@@ -71,25 +71,30 @@ impl<L> Entry<L> {
         let more = (waiter.need - consumed).min(self.leases.held(now));
         self.leases.spend(more, now);
         let child = Child { edge, lifetime, extra: waiter.extra };
-        let (lease, granted, lifetime) = self.lend(&child, shared, now);
+        let (lease, granted, lifetime) = self.sub_lease(&child, shared, now);
         let given = consumed + more;
         let gate = from_owner.gate.filter(|_| lease.is_none());
         let retry_after = from_owner.retry_after.filter(|_| given < waiter.need);
-        let base = self.leased_nothing(now);
+        let base = self.empty_response(now);
         Some(Leased { lease, granted, lifetime, sync: given, gate, retry_after, ..base })
     }
 
-    fn lend(&mut self, child: &Child, shared: &mut Shared, now: BootTime) -> (Option<LeaseId>, u64, Nanos) {
+    fn sub_lease(
+        &mut self,
+        child: &Child,
+        shared: &mut Shared,
+        now: BootTime,
+    ) -> (Option<LeaseId>, u64, Nanos) {
         let nothing = (None, 0, Nanos::ZERO);
         if child.extra == 0 || self.children.len() >= shared.settings.sub_leases_max {
             return nothing;
         }
-        let Some((parent, units, ends)) = self.leases.lend(self.extra(child, shared, now), now) else {
+        let Some((parent, units, ends)) = self.leases.sub_lease(self.extra(child, shared, now), now) else {
             return nothing;
         };
         let asked = child.lifetime.min(LIFETIME_MAX);
         let Some(lifetime) = sub_lifetime(asked, ends.since(now), shared.settings.guard) else {
-            self.leases.lent_returned(parent, units);
+            self.leases.sub_lease_returned(parent, units);
             return nothing;
         };
         let id = shared.next_sub_lease();
@@ -101,7 +106,7 @@ impl<L> Entry<L> {
 
     /// The size of a child's sub-lease: what it requested, capped at its fair share while tokens are scarce.
     fn extra(&self, child: &Child, shared: &Shared, now: BootTime) -> u64 {
-        if !self.short {
+        if !self.is_supply_short {
             return child.extra;
         }
         let share = self.children.share(child.edge, self.leases.held(now), shared.settings.horizon, now);
@@ -109,7 +114,7 @@ impl<L> Entry<L> {
     }
 
     /// A response that grants no tokens.
-    fn leased_nothing(&self, now: BootTime) -> Leased {
+    fn empty_response(&self, now: BootTime) -> Leased {
         Leased {
             lease: None,
             granted: 0,
@@ -117,10 +122,10 @@ impl<L> Entry<L> {
             lifetime: Nanos::ZERO,
             gate: None,
             retry_after: None,
-            remaining: self.heard.remaining.saturating_add(self.leases.held(now)),
-            reset_after: self.heard.reset_at.since(now),
+            remaining: self.owner_state.remaining.saturating_add(self.leases.held(now)),
+            reset_after: self.owner_state.reset_at.since(now),
             slot: None,
-            at: self.heard.at.after(now.since(self.heard.when)),
+            at: self.owner_state.at.after(now.since(self.owner_state.when)),
         }
     }
 }

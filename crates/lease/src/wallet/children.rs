@@ -13,7 +13,7 @@ use crate::fair::max_min;
 use crate::{EdgeId, LeaseId, MilliRate, Usage, owner_lifetime};
 
 /// How long a child's reported demand is valid.
-const RATE_FRESH: Nanos = Nanos::from_secs(2);
+const RATE_TTL: Nanos = Nanos::from_secs(2);
 /// Children whose demand is tracked per key. Further ones are ignored until an entry expires.
 const RATES_MAX: usize = 256;
 
@@ -26,7 +26,7 @@ struct SubLease {
     spent: u64,
     returned: u64,
     /// When its unreported tokens count as spent.
-    void_at: BootTime,
+    expires_at: BootTime,
 }
 
 /// The sub-leases of one key.
@@ -63,7 +63,7 @@ impl Children {
 
     /// The total recent demand of all children.
     pub(super) fn rate(&self, now: BootTime) -> MilliRate {
-        let fresh = self.rates.values().filter(|(_, heard)| now.since(*heard) < RATE_FRESH);
+        let fresh = self.rates.values().filter(|(_, reported_at)| now.since(*reported_at) < RATE_TTL);
         MilliRate(fresh.fold(0, |sum, (rate, _)| sum.saturating_add(rate.0)))
     }
 
@@ -71,7 +71,7 @@ impl Children {
     /// less what it has. Each child wants its demand over `span`. The result is at least 1, so that a new child can
     /// start.
     pub(super) fn share(&self, edge: EdgeId, held: u64, span: Nanos, now: BootTime) -> u64 {
-        let fresh = self.rates.iter().filter(|(_, (_, heard))| now.since(*heard) < RATE_FRESH);
+        let fresh = self.rates.iter().filter(|(_, (_, reported_at))| now.since(*reported_at) < RATE_TTL);
         let (mut own, mut others) = (1, Vec::new());
         for (child, (rate, _)) in fresh {
             let wanted = demand::units(*rate, span);
@@ -87,7 +87,7 @@ impl Children {
     }
 
     /// A rate of 0 removes the child's entry.
-    pub(super) fn hear(&mut self, edge: EdgeId, rate: MilliRate, now: BootTime) {
+    pub(super) fn record_demand(&mut self, edge: EdgeId, rate: MilliRate, now: BootTime) {
         if rate == MilliRate(0) {
             self.rates.remove(&edge);
         } else if self.rates.len() < RATES_MAX || self.rates.contains_key(&edge) {
@@ -105,24 +105,24 @@ impl Children {
         lifetime: Nanos,
         now: BootTime,
     ) {
-        let void_at = BootTime(now.0.saturating_add(owner_lifetime(lifetime).0));
-        self.all.insert(id, SubLease { edge, parent, granted, spent: 0, returned: 0, void_at });
+        let expires_at = BootTime(now.0.saturating_add(owner_lifetime(lifetime).0));
+        self.all.insert(id, SubLease { edge, parent, granted, spent: 0, returned: 0, expires_at });
     }
 
     /// Applies a child's cumulative usage reports. Ignores duplicates, unknown leases and those of other children.
     pub(super) fn report(&mut self, edge: EdgeId, usage: &[Usage], leases: &mut Leases) -> Moved {
         let mut moved = Moved::default();
-        for told in usage {
-            let Some(sub) = self.all.get_mut(&told.lease).filter(|sub| sub.edge == edge) else { continue };
-            let spent = told.spent_total.min(sub.granted - sub.returned).saturating_sub(sub.spent);
+        for report in usage {
+            let Some(sub) = self.all.get_mut(&report.lease).filter(|sub| sub.edge == edge) else { continue };
+            let spent = report.spent_total.min(sub.granted - sub.returned).saturating_sub(sub.spent);
             sub.spent += spent;
-            leases.lent_spent(sub.parent, spent);
-            let returned = told.returned_total.min(sub.granted - sub.spent).saturating_sub(sub.returned);
+            leases.sub_lease_spent(sub.parent, spent);
+            let returned = report.returned_total.min(sub.granted - sub.spent).saturating_sub(sub.returned);
             sub.returned += returned;
-            leases.lent_returned(sub.parent, returned);
+            leases.sub_lease_returned(sub.parent, returned);
             moved = Moved { spent: moved.spent + spent, returned: moved.returned + returned };
             if sub.spent + sub.returned == sub.granted {
-                self.all.remove(&told.lease);
+                self.all.remove(&report.lease);
             }
         }
         moved
@@ -130,25 +130,26 @@ impl Children {
 
     /// Counts the rest of expired sub-leases as spent, and returns that amount.
     pub(super) fn expire(&mut self, leases: &mut Leases, now: BootTime) -> u64 {
-        let mut stranded = 0;
+        let mut unreported = 0;
         self.all.retain(|_, sub| {
-            if now < sub.void_at {
+            if now < sub.expires_at {
                 return true;
             }
             let rest = sub.granted - sub.spent - sub.returned;
-            leases.lent_spent(sub.parent, rest);
-            stranded += rest;
+            leases.sub_lease_spent(sub.parent, rest);
+            unreported += rest;
             false
         });
-        self.rates.retain(|_, (_, heard)| now.since(*heard) < RATE_FRESH);
-        stranded
+        self.rates.retain(|_, (_, reported_at)| now.since(*reported_at) < RATE_TTL);
+        unreported
     }
 
     /// The next expiry of a sub-lease or a demand entry.
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
-        let voids = self.all.values().map(|sub| sub.void_at);
-        let silences = self.rates.values().map(|(_, heard)| BootTime(heard.0.saturating_add(RATE_FRESH.0)));
-        voids.chain(silences).min()
+        let expiries = self.all.values().map(|sub| sub.expires_at);
+        let silences =
+            self.rates.values().map(|(_, reported_at)| BootTime(reported_at.0.saturating_add(RATE_TTL.0)));
+        expiries.chain(silences).min()
     }
 }
 
@@ -156,10 +157,10 @@ impl Children {
 /// to use.
 pub(super) fn sub_lifetime(asked: Nanos, left: Nanos, guard: Nanos) -> Option<Nanos> {
     /// A shorter sub-lease would spend most of its life in transit.
-    const WORTH_IT: Nanos = Nanos::from_millis(20);
+    const SUB_LIFETIME_MIN: Nanos = Nanos::from_millis(20);
     let whole = left.0.saturating_sub(guard.0);
     // Room for the owner's margin, with a nanosecond or two to spare for rounding.
     let lifetime = Nanos(whole.saturating_sub(owner_lifetime(Nanos(whole)).0 - whole));
     let lifetime = lifetime.min(asked);
-    (lifetime >= WORTH_IT).then_some(lifetime)
+    (lifetime >= SUB_LIFETIME_MIN).then_some(lifetime)
 }

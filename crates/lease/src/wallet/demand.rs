@@ -43,17 +43,17 @@ impl Demand {
 
     fn after(&self, units: u64, now: BootTime) -> MilliRate {
         let elapsed = now.since(self.at).0;
-        let came = u128::from(units) * MILLIS_PER_UNIT_NANO;
+        let arrived = u128::from(units) * MILLIS_PER_UNIT_NANO;
         if elapsed >= TIME_CONSTANT.0.saturating_mul(FORGOTTEN_AFTER) {
-            return saturated(came / u128::from(elapsed));
+            return saturated(arrived / u128::from(elapsed));
         }
         let x = u128::from(elapsed) * ONE / u128::from(TIME_CONSTANT.0);
         let old = u128::from(self.rate.0);
         if x == 0 {
-            return saturated(old + came / u128::from(TIME_CONSTANT.0));
+            return saturated(old + arrived / u128::from(TIME_CONSTANT.0));
         }
         let growth = x + x * x / (2 * ONE) + x * x * x / (6 * ONE * ONE);
-        saturated((old * ONE + came / u128::from(elapsed) * growth) / (ONE + growth))
+        saturated((old * ONE + arrived / u128::from(elapsed) * growth) / (ONE + growth))
     }
 }
 
@@ -78,21 +78,21 @@ mod tests {
 
     const MILLI: u64 = 1_000_000;
 
-    /// The estimate after 100 tokens a second for `seconds`, updated every `look` milliseconds.
-    fn steady(look: u64, seconds: u64) -> u64 {
+    /// The estimate after 100 tokens a second for `seconds`, updated every `interval` milliseconds.
+    fn steady(interval: u64, seconds: u64) -> u64 {
         let mut demand = Demand::new(BootTime(0));
-        let looks = seconds * 1_000 / look;
-        for turn in 1..=looks {
-            demand.add(look / 10, BootTime(turn * look * MILLI));
+        let updates = seconds * 1_000 / interval;
+        for turn in 1..=updates {
+            demand.add(interval / 10, BootTime(turn * interval * MILLI));
         }
         demand.rate.0
     }
 
     #[test]
-    fn a_steady_demand_is_met_whatever_the_looks() {
-        for look in [10, 50, 250, 1_000] {
-            let rate = steady(look, 4);
-            assert!((97_000..=101_000).contains(&rate), "looks every {look} ms: {rate}");
+    fn a_steady_rate_is_estimated_at_any_update_interval() {
+        for interval in [10, 50, 250, 1_000] {
+            let rate = steady(interval, 4);
+            assert!((97_000..=101_000).contains(&rate), "looks every {interval} ms: {rate}");
         }
     }
 

@@ -10,19 +10,19 @@ use leasehold_model::{BootTime, Key, Nanos, RequestId, Stamp};
 use super::answer::{Answer, Event, Totals};
 use super::children::Children;
 use super::demand::{self, Demand, TIME_CONSTANT};
-use super::flight::Flight;
+use super::in_flight::InFlight;
 use super::leases::Leases;
 use super::serve::after;
 use super::sizing::{LEASES_MAX, SCARCE_DIVISOR, SCARCE_FOR, Settings};
-use super::waiters::{Waiter, Waiters, Who};
-use crate::cells::Held;
+use super::waiters::{Requester, Waiter, Waiters};
+use crate::cells::CellHandle;
 use crate::recall::PROVISIONAL;
 use crate::{EdgeId, LeaseAsk, LeaseId, Leased, MilliRate, SlotAsk};
 
 /// How long an empty entry is kept, so that its demand estimate survives between requests.
-const KEEP: Nanos = Nanos(4 * TIME_CONSTANT.0);
+const KEEP_EMPTY_FOR: Nanos = Nanos(4 * TIME_CONSTANT.0);
 /// How long an expired lease is still reported. After that its owner has expired it too.
-const TELL_FOR: Nanos = Nanos::from_secs(1);
+const REPORT_EXPIRED_FOR: Nanos = Nanos::from_secs(1);
 
 /// What all keys of a wallet share.
 #[cfg_attr(test, derive(Clone))]
@@ -54,7 +54,7 @@ impl Shared {
 /// The counter's state in the owner's last response.
 #[cfg_attr(test, derive(Hash))]
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Heard {
+pub(super) struct OwnerState {
     pub(super) remaining: u64,
     pub(super) reset_at: BootTime,
     /// The shard's timestamp for that response. `when` is the corresponding local time.
@@ -67,7 +67,7 @@ pub(super) struct Heard {
 pub(super) struct Next {
     pub(super) ask: bool,
     pub(super) due: Option<BootTime>,
-    pub(super) gone: bool,
+    pub(super) remove: bool,
 }
 
 #[cfg_attr(test, derive(Clone, Hash))]
@@ -78,8 +78,8 @@ pub(super) struct Entry<L> {
     pub(super) demand: Demand,
     pub(super) waiters: Waiters,
     pub(super) children: Children,
-    pub(super) flight: Option<Flight>,
-    pub(super) heard: Heard,
+    pub(super) in_flight: Option<InFlight>,
+    pub(super) owner_state: OwnerState,
     pub(super) round_trip: Option<Nanos>,
     /// When the cached denial expires.
     pub(super) denied_until: BootTime,
@@ -94,16 +94,16 @@ pub(super) struct Entry<L> {
     /// When the owner's gate ends and this holder's fair share is ready. It is requested then, even with no waiter.
     pub(super) share_at: Option<BootTime>,
     /// Checks are bypassing the wallet for lack of tokens, so a lease should be prefetched.
-    pub(super) wished: bool,
+    pub(super) wants_prefetch: bool,
     /// No prefetch before this time.
-    pub(super) quiet_until: BootTime,
+    pub(super) prefetch_after: BootTime,
     /// `false` once a response shows that the owner does not lease this key.
-    pub(super) lends: bool,
+    pub(super) is_leasable: bool,
     /// The owner had less than was wanted.
-    pub(super) short: bool,
-    pub(super) told_at: BootTime,
+    pub(super) is_supply_short: bool,
+    pub(super) reported_at: BootTime,
     pub(super) used_at: BootTime,
-    looked_at: BootTime,
+    refreshed_at: BootTime,
     /// The request in flight is due to be resent.
     pub(super) resend: bool,
     /// In the wallet's queue of keys with something to send.
@@ -113,15 +113,15 @@ pub(super) struct Entry<L> {
 }
 
 impl<L> Entry<L> {
-    pub(super) fn new(limit: L, held: Held, now: BootTime) -> Self {
+    pub(super) fn new(limit: L, held: CellHandle, now: BootTime) -> Self {
         Self {
             limit,
             leases: Leases::new(held),
             demand: Demand::new(now),
             waiters: Waiters::default(),
             children: Children::default(),
-            flight: None,
-            heard: Heard { remaining: 0, reset_at: now, at: Stamp::ZERO, when: now },
+            in_flight: None,
+            owner_state: OwnerState { remaining: 0, reset_at: now, at: Stamp::ZERO, when: now },
             round_trip: None,
             denied_until: BootTime(0),
             retry_at: BootTime(0),
@@ -129,13 +129,13 @@ impl<L> Entry<L> {
             scarce_until: BootTime(0),
             yields_until: BootTime(0),
             share_at: None,
-            wished: false,
-            quiet_until: BootTime(0),
-            lends: true,
-            short: false,
-            told_at: now,
+            wants_prefetch: false,
+            prefetch_after: BootTime(0),
+            is_leasable: true,
+            is_supply_short: false,
+            reported_at: now,
             used_at: now,
-            looked_at: now,
+            refreshed_at: now,
             resend: false,
             queued: false,
             timer: None,
@@ -158,9 +158,9 @@ impl<L> Entry<L> {
     pub(super) fn forget_denial(&mut self) {
         self.denied_until = BootTime(0);
         self.retry_at = BootTime(0);
-        self.quiet_until = BootTime(0);
+        self.prefetch_after = BootTime(0);
         self.share_at = None;
-        self.lends = true;
+        self.is_leasable = true;
     }
 
     pub(super) fn expect_scarcity(&mut self, now: BootTime) {
@@ -181,27 +181,27 @@ impl<L> Entry<L> {
 
     /// Whether a request in flight may bring a lease.
     pub(super) fn awaits_lease(&self) -> bool {
-        self.flight.as_ref().is_some_and(|flight| flight.ask.want > flight.ask.need)
+        self.in_flight.as_ref().is_some_and(|in_flight| in_flight.ask.want > in_flight.ask.need)
     }
 
     /// Adds the cell's lock-free spends and denials to the demand estimate, and expires leases and sub-leases.
-    pub(super) fn look(&mut self, shared: &mut Shared, now: BootTime) {
-        let news = self.leases.look().saturating_add(self.leases.cell().take_refused());
-        self.count(news, now);
-        self.looked_at = now;
+    pub(super) fn refresh(&mut self, shared: &mut Shared, now: BootTime) {
+        let new_demand = self.leases.new_spends().saturating_add(self.leases.cell().take_refused());
+        self.count(new_demand, now);
+        self.refreshed_at = now;
         shared.totals.stranded += self.children.expire(&mut self.leases, now);
         if self.leases.first_deadline().is_some_and(|deadline| deadline <= now) {
             self.withdraw(now);
             shared.totals.returned += self.leases.expire(now);
-            let told_for = BootTime(now.0.saturating_sub(TELL_FOR.0));
-            self.leases.forget(told_for);
+            let report_cutoff = BootTime(now.0.saturating_sub(REPORT_EXPIRED_FOR.0));
+            self.leases.forget(report_cutoff);
         }
     }
 
     /// Empties the cell into the leases, so that their totals are exact.
     pub(super) fn withdraw(&mut self, now: BootTime) {
-        let news = self.leases.withdraw();
-        self.count(news, now);
+        let new_demand = self.leases.withdraw();
+        self.count(new_demand, now);
     }
 
     /// Takes units out of leases, for one request.
@@ -215,20 +215,20 @@ impl<L> Entry<L> {
 
     /// Does whatever is due.
     pub(super) fn review(&mut self, shared: &mut Shared, now: BootTime) -> Next {
-        self.look(shared, now);
+        self.refresh(shared, now);
         self.end_waits(shared, now);
-        if self.flight.as_ref().is_some_and(|flight| flight.is_stale(now)) {
-            self.flight = None;
+        if self.in_flight.as_ref().is_some_and(|in_flight| in_flight.is_stale(now)) {
+            self.in_flight = None;
             self.resend = false;
         }
-        self.hand_back(shared, now);
-        let again = self.flight.as_ref().is_some_and(|flight| flight.is_due(now));
+        self.return_unused(shared, now);
+        let again = self.in_flight.as_ref().is_some_and(|in_flight| in_flight.is_due(now));
         self.resend |= again;
-        let ask = self.resend || self.intent(shared, now).is_some();
-        self.place(shared, now);
-        let gone = self.is_idle(now) && !ask;
+        let ask = self.resend || self.plan_request(shared, now).is_some();
+        self.update_cell(shared, now);
+        let remove = self.is_idle(now) && !ask;
         let due = self.next_due(shared, now).map(|due| BootTime(due.0.max(now.0.saturating_add(1))));
-        Next { ask, due, gone }
+        Next { ask, due, remove }
     }
 
     fn end_waits(&mut self, shared: &mut Shared, now: BootTime) {
@@ -239,20 +239,20 @@ impl<L> Entry<L> {
 
     /// The end of a wait without a response. A provisional denial stands, so that it cannot fail open.
     pub(super) fn unanswered(&self, waiter: &Waiter, now: BootTime) -> Event {
-        match waiter.who {
-            Who::Request(ticket) if waiter.recall.is_some() => {
-                let reset_after = self.heard.reset_at.since(now);
+        match waiter.requester {
+            Requester::Request(ticket) if waiter.recall.is_some() => {
+                let reset_after = self.owner_state.reset_at.since(now);
                 let answer = Answer::Denied { retry_after: PROVISIONAL, reset_after, asked: true };
                 Event::Answered { ticket, answer }
             }
-            Who::Request(ticket) => Event::Answered { ticket, answer: Answer::Undecided },
-            Who::Child { id, .. } => Event::Lent { id, leased: None },
+            Requester::Request(ticket) => Event::Answered { ticket, answer: Answer::Undecided },
+            Requester::Child { id, .. } => Event::Lent { id, leased: None },
         }
     }
 
     /// Returns unused tokens: all of them when recalled, idle or draining, and otherwise any large excess over the
     /// target.
-    fn hand_back(&mut self, shared: &mut Shared, now: BootTime) {
+    fn return_unused(&mut self, shared: &mut Shared, now: BootTime) {
         if self.waiters.is_empty() && self.leases.holds_recalled() {
             self.withdraw(now);
             shared.totals.returned += self.leases.return_recalled();
@@ -276,11 +276,11 @@ impl<L> Entry<L> {
     }
 
     /// The `(need, want)` of the lease request to send now, if any.
-    fn intent(&self, shared: &Shared, now: BootTime) -> Option<(u64, u64)> {
-        if self.flight.is_some() || self.waiters.paused_until(now).is_some() {
+    fn plan_request(&self, shared: &Shared, now: BootTime) -> Option<(u64, u64)> {
+        if self.in_flight.is_some() || self.waiters.paused_until(now).is_some() {
             return None;
         }
-        let hold = self.to_hold(shared, now);
+        let hold = self.shortfall(shared, now);
         if !self.waiters.is_empty() {
             let (need, lent) = self.waiters.wanted(self.leases.held(now));
             let room = !shared.draining && self.leases.len() < LEASES_MAX;
@@ -290,18 +290,19 @@ impl<L> Entry<L> {
             return Some((0, hold));
         }
         // Spent tokens refill only once they are reported, so the end of a burst does not wait for the next interval.
-        let ended = self.used_at > self.told_at && now.since(self.used_at) >= shared.settings.idle;
+        let ended = self.used_at > self.reported_at && now.since(self.used_at) >= shared.settings.idle;
         // A used-up lease counts towards `LEASES_MAX` until it is reported.
         let needs_room = self.leases.len() >= LEASES_MAX && self.leases.has_used_up();
-        let report = ended || needs_room || now.since(self.told_at) >= self.report_every(shared);
-        let tells = self.leases.has_urgent_report() || (report && self.leases.has_news());
+        let report = ended || needs_room || now.since(self.reported_at) >= self.report_every(shared);
+        let must_report =
+            self.leases.has_urgent_report() || (report && self.leases.has_unacknowledged_usage());
         // Only one request can be in flight, so a report also requests the tokens that are wanted.
-        let rides = self.may_hold(shared, now) && self.in_use(shared, now);
-        tells.then_some((0, if rides { hold } else { 0 }))
+        let may_piggyback = self.may_lease(shared, now) && self.in_use(shared, now);
+        must_report.then_some((0, if may_piggyback { hold } else { 0 }))
     }
 
     fn report_every(&self, shared: &Shared) -> Nanos {
-        shared.settings.report_every(self.short, self.round_trip(shared))
+        shared.settings.report_every(self.is_supply_short, self.round_trip(shared))
     }
 
     fn target(&self, rate: MilliRate, shared: &Shared, now: BootTime) -> u64 {
@@ -310,15 +311,15 @@ impl<L> Entry<L> {
         }
         let target = shared.settings.target(rate, self.round_trip(shared), !self.children.is_empty());
         let scarce = self.slow || now < self.scarce_until;
-        if scarce { target.min(self.heard.remaining / SCARCE_DIVISOR) } else { target }
+        if scarce { target.min(self.owner_state.remaining / SCARCE_DIVISOR) } else { target }
     }
 
     /// Tokens needed to reach the target, not counting those that expire before a response could arrive. The first
     /// waiter's demand is excluded, so that a key with a single request gets no lease.
-    pub(super) fn to_hold(&self, shared: &Shared, now: BootTime) -> u64 {
-        let first = self.waiters.front().map_or(MilliRate(0), |waiter| match waiter.who {
-            Who::Request(_) => demand::bump(waiter.need),
-            Who::Child { .. } => MilliRate(0),
+    pub(super) fn shortfall(&self, shared: &Shared, now: BootTime) -> u64 {
+        let first = self.waiters.front().map_or(MilliRate(0), |waiter| match waiter.requester {
+            Requester::Request(_) => demand::bump(waiter.need),
+            Requester::Child { .. } => MilliRate(0),
         });
         let rate = MilliRate(self.rate(now).0.saturating_sub(first.0));
         let target = self.target(rate, shared, now);
@@ -332,28 +333,32 @@ impl<L> Entry<L> {
 
     /// Whether to request tokens with no waiter: they are running low while in use, or the gate has ended.
     fn may_prefetch(&self, shared: &Shared, now: BootTime) -> bool {
-        if !self.may_hold(shared, now) || now < self.quiet_until {
+        if !self.may_lease(shared, now) || now < self.prefetch_after {
             return false;
         }
         let low = shared.settings.low_water(self.rate(now), self.round_trip(shared));
         let runs_low = self.in_use(shared, now) && self.useful(shared, now) <= low;
-        self.share_at.is_some() || self.wished || runs_low
+        self.share_at.is_some() || self.wants_prefetch || runs_low
     }
 
     /// Whether a new lease may be requested at all.
-    fn may_hold(&self, shared: &Shared, now: BootTime) -> bool {
-        !shared.draining && self.lends && self.leases.len() < LEASES_MAX && now >= self.asks_from(shared)
+    fn may_lease(&self, shared: &Shared, now: BootTime) -> bool {
+        !shared.draining
+            && self.is_leasable
+            && self.leases.len() < LEASES_MAX
+            && now >= self.earliest_prefetch(shared)
     }
 
     fn in_use(&self, shared: &Shared, now: BootTime) -> bool {
-        !self.leases.is_empty() && now.since(self.used_at) < shared.settings.look_every()
+        !self.leases.is_empty() && now.since(self.used_at) < shared.settings.review_interval()
     }
 
     /// Refills the cell, and updates its low-water mark, counter state and cached denial.
-    fn place(&mut self, shared: &Shared, now: BootTime) {
+    fn update_cell(&mut self, shared: &Shared, now: BootTime) {
         let low_water = shared.settings.low_water(self.rate(now), self.round_trip(shared));
-        let calls = self.flight.is_none() && !shared.draining && self.lends && now >= self.quiet_until;
-        let low = |beside: u64, inside: u64| match calls {
+        let notifies =
+            self.in_flight.is_none() && !shared.draining && self.is_leasable && now >= self.prefetch_after;
+        let low = |beside: u64, inside: u64| match notifies {
             true => low_water.saturating_sub(beside).max(inside / 2).saturating_add(1),
             // An emptied cell must still notify the wallet, to be filled from the next lease.
             false => u64::from(beside > 0),
@@ -361,12 +366,12 @@ impl<L> Entry<L> {
         if self.leases.cell().tokens() == 0 {
             self.withdraw(now);
         }
-        self.leases.place(now, low);
+        self.leases.load_cell(now, low);
         let inside = self.leases.cell().tokens();
         let held = self.leases.held(now);
         self.leases.cell().set_low(low(held.saturating_sub(inside), inside));
-        let beside = self.heard.remaining.saturating_add(held.saturating_sub(inside));
-        self.leases.cell().inform(beside, self.heard.reset_at);
+        let beside = self.owner_state.remaining.saturating_add(held.saturating_sub(inside));
+        self.leases.cell().set_estimate(beside, self.owner_state.reset_at);
         // The cell has room for one time only. It gets the one to report, and a timer clears it at `denied_until`.
         self.leases.cell().deny(if held == 0 && self.is_denied(now) {
             self.admits_at()
@@ -376,15 +381,15 @@ impl<L> Entry<L> {
     }
 
     /// Builds the next lease request and marks it as in flight.
-    pub(super) fn ask(
+    pub(super) fn start_request(
         &mut self,
         key: Key,
         id: RequestId,
         shared: &mut Shared,
         now: BootTime,
     ) -> Option<LeaseAsk> {
-        self.look(shared, now);
-        let (need, want) = self.intent(shared, now)?;
+        self.refresh(shared, now);
+        let (need, want) = self.plan_request(shared, now)?;
         self.withdraw(now);
         let ask = LeaseAsk {
             edge: shared.edge,
@@ -393,7 +398,7 @@ impl<L> Entry<L> {
             want,
             rate: self.rate(now),
             lifetime: shared.settings.lifetime,
-            usage: self.leases.tell(),
+            usage: self.leases.report_usage(),
             // The wallet's caller manages fallback slots, and sets this if it needs one.
             slot: SlotAsk::NONE,
         };
@@ -402,59 +407,68 @@ impl<L> Entry<L> {
         }
         self.waiters.mark_asked();
         self.share_at = None;
-        self.wished = false;
-        self.told_at = now;
-        self.flight = Some(Flight::new(id, ask.clone(), now, self.round_trip(shared)));
+        self.wants_prefetch = false;
+        self.reported_at = now;
+        self.in_flight = Some(InFlight::new(id, ask.clone(), now, self.round_trip(shared)));
         shared.totals.asks += 1;
         Some(ask)
     }
 
     /// The request in flight, if it is due to be resent.
-    pub(super) fn ask_again(&mut self, shared: &mut Shared, now: BootTime) -> Option<(RequestId, LeaseAsk)> {
+    pub(super) fn retry_request(
+        &mut self,
+        shared: &mut Shared,
+        now: BootTime,
+    ) -> Option<(RequestId, LeaseAsk)> {
         let round_trip = self.round_trip(shared);
         if !std::mem::take(&mut self.resend) {
             return None;
         }
-        let flight = self.flight.as_mut()?;
-        flight.resent(now, round_trip);
+        let in_flight = self.in_flight.as_mut()?;
+        in_flight.resent(now, round_trip);
         shared.totals.resends += 1;
-        Some((flight.id, flight.ask.clone()))
+        Some((in_flight.id, in_flight.ask.clone()))
     }
 
     fn is_empty(&self) -> bool {
-        self.flight.is_none() && self.waiters.is_empty() && self.leases.is_empty() && self.children.is_empty()
+        self.in_flight.is_none()
+            && self.waiters.is_empty()
+            && self.leases.is_empty()
+            && self.children.is_empty()
     }
 
     fn is_idle(&self, now: BootTime) -> bool {
-        self.is_empty() && !self.is_denied(now) && now.since(self.used_at) >= KEEP
+        self.is_empty() && !self.is_denied(now) && now.since(self.used_at) >= KEEP_EMPTY_FOR
     }
 
     /// The time of the next review.
     fn next_due(&self, shared: &Shared, now: BootTime) -> Option<BootTime> {
         let later = |at: BootTime, by: Nanos| BootTime(at.0.saturating_add(by.0));
         // A gate that has already ended sets no timer, which would spin. The next request handles it.
-        let opens = self.share_at.map(|_| self.asks_from(shared)).filter(|&opens| opens > now);
+        let opens = self.share_at.map(|_| self.earliest_prefetch(shared)).filter(|&opens| opens > now);
         let expires = Some(self.denied_until).filter(|&until| now < until && until < self.retry_at);
         if self.is_empty() {
-            let kept = later(self.used_at, KEEP);
+            let kept = later(self.used_at, KEEP_EMPTY_FOR);
             return opens.into_iter().chain(expires).chain([BootTime(kept.0.max(self.denied_until.0))]).min();
         }
         let held = !self.leases.is_empty();
         let ahead = self.round_trip(shared).0.saturating_mul(2);
         let end = self.leases.next_end(now);
         let before_end = end.map(|end| BootTime(end.0.saturating_sub(ahead))).filter(|&then| then > now);
-        let quiet_ends = (self.quiet_until > now && held).then_some(self.quiet_until);
+        let backoff_ends = (self.prefetch_after > now && held).then_some(self.prefetch_after);
         [
-            self.flight.as_ref().map(Flight::next_deadline),
+            self.in_flight.as_ref().map(InFlight::next_deadline),
             self.waiters.next_deadline(),
             self.children.next_deadline(),
             end,
             before_end,
-            quiet_ends,
+            backoff_ends,
             opens,
             expires,
             self.waiters.paused_until(now),
-            held.then(|| later(self.looked_at, shared.settings.look_every().min(self.report_every(shared)))),
+            held.then(|| {
+                later(self.refreshed_at, shared.settings.review_interval().min(self.report_every(shared)))
+            }),
         ]
         .into_iter()
         .flatten()

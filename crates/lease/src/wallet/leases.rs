@@ -8,11 +8,11 @@ use leasehold_model::BootTime;
 
 use super::answer::Holding;
 use crate::cell::{Generation, KeyCell, TOKENS_MAX};
-use crate::cells::Held;
+use crate::cells::CellHandle;
 use crate::{LeaseId, Usage};
 
 /// Cell generations remembered per lease since its last report. Tokens from older ones cannot be put back.
-const FILLINGS_MAX: usize = 8;
+const GENERATIONS_MAX: usize = 8;
 
 #[cfg_attr(test, derive(Hash))]
 #[derive(Clone, Debug)]
@@ -24,10 +24,10 @@ pub(super) struct Lease {
     returned: u64,
     lent: u64,
     /// The `(spent, returned)` totals sent to the owner, which cannot be taken back.
-    told: (u64, u64),
+    reported: (u64, u64),
     /// The totals that the owner has acknowledged.
-    known: (u64, u64),
-    fillings: Vec<Generation>,
+    acknowledged: (u64, u64),
+    generations: Vec<Generation>,
     /// The owner wants it back.
     recalled: bool,
 }
@@ -37,7 +37,7 @@ impl Lease {
         self.granted - self.spent - self.returned - self.lent
     }
 
-    fn lives(&self, now: BootTime) -> bool {
+    fn is_live(&self, now: BootTime) -> bool {
         now < self.deadline
     }
 
@@ -47,7 +47,7 @@ impl Lease {
 
     /// Whether every token is spent or returned, and the owner has acknowledged that.
     fn is_done(&self) -> bool {
-        self.spent + self.returned == self.granted && self.known == (self.spent, self.returned)
+        self.spent + self.returned == self.granted && self.acknowledged == (self.spent, self.returned)
     }
 }
 
@@ -55,26 +55,26 @@ impl Lease {
 #[cfg_attr(test, derive(Clone))]
 #[derive(Debug)]
 pub(super) struct Leases {
-    held: Held,
+    held: CellHandle,
     /// A short list, sorted by deadline.
     all: Vec<Lease>,
     /// The lease in the cell and how many of its units went in.
-    placed: Option<(LeaseId, u64)>,
+    in_cell: Option<(LeaseId, u64)>,
     /// Spends from the cell that are already in the demand estimate.
     counted: u64,
 }
 
 impl Leases {
     /// The new value must be the only one that fills or withdraws from the cell.
-    pub(super) const fn new(held: Held) -> Self {
-        Self { held, all: Vec::new(), placed: None, counted: 0 }
+    pub(super) const fn new(held: CellHandle) -> Self {
+        Self { held, all: Vec::new(), in_cell: None, counted: 0 }
     }
 
     pub(super) fn cell(&self) -> KeyCell<'_> {
         self.held.cell()
     }
 
-    pub(super) const fn held_cell(&self) -> &Held {
+    pub(super) const fn held_cell(&self) -> &CellHandle {
         &self.held
     }
 
@@ -97,62 +97,62 @@ impl Leases {
             spent: 0,
             returned: 0,
             lent: 0,
-            told: (0, 0),
-            known: (0, 0),
-            fillings: Vec::new(),
+            reported: (0, 0),
+            acknowledged: (0, 0),
+            generations: Vec::new(),
             recalled: false,
         };
-        let place = self.all.partition_point(|other| other.deadline <= deadline);
-        self.all.insert(place, lease);
+        let index = self.all.partition_point(|other| other.deadline <= deadline);
+        self.all.insert(index, lease);
     }
 
     /// Tokens spent from the cell since the last call. Does not modify the cell.
-    pub(super) fn look(&mut self) -> u64 {
-        let Some((_, units)) = self.placed else { return 0 };
+    pub(super) fn new_spends(&mut self) -> u64 {
+        let Some((_, units)) = self.in_cell else { return 0 };
         let spent = units.saturating_sub(self.cell().tokens());
-        let news = spent.saturating_sub(self.counted);
+        let new_demand = spent.saturating_sub(self.counted);
         self.counted = spent.max(self.counted);
-        news
+        new_demand
     }
 
     /// Empties the cell, which makes the totals exact. Returns what [`Leases::new_spends`] would.
     pub(super) fn withdraw(&mut self) -> u64 {
-        let Some((id, units)) = self.placed.take() else { return 0 };
+        let Some((id, units)) = self.in_cell.take() else { return 0 };
         let spent = units.saturating_sub(self.cell().withdraw());
-        let news = spent.saturating_sub(std::mem::take(&mut self.counted));
+        let new_demand = spent.saturating_sub(std::mem::take(&mut self.counted));
         if let Some(lease) = self.find_mut(id) {
             lease.spent += spent;
         }
-        news
+        new_demand
     }
 
     /// Loads the live lease that expires first into the cell. `low` computes the low-water mark from the tokens outside
     /// and inside it.
-    pub(super) fn place(&mut self, now: BootTime, low: impl FnOnce(u64, u64) -> u64) {
-        if self.placed.is_some() {
+    pub(super) fn load_cell(&mut self, now: BootTime, low: impl FnOnce(u64, u64) -> u64) {
+        if self.in_cell.is_some() {
             return;
         }
         let held = self.held(now);
-        let Some(lease) = self.all.iter_mut().find(|lease| lease.lives(now) && lease.held() > 0) else {
+        let Some(lease) = self.all.iter_mut().find(|lease| lease.is_live(now) && lease.held() > 0) else {
             return;
         };
         let units = lease.held().min(TOKENS_MAX);
-        if lease.fillings.len() == FILLINGS_MAX {
-            lease.fillings.remove(0);
+        if lease.generations.len() == GENERATIONS_MAX {
+            lease.generations.remove(0);
         }
-        lease.fillings.push(self.held.cell().fill(units, lease.deadline, low(held - units, units)));
-        self.placed = Some((lease.id, units));
+        lease.generations.push(self.held.cell().fill(units, lease.deadline, low(held - units, units)));
+        self.in_cell = Some((lease.id, units));
     }
 
     /// Tokens that can be spent now.
     pub(super) fn held(&self, now: BootTime) -> u64 {
-        let live = self.all.iter().filter(|lease| lease.lives(now));
+        let live = self.all.iter().filter(|lease| lease.is_live(now));
         live.fold(0_u64, |sum, lease| sum.saturating_add(lease.held())) - self.spent_in_cell(now)
     }
 
     fn spent_in_cell(&self, now: BootTime) -> u64 {
-        match self.placed {
-            Some((id, units)) if self.find(id).is_some_and(|lease| lease.lives(now)) => {
+        match self.in_cell {
+            Some((id, units)) if self.find(id).is_some_and(|lease| lease.is_live(now)) => {
                 units.saturating_sub(self.cell().tokens())
             }
             Some(_) | None => 0,
@@ -170,7 +170,7 @@ impl Leases {
             return false;
         }
         let mut rest = units;
-        for lease in self.all.iter_mut().filter(|lease| lease.lives(now)) {
+        for lease in self.all.iter_mut().filter(|lease| lease.is_live(now)) {
             let part = rest.min(lease.held());
             lease.spent += part;
             rest -= part;
@@ -181,7 +181,7 @@ impl Leases {
     /// Returns up to `units` to the owner, in order of expiry.
     pub(super) fn give_back(&mut self, units: u64, now: BootTime) -> u64 {
         let mut rest = units;
-        for lease in self.all.iter_mut().filter(|lease| lease.lives(now)) {
+        for lease in self.all.iter_mut().filter(|lease| lease.is_live(now)) {
             let part = rest.min(lease.held());
             lease.returned += part;
             rest -= part;
@@ -191,7 +191,7 @@ impl Leases {
 
     /// Returns the rest of expired leases. The owner expires them slightly later, so it may still credit them.
     pub(super) fn expire(&mut self, now: BootTime) -> u64 {
-        self.return_where(|lease| !lease.lives(now))
+        self.return_where(|lease| !lease.is_live(now))
     }
 
     /// Marks every lease as recalled. The mark stays, since children return their parts later.
@@ -234,23 +234,23 @@ impl Leases {
         let lease = self
             .all
             .iter_mut()
-            .find(|lease| lease.fillings.contains(&from))
-            .filter(|lease| lease.spent - lease.told.0 >= units)?;
+            .find(|lease| lease.generations.contains(&from))
+            .filter(|lease| lease.spent - lease.reported.0 >= units)?;
         lease.spent -= units;
         Some(lease)
     }
 
     /// Sub-leases up to `units` from the non-empty live lease that expires last. Returns its id, the amount and its
     /// deadline.
-    pub(super) fn lend(&mut self, units: u64, not_before: BootTime) -> Option<(LeaseId, u64, BootTime)> {
-        let lease = self.all.iter_mut().rev().find(|lease| lease.lives(not_before) && lease.held() > 0)?;
+    pub(super) fn sub_lease(&mut self, units: u64, not_before: BootTime) -> Option<(LeaseId, u64, BootTime)> {
+        let lease = self.all.iter_mut().rev().find(|lease| lease.is_live(not_before) && lease.held() > 0)?;
         let units = units.min(lease.held());
         lease.lent += units;
         Some((lease.id, units, lease.deadline))
     }
 
     /// Records sub-leased tokens as spent.
-    pub(super) fn lent_spent(&mut self, parent: LeaseId, units: u64) {
+    pub(super) fn sub_lease_spent(&mut self, parent: LeaseId, units: u64) {
         if let Some(lease) = self.find_mut(parent) {
             lease.lent -= units;
             lease.spent += units;
@@ -258,7 +258,7 @@ impl Leases {
     }
 
     /// Makes sub-leased tokens available again. If the parent has expired, the next [`Self::expire`] returns them.
-    pub(super) fn lent_returned(&mut self, parent: LeaseId, units: u64) {
+    pub(super) fn sub_lease_returned(&mut self, parent: LeaseId, units: u64) {
         if let Some(lease) = self.find_mut(parent) {
             lease.lent -= units;
         }
@@ -266,9 +266,9 @@ impl Leases {
 
     /// Whether the owner has yet to learn of a return, or of the usage of a recalled lease.
     pub(super) fn has_urgent_report(&self) -> bool {
-        self.all
-            .iter()
-            .any(|lease| lease.returned > lease.known.1 || (lease.recalled && lease.spent > lease.known.0))
+        self.all.iter().any(|lease| {
+            lease.returned > lease.acknowledged.1 || (lease.recalled && lease.spent > lease.acknowledged.0)
+        })
     }
 
     /// Whether a lease has no tokens left, as of the last withdrawal.
@@ -277,28 +277,32 @@ impl Leases {
     }
 
     /// Whether there is usage that the owner has not acknowledged.
-    pub(super) fn has_news(&self) -> bool {
+    pub(super) fn has_unacknowledged_usage(&self) -> bool {
         self.spent_in_cell(BootTime(0)) > 0
-            || self.all.iter().any(|lease| lease.known != (lease.spent, lease.returned))
+            || self.all.iter().any(|lease| lease.acknowledged != (lease.spent, lease.returned))
     }
 
     /// Builds usage reports for the owner, and marks them as sent. Withdraw first.
-    pub(super) fn tell(&mut self) -> Vec<Usage> {
-        debug_assert!(self.placed.is_none(), "what is told is withdrawn first");
-        let news = self.all.iter_mut().filter(|lease| lease.known != (lease.spent, lease.returned));
-        news.map(|lease| {
-            lease.told = (lease.spent, lease.returned);
-            lease.fillings.clear();
-            lease.usage()
-        })
-        .collect()
+    pub(super) fn report_usage(&mut self) -> Vec<Usage> {
+        debug_assert!(self.in_cell.is_none(), "the cell is withdrawn before a report");
+        let changed = self.all.iter_mut().filter(|lease| lease.acknowledged != (lease.spent, lease.returned));
+        changed
+            .map(|lease| {
+                lease.reported = (lease.spent, lease.returned);
+                lease.generations.clear();
+                lease.usage()
+            })
+            .collect()
     }
 
     /// Records that the owner received these reports, and removes finished leases.
-    pub(super) fn known(&mut self, usage: &[Usage]) {
-        for told in usage {
-            if let Some(lease) = self.find_mut(told.lease) {
-                lease.known = (lease.known.0.max(told.spent_total), lease.known.1.max(told.returned_total));
+    pub(super) fn acknowledge(&mut self, usage: &[Usage]) {
+        for reported in usage {
+            if let Some(lease) = self.find_mut(reported.lease) {
+                lease.acknowledged = (
+                    lease.acknowledged.0.max(reported.spent_total),
+                    lease.acknowledged.1.max(reported.returned_total),
+                );
             }
         }
         self.drop_done();
@@ -306,18 +310,18 @@ impl Leases {
 
     /// Removes leases that expired before `then`. Their owner has expired them too, reported or not.
     pub(super) fn forget(&mut self, then: BootTime) {
-        let placed = self.placed.map(|(id, _)| id);
-        self.all.retain(|lease| lease.deadline > then || Some(lease.id) == placed || lease.lent > 0);
+        let in_cell = self.in_cell.map(|(id, _)| id);
+        self.all.retain(|lease| lease.deadline > then || Some(lease.id) == in_cell || lease.lent > 0);
     }
 
     fn drop_done(&mut self) {
-        let placed = self.placed.map(|(id, _)| id);
-        self.all.retain(|lease| !lease.is_done() || Some(lease.id) == placed);
+        let in_cell = self.in_cell.map(|(id, _)| id);
+        self.all.retain(|lease| !lease.is_done() || Some(lease.id) == in_cell);
     }
 
     /// When the next lease ends.
     pub(super) fn next_end(&self, now: BootTime) -> Option<BootTime> {
-        self.all.iter().find(|lease| lease.lives(now)).map(|lease| lease.deadline)
+        self.all.iter().find(|lease| lease.is_live(now)).map(|lease| lease.deadline)
     }
 
     /// The earliest deadline, which may have passed.
@@ -327,7 +331,7 @@ impl Leases {
 
     pub(super) fn holdings(&self) -> impl Iterator<Item = Holding> {
         self.all.iter().map(|lease| {
-            let inside = self.placed.filter(|(id, _)| *id == lease.id);
+            let inside = self.in_cell.filter(|(id, _)| *id == lease.id);
             let spent_inside = inside.map_or(0, |(_, units)| units.saturating_sub(self.cell().tokens()));
             let Lease { id, deadline, granted, spent, returned, lent, .. } = *lease;
             Holding { id, deadline, granted, spent: spent + spent_inside, returned, lent }
@@ -345,12 +349,12 @@ impl Leases {
     /// All but the cell.
     #[cfg(test)]
     pub(super) fn parts(&self) -> (&[Lease], Option<(LeaseId, u64)>, u64) {
-        (&self.all, self.placed, self.counted)
+        (&self.all, self.in_cell, self.counted)
     }
 
     /// Points a cloned value at its cloned cell.
     #[cfg(test)]
-    pub(super) fn rebind(&mut self, held: Held) {
+    pub(super) fn rebind(&mut self, held: CellHandle) {
         self.held = held;
     }
 }

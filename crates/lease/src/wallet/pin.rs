@@ -11,7 +11,7 @@ impl<L: Clone> Wallet<L> {
     /// Pins units that were just taken from a cell, and returns their lease. `None`: they were reported already.
     pub fn pin(&mut self, key: Key, units: u64, from: Generation, now: BootTime) -> Option<LeaseId> {
         let entry = self.keys.get_mut(&key)?;
-        entry.look(&mut self.shared, now);
+        entry.refresh(&mut self.shared, now);
         entry.withdraw(now);
         let lease = entry.leases.pin(units, from);
         self.review(key, now);
@@ -21,12 +21,12 @@ impl<L: Clone> Wallet<L> {
     /// Spends pinned units, or puts them back.
     pub fn unpin(&mut self, key: Key, units: u64, lease: LeaseId, is_spent: bool, now: BootTime) {
         let Some(entry) = self.keys.get_mut(&key) else { return };
-        entry.look(&mut self.shared, now);
+        entry.refresh(&mut self.shared, now);
         entry.withdraw(now);
         if is_spent {
-            entry.leases.lent_spent(lease, units);
+            entry.leases.sub_lease_spent(lease, units);
         } else {
-            entry.leases.lent_returned(lease, units);
+            entry.leases.sub_lease_returned(lease, units);
         }
         self.review(key, now);
     }

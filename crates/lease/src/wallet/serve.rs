@@ -8,9 +8,9 @@ use leasehold_model::planted::{self, Bug};
 use leasehold_model::{BootTime, Key, Nanos};
 
 use super::answer::{Answer, Event, Paid};
-use super::entry::{Entry, Heard, Shared};
-use super::flight::Flight;
-use super::waiters::{Waiter, Who};
+use super::entry::{Entry, OwnerState, Shared};
+use super::in_flight::InFlight;
+use super::waiters::{Requester, Waiter};
 use crate::recall::PROVISIONAL;
 use crate::{LIFETIME_MAX, Leased, edge_lifetime};
 
@@ -21,63 +21,70 @@ const DENIED_MAX: Nanos = Nanos::from_secs(60);
 const RETRY_UNKNOWN: Nanos = Nanos::from_millis(100);
 
 impl<L> Entry<L> {
-    pub(super) fn answered(
+    pub(super) fn handle_response(
         &mut self,
         key: Key,
-        flight: &Flight,
+        in_flight: &InFlight,
         leased: &Leased,
         shared: &mut Shared,
         now: BootTime,
     ) {
-        self.look(shared, now);
-        self.leases.known(&flight.ask.usage);
-        let when = self.measure(flight, shared, now);
-        self.heard = Heard {
+        self.refresh(shared, now);
+        self.leases.acknowledge(&in_flight.ask.usage);
+        let when = self.measure(in_flight, shared, now);
+        self.owner_state = OwnerState {
             remaining: leased.remaining,
             reset_at: after(when, leased.reset_after),
             at: leased.at,
             when,
         };
         if let Some(slot) = leased.slot {
-            shared.events.push_back(Event::Slot { key, slot, sent: flight.sent });
+            shared.events.push_back(Event::Slot { key, slot, sent: in_flight.sent });
         }
-        self.take_lease(flight, leased, shared, now);
-        self.learn(flight, leased, shared, when, now);
+        self.take_lease(in_flight, leased, shared, now);
+        self.update_backoff(in_flight, leased, shared, when, now);
         self.serve(leased, shared, now);
     }
 
     /// Updates the round-trip time, and estimates when the owner decided: half a round trip ago. After a retry it uses
     /// the first send time, because an early estimate is safe.
-    fn measure(&mut self, flight: &Flight, shared: &mut Shared, now: BootTime) -> BootTime {
-        if !flight.was_sent_once() {
-            return flight.sent;
+    fn measure(&mut self, in_flight: &InFlight, shared: &mut Shared, now: BootTime) -> BootTime {
+        if !in_flight.was_sent_once() {
+            return in_flight.sent;
         }
-        let trip = now.since(flight.sent);
+        let trip = now.since(in_flight.sent);
         self.round_trip = Some(smoothed(self.round_trip, trip));
         shared.round_trip = Some(smoothed(shared.round_trip, trip));
         BootTime(now.0 - trip.0 / 2)
     }
 
-    fn take_lease(&mut self, flight: &Flight, leased: &Leased, shared: &mut Shared, now: BootTime) {
+    fn take_lease(&mut self, in_flight: &InFlight, leased: &Leased, shared: &mut Shared, now: BootTime) {
         let Some(id) = leased.lease.filter(|_| leased.granted > 0) else { return };
         let lifetime = edge_lifetime(leased.lifetime.min(LIFETIME_MAX));
-        let from = if planted::is(Bug::TtlFromReply) { now } else { flight.sent };
+        let from = if planted::is(Bug::TtlFromReply) { now } else { in_flight.sent };
         self.leases.add(id, leased.granted, after(from, lifetime));
         shared.totals.leases += 1;
         shared.totals.granted += leased.granted;
         // The lease may have expired in transit.
-        self.look(shared, now);
+        self.refresh(shared, now);
     }
 
     /// Updates the cached denial, the gate and the prefetch backoff from a response.
-    fn learn(&mut self, flight: &Flight, leased: &Leased, shared: &Shared, when: BootTime, now: BootTime) {
-        let wanted = flight.ask.want.max(flight.ask.need);
+    fn update_backoff(
+        &mut self,
+        in_flight: &InFlight,
+        leased: &Leased,
+        shared: &Shared,
+        when: BootTime,
+        now: BootTime,
+    ) {
+        let wanted = in_flight.ask.want.max(in_flight.ask.need);
         let got = leased.granted.saturating_add(leased.sync);
         if wanted == 0 {
             return;
         }
         let refused = got < wanted;
-        self.short = refused || leased.remaining < wanted;
+        self.is_supply_short = refused || leased.remaining < wanted;
         if leased.retry_after == Some(PROVISIONAL) {
             self.forget_denial();
             self.expect_scarcity(now);
@@ -88,10 +95,10 @@ impl<L> Entry<L> {
             self.scarce_until = BootTime(0);
         }
         if leased.lease.is_some() {
-            self.lends = true;
-        } else if wanted > flight.ask.need && leased.gate.is_none() && leased.remaining > 0 {
+            self.is_leasable = true;
+        } else if wanted > in_flight.ask.need && leased.gate.is_none() && leased.remaining > 0 {
             // The owner had tokens but granted no lease, so this limit cannot be leased.
-            self.lends = false;
+            self.is_leasable = false;
         }
         let empty_for = match leased.retry_after {
             Some(RetryAfter::In(wait)) if leased.remaining == 0 => Some(wait),
@@ -101,22 +108,22 @@ impl<L> Entry<L> {
         let wait = leased.gate.or(empty_for).filter(|_| refused).map(|wait| wait.min(DENIED_MAX));
         self.denied_until = wait.map_or(BootTime(0), |wait| after(when, wait));
         self.share_at = leased.gate.and(wait).map(|wait| after(when, wait));
-        if self.share_at.is_some() && self.asks_from(shared) <= now {
+        if self.share_at.is_some() && self.earliest_prefetch(shared) <= now {
             // The round trip is so long that the next request must be sent now.
             self.refuse_until_answered(shared, now);
         }
-        self.quiet_until = match refused {
+        self.prefetch_after = match refused {
             // The gate sets the time of the next request.
             true if self.share_at.is_some() => BootTime(0),
-            true => after(now, shared.settings.quiet(self.round_trip(shared))),
+            true => after(now, shared.settings.prefetch_backoff(self.round_trip(shared))),
             false => BootTime(0),
         };
     }
 
     /// The earliest time for a prefetch. Under a gate, the request is timed to reach the owner as the gate ends.
-    pub(super) fn asks_from(&self, shared: &Shared) -> BootTime {
-        let way = self.round_trip(shared).0 / 2;
-        self.share_at.map_or(self.denied_until, |share| BootTime(share.0.saturating_sub(way)))
+    pub(super) fn earliest_prefetch(&self, shared: &Shared) -> BootTime {
+        let one_way = self.round_trip(shared).0 / 2;
+        self.share_at.map_or(self.denied_until, |share| BootTime(share.0.saturating_sub(one_way)))
     }
 
     /// Keeps denying while the request for this holder's share is in flight. New checks would otherwise wait for tokens
@@ -131,8 +138,8 @@ impl<L> Entry<L> {
         let mut blocked = false;
         self.withdraw(now);
         for mut waiter in self.waiters.take_all() {
-            let served = match waiter.who {
-                Who::Request(ticket) => {
+            let served = match waiter.requester {
+                Requester::Request(ticket) => {
                     let answer = self.answer(&waiter, leased, &mut sync, blocked, now);
                     let gives_up = waiter.asked && !waiter.exact && !shared.charges_in_part;
                     let answer = answer.or_else(|| gives_up.then(|| self.denied(leased, now)));
@@ -144,7 +151,7 @@ impl<L> Entry<L> {
                     let answer = answer.filter(|_| !retries);
                     answer.map(|answer| shared.events.push_back(Event::Answered { ticket, answer }))
                 }
-                Who::Child { id, .. } => {
+                Requester::Child { id, .. } => {
                     self.serve_child(&waiter, leased, &mut sync, shared, now).map(|leased| {
                         shared.answered.push((id, leased));
                         shared.events.push_back(Event::Lent { id, leased: Some(leased) });
@@ -193,26 +200,26 @@ impl<L> Entry<L> {
         if !blocked && self.spend(waiter.need, now) {
             return Some(self.taken(Paid::Lease, now));
         }
-        (self.is_denied(now) && self.leases.held(now) == 0).then(|| self.denied_before(now))
+        (self.is_denied(now) && self.leases.held(now) == 0).then(|| self.cached_denial(now))
     }
 
     pub(super) fn taken(&self, paid: Paid, now: BootTime) -> Answer {
-        let remaining = self.heard.remaining.saturating_add(self.leases.held(now));
-        Answer::Taken { paid, remaining, reset_after: self.heard.reset_at.since(now) }
+        let remaining = self.owner_state.remaining.saturating_add(self.leases.held(now));
+        Answer::Taken { paid, remaining, reset_after: self.owner_state.reset_at.since(now) }
     }
 
     fn denied(&self, leased: &Leased, now: BootTime) -> Answer {
         let wait = RetryAfter::In(leased.gate.unwrap_or(RETRY_UNKNOWN));
         // A zero retry time only says that one token is available, not enough for this request.
-        let told = leased.retry_after.filter(|&told| told > RetryAfter::In(Nanos::ZERO));
-        let retry_after = told.unwrap_or(wait);
-        Answer::Denied { retry_after, reset_after: self.heard.reset_at.since(now), asked: true }
+        let reported = leased.retry_after.filter(|&reported| reported > RetryAfter::In(Nanos::ZERO));
+        let retry_after = reported.unwrap_or(wait);
+        Answer::Denied { retry_after, reset_after: self.owner_state.reset_at.since(now), asked: true }
     }
 
     /// The cached denial.
-    pub(super) fn denied_before(&self, now: BootTime) -> Answer {
+    pub(super) fn cached_denial(&self, now: BootTime) -> Answer {
         let retry_after = self.admits_at().since(now);
-        let reset_after = self.heard.reset_at.since(now).max(retry_after);
+        let reset_after = self.owner_state.reset_at.since(now).max(retry_after);
         Answer::Denied { retry_after: RetryAfter::In(retry_after), reset_after, asked: false }
     }
 
@@ -232,11 +239,11 @@ impl<L> Entry<L> {
             shared.totals.returned += self.leases.give_back(remainder, now);
         }
         // Topping up after every such request would use up `LEASES_MAX` on tiny leases.
-        self.wished = decision.allowed && self.to_hold(shared, now) > self.leases.held(now);
+        self.wants_prefetch = decision.allowed && self.shortfall(shared, now) > self.leases.held(now);
         self.demand.add(cost, now);
         self.used_at = now;
         let (remaining, reset_at) = (decision.remaining, after(now, decision.reset_after));
-        self.heard = Heard { remaining, reset_at, ..self.heard };
+        self.owner_state = OwnerState { remaining, reset_at, ..self.owner_state };
         if decision.retry_after == Some(PROVISIONAL) {
             self.expect_scarcity(now);
         } else if let Some(RetryAfter::In(wait)) = decision.retry_after
@@ -250,8 +257,8 @@ impl<L> Entry<L> {
     }
 
     /// Fails all waiters after the upstream rejected the request in flight.
-    pub(super) fn refused(&mut self, shared: &mut Shared, now: BootTime) {
-        self.quiet_until = after(now, shared.settings.quiet(self.round_trip(shared)));
+    pub(super) fn handle_rejection(&mut self, shared: &mut Shared, now: BootTime) {
+        self.prefetch_after = after(now, shared.settings.prefetch_backoff(self.round_trip(shared)));
         for waiter in self.waiters.take_all() {
             shared.events.push_back(self.unanswered(&waiter, now));
         }

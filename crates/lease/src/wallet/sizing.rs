@@ -86,22 +86,22 @@ impl Settings {
     }
 
     /// How often a key with leases is reviewed, to detect that it is idle.
-    pub(super) fn look_every(&self) -> Nanos {
+    pub(super) fn review_interval(&self) -> Nanos {
         Nanos((self.idle.0 / 2).max(1))
     }
 
     /// How long a usage report may wait to be piggybacked on a request. Under scarcity that is only a few round trips,
     /// because tokens refill only once they are reported.
-    pub(super) fn report_every(&self, short: bool, round_trip: Nanos) -> Nanos {
+    pub(super) fn report_every(&self, is_supply_short: bool, round_trip: Nanos) -> Nanos {
         let half = |length: Nanos| (length.0 / 2).max(1);
-        if !short {
+        if !is_supply_short {
             return Nanos(half(self.lifetime));
         }
         Nanos(round_trip.0.saturating_mul(4).max(REPORT_MIN.0).min(half(self.horizon)))
     }
 
     /// The prefetch backoff after a response that granted too few tokens.
-    pub(super) fn quiet(&self, round_trip: Nanos) -> Nanos {
+    pub(super) fn prefetch_backoff(&self, round_trip: Nanos) -> Nanos {
         Nanos(round_trip.0.max(REPORT_MIN.0).min((self.horizon.0 / 2).max(1)))
     }
 }

@@ -16,7 +16,7 @@ pub struct Ticket(pub u64);
 
 #[cfg_attr(test, derive(Hash))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Who {
+pub(super) enum Requester {
     Request(Ticket),
     Child { id: RequestId, edge: EdgeId, lifetime: Nanos },
 }
@@ -24,7 +24,7 @@ pub(super) enum Who {
 #[cfg_attr(test, derive(Hash))]
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiter {
-    pub(super) who: Who,
+    pub(super) requester: Requester,
     /// Units needed at once.
     pub(super) need: u64,
     /// Further tokens that a child wants as a sub-lease.
@@ -67,7 +67,7 @@ impl Waiter {
     }
 
     fn is_child(&self) -> bool {
-        matches!(self.who, Who::Child { .. })
+        matches!(self.requester, Requester::Child { .. })
     }
 }
 
@@ -120,13 +120,15 @@ impl Waiters {
     }
 
     pub(super) fn has_child(&self, id: RequestId) -> bool {
-        self.queue.iter().any(|waiter| matches!(waiter.who, Who::Child { id: other, .. } if other == id))
+        self.queue
+            .iter()
+            .any(|waiter| matches!(waiter.requester, Requester::Child { id: other, .. } if other == id))
     }
 
     /// Removes a cancelled request, and returns whether it was queued.
     pub(super) fn give_up(&mut self, ticket: Ticket) -> bool {
         let before = self.queue.len();
-        self.queue.retain(|waiter| waiter.who != Who::Request(ticket));
+        self.queue.retain(|waiter| waiter.requester != Requester::Request(ticket));
         self.queue.len() < before
     }
 

@@ -25,7 +25,7 @@ fn set(version: u64, domains: &[&str]) -> RuleSet {
     }
 }
 
-fn in_force(rules: &watch::Sender<Option<Arc<KnownRules>>>) -> u64 {
+fn active_rules(rules: &watch::Sender<Option<Arc<KnownRules>>>) -> u64 {
     rules.borrow().as_ref().map_or(0, |known| known.book.version.0)
 }
 
@@ -69,10 +69,10 @@ fn older_rules_never_replace_newer_ones_of_the_same_cluster() {
     assert!(!offer(&rules, &set(3, &[ONE, TWO])));
     assert!(!offer(&rules, &set(4, &[ONE])));
     assert!(offer(&rules, &set(5, &[ONE])));
-    assert_eq!(in_force(&rules), 5);
+    assert_eq!(active_rules(&rules), 5);
     let another = RuleSet { origin: [2; 16], ..set(1, &[TWO]) };
     assert!(offer(&rules, &another), "its counters have other names");
-    assert_eq!(in_force(&rules), 1);
+    assert_eq!(active_rules(&rules), 1);
 }
 
 #[test]
@@ -84,8 +84,8 @@ fn rules_of_a_node_in_another_region_replace_those_that_are_known() {
 
 #[test]
 fn a_set_that_fails_to_parse_is_rejected() {
-    let mistakes = KnownRules::read(&set(4, &[ONE, "{domain: three, limits: [{name: a, dance: 5}]}"]), "eu");
-    assert!(!mistakes.unwrap_err().is_empty());
+    let errors = KnownRules::read(&set(4, &[ONE, "{domain: three, limits: [{name: a, dance: 5}]}"]), "eu");
+    assert!(!errors.unwrap_err().is_empty());
     let twice = KnownRules::read(&set(4, &[ONE, ONE]), "eu");
     assert!(!twice.unwrap_err().is_empty());
 }

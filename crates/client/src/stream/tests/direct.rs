@@ -12,8 +12,8 @@ const REPLY: Reply = Reply::Refused(Refusal::Malformed);
 
 struct Both {
     stream: NodeStream,
-    primary: Talk,
-    direct: Talk,
+    primary: Session,
+    direct: Session,
     _nodes: [Node; 2],
 }
 
@@ -22,28 +22,30 @@ async fn both() -> Both {
     let (mut first, mut second) = (Node::start().await, Node::start().await);
     let stream = stream(&[&first, &second]);
     let (mut primary, other) = tokio::select! {
-        talk = first.streams.recv() => (talk.unwrap(), &mut second),
-        talk = second.streams.recv() => (talk.unwrap(), &mut first),
+        session = first.streams.recv() => (session.unwrap(), &mut second),
+        session = second.streams.recv() => (session.unwrap(), &mut first),
     };
-    assert!(matches!(primary.hear().await, LeaseRequest::Hello(_)));
-    primary.say(welcome(DIRECT_LEVEL, 1 << 10)).await;
-    primary.say(LeaseResponse::ShardLeaders(vec![Some(LEADER)])).await;
+    assert!(matches!(primary.receive().await, LeaseRequest::Hello(_)));
+    primary.send(welcome(DIRECT_LEVEL, 1 << 10)).await;
+    primary.send(LeaseResponse::ShardLeaders(vec![Some(LEADER)])).await;
     let mut direct = loop {
         let checks: Vec<_> = (0..100).map(|_| check(&stream)).collect();
         let mut answered = 0;
         while answered < checks.len() {
-            for ask in primary.hear_asks().await.asks {
+            for ask in primary.receive_asks().await.asks {
                 answer(&primary, &ask).await;
                 answered += 1;
             }
         }
-        if let Ok(talk) = other.streams.try_recv() {
-            break talk;
+        if let Ok(session) = other.streams.try_recv() {
+            break session;
         }
     };
-    assert!(matches!(direct.hear().await, LeaseRequest::DirectHello(hello) if hello.edge == stream.edge()));
+    assert!(
+        matches!(direct.receive().await, LeaseRequest::DirectHello(hello) if hello.edge == stream.edge())
+    );
     let LeaseResponse::Welcome(welcome) = welcome(DIRECT_LEVEL, 8) else { unreachable!() };
-    direct.say(LeaseResponse::Welcome(Welcome { node: LEADER, ..welcome })).await;
+    direct.send(LeaseResponse::Welcome(Welcome { node: LEADER, ..welcome })).await;
     eventually(|| stream.direct_streams() == 1 && stream.waiting() == 0).await;
     Both { stream, primary, direct, _nodes: [first, second] }
 }
@@ -54,23 +56,23 @@ fn check(stream: &NodeStream) -> JoinHandle<Result<Reply, ProposeError>> {
     let commands = vec![Command::Acquire(Acquire { demands, ..Acquire::default() })];
     let batch = Batch { limits: vec![(*spec).clone()], commands, ..Batch::default() };
     tokio::spawn(async move {
-        stream.propose(Proposal { batch, terms: vec![terms] }, Instant::now() + PATIENCE).await
+        stream.propose(Proposal { batch, terms: vec![terms] }, Instant::now() + TIMEOUT).await
     })
 }
 
-async fn next_ask(talk: &mut Talk) -> Ask {
-    talk.hear_asks().await.asks.remove(0)
+async fn next_ask(session: &mut Session) -> Ask {
+    session.receive_asks().await.asks.remove(0)
 }
 
-async fn answer(talk: &Talk, ask: &Ask) {
-    talk.answer(ask.tag, Outcome::Refused(Refusal::Malformed)).await;
+async fn answer(session: &Session, ask: &Ask) {
+    session.answer(ask.tag, Outcome::Refused(Refusal::Malformed)).await;
 }
 
 #[tokio::test]
 async fn checks_go_to_the_leader_and_lease_requests_to_the_primary_node() {
     let Both { stream, mut primary, mut direct, _nodes } = both().await;
     let checked = check(&stream);
-    let asks = direct.hear_asks().await;
+    let asks = direct.receive_asks().await;
     assert_eq!(asks.settled, [Settled { session: asks.asks[0].id.session, below: asks.asks[0].id.seq }]);
     answer(&direct, &asks.asks[0]).await;
     assert_eq!(checked.await.unwrap(), Ok(REPLY));
@@ -95,7 +97,7 @@ async fn a_check_moves_to_the_primary_stream_under_its_id_when_the_leader_is_los
 #[tokio::test]
 async fn a_leader_that_stops_is_left_without_a_failed_check() {
     let Both { stream, mut primary, direct, _nodes } = both().await;
-    direct.say(LeaseResponse::GoAway).await;
+    direct.send(LeaseResponse::GoAway).await;
     eventually(|| stream.direct_streams() == 0).await;
     let checked = check(&stream);
     let ask = next_ask(&mut primary).await;
@@ -110,9 +112,9 @@ async fn closing_waits_for_the_checks_on_a_direct_stream() {
     let ask = next_ask(&mut direct).await;
     let nodes = async {
         answer(&direct, &ask).await;
-        assert_eq!(primary.hear().await, LeaseRequest::Bye);
+        assert_eq!(primary.receive().await, LeaseRequest::Bye);
         drop(primary);
     };
-    assert_eq!(tokio::join!(stream.close(PATIENCE), nodes), (true, ()));
+    assert_eq!(tokio::join!(stream.close(TIMEOUT), nodes), (true, ()));
     assert_eq!(checked.await.unwrap(), Ok(REPLY));
 }

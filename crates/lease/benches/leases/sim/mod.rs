@@ -2,10 +2,10 @@
 //!
 //! Not here: clocks that run at wrong speeds and edges that misbehave, which the crate's tests have.
 
-mod chance;
 mod meter;
 mod net;
 mod policy;
+mod rng;
 mod traffic;
 
 use self::meter::{Meter, limit_of};

@@ -6,8 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use super::chance::Chance;
 use super::meter::Meter;
+use super::rng::Rng;
 use super::traffic::Arrival;
 
 pub(crate) const REGIONS: usize = 3;
@@ -88,7 +88,7 @@ pub(crate) struct Net<M> {
     next: u64,
     wakes: BTreeMap<Place, u64>,
     batches: BTreeMap<(Place, Place), u64>,
-    chance: Chance,
+    rng: Rng,
     crashes: bool,
     /// What is measured.
     pub(crate) meter: Meter,
@@ -103,7 +103,7 @@ impl<M> Net<M> {
             next: 0,
             wakes: BTreeMap::new(),
             batches: BTreeMap::new(),
-            chance: Chance::new(!seed),
+            rng: Rng::new(!seed),
             crashes,
             meter,
         };
@@ -162,7 +162,7 @@ impl<M> Net<M> {
     }
 
     fn send(&mut self, from: Place, to: Place, leaves: u64, message: M) {
-        let way = ROUND_TRIPS[from.region()][to.region()] / 2 + self.chance.below(JITTER);
+        let way = ROUND_TRIPS[from.region()][to.region()] / 2 + self.rng.below(JITTER);
         if !self.is_down(from, leaves) && !self.is_down(to, leaves + way) {
             self.push(leaves + way, Event::Deliver { to, from, message });
         }

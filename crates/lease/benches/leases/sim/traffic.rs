@@ -4,8 +4,8 @@
 //! that depends on the key, and evenly within a region. With bursts, a key's rate rises 2.5-fold everywhere for 0.5 s
 //! of every 2.5 s, at a phase that depends on the key.
 
-use super::chance::{Chance, mix};
 use super::net::{EDGES_PER_REGION, REGIONS};
+use super::rng::{Rng, mix};
 
 /// At most one request falls into a slot, so that arrivals are near to Poisson without a logarithm.
 const SLOT_NANOS: u64 = 10_000;
@@ -49,7 +49,7 @@ pub(crate) struct Arrival {
 /// The requests of a workload, in order.
 pub(crate) struct Traffic {
     workload: Workload,
-    chance: Chance,
+    rng: Rng,
     /// Sums of weights up to and with each (key, edge).
     sums: Vec<(u64, usize, usize)>,
     slot: u64,
@@ -67,7 +67,7 @@ impl Traffic {
                 sums.push((sum, key, edge));
             }
         }
-        Self { chance: Chance::new(workload.seed), workload, sums, slot: 0 }
+        Self { rng: Rng::new(workload.seed), workload, sums, slot: 0 }
     }
 
     /// Tenths of the even rate at which a key is asked for at `at`.
@@ -88,13 +88,13 @@ impl Iterator for Traffic {
         while self.slot < end {
             self.slot += 1;
             let peak = self.workload.per_second * most / CALM;
-            if self.chance.below(NANOS_PER_SECOND / SLOT_NANOS) >= peak {
+            if self.rng.below(NANOS_PER_SECOND / SLOT_NANOS) >= peak {
                 continue;
             }
-            let drawn = self.chance.below(self.sums.last().expect("a key").0);
+            let drawn = self.rng.below(self.sums.last().expect("a key").0);
             let (_, key, edge) = self.sums[self.sums.partition_point(|&(sum, ..)| sum <= drawn)];
             let at = self.slot * SLOT_NANOS;
-            if !self.workload.bursts || self.chance.below(most) < self.pace(key, at) {
+            if !self.workload.bursts || self.rng.below(most) < self.pace(key, at) {
                 return Some(Arrival { at, edge, key });
             }
         }

@@ -21,7 +21,7 @@ struct Level {
 struct Copied {
     level: Level,
     /// Admitted but not yet reported.
-    untold: u64,
+    unreported: u64,
 }
 
 pub(crate) struct Optimistic {
@@ -40,7 +40,7 @@ impl Optimistic {
     pub(crate) fn new(limit: Limit, keys: usize) -> Self {
         debug_assert!(matches!(limit.algorithm(), Algorithm::TokenBucket { .. }), "levels are buckets'");
         let full = Level { parts: i128::from(limit.cap()) * i128::from(limit.period().0), at: 0 };
-        let fresh = Copied { level: full, untold: 0 };
+        let fresh = Copied { level: full, unreported: 0 };
         Self { owners: vec![full; keys], edges: vec![vec![fresh; keys]; EDGES], limit }
     }
 
@@ -63,7 +63,7 @@ impl Policy for Optimistic {
         copy.level = self.refilled(copy.level, net.now());
         if copy.level.parts >= self.units(1) {
             copy.level.parts -= self.units(1);
-            copy.untold += 1;
+            copy.unreported += 1;
             net.spend(key, 1);
             net.admit(arrival);
         } else {
@@ -82,8 +82,8 @@ impl Policy for Optimistic {
                 net.reply(at, from, Message::Level { key, parts: level.parts });
             }
             (Message::Level { key, parts }, Place::Edge(edge)) => {
-                let untold = self.units(self.edges[edge][key].untold);
-                self.edges[edge][key].level = Level { parts: parts - untold, at: net.now() };
+                let unreported = self.units(self.edges[edge][key].unreported);
+                self.edges[edge][key].level = Level { parts: parts - unreported, at: net.now() };
             }
             (Message::Level { .. }, Place::Node(_)) => {}
         }
@@ -92,7 +92,7 @@ impl Policy for Optimistic {
     fn wake(&mut self, at: Place, net: &mut Net<Message>) {
         let Place::Edge(edge) = at else { return };
         for (key, copy) in self.edges[edge].iter_mut().enumerate() {
-            let admitted = std::mem::take(&mut copy.untold);
+            let admitted = std::mem::take(&mut copy.unreported);
             if admitted > 0 {
                 net.call(at, owner(key), Message::Report { key, admitted });
             }

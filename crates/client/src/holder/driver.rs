@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::Shared;
-use super::stripe::{Slot, Work};
+use super::stripe::{Effects, Slot};
 use crate::{NoGrant, Upstream, UpstreamAnswer};
 
 /// Responses handled before timers are checked again.
@@ -26,7 +26,7 @@ pub(super) async fn run<U: Upstream>(
     let mut answers = Vec::with_capacity(ANSWERS_MAX);
     let mut notices = shared.upstream.notices();
     loop {
-        let sleep_for = shared.rest();
+        let sleep_for = shared.schedule_wake();
         tokio::select! {
             _ = answered.recv_many(&mut answers, ANSWERS_MAX) => {}
             Some(notice) = async { Some(notices.as_mut()?.recv().await) } => match notice {
@@ -34,19 +34,19 @@ pub(super) async fn run<U: Upstream>(
                 Err(RecvError::Lagged(lost)) => tracing::debug!(lost, "notices from owners were dropped"),
                 Err(RecvError::Closed) => notices = None,
             },
-            () = shared.poke.notified() => {}
+            () = shared.wake_driver.notified() => {}
             () = sleep(sleep_for) => {}
         }
         for answer in answers.drain(..) {
-            shared.answered(&answer);
+            shared.handle_response(&answer);
         }
-        shared.look();
+        shared.fire_timers();
     }
 }
 
 impl<U: Upstream> Shared<U> {
     /// Publishes the next wake-up time and returns the time until then.
-    fn rest(&self) -> Duration {
+    fn schedule_wake(&self) -> Duration {
         // A thread that sets a timer concurrently either sees this value and wakes the task, or is seen by the scan
         // below.
         self.asleep_until.store(u64::MAX, Ordering::SeqCst);
@@ -55,17 +55,17 @@ impl<U: Upstream> Shared<U> {
         Duration::from_nanos(due.saturating_sub(self.clock.boot().0)).min(SLEEP_MAX)
     }
 
-    fn look(&self) {
+    fn fire_timers(&self) {
         let now = self.clock.boot();
         for (number, stripe) in self.stripes.iter().enumerate() {
             if stripe.due() <= now {
-                self.touch_stripe(number, now, |inside| inside.wallet.handle_timeout(now));
+                self.with_stripe(number, now, |state| state.wallet.handle_timeout(now));
             }
         }
     }
 
-    fn answered(&self, answer: &UpstreamAnswer) {
-        if self.numbered(answer) {
+    fn handle_response(&self, answer: &UpstreamAnswer) {
+        if self.handle_slot_response(answer) {
             return;
         }
         let UpstreamAnswer { id, outcome } = answer;
@@ -74,45 +74,45 @@ impl<U: Upstream> Shared<U> {
             return;
         };
         let now = self.clock.boot();
-        let mut work = Work::default();
-        let mut inside = self.stripes[number].lock();
+        let mut effects = Effects::default();
+        let mut state = self.stripes[number].lock();
         match outcome {
             Ok(grant) => {
-                inside.wallet.handle_leased(*id, &grant.leased, now);
+                state.wallet.handle_leased(*id, &grant.leased, now);
             }
-            Err(NoGrant::Overloaded | NoGrant::Refused(_)) => inside.wallet.handle_refused(*id, now),
+            Err(NoGrant::Overloaded | NoGrant::Refused(_)) => state.wallet.handle_refused(*id, now),
             // The wallet retries on its own timer.
             Err(NoGrant::Unreachable) => {}
         }
-        inside.collect(now, Some(outcome), &mut work);
-        self.stripes[number].unlock(inside);
-        self.act(work);
+        state.collect(now, Some(outcome), &mut effects);
+        self.stripes[number].unlock(state);
+        self.run_effects(effects);
     }
 
     /// Call this after unlocking the stripe.
-    pub(super) fn act(&self, work: Work) {
-        let Work { tell, lent, mut asks, settled, slots, emptied, due } = work;
+    pub(super) fn run_effects(&self, effects: Effects) {
+        let Effects { replies, lent, mut asks, settled, slots, drained, due } = effects;
         for Slot { key, number, parts, sent } in slots {
-            self.set_aside.slot(self.upstream.shard(key), number, parts, sent, self.clock.boot());
+            self.reserves.slot(self.upstream.shard(key), number, parts, sent, self.clock.boot());
         }
-        asks.iter_mut().for_each(|ask| self.want_number(ask));
+        asks.iter_mut().for_each(|ask| self.add_slot_request(ask));
         if let Some(settled) = settled {
             let lifetime = asks.iter().map(|ask| edge_lifetime(ask.ask.lifetime)).max().unwrap_or_default();
             let deadline = Instant::now() + Duration::from_nanos(lifetime.0);
             self.upstream.lease(asks, settled, deadline, &self.answers);
         }
-        for (waiting, heard) in tell {
+        for (waiting, wait_result) in replies {
             // The waiter may have been dropped.
-            let _ = waiting.send(heard);
+            let _ = waiting.send(wait_result);
         }
         for (waiting, leased) in lent {
             let _ = waiting.send(leased);
         }
-        if emptied {
-            self.emptied.send_modify(|stripes| *stripes += 1);
+        if drained {
+            self.drained.send_modify(|stripes| *stripes += 1);
         }
         if due.is_some_and(|due| due < BootTime(self.asleep_until.load(Ordering::SeqCst))) {
-            self.poke.notify_one();
+            self.wake_driver.notify_one();
         }
     }
 }

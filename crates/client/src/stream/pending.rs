@@ -12,9 +12,9 @@ use leasehold_wire::lease::{ASKS_MAX, Answer, Asks, Outcome, Unanswered};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::pack::{Asked, Packer, Question};
+use super::pack::{Operation, Packer, Traced};
 use super::queues::{Queues, Via};
-use super::reach::Reach;
+use super::reachability::Reachability;
 use crate::{Answers, Grant, NoGrant, UpstreamAnswer};
 
 /// Further requests fail as overloaded. This is a few seconds of a node's throughput, and a later response would be
@@ -22,14 +22,14 @@ use crate::{Answers, Grant, NoGrant, UpstreamAnswer};
 const OPEN_MAX: usize = 64 << 10;
 /// Sessions with an unsent [`Settled`] watermark. Further updates are dropped until the next message, which only makes
 /// the node keep its cached replies longer.
-const SESSIONS_UNTOLD_MAX: usize = 512;
+const UNSENT_WATERMARKS_MAX: usize = 512;
 
 /// While the primary node reaches no owner, one check in this many skips the direct streams. That node may otherwise
 /// get only the checks of a failed shard, and be wrongly abandoned.
 const PROBE_EVERY: u64 = 16;
 
 #[derive(Debug)]
-pub(super) struct Desk {
+pub(super) struct PendingRequests {
     next_tag: u64,
     /// The session for ids generated here, for requests that have none.
     session: u128,
@@ -43,30 +43,30 @@ pub(super) struct Desk {
     deadlines: BTreeSet<(Instant, u64)>,
     pub(super) queues: Queues,
     /// Per session, the [`Settled`] watermark that has yet to be sent.
-    untold: BTreeMap<u128, u64>,
-    reach: Reach,
+    unsent_watermarks: BTreeMap<u128, u64>,
+    reachability: Reachability,
 }
 
 #[derive(Debug)]
 struct Open {
     id: RequestId,
-    asked: Asked,
+    traced: Traced,
     deadline: Instant,
-    asker: Asker,
+    responder: Responder,
 }
 
 /// Where a response is delivered.
 #[derive(Debug)]
-pub(super) enum Asker {
+pub(super) enum Responder {
     /// A channel shared by many lease requests.
     Pool { id: RequestId, answers: Answers },
     /// A caller that waits for this response alone.
     Caller(oneshot::Sender<Outcome>),
 }
 
-impl Asker {
+impl Responder {
     /// Ignores a receiver that has been dropped.
-    pub(super) fn tell(self, outcome: Outcome) {
+    pub(super) fn respond(self, outcome: Outcome) {
         match self {
             Self::Pool { id, answers } => {
                 let _ = answers.send(UpstreamAnswer { id, outcome: grant(outcome) });
@@ -94,12 +94,12 @@ fn grant(outcome: Outcome) -> Result<Grant, NoGrant> {
 
 /// A response that is ready to be delivered.
 #[derive(Debug)]
-pub(super) struct Due {
-    pub(super) asker: Asker,
+pub(super) struct Completed {
+    pub(super) responder: Responder,
     pub(super) outcome: Outcome,
 }
 
-impl Desk {
+impl PendingRequests {
     /// `session` must be random. It is used to generate request ids.
     pub(super) fn new(session: u128) -> Self {
         Self {
@@ -112,8 +112,8 @@ impl Desk {
             own: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             queues: Queues::default(),
-            untold: BTreeMap::new(),
-            reach: Reach::default(),
+            unsent_watermarks: BTreeMap::new(),
+            reachability: Reachability::default(),
         }
     }
 
@@ -121,18 +121,18 @@ impl Desk {
     pub(super) fn put_lease(
         &mut self,
         id: RequestId,
-        asked: impl Into<Asked>,
+        traced: impl Into<Traced>,
         (now, deadline): (Instant, Instant),
-        asker: Asker,
-    ) -> Result<(), Asker> {
+        responder: Responder,
+    ) -> Result<(), Responder> {
         if let Some(&tag) = self.leases.get(&id) {
-            let open = self.open.get_mut(&tag).expect("what is listed is open");
+            let open = self.open.get_mut(&tag).expect("an indexed request is open");
             self.deadlines.remove(&(open.deadline, tag));
             open.deadline = open.deadline.max(deadline);
             self.deadlines.insert((open.deadline, tag));
             return Ok(());
         }
-        let tag = self.put(id, asked.into(), (now, deadline), asker)?;
+        let tag = self.put(id, traced.into(), (now, deadline), responder)?;
         self.leases.insert(id, tag);
         Ok(())
     }
@@ -141,15 +141,16 @@ impl Desk {
     pub(super) fn put_exact(
         &mut self,
         id: Option<RequestId>,
-        asked: impl Into<Asked>,
+        traced: impl Into<Traced>,
         (now, deadline): (Instant, Instant),
-        asker: Asker,
-    ) -> Result<(), Asker> {
+        responder: Responder,
+    ) -> Result<(), Responder> {
         if let Some(id) = id {
-            return self.put(id, asked.into(), (now, deadline), asker).map(|_| ());
+            return self.put(id, traced.into(), (now, deadline), responder).map(|_| ());
         }
         let seq = self.next_seq;
-        let tag = self.put(RequestId { session: self.session, seq }, asked.into(), (now, deadline), asker)?;
+        let tag =
+            self.put(RequestId { session: self.session, seq }, traced.into(), (now, deadline), responder)?;
         self.next_seq += 1;
         self.own.insert(seq, tag);
         Ok(())
@@ -158,19 +159,19 @@ impl Desk {
     fn put(
         &mut self,
         id: RequestId,
-        asked: Asked,
+        traced: Traced,
         (now, deadline): (Instant, Instant),
-        asker: Asker,
-    ) -> Result<u64, Asker> {
+        responder: Responder,
+    ) -> Result<u64, Responder> {
         if self.open.len() >= OPEN_MAX {
-            return Err(asker);
+            return Err(responder);
         }
         let tag = self.next_tag;
         self.next_tag += 1;
-        let is_probe = self.reach.is_in_doubt() && tag.is_multiple_of(PROBE_EVERY);
-        let key = asked.question.only_key().filter(|_| !is_probe);
+        let is_probe = self.reachability.is_failing() && tag.is_multiple_of(PROBE_EVERY);
+        let key = traced.operation.only_key().filter(|_| !is_probe);
         let via = key.map_or(Via::Primary, |key| self.queues.route(key, now));
-        self.open.insert(tag, Open { id, asked, deadline, asker });
+        self.open.insert(tag, Open { id, traced, deadline, responder });
         self.deadlines.insert((deadline, tag));
         let queue = self.queues.of(via);
         // The stream's task drains the queue, so only the first request needs to wake it.
@@ -183,10 +184,10 @@ impl Desk {
 
     /// Records that a session will not retry requests below a sequence number. The next message tells the node.
     pub(super) fn settle(&mut self, settled: Settled) {
-        if settled.below == 0 || self.untold.len() >= SESSIONS_UNTOLD_MAX {
+        if settled.below == 0 || self.unsent_watermarks.len() >= UNSENT_WATERMARKS_MAX {
             return;
         }
-        let below = self.untold.entry(settled.session).or_default();
+        let below = self.unsent_watermarks.entry(settled.session).or_default();
         *below = settled.below.max(*below);
     }
 
@@ -203,21 +204,21 @@ impl Desk {
             self.queues.all().for_each(|queue| queue.settled_below = 0);
         }
         if via == Via::Primary {
-            self.reach.lost();
+            self.reachability.lost();
         }
         self.queues.lost(via, |tag| self.open.contains_key(&tag));
     }
 
     /// Builds a stream's next message, oldest requests first. `None` if the queue is empty or the in-flight limit is
     /// reached.
-    pub(super) fn fill(&mut self, via: Via, asks_max: usize, now: Instant) -> Option<Asks> {
+    pub(super) fn next_batch(&mut self, via: Via, asks_max: usize, now: Instant) -> Option<Asks> {
         let queue = self.queues.of(via);
         let room = asks_max.saturating_sub(queue.in_flight.len()).min(ASKS_MAX).min(queue.unsent.len());
         let mut packer = Packer::with_capacity(room);
         for _ in 0..room {
             let tag = *queue.unsent.first()?;
-            let Open { id, asked, deadline, .. } = self.open.get(&tag).expect("what is unsent is open");
-            if !packer.add(tag, *id, asked, left(*deadline, now)) {
+            let Open { id, traced, deadline, .. } = self.open.get(&tag).expect("an unsent request is open");
+            if !packer.add(tag, *id, traced, left(*deadline, now)) {
                 break;
             }
             queue.unsent.pop_first();
@@ -225,62 +226,68 @@ impl Desk {
             queue.silent_since.get_or_insert(now);
         }
         let asks = Some(packer.finish()).filter(|asks| !asks.asks.is_empty())?;
-        Some(Asks { settled: self.news(via), ..asks })
+        Some(Asks { settled: self.take_watermarks(via), ..asks })
     }
 
     /// The watermarks that this stream's node has not received yet.
-    fn news(&mut self, via: Via) -> Vec<Settled> {
-        let mut news = if via == Via::Primary { std::mem::take(&mut self.untold) } else { BTreeMap::new() };
+    fn take_watermarks(&mut self, via: Via) -> Vec<Settled> {
+        let mut watermarks =
+            if via == Via::Primary { std::mem::take(&mut self.unsent_watermarks) } else { BTreeMap::new() };
         let below = self.own.keys().next().copied().unwrap_or(self.next_seq);
         let queue = self.queues.of(via);
         // Send one even before anything is settled: a node treats the ids of an unknown session as supplied by the
         // caller.
         if below > queue.settled_below && self.next_seq > 1 {
             queue.settled_below = below;
-            news.insert(self.session, below);
+            watermarks.insert(self.session, below);
         }
-        news.into_iter().map(|(session, below)| Settled { session, below }).collect()
+        watermarks.into_iter().map(|(session, below)| Settled { session, below }).collect()
     }
 
     /// Updates the primary node's health from a response. Returns whether to switch to another node.
-    pub(super) fn gives_node_up(&mut self, answer: &Answer, now: Instant) -> bool {
+    pub(super) fn should_switch_node(&mut self, answer: &Answer, now: Instant) -> bool {
         let Outcome::Unanswered(why) = &answer.outcome else {
-            self.reach.reached(now);
+            self.reachability.reached(now);
             return false;
         };
         let sent = self.queues.primary.in_flight.get(&answer.tag).filter(|_| *why == Unanswered::Unreachable);
-        sent.is_some_and(|&sent| self.reach.missed(sent, now))
+        sent.is_some_and(|&sent| self.reachability.missed(sent, now))
     }
 
     /// Completes a request, and returns its response and latency. `None` if it is no longer open.
-    pub(super) fn answered(&mut self, via: Via, answer: Answer, now: Instant) -> Option<(Due, Duration)> {
+    pub(super) fn answered(
+        &mut self,
+        via: Via,
+        answer: Answer,
+        now: Instant,
+    ) -> Option<(Completed, Duration)> {
         let queue = self.queues.of(via);
         let sent = queue.in_flight.remove(&answer.tag)?;
         queue.silent_since = (!queue.in_flight.is_empty()).then_some(now);
         let open = self.close(answer.tag)?;
-        Some((Due { asker: open.asker, outcome: answer.outcome }, now - sent))
+        Some((Completed { responder: open.responder, outcome: answer.outcome }, now - sent))
     }
 
     /// Removes expired requests and returns their responders. They are never resent, but may have been applied.
-    pub(super) fn expired(&mut self, now: Instant) -> Vec<Asker> {
-        let mut askers = Vec::new();
+    pub(super) fn expired(&mut self, now: Instant) -> Vec<Responder> {
+        let mut responders = Vec::new();
         while let Some(&(deadline, tag)) = self.deadlines.first() {
             if deadline > now {
                 break;
             }
             self.queues.all().any(|queue| queue.unsent.remove(&tag));
-            askers.extend(self.close(tag).map(|open| open.asker));
+            responders.extend(self.close(tag).map(|open| open.responder));
         }
-        askers
+        responders
     }
 
     /// Removes all requests at shutdown and returns their responders.
-    pub(super) fn clear(&mut self) -> Vec<Asker> {
+    pub(super) fn clear(&mut self) -> Vec<Responder> {
         self.deadlines.clear();
         self.leases.clear();
         self.own.clear();
         self.queues.all().for_each(|queue| queue.unsent.clear());
-        std::mem::take(&mut self.open).into_values().map(|open| open.asker).collect()
+        std::mem::take(&mut self.open).into_values().map(|open| open.responder).collect()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -294,10 +301,10 @@ impl Desk {
     fn close(&mut self, tag: u64) -> Option<Open> {
         let open = self.open.remove(&tag)?;
         self.deadlines.remove(&(open.deadline, tag));
-        match open.asked.question {
-            Question::Lease { .. } => drop(self.leases.remove(&open.id)),
-            Question::Exact { .. } if open.id.session == self.session => drop(self.own.remove(&open.id.seq)),
-            Question::Exact { .. } => {}
+        match open.traced.operation {
+            Operation::Lease { .. } => drop(self.leases.remove(&open.id)),
+            Operation::Exact { .. } if open.id.session == self.session => drop(self.own.remove(&open.id.seq)),
+            Operation::Exact { .. } => {}
         }
         Some(open)
     }

@@ -18,8 +18,8 @@ fn matched(rule: &str, user: &str) -> Matched {
     Rule::matched(&Arc::clone(&domain.rules[0]), &attributes).expect("it applies")
 }
 
-fn wanted(matched: &Matched, cost: u64) -> Wanted<'_> {
-    Wanted {
+fn wanted(matched: &Matched, cost: u64) -> ReserveDemand<'_> {
+    ReserveDemand {
         shard: SHARD,
         key: matched.key.expect("a counter"),
         limit: matched.owner(),
@@ -34,10 +34,10 @@ fn at(secs: u64) -> BootTime {
 }
 
 /// A holder with a fallback slot whose share has had time to fill.
-fn numbered() -> SetAside {
-    let set_aside = SetAside::default();
-    set_aside.slot(SHARD, 0, 1, at(0), at(0));
-    set_aside
+fn with_slot() -> Reserves {
+    let reserves = Reserves::default();
+    reserves.slot(SHARD, 0, 1, at(0), at(0));
+    reserves
 }
 
 fn allowed(decisions: &[Option<Decision>]) -> Vec<Option<(bool, u64)>> {
@@ -47,18 +47,18 @@ fn allowed(decisions: &[Option<Decision>]) -> Vec<Option<(bool, u64)>> {
 #[test]
 fn there_is_no_reserve_without_a_fallback_slot() {
     let one = matched("limit: 3200/s, on_unavailable: local", "a");
-    assert_eq!(allowed(&SetAside::default().stand_in(&[wanted(&one, 1)], at(9))), [None]);
+    assert_eq!(allowed(&Reserves::default().fallback(&[wanted(&one, 1)], at(9))), [None]);
 }
 
 #[test]
 fn one_key_wanted_twice_pays_for_both_or_neither() {
     // This holder's share has a burst of ten.
     let one = matched("limit: 3200/s, on_unavailable: local", "a");
-    let set_aside = numbered();
+    let reserves = with_slot();
     let both = [wanted(&one, 6), wanted(&one, 6)];
-    assert_eq!(allowed(&set_aside.stand_in(&both, at(9))), [Some((true, 0)), Some((false, 0))]);
+    assert_eq!(allowed(&reserves.fallback(&both, at(9))), [Some((true, 0)), Some((false, 0))]);
     let both = [wanted(&one, 6), wanted(&one, 4)];
-    assert_eq!(allowed(&set_aside.stand_in(&both, at(9))), [Some((true, 6)), Some((true, 4))]);
+    assert_eq!(allowed(&reserves.fallback(&both, at(9))), [Some((true, 6)), Some((true, 4))]);
 }
 
 #[test]
@@ -67,10 +67,10 @@ fn a_demand_that_fails_closed_leaves_other_reserves_uncharged() {
         matched("limit: 3200/s, on_unavailable: local", "a"),
         matched("limit: 3200/s, on_unavailable: deny", "b"),
     );
-    let set_aside = numbered();
+    let reserves = with_slot();
     let several = [wanted(&local, 10), wanted(&deny, 1)];
-    assert_eq!(allowed(&set_aside.stand_in(&several, at(9))), [Some((true, 0)), None]);
-    assert_eq!(allowed(&set_aside.stand_in(&[wanted(&local, 10)], at(9))), [Some((true, 10))]);
+    assert_eq!(allowed(&reserves.fallback(&several, at(9))), [Some((true, 0)), None]);
+    assert_eq!(allowed(&reserves.fallback(&[wanted(&local, 10)], at(9))), [Some((true, 10))]);
 }
 
 #[test]
@@ -80,29 +80,29 @@ fn a_demand_that_fails_open_does_not_block_the_others() {
         matched("limit: 3200/s, on_unavailable: allow", "b"),
     );
     let several = [wanted(&local, 10), wanted(&allow, 1)];
-    assert_eq!(allowed(&numbered().stand_in(&several, at(9))), [Some((true, 10)), None]);
+    assert_eq!(allowed(&with_slot().fallback(&several, at(9))), [Some((true, 10)), None]);
 }
 
 #[test]
 fn the_overshoot_allowance_adds_to_the_reserve() {
     let one = matched("limit: 3200/s, on_unavailable: local, max_overshoot: 0.1", "a");
-    let set_aside = numbered();
-    let ten = || allowed(&set_aside.stand_in(&[wanted(&one, 9)], at(9)));
+    let reserves = with_slot();
+    let ten = || allowed(&reserves.fallback(&[wanted(&one, 9)], at(9)));
     assert_eq!([ten(), ten(), ten()].concat(), [Some((true, 9)), Some((true, 9)), Some((false, 0))]);
 }
 
 #[test]
 fn a_holder_behind_a_broker_gets_its_part_of_the_share() {
     let one = matched("limit: 3200/s, on_unavailable: local", "a");
-    let set_aside = SetAside::default();
-    set_aside.slot(SHARD, 0, 5, at(0), at(0));
-    assert_eq!(allowed(&set_aside.stand_in(&[wanted(&one, 3)], at(9))), [Some((false, 0))]);
-    assert_eq!(allowed(&set_aside.stand_in(&[wanted(&one, 2)], at(9))), [Some((true, 2))]);
+    let reserves = Reserves::default();
+    reserves.slot(SHARD, 0, 5, at(0), at(0));
+    assert_eq!(allowed(&reserves.fallback(&[wanted(&one, 3)], at(9))), [Some((false, 0))]);
+    assert_eq!(allowed(&reserves.fallback(&[wanted(&one, 2)], at(9))), [Some((true, 2))]);
 }
 
 #[test]
 fn a_slot_needs_renewal_before_it_expires() {
-    let set_aside = numbered();
-    assert!(set_aside.is_numbered(SHARD, 32, at(2_600)));
-    assert!(!set_aside.is_numbered(SHARD, 32, at(2_800)));
+    let reserves = with_slot();
+    assert!(reserves.has_slot(SHARD, 32, at(2_600)));
+    assert!(!reserves.has_slot(SHARD, 32, at(2_800)));
 }

@@ -20,7 +20,7 @@ pub const HOLDERS_PER_KEY_MAX: usize = 256;
 pub const USAGE_MAX: usize = 256;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Held {
+pub(super) struct KeyEntry {
     due: Vec<Due>,
     leases: Vec<Lease>,
     holders: Vec<Holder>,
@@ -54,7 +54,7 @@ pub(super) struct Counter<'a> {
 
 /// The lease id, fallback slot and ledger space available to a request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Terms {
+pub(super) struct Allotment {
     pub(super) id: LeaseId,
     pub(super) slot: Option<u16>,
     /// Leases and holders that there is room for.
@@ -70,7 +70,7 @@ pub(super) struct Outcome {
     pub(super) changed: bool,
 }
 
-impl Held {
+impl KeyEntry {
     /// Charges expired leases to the counter, each at its expiry time, and returns the tokens still outstanding.
     ///
     /// The state advances only to the last expiry, so the result does not depend on when this runs.
@@ -127,16 +127,16 @@ impl Held {
     }
 
     /// The next expiry to process.
-    pub(super) fn wake(&self) -> Option<Stamp> {
+    pub(super) fn next_expiry(&self) -> Option<Stamp> {
         let ended = self.due.first().map(|due| due.at);
         ended.or_else(|| self.holders.iter().map(|holder| holder.until).max())
     }
 
     /// Whether any report exceeds the recorded totals.
-    pub(super) fn is_news(&self, edge: EdgeId, usage: &[Usage]) -> bool {
+    pub(super) fn has_new_usage(&self, edge: EdgeId, usage: &[Usage]) -> bool {
         usage.iter().take(USAGE_MAX).any(|usage| {
-            self.place(edge, usage.lease).is_some_and(|place| {
-                let lease = &self.leases[place];
+            self.find_lease(edge, usage.lease).is_some_and(|index| {
+                let lease = &self.leases[index];
                 usage.spent_total > lease.spent || usage.returned_total > lease.returned
             })
         })
@@ -147,39 +147,39 @@ impl Held {
         &mut self,
         counter: &mut Counter<'_>,
         ask: &LeaseAsk,
-        terms: Terms,
+        allotment: Allotment,
         totals: &mut Totals,
     ) -> Outcome {
         let mut counted = false;
         for usage in ask.usage.iter().take(USAGE_MAX) {
-            counted |= self.usage(counter, ask.edge, *usage, totals);
+            counted |= self.apply_usage(counter, ask.edge, *usage, totals);
         }
         let demand = Wanted::of(ask);
         let registers = demand.want > demand.need;
-        let place = self.holders.iter().position(|holder| holder.edge == ask.edge);
-        let known = place.is_some() || (self.holders.len() < HOLDERS_PER_KEY_MAX && terms.room > 0);
+        let index = self.holders.iter().position(|holder| holder.edge == ask.edge);
+        let known = index.is_some() || (self.holders.len() < HOLDERS_PER_KEY_MAX && allotment.room > 0);
         let lifetime = lifetime(counter.limit, counter.at, ask.lifetime);
-        let edges = self.holders.len() + usize::from(place.is_none());
-        let pays = sizing::pays(counter.limit, edges);
-        let lends = registers
+        let edges = self.holders.len() + usize::from(index.is_none());
+        let is_worth_leasing = sizing::is_worth_leasing(counter.limit, edges);
+        let may_lease = registers
             && known
-            && pays
+            && is_worth_leasing
             && lifetime.is_some()
             && counter.limit.lends()
-            && self.fits(terms.room);
+            && self.fits(allotment.room);
         let fair = self.fair(counter.limit, ask);
-        let share = self.share(counter, demand, fair, lends);
+        let share = self.share(counter, demand, fair, may_lease);
         let lifetime = lifetime.unwrap_or(LIFETIME_MIN);
-        let lease = self.give(counter, ask.edge, share, lifetime, terms.id, totals);
+        let lease = self.grant(counter, ask.edge, share, lifetime, allotment.id, totals);
         let after = counter.limit.decide_beside(counter.state, counter.at, Ask::PEEK, self.out());
-        let gate = gate(counter.limit, demand, share, fair, (registers && !pays, &after));
+        let gate = gate(counter.limit, demand, share, fair, (registers && !is_worth_leasing, &after));
         let taken = share.sync > 0 || share.granted > 0;
         counted |= taken;
         let mut changed = counted;
         if registers && known {
             let until = counter.at.after(owner_lifetime(lifetime)).after(gate.unwrap_or(Nanos::ZERO));
             changed |=
-                self.register(place, Holder { edge: ask.edge, rate: ask.rate, until }, counter.at, taken);
+                self.register(index, Holder { edge: ask.edge, rate: ask.rate, until }, counter.at, taken);
         }
         totals.gates += u64::from(gate.is_some() && changed);
         let retry_after = (share.sync < demand.need).then(|| match after.retry_after {
@@ -195,18 +195,24 @@ impl Held {
             retry_after,
             remaining: after.remaining,
             reset_after: after.reset_after,
-            slot: terms.slot,
+            slot: allotment.slot,
             at: counter.at,
         };
         Outcome { leased, counter: counted, changed }
     }
 
     /// Applies the new part of a cumulative report, capped at the grant. Ignores reports on another holder's lease.
-    fn usage(&mut self, counter: &mut Counter<'_>, edge: EdgeId, usage: Usage, totals: &mut Totals) -> bool {
-        let Some(place) = self.place(edge, usage.lease) else { return false };
-        let (lease, out) = (self.leases[place], self.out().units());
-        let spent = usage.spent_total.saturating_sub(lease.spent).min(self.due[place].units);
-        let rest = self.due[place].units - spent;
+    fn apply_usage(
+        &mut self,
+        counter: &mut Counter<'_>,
+        edge: EdgeId,
+        usage: Usage,
+        totals: &mut Totals,
+    ) -> bool {
+        let Some(index) = self.find_lease(edge, usage.lease) else { return false };
+        let (lease, out) = (self.leases[index], self.out().units());
+        let spent = usage.spent_total.saturating_sub(lease.spent).min(self.due[index].units);
+        let rest = self.due[index].units - spent;
         let returned = usage.returned_total.saturating_sub(lease.returned).min(rest);
         if spent == 0 && returned == 0 {
             return false;
@@ -214,12 +220,12 @@ impl Held {
         let Counter { limit, state, at } = counter;
         limit.spent(state, *at, spent, out);
         limit.returned(state, *at, returned, lease.granted_at, out - spent);
-        self.leases[place].spent += spent;
-        self.leases[place].returned += returned;
-        self.due[place].units = rest - returned;
+        self.leases[index].spent += spent;
+        self.leases[index].returned += returned;
+        self.due[index].units = rest - returned;
         if rest == returned {
-            self.leases.remove(place);
-            self.due.remove(place);
+            self.leases.remove(index);
+            self.due.remove(index);
         }
         totals.spent += u128::from(spent);
         totals.returned += u128::from(returned);
@@ -227,14 +233,14 @@ impl Held {
         true
     }
 
-    fn share(&self, counter: &Counter<'_>, wanted: Wanted, fair: MilliRate, lends: bool) -> Share {
+    fn share(&self, counter: &Counter<'_>, wanted: Wanted, fair: MilliRate, may_lease: bool) -> Share {
         let out = self.out();
         let decision = counter.limit.decide_beside(counter.state, counter.at, Ask::PEEK, out);
         let supply = Supply { left: decision.remaining, out: out.units() };
         let others = self.holders.iter().filter(|holder| holder.edge != wanted.edge);
         let total = others.map(|holder| u128::from(holder.rate.0)).sum::<u128>() + u128::from(wanted.rate.0);
         let demand = Demand { need: wanted.need, want: wanted.want, fair, total };
-        sizing::share(counter.limit, supply, demand, lends)
+        sizing::share(counter.limit, supply, demand, may_lease)
     }
 
     fn fair(&self, limit: &Limit, ask: &LeaseAsk) -> MilliRate {
@@ -243,7 +249,7 @@ impl Held {
     }
 
     /// Charges the tokens needed immediately, and leases the rest.
-    fn give(
+    fn grant(
         &mut self,
         counter: &mut Counter<'_>,
         edge: EdgeId,
@@ -262,9 +268,9 @@ impl Held {
         }
         limit.lend(state, at, granted, out);
         let due = Due { at: at.after(owner_lifetime(lifetime)), units: granted };
-        let place = self.due.partition_point(|other| other.at <= due.at);
-        self.due.insert(place, due);
-        self.leases.insert(place, Lease { id, edge, granted, spent: 0, returned: 0, granted_at: at });
+        let index = self.due.partition_point(|other| other.at <= due.at);
+        self.due.insert(index, due);
+        self.leases.insert(index, Lease { id, edge, granted, spent: 0, returned: 0, granted_at: at });
         totals.granted += u128::from(granted);
         totals.live += u128::from(granted);
         Some(id)
@@ -272,8 +278,8 @@ impl Held {
 
     /// Records a holder's demand, and returns whether the entry changed. Without a grant, an entry within a factor of
     /// two and not close to expiry is left alone, so that repeated denials need no write.
-    fn register(&mut self, place: Option<usize>, holder: Holder, at: Stamp, taken: bool) -> bool {
-        let Some(noted) = place.map(|place| &mut self.holders[place]) else {
+    fn register(&mut self, index: Option<usize>, holder: Holder, at: Stamp, taken: bool) -> bool {
+        let Some(noted) = index.map(|index| &mut self.holders[index]) else {
             self.holders.push(holder);
             return true;
         };
@@ -292,7 +298,7 @@ impl Held {
         room >= 2 && self.leases.len() < LEASES_PER_KEY_MAX
     }
 
-    fn place(&self, edge: EdgeId, lease: LeaseId) -> Option<usize> {
+    fn find_lease(&self, edge: EdgeId, lease: LeaseId) -> Option<usize> {
         self.leases.iter().position(|other| other.id == lease && other.edge == edge)
     }
 

@@ -18,15 +18,15 @@ const KEYS_MAX: usize = 65_536;
 
 /// Kept per shard, because each shard assigns its own fallback slots.
 #[derive(Debug, Default)]
-pub(crate) struct SetAside {
+pub(crate) struct Reserves {
     shards: Mutex<BTreeMap<ShardId, Shares>>,
     /// Set under the lock.
-    given_up: AtomicBool,
+    released: AtomicBool,
 }
 
 /// One counter's part of a request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wanted<'a> {
+pub(crate) struct ReserveDemand<'a> {
     pub(crate) shard: ShardId,
     pub(crate) key: Key,
     pub(crate) limit: &'a Limit,
@@ -39,97 +39,99 @@ pub(crate) struct Wanted<'a> {
 struct Shares {
     /// This holder gets `1 / parts` of its slot's share.
     parts: u32,
-    kept_back: Allowances,
-    on_top: Allowances,
+    reserve: Allowances,
+    overshoot: Allowances,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    KeptBack,
-    OnTop,
+    Reserve,
+    Overshoot,
 }
 
-impl SetAside {
+impl Reserves {
     /// Records a fallback slot, granted for a request sent at `sent`.
     pub(crate) fn slot(&self, shard: ShardId, number: u16, parts: u32, sent: BootTime, now: BootTime) {
         let mut shards = self.shards.lock();
-        if self.is_given_up() {
+        if self.is_released() {
             return;
         }
         let shares = shards.entry(shard).or_insert_with(|| Shares {
             parts,
-            kept_back: Allowances::new(KEYS_MAX),
-            on_top: Allowances::new(KEYS_MAX),
+            reserve: Allowances::new(KEYS_MAX),
+            overshoot: Allowances::new(KEYS_MAX),
         });
         shares.parts = parts.max(1);
-        shares.kept_back.handle_slot(number, sent, now);
-        shares.on_top.handle_slot(number, sent, now);
+        shares.reserve.handle_slot(number, sent, now);
+        shares.overshoot.handle_slot(number, sent, now);
     }
 
     /// Whether this holder has a slot below `edges` that is not about to expire.
-    pub(crate) fn is_numbered(&self, shard: ShardId, edges: u16, now: BootTime) -> bool {
+    pub(crate) fn has_slot(&self, shard: ShardId, edges: u16, now: BootTime) -> bool {
         let soon = BootTime(now.0.saturating_add(SLOT_LIFETIME.0 / 4));
-        let number = self.shards.lock().get(&shard).and_then(|shares| shares.kept_back.slot(soon));
+        let number = self.shards.lock().get(&shard).and_then(|shares| shares.reserve.slot(soon));
         number.is_some_and(|number| number < edges)
     }
 
     /// Stops using all slots, including any that are granted later.
-    pub(crate) fn give_up(&self) {
+    pub(crate) fn release(&self) {
         let mut shards = self.shards.lock();
-        self.given_up.store(true, Ordering::Relaxed);
+        self.released.store(true, Ordering::Relaxed);
         shards.clear();
     }
 
-    pub(crate) fn is_given_up(&self) -> bool {
-        self.given_up.load(Ordering::Relaxed)
+    pub(crate) fn is_released(&self) -> bool {
+        self.released.load(Ordering::Relaxed)
     }
 
     /// Admits a request from the overshoot allowance. On `None` the caller must wait for the owner.
-    pub(crate) fn at_once(&self, wanted: Wanted<'_>, now: BootTime) -> Option<Decision> {
+    pub(crate) fn try_overshoot(&self, wanted: ReserveDemand<'_>, now: BootTime) -> Option<Decision> {
         let mut shards = self.shards.lock();
         let shares = shards.get_mut(&wanted.shard)?;
-        shares.acquire(Kind::OnTop, &wanted, wanted.cost, now).filter(|decision| decision.allowed)
+        shares.acquire(Kind::Overshoot, &wanted, wanted.cost, now).filter(|decision| decision.allowed)
     }
 
     /// Decides demands whose owners are unreachable, charging all or none. A demand without a reserve gets `None`.
-    pub(crate) fn stand_in(&self, wanted: &[Wanted<'_>], now: BootTime) -> Vec<Option<Decision>> {
+    pub(crate) fn fallback(&self, wanted: &[ReserveDemand<'_>], now: BootTime) -> Vec<Option<Decision>> {
         let mut shards = self.shards.lock();
-        let mut looks: Vec<Look> = Vec::with_capacity(wanted.len());
+        let mut previews: Vec<Preview> = Vec::with_capacity(wanted.len());
         for one in wanted {
-            let look =
-                shards.get_mut(&one.shard).map_or(Look::NOTHING, |shares| shares.look(one, &looks, now));
-            looks.push(look);
+            let preview = shards
+                .get_mut(&one.shard)
+                .map_or(Preview::NOTHING, |shares| shares.preview(one, &previews, now));
+            previews.push(preview);
         }
-        let admitted = wanted.iter().zip(&looks).all(|(one, look)| one.shadow || look.passes(one.terms));
-        let decide = |(one, look): (&Wanted<'_>, Look)| {
+        let admitted =
+            wanted.iter().zip(&previews).all(|(one, preview)| one.shadow || preview.passes(one.terms));
+        let decide = |(one, preview): (&ReserveDemand<'_>, Preview)| {
             // A rule that fails open is not denied because its share is empty.
-            let (kind, decision) = look.found.filter(|_| look.fits || !one.terms.lets_pass())?;
-            if !admitted && look.fits {
+            let (kind, decision) = preview.found.filter(|_| preview.fits || !one.terms.lets_pass())?;
+            if !admitted && preview.fits {
                 return Some(decision);
             }
-            if !admitted && look.comes_second {
+            if !admitted && preview.fits_only_alone {
                 let retry_after = Some(RetryAfter::In(decision.reset_after));
                 return Some(Decision { allowed: false, retry_after, ..decision });
             }
             shards.get_mut(&one.shard)?.acquire(kind, one, one.cost, now)
         };
-        wanted.iter().zip(looks).map(decide).collect()
+        wanted.iter().zip(previews).map(decide).collect()
     }
 }
 
 /// The result of a dry run for one demand.
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct Preview {
     key: Option<Key>,
     cost: u64,
     found: Option<(Kind, Decision)>,
     fits: bool,
     /// The demand fits alone, but not after the request's earlier demands on the same counter.
-    comes_second: bool,
+    fits_only_alone: bool,
 }
 
-impl Look {
-    const NOTHING: Self = Self { key: None, cost: 0, found: None, fits: false, comes_second: false };
+impl Preview {
+    const NOTHING: Self = Self { key: None, cost: 0, found: None, fits: false, fits_only_alone: false };
 
     fn passes(&self, terms: Terms) -> bool {
         self.fits || terms.lets_pass()
@@ -138,29 +140,36 @@ impl Look {
 
 impl Shares {
     /// Picks the first allowance that has enough tokens after the demands in `before`, or else the first that exists.
-    fn look(&mut self, one: &Wanted<'_>, before: &[Look], now: BootTime) -> Look {
+    fn preview(&mut self, one: &ReserveDemand<'_>, before: &[Preview], now: BootTime) -> Preview {
         let mut first = None;
-        for kind in [Kind::KeptBack, Kind::OnTop] {
+        for kind in [Kind::Reserve, Kind::Overshoot] {
             let Some(mut decision) = self.acquire(kind, one, 0, now) else { continue };
-            let same =
-                |look: &&Look| look.key == Some(one.key) && look.found.is_some_and(|(of, _)| of == kind);
-            let taken: u64 = before.iter().filter(same).map(|look| look.cost).sum();
+            let same = |preview: &&Preview| {
+                preview.key == Some(one.key) && preview.found.is_some_and(|(of, _)| of == kind)
+            };
+            let taken: u64 = before.iter().filter(same).map(|preview| preview.cost).sum();
             let alone = decision.remaining >= one.cost.max(1);
             decision.remaining = decision.remaining.saturating_sub(taken);
             if decision.remaining >= one.cost.max(1) {
                 let found = Some((kind, decision));
-                return Look { key: Some(one.key), cost: one.cost, found, fits: true, comes_second: false };
+                return Preview {
+                    key: Some(one.key),
+                    cost: one.cost,
+                    found,
+                    fits: true,
+                    fits_only_alone: false,
+                };
             }
             first = first.or(Some((kind, decision, alone)));
         }
         let found = first.map(|(kind, decision, _)| (kind, decision));
-        Look { found, comes_second: first.is_some_and(|(_, _, alone)| alone), ..Look::NOTHING }
+        Preview { found, fits_only_alone: first.is_some_and(|(_, _, alone)| alone), ..Preview::NOTHING }
     }
 
-    fn acquire(&mut self, kind: Kind, one: &Wanted<'_>, cost: u64, now: BootTime) -> Option<Decision> {
+    fn acquire(&mut self, kind: Kind, one: &ReserveDemand<'_>, cost: u64, now: BootTime) -> Option<Decision> {
         let (allowances, share) = match kind {
-            Kind::KeptBack => (&mut self.kept_back, one.terms.local?),
-            Kind::OnTop => (&mut self.on_top, one.terms.overshoot?),
+            Kind::Reserve => (&mut self.reserve, one.terms.local?),
+            Kind::Overshoot => (&mut self.overshoot, one.terms.overshoot?),
         };
         let edges = u32::from(one.terms.edges);
         allowances.acquire(one.key, one.limit, share.split(self.parts), edges, cost, now)

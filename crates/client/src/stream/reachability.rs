@@ -7,20 +7,20 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a node may reach no owner: longer than an election, and shorter than its retry time for one request.
-const PATIENCE: Duration = Duration::from_millis(1_500);
+const TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The timeout doubles for each consecutive node that fails, because every reconnect transfers all rules.
 const DOUBLINGS_MAX: u32 = 4;
 
 #[derive(Debug, Default)]
-pub(super) struct Reach {
+pub(super) struct Reachability {
     /// When a request last reached an owner.
     reached: Option<Instant>,
     /// Since when every request on this connection has failed.
-    in_vain: Option<Instant>,
+    failing_since: Option<Instant>,
     doublings: u32,
 }
 
-impl Reach {
+impl Reachability {
     /// Records that a request reached its owner.
     pub(super) fn reached(&mut self, now: Instant) {
         *self = Self { reached: Some(now), ..Self::default() };
@@ -28,20 +28,20 @@ impl Reach {
 
     /// Records that a request sent at `sent` reached no owner. Returns whether to switch nodes.
     pub(super) fn missed(&mut self, sent: Instant, now: Instant) -> bool {
-        let since = *self.in_vain.get_or_insert(self.reached.map_or(sent, |reached| reached.max(sent)));
-        let leaves = now - since >= PATIENCE * (1 << self.doublings);
+        let since = *self.failing_since.get_or_insert(self.reached.map_or(sent, |reached| reached.max(sent)));
+        let leaves = now - since >= TIMEOUT * (1 << self.doublings);
         self.doublings = (self.doublings + u32::from(leaves)).min(DOUBLINGS_MAX);
         leaves
     }
 
     /// Whether its last answer was that it reached no owner.
-    pub(super) const fn is_in_doubt(&self) -> bool {
-        self.in_vain.is_some()
+    pub(super) const fn is_failing(&self) -> bool {
+        self.failing_since.is_some()
     }
 
     /// Clears the failure time on disconnect, so that it does not count against the next node.
     pub(super) fn lost(&mut self) {
-        self.in_vain = None;
+        self.failing_since = None;
     }
 }
 
@@ -53,12 +53,12 @@ mod tests {
 
     #[test]
     fn nodes_that_reach_nobody_are_left_ever_later() {
-        let (mut reach, begun) = (Reach::default(), Instant::now());
+        let (mut reachability, begun) = (Reachability::default(), Instant::now());
         let leaves = |second: &u32| {
             let now = begun + SECOND * *second;
-            let leaves = reach.missed(now - SECOND, now);
+            let leaves = reachability.missed(now - SECOND, now);
             if leaves {
-                reach.lost();
+                reachability.lost();
             }
             leaves
         };
@@ -67,10 +67,10 @@ mod tests {
 
     #[test]
     fn a_node_that_reaches_some_owners_is_kept() {
-        let (mut reach, begun) = (Reach::default(), Instant::now());
+        let (mut reachability, begun) = (Reachability::default(), Instant::now());
         for now in (1..60).map(|second| begun + SECOND * second) {
-            reach.reached(now - SECOND);
-            assert!(!reach.missed(begun, now));
+            reachability.reached(now - SECOND);
+            assert!(!reachability.missed(begun, now));
         }
     }
 }

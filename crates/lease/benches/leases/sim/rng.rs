@@ -1,9 +1,9 @@
 //! A seeded, portable random number generator: SplitMix64 (Steele, Lea, Flood 2014).
 
 #[derive(Clone, Debug)]
-pub(crate) struct Chance(u64);
+pub(crate) struct Rng(u64);
 
-impl Chance {
+impl Rng {
     pub(crate) const fn new(seed: u64) -> Self {
         Self(seed)
     }

@@ -14,7 +14,7 @@ use crate::Away;
 
 /// After this long without a connection the upstream counts as unavailable, even if some addresses are untried. It is
 /// several times a healthy node's connect time.
-const AWAY_AFTER: Duration = Duration::from_secs(1);
+const UNAVAILABLE_AFTER: Duration = Duration::from_secs(1);
 /// Failed attempts between two warnings: about a minute.
 const WARNS_EVERY: u64 = 40;
 
@@ -55,7 +55,7 @@ pub struct Counts<N = u64> {
 pub(super) type Meters = Counts<AtomicU64>;
 
 #[derive(Debug)]
-pub(super) struct Standing {
+pub(super) struct ConnectionStatus {
     addresses: u64,
     state: Mutex<State>,
     pub(super) meters: Meters,
@@ -63,63 +63,67 @@ pub(super) struct Standing {
 
 #[derive(Debug)]
 enum State {
-    There(Arc<Peer>),
-    Gone {
+    Connected(Arc<Peer>),
+    Disconnected {
         since: Instant,
         /// Failed attempts since the disconnect.
-        in_vain: u64,
+        failures: u64,
         why: Arc<str>,
     },
 }
 
-impl Standing {
+impl ConnectionStatus {
     pub(super) fn new(addresses: usize, now: Instant) -> Self {
-        let state = State::Gone { since: now, in_vain: 0, why: "not connected yet".into() };
+        let state = State::Disconnected { since: now, failures: 0, why: "not connected yet".into() };
         let addresses = u64::try_from(addresses).unwrap_or(u64::MAX);
         Self { addresses, state: Mutex::new(state), meters: Meters::default() }
     }
 
-    pub(super) fn there(&self, address: &Address, welcome: Welcome) {
+    pub(super) fn connected(&self, address: &Address, welcome: Welcome) {
         count(&self.meters.connections, 1);
         let Welcome { feature_level, node, node_name, region, asks_max: _ } = welcome;
         let peer = Peer { address: address.clone(), node, name: node_name, region, feature_level };
-        *self.state.lock() = State::There(Arc::new(peer));
+        *self.state.lock() = State::Connected(Arc::new(peer));
     }
 
     /// Records a lost connection or a failed attempt.
-    pub(super) fn gone(&self, why: &str) {
+    pub(super) fn disconnected(&self, why: &str) {
         let mut state = self.state.lock();
         let next = match &*state {
-            State::There(_) => State::Gone { since: Instant::now(), in_vain: 0, why: why.into() },
-            State::Gone { since, in_vain, .. } => {
+            State::Connected(_) => {
+                State::Disconnected { since: Instant::now(), failures: 0, why: why.into() }
+            }
+            State::Disconnected { since, failures, .. } => {
                 count(&self.meters.failures, 1);
-                State::Gone { since: *since, in_vain: in_vain.saturating_add(1), why: why.into() }
+                State::Disconnected { since: *since, failures: failures.saturating_add(1), why: why.into() }
             }
         };
         *state = next;
     }
 
     /// Rate limits warnings: one for the first failure at each address, then one in [`WARNS_EVERY`].
-    pub(super) fn is_worth_a_warning(&self) -> bool {
+    pub(super) fn should_warn(&self) -> bool {
         match &*self.state.lock() {
-            State::There(_) | State::Gone { in_vain: 0, .. } => false,
-            State::Gone { in_vain, .. } => *in_vain <= self.addresses || in_vain.is_multiple_of(WARNS_EVERY),
+            State::Connected(_) | State::Disconnected { failures: 0, .. } => false,
+            State::Disconnected { failures, .. } => {
+                *failures <= self.addresses || failures.is_multiple_of(WARNS_EVERY)
+            }
         }
     }
 
     pub(super) fn peer(&self) -> Option<Arc<Peer>> {
         match &*self.state.lock() {
-            State::There(peer) => Some(Arc::clone(peer)),
-            State::Gone { .. } => None,
+            State::Connected(peer) => Some(Arc::clone(peer)),
+            State::Disconnected { .. } => None,
         }
     }
 
-    /// `Some` once every address has failed, or after [`AWAY_AFTER`] without a connection.
+    /// `Some` once every address has failed, or after [`UNAVAILABLE_AFTER`] without a connection.
     pub(super) fn away(&self, now: Instant) -> Option<Away> {
         match &*self.state.lock() {
-            State::There(_) => None,
-            State::Gone { since, in_vain, why } => {
-                let is_away = *in_vain >= self.addresses || now.duration_since(*since) >= AWAY_AFTER;
+            State::Connected(_) => None,
+            State::Disconnected { since, failures, why } => {
+                let is_away = *failures >= self.addresses || now.duration_since(*since) >= UNAVAILABLE_AFTER;
                 is_away.then(|| Away { since: *since, why: Arc::clone(why) })
             }
         }
@@ -163,38 +167,38 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_is_away_before_every_address_was_tried_or_a_second_passed() {
+    async fn the_upstream_is_unavailable_once_every_address_failed_or_a_second_passed() {
         let now = Instant::now();
-        let standing = Standing::new(2, now);
-        assert_eq!(standing.away(now), None);
-        standing.gone("refused");
-        assert_eq!(standing.away(now), None);
-        assert!(standing.away(now + AWAY_AFTER).is_some());
-        standing.gone("refused as well");
-        assert_eq!(standing.away(now).map(|away| away.why), Some("refused as well".into()));
+        let status = ConnectionStatus::new(2, now);
+        assert_eq!(status.away(now), None);
+        status.disconnected("refused");
+        assert_eq!(status.away(now), None);
+        assert!(status.away(now + UNAVAILABLE_AFTER).is_some());
+        status.disconnected("refused as well");
+        assert_eq!(status.away(now).map(|away| away.why), Some("refused as well".into()));
     }
 
     #[tokio::test]
     async fn each_address_that_fails_is_warned_of_and_then_one_attempt_of_many() {
-        let standing = Standing::new(3, Instant::now());
+        let status = ConnectionStatus::new(3, Instant::now());
         let warns = |_: &u64| {
-            standing.gone("refused");
-            standing.is_worth_a_warning()
+            status.disconnected("refused");
+            status.should_warn()
         };
         assert_eq!((1..=100).filter(warns).collect::<Vec<_>>(), [1, 2, 3, 40, 80]);
     }
 
     #[tokio::test]
     async fn a_lost_connection_begins_the_count_anew() {
-        let standing = Standing::new(1, Instant::now());
-        standing.gone("refused");
-        standing.there(&Address::Tcp("a:1".into()), welcome());
-        assert_eq!(standing.away(Instant::now()), None);
-        assert_eq!(standing.peer().unwrap().name, "n");
-        standing.gone("reset");
-        assert_eq!(standing.away(Instant::now()), None);
-        assert_eq!(standing.peer(), None);
-        standing.gone("refused");
-        assert!(standing.away(Instant::now()).is_some());
+        let status = ConnectionStatus::new(1, Instant::now());
+        status.disconnected("refused");
+        status.connected(&Address::Tcp("a:1".into()), welcome());
+        assert_eq!(status.away(Instant::now()), None);
+        assert_eq!(status.peer().unwrap().name, "n");
+        status.disconnected("reset");
+        assert_eq!(status.away(Instant::now()), None);
+        assert_eq!(status.peer(), None);
+        status.disconnected("refused");
+        assert!(status.away(Instant::now()).is_some());
     }
 }

@@ -12,23 +12,23 @@ const KEYS_MAX: usize = 256;
 
 /// Sampled keys that have not been reported to a node yet.
 #[derive(Debug)]
-pub struct AskedKeys(Mutex<Vec<AskedKey>>);
+pub struct KeySamples(Mutex<Vec<AskedKey>>);
 
-impl Default for AskedKeys {
+impl Default for KeySamples {
     fn default() -> Self {
         Self(Mutex::new(Vec::with_capacity(KEYS_MAX)))
     }
 }
 
-impl AskedKeys {
+impl KeySamples {
     /// Records a sample, or drops it if another thread holds the lock.
-    pub fn note(&self, asked: AskedKey) {
+    pub fn note(&self, sample: AskedKey) {
         let Some(mut keys) = self.0.try_lock() else { return };
-        if let Some(known) = keys.iter_mut().find(|known| known.key == asked.key) {
-            known.drawn = known.drawn.saturating_add(asked.drawn);
-            known.refused = known.refused.saturating_add(asked.refused);
+        if let Some(known) = keys.iter_mut().find(|known| known.key == sample.key) {
+            known.drawn = known.drawn.saturating_add(sample.drawn);
+            known.refused = known.refused.saturating_add(sample.refused);
         } else if keys.len() < KEYS_MAX {
-            keys.push(asked);
+            keys.push(sample);
         }
     }
 
@@ -49,21 +49,21 @@ mod tests {
 
     use super::*;
 
-    fn asked(low: u64, refused: u64) -> AskedKey {
+    fn sample(low: u64, refused: u64) -> AskedKey {
         let (domain, rule) = (Arc::from("d"), Arc::from("r"));
         AskedKey { domain, rule, key: Key { high: 0, low }, drawn: 1, refused }
     }
 
     #[test]
-    fn a_key_that_comes_again_is_told_of_once_with_its_count_and_no_more_are_than_may() {
-        let keys = AskedKeys::default();
+    fn samples_of_one_key_are_merged_and_the_buffer_is_bounded() {
+        let keys = KeySamples::default();
         for low in 0..1_000 {
-            keys.note(asked(low, 0));
-            keys.note(asked(7, 1));
+            keys.note(sample(low, 0));
+            keys.note(sample(7, 1));
         }
-        let told = keys.take();
-        assert_eq!(told.len(), KEYS_MAX);
-        let hot = told.iter().find(|told| told.key.low == 7).expect("it is there");
+        let reported = keys.take();
+        assert_eq!(reported.len(), KEYS_MAX);
+        let hot = reported.iter().find(|reported| reported.key.low == 7).expect("it is there");
         assert_eq!((hot.drawn, hot.refused), (1_001, 1_000));
         assert!(keys.is_empty());
     }

@@ -10,7 +10,7 @@ use crate::{LeaseAsk, edge_lifetime};
 
 #[cfg_attr(test, derive(Hash))]
 #[derive(Clone, Debug)]
-pub(super) struct Flight {
+pub(super) struct InFlight {
     pub(super) id: RequestId,
     pub(super) ask: LeaseAsk,
     /// When it was first sent.
@@ -19,7 +19,7 @@ pub(super) struct Flight {
     resend_at: BootTime,
 }
 
-impl Flight {
+impl InFlight {
     pub(super) fn new(id: RequestId, ask: LeaseAsk, now: BootTime, round_trip: Nanos) -> Self {
         Self { id, ask, sent: now, tries: 0, resend_at: sizing::resend_at(now, 0, round_trip) }
     }
@@ -47,7 +47,7 @@ impl Flight {
     }
 
     /// Makes the retry due now, because the request is known to be lost.
-    pub(super) fn hurry(&mut self, now: BootTime) {
+    pub(super) fn retry_now(&mut self, now: BootTime) {
         self.resend_at = self.resend_at.min(now);
     }
 

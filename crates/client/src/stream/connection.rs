@@ -22,50 +22,50 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::Shared;
-use super::address::NotConnected;
-use super::pause::{Pauses, spread};
+use super::address::ConnectFailure;
+use super::backoff::{Backoff, jitter};
+use super::picker::NodePicker;
 use super::queues::Via;
 use super::rules::{KnownRules, Parts, PartsError, publish};
-use super::standing::count;
-use super::turns::Turns;
+use super::status::count;
 
 /// Covers both connecting and the `Hello`/`Welcome` exchange.
-const GREETING_MAX: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A request unanswered for this long ends its connection and is resent on the next. It exceeds the node's own retry
 /// time.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A direct stream that owes answers and sends none for this long is ended, and its checks are sent on the primary one.
 const DIRECT_SILENCE_MAX: Duration = Duration::from_millis(200);
 /// A direct stream without a check for this long is closed.
 const DIRECT_IDLE_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for outstanding responses when either side shuts down.
-const LEAVING_MAX: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often to probe the local region while connected to another. All holders return within this time after it
 /// recovers.
-const NEARER_EVERY: Duration = Duration::from_secs(5);
+const LOCAL_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum interval between reports of sampled keys.
-const ASKED_EVERY: Duration = Duration::from_secs(1);
+const SAMPLE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The outgoing message buffer. It is small so that requests form large batches when the connection is busy.
 const MESSAGES_WAITING_MAX: usize = 2;
 /// Caps the in-flight limit that a node advertises.
-const ASKS_MAX: usize = 16 << 10;
+const IN_FLIGHT_MAX: usize = 16 << 10;
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Ended {
     #[error("connecting: {}", causes(.0))]
-    Connect(#[from] NotConnected),
-    #[error("the node took longer than {GREETING_MAX:?} to greet")]
-    Greeting,
-    #[error("the node said {}: {}", .0.code(), .0.message())]
+    Connect(#[from] ConnectFailure),
+    #[error("the handshake took longer than {HANDSHAKE_TIMEOUT:?}")]
+    HandshakeTimeout,
+    #[error("the node returned {}: {}", .0.code(), .0.message())]
     Status(Box<tonic::Status>),
     #[error("the node ended the stream")]
     Stream,
-    #[error("the node is not understood: {0}")]
-    NotUnderstood(#[from] LeaseProtoError),
-    #[error("the node's rules are none: {0}")]
+    #[error("the node sent an invalid message: {0}")]
+    InvalidMessage(#[from] LeaseProtoError),
+    #[error("the node's rules are invalid: {0}")]
     Rules(#[from] PartsError),
-    #[error("the node began with something else than its welcome")]
+    #[error("the node's first message was not Welcome")]
     NoWelcome,
     #[error("the node speaks feature level {0}, which was not offered")]
     Level(u32),
@@ -75,11 +75,11 @@ pub(super) enum Ended {
     Unneeded,
     #[error("the node reaches no owner")]
     NoOwner,
-    #[error("the node stops")]
+    #[error("the node is shutting down")]
     GoAway,
-    #[error("a node of the own region answers again")]
-    Nearer,
-    #[error("this side stops")]
+    #[error("a node of the local region answers again")]
+    LocalNodeBack,
+    #[error("this process is shutting down")]
     Bye,
 }
 
@@ -91,7 +91,7 @@ impl From<tonic::Status> for Ended {
 
 impl Ended {
     /// Whether reconnecting to the same node may work, so that there is no reason to leave its region.
-    const fn is_lost(&self) -> bool {
+    const fn is_transient(&self) -> bool {
         matches!(self, Self::Stream | Self::Status(_) | Self::NoOwner)
     }
 }
@@ -112,50 +112,50 @@ fn causes(error: &(dyn std::error::Error + 'static)) -> String {
 
 /// Keeps the primary stream connected until shutdown.
 pub(super) async fn run(shared: &Arc<Shared>) {
-    let mut turns = Turns::new(shared.config.region.clone(), shared.config.addresses.len());
-    let mut pauses = Pauses::default();
-    let mut nearer: Option<Link<'_>> = None;
+    let mut picker = NodePicker::new(shared.config.region.clone(), shared.config.addresses.len());
+    let mut backoff = Backoff::default();
+    let mut local: Option<Connection<'_>> = None;
     loop {
-        let (place, greeted) = match nearer.take() {
-            Some(link) => (link.place, Ok(link)),
+        let (index, connected) = match local.take() {
+            Some(connection) => (connection.index, Ok(connection)),
             None => {
-                let place = turns.next(rand::random());
-                (place, greet(shared, place, Role::Primary).await)
+                let index = picker.next(rand::random());
+                (index, handshake(shared, index, Role::Primary).await)
             }
         };
         let ended;
-        match greeted {
-            Ok(link) if turns.welcomed(place, &link.welcome.region) => {
-                pauses.served();
-                (ended, nearer) = link.stay(&mut turns).await;
-                if !ended.is_lost() {
-                    turns.in_vain(place);
+        match connected {
+            Ok(connection) if picker.welcomed(index, &connection.welcome.region) => {
+                backoff.reset();
+                (ended, local) = connection.serve_primary(&mut picker).await;
+                if !ended.is_transient() {
+                    picker.mark_failed(index);
                 }
             }
             // This node is in another region, and a local one may still answer.
             Ok(_) => continue,
             Err(failed) => {
-                turns.in_vain(place);
+                picker.mark_failed(index);
                 ended = failed;
             }
         }
-        shared.desk.lock().lost(Via::Primary);
-        shared.standing.gone(&ended.to_string());
+        shared.pending.lock().lost(Via::Primary);
+        shared.status.disconnected(&ended.to_string());
         if matches!(ended, Ended::Bye) {
             return;
         }
-        let address = &shared.config.addresses[place];
-        if shared.standing.is_worth_a_warning() || matches!(ended, Ended::NoOwner) {
+        let address = &shared.config.addresses[index];
+        if shared.status.should_warn() || matches!(ended, Ended::NoOwner) {
             tracing::warn!(%address, reason = %ended, "no connection to a node; retrying");
         } else {
             tracing::debug!(%address, reason = %ended, "no connection to a node");
         }
-        if shared.closing.is_cancelled() && shared.desk.lock().open() == 0 {
+        if shared.closing.is_cancelled() && shared.pending.lock().open() == 0 {
             return;
         }
         // A planned stop must not cost checks their deadline. The node that stops refuses a second connection, so this cannot spin.
-        if nearer.is_none() && !matches!(ended, Ended::GoAway) {
-            sleep(pauses.next(rand::random())).await;
+        if local.is_none() && !matches!(ended, Ended::GoAway) {
+            sleep(backoff.next(rand::random())).await;
         }
     }
 }
@@ -175,33 +175,37 @@ struct Step {
 }
 
 /// A connection that has completed its handshake.
-pub(super) struct Link<'a> {
+pub(super) struct Connection<'a> {
     shared: &'a Arc<Shared>,
     /// Index into the configured addresses.
-    place: usize,
+    index: usize,
     welcome: Welcome,
     /// The duration of the handshake.
     took: Duration,
     asks_max: usize,
     /// When sampled keys were last reported.
-    told: Instant,
+    samples_sent_at: Instant,
     sent_at: Instant,
     requests: mpsc::Sender<proto::LeaseRequest>,
     responses: Streaming<proto::LeaseResponse>,
     parts: Parts,
     share_map: Option<ShareMap>,
     /// Set once no more requests are sent: the deadline for closing, and the reason.
-    leaving: Option<(Instant, Ended)>,
+    draining: Option<(Instant, Ended)>,
 }
 
 /// Connects to the address at `index` and waits for the node's `Welcome`.
-pub(super) async fn greet(shared: &Arc<Shared>, place: usize, role: Role) -> Result<Link<'_>, Ended> {
-    timeout(GREETING_MAX, connect(shared, place, role)).await.unwrap_or(Err(Ended::Greeting))
+pub(super) async fn handshake(
+    shared: &Arc<Shared>,
+    index: usize,
+    role: Role,
+) -> Result<Connection<'_>, Ended> {
+    timeout(HANDSHAKE_TIMEOUT, connect(shared, index, role)).await.unwrap_or(Err(Ended::HandshakeTimeout))
 }
 
-async fn connect(shared: &Arc<Shared>, place: usize, role: Role) -> Result<Link<'_>, Ended> {
+async fn connect(shared: &Arc<Shared>, index: usize, role: Role) -> Result<Connection<'_>, Ended> {
     let begun = Instant::now();
-    let address = &shared.config.addresses[place];
+    let address = &shared.config.addresses[index];
     let mut client = address.connect(shared.config.credentials.as_ref()).await?;
     let (requests, sent) = mpsc::channel(MESSAGES_WAITING_MAX);
     let hello = match role {
@@ -216,31 +220,31 @@ async fn connect(shared: &Arc<Shared>, place: usize, role: Role) -> Result<Link<
     if welcome.feature_level > FEATURE_LEVEL {
         return Err(Ended::Level(welcome.feature_level));
     }
-    let asks_max = usize::try_from(welcome.asks_max).unwrap_or(usize::MAX).min(ASKS_MAX);
+    let asks_max = usize::try_from(welcome.asks_max).unwrap_or(usize::MAX).min(IN_FLIGHT_MAX);
     let (took, parts) = (begun.elapsed(), Parts::default());
-    Ok(Link {
+    Ok(Connection {
         shared,
-        place,
+        index,
         welcome,
         took,
         asks_max,
-        told: begun,
+        samples_sent_at: begun,
         sent_at: begun,
         requests,
         responses,
         share_map: None,
         parts,
-        leaving: None,
+        draining: None,
     })
 }
 
 /// While connected to another region, probes until a local node answers. Never completes if the current node is local.
-async fn nearer_node<'a>(shared: &'a Arc<Shared>, turns: &mut Turns) -> Link<'a> {
+async fn find_local_node<'a>(shared: &'a Arc<Shared>, picker: &mut NodePicker) -> Connection<'a> {
     loop {
-        sleep(spread(NEARER_EVERY, rand::random())).await;
-        for place in turns.nearer(rand::random()) {
-            match greet(shared, place, Role::Primary).await {
-                Ok(link) if turns.is_near(place, &link.welcome.region) => return link,
+        sleep(jitter(LOCAL_PROBE_INTERVAL, rand::random())).await;
+        for index in picker.local_candidates(rand::random()) {
+            match handshake(shared, index, Role::Primary).await {
+                Ok(connection) if picker.is_local(index, &connection.welcome.region) => return connection,
                 Ok(_) | Err(_) => {}
             }
         }
@@ -255,41 +259,41 @@ fn hello(shared: &Shared) -> Hello {
     Hello { edge: shared.edge, feature_level: FEATURE_LEVEL, name, version }
 }
 
-impl<'a> Link<'a> {
+impl<'a> Connection<'a> {
     /// Serves the primary stream until it ends. If a node of the local region comes back first, drains this connection
     /// and returns the new one.
-    async fn stay(mut self, turns: &mut Turns) -> (Ended, Option<Self>) {
-        self.say_who_is_there(turns.is_far());
+    async fn serve_primary(mut self, picker: &mut NodePicker) -> (Ended, Option<Self>) {
+        self.record_connected(picker.is_remote());
         let shared = self.shared;
         // Each node has its own view of the leaders, and older versions send none.
-        shared.desk.lock().queues.set_leaders(Vec::new());
-        let nearer = tokio::select! {
+        shared.pending.lock().queues.set_leaders(Vec::new());
+        let local = tokio::select! {
             served = self.serve(Via::Primary) => {
                 let Err(ended) = served;
                 return (ended, None);
             }
-            nearer = nearer_node(shared, turns) => nearer,
+            local = find_local_node(shared, picker) => local,
         };
-        self.leaving.get_or_insert((Instant::now() + LEAVING_MAX, Ended::Nearer));
+        self.draining.get_or_insert((Instant::now() + DRAIN_TIMEOUT, Ended::LocalNodeBack));
         let Err(ended) = self.serve(Via::Primary).await;
-        (ended, Some(nearer))
+        (ended, Some(local))
     }
 
-    fn say_who_is_there(&self, is_far: bool) {
-        let Self { shared, place, welcome, took, .. } = self;
-        let (address, node) = (&shared.config.addresses[*place], &welcome.node_name);
+    fn record_connected(&self, is_remote: bool) {
+        let Self { shared, index, welcome, took, .. } = self;
+        let (address, node) = (&shared.config.addresses[*index], &welcome.node_name);
         tracing::info!(%address, node, level = welcome.feature_level, ?took, "connected to a node");
-        if is_far {
+        if is_remote {
             tracing::warn!(
                 %address, node, region = welcome.region, own = shared.config.region,
-                "no node of this side's region answers: what counts by region counts in the node's until one does"
+                "no node of the local region answers; until one does, regional limits count in this node's region"
             );
         }
-        shared.standing.there(address, welcome.clone());
+        shared.status.connected(address, welcome.clone());
     }
 }
 
-impl Link<'_> {
+impl Connection<'_> {
     pub(super) const fn node(&self) -> NodeId {
         self.welcome.node
     }
@@ -297,7 +301,7 @@ impl Link<'_> {
     /// Sends the requests of one queue and takes the node's messages, until the stream ends.
     pub(super) async fn serve(&mut self, via: Via) -> Result<std::convert::Infallible, Ended> {
         let (shared, requests) = (self.shared, self.requests.clone());
-        let wake = Arc::clone(&shared.desk.lock().queues.of(via).wake);
+        let wake = Arc::clone(&shared.pending.lock().queues.of(via).wake);
         let (mut closing, mut is_closing) = (pin!(shared.closing.cancelled()), false);
         let mut timer = pin!(sleep_until(Instant::now()));
         loop {
@@ -328,8 +332,8 @@ impl Link<'_> {
         }
     }
 
-    fn tells_asked(&self) -> bool {
-        self.told.elapsed() >= ASKED_EVERY && !self.shared.asked.is_empty()
+    fn has_samples_due(&self) -> bool {
+        self.samples_sent_at.elapsed() >= SAMPLE_REPORT_INTERVAL && !self.shared.samples.is_empty()
     }
 
     fn next_message(&mut self, via: Via) -> Option<proto::LeaseRequest> {
@@ -337,44 +341,44 @@ impl Link<'_> {
             if let Some(decisions) = self.shared.decisions.lock().take() {
                 return Some(LeaseRequest::Decisions(decisions).into());
             }
-            if self.tells_asked() {
-                self.told = Instant::now();
-                let asked = self.shared.asked.take().into_iter().map(told);
-                return Some(LeaseRequest::Asked(asked.collect()).into());
+            if self.has_samples_due() {
+                self.samples_sent_at = Instant::now();
+                let sampled = self.shared.samples.take().into_iter().map(to_wire);
+                return Some(LeaseRequest::Asked(sampled.collect()).into());
             }
         }
         self.sent_at = Instant::now();
-        let asks = self.shared.desk.lock().fill(via, self.asks_max, self.sent_at)?;
-        count(&self.shared.standing.meters.messages, 1);
-        count(&self.shared.standing.meters.asks, asks.asks.len());
+        let asks = self.shared.pending.lock().next_batch(via, self.asks_max, self.sent_at)?;
+        count(&self.shared.status.meters.messages, 1);
+        count(&self.shared.status.meters.asks, asks.asks.len());
         Some(LeaseRequest::Asks(asks).into())
     }
 
     /// Breaks when the stream is over.
     fn step(&mut self, via: Via, is_closing: bool) -> ControlFlow<Ended, Step> {
         let (now, is_primary) = (Instant::now(), via == Via::Primary);
-        let mut desk = self.shared.desk.lock();
-        if self.leaving.is_none() && is_primary && is_closing && desk.open() == 0 {
+        let mut pending = self.shared.pending.lock();
+        if self.draining.is_none() && is_primary && is_closing && pending.open() == 0 {
             // Best effort: a lost `Bye` does not affect leases.
             let _ = self.requests.try_send(LeaseRequest::Bye.into());
-            self.leaving = Some((now + LEAVING_MAX, Ended::Bye));
+            self.draining = Some((now + DRAIN_TIMEOUT, Ended::Bye));
         }
         if !is_primary && (is_closing || now >= self.sent_at + DIRECT_IDLE_MAX) {
-            self.leaving.get_or_insert((now + LEAVING_MAX, Ended::Unneeded));
+            self.draining.get_or_insert((now + DRAIN_TIMEOUT, Ended::Unneeded));
         }
-        if self.leaving.is_some() {
-            desk.queues.close(via);
+        if self.draining.is_some() {
+            pending.queues.close(via);
         }
-        let queue = desk.queues.of(via);
+        let queue = pending.queues.of(via);
         let (waits_since, wait_max) = if is_primary {
             // Requests are mostly sent in the order of their tags.
-            (queue.in_flight.values().next().copied(), ANSWER_MAX)
+            (queue.in_flight.values().next().copied(), RESPONSE_TIMEOUT)
         } else {
             (queue.silent_since, DIRECT_SILENCE_MAX)
         };
         let has_unsent = !queue.unsent.is_empty() && queue.in_flight.len() < self.asks_max;
-        drop(desk);
-        let until = waits_since.map_or(now + ANSWER_MAX, |since| since + wait_max);
+        drop(pending);
+        let until = waits_since.map_or(now + RESPONSE_TIMEOUT, |since| since + wait_max);
         if now >= until {
             return ControlFlow::Break(Ended::Silent(wait_max));
         }
@@ -382,11 +386,11 @@ impl Link<'_> {
         let is_over = |(until, ended): &mut (Instant, Ended)| {
             now >= *until || waits_since.is_none() && !matches!(ended, Ended::Bye)
         };
-        if let Some((_, ended)) = self.leaving.take_if(is_over) {
+        if let Some((_, ended)) = self.draining.take_if(is_over) {
             return ControlFlow::Break(ended);
         }
-        let has_report = || is_primary && (self.tells_asked() || self.shared.decisions.lock().is_some());
-        ControlFlow::Continue(match self.leaving {
+        let has_report = || is_primary && (self.has_samples_due() || self.shared.decisions.lock().is_some());
+        ControlFlow::Continue(match self.draining {
             Some((leaves_at, _)) => Step { has_message: false, until: until.min(leaves_at) },
             None => Step { has_message: has_unsent || has_report(), until },
         })
@@ -397,7 +401,7 @@ impl Link<'_> {
             LeaseResponse::Answers(answers) => self.answered(via, answers)?,
             LeaseResponse::Rules(part) => {
                 if let Some(set) = self.parts.add(part)? {
-                    self.adopt(set);
+                    self.activate_rules(set);
                 }
             }
             LeaseResponse::Notices(notices) => {
@@ -407,9 +411,9 @@ impl Link<'_> {
                 }
             }
             LeaseResponse::ShareMap(map) => self.share_map = Some(map),
-            LeaseResponse::ShardLeaders(leaders) => self.shared.desk.lock().queues.set_leaders(leaders),
+            LeaseResponse::ShardLeaders(leaders) => self.shared.pending.lock().queues.set_leaders(leaders),
             LeaseResponse::GoAway => {
-                self.leaving.get_or_insert((Instant::now() + LEAVING_MAX, Ended::GoAway));
+                self.draining.get_or_insert((Instant::now() + DRAIN_TIMEOUT, Ended::GoAway));
             }
             // A second welcome changes nothing.
             LeaseResponse::Welcome(_) | LeaseResponse::Later => {}
@@ -420,49 +424,49 @@ impl Link<'_> {
     fn answered(&self, via: Via, answers: Vec<Answer>) -> Result<(), Ended> {
         let now = Instant::now();
         for answer in answers {
-            let mut desk = self.shared.desk.lock();
-            if via == Via::Primary && desk.gives_node_up(&answer, now) {
+            let mut pending = self.shared.pending.lock();
+            if via == Via::Primary && pending.should_switch_node(&answer, now) {
                 return Err(Ended::NoOwner);
             }
-            let due = desk.answered(via, answer, now);
-            drop(desk);
+            let due = pending.answered(via, answer, now);
+            drop(pending);
             if let Some((due, took)) = due {
                 // The round-trip time sizes leases, which use only the primary stream.
                 if via == Via::Primary {
                     self.shared.note_round_trip(took);
                 }
-                count(&self.shared.standing.meters.answers, 1);
-                due.asker.tell(due.outcome);
+                count(&self.shared.status.meters.answers, 1);
+                due.responder.respond(due.outcome);
             }
         }
         Ok(())
     }
 
     /// Parses and activates rules on a blocking thread, because parsing is slow.
-    fn adopt(&self, set: RuleSet) {
+    fn activate_rules(&self, set: RuleSet) {
         let shared = Arc::clone(self.shared);
         let (region, share_map) = (self.welcome.region.clone(), self.share_map.clone());
         tokio::task::spawn_blocking(move || match KnownRules::read(&set, &region) {
             // The stream moved to another region during parsing, so these rules are stale.
-            Ok(_) if shared.standing.peer().is_some_and(|peer| peer.region != region) => {}
+            Ok(_) if shared.status.peer().is_some_and(|peer| peer.region != region) => {}
             Ok(known) => {
                 if publish(&shared.rules, known.with_shares(share_map)) {
                     tracing::info!(version = %set.version, "the node's rules are in force");
                 }
             }
-            Err(mistakes) => {
-                count(&shared.standing.meters.rules_refused, 1);
-                let first = mistakes.first().map(ToString::to_string).unwrap_or_default();
+            Err(errors) => {
+                count(&shared.status.meters.rules_refused, 1);
+                let first = errors.first().map(ToString::to_string).unwrap_or_default();
                 tracing::warn!(
-                    version = %set.version, mistakes = mistakes.len(), first,
-                    "the node's rules are not understood: the old ones stay in force; upgrade this side"
+                    version = %set.version, mistakes = errors.len(), first,
+                    "cannot parse the node's rules, so the old ones stay in force; upgrade this process"
                 );
             }
         });
     }
 }
 
-fn told(asked: top_keys::AskedKey) -> AskedKey {
-    let top_keys::AskedKey { domain, rule, key, drawn, refused } = asked;
+fn to_wire(sampled: top_keys::AskedKey) -> AskedKey {
+    let top_keys::AskedKey { domain, rule, key, drawn, refused } = sampled;
     AskedKey { domain: domain.to_string(), rule: rule.to_string(), key, drawn, refused }
 }

@@ -1,0 +1,141 @@
+//! Chooses the node to connect to next. The caller supplies the randomness.
+//!
+//! Invariant: a client with a region uses a node of another only after every other address has failed since its last
+//! local connection. A node reports its region in the handshake, and that is remembered per address.
+
+/// Identifies nodes by their index in the address list.
+#[derive(Debug)]
+pub(super) struct NodePicker {
+    /// The client's region. With `None`, no node is preferred.
+    region: Option<String>,
+    candidates: Vec<Candidate>,
+    /// The address tried last, which loses ties.
+    last: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Candidate {
+    /// The node is in another region.
+    remote: bool,
+    /// The last attempt failed.
+    failed: bool,
+}
+
+impl NodePicker {
+    /// `addresses` must be at least 1.
+    pub(super) fn new(region: Option<String>, addresses: usize) -> Self {
+        Self { region, candidates: vec![Candidate::default(); addresses], last: None }
+    }
+
+    /// Picks at random among the best candidates.
+    pub(super) fn next(&mut self, random: u16) -> usize {
+        if self.candidates.iter().all(|candidate| candidate.failed) {
+            self.candidates.iter_mut().for_each(|candidate| candidate.failed = false);
+        }
+        let rank =
+            |at: &usize| (self.candidates[*at].failed, self.candidates[*at].remote, self.last == Some(*at));
+        let best = (0..self.candidates.len()).map(|at| rank(&at)).min();
+        let equals: Vec<_> = (0..self.candidates.len()).filter(|at| Some(rank(at)) == best).collect();
+        let next = equals[usize::from(random) % equals.len()];
+        self.last = Some(next);
+        next
+    }
+
+    /// Records a handshake. Returns whether to keep the connection: `false` if it is remote and a local node may still
+    /// answer.
+    pub(super) fn welcomed(&mut self, at: usize, region: &str) -> bool {
+        let remote = !self.is_local(at, region);
+        if remote && self.candidates.iter().any(|candidate| !candidate.remote && !candidate.failed) {
+            return false;
+        }
+        self.last = Some(at);
+        // Local nodes stay marked as failed while a remote one serves. They are probed in the background.
+        self.candidates
+            .iter_mut()
+            .filter(|candidate| candidate.remote || !remote)
+            .for_each(|candidate| candidate.failed = false);
+        true
+    }
+
+    /// Records a node's region. Returns whether it is local, which every node is for a client without a region.
+    pub(super) fn is_local(&mut self, at: usize, region: &str) -> bool {
+        self.candidates[at].remote = self.region.as_deref().is_some_and(|own| own != region);
+        !self.candidates[at].remote
+    }
+
+    /// Records that the node did not answer, or asked the client to leave.
+    pub(super) fn mark_failed(&mut self, at: usize) {
+        self.candidates[at].failed = true;
+    }
+
+    /// Whether the current node is in another region.
+    pub(super) fn is_remote(&self) -> bool {
+        self.last.is_some_and(|at| self.candidates[at].remote)
+    }
+
+    /// The addresses that may be local, from a random starting point. Empty if the current node is local.
+    pub(super) fn local_candidates(&self, random: u16) -> Vec<usize> {
+        let mut local: Vec<_> = (0..self.candidates.len())
+            .filter(|at| self.is_remote() && !self.candidates[*at].remote)
+            .collect();
+        let begins = usize::from(random) % local.len().max(1);
+        local.rotate_left(begins);
+        local
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mark_failed(picker: &mut NodePicker, many: usize) -> Vec<usize> {
+        let mut tried = Vec::new();
+        for random in (0..).take(many) {
+            let next = picker.next(random);
+            picker.mark_failed(next);
+            tried.push(next);
+        }
+        tried
+    }
+
+    #[test]
+    fn without_a_region_any_node_is_first_and_each_has_its_turn() {
+        let firsts: Vec<_> = (0..3).map(|random| NodePicker::new(None, 3).next(random)).collect();
+        assert_eq!(firsts, [0, 1, 2]);
+        let mut picker = NodePicker::new(None, 3);
+        let mut tried = mark_failed(&mut picker, 3);
+        tried.sort_unstable();
+        assert_eq!(tried, [0, 1, 2]);
+        let next = picker.next(7);
+        assert!(picker.welcomed(next, "us") && picker.local_candidates(0).is_empty());
+        assert_ne!(picker.next(7), next, "after a lost connection another is tried first");
+    }
+
+    #[test]
+    fn a_node_of_another_region_serves_only_when_no_other_answers() {
+        let mut picker = NodePicker::new(Some("eu".to_owned()), 3);
+        assert_eq!(picker.next(0), 0);
+        assert!(!picker.welcomed(0, "us"), "1 and 2 may be nearer");
+        let mut tried = mark_failed(&mut picker, 2);
+        tried.sort_unstable();
+        assert_eq!(tried, [1, 2]);
+        assert_eq!(picker.next(9), 0);
+        assert!(picker.welcomed(0, "us") && picker.is_remote());
+        assert_eq!((picker.local_candidates(0), picker.local_candidates(1)), (vec![1, 2], vec![2, 1]));
+        assert!(picker.welcomed(2, "eu") && !picker.is_remote());
+        assert!(picker.local_candidates(0).is_empty());
+    }
+
+    #[test]
+    fn a_lost_connection_is_no_reason_to_leave_the_region() {
+        let mut picker = NodePicker::new(Some("eu".to_owned()), 2);
+        picker.welcomed(0, "us");
+        assert!(picker.welcomed(1, "eu"));
+        assert_eq!(picker.next(0), 1, "it is still the only near one");
+        picker.mark_failed(1);
+        assert_eq!(picker.next(0), 0);
+        assert!(picker.welcomed(0, "us"));
+        picker.mark_failed(0);
+        assert_eq!(picker.next(1), 1, "all were tried: it begins anew");
+    }
+}
