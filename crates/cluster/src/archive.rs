@@ -1,9 +1,8 @@
-//! A whole cluster in one file: put together by a running cluster, looked at without one, and made into the beginning of
-//! another.
+//! Backup and restore. An archive is one file with the state of every Raft group of a cluster.
 //!
-//! Invariant: a file is good as a whole or refused with the part that isn't. What it holds of each group is what that
-//! group's leader had applied at one moment; the moments of two groups are some time apart. It names counters (the cluster's
-//! secret is in it), so whoever has the file can tell whose counters are whose.
+//! Invariant: an archive is either valid as a whole or rejected, with an error that names the damaged part. Each group's
+//! state is consistent, but different groups are saved at different times. The file contains the cluster's secret, so
+//! anyone who has it can link counters to attribute values.
 
 mod dir;
 pub(crate) mod export;
@@ -14,5 +13,8 @@ mod summary;
 
 pub use file::{ArchiveError, Section};
 pub use gather::{ArchiveStream, SaveError};
-pub use restore::{Counted, RestoreError, RestoreInto, Restored, restore};
+pub use restore::{ElapsedTime, RestoreError, RestoreInto, Restored, restore};
 pub use summary::{ArchiveSummary, PartSummary, read};
+
+// The former name.
+pub use ElapsedTime as Counted;

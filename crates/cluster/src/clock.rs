@@ -1,18 +1,18 @@
-//! The clocks of one process, as an argument: tests bring their own.
+//! The process's clocks, behind a trait so that tests can replace them.
 
 use std::fmt;
 
 use leasehold_model::{BootTime, WallTime};
 
-/// What shards are stamped by.
+/// The time source for shard timestamps.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
-    /// Goes on in suspend and never steps.
+    /// Monotonic time, which includes time spent in suspend.
     fn boot(&self) -> BootTime;
-    /// Is steered by, never counted by.
+    /// Wall time. Shard clocks are slewed towards it; it does not measure durations.
     fn wall(&self) -> WallTime;
 }
 
-/// The machine's own.
+/// The operating system's clocks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 

@@ -1,4 +1,4 @@
-//! What a node's part in a cluster is started with, checked by whoever reads the configuration.
+//! The settings of a cluster node. The code that reads the configuration validates them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,66 +12,65 @@ use leasehold_gossip::Key;
 use leasehold_identity::Credentials;
 use leasehold_shard::Bounds;
 
-/// Told once when the node can't go on, with the reason: it has to end the process.
+/// A callback for unrecoverable errors. It is called once, with the reason, and must end the process.
 #[derive(Clone)]
 pub struct Fatal(pub Arc<dyn Fn(&str) + Send + Sync>);
 
-/// A node's part in a cluster.
+/// The settings of a cluster node.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
-    /// The cluster's name: nodes of differently named clusters don't hear each other.
+    /// The cluster's name. Nodes ignore clusters with other names.
     pub name: String,
-    /// What a person calls this node; unique in the cluster.
+    /// The node's name, unique in the cluster.
     pub node: String,
-    /// Everything that this node keeps.
+    /// The data directory.
     pub data: PathBuf,
-    /// Peer addresses of the founders, `host:port`; the same on every node. A name that stands for several is repeated: a
-    /// new cluster waits for as many nodes as there are entries.
+    /// The `host:port` peer addresses of the initial members, the same on every node. Repeat a name that resolves to
+    /// several nodes: bootstrap waits for as many nodes as there are entries.
     pub seeds: Vec<String>,
-    /// Where peers are served.
+    /// The listen address for peer connections.
     pub peers_listen: SocketAddr,
-    /// Where other nodes reach that, `host:port`; `None`: the address that this machine reaches the first seed from.
+    /// The `host:port` that peers connect to. Defaults to the local address of the route to the seeds.
     pub peers_advertise: Option<String>,
-    /// Where gossip is served.
+    /// The listen address for gossip.
     pub gossip_listen: SocketAddr,
-    /// Where other nodes reach that; `None`: the advertised peer host with the gossip port.
+    /// The address that peers send gossip to. Defaults to the advertised peer host with the gossip port.
     pub gossip_advertise: Option<SocketAddr>,
-    /// Where clients reach this node, as others are told.
+    /// The address advertised to clients.
     pub clients_advertise: String,
-    /// What this node shows its peers, and whom it takes for one. `None`: peers' connections are not encrypted.
+    /// The mTLS credentials for peer connections. `None` means plaintext.
     pub credentials: Option<Credentials>,
-    /// Seals gossip; the same on every node.
+    /// Encrypts gossip. It is the same on every node.
     pub gossip_key: Key,
-    /// Opens what is still sealed with the former or already with the next key.
+    /// A second key that is accepted for decryption during key rotation.
     pub gossip_key_other: Option<Key>,
-    /// What fails together; may be empty.
+    /// The node's failure domain, such as an availability zone. May be empty.
     pub zone: String,
-    /// What is near each other; may be empty.
+    /// The node's region. May be empty.
     pub region: String,
-    /// Share of the work; 100 is usual.
+    /// The node's relative share of replicas, usually 100.
     pub weight: u32,
-    /// How long what is sent to nodes of another region is held back, by the region: in development and tests, where no way
-    /// is long. Empty: nothing is.
+    /// Artificial latency for outgoing messages, by destination region. For development and tests.
     pub delays: BTreeMap<String, Duration>,
-    /// How many shards the cluster is made with: a power of two.
+    /// The shard count of a new cluster, a power of two.
     pub shards: u32,
-    /// Replicas of each.
+    /// The number of replicas of each shard.
     pub replicas: u32,
-    /// Rules that the cluster is made with, domain and text: validated, and used only while it has no others.
+    /// Validated initial rules, as domain and text. They are used only while the cluster has no others.
     pub rules: Vec<(Arc<str>, Arc<str>)>,
-    /// A node that nobody hears for this long is replaced.
+    /// A node that is unreachable for this long is replaced.
     pub replace_after: Duration,
     /// What each shard may hold.
     pub bounds: Bounds,
-    /// Log entries of a group between two snapshots, about.
+    /// The approximate number of log entries between two snapshots of a group.
     pub snapshot_every: u64,
-    /// Entries kept although a snapshot has them.
+    /// How many log entries are retained behind a snapshot.
     pub keep_entries: u64,
     /// The feature levels that this program supports.
     pub levels: FeatureLevels,
-    /// Where less than this is free on the data directory's disk, that is worth a warning.
+    /// Warn if the data directory's disk has less free space than this.
     pub disk_free_min_bytes: u64,
-    /// Where another node's wall clock is farther from this one's than this, that is worth a warning.
+    /// Warn if a peer's wall clock differs from this node's by more than this.
     pub clock_offset_max: Duration,
 }
 

@@ -22,12 +22,11 @@ use crate::router::Leaders;
 use crate::warnings::Warnings;
 use crate::warnings::alarms::{Alarm, Alarms};
 
-/// Has the control group carry out a command, by a deadline.
+/// Submits a command to the control group, with a deadline.
 pub(crate) type Commands = Arc<
     dyn Fn(Command, Instant) -> Pin<Box<dyn Future<Output = Result<Reply, Unanswered>> + Send>> + Send + Sync,
 >;
 
-/// See the module.
 pub(crate) struct Context {
     pub(crate) node: NodeId,
     /// The cluster's name.
@@ -36,20 +35,19 @@ pub(crate) struct Context {
     pub(crate) leaders: Arc<Leaders>,
     pub(crate) transport: Transport,
     pub(crate) control: watch::Receiver<Arc<Control>>,
-    /// Who is heard by gossip.
+    /// Returns the members known through gossip.
     pub(crate) members: Arc<dyn Fn() -> Arc<Members> + Send + Sync>,
     pub(crate) commands: Commands,
-    /// What the cluster is made from, on a founder.
-    pub(crate) founding: Option<Founding>,
+    /// The bootstrap record, if this node is an initial member.
+    pub(crate) bootstrap_record: Option<Founding>,
     /// Rules that a new cluster starts with: domain and text.
     pub(crate) rules: Vec<(Arc<str>, Arc<str>)>,
-    /// A node that is silent for so long is replaced.
+    /// A node that is unreachable for this long is replaced.
     pub(crate) replace_after: Duration,
-    /// Whether the log has no room.
+    /// Whether the log's disk is full.
     pub(crate) full: watch::Receiver<bool>,
-    /// Whether everything is being handed over.
+    /// Whether the node is transferring its leaderships before it stops.
     pub(crate) leaving: AtomicBool,
-    /// What is worth an operator's look here.
     pub(crate) warnings: Arc<Warnings>,
     pub(crate) alarms: Arc<Alarms>,
 }
@@ -61,18 +59,18 @@ impl fmt::Debug for Context {
 }
 
 impl Context {
-    /// The control group's state, as far as this node has it.
+    /// The locally applied control state.
     pub(crate) fn control(&self) -> Arc<Control> {
         Arc::clone(&self.control.borrow())
     }
 
-    /// A node's standing, as far as this node knows.
+    /// A node's membership state, according to the local control state.
     pub(crate) fn standing(&self, node: NodeId) -> Option<Standing> {
         self.control.borrow().nodes().get(&node).map(|record| record.standing)
     }
 
-    /// Why this node should lead nothing more.
-    pub(crate) fn unfit(&self) -> Option<&'static str> {
+    /// Why this node must not take on leadership, if there is a reason.
+    pub(crate) fn cannot_lead(&self) -> Option<&'static str> {
         if self.leaving.load(Ordering::SeqCst) {
             return Some("the node is stopping");
         }
@@ -85,12 +83,12 @@ impl Context {
         self.full.borrow().then_some("the node's disk is full")
     }
 
-    /// The registered nodes that a connection stands to, and this one.
-    pub(crate) fn within_reach(&self) -> Vec<NodeId> {
+    /// The registered nodes that are connected, including this one.
+    pub(crate) fn reachable_nodes(&self) -> Vec<NodeId> {
         self.control.borrow().nodes().keys().copied().filter(|node| self.connected(*node)).collect()
     }
 
-    /// Whether a connection to the node stands; always to oneself.
+    /// Always true for this node itself.
     pub(crate) fn connected(&self, node: NodeId) -> bool {
         node == self.node || self.transport.peers().contains(&(node, true))
     }

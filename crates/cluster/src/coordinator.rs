@@ -1,6 +1,6 @@
-//! What moves shards and leaders, and tells how they stand: the loops that a member runs beside serving.
+//! The entry point to a member's background work: rebalancing, status reports and backups.
 //!
-//! Invariant: nothing here is on the path of a request. Whatever stops or fails here, shards go on where they are.
+//! Invariant: nothing here is on the request path. If it stalls or fails, shards keep serving where they are.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,17 +16,17 @@ use tokio_util::sync::CancellationToken;
 use crate::archive::export::{self, Backups};
 use crate::archive::{ArchiveStream, SaveError, gather};
 use crate::context::Context;
-use crate::inspect::lent::{self, Lent};
-use crate::inspect::questions::{self, Question, Told};
-use crate::inspect::recall::{self, Recalled};
+use crate::inspect::leases::{self, LeaseReport};
+use crate::inspect::queries::{self, MemberQuery, MemberReply};
 use crate::inspect::report::{self, Report};
+use crate::inspect::request_status::{self, RequestOutcome};
 use crate::inspect::status;
 use crate::peers::calls;
 use crate::rebalance::{balance, change, plan};
 use crate::rehome::Rehomer;
 use crate::router::Router;
 
-/// See the module. Clones are handles to the same one.
+/// Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct Coordinator {
     context: Arc<Context>,
@@ -38,7 +38,7 @@ impl Coordinator {
         Self { backups: Arc::new(Backups::new(Arc::clone(&context))), context }
     }
 
-    /// Answers other nodes' questions about replicas, and their requests for changes.
+    /// Registers the handlers for peers' status, change and export calls.
     pub(crate) fn serve(&self) {
         let context = Arc::clone(&self.context);
         self.context
@@ -51,10 +51,10 @@ impl Coordinator {
         let context = Arc::clone(&self.context);
         self.context
             .transport
-            .register(calls::LEASES, Access::Members, move |call| lent::answer(Arc::clone(&context), call));
+            .register(calls::LEASES, Access::Members, move |call| leases::answer(Arc::clone(&context), call));
         let context = Arc::clone(&self.context);
         self.context.transport.register(calls::RECALL, Access::Members, move |call| {
-            std::future::ready(recall::answer(&context, call))
+            std::future::ready(request_status::answer(&context, call))
         });
         let backups = Arc::clone(&self.backups);
         self.context
@@ -62,7 +62,7 @@ impl Coordinator {
             .register(calls::EXPORT, Access::Members, move |call| export::answer(Arc::clone(&backups), call));
     }
 
-    /// Starts the planner, which acts while this node leads the control group, and the balance of leaders.
+    /// Starts leader balancing and the planner. The planner acts only while this node leads the control group.
     pub(crate) fn run(&self, stop: &CancellationToken) {
         let (context, ended) = (Arc::clone(&self.context), stop.clone());
         leasehold_task::spawn(async move { ended.run_until_cancelled(plan::run(context)).await });
@@ -70,7 +70,7 @@ impl Coordinator {
         leasehold_task::spawn(async move { ended.run_until_cancelled(balance::run(context)).await });
     }
 
-    /// How the cluster stands, as all nodes that can be reached say; with the hashes of all states if they are wanted.
+    /// Collects the status of all reachable nodes, with state hashes if `hashes` is set.
     pub(crate) async fn report(&self, hashes: bool) -> Report {
         report::gather(&self.context, hashes).await
     }
@@ -78,28 +78,28 @@ impl Coordinator {
     /// The state of the replicas on every reachable node, this one included.
     pub(crate) async fn statuses(&self, within: Duration) -> status::Statuses {
         let request = StatusRequest { groups: Vec::new(), hash: false };
-        status::ask_all(&self.context, self.context.within_reach(), &request, within).await
+        status::ask_all(&self.context, self.context.reachable_nodes(), &request, within).await
     }
 
-    /// What is out on leases, as the leaders that can be reached say.
-    pub(crate) async fn lent(&self, tenant: Option<TenantId>, most: u32) -> Lent {
-        lent::gather(&self.context, tenant, most).await
+    /// Collects the outstanding leases from all reachable leaders.
+    pub(crate) async fn leases(&self, tenant: Option<TenantId>, most: u32) -> LeaseReport {
+        leases::gather(&self.context, tenant, most).await
     }
 
-    /// What is remembered of a request, as the leaders that can be reached say.
-    pub(crate) async fn recall(&self, id: RequestId) -> Recalled {
-        recall::gather(&self.context, id).await
+    /// Looks a request up in the reply caches of all reachable leaders.
+    pub(crate) async fn request_status(&self, id: RequestId) -> RequestOutcome {
+        request_status::gather(&self.context, id).await
     }
 
-    /// Puts an archive of the cluster together.
+    /// Starts streaming an archive of the cluster.
     ///
     /// # Errors
-    /// [`SaveError`], before anything is told.
+    /// [`SaveError`] if the stream cannot start.
     pub(crate) fn archive(&self, wall: WallTime) -> Result<ArchiveStream, SaveError> {
         gather::start(&self.backups, wall)
     }
 
-    /// What adds and retires regions. There is one for each node.
+    /// Creates the component that adds and retires regions. Call it once per node.
     pub(crate) fn rehomer(&self, router: Router, bounds: Bounds) -> Rehomer {
         Rehomer {
             context: Arc::clone(&self.context),
@@ -110,20 +110,21 @@ impl Coordinator {
         }
     }
 
-    /// What all other members say to a question.
-    pub(crate) async fn ask_members(&self, question: Question, payload: Bytes) -> Vec<Told> {
-        questions::ask_all(&self.context, question, payload).await
+    /// Sends a query to all other members.
+    pub(crate) async fn ask_members(&self, query: MemberQuery, payload: Bytes) -> Vec<MemberReply> {
+        queries::ask_all(&self.context, query, payload).await
     }
 
-    /// Has a shard led by this replica of it, now and whenever it can.
+    /// Transfers a shard's leadership to `to`, and makes that its preferred leader.
     ///
     /// # Errors
-    /// Why it isn't, in words.
+    /// A message for the operator.
     pub(crate) async fn move_leader(&self, shard: ShardId, to: NodeId) -> Result<(), String> {
         balance::move_leader(&self.context, shard, to).await
     }
 
-    /// Hands everything that this node leads to others, for good: the node is about to stop. Those that nobody takes over in time are left to an election.
+    /// Transfers all leaderships before shutdown, and refuses new ones. Groups that are not transferred in time hold an
+    /// election.
     pub(crate) async fn hand_over(&self, within: Duration) {
         self.context.leaving.store(true, Ordering::SeqCst);
         for group in self.context.runner.groups() {
@@ -132,8 +133,8 @@ impl Coordinator {
         balance::hand_over(&self.context, within).await;
     }
 
-    /// Hands over what this node leads, for now: it leads again when it can.
-    pub(crate) async fn step_back(&self, within: Duration) {
+    /// Transfers all leaderships, but lets the node lead again later.
+    pub(crate) async fn step_down(&self, within: Duration) {
         balance::hand_over(&self.context, within).await;
     }
 }

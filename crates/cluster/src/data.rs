@@ -1,7 +1,7 @@
-//! The data directory: what a node keeps over restarts beside its log and its replicas.
+//! The data directory, and the node metadata stored in it beside the log and the replicas.
 //!
-//! Invariant: an id is drawn once for a directory and never changes; a founding and an identity are stored once and never
-//! replaced. What a method has written is on the disk when it returns. Methods block: they belong on blocking threads.
+//! Invariant: the node id, the bootstrap record and the cluster id are each written once and never replaced. A write is
+//! durable when its method returns. Methods block, so call them on blocking threads.
 
 use std::fs;
 use std::io;
@@ -20,21 +20,21 @@ use parking_lot::Mutex;
 
 use crate::error::StartError;
 
-/// Node ids have so many bits: few enough to be typed, too many to meet by chance.
+/// Node ids are short enough to type, and long enough to make collisions unlikely.
 const NODE_BITS: u32 = 48;
-/// Bytes of remembered peers. A bound on a value of the metadata; who doesn't fit is learnt from the others.
+/// Keeps the stored peer list within the size limit of a metadata value. Peers that do not fit are learned from the others.
 const PEERS_BYTES_MAX: usize = 48 << 10;
 
-/// Where the replicas are.
+/// The subdirectory that holds the replicas.
 pub(crate) const GROUPS: &str = "groups";
-/// Stands in a directory that a restore is being written into.
+/// The marker file of a restore in progress.
 pub(crate) const UNFINISHED: &str = "restore.unfinished";
 
-const CANDIDATE: &str = "node/candidate";
+const NODE_ID: &str = "node/candidate";
 const BOOT: &str = "node/boot";
 const LOG: &str = "node/log";
 pub(crate) const NAME: &str = "cluster/name";
-const FOUNDING: &str = "cluster/founding";
+const BOOTSTRAP_RECORD: &str = "cluster/founding";
 const PEERS: &str = "cluster/peers";
 const LEVEL: &str = "cluster/level";
 
@@ -45,23 +45,23 @@ pub(crate) struct DataDir {
     node: NodeId,
     boot: u64,
     first_start: bool,
-    /// None once it was closed. Locked from the look at what is stored to the write that follows from it.
+    /// `None` after closing. The mutex makes read-modify-write sequences atomic.
     open: Mutex<Option<Open>>,
 }
 
 #[derive(Debug)]
 struct Open {
     meta: Meta,
-    /// Let go after the metadata.
+    /// Declared last, so that it is released after the metadata is closed.
     _lock: DirLock,
 }
 
 impl DataDir {
-    /// Takes the directory for the cluster called `name`, making it if it isn't there, and counts this start of the node,
-    /// whose program supports these feature levels.
+    /// Creates the directory if needed, locks it and advances the boot counter. `name` is the cluster's name, and `levels`
+    /// are the feature levels that this binary supports.
     ///
     /// # Errors
-    /// [`StartError`]: somebody else's, of another cluster, of another feature level, or unreadable.
+    /// The directory is locked or unreadable, belongs to another cluster, or has an unsupported feature level.
     pub(crate) fn open(
         path: &Path,
         name: &str,
@@ -75,7 +75,7 @@ impl DataDir {
         }
         let meta = Meta::open(&path.join("meta"))?;
         check_level(&meta, levels)?;
-        let node = candidate(&meta)?;
+        let node = load_or_create_node_id(&meta)?;
         let first_start = read_number(&meta, BOOT)?.is_none();
         let boot = next_boot(&meta, wall)?;
         check_name(&meta, path, name)?;
@@ -83,12 +83,11 @@ impl DataDir {
         Ok(Self { path: path.to_owned(), node, boot, first_start, open })
     }
 
-    /// The id of the node that this directory is.
     pub(crate) const fn node(&self) -> NodeId {
         self.node
     }
 
-    /// Grows from each start of the node to the next.
+    /// A counter that increases with every start of the node.
     pub(crate) const fn boot(&self) -> u64 {
         self.boot
     }
@@ -98,25 +97,25 @@ impl DataDir {
         self.first_start
     }
 
-    /// Where the replicas are.
+    /// The directory that holds the replicas.
     pub(crate) fn groups(&self) -> PathBuf {
         self.path.join(GROUPS)
     }
 
-    /// Opens the log, and notes that there is one once it has a segment. That is before the node belongs to anybody: a node
-    /// that ends in between begins anew.
+    /// Opens the log and, once it has a segment, records that it exists. This precedes joining a cluster, so a node that
+    /// crashes between the two steps can start over.
     ///
     /// # Errors
-    /// What can't be read back, or a log that was noted and is gone.
+    /// The log is unreadable, or it was recorded and is now missing.
     pub(crate) fn open_log(&self, on_fatal: OnFatal) -> Result<Log, StartError> {
         let path = self.path.join("log");
-        let noted = self.with(|meta| meta.get(LOG))?.is_some();
-        if noted && !has_segment(&path)? {
+        let had_log = self.with(|meta| meta.get(LOG))?.is_some();
+        if had_log && !has_segment(&path)? {
             return Err(StartError::LogGone { path: self.path.clone() });
         }
         let log = Log::open(&path, LogConfig::default(), on_fatal)?;
-        // A full disk has no room for the first one; nothing is ever voted then.
-        if !noted && has_segment(&path)? {
+        // On a full disk the first segment cannot be created, but then the node cannot vote either.
+        if !had_log && has_segment(&path)? {
             self.with(|meta| meta.put(LOG, &[]))?;
         }
         Ok(log)
@@ -130,7 +129,7 @@ impl DataDir {
         self.with(cluster)
     }
 
-    /// Belongs to a cluster from now on, for ever.
+    /// Binds the directory to a cluster permanently.
     ///
     /// # Errors
     /// When it belongs to another already, or the disk fails.
@@ -141,29 +140,29 @@ impl DataDir {
         })
     }
 
-    /// The founding that this node has agreed to.
+    /// The bootstrap record that this node has accepted.
     ///
     /// # Errors
     /// When it can't be read.
-    pub(crate) fn founding(&self) -> Result<Option<Founding>, MetaError> {
-        self.with(founding)
+    pub(crate) fn bootstrap_record(&self) -> Result<Option<Founding>, MetaError> {
+        self.with(bootstrap_record)
     }
 
-    /// Agrees to a founding, unless to another before; returns the one that holds.
+    /// Stores a bootstrap record unless there already is one. Returns the stored record.
     ///
     /// # Errors
     /// When the disk fails.
     pub(crate) fn agree(&self, offered: Founding) -> Result<Founding, MetaError> {
         self.with(|meta| {
-            if let Some(stored) = founding(meta)? {
+            if let Some(stored) = bootstrap_record(meta)? {
                 return Ok(stored);
             }
-            meta.put(FOUNDING, &offered.clone().encode())?;
+            meta.put(BOOTSTRAP_RECORD, &offered.clone().encode())?;
             Ok(offered)
         })
     }
 
-    /// Where peers were last known to be.
+    /// The last known peer addresses.
     ///
     /// # Errors
     /// When the metadata can't be read.
@@ -173,7 +172,7 @@ impl DataDir {
         Ok(text.lines().filter_map(read_peer).collect())
     }
 
-    /// Remembers where peers are, as far as there is room.
+    /// Stores peer addresses, up to [`PEERS_BYTES_MAX`].
     ///
     /// # Errors
     /// When the disk fails.
@@ -189,14 +188,13 @@ impl DataDir {
         self.with(|meta| meta.put(PEERS, text.as_bytes()))
     }
 
-    /// Remembers the feature level that the cluster runs at, so that a program that doesn't support it ends before it has a
-    /// part in anything.
+    /// Stores the cluster's feature level, so that a binary that is too old exits before it opens the log or votes.
     ///
     /// # Errors
     /// When the disk fails.
     pub(crate) fn set_level(&self, level: u32) -> Result<(), MetaError> {
         self.with(|meta| {
-            // A log that is read again begins at levels that were.
+            // Replaying the log passes through older levels.
             if read_number(meta, LEVEL)? >= Some(u64::from(level)) {
                 return Ok(());
             }
@@ -204,12 +202,12 @@ impl DataDir {
         })
     }
 
-    /// Takes away replicas that were made and never held anything: a node that ended between the two makes them again, as
-    /// a founder where it is one.
+    /// Removes replica directories that were created but never written, as after a crash. The node then creates them again,
+    /// with their initial voters if it is one of those.
     ///
     /// # Errors
-    /// What the system says.
-    pub(crate) fn drop_unbegun(&self, log: &Log) -> io::Result<()> {
+    /// An I/O error.
+    pub(crate) fn remove_empty_replicas(&self, log: &Log) -> io::Result<()> {
         let dir = self.groups();
         fs::create_dir_all(&dir)?;
         for entry in fs::read_dir(&dir)? {
@@ -217,7 +215,7 @@ impl DataDir {
             let group = entry.file_name().to_str().and_then(|name| name.parse().ok()).map(GroupId);
             let Some(group) = group.filter(|group| log.state(*group).last.is_none()) else { continue };
             match fs::remove_dir(entry.path()) {
-                Ok(()) => tracing::debug!(group = group.0, "replica that never held anything removed"),
+                Ok(()) => tracing::debug!(group = group.0, "removed an empty replica"),
                 Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
                 Err(error) => return Err(error),
             }
@@ -225,7 +223,7 @@ impl DataDir {
         fs::File::open(&dir)?.sync_all()
     }
 
-    /// Closes the metadata and lets the directory go; what is asked of it from then on fails.
+    /// Closes the metadata and releases the lock. Later calls fail.
     pub(crate) fn close(&self) {
         self.open.lock().take();
     }
@@ -237,10 +235,10 @@ impl DataDir {
     }
 }
 
-/// Works with the directory on a thread that may block.
+/// Runs `work` on a blocking thread.
 ///
 /// # Errors
-/// Those of the work.
+/// The error of `work`.
 pub(crate) async fn blocking<T: Send + 'static>(
     data: &Arc<DataDir>,
     work: impl FnOnce(&DataDir) -> Result<T, MetaError> + Send + 'static,
@@ -250,7 +248,6 @@ pub(crate) async fn blocking<T: Send + 'static>(
     done.unwrap_or_else(|error| Err(MetaError::Io(io::Error::other(error))))
 }
 
-/// Whether a log was begun there.
 fn has_segment(log: &Path) -> Result<bool, StartError> {
     let failed = |source| StartError::System { what: "looking for the log", source };
     let mut files = match fs::read_dir(log) {
@@ -266,27 +263,27 @@ fn cluster(meta: &Meta) -> Result<Option<ClusterId>, MetaError> {
     Ok(meta.identity()?.map(|identity| ClusterId(identity.cluster)))
 }
 
-fn founding(meta: &Meta) -> Result<Option<Founding>, MetaError> {
-    let Some(bytes) = meta.get(FOUNDING)? else { return Ok(None) };
-    let founding = Founding::decode(Bytes::from(bytes));
-    Ok(Some(founding.map_err(|_| MetaError::Malformed { key: FOUNDING.to_owned() })?))
+fn bootstrap_record(meta: &Meta) -> Result<Option<Founding>, MetaError> {
+    let Some(bytes) = meta.get(BOOTSTRAP_RECORD)? else { return Ok(None) };
+    let bootstrap_record = Founding::decode(Bytes::from(bytes));
+    Ok(Some(bootstrap_record.map_err(|_| MetaError::Malformed { key: BOOTSTRAP_RECORD.to_owned() })?))
 }
 
-/// The name that was stored counts once the directory belongs to somebody.
-fn check_name(meta: &Meta, path: &Path, asked: &str) -> Result<(), StartError> {
-    let stored = match founding(meta)? {
-        Some(founding) => Some(founding.name),
+/// The stored name is binding only once the directory has a bootstrap record or a cluster id.
+fn check_name(meta: &Meta, path: &Path, configured: &str) -> Result<(), StartError> {
+    let stored = match bootstrap_record(meta)? {
+        Some(bootstrap_record) => Some(bootstrap_record.name),
         None if cluster(meta)?.is_some() => {
             meta.get(NAME)?.map(|name| String::from_utf8_lossy(&name).into_owned())
         }
         None => None,
     };
-    match stored.filter(|stored| stored != asked) {
+    match stored.filter(|stored| stored != configured) {
         None => Ok(()),
         Some(stored) => Err(StartError::Setting {
             field: "cluster.name",
             message: format!(
-                "the data directory {} belongs to the cluster {stored:?}, not to {asked:?}: \
+                "the data directory {} belongs to the cluster {stored:?}, not to {configured:?}: \
                  give this node another data directory, or name the cluster {stored:?}",
                 path.display()
             ),
@@ -300,13 +297,13 @@ fn check_level(meta: &Meta, supported: FeatureLevels) -> Result<(), StartError> 
     if supported.hold(level) { Ok(()) } else { Err(StartError::Level { level, supported }) }
 }
 
-pub(crate) fn candidate(meta: &Meta) -> Result<NodeId, StartError> {
-    if let Some(node) = read_number(meta, CANDIDATE)? {
+pub(crate) fn load_or_create_node_id(meta: &Meta) -> Result<NodeId, StartError> {
+    if let Some(node) = read_number(meta, NODE_ID)? {
         return Ok(NodeId(node));
     }
-    let drawn = loop {
+    let id = loop {
         let random = getrandom::u64().map_err(|error| StartError::System {
-            what: "drawing a node id",
+            what: "generating a node id",
             source: io::Error::other(error),
         })?;
         let node = random >> (u64::BITS - NODE_BITS);
@@ -314,8 +311,8 @@ pub(crate) fn candidate(meta: &Meta) -> Result<NodeId, StartError> {
             break node;
         }
     };
-    meta.put(CANDIDATE, &drawn.to_be_bytes())?;
-    Ok(NodeId(drawn))
+    meta.put(NODE_ID, &id.to_be_bytes())?;
+    Ok(NodeId(id))
 }
 
 fn next_boot(meta: &Meta, wall: WallTime) -> Result<u64, MetaError> {

@@ -1,4 +1,4 @@
-//! What can go wrong, by what was asked.
+//! Startup errors.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,22 +13,21 @@ use leasehold_control::FeatureLevels;
 /// Why a node didn't start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The data directory is another process's, or can't be made.
+    /// The data directory is locked by another process, or cannot be created.
     #[error("data directory {path}: {source}")]
     Data {
-        /// Where.
+        /// The directory.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: LockError,
     },
-    /// What the node remembers can't be read.
+    /// The node's metadata cannot be read.
     #[error("{0}")]
     Meta(#[from] MetaError),
     /// The log can't be opened.
     #[error("{0}")]
     Log(#[from] OpenError),
-    /// The log was begun and isn't there any more, and with it the votes that the node gave: as the same node it may not
-    /// vote again.
+    /// The log is missing, and with it the node's Raft votes. The node must not vote again under the same id.
     #[error(
         "the log of the data directory {path} is gone: empty the directory, the node then joins as a new one"
     )]
@@ -42,12 +41,12 @@ pub enum StartError {
          that the other nodes run"
     )]
     Level {
-        /// The cluster's.
+        /// The cluster's level.
         level: u32,
-        /// This program's.
+        /// The levels that this binary supports.
         supported: FeatureLevels,
     },
-    /// A snapshot was being restored into the directory, and that didn't end.
+    /// A restore into the directory was interrupted.
     #[error(
         "a restore into the data directory {path} didn't finish: empty the directory, then restore again"
     )]
@@ -60,12 +59,12 @@ pub enum StartError {
     Bind {
         /// The field of the configuration.
         field: &'static str,
-        /// Where.
+        /// The listen address.
         address: SocketAddr,
-        /// Why not.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A setting can't be.
+    /// A setting is invalid.
     #[error("{field}: {message}")]
     Setting {
         /// The field of the configuration.
@@ -76,12 +75,12 @@ pub enum StartError {
     /// A replica can't be started.
     #[error("{0}")]
     Replica(#[from] CreateError),
-    /// The system refused something else that a node needs.
+    /// Another system call failed.
     #[error("{what}: {source}")]
     System {
         /// What was being done.
         what: &'static str,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
 }

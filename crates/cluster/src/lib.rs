@@ -1,8 +1,9 @@
-//! A node's part in a cluster: it finds the others, follows the control group, answers for the shards that it leads, asks
-//! the leaders of the others, and, while it leads the control group, moves shards to where they should be.
+//! Runs one node of a cluster. The node discovers its peers, replicates the control group, serves the shards that it leads
+//! and forwards other requests. While it leads the control group, it also rebalances shards.
 //!
-//! Invariant: a grant rests on Raft alone. Gossip and hints only say whom to ask first; a node that asks the wrong one is
-//! told so. What may have been charged is asked again under the same id or reported as unknown, never taken back.
+//! Invariant: only Raft decides who may grant tokens. Gossip and hints choose which node to try first, and a node that is
+//! not the leader refuses. A request that may have been charged is retried under the same id or reported as unknown, but
+//! not refunded.
 //!
 //! A module uses only those in the rows above it; a test checks this.
 //!
@@ -38,17 +39,36 @@ mod warnings;
 pub use clock::{Clock, SystemClock};
 pub use config::{ClusterConfig, Fatal};
 pub use error::StartError;
-pub use inspect::lent::Lent;
-pub use inspect::questions::{Question, Told};
-pub use inspect::recall::Recalled;
+pub use inspect::leases::LeaseReport;
+pub use inspect::queries::{MemberQuery, MemberReply};
 pub use inspect::removal::QuorumLoss;
 pub use inspect::report::{GroupReport, MemberReport, ReplicaReport, Report};
+pub use inspect::request_status::RequestOutcome;
 pub use leasehold_gossip::{Counts as GossipCounts, Key as GossipKey, Load, Reason};
 pub use leasehold_router::{Count, Counts, Unanswered};
 pub use leasehold_wire::peer::{RecalledPart, Role, StateHash};
 pub use machine::machines;
-pub use member::{Addresses, Cluster, Gauges, Happening, Holdings, LeaderChange, Phase};
+pub use member::{Addresses, Cluster, ClusterEvent, CounterStats, Gauges, LeaderChange, Phase};
 pub use rehome::{RehomeError, RetireError, Retirement};
 pub use router::{Hint, Router, RouterParts, await_recall};
 pub use warnings::alarms::Alarm;
 pub use warnings::{ClockOffset, Clocks, Disk, Warning};
+
+// Former names. Re-exports, unlike type aliases, keep imports of their variants working.
+pub use {ClusterEvent as Happening, MemberQuery as Question};
+
+/// The former name of [`CounterStats`].
+#[deprecated(note = "use `CounterStats`")]
+pub type Holdings = CounterStats;
+
+/// The former name of [`LeaseReport`].
+#[deprecated(note = "use `LeaseReport`")]
+pub type Lent = LeaseReport;
+
+/// The former name of [`RequestOutcome`].
+#[deprecated(note = "use `RequestOutcome`")]
+pub type Recalled = RequestOutcome;
+
+/// The former name of [`MemberReply`].
+#[deprecated(note = "use `MemberReply`")]
+pub type Told = MemberReply;

@@ -1,8 +1,8 @@
-//! What the groups of a node replicate: shards and the control state, as the consensus crate runs them.
+//! Adapts shards and the control state to the state machine interface of the consensus crate.
 //!
-//! Invariant: the state is a function of the entries alone. When an entry came to this replica is noted beside it: that
-//! differs from replica to replica, stands in no snapshot, and only tells a new leader where its time line continues. An
-//! entry or a snapshot that can't be read ends the process: it needs a newer version.
+//! Invariant: the state depends only on the log entries. Their local arrival time is tracked separately and is in no
+//! snapshot; a new leader uses it to resume the shard clock. An unreadable entry or snapshot ends the process, which needs
+//! a newer version.
 
 use std::fmt;
 use std::io;
@@ -30,40 +30,40 @@ const SNAPSHOT_PAUSE: Duration = Duration::from_micros(500);
 pub(crate) struct ShardMachine {
     pub(crate) shard: Shard,
     bounds: Bounds,
-    noted: Noted,
+    arrivals: ArrivalTracker,
 }
 
 /// The control group's replica.
 #[derive(Debug)]
 pub(crate) struct ControlMachine {
     pub(crate) control: Control,
-    /// Those of this program: it takes part in nothing that it doesn't understand.
+    /// The levels that this binary supports. An entry above them is a fatal error.
     levels: FeatureLevels,
-    told: watch::Sender<Arc<Control>>,
-    noted: Noted,
+    updates: watch::Sender<Arc<Control>>,
+    arrivals: ArrivalTracker,
 }
 
-/// Notes when the newest stamp of a machine's came here.
+/// Records when the newest timestamp reached this replica.
 #[derive(Debug)]
-struct Noted {
+struct ArrivalTracker {
     clock: Arc<dyn Clock>,
     anchor: Option<Anchor>,
     live: bool,
 }
 
-impl Noted {
+impl ArrivalTracker {
     fn new(clock: &Arc<dyn Clock>) -> Self {
         Self { clock: Arc::clone(clock), anchor: None, live: false }
     }
 
-    /// The line stands at `stamp` by an entry that came `age` ago.
+    /// Records the timestamp of an entry that arrived `age` ago.
     fn note(&mut self, stamp: Stamp, age: Nanos) {
         let received = BootTime(self.clock.boot().0.saturating_sub(age.0));
         self.live |= age > Nanos::ZERO;
         Anchor::note(&mut self.anchor, stamp, received);
     }
 
-    /// The line stands at `stamp` by a snapshot.
+    /// Starts over from a snapshot's timestamp.
     fn restore(&mut self, stamp: Stamp) {
         self.anchor = None;
         self.note(stamp, Nanos::ZERO);
@@ -72,32 +72,32 @@ impl Noted {
 
 impl ShardMachine {
     pub(crate) fn new(bounds: Bounds, clock: &Arc<dyn Clock>) -> Self {
-        Self { shard: Shard::new(bounds), bounds, noted: Noted::new(clock) }
+        Self { shard: Shard::new(bounds), bounds, arrivals: ArrivalTracker::new(clock) }
     }
 
-    /// What this node was configured with.
+    /// The locally configured bounds.
     pub(crate) const fn bounds(&self) -> Bounds {
         self.bounds
     }
 
     /// Whether an entry has arrived since this process started. Entries read back from disk have no known age.
     pub(crate) const fn is_live(&self) -> bool {
-        self.noted.live
+        self.arrivals.live
     }
 
-    /// What a leader's line begins from.
+    /// The starting point for a new leader's shard clock.
     pub(crate) fn ground(&self) -> Ground {
-        Ground { anchor: self.noted.anchor, empty: !self.shard.holds_anything() }
+        Ground { anchor: self.arrivals.anchor, empty: !self.shard.holds_anything() }
     }
 }
 
 /// Answers with the `Vec` of its [`Reply`](leasehold_shard::Reply)s.
 impl Machine for ShardMachine {
     fn apply(&mut self, entry: &[u8], arrival: Arrival) -> Result<Answer, MachineError> {
-        let exchange = replication::decode_exchange(entry).map_err(unread)?;
+        let exchange = replication::decode_exchange(entry).map_err(entry_error)?;
         let replies =
-            self.shard.apply_entry_with(&entry::decode_log_entry(entry).map_err(unread)?, &exchange);
-        self.noted.note(self.shard.last(), arrival.age);
+            self.shard.apply_entry_with(&entry::decode_log_entry(entry).map_err(entry_error)?, &exchange);
+        self.arrivals.note(self.shard.last(), arrival.age);
         Ok(Box::new(replies))
     }
 
@@ -121,12 +121,14 @@ impl Machine for ShardMachine {
 
     fn decoder(&self) -> Decoder {
         let bounds = self.bounds;
-        Box::new(move |from, len| Ok(Box::new(snapshot::read_shard(from, len, bounds).map_err(unrestored)?)))
+        Box::new(move |from, len| {
+            Ok(Box::new(snapshot::read_shard(from, len, bounds).map_err(snapshot_error)?))
+        })
     }
 
     fn install(&mut self, decoded: &mut Decoded) -> Result<(), MachineError> {
         std::mem::swap(&mut self.shard, decoded.downcast_mut().expect("the decoder makes a shard"));
-        self.noted.restore(self.shard.last());
+        self.arrivals.restore(self.shard.last());
         Ok(())
     }
 }
@@ -152,43 +154,43 @@ impl ControlMachine {
     pub(crate) fn new(
         levels: FeatureLevels,
         clock: &Arc<dyn Clock>,
-        told: watch::Sender<Arc<Control>>,
+        updates: watch::Sender<Arc<Control>>,
     ) -> Self {
-        Self { control: Control::new(), levels, told, noted: Noted::new(clock) }
+        Self { control: Control::new(), levels, updates, arrivals: ArrivalTracker::new(clock) }
     }
 
     /// See [`ShardMachine::ground`].
     pub(crate) const fn ground(&self) -> Ground {
-        Ground { anchor: self.noted.anchor, empty: false }
+        Ground { anchor: self.arrivals.anchor, empty: false }
     }
 
     /// See [`ShardMachine::is_live`].
     pub(crate) const fn is_live(&self) -> bool {
-        self.noted.live
+        self.arrivals.live
     }
 
-    fn tell(&self) {
-        self.told.send_replace(Arc::new(self.control.clone()));
+    fn publish(&self) {
+        self.updates.send_replace(Arc::new(self.control.clone()));
     }
 }
 
 /// Answers a command with a [`Reply`](leasehold_control::Reply), and a change of refills with whether it was current.
 impl Machine for ControlMachine {
     fn apply(&mut self, entry: &[u8], arrival: Arrival) -> Result<Answer, MachineError> {
-        let (at, entry) = control::decode_log_entry(entry).map_err(unread)?;
+        let (at, entry) = control::decode_log_entry(entry).map_err(entry_error)?;
         let level = match &entry {
             LogEntry::Command(command) => command.level(),
             LogEntry::Refill(_) => FeatureLevels::REFILL_LEASES,
         };
         if level > self.levels.max {
-            return Err(unread(format_args!("it has feature level {level}")));
+            return Err(entry_error(format_args!("it has feature level {level}")));
         }
         let answer: Answer = match entry {
             LogEntry::Command(command) => Box::new(self.control.apply(command, at)),
             LogEntry::Refill(change) => Box::new(self.control.change_refill(change, at)),
         };
-        self.noted.note(self.control.last(), arrival.age);
-        self.tell();
+        self.arrivals.note(self.control.last(), arrival.age);
+        self.publish();
         Ok(answer)
     }
 
@@ -197,10 +199,10 @@ impl Machine for ControlMachine {
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), MachineError> {
-        let (values, refills) = control::decode_state(bytes).map_err(unrestored)?;
-        self.control = Control::restore(values).map_err(unrestored)?.with_refills(refills);
-        self.noted.restore(self.control.last());
-        self.tell();
+        let (values, refills) = control::decode_state(bytes).map_err(snapshot_error)?;
+        self.control = Control::restore(values).map_err(snapshot_error)?.with_refills(refills);
+        self.arrivals.restore(self.control.last());
+        self.publish();
         Ok(())
     }
 
@@ -209,18 +211,18 @@ impl Machine for ControlMachine {
     }
 }
 
-/// The machines of a node's groups: shards within `bounds`, and the control state, as programs of these `levels` understand
-/// it, which is told on `told` whenever it changes.
+/// Returns the factory for a node's state machines. Shards are limited by `bounds`. The control machine accepts entries up
+/// to `levels`, and publishes each new state on `updates`.
 #[must_use]
 pub fn machines(
     bounds: Bounds,
     levels: FeatureLevels,
     clock: Arc<dyn Clock>,
-    told: watch::Sender<Arc<Control>>,
+    updates: watch::Sender<Arc<Control>>,
 ) -> Machines {
     Arc::new(move |group: GroupId| match group.shard() {
         Some(_) => Box::new(ShardMachine::new(bounds, &clock)),
-        None => Box::new(ControlMachine::new(levels, &clock, told.clone())),
+        None => Box::new(ControlMachine::new(levels, &clock, updates.clone())),
     })
 }
 
@@ -229,14 +231,14 @@ const fn fold(hash: u128) -> u64 {
     (hash >> 64) as u64 ^ hash as u64
 }
 
-/// Replicas that skip what they can't read would grant what others refuse.
-fn unread(error: impl fmt::Display) -> MachineError {
+/// Skipping an unreadable entry would make replicas diverge.
+fn entry_error(error: impl fmt::Display) -> MachineError {
     MachineError(format!(
         "its log holds an entry that this version can't read ({error}): run the version that the other nodes run"
     ))
 }
 
-fn unrestored(error: impl fmt::Display) -> MachineError {
+fn snapshot_error(error: impl fmt::Display) -> MachineError {
     MachineError(format!("the snapshot can't be restored: {error}"))
 }
 

@@ -1,22 +1,22 @@
-//! A node's part in a cluster, as the node sees it.
+//! [`Cluster`], the handle through which a node uses its cluster.
 //!
-//! Invariant: until the node knows its cluster's state nothing is asked of it, and after [`Cluster::shutdown`] nothing is
-//! left of it but its data directory. What runs in between, and in which order it begins, is in `start` and `part`.
+//! Invariant: no request is served before the node knows the cluster's state, and nothing keeps running after
+//! [`Cluster::shutdown`]. The modules `start` and `services` define the startup order.
 
 mod catch_up;
 mod contact;
+mod data_check;
+mod drain;
+mod events;
 mod gauges;
-mod happenings;
 mod load;
+mod monitor;
 mod operations;
-mod part;
-mod place;
+mod readiness;
 mod replicas;
+mod services;
 mod slow;
-mod standing;
 mod start;
-mod vitals;
-mod watched;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +28,7 @@ use leasehold_consensus::log::Log;
 use leasehold_consensus::transport::{Traffic, Transport};
 use leasehold_control::Control;
 use leasehold_model::{Key, NodeId, RulesVersion, ShardId};
-use leasehold_observe::TimesTaken;
+use leasehold_observe::DurationsSnapshot;
 use leasehold_placement::Shards;
 use leasehold_router::{Counts, Unanswered};
 use leasehold_shard::LeaseNumbers;
@@ -44,51 +44,51 @@ use crate::clock::Clock;
 use crate::config::{ClusterConfig, Fatal};
 use crate::data::DataDir;
 use crate::error::StartError;
-use crate::inspect::questions::{self, Question};
+use crate::inspect::queries::{self, MemberQuery};
 use crate::machine::ShardMachine;
-use crate::membership::form::ClusterIdentity;
-use crate::peers::whereabouts::Whereabouts;
+use crate::membership::bootstrap::BootstrapState;
+use crate::peers::gossip::GossipService;
 use crate::warnings::alarms::{Alarm, Alarms};
 use crate::warnings::{Warning, Warnings};
+use events::Events;
+pub use events::{ClusterEvent, LeaderChange};
 pub use gauges::Gauges;
-use happenings::Happenings;
-pub use happenings::{Happening, LeaderChange};
-use part::Part;
-use vitals::Vitals;
+use readiness::Readiness;
+use services::Services;
 
-/// How long what runs in the background may take to end; what doesn't is left to the end of the process.
-const END_MAX: Duration = Duration::from_secs(5);
+/// How long each shutdown step may take. Tasks that are still running then end with the process.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How far a node is.
+/// A node's progress in joining its cluster.
 #[derive(Clone, Debug)]
 pub enum Phase {
-    /// It belongs to no cluster yet, or doesn't know its cluster's state yet; whom it waits for and why, in words.
+    /// The node has no cluster yet, or does not know its state. The message says what it is waiting for.
     Waiting(String),
-    /// It is a member. The control group's state, as far as this node has it; told again whenever that changes.
+    /// The node is a member. Holds the locally applied control state, and is published again on every change.
     Member(Arc<Control>),
 }
 
-/// What the replicas on this node hold.
+/// Counter statistics over this node's replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Holdings {
+pub struct CounterStats {
     /// Counters, those of followers included.
     pub keys: u64,
     /// Counters dropped so far because they equalled fresh ones.
     pub evicted: u64,
 }
 
-/// Where a node is reached, once its ports are open.
+/// A node's bound and advertised addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// Where peers are served.
+    /// The listen address for peer connections.
     pub peers: SocketAddr,
-    /// What other nodes are told of that.
+    /// The address that peers connect to.
     pub peers_advertised: String,
-    /// Where gossip is served.
+    /// The listen address for gossip.
     pub gossip: SocketAddr,
 }
 
-/// See the module. Clones are handles to the same one.
+/// A handle to the local cluster node. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Cluster(Arc<Inner>);
 
@@ -96,54 +96,53 @@ pub struct Cluster(Arc<Inner>);
 struct Inner {
     config: ClusterConfig,
     clock: Arc<dyn Clock>,
-    fatal: Ending,
+    fatal: FatalReporter,
     data: Arc<DataDir>,
-    identity: Arc<ClusterIdentity>,
+    identity: Arc<BootstrapState>,
     log: Log,
     transport: Transport,
-    whereabouts: Whereabouts,
+    gossip: GossipService,
     addresses: Addresses,
     phase: watch::Sender<Phase>,
-    /// The control state as applied here; told by its machine.
+    /// The locally applied control state, published by its state machine.
     control: watch::Sender<Arc<Control>>,
-    part: OnceLock<Part>,
-    vitals: Vitals,
-    happenings: Happenings,
-    /// It is drained: it leads nothing and says that it isn't ready.
+    services: OnceLock<Services>,
+    readiness: Readiness,
+    events: Events,
+    /// A drained node leads no group and is not ready.
     drained: AtomicBool,
-    /// It was decommissioned, and holds nothing any more.
+    /// Set when the node's decommission has finished.
     left: watch::Sender<bool>,
     warnings: Arc<Warnings>,
     alarms: Arc<Alarms>,
-    /// Looks for a cluster, and begins to take part in it.
+    /// The task that bootstraps or joins a cluster.
     forming: Mutex<Option<JoinHandle<()>>>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
 
-/// Tells once that the node can't go on.
+/// Reports the first fatal error.
 #[derive(Clone, Debug)]
-struct Ending {
+struct FatalReporter {
     fatal: Fatal,
-    told: Arc<AtomicBool>,
-    /// A node that stops has nothing to complain of.
+    reported: Arc<AtomicBool>,
+    /// Errors during shutdown are ignored.
     stop: CancellationToken,
 }
 
-impl Ending {
-    fn tell(&self, reason: &str) {
-        if !self.stop.is_cancelled() && !self.told.swap(true, Ordering::SeqCst) {
-            tracing::error!(reason, "the node can't go on");
+impl FatalReporter {
+    fn report(&self, reason: &str) {
+        if !self.stop.is_cancelled() && !self.reported.swap(true, Ordering::SeqCst) {
+            tracing::error!(reason, "the node hit a fatal error");
             (self.fatal.0)(reason);
         }
     }
 }
 
 impl Cluster {
-    /// Opens the data directory and the ports, and takes part from then on. Forming or joining goes on in the background:
-    /// see [`Self::phase`].
+    /// Opens the data directory and the ports. Bootstrap or joining continues in the background; see [`Self::phase`].
     ///
-    /// `fatal` is told once when the node can't go on; it has to end the process.
+    /// `fatal` is called once on an unrecoverable error, and must end the process.
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running.
@@ -155,8 +154,8 @@ impl Cluster {
         start::start(config, None, clock, fatal).await.map(Self)
     }
 
-    /// The same with the port for peers open already, in place of the configured one: for nodes that have to be told of
-    /// each other's before any of them is started.
+    /// Like [`Self::start`], with a peer listener that is already bound. This lets several nodes learn each other's ports
+    /// before any of them starts.
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running.
@@ -169,19 +168,19 @@ impl Cluster {
         start::start(config, Some(listener), clock, fatal).await.map(Self)
     }
 
-    /// How far this node is, now and whenever that changes.
+    /// Watches the node's progress in joining its cluster.
     #[must_use]
     pub fn phase(&self) -> watch::Receiver<Phase> {
         self.0.phase.subscribe()
     }
 
-    /// This node's id: drawn when its data directory was made.
+    /// The node's id, generated when its data directory was created.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.0.data.node()
     }
 
-    /// Where this node is reached.
+    /// The node's bound and advertised addresses.
     #[must_use]
     pub fn addresses(&self) -> Addresses {
         self.0.addresses.clone()
@@ -190,82 +189,96 @@ impl Cluster {
     /// Subscribes to the notices of all owners to lease holders; `None` until this node is a member.
     #[must_use]
     pub fn notices(&self) -> Option<tokio::sync::broadcast::Receiver<leasehold_lease::recall::Notice>> {
-        Some(self.0.part.get()?.router.notices())
+        Some(self.0.services.get()?.router.notices())
     }
 
     /// How counters are spread over shards; `None` while that isn't known here.
     #[must_use]
     pub fn shards(&self) -> Option<Shards> {
-        self.0.part.get()?.router.shards()
+        self.0.services.get()?.router.shards()
     }
 
-    /// Whether this node answers for a shard itself now.
+    /// Whether this node is the shard's serving leader.
     #[must_use]
     pub fn leads(&self, shard: ShardId) -> bool {
-        self.0.part.get().is_some_and(|part| part.router.leads(shard))
+        self.0.services.get().is_some_and(|services| services.router.leads(shard))
     }
 
-    /// Whether the counter's shard is at home in this node's region, or has no home.
+    /// Whether the counter's shard has this node's region as its home region, or has none.
     #[must_use]
     pub fn is_home(&self, key: Key) -> bool {
-        self.0.part.get().is_some_and(|part| part.router.is_home(key))
+        self.0.services.get().is_some_and(|services| services.router.is_home(key))
     }
 
-    /// The node that leads a shard, as far as is known here: a hint.
+    /// The shard's last known leader, which may be stale.
     #[must_use]
     pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
-        self.0.part.get()?.router.leader(shard)
+        self.0.services.get()?.router.leader(shard)
     }
 
-    /// What the replicas here hold.
+    /// Counter statistics over this node's replicas.
     #[must_use]
-    pub fn holdings(&self) -> Holdings {
-        self.0.part.get().map(Part::holdings).unwrap_or_default()
+    pub fn counter_stats(&self) -> CounterStats {
+        self.0.services.get().map(Services::counter_stats).unwrap_or_default()
     }
 
-    /// What was counted on the way of asks since the start.
+    /// The former name of [`Self::counter_stats`].
+    #[deprecated(note = "use `counter_stats`")]
+    #[must_use]
+    pub fn holdings(&self) -> CounterStats {
+        self.counter_stats()
+    }
+
+    /// The router's counters since startup.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        self.0.part.get().map(|part| part.router.counts()).unwrap_or_default()
+        self.0.services.get().map(|services| services.router.counts()).unwrap_or_default()
     }
 
-    /// How long entries of shards led here took from their proposal until they were applied.
+    /// The latency from proposal to apply, for the shards that this node leads.
     #[must_use]
-    pub fn commit_times(&self) -> Option<TimesTaken> {
-        self.0.part.get().map(|part| part.router.commit_times())
+    pub fn commit_times(&self) -> Option<DurationsSnapshot> {
+        self.0.services.get().map(|services| services.router.commit_times())
     }
 
-    /// What was written to peers since the start.
+    /// The traffic sent to peers since startup.
     #[must_use]
     pub fn traffic(&self) -> Traffic {
         self.0.transport.traffic()
     }
 
-    /// How long a message to each node that is connected takes there and back, smoothed.
+    /// The smoothed round-trip time to each connected peer.
     #[must_use]
     pub fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         self.0.transport.round_trips()
     }
 
-    /// What gossip sent, heard and dropped since the start.
+    /// The gossip messages sent, received and dropped since startup.
     #[must_use]
     pub fn gossip_counts(&self) -> leasehold_gossip::Counts {
-        self.0.whereabouts.counts()
+        self.0.gossip.counts()
     }
 
-    /// Tells what happens around this node from now on; who is far behind misses the oldest.
+    /// Subscribes to leader and connectivity changes. A subscriber that lags loses the oldest events.
     #[must_use]
-    pub fn happenings(&self) -> broadcast::Receiver<Happening> {
-        self.0.happenings.subscribe()
+    pub fn events(&self) -> broadcast::Receiver<ClusterEvent> {
+        self.0.events.subscribe()
     }
 
-    /// Whether this node was decommissioned and holds nothing any more: it has to end. Told once.
+    /// The former name of [`Self::events`].
+    #[deprecated(note = "use `events`")]
+    #[must_use]
+    pub fn happenings(&self) -> broadcast::Receiver<ClusterEvent> {
+        self.events()
+    }
+
+    /// Becomes true when the node's decommission has finished. The process must then exit.
     #[must_use]
     pub fn left(&self) -> watch::Receiver<bool> {
         self.0.left.subscribe()
     }
 
-    /// What is worth an operator's look on this node now.
+    /// This node's active warnings.
     #[must_use]
     pub fn warnings(&self) -> Vec<Warning> {
         self.0.warnings.now()
@@ -282,45 +295,45 @@ impl Cluster {
         self.0.alarms.raise(alarm, text, lasts);
     }
 
-    /// Why clients should rather ask another node.
+    /// Checks whether the node is ready for clients.
     ///
     /// # Errors
-    /// The reason, in words.
+    /// The reason why it is not.
     pub fn health(&self) -> Result<(), String> {
         self.0.health()
     }
 
-    /// Tells the others by which rules this node decides.
+    /// Announces through gossip which rules version this node uses.
     pub fn set_rules(&self, version: RulesVersion) {
-        self.0.whereabouts.set_rules(version);
+        self.0.gossip.set_rules(version);
     }
 
-    /// Puts an archive of the whole cluster together, as fast as it is read.
+    /// Streams an archive of the whole cluster, at the reader's pace.
     ///
     /// # Errors
-    /// [`SaveError`], before anything is told; what goes wrong later ends the stream.
+    /// [`SaveError`] if the stream cannot start. A later error ends the stream.
     pub fn archive(&self) -> Result<ArchiveStream, SaveError> {
-        let part = self.0.part().map_err(|_| SaveError::Forming)?;
-        part.coordinator.archive(self.0.clock.wall())
+        let services = self.0.services().map_err(|_| SaveError::Forming)?;
+        services.coordinator.archive(self.0.clock.wall())
     }
 
-    /// Has a question of other nodes answered, from what bytes ask to what bytes say; `None`: it isn't understood.
+    /// Registers the handler for a query from other members. The handler returns `None` for a malformed payload.
     pub fn answer_members(
         &self,
-        question: Question,
+        query: MemberQuery,
         answer: impl Fn(Bytes) -> Option<Bytes> + Send + Sync + 'static,
     ) {
-        questions::answer(&self.0.transport, question, answer);
+        queries::answer(&self.0.transport, query, answer);
     }
 
-    /// The leases of the shards that this node leads in numbers, a shard each.
+    /// Lease statistics for each shard that this node leads.
     #[must_use]
     pub fn lease_numbers(&self) -> Vec<(ShardId, LeaseNumbers)> {
-        self.0.part.get().map(Part::lease_numbers).unwrap_or_default()
+        self.0.services.get().map(Services::lease_numbers).unwrap_or_default()
     }
 }
 
-/// When what a member does all the time is done; a beat that is late isn't made up for.
+/// The interval for periodic tasks. Missed ticks are not made up.
 fn each_second() -> Interval {
     let mut tick = interval(Duration::from_secs(1));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -328,7 +341,7 @@ fn each_second() -> Interval {
 }
 
 impl Inner {
-    /// Has work done beside serving until the node stops, which waits for its end.
+    /// Spawns a background task, which shutdown cancels and waits for.
     fn spawn_until_stopped(&self, work: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
         leasehold_task::spawn_tracked(&self.tasks, async move {
@@ -336,21 +349,21 @@ impl Inner {
         });
     }
 
-    fn part(&self) -> Result<&Part, Unanswered> {
+    fn services(&self) -> Result<&Services, Unanswered> {
         if self.stop.is_cancelled() {
             return Err(Unanswered::Stopping);
         }
-        self.part.get().ok_or(Unanswered::Forming)
+        self.services.get().ok_or(Unanswered::Forming)
     }
 
     fn health(&self) -> Result<(), String> {
         if self.stop.is_cancelled() {
             return Err("the node is stopping".to_owned());
         }
-        if self.fatal.told.load(Ordering::SeqCst) {
-            return Err("the node can't go on".to_owned());
+        if self.fatal.reported.load(Ordering::SeqCst) {
+            return Err("the node hit a fatal error".to_owned());
         }
-        if let Some(why) = self.part.get().and_then(|part| replicas::rebuilding(&part.runner)) {
+        if let Some(why) = self.services.get().and_then(|services| replicas::rebuilding(&services.runner)) {
             return Err(why);
         }
         if let Phase::Waiting(why) = &*self.phase.borrow() {
@@ -366,7 +379,7 @@ impl Inner {
                     .to_owned(),
             );
         }
-        self.vitals.check(self.clock.boot(), || contact::reaches_region(self))
+        self.readiness.check(self.clock.boot(), || contact::reaches_region(self))
     }
 
     async fn shutdown(&self) {
@@ -374,31 +387,31 @@ impl Inner {
         self.phase.send_replace(Phase::Waiting("the node is stopping".to_owned()));
         let forming = self.forming.lock().take();
         if let Some(forming) = forming {
-            // It ends between two steps, so that nothing is half begun.
-            let _ = timeout(END_MAX, forming).await;
+            // The task stops between two steps, so it leaves nothing half done.
+            let _ = timeout(SHUTDOWN_TIMEOUT, forming).await;
         }
-        if let Some(part) = self.part.get() {
-            part.router.leaders().close_all().await;
-            part.router.stop();
+        if let Some(services) = self.services.get() {
+            services.router.leaders().close_all().await;
+            services.router.stop();
             if *self.log.full().borrow() {
-                // Replicas would wait for room that nobody makes.
+                // Otherwise the replicas would wait for disk space forever.
                 self.close_log().await;
             }
-            if timeout(END_MAX, part.runner.shutdown()).await.is_err() {
+            if timeout(SHUTDOWN_TIMEOUT, services.runner.shutdown()).await.is_err() {
                 tracing::warn!("some replicas didn't stop in time");
             }
         }
-        self.whereabouts.shutdown().await;
+        self.gossip.shutdown().await;
         self.transport.shutdown();
         self.tasks.close();
-        if timeout(END_MAX, self.tasks.wait()).await.is_err() {
+        if timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
             tracing::warn!("some of the node's work didn't end in time");
         }
         self.close_log().await;
         self.data.close();
     }
 
-    /// Ends as a killed process does: nobody is told, nothing is finished.
+    /// Simulates a crash: peers are not notified, and pending work is dropped.
     #[cfg(test)]
     async fn kill(&self) {
         let forming = self.forming.lock().take();
@@ -406,25 +419,25 @@ impl Inner {
             forming.abort();
         }
         self.transport.shutdown();
-        if let Some(part) = self.part.get() {
-            part.router.stop();
+        if let Some(services) = self.services.get() {
+            services.router.stop();
         }
-        self.whereabouts.fall_silent();
+        self.gossip.kill();
         self.shutdown().await;
     }
 
     async fn close_log(&self) {
         let log = self.log.clone();
-        // It fails only when the runtime ends, and the log with it.
+        // This fails only during runtime shutdown, which also drops the log.
         let _ = leasehold_task::spawn_blocking(move || log.close()).await;
     }
 }
 
-impl Part {
-    fn holdings(&self) -> Holdings {
+impl Services {
+    fn counter_stats(&self) -> CounterStats {
         let held = |machine: &ShardMachine| (machine.shard.keys(), machine.shard.evicted());
         let held = self.runner.groups().into_iter().filter_map(|group| self.runner.with_machine(group, held));
-        held.fold(Holdings::default(), |sum, (keys, evicted)| Holdings {
+        held.fold(CounterStats::default(), |sum, (keys, evicted)| CounterStats {
             keys: sum.keys.saturating_add(u64::try_from(keys).unwrap_or(u64::MAX)),
             evicted: sum.evicted.saturating_add(evicted),
         })

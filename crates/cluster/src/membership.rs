@@ -1,6 +1,6 @@
 //! Bootstrapping a cluster, joining one, and following what the control group assigns to this node.
 
-pub(crate) mod follow;
-pub(crate) mod form;
+pub(crate) mod bootstrap;
 pub(crate) mod join;
 pub(crate) mod misplaced;
+pub(crate) mod reconcile;

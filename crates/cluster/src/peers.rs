@@ -1,8 +1,8 @@
-//! Talking to other nodes: the kinds of calls, TLS, gossip, and asking many at once.
+//! Communication between nodes: call kinds, addresses, TLS, gossip and fan-out calls.
 
+pub(crate) mod advertise;
 pub(crate) mod calls;
-pub(crate) mod own;
+pub(crate) mod gossip;
 pub(crate) mod resolve;
-pub(crate) mod secure;
 pub(crate) mod survey;
-pub(crate) mod whereabouts;
+pub(crate) mod tls;

@@ -1,4 +1,5 @@
-//! Changes where counters are: when a cluster begins to divide its global limits, and when a region comes or goes.
+//! Migrates counters when a cluster begins to divide its global limits among regions, and when a region is added or
+//! removed. A shard's *home* is the region that hosts it.
 //!
 //! Both give shares and regional counters new keys. Usage is copied to those before the control group switches, and what
 //! the old counters gained meanwhile is added afterwards. Invariant: nothing here lowers a counter, so a step that fails
@@ -26,12 +27,12 @@ use crate::archive::export::Backups;
 use crate::context::Context;
 use crate::router::Router;
 
-/// How often the control group's leader looks for regions that have come or gone.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often the control group's leader checks for added or removed regions.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failed change, which has read every shard.
 const RETRY_AFTER: Duration = Duration::from_secs(15);
-const COMMAND_WITHIN: Duration = Duration::from_secs(5);
-/// After the switch, every node has stopped charging the old counters by then.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long after the switch nodes may still charge the old counters.
 const SWITCH_TIME: Duration = Duration::from_secs(2);
 /// How often new homes are proposed while replica moves keep changing the map, and the pause in between.
 const SWITCH_ATTEMPTS: usize = 50;
@@ -56,7 +57,7 @@ pub enum RehomeError {
     Unanswered(#[from] Unanswered),
 }
 
-/// See the module. Clones are handles to the same one.
+/// Runs counter migrations. Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct Rehomer {
     pub(crate) context: Arc<Context>,
@@ -90,18 +91,17 @@ impl Rehomer {
         // Until this node has applied that, it would refuse to send the copies.
         let mut applied = self.context.control.clone();
         let _ = tokio::time::timeout(
-            COMMAND_WITHIN,
+            COMMAND_TIMEOUT,
             applied.wait_for(|now| now.feature_level() >= FeatureLevels::SHARE_FORMATS),
         )
         .await;
         self.carry_over_at(level, &control, control.map(), raise(level)).await
     }
 
-    /// While this node leads the control group, gives shards to regions that have come and takes them from those that have
-    /// gone. Runs for ever.
+    /// While this node leads the control group, reassigns shards when regions are added or removed. Never returns.
     pub(crate) async fn run(self) {
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             let control = self.context.control();
             let Some(next) = self.next_homes(&control) else { continue };
             match self.carry_over(&control, &next, self.set_homes(control.map(), &next)).await {
@@ -150,7 +150,7 @@ impl Rehomer {
         Ok(Reply::Refused(Refusal::MapConflict(self.context.control().epoch())))
     }
 
-    /// Copies usage to where it is under the homes of `next`, and has `switch` put those in force.
+    /// Copies usage to the counters' keys under the map `next`, and runs `switch` to activate that map.
     async fn carry_over(
         &self,
         control: &Control,
@@ -160,7 +160,7 @@ impl Rehomer {
         self.carry_over_at(control.feature_level(), control, next, switch).await
     }
 
-    /// The same, if `switch` leads to this feature level.
+    /// Like [`Self::carry_over`], for a switch that results in this feature level.
     async fn carry_over_at(
         &self,
         level: u32,
@@ -188,6 +188,6 @@ impl Rehomer {
     }
 
     async fn command(&self, command: Command) -> Result<Reply, Unanswered> {
-        self.router.command(command, Instant::now() + COMMAND_WITHIN).await
+        self.router.command(command, Instant::now() + COMMAND_TIMEOUT).await
     }
 }

@@ -25,7 +25,7 @@ use leasehold_consensus::types::GroupId;
 use leasehold_control::{self as control, Control};
 use leasehold_lease::recall::Notice;
 use leasehold_model::{Key, NodeId, RequestId, RulesVersion, ShardId};
-use leasehold_observe::TimesTaken;
+use leasehold_observe::DurationsSnapshot;
 use leasehold_placement::Shards;
 use leasehold_router::{ControlReply, Counts, Group, Meters, Unanswered};
 use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
@@ -176,7 +176,7 @@ impl Router {
 
     /// How long entries of shards led here took from their proposal until they were applied.
     #[must_use]
-    pub fn commit_times(&self) -> TimesTaken {
+    pub fn commit_times(&self) -> DurationsSnapshot {
         self.leaders().commits.read()
     }
 

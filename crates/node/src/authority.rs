@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_cluster::{Lent, Question, Told, await_recall};
+use leasehold_cluster::{LeaseReport, MemberQuery, MemberReply, await_recall};
 use leasehold_decide::{Authority, LocalReply, Proposal, ProposeError, Proposed, Terms};
 use leasehold_front::AdminError;
 use leasehold_lease::recall::{Notice, Recalls};
@@ -43,10 +43,14 @@ pub(crate) trait NodeAuthority: Authority {
         &self,
         tenant: Option<TenantId>,
         leases_max: u32,
-    ) -> impl Future<Output = Result<Lent, AdminError>> + Send;
+    ) -> impl Future<Output = Result<LeaseReport, AdminError>> + Send;
 
     /// Sends a query to every other member. Empty on a standalone node.
-    fn ask_members(&self, question: Question, payload: Bytes) -> impl Future<Output = Vec<Told>> + Send;
+    fn ask_members(
+        &self,
+        question: MemberQuery,
+        payload: Bytes,
+    ) -> impl Future<Output = Vec<MemberReply>> + Send;
 
     /// Statistics of the leases that this node holds, and of its sub-leases to sidecars.
     fn flow(&self) -> LeaseFlow;
@@ -218,7 +222,11 @@ impl NodeAuthority for LocalAuthority {
         vec![(ONLY_SHARD, self.owner.lock().shard.lease_numbers())]
     }
 
-    async fn list_leases(&self, tenant: Option<TenantId>, leases_max: u32) -> Result<Lent, AdminError> {
+    async fn list_leases(
+        &self,
+        tenant: Option<TenantId>,
+        leases_max: u32,
+    ) -> Result<LeaseReport, AdminError> {
         let owner = Arc::clone(&self.owner);
         let leases_max = usize::try_from(leases_max).unwrap_or(usize::MAX);
         let scan = leasehold_task::spawn_blocking(move || {
@@ -229,10 +237,10 @@ impl NodeAuthority for LocalAuthority {
         // The task fails only if it panicked, which is logged, or the runtime is shutting down.
         let (LentLeases { leases, more }, numbers) = scan.await.unwrap_or_default();
         let leases = leases.into_iter().map(|lease| (ONLY_SHARD, lease)).collect();
-        Ok(Lent { leases, more, numbers, unanswered: 0 })
+        Ok(LeaseReport { leases, more, numbers, unanswered: 0 })
     }
 
-    async fn ask_members(&self, _: Question, _: Bytes) -> Vec<Told> {
+    async fn ask_members(&self, _: MemberQuery, _: Bytes) -> Vec<MemberReply> {
         Vec::new()
     }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use leasehold_cluster::archive::{self, RestoreInto};
 pub use leasehold_cluster::archive::{
-    ArchiveError, ArchiveSummary, Counted, PartSummary, RestoreError, Restored, read,
+    ArchiveError, ArchiveSummary, Counted, ElapsedTime, PartSummary, RestoreError, Restored, read,
 };
 
 use crate::boot::{StartError, cluster};
@@ -41,6 +41,6 @@ pub fn restore(config: &Config, archive: &Path, as_saved: bool) -> Result<Restor
         weight: section.weight,
         levels: section.levels,
     };
-    let counted = if as_saved { Counted::Nothing } else { Counted::Passed(clock::wall()) };
+    let counted = if as_saved { ElapsedTime::Nothing } else { ElapsedTime::Passed(clock::wall()) };
     Ok(archive::restore(archive, &into, counted)?)
 }

@@ -9,26 +9,26 @@ use leasehold_control::ClusterId;
 use leasehold_model::NodeId;
 
 use super::RestoreError;
-use crate::data::{GROUPS, NAME, UNFINISHED, candidate};
+use crate::data::{GROUPS, NAME, UNFINISHED, load_or_create_node_id};
 use crate::error::StartError;
 
-/// A data directory that a node of a new cluster is restored into. Marked until [`Self::finish`].
+/// A data directory during a restore. It contains a marker file until [`Self::finish`].
 #[derive(Debug)]
 pub(crate) struct RestoreDir {
     path: PathBuf,
     node: NodeId,
     meta: Meta,
-    /// Let go after the metadata.
+    /// Declared last, so that it is released after the metadata is closed.
     _lock: DirLock,
 }
 
 impl RestoreDir {
-    /// Takes an absent or empty directory, marks it, and draws the node's id.
+    /// Locks a missing or empty directory, creates the marker file and generates the node id.
     ///
     /// # Errors
-    /// [`RestoreError`]: there is something in it, or the disk fails.
+    /// The directory is not empty, or I/O fails.
     pub(crate) fn begin(path: &Path) -> Result<Self, RestoreError> {
-        let system = |source| RestoreError::System { what: "looking into the data directory", source };
+        let system = |source| RestoreError::System { what: "reading the data directory", source };
         if !is_empty(path).map_err(system)? {
             return Err(RestoreError::NotEmpty { path: path.to_owned() });
         }
@@ -41,21 +41,20 @@ impl RestoreDir {
         };
         mark().map_err(|source| RestoreError::System { what: "marking the data directory", source })?;
         let meta = Meta::open(&path.join("meta")).map_err(StartError::from)?;
-        let node = candidate(&meta)?;
+        let node = load_or_create_node_id(&meta)?;
         Ok(Self { path: path.to_owned(), node, meta, _lock: lock })
     }
 
-    /// The node that this directory is.
     pub(crate) const fn node(&self) -> NodeId {
         self.node
     }
 
-    /// Where the replicas are.
+    /// The directory that holds the replicas.
     pub(crate) fn groups(&self) -> PathBuf {
         self.path.join(GROUPS)
     }
 
-    /// Makes the directory one of `cluster`, called `name`, and takes the mark away.
+    /// Stores the cluster's id and name, and removes the marker file.
     ///
     /// # Errors
     /// When the disk fails.
@@ -67,7 +66,7 @@ impl RestoreDir {
     }
 }
 
-/// Whether nothing is there but what every directory or file system may have.
+/// Ignores the lock file and `lost+found`.
 fn is_empty(path: &Path) -> io::Result<bool> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),

@@ -1,7 +1,7 @@
-//! States on their way out of their leaders, piece by piece.
+//! The leader's side of a backup: it encodes a group's state and serves it in pieces.
 //!
-//! Invariant: what is told is a group's state at one moment, read under a leader's lease. A leader keeps at most
-//! [`EXPORTS_MAX`] of them, and lets go of one whose asker is gone.
+//! Invariant: an export is a consistent state, read under the leader's Raft lease. A node keeps at most [`EXPORTS_MAX`]
+//! exports, and drops idle ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,18 +21,17 @@ use super::file::PIECE_BYTES_MAX;
 use crate::context::Context;
 use crate::peers::calls;
 
-/// States kept at once, encoded: one that is read, and one whose asker may have gone. At the bound further askers are told to
-/// come later.
+/// Allows one active export and one that its reader may have abandoned. Further requests are refused as overloaded.
 const EXPORTS_MAX: usize = 2;
-/// An export that nobody asked a piece of for so long is let go.
+/// An export expires if it is not read for this long.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// This node's part in saving archives.
+/// The state of the backups that this node serves or collects.
 #[derive(Debug)]
 pub(crate) struct Backups {
     pub(super) context: Arc<Context>,
     exports: Exports,
-    /// One archive at a time is put together here: each holds a state in its leader's memory.
+    /// Limits this node to one archive at a time, because each holds an encoded state in a leader's memory.
     pub(super) saving: Arc<Semaphore>,
 }
 
@@ -42,12 +41,12 @@ impl Backups {
     }
 }
 
-/// The states that this node is telling.
+/// The exports in progress.
 #[derive(Debug, Default)]
-struct Exports(Mutex<Kept>);
+struct Exports(Mutex<ExportTable>);
 
 #[derive(Debug, Default)]
-struct Kept {
+struct ExportTable {
     next: u64,
     exports: BTreeMap<u64, Export>,
 }
@@ -56,10 +55,10 @@ struct Kept {
 struct Export {
     state: Bytes,
     applied: Option<u64>,
-    asked: Instant,
+    last_read: Instant,
 }
 
-/// Answers another node.
+/// Handles an `EXPORT` call.
 pub(crate) async fn answer(backups: Arc<Backups>, call: Incoming) -> Result<Bytes, Refusal> {
     let request = ExportRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
     let outcome = piece(&backups, call.group, request).await;
@@ -67,7 +66,7 @@ pub(crate) async fn answer(backups: Arc<Backups>, call: Incoming) -> Result<Byte
     Ok(calls::answered(outcome, hint).encode())
 }
 
-/// A piece of a state that this node tells.
+/// Returns the requested piece. A request without an export id starts a new export.
 pub(crate) async fn piece(
     backups: &Backups,
     group: GroupId,
@@ -77,7 +76,7 @@ pub(crate) async fn piece(
         Some(export) => export,
         None => begin(backups, group).await?,
     };
-    let (state, applied) = backups.exports.look(export).ok_or(AttemptError::NotLeader)?;
+    let (state, applied) = backups.exports.get(export).ok_or(AttemptError::NotLeader)?;
     let offset = usize::try_from(request.offset).unwrap_or(usize::MAX).min(state.len());
     let end = offset.saturating_add(PIECE_BYTES_MAX).min(state.len());
     if end == state.len() {
@@ -87,7 +86,7 @@ pub(crate) async fn piece(
     Ok(ExportPiece { export, node: backups.context.node, applied, bytes, piece: state.slice(offset..end) })
 }
 
-/// Encoding takes as long as the state is large: not on a thread that others wait for.
+/// Starts an export. Encoding is linear in the size of the state, so it runs on a blocking thread.
 async fn begin(backups: &Backups, group: GroupId) -> Result<u64, AttemptError> {
     if !backups.context.runner.is_leader(group) {
         return Err(AttemptError::NotLeader);
@@ -100,36 +99,36 @@ async fn begin(backups: &Backups, group: GroupId) -> Result<u64, AttemptError> {
     let runner = backups.context.runner.clone();
     let taken = spawn_blocking(move || runner.snapshot(group)).await;
     let (applied, state) = taken.ok().flatten().ok_or(AttemptError::NotLeader)?;
-    // The lease has to hold after the reading: before it, the process may have been stopped in between.
+    // Check the Raft lease again: the process may have been paused since the first check.
     if !backups.context.runner.is_leader(group) {
         return Err(AttemptError::NotLeader);
     }
-    backups.exports.keep(applied, state.into()).ok_or(AttemptError::Overloaded)
+    backups.exports.insert(applied, state.into()).ok_or(AttemptError::Overloaded)
 }
 
 impl Exports {
     fn is_full(&self) -> bool {
-        let mut kept = self.0.lock();
-        kept.let_go();
-        kept.exports.len() >= EXPORTS_MAX
+        let mut table = self.0.lock();
+        table.expire_idle();
+        table.exports.len() >= EXPORTS_MAX
     }
 
-    fn keep(&self, applied: Option<u64>, state: Bytes) -> Option<u64> {
-        let mut kept = self.0.lock();
-        kept.let_go();
-        if kept.exports.len() >= EXPORTS_MAX {
+    fn insert(&self, applied: Option<u64>, state: Bytes) -> Option<u64> {
+        let mut table = self.0.lock();
+        table.expire_idle();
+        if table.exports.len() >= EXPORTS_MAX {
             return None;
         }
-        kept.next += 1;
-        let number = kept.next;
-        kept.exports.insert(number, Export { state, applied, asked: Instant::now() });
+        table.next += 1;
+        let number = table.next;
+        table.exports.insert(number, Export { state, applied, last_read: Instant::now() });
         Some(number)
     }
 
-    fn look(&self, export: u64) -> Option<(Bytes, Option<u64>)> {
-        let mut kept = self.0.lock();
-        let export = kept.exports.get_mut(&export)?;
-        export.asked = Instant::now();
+    fn get(&self, export: u64) -> Option<(Bytes, Option<u64>)> {
+        let mut table = self.0.lock();
+        let export = table.exports.get_mut(&export)?;
+        export.last_read = Instant::now();
         Some((export.state.clone(), export.applied))
     }
 
@@ -138,9 +137,9 @@ impl Exports {
     }
 }
 
-impl Kept {
-    fn let_go(&mut self) {
-        self.exports.retain(|_, export| export.asked.elapsed() < IDLE_MAX);
+impl ExportTable {
+    fn expire_idle(&mut self) {
+        self.exports.retain(|_, export| export.last_read.elapsed() < IDLE_MAX);
     }
 }
 
@@ -149,17 +148,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn at_most_two_states_are_kept_and_one_that_nobody_reads_is_let_go() {
+    async fn at_most_two_exports_are_kept_and_idle_ones_expire() {
         let exports = Exports::default();
-        let first = exports.keep(None, Bytes::from_static(b"a")).unwrap();
-        assert!(exports.keep(None, Bytes::new()).is_some());
-        assert_eq!(exports.keep(None, Bytes::new()), None);
+        let first = exports.insert(None, Bytes::from_static(b"a")).unwrap();
+        assert!(exports.insert(None, Bytes::new()).is_some());
+        assert_eq!(exports.insert(None, Bytes::new()), None);
         tokio::time::advance(IDLE_MAX / 2).await;
-        assert!(exports.look(first).is_some());
+        assert!(exports.get(first).is_some());
         tokio::time::advance(IDLE_MAX / 2).await;
-        assert!(exports.keep(None, Bytes::new()).is_some(), "the second was let go");
-        assert!(exports.look(first).is_some(), "the first was asked for since");
+        assert!(exports.insert(None, Bytes::new()).is_some(), "the second has expired");
+        assert!(exports.get(first).is_some(), "the first was asked for since");
         exports.end(first);
-        assert!(exports.look(first).is_none());
+        assert!(exports.get(first).is_none());
     }
 }

@@ -1,10 +1,9 @@
-//! The bytes of an archive: records of a tag, a length and a payload, and SHA-256 over each part and over all.
+//! The archive format: tag-length-value records, with a SHA-256 hash of each part and of the whole file.
 //!
-//! Layout: magic, HEAD, HASH, then for each group PART, DATA…, HASH, in the order of the shards with the control group last
-//! (its rules are then never older than what counters were charged under), then END with the hash of all that came before.
+//! Layout: magic, HEAD, HASH, then PART, DATA…, HASH for each group, then END with the hash of all preceding bytes. Shards
+//! are in order. The control group comes last, so that its rules are never older than the counters.
 //!
-//! Invariant: a reader reserves memory for what has arrived, never for what is announced, and gives a part out only when its
-//! hash is right.
+//! Invariant: the reader does not allocate by a part's declared size, and returns a part only after verifying its hash.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -15,15 +14,13 @@ use leasehold_model::ShardId;
 use leasehold_wire::archive::{ARCHIVE_FORMAT, ArchiveHead, ArchivePart};
 use sha2::{Digest, Sha256};
 
-/// Opens every archive.
 const MAGIC: &[u8; 8] = b"LHARCH\r\n";
-/// Bytes of one record's payload. A longer one is damage: states are cut into pieces of at most this.
+/// The largest payload of a record. States are split to fit, so a longer record means corruption.
 pub(super) const PIECE_BYTES_MAX: usize = 1 << 20;
 /// Bytes of a tag and a length.
 const RECORD_HEAD: usize = 5;
 const HASH_BYTES: usize = 32;
 
-/// SHA-256 of something.
 pub(super) type Hash = [u8; HASH_BYTES];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,21 +33,21 @@ enum Tag {
     End = 5,
 }
 
-/// What of an archive is meant.
+/// A location in an archive, for error messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Section {
-    /// What the file is of.
+    /// The header.
     Head,
     /// A group's state.
     Group(GroupId),
-    /// The hash of all.
+    /// The final hash of the whole file.
     End,
 }
 
-/// An archive that can't be used. Nothing was done with it.
+/// An archive is unusable. Nothing was restored from it.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// Another kind of file.
+    /// The file does not start with the magic bytes.
     #[error("it is not an archive of a cluster; `leasehold snapshot save` writes one")]
     NotAnArchive,
     /// Written by a later version.
@@ -58,29 +55,29 @@ pub enum ArchiveError {
         "its format {found} is unknown, this version reads up to {ARCHIVE_FORMAT}: use the version that wrote it, or a later one"
     )]
     Format {
-        /// The format it says it has.
+        /// The file's format version.
         found: u32,
     },
-    /// Not what was written.
+    /// The file is corrupt.
     #[error("{section} is damaged ({what}): use another copy of the file, or save a new one")]
     Damaged {
-        /// Where.
+        /// The corrupt section.
         section: Section,
-        /// How that shows.
+        /// The check that failed.
         what: String,
     },
-    /// There is less of it than was written.
+    /// The file is truncated.
     #[error("it ends within {section}: use another copy of the file, or save a new one")]
     CutOff {
-        /// Where.
+        /// The section in which it ends.
         section: Section,
     },
     /// The file can't be read.
     #[error("{section} can't be read: {source}")]
     Read {
-        /// Where.
+        /// The section being read.
         section: Section,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -103,7 +100,7 @@ pub(super) fn groups(shards: u32) -> impl Iterator<Item = GroupId> {
     (0..shards).map(|shard| GroupId::of_shard(ShardId(shard))).chain([GroupId::CONTROL])
 }
 
-/// Makes the bytes of an archive, to be laid end to end.
+/// Encodes an archive as chunks, which the caller concatenates.
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
     whole: Sha256,
@@ -161,14 +158,13 @@ pub(super) struct Reader<R> {
     part: Sha256,
     /// Bytes read.
     bytes: u64,
-    /// Context read.
-    context: usize,
+    parts_read: usize,
 }
 
-/// What is left at the end of a good archive.
+/// The hash and size of a verified archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Whole {
-    /// Of the whole file, as `sha256sum` has it.
+    /// Equal to the output of `sha256sum`.
     pub(super) hash: Hash,
     pub(super) bytes: u64,
 }
@@ -195,7 +191,7 @@ impl<R: Read> Reader<R> {
             program: String::new(),
         };
         let whole = Sha256::new_with_prefix(MAGIC);
-        let mut reader = Self { from, head, whole, part: Sha256::new(), bytes, context: 0 };
+        let mut reader = Self { from, head, whole, part: Sha256::new(), bytes, parts_read: 0 };
         let payload = reader.record(Section::Head, Tag::Head)?;
         reader.check_hash(Section::Head)?;
         reader.head = ArchiveHead::decode(&*payload).map_err(|error| damaged(Section::Head, error))?;
@@ -209,9 +205,9 @@ impl<R: Read> Reader<R> {
         &self.head
     }
 
-    /// The next group's state; none after the last, when the hash of all is right as well.
+    /// Returns the next group's state, or `None` after the last. [`Self::end`] verifies the file's hash.
     pub(super) fn next(&mut self) -> Result<Option<(ArchivePart, Vec<u8>)>, ArchiveError> {
-        let Some(group) = groups(self.head.shards).nth(self.context) else { return Ok(None) };
+        let Some(group) = groups(self.head.shards).nth(self.parts_read) else { return Ok(None) };
         let section = Section::Group(group);
         let payload = self.record(section, Tag::Part)?;
         let part = ArchivePart::decode(&*payload).map_err(|error| damaged(section, error))?;
@@ -221,23 +217,23 @@ impl<R: Read> Reader<R> {
         }
         self.check_hash(section)?;
         if part.group != group.0 || u64::try_from(state.len()) != Ok(part.bytes) {
-            return Err(damaged(section, "it is of another group or length"));
+            return Err(damaged(section, "unexpected group or length"));
         }
-        self.context += 1;
+        self.parts_read += 1;
         Ok(Some((part, state)))
     }
 
-    /// Checks the hash of all, and that nothing follows. After the last part.
+    /// Verifies the file's hash and rejects trailing bytes. Call it after the last part.
     pub(super) fn end(mut self) -> Result<Whole, ArchiveError> {
         let expected: Hash = self.whole.clone().finalize().into();
         let payload = self.record(Section::End, Tag::End)?;
         if payload != expected {
-            return Err(damaged(Section::End, "the hash of all is another"));
+            return Err(damaged(Section::End, "the file's hash does not match"));
         }
         let mut more = [0; 1];
         match self.from.read(&mut more) {
             Ok(0) => Ok(Whole { hash: self.whole.finalize().into(), bytes: self.bytes }),
-            Ok(_) => Err(damaged(Section::End, "something follows it")),
+            Ok(_) => Err(damaged(Section::End, "trailing bytes")),
             Err(source) => Err(ArchiveError::Read { section: Section::End, source }),
         }
     }
@@ -247,7 +243,7 @@ impl<R: Read> Reader<R> {
         if self.record(section, Tag::Hash)? == expected {
             return Ok(());
         }
-        Err(damaged(section, "its hash is another"))
+        Err(damaged(section, "its hash does not match"))
     }
 
     fn record(&mut self, section: Section, tag: Tag) -> Result<Vec<u8>, ArchiveError> {
@@ -256,7 +252,7 @@ impl<R: Read> Reader<R> {
         let [found, length @ ..] = head;
         let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
         if found != tag as u8 {
-            return Err(damaged(section, "a record is of another kind"));
+            return Err(damaged(section, "unexpected record type"));
         }
         if length > PIECE_BYTES_MAX {
             return Err(damaged(section, "a record is too long"));

@@ -1,8 +1,7 @@
-//! Putting an archive together: each group's state from its leader, one after the other.
+//! Builds an archive by fetching each group's state from its leader in turn.
 //!
-//! Invariant: of each group the state is one leader's at one moment; the control group's is taken last, so that its rules
-//! are at least as new as what any counter was charged under. Whoever reads slowly holds the gathering up, and memory holds
-//! one state at its leader and a few pieces here.
+//! Invariant: each group's state comes from a single export. The control group is fetched last, so that its rules are never
+//! older than the counters. A slow reader applies backpressure: memory holds one state on its leader and a few pieces here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,47 +21,46 @@ use crate::archive::export::Backups;
 use crate::context::Context;
 use crate::peers::calls;
 
-/// How long a group's leader is looked for. An election takes under a second; one that is overloaded gets time.
-const LEADER_WITHIN: Duration = Duration::from_secs(20);
-/// How long a leader may take to encode its state, and how long one piece may take.
-const PIECE_WITHIN: Duration = Duration::from_secs(20);
-/// Pause before leaders are asked again.
-const PAUSE: Duration = Duration::from_millis(100);
-/// Pieces that wait for whoever reads the archive.
-const WAITING_MAX: usize = 4;
+/// How long to search for a group's leader. Elections take under a second; the rest allows for an overloaded leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
+/// The timeout for one piece. For the first piece it includes encoding the state.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How many pieces are buffered for the reader.
+const BUFFERED_MAX: usize = 4;
 
-/// The bytes of an archive as they are put together; ends after an error.
+/// The bytes of an archive. The stream ends after an error.
 pub type ArchiveStream = mpsc::Receiver<Result<Bytes, SaveError>>;
 
-/// Why an archive was not put together.
+/// Why an archive was not saved.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SaveError {
     /// No leader answered for a group.
     #[error("{0} has no leader that answers; look at `leasehold shards`, then save again")]
     Leaderless(Section),
-    /// A leader went away while it told its state.
+    /// A leader became unreachable while sending its state.
     #[error("the leader of {0} became unreachable while it sent its state; save again")]
     BrokenOff(Section),
-    /// The cluster isn't made yet.
-    #[error("the cluster isn't made yet")]
+    /// The cluster has not been bootstrapped yet.
+    #[error("the cluster is not bootstrapped yet")]
     Forming,
-    /// Another is being put together by this node.
+    /// This node is already saving an archive.
     #[error("this node is saving another snapshot; try again when that is done")]
     Busy,
 }
 
-/// Puts an archive together, as fast as it is read.
+/// Starts streaming an archive, at the reader's pace.
 pub(crate) fn start(backups: &Arc<Backups>, wall: WallTime) -> Result<ArchiveStream, SaveError> {
     let head = head(&backups.context, wall).ok_or(SaveError::Forming)?;
-    let place = Arc::clone(&backups.saving).try_acquire_owned().map_err(|_| SaveError::Busy)?;
-    let (to, stream) = mpsc::channel(WAITING_MAX);
+    let permit = Arc::clone(&backups.saving).try_acquire_owned().map_err(|_| SaveError::Busy)?;
+    let (output, stream) = mpsc::channel(BUFFERED_MAX);
     let backups = Arc::clone(backups);
     leasehold_task::spawn(async move {
-        let _place = place;
-        if let Err(error) = gather(&backups, &head, &to).await {
+        let _permit = permit;
+        if let Err(error) = gather(&backups, &head, &output).await {
             tracing::warn!(%error, "a snapshot of the cluster was not saved");
-            // Whoever reads may have gone.
-            let _ = to.send(Err(error)).await;
+            // The reader may have disconnected.
+            let _ = output.send(Err(error)).await;
         }
     });
     Ok(stream)
@@ -82,47 +80,47 @@ fn head(context: &Context, saved_at: WallTime) -> Option<ArchiveHead> {
     })
 }
 
-type To = mpsc::Sender<Result<Bytes, SaveError>>;
+type Output = mpsc::Sender<Result<Bytes, SaveError>>;
 
-async fn gather(backups: &Backups, head: &ArchiveHead, to: &To) -> Result<(), SaveError> {
+async fn gather(backups: &Backups, head: &ArchiveHead, output: &Output) -> Result<(), SaveError> {
     let mut encoder = Encoder::default();
     let begun = Instant::now();
-    if !send(to, encoder.head(head)).await {
+    if !send(output, encoder.head(head)).await {
         return Ok(());
     }
     for group in groups(head.shards) {
-        if !tell_group(backups, group, &mut encoder, to).await? {
+        if !send_group(backups, group, &mut encoder, output).await? {
             return Ok(());
         }
     }
-    if send(to, encoder.end()).await {
+    if send(output, encoder.end()).await {
         tracing::info!(seconds = begun.elapsed().as_secs(), "a snapshot of the cluster was sent");
     }
     Ok(())
 }
 
-/// Tells one group's state; whether anybody still reads.
-async fn tell_group(
+/// Sends one group's state. Returns false if the reader has disconnected.
+async fn send_group(
     backups: &Backups,
     group: GroupId,
     encoder: &mut Encoder,
-    to: &To,
+    output: &Output,
 ) -> Result<bool, SaveError> {
-    let mut told = first_piece(backups, group).await?;
-    let ExportPiece { node, applied, bytes, .. } = told;
-    if !send(to, encoder.part(&ArchivePart { group: group.0, node, applied, bytes })).await {
+    let mut current = first_piece(backups, group).await?;
+    let ExportPiece { node, applied, bytes, .. } = current;
+    if !send(output, encoder.part(&ArchivePart { group: group.0, node, applied, bytes })).await {
         return Ok(false);
     }
     let mut offset = 0_u64;
     loop {
-        offset = offset.saturating_add(u64::try_from(told.piece.len()).unwrap_or(u64::MAX));
-        if !told.piece.is_empty() && !send(to, encoder.data(&told.piece)).await {
+        offset = offset.saturating_add(u64::try_from(current.piece.len()).unwrap_or(u64::MAX));
+        if !current.piece.is_empty() && !send(output, encoder.data(&current.piece)).await {
             return Ok(false);
         }
         if offset >= bytes {
-            return Ok(send(to, encoder.hash()).await);
+            return Ok(send(output, encoder.hash()).await);
         }
-        told = next_piece(backups, group, &told, offset).await?;
+        current = next_piece(backups, group, &current, offset).await?;
     }
 }
 
@@ -144,32 +142,34 @@ async fn next_piece(
     offset: u64,
 ) -> Result<ExportPiece, SaveError> {
     let next =
-        ask(backups, earlier.node, group, ExportRequest { export: Some(earlier.export), offset }).await.ok();
+        request_piece(backups, earlier.node, group, ExportRequest { export: Some(earlier.export), offset })
+            .await
+            .ok();
     next.filter(|next| !next.piece.is_empty() && next.bytes == earlier.bytes)
         .ok_or(SaveError::BrokenOff(Section::Group(group)))
 }
 
-async fn send(to: &To, bytes: Bytes) -> bool {
-    to.send(Ok(bytes)).await.is_ok()
+async fn send(output: &Output, bytes: Bytes) -> bool {
+    output.send(Ok(bytes)).await.is_ok()
 }
 
-/// Looks for the group's leader and has it begin.
+/// Finds the group's leader and starts an export there.
 async fn first_piece(backups: &Backups, group: GroupId) -> Result<ExportPiece, SaveError> {
-    let deadline = Instant::now() + LEADER_WITHIN;
+    let deadline = Instant::now() + LEADER_TIMEOUT;
     let request = ExportRequest { export: None, offset: 0 };
     while Instant::now() < deadline {
         for node in candidates(&backups.context, group) {
-            match ask(backups, node, group, request).await {
+            match request_piece(backups, node, group, request).await {
                 Ok(piece) => return Ok(piece),
                 Err(AttemptError::NotLeader | AttemptError::Overloaded | AttemptError::Unknown) => {}
             }
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
     Err(SaveError::Leaderless(Section::Group(group)))
 }
 
-/// Those that may lead, the most probable first.
+/// The possible leaders, most likely first.
 fn candidates(context: &Context, group: GroupId) -> Vec<NodeId> {
     let control = context.control();
     let mapped = group.shard().and_then(|shard| control.map().shards.get(usize::try_from(shard.0).ok()?));
@@ -187,7 +187,7 @@ fn candidates(context: &Context, group: GroupId) -> Vec<NodeId> {
     candidates
 }
 
-async fn ask(
+async fn request_piece(
     backups: &Backups,
     node: NodeId,
     group: GroupId,
@@ -197,7 +197,7 @@ async fn ask(
         return export::piece(backups, group, request).await;
     }
     let answer =
-        backups.context.transport.call(node, calls::EXPORT, group, request.encode(), PIECE_WITHIN).await;
+        backups.context.transport.call(node, calls::EXPORT, group, request.encode(), PIECE_TIMEOUT).await;
     match answer.ok().and_then(|answer| Answered::<ExportPiece>::decode(answer).ok()) {
         Some(Answered::Reply(piece)) => Ok(piece),
         Some(Answered::NotLeader { .. }) => Err(AttemptError::NotLeader),

@@ -1,8 +1,8 @@
-//! From an archive to the data directory of another cluster's first node.
+//! Restores an archive into the data directory of a new cluster's first node.
 //!
-//! Invariant: the archive is read to its end before anything is written; what is written belongs to a cluster id that was
-//! never used, so no node, log or snapshot of the old cluster ever mixes with it. The directory is marked from before the
-//! first write until after the last: a node refuses one that was left half written.
+//! Invariant: the whole archive is verified before anything is written. The new cluster gets a fresh id, so no node, log or
+//! snapshot of the old one can mix with it. A marker file exists from before the first write until after the last, and a
+//! node refuses a directory that has it.
 //!
 //! One directory is enough, whatever the size of either cluster: its node holds every group alone, the other nodes start
 //! empty and join it, and the planner spreads replicas as it does whenever nodes join.
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use leasehold_consensus::disk::LockError;
 use leasehold_consensus::meta::MetaError;
-use leasehold_consensus::runner::store_founded;
+use leasehold_consensus::runner::store_initial_replica;
 use leasehold_consensus::types::GroupId;
 use leasehold_control::{ClusterId, FeatureLevels, NodeRecord};
 use leasehold_model::{NodeId, Stamp, WallTime};
@@ -26,35 +26,35 @@ use super::summary::{self, ArchiveSummary};
 use crate::archive::dir::RestoreDir;
 use crate::error::StartError;
 
-/// Where to, and for whom.
+/// The destination of a restore, and the settings of its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreInto {
     /// The data directory: absent or empty.
     pub data: PathBuf,
     /// The new cluster's name.
     pub name: String,
-    /// What the node is called.
+    /// The node's name.
     pub node: String,
-    /// What fails together.
+    /// The node's failure domain, such as an availability zone.
     pub zone: String,
-    /// What is near each other.
+    /// The node's region.
     pub region: String,
-    /// Share of the work.
+    /// The node's relative share of replicas.
     pub weight: u32,
     /// The feature levels that this program supports.
     pub levels: FeatureLevels,
 }
 
-/// What the time between the snapshot and its restoring counts as.
+/// How a restore treats the time since the archive was saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Counted {
-    /// As time that passed: limits have refilled meanwhile as they do. This machine's clock says when it is.
+pub enum ElapsedTime {
+    /// Limits refill up to the given current time.
     Passed(WallTime),
-    /// As no time at all: shards go on where the snapshot stands.
+    /// Nothing refills: shard clocks resume from their saved values.
     Nothing,
 }
 
-/// What became of it.
+/// The result of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
     /// The archive.
@@ -68,49 +68,49 @@ pub struct Restored {
 /// Why an archive wasn't restored. Unless it says otherwise, nothing was written.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The archive isn't good.
+    /// The archive is invalid.
     #[error("the archive: {0}")]
     Archive(#[from] ArchiveError),
-    /// The archive is of a cluster that this program can't run.
+    /// This binary does not support the archive's feature level.
     #[error(
         "the archive is of a cluster at feature level {level}, this program supports {supported}: use a newer one"
     )]
     Level {
-        /// The archive's.
+        /// The archive's level.
         level: u32,
-        /// This program's.
+        /// The levels that this binary supports.
         supported: FeatureLevels,
     },
-    /// There is something in the data directory.
+    /// The data directory is not empty.
     #[error("the data directory {path} isn't empty: move what is in it away, or name another")]
     NotEmpty {
         /// The directory.
         path: PathBuf,
     },
-    /// The data directory is another process's, or can't be made.
+    /// The data directory is locked by another process, or cannot be created.
     #[error("data directory {path}: {source}")]
     Data {
-        /// Where.
+        /// The directory.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: LockError,
     },
-    /// The system refused something before anything was written.
+    /// A system call failed before any state was written.
     #[error("{what}: {source}")]
     System {
         /// What was being done.
         what: &'static str,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// Writing failed; a part of it may be there.
+    /// A write failed. The directory may hold a partial restore.
     #[error("writing {what} failed: {source}; empty {path}, then restore again")]
     Write {
         /// What was being written.
         what: String,
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -119,17 +119,17 @@ pub enum RestoreError {
 ///
 /// # Errors
 /// [`RestoreError`] says whether anything was written.
-pub fn restore(archive: &Path, into: &RestoreInto, counted: Counted) -> Result<Restored, RestoreError> {
+pub fn restore(archive: &Path, into: &RestoreInto, time: ElapsedTime) -> Result<Restored, RestoreError> {
     let summary = summary::read(archive)?;
     let level = summary.head.feature_level;
     if !into.levels.hold(level) {
         return Err(RestoreError::Level { level, supported: into.levels });
     }
-    let cluster = draw_cluster()
-        .map_err(|source| RestoreError::System { what: "drawing the new cluster's id", source })?;
-    let at = match counted {
-        Counted::Passed(wall) => Stamp(wall.0),
-        Counted::Nothing => Stamp::ZERO,
+    let cluster = random_cluster_id()
+        .map_err(|source| RestoreError::System { what: "generating the new cluster's id", source })?;
+    let at = match time {
+        ElapsedTime::Passed(wall) => Stamp(wall.0),
+        ElapsedTime::Nothing => Stamp::ZERO,
     };
     let data = RestoreDir::begin(&into.data)?;
     let failed = |what: &str| {
@@ -137,13 +137,13 @@ pub fn restore(archive: &Path, into: &RestoreInto, counted: Counted) -> Result<R
         move |error: MetaError| RestoreError::Write { what, path, source: io::Error::other(error) }
     };
     let node = data.node();
-    write_groups(archive, into, &Anew { cluster, node, at, from: summary.head.cluster }, &data)?;
+    write_groups(archive, into, &NewCluster { cluster, node, at, from: summary.head.cluster }, &data)?;
     data.finish(cluster, &into.name).map_err(failed("the node's identity"))?;
     Ok(Restored { archive: summary, cluster, node })
 }
 
-/// What the new cluster's states begin with.
-struct Anew {
+/// The identity and start time of the restored cluster.
+struct NewCluster {
     cluster: ClusterId,
     node: NodeId,
     at: Stamp,
@@ -153,40 +153,38 @@ struct Anew {
 fn write_groups(
     archive: &Path,
     into: &RestoreInto,
-    anew: &Anew,
+    new: &NewCluster,
     data: &RestoreDir,
 ) -> Result<(), RestoreError> {
     let file = File::open(archive).map_err(|source| ArchiveError::Read { section: Section::Head, source })?;
     let mut reader = Reader::open(BufReader::new(file))?;
-    let voters = BTreeSet::from([anew.node]);
+    let voters = BTreeSet::from([new.node]);
     while let Some((part, state)) = reader.next()? {
         let group = GroupId(part.group);
-        let state = begin_anew(group, &state, into, anew)?;
-        store_founded(&data.groups(), group, &voters, &state).map_err(|source| RestoreError::Write {
-            what: Section::Group(group).to_string(),
-            path: into.data.clone(),
-            source,
+        let state = initial_state(group, &state, into, new)?;
+        store_initial_replica(&data.groups(), group, &voters, &state).map_err(|source| {
+            RestoreError::Write { what: Section::Group(group).to_string(), path: into.data.clone(), source }
         })?;
     }
     Ok(())
 }
 
-/// A group's state as the new cluster begins with it.
-fn begin_anew(
+/// Converts a saved state into the group's initial state in the new cluster.
+fn initial_state(
     group: GroupId,
     state: &[u8],
     into: &RestoreInto,
-    anew: &Anew,
+    new: &NewCluster,
 ) -> Result<Vec<u8>, ArchiveError> {
     let section = Section::Group(group);
     if group.shard().is_some() {
         let mut values = snapshot::decode_snapshot(state).map_err(|error| damaged(section, error))?;
-        values.begin_anew(anew.at);
+        values.begin_anew(new.at);
         return Ok(snapshot::encode_snapshot(&values));
     }
     let mut values = control::decode_snapshot(state).map_err(|error| damaged(section, error))?;
-    let what = format!("restored from a snapshot of cluster {}", anew.from);
-    values.begin_anew(anew.cluster, record(into, anew.node), anew.at, &what);
+    let what = format!("restored from a snapshot of cluster {}", new.from);
+    values.begin_anew(new.cluster, record(into, new.node), new.at, &what);
     Ok(control::encode_snapshot(&values))
 }
 
@@ -206,7 +204,7 @@ fn record(into: &RestoreInto, id: NodeId) -> NodeRecord {
     }
 }
 
-fn draw_cluster() -> io::Result<ClusterId> {
+fn random_cluster_id() -> io::Result<ClusterId> {
     let mut id = [0; 16];
     getrandom::fill(&mut id).map_err(io::Error::other)?;
     Ok(ClusterId(u128::from_be_bytes(id).max(1)))

@@ -1,4 +1,4 @@
-//! What an archive holds, in numbers; reading it checks all of it.
+//! Verifies an archive and summarizes its contents.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -13,16 +13,16 @@ use leasehold_wire::{control, snapshot};
 
 use super::file::{ArchiveError, Reader, Section, Whole, damaged};
 
-/// An archive that is good as a whole.
+/// The summary of a valid archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveSummary {
-    /// What it is of.
+    /// The header, which identifies the cluster.
     pub head: ArchiveHead,
     /// The groups, in the file's order.
     pub parts: Vec<PartSummary>,
     /// SHA-256 of the file.
     pub hash: [u8; 32],
-    /// Bytes of the file.
+    /// The file's size.
     pub bytes: u64,
 }
 
@@ -35,18 +35,18 @@ pub struct PartSummary {
     pub node: NodeId,
     /// Bytes of its state.
     pub bytes: u64,
-    /// Where its time stood.
+    /// The group's last timestamp.
     pub last: Stamp,
-    /// Counters; of the control group: domains with rules.
+    /// The number of counters. For the control group, the number of domains with rules.
     pub entries: u64,
-    /// Leases that were out; of the control group: nodes.
+    /// The number of outstanding leases. For the control group, the number of nodes.
     pub others: u64,
 }
 
 /// Reads an archive to its end. Blocks.
 ///
 /// # Errors
-/// [`ArchiveError`] names the part that isn't good.
+/// [`ArchiveError`] names the invalid part.
 pub fn read(path: &Path) -> Result<ArchiveSummary, ArchiveError> {
     let file = File::open(path).map_err(|source| ArchiveError::Read { section: Section::Head, source })?;
     let mut reader = Reader::open(BufReader::new(file))?;
@@ -82,7 +82,7 @@ fn summarise(part: &ArchivePart, state: &[u8], shards: u32) -> Result<PartSummar
     })
 }
 
-/// A shard's state, and how many leases were out.
+/// Decodes a shard and counts its outstanding leases.
 fn shard(group: GroupId, state: &[u8]) -> Result<(Shard, usize), ArchiveError> {
     let section = Section::Group(group);
     let values = snapshot::decode_snapshot(state).map_err(|error| damaged(section, error))?;
@@ -91,13 +91,13 @@ fn shard(group: GroupId, state: &[u8]) -> Result<(Shard, usize), ArchiveError> {
     Ok((shard, leases))
 }
 
-/// The control group's, of a cluster with so many shards.
+/// Decodes the control state and checks its shard count against the header's.
 fn control(state: &[u8], shards: u32) -> Result<Control, ArchiveError> {
     let section = Section::Group(GroupId::CONTROL);
     let values = control::decode_snapshot(state).map_err(|error| damaged(section, error))?;
     let control = Control::restore(values).map_err(|error| damaged(section, error))?;
     if control.cluster().is_none_or(|cluster| cluster.shards != shards) {
-        return Err(damaged(section, "it is of a cluster with another number of shards"));
+        return Err(damaged(section, "its shard count differs from the header's"));
     }
     Ok(control)
 }

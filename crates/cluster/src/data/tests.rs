@@ -1,4 +1,4 @@
-//! What a directory remembers, and whom it refuses.
+//! The metadata of a data directory, and the checks when it is opened.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ fn open(path: &Path) -> DataDir {
     DataDir::open(path, "main", LEVELS, WALL).unwrap()
 }
 
-fn founding(id: u128) -> Founding {
+fn bootstrap_record(id: u128) -> Founding {
     let cluster = Cluster { id: ClusterId(id), secret: [3; 16], shards: 4, replicas: 3 };
     Founding { cluster, name: "main".to_owned(), founders: Vec::new() }
 }
 
 #[test]
-fn an_id_is_drawn_once_and_each_start_counts_up() {
+fn the_node_id_is_stable_and_the_boot_counter_increases() {
     let dir = tempfile::tempdir().unwrap();
     let (node, boot) = {
         let data = open(dir.path());
@@ -47,14 +47,14 @@ fn two_directories_are_two_nodes() {
 }
 
 #[test]
-fn the_first_founding_holds_for_ever() {
+fn the_first_bootstrap_record_is_never_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let data = open(dir.path());
-    assert_eq!(data.founding().unwrap(), None);
-    assert_eq!(data.agree(founding(1)).unwrap(), founding(1));
-    assert_eq!(data.agree(founding(2)).unwrap(), founding(1));
+    assert_eq!(data.bootstrap_record().unwrap(), None);
+    assert_eq!(data.agree(bootstrap_record(1)).unwrap(), bootstrap_record(1));
+    assert_eq!(data.agree(bootstrap_record(2)).unwrap(), bootstrap_record(1));
     drop(data);
-    assert_eq!(open(dir.path()).founding().unwrap(), Some(founding(1)));
+    assert_eq!(open(dir.path()).bootstrap_record().unwrap(), Some(bootstrap_record(1)));
 }
 
 #[test]
@@ -73,21 +73,21 @@ fn a_directory_of_another_cluster_is_refused() {
 }
 
 #[test]
-fn a_founder_that_stopped_half_way_is_of_its_cluster_too() {
+fn a_bootstrap_record_alone_fixes_the_cluster_name() {
     let dir = tempfile::tempdir().unwrap();
-    open(dir.path()).agree(founding(1)).unwrap();
+    open(dir.path()).agree(bootstrap_record(1)).unwrap();
     assert!(DataDir::open(dir.path(), "other", LEVELS, WALL).is_err());
 }
 
 #[test]
-fn a_directory_that_belongs_to_nobody_yet_may_be_given_another_name() {
+fn the_cluster_name_may_change_before_joining() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()));
     DataDir::open(dir.path(), "other", LEVELS, WALL).unwrap();
 }
 
 #[test]
-fn peers_are_remembered_and_too_many_are_cut() {
+fn peers_are_stored_up_to_the_size_limit() {
     let dir = tempfile::tempdir().unwrap();
     let data = open(dir.path());
     assert_eq!(data.peers().unwrap(), []);
@@ -99,17 +99,17 @@ fn peers_are_remembered_and_too_many_are_cut() {
 }
 
 #[test]
-fn a_closed_directory_is_free_and_answers_nothing() {
+fn closing_releases_the_lock_and_fails_later_calls() {
     let dir = tempfile::tempdir().unwrap();
     let data = open(dir.path());
     data.close();
     let again = open(dir.path());
     assert_eq!(again.node(), data.node());
-    assert!(data.founding().unwrap_err().to_string().contains("was closed"));
+    assert!(data.bootstrap_record().unwrap_err().to_string().contains("was closed"));
 }
 
 #[tokio::test]
-async fn replicas_that_never_held_anything_are_taken_away() {
+async fn empty_replicas_are_removed() {
     let dir = tempfile::tempdir().unwrap();
     let data = open(dir.path());
     let log = data.open_log(Arc::new(|error| panic!("{error}"))).unwrap();
@@ -119,7 +119,7 @@ async fn replicas_that_never_held_anything_are_taken_away() {
         std::fs::create_dir_all(data.groups().join(group)).unwrap();
     }
     std::fs::write(data.groups().join("3/unfinished"), b"x").unwrap();
-    data.drop_unbegun(&log).unwrap();
+    data.remove_empty_replicas(&log).unwrap();
     let mut left: Vec<_> =
         std::fs::read_dir(data.groups()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     left.sort();
@@ -139,10 +139,10 @@ fn check_log(path: &Path, opens: bool) {
 }
 
 #[test]
-fn a_directory_whose_log_is_gone_is_refused_for_it_has_forgotten_its_votes() {
+fn a_directory_with_a_missing_log_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     check_log(dir.path(), true);
-    open(dir.path()).agree(founding(1)).unwrap();
+    open(dir.path()).agree(bootstrap_record(1)).unwrap();
     check_log(dir.path(), true);
     let log = dir.path().join("log");
     for segment in std::fs::read_dir(&log).unwrap() {
@@ -155,11 +155,11 @@ fn a_directory_whose_log_is_gone_is_refused_for_it_has_forgotten_its_votes() {
 }
 
 #[test]
-fn a_first_start_that_ended_before_the_log_was_begun_is_made_up_for() {
+fn a_crash_before_the_log_is_created_is_recoverable() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()));
     std::fs::create_dir(dir.path().join("log")).unwrap();
-    open(dir.path()).agree(founding(1)).unwrap();
+    open(dir.path()).agree(bootstrap_record(1)).unwrap();
     check_log(dir.path(), true);
     check_log(dir.path(), true);
 }

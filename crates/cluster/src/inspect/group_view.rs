@@ -4,20 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_model::NodeId;
 
-/// A replica that lacks at most so many entries of what was committed when its leader was asked counts as caught up:
-/// under load the last few are always on their way.
+/// A replica within this many entries of the commit index counts as caught up. Under load, a few are always in flight.
 const LAG_MAX: u64 = 64;
 
-/// What the leader of a group says of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupView {
     pub(crate) leader: NodeId,
     pub(crate) term: u64,
     pub(crate) committed: u64,
-    /// As committed; two sets while they change.
+    /// The committed voters. There are two sets during joint consensus.
     pub(crate) voters: Vec<BTreeSet<NodeId>>,
     pub(crate) learners: BTreeSet<NodeId>,
-    /// What each other replica has for sure; those that have nothing yet are absent.
+    /// Each follower's match index. Followers without any entry are absent.
     pub(crate) matched: BTreeMap<NodeId, u64>,
 }
 
@@ -30,8 +28,7 @@ impl GroupView {
         }
     }
 
-    /// Whether a replica has what was committed a moment ago.
-    pub(crate) fn has_all(&self, node: NodeId) -> bool {
+    pub(crate) fn is_caught_up(&self, node: NodeId) -> bool {
         node == self.leader
             || self
                 .matched

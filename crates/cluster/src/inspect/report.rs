@@ -1,7 +1,7 @@
-//! How the cluster stands: the control state, and what each node that can be reached says of its replicas.
+//! The cluster status report: the control state, combined with the replica status of every reachable node.
 //!
-//! Invariant: a report is made of what was answered within half a second. Who didn't answer is shown as such, and a group
-//! that no leader answered for as one without.
+//! Invariant: a report uses only the replies that arrive before the timeout. Other nodes are marked as not having answered,
+//! and a group whose leader did not reply is shown as leaderless.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,27 +18,26 @@ use crate::context::Context;
 use crate::inspect::group_view::GroupView;
 use crate::inspect::status::{self, Statuses};
 
-/// Who doesn't answer within this is shown as away.
-const WITHIN: Duration = Duration::from_millis(500);
-/// Hashing reads all states: who asked for that waits.
-const WITHIN_HASHES: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_millis(500);
+/// Longer, because hashing reads every replica's whole state.
+const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The newest audit entries that a report carries.
 const AUDIT_MAX: usize = 50;
 
-/// The cluster as one node sees it, with the others' help.
+/// The cluster's status, as collected by one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The cluster's name.
     pub name: String,
-    /// Its constants, once it was created.
+    /// The cluster's id and fixed parameters. `None` before bootstrap.
     pub cluster: Option<Cluster>,
-    /// Of the shard map.
+    /// The shard map's version.
     pub epoch: Epoch,
-    /// Of the rules.
+    /// The rules' version.
     pub rules: RulesVersion,
     /// The feature level that it runs at.
     pub feature_level: u32,
-    /// The levels that all nodes support that aren't dead; none when there is no such level.
+    /// The levels that all members support, ignoring dead ones. `None` if they have no level in common.
     pub levels: Option<FeatureLevels>,
     /// Every registered node, by id.
     pub members: Vec<MemberReport>,
@@ -53,25 +52,25 @@ pub struct Report {
 /// One node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberReport {
-    /// As it registered itself.
+    /// The node's registration.
     pub record: NodeRecord,
     /// Whether it answered in time.
     pub answered: bool,
-    /// Whether gossip hears it.
+    /// Whether gossip considers it alive.
     pub live: bool,
-    /// Shards that the map puts there.
+    /// The number of replicas that the shard map assigns to it.
     pub replicas: usize,
     /// Groups that it leads, the control group included.
     pub leads: usize,
     /// Whether it votes in the control group.
     pub votes: bool,
-    /// The rules that it decides by, as gossip tells.
+    /// The rules version that it uses, according to gossip.
     pub rules: Option<RulesVersion>,
-    /// How busy it is, as gossip tells.
+    /// Its load, according to gossip.
     pub load: Option<Load>,
-    /// How long a message from the reporting node to it and back takes; none while that isn't known, and for itself.
+    /// The round-trip time from the reporting node. `None` if unknown, and for the reporting node itself.
     pub round_trip: Option<Duration>,
-    /// What is worth an operator's look there, in words.
+    /// The messages of its active warnings and alarms.
     pub warnings: Vec<String>,
 }
 
@@ -80,39 +79,39 @@ pub struct MemberReport {
 pub struct GroupReport {
     /// The shard; none for the control group.
     pub shard: Option<ShardId>,
-    /// Who serves it; none when nobody said so in time.
+    /// The serving leader. `None` if no leader replied in time.
     pub leader: Option<NodeId>,
-    /// The region that it is at home in.
+    /// Its home region.
     pub home: Option<Arc<str>>,
-    /// Its newest term that anybody told of.
+    /// The highest Raft term that any replica reported.
     pub term: u64,
-    /// Who should lead it.
+    /// The preferred leader.
     pub preferred: Option<NodeId>,
     /// The nodes that hold it, or should; by id.
     pub replicas: Vec<ReplicaReport>,
-    /// The replica that is on its way.
+    /// The replica move in progress.
     pub moving: Option<Move>,
-    /// Counters, as its leader has them.
+    /// The number of counters on the leader.
     pub keys: Option<u64>,
 }
 
 /// One replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaReport {
-    /// Where.
+    /// The node that hosts it.
     pub node: NodeId,
-    /// What it is to the group; none when its node didn't answer or has none.
+    /// Its Raft role. `None` if the node did not reply or has no such replica.
     pub role: Option<Role>,
     /// The last entry applied.
     pub applied: Option<u64>,
-    /// Entries that it surely has fewer than the leader has committed; none without a leader.
+    /// The leader's commit index minus this replica's match index. `None` without a leader.
     pub behind: Option<u64>,
     /// The state's hash, if it was asked for.
     pub hash: Option<StateHash>,
 }
 
 impl GroupReport {
-    /// Whether all replicas that gave a hash of the same place in the log gave the same.
+    /// Whether all state hashes taken at the same log index are equal.
     #[must_use]
     pub fn agrees(&self) -> bool {
         let hashes: Vec<StateHash> = self.replicas.iter().filter_map(|replica| replica.hash).collect();
@@ -120,11 +119,11 @@ impl GroupReport {
     }
 }
 
-/// Asks everybody.
+/// Queries all reachable nodes.
 pub(crate) async fn gather(context: &Context, hashes: bool) -> Report {
     let request = StatusRequest { groups: Vec::new(), hash: hashes };
-    let within = if hashes { WITHIN_HASHES } else { WITHIN };
-    let statuses = status::ask_all(context, context.within_reach(), &request, within).await;
+    let within = if hashes { HASH_TIMEOUT } else { TIMEOUT };
+    let statuses = status::ask_all(context, context.reachable_nodes(), &request, within).await;
     let mut report = assemble(context.name.clone(), &context.control(), &statuses, &(context.members)());
     for member in &mut report.members {
         member.round_trip = context.transport.round_trip(member.record.id);
@@ -132,8 +131,8 @@ pub(crate) async fn gather(context: &Context, hashes: bool) -> Report {
     report
 }
 
-fn assemble(name: String, control: &Control, statuses: &Statuses, heard: &Members) -> Report {
-    let leaders = status::of_leaders(statuses);
+fn assemble(name: String, control: &Control, statuses: &Statuses, gossip: &Members) -> Report {
+    let leaders = status::leader_views(statuses);
     let shards = (0..).map(ShardId).zip(&control.map().shards);
     let skipped = control.audit().count().saturating_sub(AUDIT_MAX);
     Report {
@@ -143,7 +142,7 @@ fn assemble(name: String, control: &Control, statuses: &Statuses, heard: &Member
         rules: control.rules_version(),
         feature_level: control.feature_level(),
         levels: control.common_levels(),
-        members: members(control, statuses, &leaders, heard),
+        members: members(control, statuses, &leaders, gossip),
         control: group(GroupId::CONTROL, control, statuses, &leaders),
         shards: shards
             .map(|(shard, _)| group(GroupId::of_shard(shard), control, statuses, &leaders))
@@ -156,21 +155,21 @@ fn members(
     control: &Control,
     statuses: &Statuses,
     leaders: &BTreeMap<GroupId, GroupView>,
-    heard: &Members,
+    gossip: &Members,
 ) -> Vec<MemberReport> {
     let loads = control.map().loads();
     let voters = leaders.get(&GroupId::CONTROL).map(|group| group.voters.as_slice()).unwrap_or_default();
     let member = |record: &NodeRecord| {
-        let heard = heard.get(record.id);
+        let gossip = gossip.get(record.id);
         MemberReport {
             record: record.clone(),
             answered: statuses.contains_key(&record.id),
-            live: heard.is_some_and(leasehold_gossip::Member::is_live),
+            live: gossip.is_some_and(leasehold_gossip::Member::is_live),
             replicas: loads.get(&record.id).copied().unwrap_or_default(),
             leads: leaders.values().filter(|group| group.leader == record.id).count(),
             votes: voters.iter().any(|voters| voters.contains(&record.id)),
-            rules: heard.map(|member| member.profile.rules),
-            load: heard.map(|member| member.profile.load),
+            rules: gossip.map(|member| member.profile.rules),
+            load: gossip.map(|member| member.profile.load),
             round_trip: None,
             warnings: statuses.get(&record.id).map(|reply| reply.warnings.clone()).unwrap_or_default(),
         }

@@ -1,4 +1,4 @@
-//! How replicas stand: what a node says of its own, and asking all nodes.
+//! Reports the status of the local replicas, and collects that of other nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::machine::ShardMachine;
 use crate::peers::calls;
 use crate::peers::survey::Survey;
 
-/// What each node that answered says of its replicas.
+/// The replica status of each node that replied.
 pub(crate) type Statuses = BTreeMap<NodeId, StatusReply>;
 
-/// Answers another node.
+/// Handles a `STATUS` call.
 pub(crate) async fn answer(context: Arc<Context>, call: Incoming) -> Result<Bytes, Refusal> {
     let request = StatusRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
-    Ok(of_this_node(&context, &request).await.encode())
+    Ok(local_reply(&context, &request).await.encode())
 }
 
 /// Asks these nodes and this one. Those that don't answer in time are absent.
@@ -39,14 +39,14 @@ pub(crate) async fn ask_all(
         .ask_with_own(
             (context.node, &context.transport),
             nodes,
-            of_this_node(context, request),
+            local_reply(context, request),
             StatusReply::decode,
         )
         .await
 }
 
-/// What the leaders among them say of their groups.
-pub(crate) fn of_leaders(statuses: &Statuses) -> BTreeMap<GroupId, GroupView> {
+/// Each group's state according to its serving leader. The highest term wins.
+pub(crate) fn leader_views(statuses: &Statuses) -> BTreeMap<GroupId, GroupView> {
     let mut groups: BTreeMap<GroupId, GroupView> = BTreeMap::new();
     for (node, reply) in statuses {
         for status in reply.replicas.iter().filter(|status| status.serving && status.role == Role::Leader) {
@@ -70,7 +70,7 @@ fn view(leader: NodeId, status: &ReplicaStatus) -> GroupView {
     }
 }
 
-async fn of_this_node(context: &Context, request: &StatusRequest) -> StatusReply {
+async fn local_reply(context: &Context, request: &StatusRequest) -> StatusReply {
     let runner = &context.runner;
     let mut replicas = Vec::new();
     for group in runner.groups() {
@@ -86,7 +86,7 @@ async fn of_this_node(context: &Context, request: &StatusRequest) -> StatusReply
     StatusReply { replicas, warnings }
 }
 
-/// Hashing takes as long as the state is large: not on a thread that others wait for.
+/// Hashing is linear in the size of the state, so it runs on a blocking thread.
 async fn state_hash(runner: &Runner, group: GroupId) -> Option<StateHash> {
     let runner = runner.clone();
     let hash = spawn_blocking(move || runner.state_hash(group)).await;

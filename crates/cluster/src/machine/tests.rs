@@ -37,7 +37,7 @@ fn entry_at(at: u64) -> Bytes {
     entry::encode_entry(Stamp(at), &Batch { limits: vec![spec], commands, ..Batch::default() })
 }
 
-/// What a machine says about an entry that it can't read.
+/// The error for an unreadable entry.
 fn check_unread<M: Machine>(mut machine: M) {
     let before = machine.state_hash();
     let MachineError(said) = machine.apply(b"\xff no entry", Arrival::default()).unwrap_err();
@@ -51,8 +51,7 @@ fn an_entry_that_cannot_be_read_is_an_error_that_asks_for_another_version_and_ch
     check_unread(ControlMachine::new(FeatureLevels::THIS, &clock(5), watch::channel(Arc::default()).0));
 }
 
-/// Where the line of a machine stands after entries of these stamps, applied when the boot clock stood at 50; each came so
-/// long before.
+/// The clock anchor after applying entries with these timestamps and ages at boot time 50.
 fn check_anchor(entries: &[(u64, u64)], boot: u64, stamp: u64) {
     let mut machine = ShardMachine::new(Bounds::default(), &clock(50));
     for (at, age) in entries {
@@ -62,19 +61,19 @@ fn check_anchor(entries: &[(u64, u64)], boot: u64, stamp: u64) {
 }
 
 #[test]
-fn a_line_stands_where_its_last_stamp_was_received_not_where_that_was_applied() {
+fn the_clock_anchor_uses_arrival_time_not_apply_time() {
     check_anchor(&[(100, 30)], 20, 100);
     check_anchor(&[(100, 30), (110, 15)], 35, 110);
 }
 
 #[test]
-fn an_entry_whose_receipt_is_unknown_counts_from_when_it_was_applied() {
+fn an_unknown_arrival_time_defaults_to_apply_time() {
     check_anchor(&[(100, 0)], 50, 100);
     check_anchor(&[(100, 30), (110, 0)], 50, 110);
 }
 
 #[test]
-fn an_entry_that_is_stamped_no_later_than_the_last_leaves_the_line_where_it_is() {
+fn only_a_newer_timestamp_moves_the_clock_anchor() {
     check_anchor(&[(100, 30), (90, 10)], 20, 100);
     check_anchor(&[(100, 30), (100, 0)], 20, 100);
 }
@@ -87,7 +86,7 @@ fn a_shard_answers_each_command_of_an_entry() {
 }
 
 #[test]
-fn where_a_line_stands_is_no_state() {
+fn the_clock_anchor_is_not_replicated_state() {
     let mut machine = ShardMachine::new(Bounds::default(), &clock(5));
     machine.apply(&entry_at(100), Arrival::default()).unwrap();
     let mut restored = ShardMachine::new(Bounds::default(), &clock(77));
@@ -106,7 +105,7 @@ fn a_restored_machine_that_was_never_applied_to_has_no_anchor() {
 }
 
 #[test]
-fn the_control_state_is_told_whenever_it_changes() {
+fn the_control_state_is_published_on_every_change() {
     let (told, state) = watch::channel(Arc::default());
     let mut machine = ControlMachine::new(FeatureLevels::THIS, &clock(5), told);
     let cluster = leasehold_control::Cluster {
@@ -129,7 +128,7 @@ fn the_control_state_is_told_whenever_it_changes() {
 }
 
 #[test]
-fn a_command_of_a_level_that_the_program_does_not_support_is_one_that_it_cannot_read() {
+fn a_command_above_the_supported_level_is_unreadable() {
     let levels = FeatureLevels { min: 1, max: 1 };
     let mut machine = ControlMachine::new(levels, &clock(5), watch::channel(Arc::default()).0);
     let (node, standing) = (leasehold_model::NodeId(1), leasehold_placement::Standing::Leaving);

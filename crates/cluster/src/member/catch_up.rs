@@ -22,25 +22,25 @@ use crate::warnings::alarms::Alarm;
 /// The pause between two checks while the node catches up.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// A node that takes longer to report its replicas counts as down in that check.
-const STATUS_MAX: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a shard without a quorum, or a rebuild on other nodes, delays readiness. Afterwards the node serves what it can.
 const QUORUM_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops.
 pub(super) async fn watch(inner: Arc<Inner>) {
-    let Some(part) = inner.part.get() else { return };
+    let Some(services) = inner.services.get() else { return };
     let mut tick = each_second();
     loop {
         tick.tick().await;
         // A region serves without the control group, so its nodes must know the rules and the map after a restart.
         if inner.control.borrow().share_map().is_some_and(|map| map.regions() > 1) {
-            part.runner.checkpoint(GroupId::CONTROL).await;
+            services.runner.checkpoint(GroupId::CONTROL).await;
         }
         let mut progress =
             Progress { me: inner.data.node(), targets: BTreeMap::new(), control_at: None, was_empty: false };
         let began = Instant::now();
-        while !inner.vitals.is_caught_up() && !inner.vitals.is_dead() {
-            let statuses = part.coordinator.statuses(STATUS_MAX).await;
+        while !inner.readiness.is_caught_up() && !inner.readiness.is_dead() {
+            let statuses = services.coordinator.statuses(STATUS_TIMEOUT).await;
             let control = Arc::clone(&inner.control.borrow());
             let may_serve_alone = began.elapsed() >= QUORUM_WAIT_MAX && contact::reaches_region(&inner);
             let state = progress.check(&control, &statuses, may_serve_alone, Instant::now());
@@ -51,7 +51,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
                     ALARM_LASTS,
                 );
             }
-            inner.vitals.set_caught_up(state);
+            inner.readiness.set_caught_up(state);
             sleep(CHECK_EVERY).await;
         }
     }
@@ -76,7 +76,7 @@ impl Progress {
         may_serve_alone: bool,
         now: Instant,
     ) -> Result<(), String> {
-        let leaders = status::of_leaders(statuses);
+        let leaders = status::leader_views(statuses);
         let current = leaders
             .get(&GroupId::CONTROL)
             .map_or(may_serve_alone, |view| self.follows(GroupId::CONTROL, view, statuses));

@@ -1,7 +1,7 @@
-//! A member's contact with the control group's leader: it asks once a second, registers what has changed, and looks elsewhere
-//! for a leader that it doesn't hear.
+//! Polls the control group's leader once a second, keeps this node's registration current, and rediscovers peers when the
+//! leader is unreachable.
 //!
-//! Invariant: who answers at an address proves itself before anything is believed.
+//! Invariant: a discovered address is only a hint. The transport verifies which node answers there.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,105 +13,107 @@ use leasehold_wire::peer::{JoinReply, JoinRequest, ReplicaStatus, StatusReply, S
 use tokio::time::Instant;
 
 use super::catch_up::is_dead;
-use super::vitals::Word;
-use super::{Inner, Part, Phase, each_second, replicas};
-use crate::membership::follow::is_leaving_empty;
-use crate::peers::calls::{FORM, JOIN, STATUS};
+use super::readiness::LeaderContact;
+use super::{Inner, Phase, Services, each_second, replicas};
+use crate::membership::reconcile::is_leaving_empty;
+use crate::peers::calls::{DISCOVER, JOIN, STATUS};
 use crate::peers::resolve;
 
-/// How long the leader may take to say that it leads.
-const STATUS_MAX: Duration = Duration::from_secs(1);
-/// Nodes asked for the leader at a time.
-const ASKED_MAX: usize = 4;
-/// How long a seed may take to answer.
-const ASK_MAX: Duration = Duration::from_secs(1);
-/// How long registering may take.
-const REGISTER_MAX: Duration = Duration::from_secs(3);
-/// Without word of the leader for so long, a member looks for the others at the seeds.
-const SEEK_AFTER: Nanos = Nanos::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many nodes one poll tries.
+const ATTEMPTS_MAX: usize = 4;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(3);
+/// After this long without contact with the leader, the node looks for its peers at the seeds.
+const REDISCOVER_AFTER: Nanos = Nanos::from_secs(2);
 
-/// What a member waits for until it knows its cluster's state.
+/// The status message until the node knows the cluster's state.
 pub(super) const LEADERLESS: &str = "waiting for a leader of the control group";
 
 /// The control group's leader and its response.
 #[derive(Clone, Copy)]
 struct Leader {
     node: NodeId,
-    word: Word,
+    contact: LeaderContact,
     /// `None` when this node leads.
     committed: Option<u64>,
 }
 
-/// Goes on until the node stops.
-pub(super) async fn keep(inner: Arc<Inner>) {
+/// Runs until the node stops.
+pub(super) async fn run(inner: Arc<Inner>) {
     let mut tick = each_second();
     let mut committed_before = None;
     loop {
         tick.tick().await;
-        let Some(part) = inner.part.get() else { return };
-        let leader = ask_leader(&inner, part).await;
-        let word = leader.map_or(Word::Silence, |leader| leader.word);
+        let Some(services) = inner.services.get() else { return };
+        let leader = poll_leader(&inner, services).await;
+        let contact = leader.map_or(LeaderContact::Unreachable, |leader| leader.contact);
         // The leader sends nothing to a node that it has declared dead, even while that node is still a voter.
-        let applied = part.runner.status(GroupId::CONTROL).await.and_then(|status| status.applied);
+        let applied = services.runner.status(GroupId::CONTROL).await.and_then(|status| status.applied);
         let stalled = applied < committed_before && !*inner.log.full().borrow();
         committed_before = leader.and_then(|leader| leader.committed);
-        inner.vitals.take(word, inner.clock.boot());
+        inner.readiness.record_contact(contact, inner.clock.boot());
         let control = Arc::clone(&inner.control.borrow());
-        if word == Word::Outside && was_leaving(&inner) {
-            // Nobody takes a node that leaves out of the group before it is done. It may be forgotten by now, and would join anew.
+        if contact == LeaderContact::NotMember && was_leaving(&inner) {
+            // A leaving node is removed from the group only when its decommission is done. Its record may be gone by now,
+            // so registering would add it again.
             inner.left.send_replace(true);
         } else if let Some(leader) = leader
-            && (word == Word::Outside || stalled || is_stale(&inner, &control))
+            && (contact == LeaderContact::NotMember || stalled || is_stale(&inner, &control))
         {
-            register(&inner, part, leader.node).await;
+            register(&inner, services, leader.node).await;
         }
-        if inner.vitals.silent(inner.clock.boot()) > SEEK_AFTER {
-            let strangers = seek(&inner).await;
-            tell_missing(&inner, &strangers);
+        if inner.readiness.silent(inner.clock.boot()) > REDISCOVER_AFTER {
+            let foreign_seeds = rediscover_peers(&inner).await;
+            report_waiting(&inner, &foreign_seeds);
         }
     }
 }
 
-/// Asks the leader, or whoever may know it.
-async fn ask_leader(inner: &Inner, part: &Part) -> Option<Leader> {
+/// Tries the known leader first, then other peers, and follows their leader hints.
+async fn poll_leader(inner: &Inner, services: &Services) -> Option<Leader> {
     let me = inner.data.node();
-    if part.runner.is_leader(GroupId::CONTROL) {
-        return Some(Leader { node: me, word: Word::Inside, committed: None });
+    if services.runner.is_leader(GroupId::CONTROL) {
+        return Some(Leader { node: me, contact: LeaderContact::Member, committed: None });
     }
     let connected = inner.transport.peers().into_iter().filter(|(_, up)| *up).map(|(node, _)| node);
-    let mut ask: Vec<NodeId> =
-        [part.runner.leader(GroupId::CONTROL), inner.whereabouts.hint(GroupId::CONTROL)]
+    let mut candidates: Vec<NodeId> =
+        [services.runner.leader(GroupId::CONTROL), inner.gossip.hint(GroupId::CONTROL)]
             .into_iter()
             .flatten()
             .chain(connected)
             .filter(|node| *node != me)
             .collect();
-    ask.reverse();
-    for _ in 0..ASKED_MAX {
-        let Some(node) = ask.pop() else { break };
+    candidates.reverse();
+    for _ in 0..ATTEMPTS_MAX {
+        let Some(node) = candidates.pop() else { break };
         let Some(replica) = control_replica(inner, node).await else { continue };
         if replica.serving {
-            inner.vitals.note_committed(replica.committed);
+            inner.readiness.note_committed(replica.committed);
             let votes = replica.voters.iter().any(|voters| voters.contains(&me));
-            let word = if votes || replica.learners.contains(&me) { Word::Inside } else { Word::Outside };
-            return Some(Leader { node, word, committed: replica.committed });
+            let contact = if votes || replica.learners.contains(&me) {
+                LeaderContact::Member
+            } else {
+                LeaderContact::NotMember
+            };
+            return Some(Leader { node, contact, committed: replica.committed });
         }
-        ask.extend(replica.leader.filter(|leader| *leader != me && *leader != node));
+        candidates.extend(replica.leader.filter(|leader| *leader != me && *leader != node));
     }
     None
 }
 
 async fn control_replica(inner: &Inner, node: NodeId) -> Option<ReplicaStatus> {
     let request = StatusRequest { groups: vec![GroupId::CONTROL.0], hash: false }.encode();
-    let answer = inner.transport.call(node, STATUS, GroupId::CONTROL, request, STATUS_MAX).await.ok()?;
+    let answer = inner.transport.call(node, STATUS, GroupId::CONTROL, request, STATUS_TIMEOUT).await.ok()?;
     let reply = StatusReply::decode(answer).ok()?;
     reply.replicas.into_iter().find(|replica| replica.group == GroupId::CONTROL.0)
 }
 
-/// Whether something else may be registered of this node than what it is. A node that doesn't hear what the control group
-/// decides, although its leader answers, may have moved: it isn't found where it was.
+/// Whether this node's registration may be out of date. If the leader answers but no control state arrives, the leader may
+/// be sending to an old address.
 fn is_stale(inner: &Inner, control: &Control) -> bool {
-    if control.cluster().is_none() || inner.vitals.is_dead() || is_dead(control, inner.data.node()) {
+    if control.cluster().is_none() || inner.readiness.is_dead() || is_dead(control, inner.data.node()) {
         return true;
     }
     let own = &inner.identity.request().record;
@@ -119,22 +121,22 @@ fn is_stale(inner: &Inner, control: &Control) -> bool {
     known.is_some_and(|known| NodeRecord { standing: own.standing, ..known.clone() } != *own)
 }
 
-async fn register(inner: &Inner, part: &Part, leader: NodeId) {
+async fn register(inner: &Inner, services: &Services, leader: NodeId) {
     let command = Command::Register(inner.identity.request().record.clone());
-    match part.router.command(command, Instant::now() + REGISTER_MAX).await {
+    match services.router.command(command, Instant::now() + REGISTER_TIMEOUT).await {
         Ok(Reply::Refused(Refusal::Replaced(_))) if was_leaving(inner) => {
-            // It had no part in the group any more when that was decided.
+            // The node had already left the control group when it was declared dead.
             inner.left.send_replace(true);
         }
-        Ok(Reply::Refused(Refusal::Replaced(_))) => rejoin(inner, part, leader).await,
+        Ok(Reply::Refused(Refusal::Replaced(_))) => rejoin(inner, services, leader).await,
         Ok(Reply::Refused(Refusal::OtherLevel(level))) => {
             let supported = inner.config.levels;
-            inner.fatal.tell(&crate::error::StartError::Level { level, supported }.to_string());
+            inner.fatal.report(&crate::error::StartError::Level { level, supported }.to_string());
         }
         Ok(Reply::Refused(Refusal::NotCreated)) => tracing::debug!("there is nothing to register with yet"),
         Ok(Reply::Refused(why)) => tracing::warn!(%why, "this node can't register"),
         Ok(Reply::Done | Reply::Rules(_) | Reply::Map(_)) => {
-            if inner.vitals.set_dead(None) {
+            if inner.readiness.set_dead(None) {
                 tracing::info!("this node was declared dead and has rejoined");
             }
             tracing::debug!("registered");
@@ -144,94 +146,98 @@ async fn register(inner: &Inner, part: &Part, leader: NodeId) {
 }
 
 /// Requests that this node, which was declared dead, be reinstated. The next registration confirms it.
-async fn rejoin(inner: &Inner, part: &Part, leader: NodeId) {
+async fn rejoin(inner: &Inner, services: &Services, leader: NodeId) {
     let request =
         JoinRequest { name: inner.config.name.clone(), record: inner.identity.request().record.clone() };
     let reply = if leader == inner.data.node() {
-        Some(part.joins.admit(request).await)
+        Some(services.joins.admit(request).await)
     } else {
         let answer =
-            inner.transport.call(leader, JOIN, GroupId::CONTROL, request.encode(), REGISTER_MAX).await;
+            inner.transport.call(leader, JOIN, GroupId::CONTROL, request.encode(), REGISTER_TIMEOUT).await;
         answer.ok().and_then(|answer| JoinReply::decode(answer).ok())
     };
     let mut text = "this node was declared dead and is rejoining; keep its data directory".to_owned();
     match reply {
-        Some(JoinReply::Refused(why)) => return inner.fatal.tell(&why),
+        Some(JoinReply::Refused(why)) => return inner.fatal.report(&why),
         Some(JoinReply::Later(why)) => text = format!("{text}: {why}"),
         Some(JoinReply::Welcome { .. }) | None => {}
     }
-    if inner.vitals.set_dead(Some(text.clone())) {
+    if inner.readiness.set_dead(Some(text.clone())) {
         tracing::warn!("{text}");
     }
 }
 
-/// Whether this node's decommission had moved all its replicas when it last heard of itself.
+/// Whether the local control state shows that this node's decommission has moved all its replicas.
 fn was_leaving(inner: &Inner) -> bool {
     *inner.left.borrow() || is_leaving_empty(&inner.control.borrow(), inner.data.node())
 }
 
-/// Nodes may have moved while this one was away: what answers at the seeds and what gossip says of others is tried where the
-/// known address leads nowhere. Who answers there proves itself before anything is believed. Returns the seeds where nodes
-/// of other clusters answer.
-async fn seek(inner: &Inner) -> Vec<String> {
-    let mut strangers = Vec::new();
-    let Some(me) = inner.transport.identity() else { return strangers };
-    let away = |node: NodeId| node != me.node && !inner.transport.peers().contains(&(node, true));
+/// Updates the addresses of disconnected peers from the seeds and from gossip, since they may have changed while this node
+/// was down. Returns the seeds at which a node of another cluster answers.
+async fn rediscover_peers(inner: &Inner) -> Vec<String> {
+    let mut foreign_seeds = Vec::new();
+    let Some(me) = inner.transport.identity() else { return foreign_seeds };
+    let disconnected = |node: NodeId| node != me.node && !inner.transport.peers().contains(&(node, true));
     let mut targets = Vec::new();
     for seed in &inner.identity.request().seeds {
         targets.extend(resolve::targets(seed).await);
     }
     for seed in &targets {
         let question = inner.identity.request().clone().encode();
-        let answer = inner.transport.call_address(seed, FORM, question, ASK_MAX).await;
+        let answer = inner.transport.call_address(seed, DISCOVER, question, PROBE_TIMEOUT).await;
         match answer {
-            Ok((Some(answers), _)) if answers.cluster != me.cluster => strangers.push(seed.clone()),
-            Ok((Some(answers), _)) if away(answers.node) => inner.transport.set_peer(answers.node, seed),
+            Ok((Some(peer), _)) if peer.cluster != me.cluster => foreign_seeds.push(seed.clone()),
+            Ok((Some(peer), _)) if disconnected(peer.node) => inner.transport.set_peer(peer.node, seed),
             Ok(_) | Err(_) => {}
         }
     }
     let known = Arc::clone(&inner.control.borrow());
-    for member in inner.whereabouts.members().live() {
+    for member in inner.gossip.members().live() {
         let address = &member.profile.peer_address;
         let moved = known.nodes().get(&member.id).is_some_and(|node| node.peer_address != *address);
-        if moved && away(member.id) {
+        if moved && disconnected(member.id) {
             inner.transport.set_peer(member.id, address);
         }
     }
-    strangers
+    foreign_seeds
 }
 
-/// Says whom a node waits for that belongs to a cluster and knows nothing of it yet.
-fn tell_missing(inner: &Inner, strangers: &[String]) {
-    let founders = inner.identity.founding().map(|founding| founding.founders).unwrap_or_default();
+/// Publishes what the node is waiting for, while it has a cluster but no control state.
+fn report_waiting(inner: &Inner, foreign_seeds: &[String]) {
+    let founders = inner
+        .identity
+        .bootstrap_record()
+        .map(|bootstrap_record| bootstrap_record.founders)
+        .unwrap_or_default();
     let name = |node: NodeId| {
         let record = founders.iter().find(|founder| founder.id == node);
         record.map_or_else(|| format!("node {node}"), |record| record.peer_address.to_string())
     };
-    let away: Vec<String> =
+    let disconnected: Vec<String> =
         inner.transport.peers().into_iter().filter(|(_, up)| !up).map(|(node, _)| name(node)).collect();
     let mut text = LEADERLESS.to_owned();
-    if let Some(rebuilding) = inner.part.get().and_then(|part| replicas::rebuilding(&part.runner)) {
+    if let Some(rebuilding) = inner.services.get().and_then(|services| replicas::rebuilding(&services.runner))
+    {
         text = rebuilding;
     }
-    if !away.is_empty() {
-        text = format!("{text}; not reached: {}", away.join(", "));
+    if !disconnected.is_empty() {
+        text = format!("{text}; not reached: {}", disconnected.join(", "));
     }
-    if !strangers.is_empty() {
+    if !foreign_seeds.is_empty() {
         text = format!(
             "{text}; at {} a node of another cluster answers: if that is the right one, empty this node's data \
              directory, it will join there",
-            strangers.join(", ")
+            foreign_seeds.join(", ")
         );
     }
-    let told = inner.phase.send_if_modified(|phase| match phase {
+    let changed = inner.phase.send_if_modified(|phase| match phase {
         Phase::Waiting(known) if *known != text => {
             known.clone_from(&text);
             true
         }
         Phase::Waiting(_) | Phase::Member(_) => false,
     });
-    if told {
+    if changed {
         tracing::info!("{text}");
     }
 }

@@ -1,4 +1,4 @@
-//! How a node stands at a moment, in numbers that cost next to nothing to read.
+//! Node metrics that are cheap to read.
 
 use std::sync::atomic::Ordering;
 
@@ -7,14 +7,14 @@ use leasehold_model::RefillRate;
 
 use super::{Cluster, Phase};
 
-/// A node at a moment. What it knows of leaders is its own view.
+/// A node's current state. Leadership is as this node sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
     /// Whether it knows its cluster's state.
     pub member: bool,
     /// Replicas of shards that it holds.
     pub replicas: u64,
-    /// Shards that it leads and answers for.
+    /// The number of shards that it serves as leader.
     pub leads: u64,
     /// Shards of which it holds a replica and knows no leader.
     pub leaderless: u64,
@@ -26,7 +26,7 @@ pub struct Gauges {
     pub drained: bool,
     /// The feature level that the cluster runs at; 0 while that isn't known.
     pub feature_level: u64,
-    /// How often a group with a replica here was led by another than before, since the start.
+    /// The leader changes since startup, in groups with a replica on this node.
     pub leader_changes: u64,
 }
 
@@ -34,22 +34,22 @@ impl Cluster {
     /// How many checks this node has sent to leaders in other regions, for itself and its sidecars.
     #[must_use]
     pub fn far_checks(&self) -> u64 {
-        self.0.part.get().map_or(0, |part| part.router.far_checks())
+        self.0.services.get().map_or(0, |services| services.router.far_checks())
     }
 
     /// What this node has replicated to other regions, and how many events its shards have yet to deliver.
     #[must_use]
     pub fn replication(&self) -> (leasehold_router::ReplicationCounts, usize) {
-        self.0.part.get().map(|part| part.router.leaders().replication()).unwrap_or_default()
+        self.0.services.get().map(|services| services.router.leaders().replication()).unwrap_or_default()
     }
 
     /// How fast the shares of this node's region refill where it leads.
     #[must_use]
     pub fn refill_rate(&self) -> RefillRate {
-        self.0.part.get().map_or(RefillRate::NORMAL, |part| part.router.leaders().refill_rate())
+        self.0.services.get().map_or(RefillRate::NORMAL, |services| services.router.leaders().refill_rate())
     }
 
-    /// How this node stands now.
+    /// Reads the node's current gauges.
     #[must_use]
     pub fn gauges(&self) -> Gauges {
         // Read once: a second borrow beside the first deadlocks with a sender that waits between them.
@@ -60,17 +60,17 @@ impl Cluster {
         let mut gauges = Gauges {
             member: feature_level.is_some(),
             log_full: *self.0.log.full().borrow(),
-            leader_changes: self.0.happenings.leader_changes(),
+            leader_changes: self.0.events.leader_changes(),
             drained: self.0.drained.load(Ordering::Relaxed),
             feature_level: feature_level.map_or(0, Into::into),
             ..Gauges::default()
         };
-        let Some(part) = self.0.part.get() else { return gauges };
-        gauges.leads_control = part.runner.is_leader(GroupId::CONTROL);
-        for group in part.runner.groups().into_iter().filter(|group| group.shard().is_some()) {
+        let Some(services) = self.0.services.get() else { return gauges };
+        gauges.leads_control = services.runner.is_leader(GroupId::CONTROL);
+        for group in services.runner.groups().into_iter().filter(|group| group.shard().is_some()) {
             gauges.replicas += 1;
-            gauges.leads += u64::from(part.runner.is_leader(group));
-            gauges.leaderless += u64::from(part.runner.leader(group).is_none());
+            gauges.leads += u64::from(services.runner.is_leader(group));
+            gauges.leaderless += u64::from(services.runner.leader(group).is_none());
         }
         gauges
     }

@@ -1,6 +1,6 @@
-//! What a member does and tells of itself once a second: moves its shards' time on, says how busy it is and what it leads.
+//! Once a second, advances the shard clocks and gossips this node's load and leaderships.
 //!
-//! Invariant: no other node is waited for.
+//! Invariant: this task never waits for another node.
 
 use std::sync::Arc;
 
@@ -11,26 +11,26 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::{Inner, each_second};
 
-/// Goes on until the node stops.
-pub(super) async fn tell(inner: Arc<Inner>) {
+/// Runs until the node stops.
+pub(super) async fn run(inner: Arc<Inner>) {
     let mut tick = each_second();
     let mut before = Usage::read(&inner);
     loop {
         tick.tick().await;
-        let Some(part) = inner.part.get() else { return };
-        part.router.tick();
+        let Some(services) = inner.services.get() else { return };
+        services.router.tick();
         let now = Usage::read(&inner);
-        let led = crate::peers::whereabouts::led(&part.runner, inner.data.node());
+        let led = crate::peers::gossip::led(&services.runner, inner.data.node());
         let leading = u64::try_from(led.len()).unwrap_or(u64::MAX);
-        inner.whereabouts.tell(now.load_since(before, leading), led);
+        inner.gossip.publish(now.load_since(before, leading), led);
         before = now;
-        if inner.vitals.gossip(inner.whereabouts.healthy(), inner.clock.boot()) {
+        if inner.readiness.gossip(inner.gossip.healthy(), inner.clock.boot()) {
             tracing::warn!("gossip is down: leaders are found more slowly, nothing else changes");
         }
     }
 }
 
-/// What was used and done so far.
+/// A sample of the process's CPU time, command count and key count.
 #[derive(Clone, Copy, Debug)]
 struct Usage {
     at: BootTime,
@@ -43,12 +43,12 @@ impl Usage {
     fn read(inner: &Inner) -> Self {
         let time = clock_gettime(ClockId::ProcessCPUTime);
         let nanos = |number: i64| u64::try_from(number).unwrap_or(0);
-        let counts = inner.part.get().map(|part| part.router.counts()).unwrap_or_default();
+        let counts = inner.services.get().map(|services| services.router.counts()).unwrap_or_default();
         Self {
             at: inner.clock.boot(),
             cpu: Nanos(nanos(time.tv_sec).saturating_mul(1_000_000_000).saturating_add(nanos(time.tv_nsec))),
             commands: counts.of(Count::Commands).saturating_add(counts.of(Count::Unlogged)),
-            keys: inner.part.get().map(|part| part.holdings().keys).unwrap_or_default(),
+            keys: inner.services.get().map(|services| services.counter_stats().keys).unwrap_or_default(),
         }
     }
 

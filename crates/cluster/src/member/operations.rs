@@ -14,30 +14,30 @@ use leasehold_shard::{Acquire, Batch, Demand, LimitSpec, Reply};
 use tokio::time::Instant;
 
 use super::Cluster;
-use crate::inspect::lent::Lent;
-use crate::inspect::questions::{Question, Told};
-use crate::inspect::recall::Recalled;
+use crate::inspect::leases::LeaseReport;
+use crate::inspect::queries::{MemberQuery, MemberReply};
 use crate::inspect::report::Report;
+use crate::inspect::request_status::RequestOutcome;
 use crate::rehome::{RehomeError, RetireError, Retirement};
 
 impl Cluster {
-    /// Has commands applied by the leaders of their counters' shards; one reply each, in order.
+    /// Sends commands to the leaders of their shards. Returns one reply per command, in order.
     ///
     /// # Errors
     /// [`Unanswered`].
     #[inline(never)]
     pub fn propose(&self, batch: Batch, deadline: Instant) -> BoxFuture<'_, Result<Vec<Reply>, Unanswered>> {
-        Box::pin(async move { self.0.part()?.router.propose(batch, deadline).await })
+        Box::pin(async move { self.0.services()?.router.propose(batch, deadline).await })
     }
 
     /// Decides a check of one counter at once, if this node leads its shard and needs no commit first. `id` is that of a
     /// sidecar's session. `None`: nothing was charged, and it has to be [proposed](Self::propose).
     #[must_use]
     pub fn check_locally(&self, spec: &LimitSpec, demand: Demand, id: Option<RequestId>) -> Option<Reply> {
-        self.0.part().ok()?.router.check_locally(spec, demand, id)
+        self.0.services().ok()?.router.check_locally(spec, demand, id)
     }
 
-    /// What an acquire would be answered. Takes and records nothing.
+    /// Evaluates an acquire without charging or recording anything.
     ///
     /// # Errors
     /// [`Unanswered`].
@@ -48,27 +48,27 @@ impl Cluster {
         acquire: &'a Acquire,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Reply, Unanswered>> {
-        Box::pin(async move { self.0.part()?.router.preview(limits, acquire, deadline).await })
+        Box::pin(async move { self.0.services()?.router.preview(limits, acquire, deadline).await })
     }
 
-    /// Has the control group carry out a command.
+    /// Submits a command to the control group.
     ///
     /// # Errors
-    /// [`Unanswered`]. What the group refuses is a reply.
+    /// [`Unanswered`]. A refusal is a reply, not an error.
     #[inline(never)]
     pub fn command(
         &self,
         command: control::Command,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<control::Reply, Unanswered>> {
-        Box::pin(async move { self.0.part()?.router.command(command, deadline).await })
+        Box::pin(async move { self.0.services()?.router.command(command, deadline).await })
     }
 
     /// Raises the feature level. If that divides global limits among regions, their used quota is carried over first,
     /// which goes on when the caller stops waiting.
     ///
     /// # Errors
-    /// [`RehomeError`]. What the control group refuses is a reply.
+    /// [`RehomeError`]. A refusal is a reply, not an error.
     #[inline(never)]
     pub fn raise_level(
         &self,
@@ -76,12 +76,13 @@ impl Cluster {
         by: Arc<str>,
     ) -> BoxFuture<'_, Result<control::Reply, RehomeError>> {
         Box::pin(async move {
-            let rehomer = self.0.part()?.rehomer.clone();
+            let rehomer = self.0.services()?.rehomer.clone();
             self.detach(async move { rehomer.raise_level(level, by).await }).await?
         })
     }
 
-    /// What retiring a region that will not return gives up. With `by`, who asks, it is carried out.
+    /// Retires a region that will not return, and reports what is lost. `by` is the author for the audit log; without it,
+    /// this is a dry run.
     ///
     /// # Errors
     /// [`RetireError`].
@@ -92,7 +93,7 @@ impl Cluster {
         by: Option<Arc<str>>,
     ) -> BoxFuture<'_, Result<Retirement, RetireError>> {
         Box::pin(async move {
-            let rehomer = self.0.part()?.rehomer.clone();
+            let rehomer = self.0.services()?.rehomer.clone();
             self.detach(async move { rehomer.retire(&region, by).await }).await?
         })
     }
@@ -106,15 +107,15 @@ impl Cluster {
         done.ok().flatten().ok_or(Unanswered::Stopping)
     }
 
-    /// How the cluster stands, as all nodes that can be reached say; with the hashes of all states if they are wanted.
+    /// Collects the status of all reachable nodes, with state hashes if `hashes` is set.
     ///
     /// # Errors
-    /// [`Unanswered`] while the node belongs to none.
+    /// [`Unanswered`] while the node belongs to no cluster.
     #[inline(never)]
     pub fn report(&self, hashes: bool) -> BoxFuture<'_, Result<Report, Unanswered>> {
         Box::pin(async move {
-            let mut report = self.0.part()?.coordinator.report(hashes).await;
-            if !self.0.vitals.rules_settled(report.rules, self.0.clock.boot()) {
+            let mut report = self.0.services()?.coordinator.report(hashes).await;
+            if !self.0.readiness.rules_settled(report.rules, self.0.clock.boot()) {
                 // Gossip lags behind a change, so another version says nothing about the node yet.
                 for member in &mut report.members {
                     member.rules = member.rules.filter(|version| *version == report.rules);
@@ -124,46 +125,66 @@ impl Cluster {
         })
     }
 
-    /// The `most` leases with the most units out, and all leases in numbers, as the leaders that can be reached say; the
-    /// leases of one tenant's counters only, if one is named. More than 1,000 are not told.
+    /// Collects lease totals, and the `most` leases with the most outstanding tokens, from all reachable leaders. `tenant`
+    /// filters the list. Each leader reports at most 1,000 leases.
     ///
     /// # Errors
     /// [`Unanswered`] while the node belongs to no cluster.
     #[inline(never)]
-    pub fn lent(&self, tenant: Option<TenantId>, most: u32) -> BoxFuture<'_, Result<Lent, Unanswered>> {
-        Box::pin(async move { Ok(self.0.part()?.coordinator.lent(tenant, most).await) })
+    pub fn leases(
+        &self,
+        tenant: Option<TenantId>,
+        most: u32,
+    ) -> BoxFuture<'_, Result<LeaseReport, Unanswered>> {
+        Box::pin(async move { Ok(self.0.services()?.coordinator.leases(tenant, most).await) })
     }
 
-    /// What became of a request that was asked under an id, as the leaders that can be reached remember. Charges nothing.
+    /// The former name of [`Self::leases`].
+    #[deprecated(note = "use `leases`")]
+    pub fn lent(
+        &self,
+        tenant: Option<TenantId>,
+        most: u32,
+    ) -> BoxFuture<'_, Result<LeaseReport, Unanswered>> {
+        self.leases(tenant, most)
+    }
+
+    /// Looks up a request's outcome in the reply caches of all reachable leaders. Charges nothing.
     ///
     /// # Errors
     /// [`Unanswered`] while the node belongs to no cluster.
     #[inline(never)]
-    pub fn recall(&self, id: RequestId) -> BoxFuture<'_, Result<Recalled, Unanswered>> {
-        Box::pin(async move { Ok(self.0.part()?.coordinator.recall(id).await) })
+    pub fn request_status(&self, id: RequestId) -> BoxFuture<'_, Result<RequestOutcome, Unanswered>> {
+        Box::pin(async move { Ok(self.0.services()?.coordinator.request_status(id).await) })
     }
 
-    /// What all other members say to a question, by their names; those that don't answer in time are told as silent.
+    /// The former name of [`Self::request_status`].
+    #[deprecated(note = "use `request_status`")]
+    pub fn recall(&self, id: RequestId) -> BoxFuture<'_, Result<RequestOutcome, Unanswered>> {
+        self.request_status(id)
+    }
+
+    /// Sends a query to all other members. Replies are sorted by name, and have no answer if the member timed out.
     ///
     /// # Errors
     /// [`Unanswered`] while the node belongs to no cluster.
     #[inline(never)]
     pub fn ask_members(
         &self,
-        question: Question,
+        query: MemberQuery,
         payload: Bytes,
-    ) -> BoxFuture<'_, Result<Vec<Told>, Unanswered>> {
-        Box::pin(async move { Ok(self.0.part()?.coordinator.ask_members(question, payload).await) })
+    ) -> BoxFuture<'_, Result<Vec<MemberReply>, Unanswered>> {
+        Box::pin(async move { Ok(self.0.services()?.coordinator.ask_members(query, payload).await) })
     }
 
-    /// Has a shard led by this replica of it.
+    /// Transfers a shard's leadership to its replica on `to`.
     ///
     /// # Errors
-    /// Why it isn't, in words.
+    /// A message for the operator.
     #[inline(never)]
     pub fn move_leader(&self, shard: ShardId, to: NodeId) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
-            self.0.part().map_err(|error| error.to_string())?.coordinator.move_leader(shard, to).await
+            self.0.services().map_err(|error| error.to_string())?.coordinator.move_leader(shard, to).await
         })
     }
 
@@ -171,8 +192,8 @@ impl Cluster {
     #[inline(never)]
     pub fn hand_over(&self, within: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Ok(part) = self.0.part() {
-                part.coordinator.hand_over(within).await;
+            if let Ok(services) = self.0.services() {
+                services.coordinator.hand_over(within).await;
             }
         })
     }

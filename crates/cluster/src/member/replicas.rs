@@ -18,7 +18,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A rebuild can take under a second. The alarm stays long enough to be scraped.
 const CORRUPT_LASTS: Duration = Duration::from_secs(60);
-/// Of an alarm that is raised anew every second.
+/// The duration of alarms that are raised again every second.
 pub(super) const ALARM_LASTS: Duration = Duration::from_secs(2);
 /// A follower lags if it lacks what was committed this long ago.
 const LAGGING_AFTER: Duration = Duration::from_secs(5);
@@ -27,12 +27,12 @@ pub(super) const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// Compares the groups that this node leads in turn, until the node stops.
 pub(super) async fn compare(inner: Arc<Inner>) {
-    let Some(part) = inner.part.get() else { return };
+    let Some(services) = inner.services.get() else { return };
     loop {
         sleep(PAUSE_MIN).await;
-        for group in part.runner.groups().into_iter().filter(|group| part.runner.is_leader(*group)) {
+        for group in services.runner.groups().into_iter().filter(|group| services.runner.is_leader(*group)) {
             let began = Instant::now();
-            let comparison = part.runner.compare_replicas(group).await;
+            let comparison = services.runner.compare_replicas(group).await;
             let of = group
                 .shard()
                 .map_or_else(|| "the control group".to_owned(), |shard| format!("shard {shard}"));
@@ -62,18 +62,18 @@ pub(super) fn rebuilding(runner: &Runner) -> Option<String> {
 
 /// Watches the connected followers until the node stops.
 pub(super) async fn watch(inner: Arc<Inner>) {
-    let Some(part) = inner.part.get() else { return };
+    let Some(services) = inner.services.get() else { return };
     let (mut tick, mut followers) = (each_second(), BTreeMap::<(GroupId, NodeId), Follower>::new());
     loop {
         tick.tick().await;
-        if let Some(why) = rebuilding(&part.runner) {
+        if let Some(why) = rebuilding(&services.runner) {
             inner.alarms.raise(Alarm::Rebuild, why, ALARM_LASTS);
         }
         let (mut before, peers, now) =
             (std::mem::take(&mut followers), inner.transport.peers(), Instant::now());
         let mut behind: BTreeMap<Alarm, BTreeMap<NodeId, usize>> = BTreeMap::new();
-        for group in part.runner.groups().into_iter().filter(|group| part.runner.is_leader(*group)) {
-            let Some(status) = part.runner.status(group).await else { continue };
+        for group in services.runner.groups().into_iter().filter(|group| services.runner.is_leader(*group)) {
+            let Some(status) = services.runner.status(group).await else { continue };
             for (&node, &matched) in status.matched.iter().filter(|(node, _)| peers.contains(&(**node, true)))
             {
                 let mut follower = before.remove(&(group, node)).unwrap_or_else(|| Follower::new(now));

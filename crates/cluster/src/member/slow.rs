@@ -12,7 +12,7 @@ use leasehold_model::{Nanos, NodeId};
 use leasehold_placement::Standing;
 use tokio::time::Instant;
 
-use super::part::HAND_OVER_MAX;
+use super::services::HAND_OVER_TIMEOUT;
 use super::{Inner, each_second};
 use crate::clock::{Clock, SystemClock};
 use crate::peers::calls::DELAY;
@@ -21,7 +21,7 @@ use crate::warnings::alarms::Alarm;
 
 /// Stalls are measured by how much a sleep of this length overruns.
 const PROBE_EVERY: Nanos = Nanos::from_millis(20);
-/// A delay counts if it was there in each of so many seconds.
+/// A delay counts only if it lasts for this many consecutive seconds.
 const WINDOW_SECONDS: usize = 4;
 /// A shorter delay is never slow. It is a proxy's usual deadline for a check.
 const SLOW_MIN: Nanos = Nanos::from_millis(20);
@@ -32,11 +32,11 @@ const SLOW_FACTOR: u64 = 4;
 const HOLD_MIN: Duration = Duration::from_secs(15);
 const HOLD_MAX: Duration = Duration::from_secs(600);
 /// A peer that takes longer to report its delay does not count as fast.
-const SURVEY_MAX: Duration = Duration::from_millis(500);
+const SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs until the node stops.
 pub(super) async fn watch(inner: Arc<Inner>) {
-    let Some(part) = inner.part.get() else { return };
+    let Some(services) = inner.services.get() else { return };
     let (stalls, reported) = (start_probe(), serve(&inner));
     let (mut tick, mut window) = (each_second(), [Nanos::ZERO; WINDOW_SECONDS]);
     let (mut hold, mut slow_at, mut last_sync) = (HOLD_MIN, None::<Instant>, None);
@@ -61,7 +61,7 @@ pub(super) async fn watch(inner: Arc<Inner>) {
                 "it is slower than its peers and gives up leadership: stalls of {stall} ms, disk syncs of {sync} ms; check its CPU quota and disk"
             );
             inner.alarms.raise(Alarm::Slow, text, hold);
-            part.coordinator.step_back(HAND_OVER_MAX).await;
+            services.coordinator.step_down(HAND_OVER_TIMEOUT).await;
         }
     }
 }
@@ -79,9 +79,9 @@ async fn delays_of_peers(inner: &Inner) -> Vec<Option<Nanos>> {
         .values()
         .filter(|node| *node.region == *inner.config.region && node.standing != Standing::Dead);
     let peers: Vec<NodeId> = region.map(|node| node.id).filter(|node| *node != inner.data.node()).collect();
-    let survey = Survey { kind: DELAY, payload: Bytes::new(), within: SURVEY_MAX };
-    let heard = survey.ask(&inner.transport, peers).await;
-    heard.into_iter().map(|heard| heard.answer?.try_get_u64_le().ok().map(Nanos)).collect()
+    let survey = Survey { kind: DELAY, payload: Bytes::new(), within: SURVEY_TIMEOUT };
+    let replies = survey.ask(&inner.transport, peers).await;
+    replies.into_iter().map(|reply| reply.answer?.try_get_u64_le().ok().map(Nanos)).collect()
 }
 
 /// Reports the returned value to peers.

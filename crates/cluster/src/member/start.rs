@@ -1,4 +1,4 @@
-//! From a configuration to a node that takes part, or waits for the others.
+//! Node startup: validates the settings, opens storage and ports, and begins to bootstrap or join.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,19 +17,19 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::happenings::Happenings;
-use super::vitals::Vitals;
-use super::{Addresses, Ending, Inner, Phase, part, place, watched};
+use super::events::Events;
+use super::readiness::Readiness;
+use super::{Addresses, FatalReporter, Inner, Phase, data_check, monitor, services};
 use crate::clock::Clock;
 use crate::config::{ClusterConfig, Fatal};
 use crate::data::DataDir;
 use crate::error::StartError;
-use crate::membership::form::{self, ClusterIdentity};
-use crate::peers::own;
-use crate::peers::secure::secure;
-use crate::peers::whereabouts::Whereabouts;
+use crate::membership::bootstrap::{self, BootstrapState};
+use crate::peers::advertise;
+use crate::peers::gossip::GossipService;
+use crate::peers::tls::secure;
 
-/// Opens everything, then takes part or begins to look for the others.
+/// Opens storage and ports, then starts the services or begins to look for a cluster.
 ///
 /// Boxed, so that the Raft stack is compiled here once. An `async fn` is compiled again in every crate that awaits it.
 #[inline(never)]
@@ -50,10 +50,10 @@ async fn boot(
 ) -> Result<Arc<Inner>, StartError> {
     check(&config)?;
     let stop = CancellationToken::new();
-    let ending = Ending { fatal, told: Arc::new(AtomicBool::new(false)), stop: stop.clone() };
-    let (data, log) = open(&config, clock.as_ref(), ending.clone()).await?;
+    let reporter = FatalReporter { fatal, reported: Arc::new(AtomicBool::new(false)), stop: stop.clone() };
+    let (data, log) = open(&config, clock.as_ref(), reporter.clone()).await?;
     let opened = open_ports(&config, listener, &data).await;
-    let Ports { transport, whereabouts, addresses, request } = match opened {
+    let Ports { transport, gossip, addresses, request } = match opened {
         Ok(ports) => ports,
         Err(error) => {
             close(&data, log).await;
@@ -61,20 +61,20 @@ async fn boot(
         }
     };
     let inner = Arc::new(Inner {
-        identity: Arc::new(ClusterIdentity::read(Arc::clone(&data), request)?),
+        identity: Arc::new(BootstrapState::read(Arc::clone(&data), request)?),
         config,
         clock,
-        fatal: ending,
+        fatal: reporter,
         data,
         log,
         transport,
-        whereabouts,
+        gossip,
         addresses,
         phase: watch::Sender::new(Phase::Waiting("starting".to_owned())),
         control: watch::Sender::default(),
-        part: OnceLock::new(),
-        vitals: Vitals::default(),
-        happenings: Happenings::default(),
+        services: OnceLock::new(),
+        readiness: Readiness::default(),
+        events: Events::default(),
         drained: AtomicBool::new(false),
         left: watch::Sender::new(false),
         warnings: Arc::default(),
@@ -83,8 +83,8 @@ async fn boot(
         tasks: TaskTracker::new(),
         stop,
     });
-    hold_back(&inner);
-    inner.spawn_until_stopped(watched::disk(Arc::clone(&inner)));
+    inject_latency(&inner);
+    inner.spawn_until_stopped(monitor::disk(Arc::clone(&inner)));
     match begin(&inner).await {
         Ok(()) => Ok(inner),
         Err(error) => {
@@ -94,30 +94,35 @@ async fn boot(
     }
 }
 
-/// Holds messages to other regions back as configured, as far as it is known who is in them.
-fn hold_back(inner: &Arc<Inner>) {
+/// Delays messages to other regions as configured. Nodes whose region is not known yet get no delay.
+fn inject_latency(inner: &Arc<Inner>) {
     if inner.config.delays.is_empty() {
         return;
     }
     let (delays, control) = (inner.config.delays.clone(), inner.control.subscribe());
-    inner.transport.hold_back(Arc::new(move |node| {
+    inner.transport.inject_latency(Arc::new(move |node| {
         let control = control.borrow();
         let region = control.nodes().get(&node).map(|record| &*record.region);
         region.and_then(|region| delays.get(region)).copied().unwrap_or_default()
     }));
 }
 
-/// A member goes on at once, so that what it can't read back is told before anything else; others look for a cluster.
+/// An existing member starts its services here, so that unreadable data fails the start. A new node looks for a cluster in
+/// the background.
 async fn begin(inner: &Arc<Inner>) -> Result<(), StartError> {
-    let ending = inner.fatal.clone();
-    form::serve(&inner.transport, &inner.identity, Arc::new(move |error| ending.tell(&error.to_string())));
+    let reporter = inner.fatal.clone();
+    bootstrap::serve(
+        &inner.transport,
+        &inner.identity,
+        Arc::new(move |error| reporter.report(&error.to_string())),
+    );
     if inner.identity.cluster().is_some() {
-        return place::take_part(inner).await;
+        return data_check::start_when_valid(inner).await;
     }
     let joining = Arc::clone(inner);
     let forming = tokio::spawn(async move {
         if let Err(error) = join(&joining).await {
-            joining.fatal.tell(&error.to_string());
+            joining.fatal.report(&error.to_string());
         }
     });
     *inner.forming.lock() = Some(forming);
@@ -129,19 +134,24 @@ async fn join(inner: &Arc<Inner>) -> Result<(), StartError> {
         tracing::info!("{text}");
         inner.phase.send_replace(Phase::Waiting(text.to_owned()));
     };
-    let way = inner
+    let outcome = inner
         .stop
-        .run_until_cancelled(form::form(&inner.identity, &inner.transport, inner.config.seeds.len(), waiting))
+        .run_until_cancelled(bootstrap::run(
+            &inner.identity,
+            &inner.transport,
+            inner.config.seeds.len(),
+            waiting,
+        ))
         .await;
-    let Some(way) = way.transpose()? else { return Ok(()) };
-    let (cluster, peers) = match way {
-        form::Way::Founder(founding) => (founding.cluster.id, Vec::new()),
-        form::Way::Joined { cluster, peers } => (cluster, peers),
+    let Some(outcome) = outcome.transpose()? else { return Ok(()) };
+    let (cluster, peers) = match outcome {
+        bootstrap::JoinOutcome::InitialMember(bootstrap_record) => (bootstrap_record.cluster.id, Vec::new()),
+        bootstrap::JoinOutcome::Joined { cluster, peers } => (cluster, peers),
     };
-    inner.identity.belong(cluster).await?;
+    inner.identity.set_cluster(cluster).await?;
     inner.transport.identify(Identity { cluster: ClusterId(cluster.0), node: inner.data.node() });
     tracing::info!(%cluster, node = inner.data.node().0, "belongs to the cluster");
-    part::take(inner, peers).await
+    services::start(inner, peers).await
 }
 
 fn check(config: &ClusterConfig) -> Result<(), StartError> {
@@ -170,14 +180,14 @@ fn check(config: &ClusterConfig) -> Result<(), StartError> {
 async fn open(
     config: &ClusterConfig,
     clock: &dyn Clock,
-    ending: Ending,
+    reporter: FatalReporter,
 ) -> Result<(Arc<DataDir>, Log), StartError> {
     let (path, name, levels) = (config.data.clone(), config.name.clone(), config.levels);
     let wall = clock.wall();
     let opened = leasehold_task::spawn_blocking(move || {
         let data = DataDir::open(&path, &name, levels, wall)?;
         let log = data.open_log(Arc::new(move |error: &io::Error| {
-            ending.tell(&format!("the log failed: {error}"));
+            reporter.report(&format!("the log failed: {error}"));
         }))?;
         Ok((Arc::new(data), log))
     });
@@ -187,7 +197,7 @@ async fn open(
 
 struct Ports {
     transport: Transport,
-    whereabouts: Whereabouts,
+    gossip: GossipService,
     addresses: Addresses,
     request: FormRequest,
 }
@@ -204,26 +214,25 @@ async fn open_ports(
     };
     let listener = listener.map_err(bind("peers.listen", config.peers_listen))?;
     let peers = listener.local_addr().map_err(bind("peers.listen", config.peers_listen))?;
-    let gossip = UdpSocket::bind(config.gossip_listen).await;
-    let gossip = gossip.map_err(bind("gossip.listen", config.gossip_listen))?;
-    let gossip_port = gossip.local_addr().map_err(bind("gossip.listen", config.gossip_listen))?.port();
-    let advertised = own::advertised(config, peers, gossip_port).await?;
-    let record = own::record(config, data.node(), &advertised);
-    let whereabouts =
-        Whereabouts::start(config, gossip, gossip_port, advertised.gossip, &record, data.boot())?;
-    let addresses = Addresses { peers, peers_advertised: advertised.peers, gossip: whereabouts.address() };
+    let socket = UdpSocket::bind(config.gossip_listen).await;
+    let socket = socket.map_err(bind("gossip.listen", config.gossip_listen))?;
+    let gossip_port = socket.local_addr().map_err(bind("gossip.listen", config.gossip_listen))?.port();
+    let advertised = advertise::advertised(config, peers, gossip_port).await?;
+    let record = advertise::record(config, data.node(), &advertised);
+    let gossip = GossipService::start(config, socket, gossip_port, advertised.gossip, &record, data.boot())?;
+    let addresses = Addresses { peers, peers_advertised: advertised.peers, gossip: gossip.address() };
     let (request, seed) = request(config, record)?;
     let identity = data.cluster()?;
     let identity = identity.map(|id| Identity { cluster: ClusterId(id.0), node: data.node() });
     let secure = secure(config.credentials.clone());
     let transport = Transport::start(listener, TransportConfig { identity, seed, secure })
         .map_err(bind("peers.listen", config.peers_listen))?;
-    Ok(Ports { transport, whereabouts, addresses, request })
+    Ok(Ports { transport, gossip, addresses, request })
 }
 
-/// What this node asks others with, and a seed for what chance there is in its calls.
+/// Builds this node's discovery request, and a seed for the transport's RNG.
 fn request(config: &ClusterConfig, record: NodeRecord) -> Result<(FormRequest, u64), StartError> {
-    let failed = |error| StartError::System { what: "drawing a nonce", source: io::Error::other(error) };
+    let failed = |error| StartError::System { what: "generating a nonce", source: io::Error::other(error) };
     let mut nonce = [0; 16];
     getrandom::fill(&mut nonce).map_err(failed)?;
     let seed = getrandom::u64().map_err(failed)?;
@@ -239,7 +248,7 @@ fn request(config: &ClusterConfig, record: NodeRecord) -> Result<(FormRequest, u
 }
 
 async fn close(data: &DataDir, log: Log) {
-    // It fails only when the runtime ends, and the log with it.
+    // This fails only during runtime shutdown, which also drops the log.
     let _ = leasehold_task::spawn_blocking(move || log.close()).await;
     data.close();
 }

@@ -1,4 +1,4 @@
-//! How a node is let in: by the leader of the control group, whichever node it asks.
+//! Handles join requests. Any node accepts one, and forwards it to the control group's leader.
 //!
 //! Invariant: a node is registered under the id of its own data directory, and two living nodes never have one name. A node
 //! that lost its data comes back under a new id; the old one is declared dead first, and only when it is gone and no quorum
@@ -22,26 +22,25 @@ use tokio::time::Instant;
 use crate::context::Context;
 use crate::inspect::removal::was_deliberate;
 use crate::inspect::report;
-use crate::peers::calls::{FORM, JOIN};
+use crate::peers::calls::{DISCOVER, JOIN};
 use crate::router::Router;
 
-/// How long whoever answers at a namesake's address may take.
-const ASK_MAX: Duration = Duration::from_secs(1);
+/// The timeout for probing an existing node with the same name.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the control group may take for one command of a join.
-const COMMAND_MAX: Duration = Duration::from_secs(3);
-/// What is taken off the caller's patience, so that its answer still reaches it.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
+/// Subtracted from the caller's timeout when forwarding, so that the reply still arrives in time.
 const MARGIN: Duration = Duration::from_millis(100);
 /// How long an unreachable node keeps its name against a successor at another address. It may only be restarting.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(10);
-/// The longest name a node may have, in bytes: gossip tells no longer ones.
+/// Gossip cannot carry a longer node name.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Lets nodes in.
 #[derive(Debug)]
 pub(crate) struct JoinHandler {
     /// The cluster's name.
     pub(crate) name: String,
-    /// What this node asks others with.
+    /// This node's discovery request, used as a probe.
     pub(crate) request: FormRequest,
     pub(crate) runner: Runner,
     pub(crate) transport: Transport,
@@ -54,23 +53,23 @@ pub(crate) struct JoinHandler {
     pub(crate) claims: Mutex<BTreeMap<NodeId, (NodeId, Instant)>>,
 }
 
-/// What to do with a node that wants in.
+/// The decision on a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
     /// Register it.
     Register,
     /// It was declared dead and has returned with its data.
     Reinstate,
-    /// Its name is another's: see who answers there first.
-    Namesake(NodeRecord),
-    /// Never so: the reason.
+    /// Another node has its name, and must be probed first.
+    NameInUse(NodeRecord),
+    /// Refuse it permanently, for this reason.
     Refuse(String),
 }
 
-/// What to do with the node that asks for `name` with `record`, in the cluster of `own`.
-pub(crate) fn consider(own: &str, control: &Control, name: &str, record: &NodeRecord) -> Admission {
-    if name != own {
-        return Admission::Refuse(format!("this cluster is named {own:?}, not {name:?}"));
+/// Decides on a request to join the cluster `name`. `cluster_name` is this cluster's actual name.
+pub(crate) fn consider(cluster_name: &str, control: &Control, name: &str, record: &NodeRecord) -> Admission {
+    if name != cluster_name {
+        return Admission::Refuse(format!("this cluster is named {cluster_name:?}, not {name:?}"));
     }
     if record.name.is_empty()
         || record.name.len() > NAME_BYTES_MAX
@@ -87,15 +86,15 @@ pub(crate) fn consider(own: &str, control: &Control, name: &str, record: &NodeRe
             record.id
         ));
     }
-    let namesake = control
+    let same_name = control
         .nodes()
         .values()
         .find(|known| known.name == record.name && known.id != record.id && known.standing != Standing::Dead);
     let dead = control.nodes().get(&record.id).is_some_and(|known| known.standing == Standing::Dead);
-    match (namesake, dead) {
+    match (same_name, dead) {
         (None, false) => Admission::Register,
         (None, true) => Admission::Reinstate,
-        (Some(known), false) => Admission::Namesake(known.clone()),
+        (Some(known), false) => Admission::NameInUse(known.clone()),
         (Some(known), true) => Admission::Refuse(format!(
             "this node (id {}) was declared dead, and node {} now has the name {:?}. To rejoin with this data \
              directory, start it under another name (--node NAME)",
@@ -104,7 +103,7 @@ pub(crate) fn consider(own: &str, control: &Control, name: &str, record: &NodeRe
     }
 }
 
-/// Has nodes let in, as long as the handler lives.
+/// Registers the `JOIN` handler. It serves until `joins` is dropped.
 pub(crate) fn serve(joins: &Arc<JoinHandler>) {
     let weak: Weak<JoinHandler> = Arc::downgrade(joins);
     joins.transport.register(JOIN, Access::Anyone, move |call: Incoming| {
@@ -121,10 +120,10 @@ pub(crate) fn serve(joins: &Arc<JoinHandler>) {
 }
 
 impl JoinHandler {
-    /// Another leads: it is asked, once.
+    /// Forwards the request to the leader. A request is forwarded at most once.
     async fn forward(&self, call: Incoming) -> Result<bytes::Bytes, Refused> {
         let later = |why: &str| Ok(JoinReply::Later(why.to_owned()).encode());
-        let leader = self.runner.leader(GroupId::CONTROL).filter(|leader| Some(*leader) != self.own());
+        let leader = self.runner.leader(GroupId::CONTROL).filter(|leader| Some(*leader) != self.own_id());
         let Some(leader) = leader.filter(|_| call.from.is_none()) else {
             return later("the control group has no leader now");
         };
@@ -141,7 +140,7 @@ impl JoinHandler {
     pub(crate) async fn admit(&self, request: JoinRequest) -> JoinReply {
         let control = Arc::clone(&self.control.borrow());
         let Some(cluster) = control.cluster().map(|cluster| cluster.id) else {
-            return JoinReply::Later("the cluster is just being made".to_owned());
+            return JoinReply::Later("the cluster is still bootstrapping".to_owned());
         };
         let JoinRequest { name, record } = request;
         match consider(&self.name, &control, &name, &record) {
@@ -159,8 +158,8 @@ impl JoinHandler {
                 }
                 self.register(cluster, record.id, Command::Reinstate(record)).await
             }
-            Admission::Namesake(known) => {
-                if let Some(reply) = self.is_there(&known, record.id).await {
+            Admission::NameInUse(known) => {
+                if let Some(reply) = self.check_name_holder(&known, record.id).await {
                     return reply;
                 }
                 if let Err(loss) = report::gather(&self.context, false).await.check_removal(known.id) {
@@ -180,8 +179,8 @@ impl JoinHandler {
         }
     }
 
-    /// The answer to a node whose name another has, unless that other is gone.
-    async fn is_there(&self, known: &NodeRecord, successor: NodeId) -> Option<JoinReply> {
+    /// Refuses or defers a join under the name of `known`. Returns `None` if `known` is gone and can be replaced.
+    async fn check_name_holder(&self, known: &NodeRecord, successor: NodeId) -> Option<JoinReply> {
         let taken = || {
             self.claims.lock().remove(&known.id);
             Some(JoinReply::Refused(format!(
@@ -189,12 +188,12 @@ impl JoinHandler {
                 known.peer_address, known.name, known.id
             )))
         };
-        if self.own() == Some(known.id) || self.transport.peers().contains(&(known.id, true)) {
+        if self.own_id() == Some(known.id) || self.transport.peers().contains(&(known.id, true)) {
             return taken();
         }
-        let question = self.request.clone().encode();
-        match self.transport.call_address(&known.peer_address, FORM, question, ASK_MAX).await {
-            Ok((Some(answers), _)) if answers.node == known.id => taken(),
+        let payload = self.request.clone().encode();
+        match self.transport.call_address(&known.peer_address, DISCOVER, payload, PROBE_TIMEOUT).await {
+            Ok((Some(peer), _)) if peer.node == known.id => taken(),
             Ok(_) => None,
             Err(_) => {
                 let grace = TAKEOVER_AFTER.min(self.replace_after);
@@ -231,7 +230,7 @@ impl JoinHandler {
     }
 
     async fn command(&self, command: Command) -> Result<(), JoinReply> {
-        match self.router.command(command, Instant::now() + COMMAND_MAX).await {
+        match self.router.command(command, Instant::now() + COMMAND_TIMEOUT).await {
             Ok(Reply::Refused(why @ Refusal::NeedsLevel(_))) => Err(JoinReply::Later(why.to_string())),
             Ok(Reply::Refused(why)) => Err(JoinReply::Refused(why.to_string())),
             Ok(Reply::Done | Reply::Rules(_) | Reply::Map(_)) => Ok(()),
@@ -239,7 +238,7 @@ impl JoinHandler {
         }
     }
 
-    fn own(&self) -> Option<NodeId> {
+    fn own_id(&self) -> Option<NodeId> {
         self.transport.identity().map(|identity| identity.node)
     }
 }

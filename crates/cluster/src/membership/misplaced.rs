@@ -1,7 +1,8 @@
-//! Whether a data directory lies under a node of another cluster than its own, as one does that was put back from elsewhere.
+//! Detects a misplaced data directory: one that belongs to a different cluster than the seeds, as after mounting the wrong
+//! volume.
 //!
-//! Invariant: whoever can be asked has a say, and silence accuses nobody. A directory is misplaced when most of the other
-//! seeds answer for another cluster and nobody answers for its own; a member whose seeds are away is where it belongs.
+//! Invariant: a directory is misplaced only if a majority of the other seeds are in another cluster and no member of its
+//! own cluster replies. Unreachable seeds never count against it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,72 +12,70 @@ use leasehold_consensus::transport::{Identity, Transport};
 use leasehold_wire::peer::FormRequest;
 use tokio::task::JoinSet;
 
-use crate::peers::calls::FORM;
+use crate::peers::calls::DISCOVER;
 
-/// How long each may take to answer. It delays the start of a node whose seeds swallow what is sent to them.
-const ASK_MAX: Duration = Duration::from_secs(1);
+/// Startup is delayed by this long if packets to a seed are dropped.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whom to ask.
+/// Finds out which cluster the seeds and the last known peers belong to.
 #[derive(Clone, Debug)]
-pub(crate) struct Question {
+pub(crate) struct ClusterProbe {
     /// The node, and the cluster that its directory belongs to.
     pub(crate) me: Identity,
-    /// What nodes are asked with.
+    /// This node's discovery request.
     pub(crate) request: FormRequest,
-    /// Where members of the directory's own cluster were last known to be.
+    /// The last known peer addresses in the directory.
     pub(crate) known: BTreeSet<String>,
 }
 
-/// What became of asking at one address.
+/// The result of probing one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
-    /// The address.
     pub(crate) address: String,
     /// Whether that is a seed.
     pub(crate) seed: bool,
-    /// The member that answered; none for silence and for nodes that belong to no cluster.
+    /// The member that replied. `None` if there was no reply, or the node has no cluster.
     pub(crate) by: Option<Identity>,
 }
 
-impl Question {
-    /// Asks all at once. The seeds where another cluster answers, if that makes the directory misplaced.
+impl ClusterProbe {
+    /// Probes all addresses concurrently. If the directory is misplaced, returns the seeds that are in another cluster.
     pub(crate) async fn ask(&self, transport: &Transport) -> Option<Vec<String>> {
-        let mut asked = JoinSet::new();
+        let mut calls = JoinSet::new();
         let payload = self.request.clone().encode();
         let seeds = &self.request.seeds;
         for address in seeds.union(&self.known).cloned() {
             let (transport, payload, seed) = (transport.clone(), payload.clone(), seeds.contains(&address));
-            asked.spawn(async move {
-                let answer = transport.call_address(&address, FORM, payload, ASK_MAX).await;
+            calls.spawn(async move {
+                let answer = transport.call_address(&address, DISCOVER, payload, PROBE_TIMEOUT).await;
                 Answer { seed, by: answer.ok().and_then(|(by, _)| by), address }
             });
         }
-        judge(self.me, asked.join_all().await)
+        judge(self.me, calls.join_all().await)
     }
 }
 
 /// The seeds where another cluster answers, if that makes the directory of `me` misplaced.
 pub(crate) fn judge(me: Identity, answers: Vec<Answer>) -> Option<Vec<String>> {
-    // What the node says of itself doesn't count.
+    // Ignore this node's own reply.
     let others: Vec<_> = answers.into_iter().filter(|answer| answer.by != Some(me)).collect();
     if others.iter().filter_map(|answer| answer.by).any(|by| by.cluster == me.cluster) {
         return None;
     }
-    let (strange, silent): (Vec<_>, Vec<_>) =
+    let (foreign, silent): (Vec<_>, Vec<_>) =
         others.into_iter().filter(|answer| answer.seed).partition(|answer| answer.by.is_some());
-    let mut strangers: Vec<_> = strange.into_iter().map(|answer| answer.address).collect();
-    strangers.sort();
-    (strangers.len() > silent.len()).then_some(strangers)
+    let mut foreign_seeds: Vec<_> = foreign.into_iter().map(|answer| answer.address).collect();
+    foreign_seeds.sort();
+    (foreign_seeds.len() > silent.len()).then_some(foreign_seeds)
 }
 
-/// What an operator is told.
-pub(crate) fn in_words(data: &Path, name: &str, strangers: &[String]) -> String {
+pub(crate) fn describe(data: &Path, name: &str, foreign_seeds: &[String]) -> String {
     format!(
         "the data directory {} belongs to another cluster than the nodes at {}, although both are named {name:?}: give this \
          node the directory that it had in their cluster, or an empty one, with which it joins as a new node; if the \
          directory is right, correct `cluster.seeds`",
         data.display(),
-        strangers.join(", ")
+        foreign_seeds.join(", ")
     )
 }
 

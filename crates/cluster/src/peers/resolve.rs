@@ -8,20 +8,20 @@ use leasehold_wire::peer::FORM_NODES_MAX;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-/// A name that takes longer has no address this time.
-const LOOKUP_MAX: Duration = Duration::from_secs(1);
+/// A lookup that times out yields no address.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Names that tests define.
 #[cfg(test)]
 pub(crate) static HOSTS: parking_lot::Mutex<Vec<(String, SocketAddr)>> = parking_lot::Mutex::new(Vec::new());
 
-/// Looks `seed` up anew.
+/// Resolves `seed` without caching.
 pub(crate) async fn addresses(seed: &str) -> BTreeSet<SocketAddr> {
     #[cfg(test)]
     if seed.contains(".test:") {
         return HOSTS.lock().iter().filter(|(name, _)| name == seed).map(|(_, address)| *address).collect();
     }
-    let found = timeout(LOOKUP_MAX, lookup_host(seed)).await.ok().and_then(Result::ok);
+    let found = timeout(LOOKUP_TIMEOUT, lookup_host(seed)).await.ok().and_then(Result::ok);
     found.into_iter().flatten().take(2 * FORM_NODES_MAX).collect()
 }
 

@@ -1,7 +1,6 @@
-//! Asking many nodes one thing, all at once.
+//! Sends one call to many nodes concurrently.
 //!
-//! Invariant: it ends within the time that was given, and whoever doesn't answer in it is silent. It is a look from outside:
-//! no decision about a request waits for it.
+//! Invariant: a survey ends within its timeout, and nodes that are late have no answer. No check waits for a survey.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,45 +16,45 @@ use leasehold_wire::peer::PeerError;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-/// What is asked.
+/// The call to send.
 #[derive(Clone, Debug)]
 pub(crate) struct Survey {
     pub(crate) kind: Kind,
     pub(crate) payload: Bytes,
-    /// Who doesn't answer within this is silent.
+    /// The timeout.
     pub(crate) within: Duration,
 }
 
-/// What one node says.
+/// One node's result.
 #[derive(Debug)]
-pub(crate) struct Heard {
+pub(crate) struct PeerReply {
     pub(crate) node: NodeId,
-    /// `None`: it is silent.
+    /// `None` if the call failed or timed out.
     pub(crate) answer: Option<Bytes>,
     pub(crate) asked_at: Instant,
     pub(crate) took: Duration,
 }
 
 impl Survey {
-    /// What these nodes say, in the order in which they do.
+    /// Calls `nodes`, and returns the results in order of completion.
     pub(crate) async fn ask(
         &self,
         transport: &Transport,
         nodes: impl IntoIterator<Item = NodeId>,
-    ) -> Vec<Heard> {
-        let mut asked = JoinSet::new();
+    ) -> Vec<PeerReply> {
+        let mut calls = JoinSet::new();
         for node in nodes {
             let (Self { kind, payload, within }, transport) = (self.clone(), transport.clone());
-            asked.spawn(async move {
+            calls.spawn(async move {
                 let asked_at = Instant::now();
                 let answer = transport.call(node, kind, GroupId::CONTROL, payload, within).await.ok();
-                Heard { node, answer, asked_at, took: asked_at.elapsed() }
+                PeerReply { node, answer, asked_at, took: asked_at.elapsed() }
             });
         }
-        asked.join_all().await
+        calls.join_all().await
     }
 
-    /// What these nodes and this one say, as far as it can be understood: `own` is this one's answer.
+    /// Calls `nodes`, and evaluates `own` as this node's reply. Omits replies that are late or cannot be decoded.
     pub(crate) async fn ask_with_own<A>(
         &self,
         (me, transport): (NodeId, &Transport),
@@ -64,14 +63,13 @@ impl Survey {
         decode: impl Fn(Bytes) -> Result<A, PeerError>,
     ) -> BTreeMap<NodeId, A> {
         let others = nodes.into_iter().filter(|node| *node != me);
-        let (own, heard) = tokio::join!(timeout(self.within, own), self.ask(transport, others));
-        let understood =
-            heard.into_iter().filter_map(|heard| Some((heard.node, decode(heard.answer?).ok()?)));
-        understood.chain(own.ok().map(|own| (me, own))).collect()
+        let (own, replies) = tokio::join!(timeout(self.within, own), self.ask(transport, others));
+        let decoded = replies.into_iter().filter_map(|reply| Some((reply.node, decode(reply.answer?).ok()?)));
+        decoded.chain(own.ok().map(|own| (me, own))).collect()
     }
 }
 
-/// The names of all nodes but `me` that weren't given up.
+/// The names of all other nodes that are not dead.
 pub(crate) fn others(control: &Control, me: NodeId) -> BTreeMap<NodeId, Arc<str>> {
     let others = control.nodes().values().filter(|node| node.id != me && node.standing != Standing::Dead);
     others.map(|node| (node.id, Arc::clone(&node.name))).collect()

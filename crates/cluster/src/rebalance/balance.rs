@@ -1,7 +1,7 @@
-//! Who leads: shards go back to the replicas that the map prefers, and everything is handed over before a stop.
+//! Leader balancing: returns shards to their preferred leaders, and transfers all leaderships before shutdown.
 //!
-//! Invariant: leadership is only ever passed to a voter that has everything and says that it would lead; a handover is a
-//! short pause for its shard, so there is one at a time, except before a stop.
+//! Invariant: leadership goes only to a voter that is caught up and agrees to lead. A transfer pauses its shard briefly, so
+//! balancing makes one at a time.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,38 +21,36 @@ use crate::context::Context;
 use crate::rebalance::change;
 
 /// The pause between two handovers of a node.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A node has to be connected for so long before a shard goes back to it: one that comes and goes would cost a pause each.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A preferred leader must be connected for this long first. Otherwise a flapping node would cause repeated pauses.
 const CONNECTED_MIN: Duration = Duration::from_secs(5);
-/// A shard has to be led here for so long before it goes back: whoever handed it over may be about to stop.
+/// A shard stays here for at least this long, because its previous leader may be about to stop.
 const LED_MIN: Duration = Duration::from_secs(8);
-/// A handover that failed isn't tried again for so long: others have their turn.
+/// The delay before a failed transfer is retried, so that other shards get a turn.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
-/// How long one handover may take.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
-/// Handovers at once before a stop: they share disk syncs, and the stop's time.
-const HAND_OVERS_MAX: usize = 16;
-/// The control group answers a wish within this.
-const COMMAND_WITHIN: Duration = Duration::from_secs(5);
-/// The map changes under a wish at most so often, or the wish is refused.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Concurrent transfers before shutdown. They share disk syncs and the shutdown deadline.
+const TRANSFERS_MAX: usize = 16;
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a new preferred leader is proposed while the map keeps changing, before giving up.
 const MAP_TRIES_MAX: usize = 8;
 
-/// What one node has seen of the others and of its own groups.
+/// The timers that decide when a transfer is due.
 #[derive(Debug, Default)]
 struct Memory {
-    /// Since when a connection to the node stands.
+    /// When each peer connected.
     connected: BTreeMap<NodeId, Instant>,
-    /// Since when this node leads the group.
+    /// When this node became each group's leader.
     led: BTreeMap<GroupId, Instant>,
     /// When a handover was last tried.
     tried: BTreeMap<GroupId, Instant>,
 }
 
-/// Gives back what another should lead, one shard at a time. Runs for ever.
+/// Returns shards to their preferred leaders, one at a time. Never returns.
 pub(crate) async fn run(context: Arc<Context>) {
     let mut memory = Memory::default();
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let now = Instant::now();
         let peers = context.transport.peers().into_iter().filter(|(_, up)| *up).map(|(node, _)| node);
         keep(&mut memory.connected, peers.collect(), now);
@@ -60,15 +58,15 @@ pub(crate) async fn run(context: Arc<Context>) {
         keep(&mut memory.led, led.collect(), now);
         if let Some((group, to)) = memory.due(&context.control(), now) {
             memory.tried.insert(group, now);
-            give_back(&context, group, to).await;
+            transfer_to_preferred(&context, group, to).await;
         }
     }
 }
 
-/// Those that are there now, each with the time since when.
-fn keep<K: Ord>(since: &mut BTreeMap<K, Instant>, there: BTreeSet<K>, now: Instant) {
-    since.retain(|key, _| there.contains(key));
-    for key in there {
+/// Drops the keys that are no longer present, and records `now` for new ones.
+fn keep<K: Ord>(since: &mut BTreeMap<K, Instant>, present: BTreeSet<K>, now: Instant) {
+    since.retain(|key, _| present.contains(key));
+    for key in present {
         since.entry(key).or_insert(now);
     }
 }
@@ -83,25 +81,25 @@ impl Memory {
         let due = shards.filter_map(|(shard, placement)| {
             let group = GroupId::of_shard(shard);
             let to = placement.leader?;
-            let rested = self.tried.get(&group).is_none_or(|at| long(Some(at), RETRY_AFTER));
+            let may_retry = self.tried.get(&group).is_none_or(|at| long(Some(at), RETRY_AFTER));
             let due = long(self.led.get(&group), LED_MIN)
                 && long(self.connected.get(&to), CONNECTED_MIN)
                 && !control.moves().contains_key(&shard)
-                && rested;
+                && may_retry;
             due.then_some((group, to))
         });
         due.min_by_key(|(group, _)| self.tried.get(group).copied())
     }
 }
 
-async fn give_back(context: &Context, group: GroupId, to: NodeId) {
+async fn transfer_to_preferred(context: &Context, group: GroupId, to: NodeId) {
     let Some(status) = context.runner.status(group).await else { return };
     if !ready(context, &status).contains(&to) || change::would_lead(context, group, to).await.is_err() {
         return;
     }
-    match context.leaders.transfer(group, to, HAND_OVER_WITHIN).await {
+    match context.leaders.transfer(group, to, TRANSFER_TIMEOUT).await {
         Ok(()) => tracing::debug!(group = group.0, %to, "gave a group to its preferred leader"),
-        Err(error) => tracing::debug!(group = group.0, %to, %error, "a group stays"),
+        Err(error) => tracing::debug!(group = group.0, %to, %error, "leadership transfer failed"),
     }
 }
 
@@ -115,7 +113,7 @@ fn ready(context: &Context, status: &ReplicaStatus) -> Vec<NodeId> {
     voters.iter().filter(near).copied().collect()
 }
 
-/// A handover waits for the rest, with the group at a stop: it may not be much.
+/// The group is paused while the new leader catches up, so its lag must be small.
 fn has_most(matched: Option<u64>, committed: Option<u64>) -> bool {
     const LAG_MAX: u64 = 256;
     matched.unwrap_or_default().saturating_add(LAG_MAX) >= committed.unwrap_or_default()
@@ -123,19 +121,19 @@ fn has_most(matched: Option<u64>, committed: Option<u64>) -> bool {
 
 /// Hands all groups that this node leads to the best other voter of each, many at once.
 pub(crate) async fn hand_over(context: &Arc<Context>, within: Duration) {
-    let room = Arc::new(Semaphore::new(HAND_OVERS_MAX));
-    let mut handed = JoinSet::new();
+    let permits = Arc::new(Semaphore::new(TRANSFERS_MAX));
+    let mut transfers = JoinSet::new();
     for group in context.runner.groups() {
-        let (context, room) = (Arc::clone(context), Arc::clone(&room));
-        handed.spawn(async move {
-            let _place = room.acquire().await;
+        let (context, permits) = (Arc::clone(context), Arc::clone(&permits));
+        transfers.spawn(async move {
+            let _permit = permits.acquire().await;
             if context.runner.is_leader(group) {
                 hand_over_one(&context, group).await;
             }
         });
     }
-    if timeout(within, async { while handed.join_next().await.is_some() {} }).await.is_err() {
-        tracing::info!("not all groups were handed over in time; the others elect for themselves");
+    if timeout(within, async { while transfers.join_next().await.is_some() {} }).await.is_err() {
+        tracing::info!("not all groups were handed over in time; the rest will hold elections");
     }
 }
 
@@ -154,14 +152,14 @@ async fn hand_over_one(context: &Context, group: GroupId) {
         if change::would_lead(context, group, to).await.is_err() {
             continue;
         }
-        match context.leaders.transfer(group, to, HAND_OVER_WITHIN).await {
+        match context.leaders.transfer(group, to, TRANSFER_TIMEOUT).await {
             Ok(()) => return,
             Err(error) => tracing::debug!(group = group.0, %to, %error, "a group wasn't handed over"),
         }
     }
 }
 
-/// Has a replica lead its shard now, and the map prefer it from now on.
+/// Transfers a shard's leadership to `to`, and makes that its preferred leader.
 pub(crate) async fn move_leader(context: &Context, shard: ShardId, to: NodeId) -> Result<(), String> {
     let control = context.control();
     let index = usize::try_from(shard.0).unwrap_or(usize::MAX);
@@ -188,9 +186,10 @@ pub(crate) async fn move_leader(context: &Context, shard: ShardId, to: NodeId) -
     prefer(context, shard, to).await
 }
 
-/// Has the map prefer this leader, otherwise the shard would be given back; another shard may change its leader in exchange.
+/// Records the preferred leader in the map, so that balancing does not undo the transfer. Another shard may change its
+/// leader in exchange.
 async fn prefer(context: &Context, shard: ShardId, to: NodeId) -> Result<(), String> {
-    let deadline = Instant::now() + COMMAND_WITHIN;
+    let deadline = Instant::now() + COMMAND_TIMEOUT;
     for _ in 0..MAP_TRIES_MAX {
         let control = context.control();
         let mut map = control.map().clone();

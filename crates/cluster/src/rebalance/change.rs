@@ -1,7 +1,8 @@
-//! Changes of a group's members and leader: carried out by its leader, asked for by the planner and by operators.
+//! Membership changes and leadership transfers. The planner or an operator requests them, and the group's leader executes
+//! them.
 //!
-//! Invariant: a change is carried out while its asker waits or not at all: one that comes late would undo what was decided
-//! since. What became of it may stay unknown; the group's status tells.
+//! Invariant: a change runs only within its caller's deadline, because a late one could undo a newer decision. If its
+//! outcome is unknown, the group's status shows it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,18 +19,18 @@ use crate::context::Context;
 use crate::peers::calls;
 
 /// How long a change may take: two entries on a majority's disks, or a handover.
-pub(crate) const WITHIN: Duration = Duration::from_secs(3);
-/// Leaders that are asked in turn; each names the next. Leadership that moves faster is asked for again later.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
+/// How many leader hints are followed. If leadership moves faster, the caller retries later.
 const HOPS_MAX: usize = 4;
 
-/// Answers another node.
+/// Handles a `CHANGE` call.
 pub(crate) async fn answer(context: Arc<Context>, call: Incoming) -> Result<Bytes, Refusal> {
     let request = ChangeRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
     let within = call.deadline.saturating_duration_since(Instant::now());
-    Ok(carry_out(&context, &request, within).await.encode())
+    Ok(execute(&context, &request, within).await.encode())
 }
 
-/// Asks for a change, first this node and then whom it names.
+/// Sends a change to `first`, and follows leader hints.
 pub(crate) async fn ask(context: &Context, first: NodeId, request: &ChangeRequest) -> ChangeReply {
     let mut leader = first;
     for _ in 0..HOPS_MAX {
@@ -45,7 +46,7 @@ pub(crate) async fn ask(context: &Context, first: NodeId, request: &ChangeReques
     ChangeReply::NotLeader { hint: Some(leader) }
 }
 
-/// Whether a node would lead the group, by its own word: asked to lead what it doesn't, one that can't refuses.
+/// Checks that `node` is willing to lead, by sending it a transfer to itself. A node that cannot lead refuses.
 pub(crate) async fn would_lead(context: &Context, group: GroupId, node: NodeId) -> Result<(), String> {
     let request = ChangeRequest { group: group.0, change: Change::Transfer(node) };
     match ask_one(context, node, &request).await {
@@ -57,37 +58,37 @@ pub(crate) async fn would_lead(context: &Context, group: GroupId, node: NodeId) 
 
 async fn ask_one(context: &Context, leader: NodeId, request: &ChangeRequest) -> ChangeReply {
     if leader == context.node {
-        return carry_out(context, request, WITHIN).await;
+        return execute(context, request, TIMEOUT).await;
     }
     let group = GroupId(request.group);
     let payload = request.clone().encode();
-    match context.transport.call(leader, calls::CHANGE, group, payload, WITHIN).await {
+    match context.transport.call(leader, calls::CHANGE, group, payload, TIMEOUT).await {
         Ok(answer) => ChangeReply::decode(answer).unwrap_or(ChangeReply::Unknown),
-        Err(error) => uncalled(error),
+        Err(error) => call_failed(error),
     }
 }
 
-fn uncalled(error: CallError) -> ChangeReply {
+fn call_failed(error: CallError) -> ChangeReply {
     if error.unsent() { ChangeReply::Refused(error.to_string()) } else { ChangeReply::Unknown }
 }
 
-async fn carry_out(context: &Context, request: &ChangeRequest, within: Duration) -> ChangeReply {
+async fn execute(context: &Context, request: &ChangeRequest, within: Duration) -> ChangeReply {
     let (runner, group) = (&context.runner, GroupId(request.group));
     match &request.change {
         Change::AddLearner(node) => changed(runner.add_learner(group, *node, within).await),
         Change::RemoveLearner(node) => changed(runner.remove_learner(group, *node, within).await),
         Change::Voters(voters) => changed(runner.change_voters(group, voters, within).await),
-        Change::Transfer(to) if *to == context.node => take_over(context, group),
+        Change::Transfer(to) if *to == context.node => check_can_lead(context, group),
         Change::Transfer(to) => transfer(context, group, *to, within).await,
     }
 }
 
-/// This node can't take over by itself: it says whether it leads, would, or can't.
-fn take_over(context: &Context, group: GroupId) -> ChangeReply {
+/// Answers [`would_lead`]: `Done` if this node leads, `NotLeader` if it is willing, and `Refused` otherwise.
+fn check_can_lead(context: &Context, group: GroupId) -> ChangeReply {
     if context.runner.is_leader(group) {
         return ChangeReply::Done;
     }
-    match context.unfit() {
+    match context.cannot_lead() {
         Some(reason) => ChangeReply::Refused(reason.to_owned()),
         None => {
             ChangeReply::NotLeader { hint: context.runner.leader(group).filter(|node| *node != context.node) }

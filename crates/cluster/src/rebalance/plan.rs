@@ -1,8 +1,7 @@
-//! The planner: on the leader of the control group, from how things are to how they should be.
+//! The planner: a reconciliation loop on the control group's leader, which moves replicas and replaces dead nodes.
 //!
-//! Invariant: what is done follows from the control state, what the groups' leaders say and who is heard (`decide`, pure);
-//! no step depends on one that an earlier pass took. So a planner may stop between any two steps, and the next leader of
-//! the control group goes on from what it finds.
+//! Invariant: its actions are a pure function (`decide`) of the control state, the group leaders' status and node liveness.
+//! No step relies on the memory of an earlier pass, so the planner can stop anywhere and the next leader continues.
 
 mod decide;
 mod members;
@@ -27,14 +26,14 @@ use crate::rebalance::change;
 
 use decide::decide;
 use memory::Memory;
-use view::{Action, Seen, View};
+use view::{Action, Liveness, View};
 
 /// The time between two passes, while nothing changes sooner.
 const PASS_EVERY: Duration = Duration::from_millis(500);
-/// A node that doesn't say within this how its replicas stand isn't counted on in this pass.
-const LOOK_WITHIN: Duration = Duration::from_millis(500);
+/// A node that takes longer to report its replicas is left out of the pass.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// The control group answers within this, or the next pass tries again.
-const COMMAND_WITHIN: Duration = Duration::from_secs(3);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Plans while this node leads the control group. Runs for ever.
 pub(crate) async fn run(context: Arc<Context>) {
@@ -60,17 +59,17 @@ pub(crate) async fn run(context: Arc<Context>) {
 
 async fn pass(context: &Arc<Context>, control: &Arc<Control>, memory: &mut Memory) {
     let now = Instant::now();
-    let seen = memory.see(context, control, now);
-    let due = memory.look_is_due(context, control, &seen, now);
+    let liveness = memory.observe(context, control, now);
+    let due = memory.poll_is_due(context, control, &liveness, now);
     memory.control = Some(Arc::clone(control));
     if !due {
         return;
     }
-    memory.looked = Some(now);
+    memory.polled_at = Some(now);
     let request = StatusRequest { groups: Vec::new(), hash: false };
-    let nodes = seen.iter().filter(|(_, seen)| seen.connected).map(|(node, _)| *node).collect();
-    let statuses = status::ask_all(context, nodes, &request, LOOK_WITHIN).await;
-    let groups = status::of_leaders(&statuses);
+    let nodes = liveness.iter().filter(|(_, liveness)| liveness.connected).map(|(node, _)| *node).collect();
+    let statuses = status::ask_all(context, nodes, &request, STATUS_TIMEOUT).await;
+    let groups = status::leader_views(&statuses);
     let may_lead: BTreeSet<NodeId> =
         control.members().iter().filter(|member| member.may_lead()).map(|member| member.id).collect();
     let known = memory.may_lead.get_or_insert_with(|| may_lead.clone());
@@ -78,8 +77,8 @@ async fn pass(context: &Arc<Context>, control: &Arc<Control>, memory: &mut Memor
         control,
         me: context.node,
         groups: &groups,
-        seen: &seen,
-        founding: context.founding.as_ref(),
+        liveness: &liveness,
+        bootstrap_record: context.bootstrap_record.as_ref(),
         rules: &context.rules,
         replace_after: context.replace_after,
         leaders_stale: *known != may_lead,
@@ -87,39 +86,39 @@ async fn pass(context: &Arc<Context>, control: &Arc<Control>, memory: &mut Memor
     let all_led = view.all_led();
     let actions = decide(&view);
     memory.busy = !actions.is_empty();
-    if carry_out(context, actions).await && all_led {
+    if execute(context, actions).await && all_led {
         memory.may_lead = Some(may_lead);
     }
 }
 
-/// Commands one after the other, changes of different groups at once; whether all commands were answered.
-async fn carry_out(context: &Arc<Context>, actions: Vec<Action>) -> bool {
-    let mut asks: BTreeMap<GroupId, Vec<(NodeId, Change)>> = BTreeMap::new();
+/// Runs commands in order, and changes of different groups concurrently. Returns whether all commands were answered.
+async fn execute(context: &Arc<Context>, actions: Vec<Action>) -> bool {
+    let mut by_group: BTreeMap<GroupId, Vec<(NodeId, Change)>> = BTreeMap::new();
     let mut answered = true;
     for action in actions {
         match action {
             Action::Propose(command) => answered &= propose(context, command).await,
             Action::Ask { group, leader, change } => {
-                asks.entry(group).or_default().push((leader, change));
+                by_group.entry(group).or_default().push((leader, change));
             }
         }
     }
-    let mut asked = JoinSet::new();
-    for (group, changes) in asks {
+    let mut calls = JoinSet::new();
+    for (group, changes) in by_group {
         let context = Arc::clone(context);
-        asked.spawn(async move {
+        calls.spawn(async move {
             for (leader, change) in changes {
                 ask(&context, group, leader, change).await;
             }
         });
     }
-    asked.join_all().await;
+    calls.join_all().await;
     answered
 }
 
 async fn propose(context: &Context, command: Command) -> bool {
-    tell(&command);
-    match (context.commands)(command, Instant::now() + COMMAND_WITHIN).await {
+    log_command(&command);
+    match (context.commands)(command, Instant::now() + COMMAND_TIMEOUT).await {
         Ok(Reply::Refused(refusal)) => {
             tracing::debug!(%refusal, "the control group refused a step of the planner");
             true
@@ -142,14 +141,13 @@ async fn ask(context: &Context, group: GroupId, leader: NodeId, change: Change) 
     }
 }
 
-/// What an operator wants in a timeline.
-fn tell(command: &Command) {
+fn log_command(command: &Command) {
     match command {
         Command::Create { cluster, nodes, .. } => {
             tracing::info!(cluster = %cluster.id, nodes = nodes.len(), "creating the cluster");
         }
         Command::SetStanding { node, by, .. } if &**by == crate::inspect::removal::DECOMMISSIONED => {
-            tracing::info!(%node, "a node that is decommissioned holds nothing any more and is gone");
+            tracing::info!(%node, "decommission finished");
         }
         Command::SetStanding { node, standing, .. } => {
             tracing::warn!(%node, ?standing, "a node has been silent for too long and is replaced");

@@ -21,14 +21,15 @@ use crate::archive::gather;
 const CHUNK: usize = 128;
 const CONCURRENCY: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// A read breaks off if the shard changes its leader, as it may when its home has just changed.
+/// A read fails if the shard's leader changes, which is likely just after its home has changed.
 const READ_ATTEMPTS: usize = 3;
 
 /// How many counters each shard has of each domain.
 type Held = BTreeMap<(ShardId, TenantId), u64>;
 
 impl Rehomer {
-    /// Until the switch, leased tokens may come back and are left out. After it they count, and what was `copied` does not.
+    /// Reads all shards and computes the new counters. The first pass excludes leased tokens, which may still be returned.
+    /// The second, after the switch, includes them and skips the counters in `copied`.
     pub(super) async fn read(
         &self,
         change: &Arc<Change>,
@@ -89,7 +90,7 @@ impl Rehomer {
         Ok(())
     }
 
-    /// Raises the targets to what they inherit. Once they are in use, it adds what they inherit beyond what was `copied`.
+    /// The first pass raises each new counter to its inherited usage. The second adds the usage since `copied` was read.
     pub(super) async fn write(
         &self,
         change: &Change,
@@ -110,7 +111,7 @@ impl Rehomer {
                 });
             }
         }
-        // One shard's failure must not keep the others from their usage.
+        // Finish the writes to other shards even if one fails.
         stream::iter(writes).buffer_unordered(CONCURRENCY).collect::<Vec<_>>().await.into_iter().collect()
     }
 
@@ -121,26 +122,28 @@ impl Rehomer {
         copied: Option<&Targets>,
     ) -> Option<()> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        // A credit of nothing is a peek that tells what the share itself has left, not the whole limit.
-        let peeking: Vec<_> =
-            targets.iter().map(|(_, target)| under(target, Operation::TransferOut(Nanos::ZERO))).collect();
+        // A transfer of zero reads what remains of the region's share, instead of the whole limit.
+        let peeking: Vec<_> = targets
+            .iter()
+            .map(|(_, target)| spec_with(target, Operation::TransferOut(Nanos::ZERO)))
+            .collect();
         let peeks =
             (0..).zip(targets).map(|(limit, &(key, _))| Demand { key, limit, ask: Ask::PEEK, shadow: true });
         let acquire = Acquire { demands: peeks.collect(), ..Acquire::default() };
 
-        let Ok(Reply::Acquired(seen)) = self.router.preview(&peeking, &acquire, deadline).await else {
+        let Ok(Reply::Acquired(peeked)) = self.router.preview(&peeking, &acquire, deadline).await else {
             return None;
         };
         let (mut limits, mut demands) = (Vec::new(), Vec::new());
-        for (&(key, target), decision) in targets.iter().zip(&seen.decisions) {
+        for (&(key, target), decision) in targets.iter().zip(&peeked.decisions) {
             let missing = match copied {
                 Some(copied) => target
-                    .usage(seen.at)
-                    .saturating_sub(copied.get(&key).map_or(0, |copied| copied.usage(seen.at))),
-                None if decision.reset_after == Nanos::ZERO => target.usage(seen.at),
-                None => decision.remaining.saturating_sub(target.remaining(seen.at)),
+                    .usage(peeked.at)
+                    .saturating_sub(copied.get(&key).map_or(0, |copied| copied.usage(peeked.at))),
+                None if decision.reset_after == Nanos::ZERO => target.usage(peeked.at),
+                None => decision.remaining.saturating_sub(target.remaining(peeked.at)),
             };
-            for (charged_at, units) in target.newest(missing, seen.at) {
+            for (charged_at, units) in target.newest(missing, peeked.at) {
                 let operation = match copied {
                     _ if change.is_replicated() => Operation::Import(charged_at),
                     // A report can go into debt, but also starts transfers, which need the new map.
@@ -153,7 +156,7 @@ impl Rehomer {
                     ask: Ask::exactly(units),
                     shadow: true,
                 });
-                limits.push(under(target, operation));
+                limits.push(spec_with(target, operation));
             }
         }
         if demands.is_empty() {
@@ -167,6 +170,6 @@ impl Rehomer {
     }
 }
 
-fn under(target: &Target, operation: Operation) -> LimitSpec {
+fn spec_with(target: &Target, operation: Operation) -> LimitSpec {
     LimitSpec { limit: target.spec.limit.clone().with_operation(operation), ..target.spec }
 }

@@ -1,8 +1,8 @@
-//! Gives up a region that will not return: its nodes are barred, and its shards begin again empty on this node.
+//! Retires a region that will not return: its nodes are banned, and its shards are recreated empty on this node.
 //!
-//! The planner finds the new groups, puts them into the map and adds replicas. Invariant: a shard is founded again only
-//! after all its nodes are barred for good, and only if no other node has a replica of it. Two groups with one id would
-//! otherwise meet.
+//! The planner finds the new groups, puts them into the map and adds replicas. Invariant: a shard is recreated only after
+//! all its nodes are permanently banned, and only if no other node has a replica of it. Otherwise two groups could have the
+//! same id.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use leasehold_router::Unanswered;
 use super::Rehomer;
 use crate::inspect::report::{self, GroupReport, ReplicaReport, Report};
 
-/// What retiring a region gives up.
+/// What is lost by retiring a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Retirement {
@@ -32,18 +32,18 @@ pub struct Retirement {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RetireError {
-    /// No node is in it.
+    /// No node is in the region.
     #[error("there is no region {0:?}; `leasehold members` lists each node's region")]
     NoSuchRegion(String),
-    /// It is not gone.
+    /// A node of the region is still running.
     #[error(
         "{0} is in that region and is running. To remove a running region without loss, run `leasehold decommission` on each of its nodes"
     )]
     Running(Arc<str>),
-    /// A node of another region may hold what is about to be given up.
+    /// An unreachable node of another region may hold replicas of the lost shards.
     #[error("{0} is unreachable and not in that region; start it, or declare it dead")]
     Unreachable(Arc<str>),
-    /// The control group went with the region.
+    /// The control group has lost its quorum.
     #[error("the control group has no quorum; restore a snapshot with `leasehold snapshot restore`")]
     NoControlQuorum,
     /// A shard lost its quorum, but not all its replicas.
@@ -51,7 +51,7 @@ pub enum RetireError {
         "shard {0} has no leader, but has replicas outside that region; restore a snapshot with `leasehold snapshot restore`"
     )]
     PartlyLost(ShardId),
-    /// Another node has begun to found the shards.
+    /// Another node has begun to recreate the shards.
     #[error("{0} has begun to retire that region; repeat the command there")]
     Claimed(Arc<str>),
     /// The control group refused.
@@ -66,7 +66,7 @@ pub enum RetireError {
 }
 
 impl Rehomer {
-    /// What retiring `region` gives up. With `by`, who asks, it is carried out.
+    /// Retires `region` and reports what is lost. `by` is the author for the audit log; without it, this is a dry run.
     pub(crate) async fn retire(&self, region: &str, by: Option<Arc<str>>) -> Result<Retirement, RetireError> {
         let retirement = plan(&report::gather(&self.context, false).await, region)?;
         let Some(by) = by else { return Ok(retirement) };
@@ -87,8 +87,8 @@ impl Rehomer {
         Ok(retirement)
     }
 
-    /// Names this node as the preferred leader of the lost shards. Of two nodes that do so at once, the map takes one. An
-    /// earlier claim stands even if its node is down, because that may have founded the shards.
+    /// Claims the lost shards by making this node their preferred leader. Only one of two concurrent claims succeeds. An
+    /// earlier claim holds even if its node is down, because that node may have recreated the shards.
     fn claim(&self, region: &str, shards: &[ShardId]) -> Result<Option<Command>, RetireError> {
         let (control, me) = (self.context.control(), self.context.node);
         let mut map = control.map().clone();

@@ -1,7 +1,7 @@
 //! Which new counters inherit from an old one. Pure.
 //!
-//! A shard does not know the rule of a counter. One without a share is therefore copied both as a global and as a regional
-//! counter, if its domain has such rules. Nobody names the surplus copies, and they expire.
+//! A shard does not know the rule of a counter. A counter without a region share is therefore copied both as a global and
+//! as a regional counter, if its domain has such rules. The surplus copies are never used, and expire.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use leasehold_model::{Key, RulesVersion, ShardId, Stamp, TenantId};
 use leasehold_placement::{ShardMap, Shards, ShareMap};
 use leasehold_shard::LimitSpec;
 
-/// The entries that the copy of a sliding log begins with.
+/// The copy of a sliding log starts with at most this many entries.
 const CHARGES_MAX: usize = 8;
 
 /// A change of homes or of the share map.
@@ -22,7 +22,8 @@ pub(super) struct Change {
     pub(super) shards: Shards,
     old_shares: Option<ShareMap>,
     shares: ShareMap,
-    /// The shards before and after, of each region whose shards change. None before: its counters were anywhere.
+    /// The old and new shards of each region whose shards change. If there are no old ones, its counters could be on any
+    /// shard.
     moved: Vec<(Vec<ShardId>, Vec<ShardId>)>,
     divided: BTreeSet<TenantId>,
     regional: BTreeSet<TenantId>,
@@ -44,7 +45,6 @@ pub(super) struct Target {
     sources: Vec<Arc<Counter>>,
 }
 
-/// By their keys.
 pub(super) type Targets = BTreeMap<Key, Target>;
 
 impl Change {

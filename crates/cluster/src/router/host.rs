@@ -105,7 +105,7 @@ impl Host for NodeHost {
     }
 
     fn spawn(&self, task: Task) {
-        leasehold_task::spawn(task.instrument(leasehold_observe::trace::here()));
+        leasehold_task::spawn(task.instrument(leasehold_observe::trace::current_span()));
     }
 
     fn wake(&self) {

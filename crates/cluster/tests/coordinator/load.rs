@@ -1,4 +1,4 @@
-//! Clients that ask all the time, and count what they were granted.
+//! Clients that send checks continuously and count the admitted ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::testbed::Testbed;
 
 /// What one counter may admit while a test lasts. Some are used up, some never.
 const QUOTAS: [u64; 2] = [30, 1_000_000];
-/// A window that no test sees the end of.
+/// A window that outlasts any test.
 const A_CENTURY: Nanos = Nanos::from_secs(86_400 * 36_500);
 /// Counters of each kind, over all shards.
 const KEYS: u64 = 200;
@@ -34,7 +34,7 @@ pub(crate) struct Load {
     clients: JoinSet<Tally>,
 }
 
-/// What clients saw.
+/// The clients' results.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     admitted: BTreeMap<(usize, u64), u64>,
@@ -59,12 +59,12 @@ impl Load {
         self.asking.write().await
     }
 
-    /// Asks this node no more.
+    /// Stops sending checks to this node.
     pub(crate) fn leave(&self, node: NodeId) {
         self.nodes.lock().remove(&node);
     }
 
-    /// Asks this node too.
+    /// Starts sending checks to this node.
     pub(crate) fn join(&self, bed: &Testbed, id: u8) {
         self.nodes.lock().insert(bed.id(id), bed.node(id).clone());
     }
@@ -120,7 +120,7 @@ async fn client(
                 *tally.admitted.entry((kind, n)).or_default() += u64::from(acquired.admitted);
             }
             Ok(other) => tally.failed.push(format!("{other:?}")),
-            // Who asks a node that dies turns to another.
+            // Retry on another node if this one dies.
             Err(_) if !nodes.lock().contains_key(&node.node()) => {}
             Err(error) => tally.failed.push(error.to_string()),
         }

@@ -1,5 +1,4 @@
-//! Whole clusters in one process: real logs, real connections over loopback. Replicas and leaders go where they should be,
-//! while clients are served.
+//! Rebalancing under load, on in-process clusters with real logs and loopback connections.
 
 #[cfg(test)]
 mod load;
@@ -21,7 +20,7 @@ fn by_test(node: NodeId, standing: Standing) -> Command {
     Command::SetStanding { node, standing, by: "a test".into() }
 }
 
-/// Replicas of the fullest node over the mean of those that should hold any, in hundredths.
+/// The highest replica count of a node, as a percentage of the mean over eligible nodes.
 fn imbalance(report: &Report) -> usize {
     let active = report.members.iter().filter(|member| member.record.standing == Standing::Active);
     let loads: Vec<usize> = active.map(|member| member.replicas).collect();
@@ -63,7 +62,7 @@ async fn three_become_five_become_three_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_planner_that_dies_amid_moves_is_followed_by_one_that_goes_on() {
+async fn a_new_planner_finishes_the_moves_of_a_crashed_one() {
     let mut bed = Testbed::start(3, |config| config.shards = 16).await;
     bed.until("three are at rest", settled).await;
     let load = Load::start(&bed);
@@ -179,7 +178,7 @@ async fn a_leader_that_is_moved_by_hand_stays() {
     let shard = &report.shards[3];
     let to =
         shard.replicas.iter().map(|replica| replica.node).find(|node| Some(*node) != shard.leader).unwrap();
-    // Asked of a node that is neither the one nor the other.
+    // Send the request to a node that is neither the old nor the new leader.
     let asked = bed.nodes().find(|node| node.node() != to && Some(node.node()) != shard.leader).unwrap();
     asked.move_leader(ShardId(3), to).await.unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -191,7 +190,7 @@ async fn a_leader_that_is_moved_by_hand_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everybody_follows_the_control_group_and_three_vote() {
+async fn all_nodes_replicate_the_control_group_and_three_vote() {
     let bed = Testbed::start(5, |_| {}).await;
     let report = bed.until("five are at rest", settled).await;
     let learners = report.control.replicas.iter().filter(|replica| replica.role == Some(Role::Learner));

@@ -1,4 +1,4 @@
-//! Nodes to start, stop and ask.
+//! An in-process cluster whose nodes can be started, stopped and queried.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -25,7 +25,7 @@ pub(crate) struct Testbed {
     nodes: BTreeMap<u8, Cluster>,
 }
 
-/// Whether every shard is led, has the replicas that the map says, and nothing is on its way.
+/// Whether every shard has a leader and its assigned replicas, and no move is in progress.
 pub(crate) fn settled(report: &Report) -> bool {
     let active = report.members.iter().filter(|member| member.record.standing == Standing::Active).count();
     let votes = report.members.iter().filter(|member| member.votes).count();
@@ -50,7 +50,7 @@ pub(crate) fn settled(report: &Report) -> bool {
 }
 
 impl Testbed {
-    /// A cluster of so many founders.
+    /// A cluster with the given number of initial members.
     pub(crate) async fn start(founders: u8, configure: fn(&mut ClusterConfig)) -> Self {
         let net = [rand::random_range(1..255), rand::random_range(1..255)];
         let mut bed = Self {
@@ -129,7 +129,7 @@ impl Testbed {
         self.id(id)
     }
 
-    /// Stops a node as an operator does; how long it took to hand over.
+    /// Stops a node gracefully. Returns how long its leadership transfers took.
     pub(crate) async fn stop(&mut self, id: u8) -> Duration {
         let node = self.nodes.remove(&id).unwrap();
         let started = Instant::now();
@@ -139,7 +139,7 @@ impl Testbed {
         took
     }
 
-    /// Stops a node that hands nothing over.
+    /// Stops a node without transferring leadership.
     pub(crate) async fn stop_at_once(&mut self, id: u8) {
         self.nodes.remove(&id).unwrap().shutdown().await;
     }
@@ -171,12 +171,12 @@ impl Testbed {
         any.command(command, Instant::now() + SOON).await.unwrap()
     }
 
-    /// As the oldest node has it: one that was decommissioned hears nothing any more.
+    /// Read from the oldest node, because a decommissioned node gets no more updates.
     pub(crate) async fn report(&self, hashes: bool) -> Option<Report> {
         self.nodes.values().next()?.report(hashes).await.ok()
     }
 
-    /// Waits until the cluster stands like this.
+    /// Waits until the cluster meets the condition.
     pub(crate) async fn until(&self, what: &str, holds: impl Fn(&Report) -> bool) -> Report {
         let deadline = Instant::now() + SOON;
         loop {
@@ -189,7 +189,7 @@ impl Testbed {
         }
     }
 
-    /// Waits until all replicas of each shard have applied the same, and checks that it made the same state.
+    /// Waits until each shard's replicas have applied the same index, and compares their state hashes.
     pub(crate) async fn states_agree(&self) {
         let deadline = Instant::now() + SOON;
         loop {

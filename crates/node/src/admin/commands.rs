@@ -41,7 +41,7 @@ pub(crate) async fn status(cluster: &Cluster, hashes: bool) -> Result<ClusterSta
 /// Looks up a request id in the shards' reply caches.
 pub(crate) async fn recall(cluster: &Cluster, id: RequestId) -> Result<RequestStatus, AdminError> {
     control(cluster)?;
-    let recalled = cluster.recall(id).await.map_err(unanswered)?;
+    let recalled = cluster.request_status(id).await.map_err(unanswered)?;
     let part = |(shard, part): (&ShardId, &RecalledPart)| {
         let RecalledPart { admitted, counters, ago } = *part;
         PartStatus { shard: *shard, admitted, counters, ago }

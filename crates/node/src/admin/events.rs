@@ -7,7 +7,7 @@ mod changes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_cluster::{Cluster, Happening, LeaderChange, Phase, Warning};
+use leasehold_cluster::{Cluster, ClusterEvent, LeaderChange, Phase, Warning};
 use leasehold_control::Control;
 use leasehold_decide::{Decider, Readiness};
 use leasehold_front::events::EventKind;
@@ -37,7 +37,7 @@ pub(crate) struct EventRecorder<A> {
 /// A cluster node's subscriptions, and the last control state that it saw.
 struct ClusterWatch {
     cluster: Cluster,
-    events: broadcast::Receiver<Happening>,
+    events: broadcast::Receiver<ClusterEvent>,
     phase: watch::Receiver<Phase>,
     control: Option<Arc<Control>>,
 }
@@ -59,7 +59,7 @@ impl<A: NodeAuthority> EventRecorder<A> {
         let cluster = match &core.rule_store {
             RuleStore::Files(_) => None,
             RuleStore::Cluster { cluster, .. } => {
-                let (events, mut phase) = (cluster.happenings(), cluster.phase());
+                let (events, mut phase) = (cluster.events(), cluster.phase());
                 phase.mark_changed();
                 Some(ClusterWatch { cluster: cluster.clone(), events, phase, control: None })
             }
@@ -102,7 +102,7 @@ impl<A: NodeAuthority> EventRecorder<A> {
     fn take(&mut self, update: Update) {
         let events = match (update, &mut self.cluster) {
             // At startup every peer is newly connected, and its name is not known yet.
-            (Update::Event(Happening::Reached(_)), Some(ClusterWatch { control: None, .. })) => Vec::new(),
+            (Update::Event(ClusterEvent::Reached(_)), Some(ClusterWatch { control: None, .. })) => Vec::new(),
             (Update::Event(event), Some(cluster_watch)) => vec![cluster_watch.describe(event)],
             (Update::Phase, Some(cluster_watch)) => cluster_watch.follow(),
             (Update::Missed(missed), _) => {
@@ -216,10 +216,10 @@ impl LastState {
 }
 
 impl ClusterWatch {
-    fn describe(&self, event: Happening) -> NewEvent {
+    fn describe(&self, event: ClusterEvent) -> NewEvent {
         let name = |node| changes::name(self.control.as_deref(), node);
         match event {
-            Happening::Led(LeaderChange { shard, before, now, leaderless }) => {
+            ClusterEvent::Led(LeaderChange { shard, before, now, leaderless }) => {
                 let group = shard
                     .map_or_else(|| "the control group".to_owned(), |shard| format!("shard {}", shard.0));
                 let (before, now, without) = (name(before), name(now), leaderless.millis_ceil());
@@ -230,11 +230,11 @@ impl ClusterWatch {
                 let event = NewEvent::new(EventKind::LeaderChanged, text).node(now).took(leaderless);
                 event.shard(shard.map(|shard| shard.0))
             }
-            Happening::Reached(node) => {
+            ClusterEvent::Reached(node) => {
                 let node = name(node);
                 NewEvent::new(EventKind::NodeReached, format!("{node} is connected")).node(node)
             }
-            Happening::Lost(node) => {
+            ClusterEvent::Lost(node) => {
                 let node = name(node);
                 NewEvent::new(EventKind::NodeLost, format!("the connection with {node} is gone")).node(node)
             }
@@ -254,7 +254,7 @@ impl ClusterWatch {
 
 /// A notification from the cluster.
 enum Update {
-    Event(Happening),
+    Event(ClusterEvent),
     /// The subscription lagged by this many events.
     Missed(u64),
     /// The control group's state may have changed.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_cluster::{Clocks, Phase, Question, Told};
+use leasehold_cluster::{Clocks, MemberQuery, MemberReply, Phase};
 use leasehold_control::NodeRecord;
 use leasehold_decide::Decider as _;
 use leasehold_front::events::EventKind;
@@ -104,7 +104,7 @@ impl<A: NodeAuthority> Core<A> {
             return members.clone();
         }
         let request = FiguresRequest { rules_max: TRAFFIC_MAX }.encode();
-        let responses = self.authority.ask_members(Question::Figures, request).await;
+        let responses = self.authority.ask_members(MemberQuery::Figures, request).await;
         let members: Vec<_> = responses.into_iter().map(member).collect();
         *cache = Some((clock::boot(), members.clone()));
         members
@@ -202,7 +202,7 @@ fn decisions(Verdicts { allowed, over_limit, unavailable }: Verdicts) -> u64 {
     allowed.saturating_add(over_limit).saturating_add(unavailable)
 }
 
-fn member(response: Told) -> MemberStats {
+fn member(response: MemberReply) -> MemberStats {
     let stats = response.answer.and_then(|answer| FiguresReply::decode(answer).ok());
     MemberStats { node: response.node, name: response.name.to_string(), stats }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leasehold_cluster::{Cluster, Lent, Question};
+use leasehold_cluster::{Cluster, LeaseReport, MemberQuery};
 use leasehold_front::AdminError;
 use leasehold_front::leases::{LeaseStatus, LeasesStatus};
 use leasehold_front::top_keys::{TOP_KEYS_MAX, TopKeysQuery, TopKeysStatus};
@@ -47,7 +47,7 @@ impl<A: NodeAuthority> Core<A> {
             return known;
         }
         let request = EdgeNamesRequest(unknown).encode();
-        for response in self.authority.ask_members(Question::EdgeNames, request).await {
+        for response in self.authority.ask_members(MemberQuery::EdgeNames, request).await {
             let reply =
                 response.answer.and_then(|answer| EdgeNamesReply::decode(answer).ok()).unwrap_or_default();
             for (edge, name) in reply.0 {
@@ -74,7 +74,8 @@ impl<A: NodeAuthority> Core<A> {
             show_values: query.show_values,
             this_node: true,
         };
-        let responses = self.authority.ask_members(Question::TopKeys, request.encode_to_vec().into()).await;
+        let responses =
+            self.authority.ask_members(MemberQuery::TopKeys, request.encode_to_vec().into()).await;
         Ok(merge_top_keys(here, responses, query.most))
     }
 
@@ -101,11 +102,14 @@ impl<A: NodeAuthority> Core<A> {
 pub(crate) fn answer_members<A: NodeAuthority>(cluster: &Cluster, core: &Arc<Core<A>>) {
     // The references are weak, because the core owns the cluster.
     let (names, keys, stats) = (Arc::downgrade(core), Arc::downgrade(core), Arc::downgrade(core));
+    cluster.answer_members(MemberQuery::EdgeNames, move |request| {
+        names.upgrade()?.handle_names_request(request)
+    });
+    cluster.answer_members(MemberQuery::TopKeys, move |request| {
+        keys.upgrade()?.handle_top_keys_request(request)
+    });
     cluster
-        .answer_members(Question::EdgeNames, move |request| names.upgrade()?.handle_names_request(request));
-    cluster
-        .answer_members(Question::TopKeys, move |request| keys.upgrade()?.handle_top_keys_request(request));
-    cluster.answer_members(Question::Figures, move |request| stats.upgrade()?.handle_stats_request(request));
+        .answer_members(MemberQuery::Figures, move |request| stats.upgrade()?.handle_stats_request(request));
 }
 
 fn names(active: &Active) -> BTreeMap<TenantId, String> {
@@ -114,11 +118,11 @@ fn names(active: &Active) -> BTreeMap<TenantId, String> {
 }
 
 fn leases(
-    listed: Lent,
+    listed: LeaseReport,
     names: &BTreeMap<TenantId, String>,
     edges: &BTreeMap<EdgeId, String>,
 ) -> LeasesStatus {
-    let Lent { leases, more, numbers, unanswered } = listed;
+    let LeaseReport { leases, more, numbers, unanswered } = listed;
     LeasesStatus {
         leases: leases.into_iter().map(|(shard, listed)| lease(shard, listed, names, edges)).collect(),
         more,

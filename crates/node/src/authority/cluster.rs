@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_client::{AuthoritySettings, LeaseAuthority};
-use leasehold_cluster::{Cluster, Count, Lent, Question, Told, Unanswered};
+use leasehold_cluster::{Cluster, Count, LeaseReport, MemberQuery, MemberReply, Unanswered};
 use leasehold_decide::{Authority, LocalReply, Proposal, ProposeError, Proposed, Terms, less_margin};
 use leasehold_front::AdminError;
 use leasehold_lease::EdgeId;
@@ -131,7 +131,7 @@ impl Authority for ClusterAuthority {
 
 impl NodeAuthority for ClusterAuthority {
     fn holdings(&self) -> KeyCounts {
-        let holdings = self.cluster.holdings();
+        let holdings = self.cluster.counter_stats();
         KeyCounts { keys: holdings.keys, evicted: holdings.evicted }
     }
 
@@ -139,11 +139,15 @@ impl NodeAuthority for ClusterAuthority {
         self.cluster.lease_numbers()
     }
 
-    async fn list_leases(&self, tenant: Option<TenantId>, leases_max: u32) -> Result<Lent, AdminError> {
-        self.cluster.lent(tenant, leases_max).await.map_err(|why| AdminError::Unavailable(why.to_string()))
+    async fn list_leases(
+        &self,
+        tenant: Option<TenantId>,
+        leases_max: u32,
+    ) -> Result<LeaseReport, AdminError> {
+        self.cluster.leases(tenant, leases_max).await.map_err(|why| AdminError::Unavailable(why.to_string()))
     }
 
-    async fn ask_members(&self, question: Question, payload: Bytes) -> Vec<Told> {
+    async fn ask_members(&self, question: MemberQuery, payload: Bytes) -> Vec<MemberReply> {
         // A node that has not joined yet knows no other members.
         self.cluster.ask_members(question, payload).await.unwrap_or_default()
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leasehold_cluster::{Cluster, Phase, Question};
+use leasehold_cluster::{Cluster, MemberQuery, Phase};
 use leasehold_control::{Command, Control, Refusal, Reply, RulesChange};
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{RuleError, join_documents};
@@ -111,7 +111,8 @@ impl Follower {
         control: &Control,
         rules: &InitialRules,
     ) -> Result<(), String> {
-        let others = cluster.ask_members(Question::Figures, FiguresRequest { rules_max: 0 }.encode()).await;
+        let others =
+            cluster.ask_members(MemberQuery::Figures, FiguresRequest { rules_max: 0 }.encode()).await;
         let others = others.map_err(|error| error.to_string())?;
         let digests = others.iter().filter_map(|other| RuleFilesDigest::find_in(other.answer.as_ref()?));
         let (votes, nodes) =

@@ -1,4 +1,4 @@
-//! Archives there and back, and whatever can be wrong with one.
+//! Archive round trips and corruption checks.
 
 use leasehold_control::ClusterId;
 use leasehold_model::{NodeId, WallTime};
@@ -76,7 +76,7 @@ fn every_flipped_byte_is_refused_and_so_is_every_missing_one() {
 }
 
 #[test]
-fn damage_is_told_by_the_part_that_it_is_in() {
+fn an_error_names_the_damaged_part() {
     let good = file_of(&states());
     let at = |text: &[u8]| good.windows(text.len()).position(|window| window == text).unwrap();
     let told = |at: usize| {
@@ -91,7 +91,7 @@ fn damage_is_told_by_the_part_that_it_is_in() {
 }
 
 #[test]
-fn another_file_is_no_archive_and_one_of_a_later_format_says_so() {
+fn other_files_and_newer_formats_get_their_own_errors() {
     assert!(matches!(read(b"#!/bin/sh\n"), Err(ArchiveError::NotAnArchive)));
     assert!(matches!(read(b""), Err(ArchiveError::NotAnArchive)));
     let later = Encoder::default().head(&ArchiveHead { format: ARCHIVE_FORMAT + 1, ..head(1) });

@@ -1,4 +1,4 @@
-//! Directories made from archives, and what is refused before anything is written.
+//! Restoring archives, and the checks that run before anything is written.
 
 use std::fs;
 
@@ -41,22 +41,22 @@ fn given(file: &[u8]) -> (TempDir, PathBuf, RestoreInto) {
 }
 
 fn restored(archive: &Path, into: &RestoreInto) -> Result<Restored, RestoreError> {
-    restore(archive, into, Counted::Passed(WALL))
+    restore(archive, into, ElapsedTime::Passed(WALL))
 }
 
 #[test]
-fn a_restored_directory_is_one_of_a_cluster_that_never_was() {
+fn a_restored_directory_has_a_new_cluster_id() {
     let (_folder, archive, into) = given(&file_of(&states()));
     let restored = restored(&archive, &into).unwrap();
     assert_ne!(restored.cluster, restored.archive.head.cluster);
     let data = DataDir::open(&into.data, "main", FeatureLevels::THIS, WALL).unwrap();
     assert_eq!((data.cluster().unwrap(), data.node()), (Some(restored.cluster), restored.node));
-    assert_eq!(data.founding().unwrap(), None);
+    assert_eq!(data.bootstrap_record().unwrap(), None);
     assert!(into.data.join("groups/0").is_dir() && into.data.join("groups/1").is_dir());
 }
 
 #[test]
-fn a_directory_that_holds_anything_is_left_as_it_is() {
+fn a_non_empty_directory_is_left_untouched() {
     let (_folder, archive, into) = given(&file_of(&states()));
     fs::create_dir(&into.data).unwrap();
     fs::write(into.data.join("precious"), b"").unwrap();
@@ -80,7 +80,7 @@ fn a_damaged_archive_writes_nothing() {
 }
 
 #[test]
-fn a_state_that_says_nothing_is_damage_although_its_hash_is_right() {
+fn an_invalid_state_is_refused_despite_a_correct_hash() {
     let (_folder, archive, into) = given(&file_of(&[b"no state".to_vec(), states()[1].clone()]));
     let refused = restored(&archive, &into).unwrap_err().to_string();
     assert!(refused.contains("the part of shard 0 is damaged"), "{refused}");
@@ -94,7 +94,7 @@ fn an_archive_of_a_level_that_the_program_does_not_support_is_refused() {
 }
 
 #[test]
-fn a_directory_that_was_left_half_restored_is_no_nodes() {
+fn a_node_refuses_a_partly_restored_directory() {
     let (_folder, _, into) = given(b"");
     drop(RestoreDir::begin(&into.data).unwrap());
     let refused = DataDir::open(&into.data, "main", FeatureLevels::THIS, WALL).unwrap_err();

@@ -1,4 +1,4 @@
-//! What a report says of nodes that answered and of those that didn't.
+//! Status reports with reachable and unreachable nodes.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,7 @@ fn report(statuses: &[(u64, ReplicaStatus)]) -> Report {
 }
 
 #[test]
-fn a_shard_is_as_its_leader_says() {
+fn shard_status_comes_from_its_leader() {
     let report = report(&[(1, replica(Role::Leader, 2, 5)), (2, replica(Role::Follower, 2, 5))]);
     let [shard] = report.shards.as_slice() else { panic!("{report:?}") };
     assert_eq!((shard.leader, shard.term, shard.keys), (Some(NodeId(1)), 2, Some(7)));
@@ -79,7 +79,7 @@ fn a_shard_is_as_its_leader_says() {
 }
 
 #[test]
-fn who_does_not_answer_is_shown_as_such() {
+fn a_node_that_does_not_reply_is_marked() {
     let report = report(&[(1, replica(Role::Leader, 2, 5))]);
     assert_eq!(report.members.iter().map(|member| member.answered).collect::<Vec<_>>(), [true, false, false]);
     let roles: Vec<_> = report.shards[0].replicas.iter().map(|replica| replica.role).collect();
@@ -87,20 +87,20 @@ fn who_does_not_answer_is_shown_as_such() {
 }
 
 #[test]
-fn a_shard_that_no_leader_answers_for_has_none() {
+fn a_shard_is_leaderless_if_no_leader_replies() {
     let report = report(&[(2, replica(Role::Follower, 2, 5))]);
     assert_eq!((report.shards[0].leader, report.shards[0].keys), (None, None));
     assert_eq!(report.shards[0].preferred, Some(NodeId(1)));
 }
 
 #[test]
-fn of_two_that_think_they_lead_the_later_term_counts() {
+fn the_leader_with_the_higher_term_wins() {
     let report = report(&[(1, replica(Role::Leader, 2, 5)), (2, replica(Role::Leader, 3, 5))]);
     assert_eq!((report.shards[0].leader, report.shards[0].term), (Some(NodeId(2)), 3));
 }
 
 #[test]
-fn replicas_with_different_states_at_one_place_are_told() {
+fn different_hashes_at_the_same_index_are_detected() {
     let same = report(&[(1, replica(Role::Leader, 2, 5)), (2, replica(Role::Follower, 2, 5))]);
     assert!(same.shards[0].agrees());
     let other = report(&[(1, replica(Role::Leader, 2, 5)), (2, replica(Role::Follower, 2, 6))]);

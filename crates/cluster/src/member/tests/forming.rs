@@ -1,4 +1,4 @@
-//! Clusters that come to be, and those that don't.
+//! Successful and blocked bootstraps.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +27,7 @@ async fn all_formed(nodes: &[Cluster]) -> BTreeSet<ClusterId> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_founders_form_one_cluster_in_whatever_order_they_start() {
+async fn three_seeds_bootstrap_one_cluster_in_any_start_order() {
     let _turn = turn().await;
     for order in [[0, 1, 2], [2, 0, 1], [1, 2, 0]] {
         let spots = spots(3, 0);
@@ -43,7 +43,7 @@ async fn three_founders_form_one_cluster_in_whatever_order_they_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_alone_in_its_list_forms_a_cluster_of_one() {
+async fn a_sole_seed_bootstraps_a_single_node_cluster() {
     let _turn = turn().await;
     let spots = spots(1, 0);
     let nodes = start_all(&spots).await;
@@ -54,7 +54,7 @@ async fn a_founder_alone_in_its_list_forms_a_cluster_of_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_a_founder_missing_the_others_wait_and_say_for_whom() {
+async fn bootstrap_waits_for_a_missing_seed_and_names_it() {
     let _turn = turn().await;
     let spots = spots(3, 0);
     let mut nodes = vec![spots[0].start().await, spots[1].start().await];
@@ -68,7 +68,7 @@ async fn with_a_founder_missing_the_others_wait_and_say_for_whom() {
     stop_all(&nodes).await;
 }
 
-/// The third founder differs, says so, hears so, and no cluster forms until it doesn't differ any more.
+/// Checks that a mismatch on the third seed is reported on both sides, and blocks bootstrap until it is fixed.
 async fn check_differs(differ: impl FnOnce(&mut Spot), others_say: &str, it_says: &str) {
     let _turn = turn().await;
     let mut spots = spots(3, 0);
@@ -86,19 +86,19 @@ async fn check_differs(differ: impl FnOnce(&mut Spot), others_say: &str, it_says
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn founders_of_different_names_never_form_and_say_so() {
+async fn different_cluster_names_block_bootstrap() {
     let differ = |spot: &mut Spot| spot.config.name = "mian".to_owned();
     check_differs(differ, "cluster name \"mian\"", "cluster name \"main\"").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn founders_with_different_shapes_never_form_and_say_so() {
+async fn different_layouts_block_bootstrap() {
     let differ = |spot: &mut Spot| (spot.config.shards, spot.config.replicas) = (8, 1);
     check_differs(differ, "8 shards and 1 replicas", "4 shards and 3 replicas").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn founders_with_different_seeds_never_form_and_say_so() {
+async fn different_seed_lists_block_bootstrap() {
     let _turn = turn().await;
     let mut spots = spots(3, 0);
     spots[2].config.seeds.remove(1);
@@ -110,7 +110,7 @@ async fn founders_with_different_seeds_never_form_and_say_so() {
     stop_all(&nodes).await;
 }
 
-/// Founders that are killed and started again at random moments while they form.
+/// Kills and restarts seeds at random times during bootstrap.
 async fn check_killed_while_forming(seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let spots = spots(3, 0);
@@ -137,7 +137,7 @@ async fn check_killed_while_forming(seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn founders_killed_at_random_moments_come_to_one_cluster() {
+async fn bootstrap_survives_random_crashes() {
     let _turn = turn().await;
     let seeds = if option_env!("LEASEHOLD_NIGHTLY").is_none() { 2 } else { 6 };
     for seed in 0..seeds {

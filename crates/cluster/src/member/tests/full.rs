@@ -17,7 +17,7 @@ use crate::Cluster;
 struct Small(PathBuf);
 
 impl Small {
-    /// `None` after having said that the test is skipped.
+    /// Prints a notice and returns `None` if the test has to be skipped.
     fn mount(at: &Path) -> Option<Self> {
         std::fs::create_dir_all(at).unwrap();
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]).arg(at).output();
@@ -29,12 +29,12 @@ impl Small {
             !required.split(',').any(|name| name.trim() == "mount"),
             "LEASEHOLD_REQUIRE={required}, but mount can't be used"
         );
-        // Past the harness, which hides what a passing test prints.
+        // Bypasses the test harness's output capture.
         let _ = writeln!(std::io::stderr(), "skipped: needs mount");
         None
     }
 
-    /// Takes all the room that is left.
+    /// Fills the file system.
     fn fill(&self) {
         let mut ballast = File::create(self.ballast()).unwrap();
         let block = vec![1; 64 << 10];
@@ -66,7 +66,7 @@ async fn change(node: &Cluster, round: usize) {
 async fn a_node_whose_disk_is_full_leaves_service_and_leads_again_when_there_is_room() {
     let _turn = turn().await;
     let mut spots = spots(3, 0);
-    // It wants to write snapshots too, and keeps little log behind them.
+    // Make it write snapshots too, and retain few log entries.
     (spots[2].config.snapshot_every, spots[2].config.keep_entries) = (20, 10);
     let Some(small) = Small::mount(&spots[2].config.data) else { return };
     let nodes = start_all(&spots).await;

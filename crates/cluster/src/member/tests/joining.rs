@@ -1,4 +1,4 @@
-//! Nodes that come later, come back, or come back as others.
+//! Nodes that join, restart or are replaced.
 
 use std::collections::BTreeSet;
 
@@ -59,7 +59,7 @@ async fn a_fourth_node_takes_its_share_and_the_others_give_it_up() {
         .await;
         until("it has the replicas that the map gives it", async || {
             let Phase::Member(control) = node.phase().borrow().clone() else { return false };
-            let here = node.0.part().unwrap().runner.groups().into_iter().collect();
+            let here = node.0.services().unwrap().runner.groups().into_iter().collect();
             control.moves().is_empty() && given(&control, node.node()) == here
         })
         .await;
@@ -80,7 +80,7 @@ async fn a_node_that_is_no_seed_waits_until_there_is_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_nodes_restarted_with_their_directories_are_who_they_were() {
+async fn nodes_keep_their_identity_across_a_full_restart() {
     let _turn = turn().await;
     let spots = spots(3, 0);
     let nodes = start_all(&spots).await;
@@ -95,7 +95,7 @@ async fn all_nodes_restarted_with_their_directories_are_who_they_were() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_alone_after_a_restart_says_whom_it_misses() {
+async fn an_isolated_member_names_its_unreachable_peers() {
     let _turn = turn().await;
     let spots = spots(3, 0);
     let nodes = start_all(&spots).await;
@@ -129,7 +129,7 @@ async fn a_node_back_at_another_port_is_found_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_an_empty_directory_comes_back_as_another_and_the_old_one_is_dead() {
+async fn a_wiped_node_joins_under_a_new_id_and_the_old_id_is_dead() {
     let _turn = turn().await;
     let mut spots = spots(3, 0);
     let nodes = start_all(&spots).await;
@@ -150,7 +150,7 @@ async fn a_node_with_an_empty_directory_comes_back_as_another_and_the_old_one_is
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_replaced_is_told_so_and_ends() {
+async fn a_replaced_node_exits_with_an_error() {
     let _turn = turn().await;
     let mut spots = spots(3, 0);
     let nodes = start_all(&spots).await;
@@ -180,7 +180,7 @@ async fn a_name_that_a_living_node_has_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_of_another_name_is_never_let_in() {
+async fn a_node_with_another_cluster_name_cannot_join() {
     let _turn = turn().await;
     let mut spots = spots(3, 1);
     let nodes = start_all(&spots[..3]).await;
@@ -192,7 +192,7 @@ async fn a_node_of_another_name_is_never_let_in() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_one_node_clusters_directory_under_a_node_of_a_cluster_of_its_name_decides_nothing() {
+async fn a_misplaced_directory_of_a_single_node_cluster_does_not_serve() {
     let _turn = turn().await;
     let lone = spots(1, 0);
     let nodes = start_all(&lone).await;
@@ -210,7 +210,7 @@ async fn a_one_node_clusters_directory_under_a_node_of_a_cluster_of_its_name_dec
         why.contains(&lone[0].config.data.display().to_string()) && why.contains("an empty one"),
         "{why}"
     );
-    assert!(misplaced.health().is_err() && misplaced.0.part().is_err());
+    assert!(misplaced.health().is_err() && misplaced.0.services().is_err());
     misplaced.shutdown().await;
     spots[2].config.data = own;
     nodes.push(spots[2].start().await);
@@ -219,7 +219,7 @@ async fn a_one_node_clusters_directory_under_a_node_of_a_cluster_of_its_name_dec
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_misplaced_directory_whose_neighbours_come_up_later_is_found_out() {
+async fn a_misplaced_directory_is_detected_when_the_seeds_start_later() {
     let _turn = turn().await;
     let lone = spots(1, 0);
     let nodes = start_all(&lone).await;

@@ -1,4 +1,4 @@
-//! Clusters of three regions that are far apart, in one process: what is sent from one to another takes 40 ms.
+//! Three regions in one process, with 40 ms of one-way latency between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::Cluster;
 const REGIONS: [&str; 3] = ["ap", "eu", "us"];
 const ONE_WAY: Duration = Duration::from_millis(40);
 
-/// So many founders in each region.
+/// A cluster with the given number of initial members per region.
 fn far_apart(nodes: usize) -> Vec<Spot> {
     let mut spots = spots(REGIONS.len() * nodes, 0);
     for (place, spot) in spots.iter_mut().enumerate() {
@@ -27,7 +27,7 @@ fn far_apart(nodes: usize) -> Vec<Spot> {
     spots
 }
 
-/// Takes one unit of a counter on this shard, and says how long that took.
+/// Measures the latency of acquiring one token on this shard.
 async fn take(node: &Cluster, shard: ShardId) -> Duration {
     let key = Shards::new(4).unwrap().place(Key::from_u128(77 << 64), shard);
     let limit = Limit::new(Algorithm::FixedWindow(Window::Epoch), 1_000, Nanos::from_secs(86_400)).unwrap();
@@ -42,7 +42,7 @@ async fn take(node: &Cluster, shard: ShardId) -> Duration {
     took
 }
 
-/// The shortest of several times: what else the machine does makes it longer, never shorter.
+/// The minimum of several measurements, since machine load only adds latency.
 async fn least(node: &Cluster, shard: ShardId) -> Duration {
     let mut least = Duration::MAX;
     for _ in 0..20 {
@@ -60,7 +60,7 @@ async fn all_led(nodes: &[Cluster]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_at_home_in_a_region_is_decided_without_a_word_to_another() {
+async fn a_check_in_the_home_region_makes_no_cross_region_call() {
     let _turn = turn().await;
     let spots = far_apart(3);
     let nodes = start_all(&spots).await;
@@ -82,7 +82,7 @@ async fn what_is_at_home_in_a_region_is_decided_without_a_word_to_another() {
         let (near, far): (Vec<_>, Vec<_>) = (0..4).map(ShardId).partition(at_home);
         for shard in near {
             let took = least(node, shard).await;
-            // A word to another region takes that long even without an answer.
+            // Even a one-way message to another region takes this long.
             assert!(took < ONE_WAY, "{shard} from {}: {took:?}", REGIONS[place]);
         }
         let took = take(node, far[0]).await;
@@ -118,7 +118,7 @@ async fn every_region_votes_in_the_control_group(nodes: &[Cluster]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_that_span_regions_have_leaders_that_stay() {
+async fn groups_that_span_regions_have_stable_leaders() {
     let _turn = turn().await;
     let spots = far_apart(1);
     let nodes = start_all(&spots).await;

@@ -74,11 +74,11 @@ async fn the_last_copy_of_a_shard_is_not_replaced_and_is_taken_back_after_a_forc
     let mut nodes = start_all(&spots).await;
     healthy(&nodes).await;
     let is_only_voter = async |node: &Cluster| {
-        let status = node.0.part().unwrap().runner.status(GroupId::CONTROL).await.unwrap();
+        let status = node.0.services().unwrap().runner.status(GroupId::CONTROL).await.unwrap();
         status.serving && status.voters == [[node.node()].into()]
     };
     until("one node votes", async || is_only_voter(&nodes[0]).await || is_only_voter(&nodes[1]).await).await;
-    let status = nodes[0].0.part().unwrap().runner.status(GroupId::CONTROL).await.unwrap();
+    let status = nodes[0].0.services().unwrap().runner.status(GroupId::CONTROL).await.unwrap();
     let lost = usize::from(status.voters == [[nodes[0].node()].into()]);
     let (id, survivor) = (nodes[lost].node(), nodes[1 - lost].clone());
     nodes[lost].0.kill().await;

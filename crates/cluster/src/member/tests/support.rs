@@ -1,4 +1,4 @@
-//! Nodes to test with, each at ports of its own that stay the same over its restarts.
+//! Test nodes, whose ports stay the same across restarts.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Cluster, ClusterConfig, Fatal, GossipKey, Phase, StartError, SystemClock};
 
-/// Whatever has not come by then never comes.
+/// The timeout for every wait.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
 /// Clusters at a time: more would starve each other.
@@ -25,15 +25,15 @@ pub(crate) async fn turn() -> SemaphorePermit<'static> {
     TURNS.acquire().await.expect("never closed")
 }
 
-/// An address that stays free while its server is down: on an address of the loopback that is this process's alone, below
-/// the ports that the system hands out.
+/// An address that stays free while its server is down: a loopback IP unique to this process, with a port below the
+/// ephemeral range.
 fn own_address() -> SocketAddr {
     static NEXT: AtomicU16 = AtomicU16::new(10_000);
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     ([127, 0x40 | (high & 0x3f), middle, low], NEXT.fetch_add(1, Ordering::Relaxed)).into()
 }
 
-/// Where a node lives.
+/// A test node's configuration and data directory.
 #[derive(Debug)]
 pub(crate) struct Spot {
     pub(crate) config: ClusterConfig,
@@ -86,12 +86,12 @@ impl Spot {
         self.config.peers_listen.to_string()
     }
 
-    /// Why the node said that it can't go on.
+    /// The node's fatal error, if any.
     pub(crate) fn fatal(&self) -> Option<String> {
         self.fatal.lock().clone()
     }
 
-    /// From now on the node has an empty data directory.
+    /// Gives the node an empty data directory.
     pub(crate) fn empty(&mut self) {
         let next: u32 = self.config.data.file_name().unwrap().to_str().unwrap().parse().unwrap();
         self.config.data = self.dir.path().join((next + 1).to_string());
@@ -117,7 +117,7 @@ pub(crate) async fn start_all(spots: &[Spot]) -> Vec<Cluster> {
     nodes
 }
 
-/// The control state of a node, once it is a member and what it should hold.
+/// Waits until the node is a member and its control state meets the condition.
 pub(crate) async fn member(node: &Cluster, what: &str, holds: impl Fn(&Control) -> bool) -> Arc<Control> {
     let mut phase = node.phase();
     let found = timeout(SOON, async {
@@ -133,7 +133,7 @@ pub(crate) async fn member(node: &Cluster, what: &str, holds: impl Fn(&Control) 
     found.await.unwrap_or_else(|_| panic!("never: {what}; it is {:?}", *node.phase().borrow()))
 }
 
-/// Waits until a node waits, for a reason that contains these words.
+/// Waits until the node's waiting message contains the given text.
 pub(crate) async fn waits(node: &Cluster, words: &str) {
     let mut phase = node.phase();
     let found =
@@ -143,7 +143,7 @@ pub(crate) async fn waits(node: &Cluster, words: &str) {
     }
 }
 
-/// Waits until it holds.
+/// Waits until the condition holds.
 pub(crate) async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     let began = Instant::now();
     while !holds().await {

@@ -40,11 +40,11 @@ async fn check_serves(nodes: &[Cluster]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_hear_no_gossip_form_and_serve_all_the_same() {
+async fn a_cluster_bootstraps_and_serves_without_gossip() {
     let _turn = turn().await;
     let mut spots = spots(3, 0);
     for (place, spot) in spots.iter_mut().enumerate() {
-        // Each seals with a key of its own: nobody hears anybody.
+        // Each node has a different key, so none can decrypt the others' gossip.
         spot.config.gossip_key = GossipKey::from_bytes([u8::try_from(place).unwrap(); 32]);
     }
     let nodes = start_all(&spots).await;
@@ -85,7 +85,7 @@ fn flood(targets: &[std::net::SocketAddr]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_the_others_says_so_and_is_ready_again_when_they_are_back() {
+async fn an_isolated_node_is_unready_until_its_peers_return() {
     let _turn = turn().await;
     let spots = spots(3, 0);
     let nodes = start_all(&spots).await;
@@ -104,7 +104,7 @@ async fn a_node_without_the_others_says_so_and_is_ready_again_when_they_are_back
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_nodes_killed_at_once_come_back_with_what_was_acknowledged() {
+async fn acknowledged_writes_survive_killing_all_nodes() {
     let _turn = turn().await;
     let spots: Vec<Spot> = spots(3, 0);
     let nodes = start_all(&spots).await;

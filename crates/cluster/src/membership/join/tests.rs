@@ -1,4 +1,4 @@
-//! Whom the leader lets in.
+//! Decisions on join requests.
 
 use leasehold_control::{Cluster, ClusterId, Command, Control, NodeRecord};
 use leasehold_model::{NodeId, Stamp};
@@ -51,18 +51,18 @@ fn the_name_of_a_dead_node_is_free() {
 }
 
 #[test]
-fn a_namesake_is_looked_up_first() {
-    assert_eq!(considered("main", &record(3, "a")), Admission::Namesake(record(1, "a")));
+fn a_node_with_the_same_name_is_probed_first() {
+    assert_eq!(considered("main", &record(3, "a")), Admission::NameInUse(record(1, "a")));
 }
 
 #[test]
-fn another_clusters_node_is_told_so() {
+fn another_cluster_name_is_refused() {
     let expected = "this cluster is named \"main\", not \"other\"";
     assert_eq!(considered("other", &record(3, "c")), Admission::Refuse(expected.to_owned()));
 }
 
 #[test]
-fn a_name_that_cant_be_shown_is_refused() {
+fn an_invalid_node_name_is_refused() {
     for name in ["", "a\nb", &"x".repeat(65)] {
         assert!(matches!(considered("main", &record(3, name)), Admission::Refuse(_)), "{name:?}");
     }

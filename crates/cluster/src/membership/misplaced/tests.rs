@@ -1,4 +1,4 @@
-//! Who answers, and whether a directory may be used.
+//! Detecting a data directory from another cluster.
 
 use leasehold_consensus::transport::ClusterId;
 use leasehold_model::NodeId;
@@ -7,8 +7,8 @@ use super::*;
 
 const ME: Identity = Identity { cluster: ClusterId(1), node: NodeId(1) };
 
-/// Seeds in the order of their answers: `.` nobody, `m` this node, `f` a member of its cluster, `s` one of another; then the
-/// same of known members that are no seeds.
+/// One character per reply: `.` none, `m` this node, `f` a member of its cluster, `s` a member of another. The seeds come
+/// first, then the known peers that are not seeds.
 fn check(seeds: &str, known: &str, misplaced: bool) {
     let by = |who: char| match who {
         'm' => Some(ME),
@@ -42,20 +42,20 @@ fn silence_accuses_nobody() {
 }
 
 #[test]
-fn where_a_fellow_answers_a_member_may_take_part() {
+fn a_reply_from_the_same_cluster_clears_the_directory() {
     check("mfs", "", false);
     check("mss", ".f", false);
     check("ss", "f", false);
 }
 
 #[test]
-fn strangers_that_are_no_seeds_have_no_say() {
+fn foreign_nodes_that_are_not_seeds_are_ignored() {
     check("m..", "ss", false);
 }
 
 #[test]
-fn what_is_said_names_the_directory_the_others_and_what_to_do() {
-    let said = in_words(Path::new("/var/lib/leasehold"), "main", &["a:7601".to_owned(), "b:7601".to_owned()]);
+fn the_error_names_the_directory_the_seeds_and_the_fix() {
+    let said = describe(Path::new("/var/lib/leasehold"), "main", &["a:7601".to_owned(), "b:7601".to_owned()]);
     for part in ["/var/lib/leasehold", "a:7601, b:7601", "\"main\"", "an empty one", "`cluster.seeds`"] {
         assert!(said.contains(part), "no {part:?} in {said}");
     }

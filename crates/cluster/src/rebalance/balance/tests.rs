@@ -9,7 +9,7 @@ use super::*;
 const OTHER: NodeId = NodeId(2);
 const SHARD: ShardId = ShardId(0);
 
-/// A shard that should be led by the other, and that this node has led for long.
+/// A shard that this node has led for a long time, and whose preferred leader is the other node.
 struct Case {
     control: Control,
     memory: Memory,
@@ -43,7 +43,7 @@ fn a_shard_goes_to_the_leader_that_the_map_prefers() {
 }
 
 #[test]
-fn a_node_that_has_just_come_waits() {
+fn a_newly_connected_node_gets_no_leadership() {
     let mut case = Case::new();
     case.memory.connected.insert(OTHER, case.now - Duration::from_secs(4));
     case.check(false);
@@ -52,7 +52,7 @@ fn a_node_that_has_just_come_waits() {
 }
 
 #[test]
-fn what_was_just_handed_over_stays() {
+fn a_recent_transfer_is_not_reversed() {
     let mut case = Case::new();
     case.memory.led.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(7));
     case.check(false);
@@ -67,7 +67,7 @@ fn a_shard_that_moves_keeps_its_leader() {
 }
 
 #[test]
-fn a_handover_that_failed_rests() {
+fn a_failed_transfer_backs_off() {
     let mut case = Case::new();
     case.memory.tried.insert(GroupId::of_shard(SHARD), case.now - Duration::from_secs(9));
     case.check(false);

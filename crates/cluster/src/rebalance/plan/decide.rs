@@ -1,4 +1,4 @@
-//! One pass: from what is known to what should be done about it.
+//! Computes the actions of one planner pass. Pure.
 
 use std::sync::Arc;
 
@@ -8,18 +8,18 @@ use leasehold_limit::rules::unsupported_at;
 use leasehold_model::RulesVersion;
 use leasehold_wire::peer::{Change, Founding};
 
-use crate::membership::follow::first_map;
+use crate::membership::reconcile::first_map;
 
 use super::view::{Action, View};
 use super::{members, moves};
 
-/// Who the planner is in the audit.
+/// The planner's name in the audit log.
 pub(super) const PLANNER: &str = "the planner";
 
-/// What to do now. Empty when all is as it should be, or when all there is to do is wait.
+/// Returns no action if the cluster has converged or the planner has to wait.
 pub(crate) fn decide(view: &View<'_>) -> Vec<Action> {
     if view.control.cluster().is_none() {
-        return view.founding.and_then(create).map(Action::Propose).into_iter().collect();
+        return view.bootstrap_record.and_then(create).map(Action::Propose).into_iter().collect();
     }
     let mut actions: Vec<Action> = initial_rules(view).into_iter().map(Action::Propose).collect();
     actions.extend(members::silent_for_too_long(view).map(Action::Propose));
@@ -29,12 +29,16 @@ pub(crate) fn decide(view: &View<'_>) -> Vec<Action> {
     actions
 }
 
-fn create(founding: &Founding) -> Option<Command> {
-    let map = first_map(founding)?;
-    Some(Command::Create { cluster: founding.cluster.clone(), nodes: founding.founders.clone(), map })
+fn create(bootstrap_record: &Founding) -> Option<Command> {
+    let map = first_map(bootstrap_record)?;
+    Some(Command::Create {
+        cluster: bootstrap_record.cluster.clone(),
+        nodes: bootstrap_record.founders.clone(),
+        map,
+    })
 }
 
-/// The rules that the cluster starts with and that it hasn't yet. Once anybody else has changed a rule it is no longer new.
+/// Installs the configured initial rules that are still missing, unless the rules have been changed in any other way.
 fn initial_rules(view: &View<'_>) -> Vec<Command> {
     let RulesVersion(version) = view.control.rules_version();
     let known = view.control.rules();

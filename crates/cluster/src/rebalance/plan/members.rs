@@ -1,4 +1,4 @@
-//! Who has a part in the control group, and who is taken for dead.
+//! Plans the control group's membership, and declares unreachable nodes dead.
 //!
 //! Invariant: every node that isn't dead has a replica of the control group; as many of them vote as a shard has replicas,
 //! and they change one at a time. A node is declared dead only when others can take its place, and the next one only when
@@ -31,16 +31,16 @@ pub(super) fn control_group(view: &View<'_>) -> Vec<Action> {
     changes.filter_map(|change| ask(view, GroupId::CONTROL, change)).collect()
 }
 
-/// Everybody who lives follows, nobody else.
+/// Adds new nodes as learners, and removes dead ones.
 fn learners(view: &View<'_>, group: &GroupView) -> Vec<Change> {
     let votes = |node: &NodeId| group.voters.iter().any(|voters| voters.contains(node));
-    let gone = group.learners.iter().copied().filter(|node| !view.lives(*node));
+    let gone = group.learners.iter().copied().filter(|node| !view.is_alive(*node));
     let new = view.control.nodes().keys().copied();
-    let new = new.filter(|node| view.lives(*node) && !votes(node) && !group.learners.contains(node));
+    let new = new.filter(|node| view.is_alive(*node) && !votes(node) && !group.learners.contains(node));
     gone.map(Change::RemoveLearner).chain(new.map(Change::AddLearner)).collect()
 }
 
-/// One voter in for one out, on the way to those that should vote.
+/// The next step towards the desired voters. It adds at most one and removes at most one.
 fn voters(view: &View<'_>, group: &GroupView) -> Option<Change> {
     let voters = group.settled()?;
     let wanted = wanted_voters(view, voters)?;
@@ -48,12 +48,12 @@ fn voters(view: &View<'_>, group: &GroupView) -> Option<Change> {
         !voters.contains(node)
             && group.learners.contains(node)
             && view.connected(**node)
-            && group.has_all(**node)
+            && group.is_caught_up(**node)
     };
     let to = wanted.iter().find(ready).copied();
     // The planner itself leaves last: each handover is a pause.
     let leaving = voters.iter().copied().filter(|node| !wanted.contains(node));
-    let from = leaving.min_by_key(|node| (view.lives(*node), view.connected(*node), *node == view.me));
+    let from = leaving.min_by_key(|node| (view.is_alive(*node), view.connected(*node), *node == view.me));
     let replicas = voter_count(view);
     match to {
         Some(_) if voters.len() < replicas => view.swap(group, to, None),
@@ -76,8 +76,8 @@ fn voter_count(view: &View<'_>) -> usize {
     )
 }
 
-/// Those that should vote: as if the control group were one shard that is at home nowhere, spread over regions where there
-/// are several: no region's loss takes it from the others.
+/// Places the control group like a single shard without a home region. With several regions, they take the place of zones,
+/// so that the voters are spread over them.
 fn wanted_voters(view: &View<'_>, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
     let layout = Layout { shards: Shards::new(1).ok()?, replicas: voter_count(view) };
     let now = Placement { home: None, replicas: voters.iter().copied().collect(), leader: None };
@@ -92,35 +92,35 @@ fn wanted_voters(view: &View<'_>, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<
     map.shards.first().map(|placement| placement.replicas.iter().copied().collect())
 }
 
-/// Declares dead the node that has been silent for longest, if it was for long enough and others can take its place.
+/// Declares dead the node that has been unreachable longest, if that exceeds `replace_after` and it can be replaced.
 pub(super) fn silent_for_too_long(view: &View<'_>) -> Option<Command> {
     let nodes = view.control.nodes();
-    let mourned = nodes.keys().any(|node| !view.lives(*node) && holds(view, *node));
-    if mourned || !view.quorate() || !view.all_led() {
+    let rebuilding = nodes.keys().any(|node| !view.is_alive(*node) && holds(view, *node));
+    if rebuilding || !view.quorate() || !view.all_led() {
         return None;
     }
-    let silent = nodes.keys().copied().filter(|node| view.lives(*node) && *node != view.me);
+    let silent = nodes.keys().copied().filter(|node| view.is_alive(*node) && *node != view.me);
     let silent = silent.filter(|node| view.silent(*node) >= view.replace_after && replaceable(view, *node));
     let node = silent.max_by_key(|node| view.silent(*node))?;
     Some(Command::SetStanding { node, standing: Standing::Dead, by: PLANNER.into() })
 }
 
-/// Lets the nodes go that are decommissioned and hold nothing any more. None of them is ever known again.
+/// Finishes the decommission of nodes that have no replicas left, by declaring them dead.
 pub(super) fn left(view: &View<'_>) -> Vec<Command> {
     if !view.all_led() {
         return Vec::new();
     }
     let leaving = view.control.nodes().values().filter(|node| node.standing == Standing::Leaving);
     let empty = leaving.filter(|node| node.id != view.me && !holds(view, node.id));
-    let let_go = |node: &NodeRecord| Command::SetStanding {
+    let declare_dead = |node: &NodeRecord| Command::SetStanding {
         node: node.id,
         standing: Standing::Dead,
         by: DECOMMISSIONED.into(),
     };
-    empty.map(let_go).collect()
+    empty.map(declare_dead).collect()
 }
 
-/// Whether the node holds anything, or is about to.
+/// Whether the node is in the shard map, in a move or among any group's voters.
 fn holds(view: &View<'_>, node: NodeId) -> bool {
     let control = view.control;
     control.map().shards.iter().any(|placement| placement.replicas.contains(&node))
@@ -128,20 +128,20 @@ fn holds(view: &View<'_>, node: NodeId) -> bool {
         || view.groups.values().any(|group| group.voters.iter().any(|voters| voters.contains(&node)))
 }
 
-/// Whether there are nodes enough without it, and every group that it votes in goes on without it.
+/// Whether enough other nodes are connected, and every group in which it votes keeps a quorum without it.
 fn replaceable(view: &View<'_>, node: NodeId) -> bool {
     let others = view
         .control
         .nodes()
         .keys()
         .filter(|other| **other != node && view.eligible(**other) && view.connected(**other));
-    let goes_on = |group: &GroupView| {
+    let keeps_quorum = |group: &GroupView| {
         let sets = group.voters.iter().filter(|voters| voters.contains(&node));
         sets.into_iter().all(|voters| {
             let ready =
-                |other: &&NodeId| **other != node && view.connected(**other) && group.has_all(**other);
+                |other: &&NodeId| **other != node && view.connected(**other) && group.is_caught_up(**other);
             voters.iter().filter(ready).count() * 2 > voters.len()
         })
     };
-    others.count() >= view.replicas() && view.groups.values().all(goes_on)
+    others.count() >= view.replicas() && view.groups.values().all(keeps_quorum)
 }

@@ -1,6 +1,6 @@
-//! What the planner remembers from one pass to the next: who was heard when, and whether there is anything to look at.
+//! The planner's state between passes: when each node was last alive, and whether to poll the replicas.
 //!
-//! Invariant: all of it may be lost; a pass that remembers nothing only looks more often.
+//! Invariant: this state can be lost safely. The planner then polls again and restarts its timers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,67 +11,70 @@ use leasehold_model::NodeId;
 use leasehold_placement::Standing;
 use tokio::time::Instant;
 
-use super::Seen;
+use super::Liveness;
 use crate::context::Context;
 
-/// Where nothing is to be done, replicas are asked how they stand only so often.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// How often an idle planner polls the replicas.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What one term of planning remembers. All of it may be lost.
+/// Reset when this node stops leading the control group.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
-    /// When a node last showed any life; since the beginning of the term for those that never did.
-    heard: BTreeMap<NodeId, Instant>,
-    /// Who could be reached in the last pass.
+    /// When each node was last connected or alive in gossip. Starts at the first pass that sees the node.
+    last_alive: BTreeMap<NodeId, Instant>,
+    /// The nodes that were connected in the last pass.
     connected: BTreeSet<NodeId>,
-    /// Who might lead when leaders were last spread.
+    /// The nodes that were allowed to lead when leaders were last balanced.
     pub(super) may_lead: Option<BTreeSet<NodeId>>,
-    /// When replicas were last asked how they stand.
-    pub(super) looked: Option<Instant>,
+    /// When the replicas were last polled.
+    pub(super) polled_at: Option<Instant>,
     /// The control state of the last pass.
     pub(super) control: Option<Arc<Control>>,
-    /// The last pass wanted something done.
+    /// Whether the last pass produced actions.
     pub(super) busy: bool,
 }
 
 impl Memory {
-    /// How every registered node is heard now.
-    pub(super) fn see(
+    /// Updates and returns the liveness of every registered node.
+    pub(super) fn observe(
         &mut self,
         context: &Context,
         control: &Control,
         now: Instant,
-    ) -> BTreeMap<NodeId, Seen> {
+    ) -> BTreeMap<NodeId, Liveness> {
         let peers: BTreeMap<NodeId, bool> = context.transport.peers().into_iter().collect();
         let members = (context.members)();
-        self.heard.retain(|node, _| control.nodes().contains_key(node));
-        let see = |node: &NodeId| {
+        self.last_alive.retain(|node, _| control.nodes().contains_key(node));
+        let observe = |node: &NodeId| {
             let connected = *node == context.node || peers.get(node) == Some(&true);
             let live = members.get(*node).is_some_and(leasehold_gossip::Member::is_live);
-            let heard = self.heard.entry(*node).or_insert(now);
+            let last_alive = self.last_alive.entry(*node).or_insert(now);
             if connected || live {
-                *heard = now;
+                *last_alive = now;
             }
-            (*node, Seen { connected, silent: now.saturating_duration_since(*heard) })
+            (*node, Liveness { connected, silent: now.saturating_duration_since(*last_alive) })
         };
-        control.nodes().keys().map(see).collect()
+        control.nodes().keys().map(observe).collect()
     }
 
-    /// Whether replicas have to be asked how they stand: while things change, and every now and then.
-    pub(super) fn look_is_due(
+    /// The replicas are polled in every pass while anything changes, and otherwise periodically.
+    pub(super) fn poll_is_due(
         &mut self,
         context: &Context,
         control: &Arc<Control>,
-        seen: &BTreeMap<NodeId, Seen>,
+        liveness: &BTreeMap<NodeId, Liveness>,
         now: Instant,
     ) -> bool {
-        let connected = seen.iter().filter(|(_, seen)| seen.connected).map(|(node, _)| *node).collect();
+        let connected =
+            liveness.iter().filter(|(_, liveness)| liveness.connected).map(|(node, _)| *node).collect();
         let moved = std::mem::replace(&mut self.connected, connected) != self.connected;
         let changed = self.control.as_ref().is_none_or(|known| !Arc::ptr_eq(known, control));
-        let lives =
+        let is_alive =
             |node: &NodeId| control.nodes().get(node).is_some_and(|record| record.standing != Standing::Dead);
-        let silent = seen.iter().any(|(node, seen)| seen.silent >= context.replace_after && lives(node));
-        let waited = self.looked.is_none_or(|at| now.saturating_duration_since(at) >= LOOK_EVERY);
+        let silent = liveness
+            .iter()
+            .any(|(node, liveness)| liveness.silent >= context.replace_after && is_alive(node));
+        let waited = self.polled_at.is_none_or(|at| now.saturating_duration_since(at) >= POLL_INTERVAL);
         self.busy || moved || changed || silent || waited || !control.moves().is_empty()
     }
 }

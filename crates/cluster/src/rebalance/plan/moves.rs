@@ -1,8 +1,8 @@
-//! The shards' replicas on their way to where they should be.
+//! Plans the moves of shard replicas between nodes.
 //!
-//! Invariant: everything is read off the control state and what the shards' leaders say, so a planner that stops anywhere
-//! is followed by one that goes on. A node is named by the map or by a move for as long as it may be a voter: the map
-//! takes over what the leader confirmed before the move ends, and a move that is given up ends when its learner is gone.
+//! Invariant: every step follows from the control state and the shard leaders' status, so another planner can continue at
+//! any point. The map or a move names a node for as long as it may be a voter. A move ends only after the map has the
+//! voters that the leader confirmed, and a cancelled move ends only after its learner is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,16 +18,16 @@ use leasehold_wire::peer::Change;
 use super::decide::ask;
 use super::view::{Action, GroupView, View};
 
-/// A move toward a node that is silent for so long is given up: others may want its place among the moves under way.
+/// A move is cancelled if its target is unreachable for this long, because the number of concurrent moves is limited.
 const TARGET_SILENT_MAX: Duration = Duration::from_secs(10);
 
 /// What one shard needs.
 enum Need {
-    /// Nothing, or time.
+    /// The shard has converged, or has to wait.
     Nothing,
     Change(Change),
     Propose(Command),
-    /// The map has to say that these are the replicas.
+    /// Record these replicas in the map.
     Map(BTreeSet<NodeId>),
 }
 
@@ -48,7 +48,7 @@ pub(super) fn shards(view: &View<'_>) -> Vec<Action> {
             Need::Map(voters) => drop(replicas.insert(shard, voters)),
         }
     }
-    // Before every shard has a leader, no founder may take the first map for an old one.
+    // Keep the first map until every shard has a leader, because initial members create their groups from it.
     if view.all_led() {
         match next_map(view, &replicas) {
             Some(map) => actions.push(Action::Propose(Command::SetMap { map })),
@@ -65,7 +65,7 @@ fn need(view: &View<'_>, shard: ShardId, group: &GroupView) -> Need {
     let mapped = view.control.map().shards.get(index(shard));
     let mapped = mapped.is_some_and(|placement| placement.replicas.iter().eq(voters));
     if let Some(moving) = view.control.moves().get(&shard) {
-        return go_on(view, shard, moving, group, mapped);
+        return advance_move(view, shard, moving, group, mapped);
     }
     match group.learners.first() {
         Some(left) => Need::Change(Change::RemoveLearner(*left)),
@@ -74,7 +74,7 @@ fn need(view: &View<'_>, shard: ShardId, group: &GroupView) -> Need {
     }
 }
 
-fn go_on(view: &View<'_>, shard: ShardId, moving: &Move, group: &GroupView, mapped: bool) -> Need {
+fn advance_move(view: &View<'_>, shard: ShardId, moving: &Move, group: &GroupView, mapped: bool) -> Need {
     let votes = |node: NodeId| group.voters.iter().any(|voters| voters.contains(&node));
     let coming = moving.to.filter(|to| !votes(*to));
     let leaving = moving.from.filter(|from| votes(*from));
@@ -96,7 +96,7 @@ fn go_on(view: &View<'_>, shard: ShardId, moving: &Move, group: &GroupView, mapp
     }
     match moving.phase {
         _ if !learns => Need::Change(Change::AddLearner(to)),
-        _ if !view.connected(to) || !group.has_all(to) => Need::Nothing,
+        _ if !view.connected(to) || !group.is_caught_up(to) => Need::Nothing,
         Phase::Learning => {
             Need::Propose(Command::Moving { shard, moving: Move { phase: Phase::Changing, ..*moving } })
         }
@@ -104,7 +104,8 @@ fn go_on(view: &View<'_>, shard: ShardId, moving: &Move, group: &GroupView, mapp
     }
 }
 
-/// The map that says what is so; with its leaders spread anew when it changes, or when those that may lead have.
+/// Updates the map with the actual replicas. Preferred leaders are rebalanced if the map or the set of possible leaders has
+/// changed.
 fn next_map(view: &View<'_>, replicas: &BTreeMap<ShardId, BTreeSet<NodeId>>) -> Option<ShardMap> {
     let now = view.control.map();
     let mut map = now.clone();
@@ -112,10 +113,10 @@ fn next_map(view: &View<'_>, replicas: &BTreeMap<ShardId, BTreeSet<NodeId>>) -> 
         map.shards.get_mut(index(*shard))?.replicas = voters.iter().copied().collect();
     }
     let may_lead = |node: &NodeId| view.may_lead(*node);
-    let misled = map.shards.iter().any(|placement| {
+    let has_ineligible_leader = map.shards.iter().any(|placement| {
         !placement.leader.as_ref().is_some_and(may_lead) && placement.replicas.iter().any(may_lead)
     });
-    if map != *now || misled || view.leaders_stale {
+    if map != *now || has_ineligible_leader || view.leaders_stale {
         prefer_leaders(&mut map, &view.control.members());
     }
     (map != *now).then(|| {
@@ -127,26 +128,26 @@ fn next_map(view: &View<'_>, replicas: &BTreeMap<ShardId, BTreeSet<NodeId>>) -> 
 /// Moves that may start now.
 fn start(view: &View<'_>) -> Vec<Action> {
     let Some(layout) = view.control.layout() else { return Vec::new() };
-    let current = as_if_arrived(view);
+    let current = map_after_moves(view);
     let Ok(mut target) = assign(&layout, &view.control.members(), &current) else { return Vec::new() };
-    for (shall, is) in target.shards.iter_mut().zip(&current.shards) {
-        keep_what_cant_move(view, &mut shall.replicas, &is.replicas);
+    for (desired, actual) in target.shards.iter_mut().zip(&current.shards) {
+        restrict_to_feasible(view, &mut desired.replicas, &actual.replicas);
     }
     let under_way = view.control.moves().clone();
     let progress = Progress { under_way, caught_up: BTreeSet::new() };
     let steps = next_steps(&current, &target, &progress, MoveBounds::default());
     let new = steps.into_iter().filter(|(shard, _)| !progress.under_way.contains_key(shard));
     new.filter_map(|(shard, step)| {
-        let is = &current.shards.get(index(shard))?.replicas;
-        let shall = &target.shards.get(index(shard))?.replicas;
-        let moving = new_move(view, step, is, shall)?;
+        let actual = &current.shards.get(index(shard))?.replicas;
+        let desired = &target.shards.get(index(shard))?.replicas;
+        let moving = new_move(view, step, actual, desired)?;
         Some(Action::Propose(Command::Moving { shard, moving }))
     })
     .collect()
 }
 
-/// The map as it will be when the moves under way have arrived: what is planned next doesn't undo them.
-fn as_if_arrived(view: &View<'_>) -> ShardMap {
+/// The map after all current moves have finished. Planning from it avoids undoing them.
+fn map_after_moves(view: &View<'_>) -> ShardMap {
     let mut map = view.control.map().clone();
     for (shard, moving) in view.control.moves() {
         let Some(placement) = map.shards.get_mut(index(*shard)) else { continue };
@@ -158,24 +159,24 @@ fn as_if_arrived(view: &View<'_>) -> ShardMap {
     map
 }
 
-/// Takes out of a shard's target what can't be had now: a node that isn't there, or fewer replicas for want of nodes.
-fn keep_what_cant_move(view: &View<'_>, shall: &mut Vec<NodeId>, is: &[NodeId]) {
-    if shall.iter().any(|node| !is.contains(node) && !view.connected(*node)) {
-        *shall = is.to_vec();
+/// Adjusts a shard's target so that it adds no disconnected node, and drops no replica merely because nodes are scarce.
+fn restrict_to_feasible(view: &View<'_>, desired: &mut Vec<NodeId>, actual: &[NodeId]) {
+    if desired.iter().any(|node| !actual.contains(node) && !view.connected(*node)) {
+        *desired = actual.to_vec();
     }
-    let mut kept: Vec<NodeId> = is.iter().copied().filter(|node| !shall.contains(node)).collect();
-    kept.sort_by_key(|node| (!view.lives(*node), !view.connected(*node)));
-    let missing = is.len().min(view.replicas()).saturating_sub(shall.len());
-    shall.extend(kept.into_iter().take(missing));
-    shall.sort_unstable();
+    let mut kept: Vec<NodeId> = actual.iter().copied().filter(|node| !desired.contains(node)).collect();
+    kept.sort_by_key(|node| (!view.is_alive(*node), !view.connected(*node)));
+    let missing = actual.len().min(view.replicas()).saturating_sub(desired.len());
+    desired.extend(kept.into_iter().take(missing));
+    desired.sort_unstable();
 }
 
-fn new_move(view: &View<'_>, step: Step, is: &[NodeId], shall: &[NodeId]) -> Option<Move> {
+fn new_move(view: &View<'_>, step: Step, actual: &[NodeId], desired: &[NodeId]) -> Option<Move> {
     match step {
         Step::AddLearner { to } => {
-            let leaving = is.iter().copied().filter(|node| !shall.contains(node));
-            let worst = leaving.min_by_key(|node| (view.lives(*node), view.connected(*node)));
-            let from = worst.filter(|_| is.len() >= shall.len());
+            let leaving = actual.iter().copied().filter(|node| !desired.contains(node));
+            let worst = leaving.min_by_key(|node| (view.is_alive(*node), view.connected(*node)));
+            let from = worst.filter(|_| actual.len() >= desired.len());
             Some(Move { to: Some(to), from, phase: Phase::Learning })
         }
         Step::ChangeVoters { to: None, from } => Some(Move { to: None, from, phase: Phase::Changing }),

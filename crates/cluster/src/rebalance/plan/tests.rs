@@ -1,4 +1,4 @@
-//! What the planner promises, by clusters that it steers through losses, crashes and deaths; and each decision on its own.
+//! The planner on simulated clusters with lost actions, crashes and dead nodes. `single` tests individual decisions.
 
 mod single;
 mod world;
@@ -19,7 +19,7 @@ fn for_each_seed(run: impl Fn(&mut World)) {
 }
 
 #[test]
-fn a_cluster_is_made_of_its_founders_and_holds_still() {
+fn a_new_cluster_has_its_initial_members_and_is_stable() {
     for_each_seed(|world| {
         world.settle();
         let epoch = world.control.epoch();
@@ -96,7 +96,7 @@ fn a_node_that_nobody_can_replace_is_waited_for() {
 }
 
 #[test]
-fn whatever_happens_to_nodes_and_planners_it_converges() {
+fn the_cluster_converges_after_random_faults() {
     for seed in 0..SEEDS * 3 {
         let mut world = World::new(seed, 3 + seed % 4, 8, 1 + seed % 3);
         world.losses = 20;
@@ -111,7 +111,7 @@ fn whatever_happens_to_nodes_and_planners_it_converges() {
 }
 
 #[test]
-fn a_drained_node_keeps_its_replicas_and_is_wanted_as_nobodys_leader() {
+fn a_drained_node_keeps_its_replicas_but_is_never_a_preferred_leader() {
     for_each_seed(|world| {
         world.join(4);
         world.settle();

@@ -1,4 +1,4 @@
-//! What a pass of the planner decides by, all of it gathered before the pass.
+//! The input and output types of a planner pass. All input is collected before the pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,16 +12,14 @@ use leasehold_wire::peer::{Change, Founding};
 
 pub(crate) use crate::inspect::group_view::GroupView;
 
-/// How a node is heard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Seen {
-    /// Whether the connection to it stands.
+pub(crate) struct Liveness {
     pub(crate) connected: bool,
-    /// For how long neither a connection nor gossip has shown any life of it, as this planner saw it.
+    /// How long the node has been neither connected nor alive in gossip, as this planner saw it.
     pub(crate) silent: Duration,
 }
 
-/// See the module.
+/// The input of one pass.
 #[derive(Debug)]
 pub(crate) struct View<'a> {
     pub(crate) control: &'a Control,
@@ -30,23 +28,23 @@ pub(crate) struct View<'a> {
     /// By group, where a leader answered.
     pub(crate) groups: &'a BTreeMap<GroupId, GroupView>,
     /// By registered node.
-    pub(crate) seen: &'a BTreeMap<NodeId, Seen>,
-    /// What to make the cluster from, while there is none.
-    pub(crate) founding: Option<&'a Founding>,
+    pub(crate) liveness: &'a BTreeMap<NodeId, Liveness>,
+    /// The bootstrap record, used until the cluster has been created.
+    pub(crate) bootstrap_record: Option<&'a Founding>,
     /// Rules that a new cluster starts with: domain and text.
     pub(crate) rules: &'a [(Arc<str>, Arc<str>)],
-    /// A node that is silent for so long is replaced.
+    /// A node that is unreachable for this long is replaced.
     pub(crate) replace_after: Duration,
-    /// Who may hold replicas has changed since leaders were last spread.
+    /// Whether the set of possible leaders has changed since leaders were last balanced.
     pub(crate) leaders_stale: bool,
 }
 
-/// What a pass wants done. Each is safe to repeat and safe to lose.
+/// The output of a pass. Each action is safe to repeat or to lose.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// A command for the control group.
     Propose(Command),
-    /// A change of a group, asked of its leader.
+    /// A change to send to a group's leader.
     Ask { group: GroupId, leader: NodeId, change: Change },
 }
 
@@ -56,41 +54,40 @@ impl View<'_> {
     }
 
     pub(crate) fn connected(&self, node: NodeId) -> bool {
-        node == self.me || self.seen.get(&node).is_some_and(|seen| seen.connected)
+        node == self.me || self.liveness.get(&node).is_some_and(|liveness| liveness.connected)
     }
 
     pub(crate) fn silent(&self, node: NodeId) -> Duration {
         if node == self.me {
             Duration::ZERO
         } else {
-            self.seen.get(&node).map_or(Duration::ZERO, |seen| seen.silent)
+            self.liveness.get(&node).map_or(Duration::ZERO, |liveness| liveness.silent)
         }
     }
 
     /// Whether the node is registered and not dead.
-    pub(crate) fn lives(&self, node: NodeId) -> bool {
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         self.control.nodes().get(&node).is_some_and(|record| record.standing != Standing::Dead)
     }
 
-    /// Whether replicas may be there.
+    /// Whether the node may host replicas.
     pub(crate) fn eligible(&self, node: NodeId) -> bool {
         self.control.nodes().get(&node).is_some_and(|record| record.member().eligible())
     }
 
-    /// Whether it may lead what it holds.
     pub(crate) fn may_lead(&self, node: NodeId) -> bool {
         self.control.nodes().get(&node).is_some_and(|record| record.member().may_lead())
     }
 
-    /// Replicas of each group.
+    /// The replication factor.
     pub(crate) fn replicas(&self) -> usize {
         self.control.layout().map_or(0, |layout| layout.replicas)
     }
 
-    /// Whether most nodes can be reached: a planner on the small side of a partition holds still.
+    /// Whether a majority of nodes is connected. A planner on the minority side of a partition moves nothing.
     pub(crate) fn quorate(&self) -> bool {
         let living: Vec<NodeId> =
-            self.control.nodes().keys().copied().filter(|node| self.lives(*node)).collect();
+            self.control.nodes().keys().copied().filter(|node| self.is_alive(*node)).collect();
         living.iter().filter(|node| self.connected(**node)).count() * 2 > living.len()
     }
 
@@ -101,41 +98,41 @@ impl View<'_> {
             .is_some_and(|layout| layout.shards.iter().all(|shard| self.shard(shard).is_some()))
     }
 
-    /// Whether most of these would vote at once for what the group's leader proposes.
-    pub(crate) fn works(&self, group: &GroupView, voters: &BTreeSet<NodeId>) -> bool {
-        let ready = |node: &&NodeId| self.connected(**node) && group.has_all(**node);
+    /// Whether a majority of `voters` is connected and caught up.
+    pub(crate) fn has_quorum(&self, group: &GroupView, voters: &BTreeSet<NodeId>) -> bool {
+        let ready = |node: &&NodeId| self.connected(**node) && group.is_caught_up(**node);
         voters.iter().filter(ready).count() * 2 > voters.len()
     }
 
-    /// The change of voters that lets `to` in and `from` out, or the handover that has to come first. None when there is
-    /// nothing to change, or the new voters couldn't go on at once.
+    /// The voter change that adds `to` and removes `from`, or the leadership transfer that must precede it. `None` if
+    /// nothing changes, or if the new voters would have no caught-up quorum.
     pub(crate) fn swap(&self, group: &GroupView, to: Option<NodeId>, from: Option<NodeId>) -> Option<Change> {
         let voters = group.settled()?;
         let mut next = voters.clone();
         next.extend(to);
         next.retain(|node| Some(*node) != from);
-        if next == *voters || next.is_empty() || !self.works(group, &next) {
+        if next == *voters || next.is_empty() || !self.has_quorum(group, &next) {
             return None;
         }
         if next.contains(&group.leader) {
             return Some(Change::Voters(next));
         }
-        // A lone voter has nobody to hand over to until the newcomer votes beside it.
+        // A sole voter cannot transfer leadership until the new node is a voter too.
         if next.is_disjoint(voters) {
             return Some(Change::Voters(&next | voters));
         }
         let staying = next.iter().copied().filter(|node| voters.contains(node));
-        let ready = staying.filter(|node| self.connected(*node) && group.has_all(*node));
+        let ready = staying.filter(|node| self.connected(*node) && group.is_caught_up(*node));
         ready
             .max_by_key(|node| (self.may_lead(*node), group.matched.get(node).copied()))
             .map(Change::Transfer)
     }
 
-    /// Ends a change of voters that was begun: forward if the new ones can go on, else back.
+    /// Leaves joint consensus: for the new voters if they have a caught-up quorum, otherwise for the old ones.
     pub(crate) fn finish(&self, group: &GroupView) -> Option<Change> {
         if group.voters.len() < 2 {
             return None;
         }
-        group.voters.iter().rev().find(|voters| self.works(group, voters)).cloned().map(Change::Voters)
+        group.voters.iter().rev().find(|voters| self.has_quorum(group, voters)).cloned().map(Change::Voters)
     }
 }

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use leasehold_cluster::Told;
+use leasehold_cluster::MemberReply;
 use leasehold_front::top_keys::{TOP_KEYS_MAX, TopKey, TopKeysStatus};
 use leasehold_model::Key;
 use leasehold_wire::Message as _;
@@ -24,7 +24,11 @@ struct NodeList {
 }
 
 /// Merges this node's list with the peers' responses, and keeps the top `keys_max`.
-pub(super) fn merge_top_keys(here: TopKeysStatus, responses: Vec<Told>, keys_max: u32) -> TopKeysStatus {
+pub(super) fn merge_top_keys(
+    here: TopKeysStatus,
+    responses: Vec<MemberReply>,
+    keys_max: u32,
+) -> TopKeysStatus {
     let (mut window, sampled_one_in) = (here.window, here.sampled_one_in);
     let mut lists = vec![NodeList::of(here.keys)];
     let mut nodes_unanswered = Vec::new();
@@ -128,9 +132,9 @@ mod tests {
         TopKeysStatus { keys, window, sampled_one_in: 64, nodes: 1, nodes_unanswered: Vec::new() }
     }
 
-    fn response(name: &str, keys: Option<Vec<TopKey>>) -> Told {
+    fn response(name: &str, keys: Option<Vec<TopKey>>) -> MemberReply {
         let answer = keys.map(|keys| pb::TopKeysResponse::from(status(keys)).encode_to_vec().into());
-        Told { node: NodeId(1), name: Arc::from(name), answer }
+        MemberReply { node: NodeId(1), name: Arc::from(name), answer }
     }
 
     #[test]

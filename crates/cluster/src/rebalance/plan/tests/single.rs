@@ -1,4 +1,4 @@
-//! Single decisions: one cluster of four nodes and two shards, and what is done about it.
+//! Individual planner decisions, on four nodes and two shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,17 +10,17 @@ use leasehold_placement::{Move, Phase, Standing};
 use leasehold_wire::peer::Change;
 
 use super::super::*;
-use super::world::founding;
+use super::world::bootstrap_record;
 use crate::inspect::group_view::GroupView;
 
 const ME: NodeId = NodeId(2);
 const SHARD: ShardId = ShardId(0);
 
-/// All well: four nodes of which the map uses three for each shard, and everything is as the map says.
+/// A converged cluster of four nodes, with three replicas per shard.
 struct Case {
     control: Control,
     groups: BTreeMap<GroupId, GroupView>,
-    seen: BTreeMap<NodeId, Seen>,
+    liveness: BTreeMap<NodeId, Liveness>,
 }
 
 fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
@@ -30,7 +30,8 @@ fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
 impl Case {
     fn new() -> Self {
         let mut control = Control::new();
-        let made = Self { control: control.clone(), groups: BTreeMap::new(), seen: BTreeMap::new() }.decide();
+        let made =
+            Self { control: control.clone(), groups: BTreeMap::new(), liveness: BTreeMap::new() }.decide();
         let [Action::Propose(create)] = made.as_slice() else { panic!("{made:?}") };
         control.apply(create.clone(), Stamp(1));
         let view = |voters: BTreeSet<NodeId>, learners| GroupView {
@@ -45,8 +46,8 @@ impl Case {
         for (group, placement) in (1..).map(GroupId).zip(&control.map().shards) {
             groups.insert(group, view(placement.replicas.iter().copied().collect(), BTreeSet::new()));
         }
-        let well = Seen { connected: true, silent: Duration::ZERO };
-        Self { control, groups, seen: (1..=4).map(|node| (NodeId(node), well)).collect() }
+        let well = Liveness { connected: true, silent: Duration::ZERO };
+        Self { control, groups, liveness: (1..=4).map(|node| (NodeId(node), well)).collect() }
     }
 
     fn decide(&self) -> Vec<Action> {
@@ -54,8 +55,8 @@ impl Case {
             control: &self.control,
             me: ME,
             groups: &self.groups,
-            seen: &self.seen,
-            founding: Some(&founding(4, 2, 1)),
+            liveness: &self.liveness,
+            bootstrap_record: Some(&bootstrap_record(4, 2, 1)),
             rules: &[],
             replace_after: Duration::from_secs(15),
             leaders_stale: false,
@@ -81,7 +82,7 @@ impl Case {
     }
 
     fn lose(&mut self, node: NodeId, silent: Duration) {
-        self.seen.insert(node, Seen { connected: false, silent });
+        self.liveness.insert(node, Liveness { connected: false, silent });
     }
 
     fn check(&self, expected: &[Action]) {
@@ -95,12 +96,12 @@ impl Case {
 }
 
 #[test]
-fn where_all_is_well_nothing_is_done() {
+fn a_converged_cluster_needs_no_action() {
     Case::new().check(&[]);
 }
 
 #[test]
-fn a_node_that_a_move_brings_is_made_a_learner() {
+fn a_move_target_is_added_as_a_learner() {
     let mut case = Case::new();
     case.moving(case.spare(), case.replicas()[2], Phase::Learning);
     case.check(&[case.asked(Change::AddLearner(case.spare()))]);
@@ -117,7 +118,7 @@ fn a_learner_that_lags_is_waited_for() {
 }
 
 #[test]
-fn a_learner_that_has_all_takes_the_place_of_the_one_that_leaves() {
+fn a_caught_up_learner_replaces_the_departing_voter() {
     let mut case = Case::new();
     let (spare, replicas) = (case.spare(), case.replicas());
     case.moving(spare, replicas[2], Phase::Changing);
@@ -137,7 +138,7 @@ fn a_leader_that_leaves_hands_over_first() {
 }
 
 #[test]
-fn no_change_leaves_voters_that_could_not_go_on() {
+fn a_voter_change_requires_a_caught_up_quorum() {
     let mut case = Case::new();
     let replicas = case.replicas();
     let moving = Move { to: None, from: Some(replicas[2]), phase: Phase::Changing };
@@ -162,7 +163,7 @@ fn what_a_leader_confirmed_goes_into_the_map_before_the_move_ends() {
 }
 
 #[test]
-fn a_change_that_its_leader_left_is_ended() {
+fn an_abandoned_joint_consensus_is_finished() {
     let mut case = Case::new();
     let (spare, replicas) = (case.spare(), case.replicas());
     case.moving(spare, replicas[2], Phase::Changing);
@@ -172,7 +173,7 @@ fn a_change_that_its_leader_left_is_ended() {
 }
 
 #[test]
-fn a_move_whose_target_is_gone_is_given_up_learner_first() {
+fn a_move_to_an_unreachable_node_is_cancelled_after_removing_the_learner() {
     let mut case = Case::new();
     let spare = case.spare();
     case.moving(spare, case.replicas()[2], Phase::Learning);
@@ -237,7 +238,7 @@ fn nothing_moves_while_a_shard_has_no_leader() {
 }
 
 #[test]
-fn a_planner_that_reaches_few_nodes_holds_still() {
+fn a_planner_in_the_minority_does_nothing() {
     let mut case = Case::new();
     let (spare, replicas) = (case.spare(), case.replicas());
     case.moving(spare, replicas[2], Phase::Learning);

@@ -1,4 +1,4 @@
-//! A cluster without code of its own: groups that obey, nodes that follow the map, and chance. It checks what no plan may do.
+//! A model cluster for the planner, with simulated groups and random faults. It asserts that every action is safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,24 +18,24 @@ use crate::inspect::group_view::GroupView;
 /// The time between two passes.
 const TICK: Duration = Duration::from_millis(500);
 const REPLACE_AFTER: Duration = Duration::from_secs(15);
-/// Passes after which everything has to have come to rest.
+/// The cluster must converge within this many passes.
 const SETTLES: usize = 2_000;
 
 /// One group.
 struct Group {
     voters: Vec<BTreeSet<NodeId>>,
     learners: BTreeSet<NodeId>,
-    /// Nodes whose replica has everything.
+    /// The nodes whose replica is caught up.
     full: BTreeSet<NodeId>,
     leader: Option<NodeId>,
-    /// Who is carrying a change through, while it leads.
+    /// The leader that is driving a voter change.
     changing: Option<NodeId>,
 }
 
 pub(super) struct World {
     pub(super) seed: u64,
     pub(super) control: Control,
-    /// In a hundred: how many actions are lost, and how many planners stop after one.
+    /// The percentage of actions that are lost, and of planners that stop after an action.
     pub(super) losses: u32,
     groups: BTreeMap<GroupId, Group>,
     nodes: BTreeSet<NodeId>,
@@ -43,7 +43,7 @@ pub(super) struct World {
     silent: BTreeMap<NodeId, u32>,
     standings: BTreeMap<NodeId, Standing>,
     rng: SmallRng,
-    founding: Founding,
+    bootstrap_record: Founding,
     zones: u64,
     next: u64,
 }
@@ -63,8 +63,8 @@ fn record(id: NodeId, zones: u64) -> NodeRecord {
     }
 }
 
-/// A cluster of the first so many node ids.
-pub(super) fn founding(nodes: u64, shards: u32, zones: u64) -> Founding {
+/// A cluster with the given number of nodes.
+pub(super) fn bootstrap_record(nodes: u64, shards: u32, zones: u64) -> Founding {
     let cluster = Cluster { id: ClusterId(7), secret: [1; 16], shards, replicas: 3 };
     Founding {
         cluster,
@@ -79,9 +79,9 @@ fn majority(set: &BTreeSet<NodeId>, of: impl Fn(&NodeId) -> bool) -> bool {
 
 impl World {
     pub(super) fn new(seed: u64, nodes: u64, shards: u32, zones: u64) -> Self {
-        let founding = founding(nodes, shards, zones);
+        let bootstrap_record = bootstrap_record(nodes, shards, zones);
         let nodes: BTreeSet<NodeId> = (1..=nodes).map(NodeId).collect();
-        let group = Group::founded(&nodes);
+        let group = Group::own_bootstrap_record(&nodes);
         Self {
             seed,
             control: Control::new(),
@@ -93,7 +93,7 @@ impl World {
             next: nodes.len() as u64 + 1,
             nodes,
             rng: SmallRng::seed_from_u64(seed),
-            founding,
+            bootstrap_record,
             zones,
         }
     }
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    /// Runs until nothing is left to do, and checks that all is as it should be.
+    /// Runs until the planner is idle, and checks that the cluster has converged.
     pub(super) fn settle(&mut self) {
         let mut still = 0;
         for _ in 0..SETTLES {
@@ -117,7 +117,7 @@ impl World {
         panic!("seed {}: it doesn't come to rest: {:?}", self.seed, self.control.moves());
     }
 
-    /// One pass of everybody; how much the planner wanted done.
+    /// Runs one pass, and returns the number of planned actions.
     fn tick(&mut self) -> usize {
         self.found_groups();
         self.elect();
@@ -134,7 +134,7 @@ impl World {
             if self.rng.random_ratio(self.losses, 100) {
                 continue;
             }
-            self.carry_out(action);
+            self.execute(action);
             if self.rng.random_ratio(self.losses, 400) {
                 self.depose(GroupId::CONTROL);
                 break;
@@ -147,11 +147,11 @@ impl World {
     fn plan(&mut self) -> Vec<Action> {
         let Some(me) = self.groups[&GroupId::CONTROL].leader else { return Vec::new() };
         let groups = self.groups.iter().filter_map(|(id, group)| Some((*id, group.view()?))).collect();
-        let seen = |node: &NodeId| Seen {
+        let liveness = |node: &NodeId| Liveness {
             connected: self.up.contains(node),
             silent: TICK * self.silent.get(node).copied().unwrap_or_default(),
         };
-        let seen = self.nodes.iter().map(|node| (*node, seen(node))).collect();
+        let liveness = self.nodes.iter().map(|node| (*node, liveness(node))).collect();
         let standings = self.control.nodes().iter().map(|(id, node)| (*id, node.standing)).collect();
         let leaders_stale = standings != self.standings;
         self.standings = standings;
@@ -159,15 +159,15 @@ impl World {
             control: &self.control,
             me,
             groups: &groups,
-            seen: &seen,
-            founding: Some(&self.founding),
+            liveness: &liveness,
+            bootstrap_record: Some(&self.bootstrap_record),
             rules: &[("a".into(), "text a".into()), ("b".into(), "text b".into())],
             replace_after: REPLACE_AFTER,
             leaders_stale,
         })
     }
 
-    fn carry_out(&mut self, action: Action) {
+    fn execute(&mut self, action: Action) {
         let seed = self.seed;
         match action {
             Action::Propose(command) => {
@@ -185,14 +185,14 @@ impl World {
         }
     }
 
-    /// Shards come into being at the first map.
+    /// Creates the shards' groups from the first map.
     fn found_groups(&mut self) {
         if self.control.epoch().0 != 1 {
             return;
         }
         for (group, placement) in (1..).map(GroupId).zip(&self.control.map().shards) {
             let voters = placement.replicas.iter().copied().collect();
-            self.groups.entry(group).or_insert_with(|| Group::founded(&voters));
+            self.groups.entry(group).or_insert_with(|| Group::own_bootstrap_record(&voters));
         }
     }
 
@@ -210,7 +210,7 @@ impl World {
         }
     }
 
-    /// Whoever leads a change ends it, unless it was another that began it.
+    /// A leader finishes only the voter changes that it began.
     fn carry_changes_through(&mut self) {
         for group in self.groups.values_mut() {
             if group.voters.len() == 2 && group.leader == group.changing && self.rng.random_ratio(1, 2) {
@@ -344,7 +344,7 @@ impl World {
         self.up.insert(NodeId(id));
     }
 
-    /// Something happens to some node, never so much that a group loses its majority for it.
+    /// Injects a random fault that leaves every group its quorum.
     pub(super) fn misfortune(&mut self) {
         let bears = |world: &Self, gone: NodeId| {
             let stays = |node: &NodeId| *node != gone && world.up.contains(node);
@@ -368,7 +368,7 @@ impl World {
         }
     }
 
-    /// Everybody who isn't dead comes back.
+    /// Restarts all nodes that are not dead.
     pub(super) fn recover(&mut self) {
         let living = self.control.nodes().values().filter(|node| node.standing != Standing::Dead);
         self.up = living.map(|node| node.id).collect();
@@ -396,7 +396,7 @@ impl World {
 }
 
 impl Group {
-    fn founded(voters: &BTreeSet<NodeId>) -> Self {
+    fn own_bootstrap_record(voters: &BTreeSet<NodeId>) -> Self {
         Self {
             voters: vec![voters.clone()],
             learners: BTreeSet::new(),
@@ -417,7 +417,7 @@ impl Group {
         })
     }
 
-    /// Does as it is told, as openraft would; what a planner may never ask for fails the test.
+    /// Applies a change as openraft would. An unsafe request fails the test.
     fn change(&mut self, change: Change, up: &BTreeSet<NodeId>, context: &str) {
         let votes = |node: &NodeId| self.voters.iter().any(|set| set.contains(node));
         match change {

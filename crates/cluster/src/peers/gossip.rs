@@ -1,6 +1,6 @@
-//! Gossip, as the cluster uses it: where nodes are, how busy, whom to ask first.
+//! The cluster's use of gossip: peer addresses, load and leader hints.
 //!
-//! Invariant: what is heard here decides nothing. It is where calls are tried first and what operators are shown.
+//! Invariant: gossip is only a hint. It chooses which node to call first, and is shown to operators.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,20 +19,20 @@ use tokio::net::UdpSocket;
 
 use crate::config::ClusterConfig;
 use crate::error::StartError;
-use crate::peers::own;
+use crate::peers::advertise;
 
-/// Addresses that gossip asks at besides the seeds: a few of many reach all others.
+/// Caps the gossip contacts besides the seeds. A subset is enough to reach all nodes.
 const KNOWN_MAX: usize = 256;
 
-/// This node's part in the gossip, until it is stopped.
+/// This node's gossip service.
 #[derive(Debug)]
-pub(crate) struct Whereabouts {
+pub(crate) struct GossipService {
     gossip: RwLock<Option<Gossip>>,
     address: SocketAddr,
 }
 
-impl Whereabouts {
-    /// Tells `record` through `socket`, which is bound to `port`, on the `boot`th start of the node.
+impl GossipService {
+    /// Starts announcing `record` on `socket`, which is bound to `port`. `boot` is the node's boot counter.
     ///
     /// # Errors
     /// [`StartError`].
@@ -51,7 +51,7 @@ impl Whereabouts {
             advertise: Some(advertised),
             seeds: gossip_seeds(&config.seeds, port),
             keys: KeyRing::new(&config.name, &config.gossip_key, config.gossip_key_other.as_ref()),
-            profile: own::profile(record),
+            profile: advertise::profile(record),
             interval: GossipConfig::INTERVAL,
         };
         let gossip = Gossip::start_on(socket, config).map_err(|error| match error {
@@ -63,17 +63,17 @@ impl Whereabouts {
         Ok(Self { address: gossip.local_address(), gossip: RwLock::new(Some(gossip)) })
     }
 
-    /// Where it listens.
+    /// The listen address.
     pub(crate) const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Everybody heard of.
+    /// All members known through gossip.
     pub(crate) fn members(&self) -> Arc<Members> {
         self.gossip.read().as_ref().map_or_else(Arc::default, Gossip::members)
     }
 
-    /// Who leads a group, by word of the live.
+    /// A group's leader, according to the live members.
     pub(crate) fn hint(&self, group: GroupId) -> Option<NodeId> {
         self.members().leader_hint(group.0).map(|hint| hint.leader)
     }
@@ -83,32 +83,32 @@ impl Whereabouts {
         self.gossip.read().as_ref().is_some_and(Gossip::healthy)
     }
 
-    /// What was sent, heard and dropped.
+    /// The messages sent, received and dropped.
     pub(crate) fn counts(&self) -> Counts {
         self.gossip.read().as_ref().map(Gossip::counts).unwrap_or_default()
     }
 
-    /// Asks at the registered nodes' addresses too.
+    /// Adds the registered nodes as gossip contacts.
     pub(crate) fn follow(&self, control: &Control) {
         let living = control.nodes().values().filter(|node| node.standing != Standing::Dead);
         let addresses = living.filter_map(|node| node.gossip_address.parse().ok()).take(KNOWN_MAX).collect();
         self.with(|gossip| gossip.set_known(addresses));
     }
 
-    /// Tells by which rules this node decides.
+    /// Announces which rules version this node uses.
     pub(crate) fn set_rules(&self, version: RulesVersion) {
         self.with(|gossip| gossip.set_rules(version));
     }
 
-    /// Tells how busy this node is and what it leads.
-    pub(crate) fn tell(&self, load: Load, led: BTreeMap<u32, LeaderHint>) {
+    /// Announces this node's load and the groups that it leads.
+    pub(crate) fn publish(&self, load: Load, led: BTreeMap<u32, LeaderHint>) {
         self.with(|gossip| {
             gossip.set_load(load);
             gossip.set_hints(led);
         });
     }
 
-    /// Says goodbye and stops.
+    /// Announces the node's departure and stops.
     pub(crate) async fn shutdown(&self) {
         let gossip = self.gossip.write().take();
         if let Some(gossip) = gossip {
@@ -116,15 +116,15 @@ impl Whereabouts {
         }
     }
 
-    /// Stops without a word.
+    /// Stops without notifying peers.
     #[cfg(test)]
-    pub(crate) fn fall_silent(&self) {
+    pub(crate) fn kill(&self) {
         self.gossip.write().take();
     }
 
-    fn with(&self, tell: impl FnOnce(&Gossip)) {
+    fn with(&self, action: impl FnOnce(&Gossip)) {
         if let Some(gossip) = self.gossip.read().as_ref() {
-            tell(gossip);
+            action(gossip);
         }
     }
 }
@@ -136,8 +136,8 @@ pub(crate) fn led(runner: &Runner, me: NodeId) -> BTreeMap<u32, LeaderHint> {
     led.filter_map(|group| Some((group.0, LeaderHint { leader: me, term: term(group)? }))).collect()
 }
 
-/// Gossip is first sought where the seeds are, at this node's own gossip port: nodes are set up alike. What else there is
-/// follows from the control group.
+/// Combines the seeds' hosts with this node's gossip port, assuming that nodes are configured alike. The control state
+/// later supplies the actual addresses.
 fn gossip_seeds(seeds: &[String], port: u16) -> Vec<String> {
     seeds.iter().filter_map(|seed| Some(format!("{}:{port}", seed.rsplit_once(':')?.0))).collect()
 }
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gossip_is_sought_where_the_seeds_are() {
+    fn gossip_seeds_use_the_seed_hosts_and_the_local_gossip_port() {
         let seeds = ["n1.example:7601".to_owned(), "[::1]:7601".to_owned()];
         assert_eq!(gossip_seeds(&seeds, 7602), ["n1.example:7602", "[::1]:7602"]);
     }

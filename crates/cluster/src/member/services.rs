@@ -1,4 +1,4 @@
-//! Taking part: from the moment that the node belongs to a cluster.
+//! Starts the replicas, the router and the background tasks, once the node belongs to a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,55 +13,55 @@ use leasehold_model::NodeId;
 use leasehold_wire::peer::Founding;
 use parking_lot::Mutex;
 
-use super::{Inner, Phase, catch_up, contact, happenings, load, place, replicas, slow, standing, watched};
+use super::{Inner, Phase, catch_up, contact, data_check, drain, events, load, monitor, replicas, slow};
 use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::data::blocking;
 use crate::error::StartError;
 use crate::machine::machines;
-use crate::membership::follow::{self, Follower};
 use crate::membership::join::{self, JoinHandler};
+use crate::membership::reconcile::{self, Reconciler};
 use crate::rehome::Rehomer;
 use crate::router::{Router, RouterParts};
 
-/// Founders that vote in the control group at first. More would slow it down; the planner changes who votes later.
+/// Caps the control group's initial voters, because more would slow it down. The planner adjusts the voters later.
 const CONTROL_VOTERS_MAX: usize = 7;
 
 /// How long a node whose disk is full tries to hand over what it leads.
-pub(super) const HAND_OVER_MAX: Duration = Duration::from_secs(2);
+pub(super) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a member runs.
+/// The components that exist only once the node belongs to a cluster.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct Services {
     pub(super) runner: Runner,
     pub(super) router: Router,
     pub(super) coordinator: Coordinator,
     pub(super) rehomer: Rehomer,
-    /// Kept: it is answered for as long as it is there.
+    /// Join requests are served only while this reference is alive.
     pub(super) joins: Arc<JoinHandler>,
 }
 
-/// Starts the replicas and all that follows from them. `peers` are those that were told when the node was let in.
-pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Result<(), StartError> {
+/// Starts all services. `peers` are the addresses from the join reply, if there was one.
+pub(super) async fn start(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Result<(), StartError> {
     inner.phase.send_replace(Phase::Waiting(contact::LEADERLESS.to_owned()));
-    let founding = inner.identity.founded();
-    introduce(inner, founding.as_ref(), &peers)?;
+    let bootstrap_record = inner.identity.own_bootstrap_record();
+    set_initial_peers(inner, bootstrap_record.as_ref(), &peers)?;
     let runner = open_runner(inner).await?;
-    join_control(&runner, founding.as_ref(), inner.data.node()).await?;
-    let (hinting, control) = (Arc::downgrade(inner), inner.control.subscribe());
+    join_control(&runner, bootstrap_record.as_ref(), inner.data.node()).await?;
+    let (weak, control) = (Arc::downgrade(inner), inner.control.subscribe());
     let router = Router::new(RouterParts {
         node: inner.data.node(),
         runner: runner.clone(),
         transport: inner.transport.clone(),
         clock: Arc::clone(&inner.clock),
         control: control.clone(),
-        hint: Arc::new(move |group| hinting.upgrade()?.whereabouts.hint(group)),
+        hint: Arc::new(move |group| weak.upgrade()?.gossip.hint(group)),
     });
     if inner.data.is_first_start() {
         router.catch_up().disable();
     }
     router.serve();
-    let context = context(inner, &runner, &router, founding.clone());
+    let context = context(inner, &runner, &router, bootstrap_record.clone());
     let coordinator = Coordinator::new(Arc::clone(&context));
     let joins = Arc::new(JoinHandler {
         name: inner.config.name.clone(),
@@ -76,8 +76,8 @@ pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Re
     });
     join::serve(&joins);
     coordinator.serve();
-    let first = founding.as_ref().and_then(follow::first_map);
-    let follower = Follower {
+    let first = bootstrap_record.as_ref().and_then(reconcile::first_map);
+    let reconciler = Reconciler {
         me: inner.data.node(),
         data: Arc::clone(&inner.data),
         clock: Arc::clone(&inner.clock),
@@ -90,21 +90,26 @@ pub(super) async fn take(inner: &Arc<Inner>, peers: Vec<(NodeId, String)>) -> Re
         level: 0,
         left: inner.left.clone(),
         leaving: false,
-        told: BTreeMap::new(),
+        known_addresses: BTreeMap::new(),
         preferred: BTreeMap::new(),
     };
     coordinator.run(&inner.stop);
     let rehomer = coordinator.rehomer(router.clone(), inner.config.bounds);
     leasehold_task::spawn(inner.stop.clone().run_until_cancelled_owned(rehomer.clone().run()));
-    if inner.part.set(Part { runner, router, coordinator, rehomer, joins }).is_err() {
+    if inner.services.set(Services { runner, router, coordinator, rehomer, joins }).is_err() {
         return Ok(());
     }
-    run(inner, follower);
+    run(inner, reconciler);
     Ok(())
 }
 
-fn context(inner: &Arc<Inner>, runner: &Runner, router: &Router, founding: Option<Founding>) -> Arc<Context> {
-    let (hearing, router) = (Arc::downgrade(inner), router.clone());
+fn context(
+    inner: &Arc<Inner>,
+    runner: &Runner,
+    router: &Router,
+    bootstrap_record: Option<Founding>,
+) -> Arc<Context> {
+    let (weak, router) = (Arc::downgrade(inner), router.clone());
     Arc::new(Context {
         node: inner.data.node(),
         name: inner.config.name.clone(),
@@ -112,14 +117,12 @@ fn context(inner: &Arc<Inner>, runner: &Runner, router: &Router, founding: Optio
         leaders: Arc::clone(router.leaders()),
         transport: inner.transport.clone(),
         control: inner.control.subscribe(),
-        members: Arc::new(move || {
-            hearing.upgrade().map_or_else(Arc::default, |inner| inner.whereabouts.members())
-        }),
+        members: Arc::new(move || weak.upgrade().map_or_else(Arc::default, |inner| inner.gossip.members())),
         commands: Arc::new(move |command, deadline| {
             let router = router.clone();
             Box::pin(async move { router.command(command, deadline).await })
         }),
-        founding,
+        bootstrap_record,
         rules: inner.config.rules.clone(),
         replace_after: inner.config.replace_after,
         full: inner.log.full(),
@@ -129,13 +132,13 @@ fn context(inner: &Arc<Inner>, runner: &Runner, router: &Router, founding: Optio
     })
 }
 
-/// Says where the others are, as far as is known before the control group tells.
-fn introduce(
+/// Gives the transport the peer addresses that are known before the control state is.
+fn set_initial_peers(
     inner: &Inner,
-    founding: Option<&Founding>,
+    bootstrap_record: Option<&Founding>,
     peers: &[(NodeId, String)],
 ) -> Result<(), StartError> {
-    for founder in founding.iter().flat_map(|founding| &founding.founders) {
+    for founder in bootstrap_record.iter().flat_map(|bootstrap_record| &bootstrap_record.founders) {
         inner.transport.set_peer(founder.id, &founder.peer_address);
     }
     for (node, address) in inner.data.peers()? {
@@ -149,12 +152,12 @@ fn introduce(
 
 async fn open_runner(inner: &Arc<Inner>) -> Result<Runner, StartError> {
     let log = inner.log.clone();
-    let cleared = blocking(&inner.data, move |data| Ok(data.drop_unbegun(&log)?)).await;
+    let cleared = blocking(&inner.data, move |data| Ok(data.remove_empty_replicas(&log)?)).await;
     cleared.map_err(|error| StartError::System {
-        what: "looking through the replicas",
+        what: "scanning the replicas",
         source: io::Error::other(error),
     })?;
-    let ending = inner.fatal.clone();
+    let reporter = inner.fatal.clone();
     let config = RunnerConfig {
         control_timing: Timing::far_apart(),
         snapshot_every: inner.config.snapshot_every,
@@ -164,7 +167,7 @@ async fn open_runner(inner: &Arc<Inner>) -> Result<Runner, StartError> {
             inner.data.groups(),
             inner.data.boot(),
             Arc::new(move |group: GroupId, reason: &str| {
-                ending.tell(&format!("the replica of group {group} failed: {reason}"));
+                reporter.report(&format!("the replica of group {group} failed: {reason}"));
             }),
         )
     };
@@ -173,9 +176,13 @@ async fn open_runner(inner: &Arc<Inner>) -> Result<Runner, StartError> {
     Ok(Runner::open(config, inner.log.clone(), inner.transport.clone(), machines).await?)
 }
 
-/// Founders found the control group's replica, all others start it empty.
-async fn join_control(runner: &Runner, founding: Option<&Founding>, me: NodeId) -> Result<(), CreateError> {
-    let founders = founding.map(voters).filter(|founders| founders.contains(&me));
+/// Initial voters create the control group. Other nodes start an empty replica of it.
+async fn join_control(
+    runner: &Runner,
+    bootstrap_record: Option<&Founding>,
+    me: NodeId,
+) -> Result<(), CreateError> {
+    let founders = bootstrap_record.map(voters).filter(|founders| founders.contains(&me));
     let started = match founders {
         Some(founders) => runner.create_group(GroupId::CONTROL, &founders).await,
         None => runner.join_group(GroupId::CONTROL).await,
@@ -186,44 +193,44 @@ async fn join_control(runner: &Runner, founding: Option<&Founding>, me: NodeId) 
     }
 }
 
-fn voters(founding: &Founding) -> BTreeSet<NodeId> {
-    founding.founders.iter().map(|founder: &NodeRecord| founder.id).take(CONTROL_VOTERS_MAX).collect()
+fn voters(bootstrap_record: &Founding) -> BTreeSet<NodeId> {
+    bootstrap_record.founders.iter().map(|founder: &NodeRecord| founder.id).take(CONTROL_VOTERS_MAX).collect()
 }
 
-/// Starts what a member does beside serving.
-fn run(inner: &Arc<Inner>, follower: Follower) {
-    inner.spawn_until_stopped(follow_control(Arc::clone(inner), follower));
-    inner.spawn_until_stopped(pass_on(Arc::clone(inner)));
-    inner.spawn_until_stopped(mind_the_disk(Arc::clone(inner)));
-    inner.spawn_until_stopped(load::tell(Arc::clone(inner)));
-    inner.spawn_until_stopped(contact::keep(Arc::clone(inner)));
+/// Spawns the background tasks.
+fn run(inner: &Arc<Inner>, reconciler: Reconciler) {
+    inner.spawn_until_stopped(follow_control(Arc::clone(inner), reconciler));
+    inner.spawn_until_stopped(publish_control(Arc::clone(inner)));
+    inner.spawn_until_stopped(watch_disk_full(Arc::clone(inner)));
+    inner.spawn_until_stopped(load::run(Arc::clone(inner)));
+    inner.spawn_until_stopped(contact::run(Arc::clone(inner)));
     inner.spawn_until_stopped(catch_up::watch(Arc::clone(inner)));
-    inner.spawn_until_stopped(place::watch(Arc::clone(inner)));
-    inner.spawn_until_stopped(standing::mind(Arc::clone(inner)));
-    inner.spawn_until_stopped(watched::clocks(Arc::clone(inner)));
+    inner.spawn_until_stopped(data_check::watch(Arc::clone(inner)));
+    inner.spawn_until_stopped(drain::watch(Arc::clone(inner)));
+    inner.spawn_until_stopped(monitor::clocks(Arc::clone(inner)));
     inner.spawn_until_stopped(replicas::compare(Arc::clone(inner)));
     inner.spawn_until_stopped(replicas::watch(Arc::clone(inner)));
     inner.spawn_until_stopped(slow::watch(Arc::clone(inner)));
-    if let Some(leaders) = inner.part.get().map(|part| part.runner.events()) {
+    if let Some(leaders) = inner.services.get().map(|services| services.runner.events()) {
         let (watching, peers) = (Arc::clone(inner), inner.transport.events());
-        inner.spawn_until_stopped(async move { happenings::watch(&watching, leaders, peers).await });
+        inner.spawn_until_stopped(async move { events::watch(&watching, leaders, peers).await });
     }
 }
 
-async fn follow_control(inner: Arc<Inner>, follower: Follower) {
-    if let Err(error) = follower.run().await {
-        inner.fatal.tell(&error.to_string());
+async fn follow_control(inner: Arc<Inner>, reconciler: Reconciler) {
+    if let Err(error) = reconciler.run().await {
+        inner.fatal.report(&error.to_string());
     }
 }
 
-/// A node whose disk is full can't lead: what it leads is handed over, as far as its successors have all of it already.
-async fn mind_the_disk(inner: Arc<Inner>) {
+/// A node with a full disk cannot lead, so it transfers its leaderships to followers that are caught up.
+async fn watch_disk_full(inner: Arc<Inner>) {
     let mut full = inner.log.full();
     while full.changed().await.is_ok() {
         if *full.borrow_and_update() {
             tracing::error!("the disk is full: the node leaves service until there is room for the log");
-            if let Some(part) = inner.part.get() {
-                part.coordinator.step_back(HAND_OVER_MAX).await;
+            if let Some(services) = inner.services.get() {
+                services.coordinator.step_down(HAND_OVER_TIMEOUT).await;
             }
         } else {
             tracing::info!("there is room for the log again: the node is back in service");
@@ -231,15 +238,15 @@ async fn mind_the_disk(inner: Arc<Inner>) {
     }
 }
 
-/// Passes the control state on.
-async fn pass_on(inner: Arc<Inner>) {
+/// Forwards each new control state to gossip, the readiness state and the node's phase.
+async fn publish_control(inner: Arc<Inner>) {
     let mut control = inner.control.subscribe();
     control.mark_changed();
     while control.changed().await.is_ok() {
         let control = Arc::clone(&control.borrow_and_update());
         if control.cluster().is_some() {
-            inner.whereabouts.follow(&control);
-            inner.vitals.note_rules(control.rules_version(), inner.clock.boot());
+            inner.gossip.follow(&control);
+            inner.readiness.note_rules(control.rules_version(), inner.clock.boot());
             inner.phase.send_replace(Phase::Member(control));
         }
     }

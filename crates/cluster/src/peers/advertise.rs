@@ -1,7 +1,7 @@
-//! What a node tells others of itself: its record, and the addresses in it.
+//! This node's advertised addresses and registration record.
 //!
-//! Invariant: an advertised address has a host and a port that others can use; where the configuration doesn't say, it is the
-//! address that this machine reaches the seeds from.
+//! Invariant: an advertised address has a host and a port that peers can use. It defaults to the local address of the route
+//! to the seeds.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -16,24 +16,22 @@ use tokio::time::timeout;
 use crate::config::ClusterConfig;
 use crate::error::StartError;
 
-/// How long a name may take to be looked up.
-const LOOKUP_MAX: Duration = Duration::from_secs(2);
-/// An address for documentation, to see which way traffic would leave. Nothing is sent there.
-const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// An address reserved for documentation, used to find the default route. Nothing is sent to it.
+const EXTERNAL_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// Where others reach this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Advertised {
     /// `host:port` for peers.
     pub(crate) peers: String,
-    /// For gossip.
     pub(crate) gossip: SocketAddr,
 }
 
-/// Finds what to advertise; `peers` is the address that peers are served at, `gossip_port` that of gossip.
+/// Determines the addresses to advertise, from the bound peer address and gossip port.
 ///
 /// # Errors
-/// A setting that is needed after all.
+/// An address cannot be inferred and has to be configured.
 pub(crate) async fn advertised(
     config: &ClusterConfig,
     peers: SocketAddr,
@@ -75,7 +73,7 @@ async fn gossip_ip(config: &ClusterConfig, peers: &str) -> Result<IpAddr, StartE
     })
 }
 
-/// The address that others reach, of a socket that listens on `listening`.
+/// The IP address at which peers can reach a socket bound to `listening`.
 async fn reachable_ip(listening: IpAddr, seeds: &[String]) -> Option<IpAddr> {
     if !listening.is_unspecified() {
         return Some(listening);
@@ -87,18 +85,19 @@ async fn reachable_ip(listening: IpAddr, seeds: &[String]) -> Option<IpAddr> {
             source => sources.push(source),
         }
     }
-    loopback_or(&sources, source_towards(ELSEWHERE))
+    loopback_or(&sources, source_towards(EXTERNAL_ADDRESS))
 }
 
-/// Loopback only where every seed is there, or there is no other way: many machines find their own name on loopback, and
-/// whoever was told that address would call themselves. `None` among `sources`: a seed that can't be looked up yet.
+/// Chooses loopback only if every seed is on loopback or there is no other route. Many machines resolve their own name to
+/// loopback, and peers given that address would connect to themselves. `None` in `sources` is a seed that does not resolve
+/// yet.
 fn loopback_or(sources: &[Option<IpAddr>], outward: Option<IpAddr>) -> Option<IpAddr> {
     let loopback = sources.iter().flatten().next().copied();
     if sources.iter().all(Option::is_some) { loopback.or(outward) } else { outward.or(loopback) }
 }
 
 async fn resolve(address: &str) -> Option<SocketAddr> {
-    timeout(LOOKUP_MAX, lookup_host(address)).await.ok()?.ok()?.next()
+    timeout(LOOKUP_TIMEOUT, lookup_host(address)).await.ok()?.ok()?.next()
 }
 
 /// The address that traffic to `target` would leave from. Connecting a UDP socket sends nothing.
@@ -110,7 +109,7 @@ fn source_towards(target: SocketAddr) -> Option<IpAddr> {
     socket.local_addr().ok().map(|address| address.ip()).filter(|ip| !ip.is_unspecified())
 }
 
-/// This node as it registers.
+/// This node's registration record.
 pub(crate) fn record(config: &ClusterConfig, id: NodeId, advertised: &Advertised) -> NodeRecord {
     NodeRecord {
         id,
@@ -126,7 +125,7 @@ pub(crate) fn record(config: &ClusterConfig, id: NodeId, advertised: &Advertised
     }
 }
 
-/// This node as gossip tells it.
+/// This node's gossip profile.
 pub(crate) fn profile(record: &NodeRecord) -> Profile {
     Profile {
         name: record.name.clone(),
@@ -150,8 +149,8 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_that_finds_its_own_name_on_loopback_does_not_tell_others_that_address() {
-        let (own, outward) = (Some(IpAddr::V4(Ipv4Addr::LOCALHOST)), Some(ELSEWHERE.ip()));
+    fn a_seed_whose_name_resolves_to_loopback_does_not_advertise_loopback() {
+        let (own, outward) = (Some(IpAddr::V4(Ipv4Addr::LOCALHOST)), Some(EXTERNAL_ADDRESS.ip()));
         assert_eq!(loopback_or(&[own, None], outward), outward);
         assert_eq!(loopback_or(&[own, own], outward), own);
         assert_eq!(loopback_or(&[own, None], None), own);
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_listens_on_all_addresses_is_reached_where_it_reaches_the_seeds_from() {
+    async fn a_wildcard_listener_advertises_its_source_address_towards_the_seeds() {
         let any = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
         let seeds = ["127.0.0.1:7601".to_owned()];
         assert_eq!(reachable_ip(any, &seeds).await, Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));

@@ -1,6 +1,6 @@
-//! Looks at what becomes a trouble slowly: the room on the disk, and how far nodes' clocks are apart.
+//! Monitors free disk space and the clock offsets between nodes.
 //!
-//! Invariant: it is a look from outside; nothing waits for it.
+//! Invariant: no check waits for these measurements.
 
 use std::io;
 use std::path::Path;
@@ -15,36 +15,34 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{Cluster, Inner};
 use crate::peers::calls::CLOCK;
-use crate::peers::survey::{Heard, Survey, others};
+use crate::peers::survey::{PeerReply, Survey, others};
 use crate::router::READING_MAX;
 use crate::warnings::{ClockOffset, Clocks, Disk};
 
-/// Time between two looks at the disk.
 const DISK_EVERY: Duration = Duration::from_secs(10);
-/// Time between two looks at clocks: operators see the last one, of a node that has just come too. It is a short message to
-/// each node.
+/// Short, so that operators soon see the offset of a new node. Each round costs one small message per node.
 const CLOCKS_EVERY: Duration = Duration::from_secs(2);
 
-/// Looks at the disk until the node stops.
+/// Samples free disk space until the node stops.
 pub(super) async fn disk(inner: Arc<Inner>) {
     let mut tick = interval(DISK_EVERY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
         let path = inner.config.data.clone();
-        match spawn_blocking(move || room(&path)).await {
-            Ok(Ok(disk)) => inner.warnings.saw_disk(disk, inner.config.disk_free_min_bytes),
-            Ok(Err(error)) => tracing::debug!(%error, "the disk can't be looked at"),
+        match spawn_blocking(move || disk_space(&path)).await {
+            Ok(Ok(disk)) => inner.warnings.record_disk(disk, inner.config.disk_free_min_bytes),
+            Ok(Err(error)) => tracing::debug!(%error, "could not read free disk space"),
             Err(_) => return,
         }
     }
 }
 
-fn room(path: &Path) -> io::Result<Disk> {
-    let told = rustix::fs::statvfs(path)?;
+fn disk_space(path: &Path) -> io::Result<Disk> {
+    let stats = rustix::fs::statvfs(path)?;
     Ok(Disk {
-        free_bytes: told.f_bavail.saturating_mul(told.f_frsize),
-        size_bytes: told.f_blocks.saturating_mul(told.f_frsize),
+        free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
+        size_bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
     })
 }
 
@@ -54,23 +52,23 @@ pub(super) async fn clocks(inner: Arc<Inner>) {
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
-        let clocks = look(&inner).await;
-        inner.warnings.saw_clocks(clocks, inner.config.clock_offset_max);
+        let clocks = measure_offsets(&inner).await;
+        inner.warnings.record_clocks(clocks, inner.config.clock_offset_max);
     }
 }
 
-/// What time it is at the others, beside this node's clock.
-async fn look(inner: &Inner) -> Clocks {
+/// Measures each peer's wall clock against this node's.
+async fn measure_offsets(inner: &Inner) -> Clocks {
     let names = others(&inner.control.borrow(), inner.data.node());
     let (wall, began) = (inner.clock.wall(), Instant::now());
     let survey = Survey { kind: CLOCK, payload: Bytes::new(), within: READING_MAX };
-    let heard = survey.ask(&inner.transport, names.keys().copied()).await;
-    let majority = inner.part.get().map(|part| &part.router.catch_up().clock);
+    let replies = survey.ask(&inner.transport, names.keys().copied()).await;
+    let majority = inner.services.get().map(|services| &services.router.catch_up().clock);
     // After a restart the members are unknown until the control group has been replayed.
     if let Some(majority) = majority.filter(|_| !names.is_empty()) {
         majority.retain(|node| names.contains_key(node));
     }
-    let offset = |Heard { node, answer, asked_at, took }| {
+    let offset = |PeerReply { node, answer, asked_at, took }| {
         let theirs = ClockReply::decode(answer?).ok()?.wall;
         if let Some(majority) = majority {
             let since_reply = u64::try_from(asked_at.elapsed().saturating_sub(took).as_nanos()).ok()?;
@@ -80,17 +78,17 @@ async fn look(inner: &Inner) -> Clocks {
         let asked = WallTime(wall.0.saturating_add(since));
         Some((node, (Arc::clone(names.get(&node)?), ClockOffset::between(asked, took, theirs))))
     };
-    heard.into_iter().filter_map(offset).collect()
+    replies.into_iter().filter_map(offset).collect()
 }
 
 impl Cluster {
-    /// The disk that this node's data is on, as it was last looked at.
+    /// The latest measurement of the data directory's disk.
     #[must_use]
     pub fn disk(&self) -> Option<Disk> {
         self.0.warnings.disk()
     }
 
-    /// How far the other nodes' clocks are from this one's, as far as they answered when they were last asked.
+    /// The clock offsets of the peers that replied in the latest round.
     #[must_use]
     pub fn clocks(&self) -> Clocks {
         self.0.warnings.clocks()

@@ -1,7 +1,7 @@
-//! Founders that crash, restart, lose their disks and their messages, over many seeds.
+//! A randomized model of bootstrap with crashes, restarts, lost disks and lost messages.
 //!
-//! Invariant: at most one founding ever stands on a majority of its founders' disks while no more than a minority of the
-//! disks are lost; and once all are up with their disks, all have the same one.
+//! Invariant: at most one bootstrap record is ever stored by a majority of its members, provided that only a minority of
+//! disks is lost. Once all nodes are up with their disks, all have the same record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,22 +10,22 @@ use leasehold_wire::peer::{FormReply, FormRequest, Founding};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::super::{Heard, Step, answer, names, next};
-use super::{founding, request, seed};
+use super::super::{SeedResponse, Step, answer, names, next};
+use super::{bootstrap_record, request, seed};
 
-type Judge = fn(&FormRequest, &BTreeMap<String, Heard>) -> Step;
+type Judge = fn(&FormRequest, &BTreeMap<String, SeedResponse>) -> Step;
 
-/// A founder's place: its disk, and its process while it runs.
+/// An initial member: its disk, and its process while it runs.
 struct Place {
-    /// Drawn with the disk.
+    /// Generated for each new disk.
     request: FormRequest,
     stored: Option<Founding>,
-    heard: Option<BTreeMap<String, Heard>>,
+    heard: Option<BTreeMap<String, SeedResponse>>,
 }
 
 struct World {
     places: Vec<Place>,
-    /// Offers on their way, to a place.
+    /// Offers in flight, with their destinations.
     offers: Vec<(usize, Founding)>,
     losses_left: usize,
     next_id: u64,
@@ -58,7 +58,7 @@ impl World {
         self.rng.random_range(0..self.places.len())
     }
 
-    /// Something happens.
+    /// Applies one random event.
     fn happen(&mut self) {
         let one = self.any();
         match self.rng.random_range(0..100) {
@@ -81,9 +81,9 @@ impl World {
         let answerer = &self.places[other];
         let heard = match &answerer.heard {
             Some(_) if !lost => {
-                Heard::Said(answer(&answerer.request, answerer.stored.as_ref(), None, &asker))
+                SeedResponse::Reply(answer(&answerer.request, answerer.stored.as_ref(), None, &asker))
             }
-            _ => Heard::Nothing("unreachable".to_owned()),
+            _ => SeedResponse::Failed("unreachable".to_owned()),
         };
         if let Some(known) = &mut self.places[one].heard {
             known.insert(seed(other), heard);
@@ -94,15 +94,15 @@ impl World {
         let place = &self.places[one];
         let Some(heard) = place.heard.as_ref().filter(|_| place.stored.is_none()) else { return };
         match (self.judge)(&place.request, heard) {
-            Step::Agree(founding) => self.places[one].stored = Some(founding),
-            Step::Found(founders) => {
+            Step::Accept(bootstrap_record) => self.places[one].stored = Some(bootstrap_record),
+            Step::Bootstrap(founders) => {
                 self.foundings += 1;
-                let founding = founding(self.foundings, founders);
-                self.places[one].stored = Some(founding.clone());
+                let bootstrap_record = bootstrap_record(self.foundings, founders);
+                self.places[one].stored = Some(bootstrap_record.clone());
                 let others = (0..self.places.len()).filter(|other| *other != one);
-                self.offers.extend(others.map(|other| (other, founding.clone())));
+                self.offers.extend(others.map(|other| (other, bootstrap_record.clone())));
                 if self.rng.random_ratio(1, 4) {
-                    // The worst moment: what it stored is gone, and its offers are on their way.
+                    // The worst case: its stored record is lost while its offers are in flight.
                     self.lose(one);
                 }
             }
@@ -116,10 +116,10 @@ impl World {
             return;
         }
         let at = self.rng.random_range(0..self.offers.len());
-        let (to, founding) = self.offers.swap_remove(at);
+        let (to, bootstrap_record) = self.offers.swap_remove(at);
         let place = &mut self.places[to];
-        if place.heard.is_some() && place.stored.is_none() && names(&founding, &place.request) {
-            place.stored = Some(founding);
+        if place.heard.is_some() && place.stored.is_none() && names(&bootstrap_record, &place.request) {
+            place.stored = Some(bootstrap_record);
         }
     }
 
@@ -128,7 +128,7 @@ impl World {
     }
 
     fn lose(&mut self, one: usize) {
-        // Before anything was founded a loss shows nothing.
+        // Losing a disk before there is a record tests nothing.
         if self.losses_left == 0 || self.foundings == 0 {
             return;
         }
@@ -138,18 +138,19 @@ impl World {
         self.places[one] = Place { request, stored: None, heard: None };
     }
 
-    /// Notes which founding stands on a majority of its founders' disks.
+    /// Notes which record is stored by a majority of its members.
     fn count(&mut self) {
-        for founding in self.places.iter().filter_map(|place| place.stored.as_ref()) {
-            let stands =
-                |place: &&Place| place.stored.as_ref() == Some(founding) && names(founding, &place.request);
-            if self.places.iter().filter(stands).count() * 2 > founding.founders.len() {
-                self.won.insert(founding.cluster.id);
+        for bootstrap_record in self.places.iter().filter_map(|place| place.stored.as_ref()) {
+            let stands = |place: &&Place| {
+                place.stored.as_ref() == Some(bootstrap_record) && names(bootstrap_record, &place.request)
+            };
+            if self.places.iter().filter(stands).count() * 2 > bootstrap_record.founders.len() {
+                self.won.insert(bootstrap_record.cluster.id);
             }
         }
     }
 
-    /// Everybody is up and hears everybody, for a while.
+    /// Runs for a while without faults.
     fn settle(&mut self) {
         let count = self.places.len();
         for _ in 0..4 {
@@ -172,7 +173,7 @@ fn run(founders: usize, losses: usize, judge: Judge, seed: u64) -> World {
 }
 
 #[test]
-fn no_two_foundings_ever_stand_on_a_majority() {
+fn two_bootstrap_records_never_both_reach_a_majority() {
     let mut lost = 0;
     for (founders, losses) in [(3, 0), (3, 1), (5, 2), (4, 1)] {
         for seed in 0..2_000 {
@@ -190,7 +191,7 @@ fn no_two_foundings_ever_stand_on_a_majority() {
 }
 
 #[test]
-fn with_their_disks_all_founders_come_to_one_founding() {
+fn without_disk_loss_all_nodes_agree_on_one_record() {
     for founders in [1, 2, 3, 5] {
         for seed in 0..500 {
             let mut world = run(founders, 0, next, seed);
@@ -204,20 +205,22 @@ fn with_their_disks_all_founders_come_to_one_founding() {
     }
 }
 
-/// As [`next`], but takes a majority of the seeds for all of them.
-fn hasty(me: &FormRequest, heard: &BTreeMap<String, Heard>) -> Step {
+/// Like [`next`], with a planted bug: it waits only for a majority of the seeds.
+fn hasty(me: &FormRequest, heard: &BTreeMap<String, SeedResponse>) -> Step {
     let forming: Vec<&FormRequest> = heard
         .values()
         .filter_map(|heard| match heard {
-            Heard::Said(FormReply::Forming(other)) => Some(other),
-            Heard::Said(FormReply::Formed(_) | FormReply::Founding(_)) | Heard::Nothing(_) => None,
+            SeedResponse::Reply(FormReply::Forming(other)) => Some(other),
+            SeedResponse::Reply(FormReply::Formed(_) | FormReply::Founding(_)) | SeedResponse::Failed(_) => {
+                None
+            }
         })
         .collect();
     match next(me, heard) {
         Step::Wait(_) if forming.len() * 2 > me.seeds.len() && me.seeds.first() == Some(&seed_of(me)) => {
-            Step::Found(forming.into_iter().map(|other| other.record.clone()).collect())
+            Step::Bootstrap(forming.into_iter().map(|other| other.record.clone()).collect())
         }
-        step @ (Step::Wait(_) | Step::Agree(_) | Step::Join { .. } | Step::Found(_)) => step,
+        step @ (Step::Wait(_) | Step::Accept(_) | Step::Join { .. } | Step::Bootstrap(_)) => step,
     }
 }
 
@@ -226,7 +229,7 @@ fn seed_of(me: &FormRequest) -> String {
 }
 
 #[test]
-fn founding_before_all_have_answered_would_be_noticed() {
+fn the_model_catches_bootstrapping_before_all_seeds_reply() {
     let broken = (0..2_000).filter(|seed| run(3, 1, hasty, *seed).won.len() > 1).count();
     assert!(broken > 0, "the model can't tell a hasty founder from a careful one");
 }

@@ -1,9 +1,9 @@
-//! Follows the control group: where peers are, which replicas belong here, whom the map wants to lead.
+//! Reconciles this node with the control state: peer addresses, local replicas and preferred leaders.
 //!
-//! Invariant: a replica is founded only by those that the first map named, with the voters that it named; any other starts
-//! empty and waits for its leader. A replica is removed only when neither the map nor a move names this node and the
-//! group's leader has said just now that it has no part in the group: the state that a node follows may be old, and so may
-//! an answer that was read before the machine was suspended.
+//! Invariant: only the nodes in the first shard map create a group, with that map's voters. Any other replica starts empty
+//! and waits for its leader. A replica is removed only if neither the map nor a move names this node, and the group's
+//! leader has just confirmed that it is not a member. The local control state may be stale, and so may a reply from before
+//! a suspend.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,19 +24,18 @@ use crate::data::{DataDir, blocking};
 use crate::error::StartError;
 use crate::peers::calls::STATUS;
 
-/// How often everything is looked at although nothing changed: what failed before is tried again.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// How long a leader may take to say who has a part in its group.
-const STATUS_MAX: Duration = Duration::from_secs(1);
+/// How often to reconcile when nothing changes, which retries failed steps.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How old the leader's answer may be when a replica is removed. A node that has no part in a group takes longer to vote in it
-/// again: the planner has to decide on a move, the replica to catch up, the group to change its voters.
+/// The maximum age of the leader's confirmation when a replica is removed. Becoming a voter again takes longer: the planner
+/// must start a move, the replica must catch up, and the group must change its voters.
 const ANSWER_AGE_MAX: Nanos = Nanos::from_millis(1_500);
 
 /// What to do about the replica of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Found it, with these voters.
+    /// Create the group with these voters.
     Create(GroupId, BTreeSet<NodeId>),
     /// Start it empty.
     Join(GroupId),
@@ -44,9 +43,9 @@ pub(crate) enum Action {
     Remove(GroupId),
 }
 
-/// Why a node can't follow any more.
+/// A fatal error during reconciliation.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FollowError {
+pub(crate) enum ReconcileError {
     /// The cluster runs at a level that this program doesn't support.
     #[error("{0}")]
     Level(StartError),
@@ -58,53 +57,54 @@ pub(crate) enum FollowError {
     Remove(std::io::Error),
 }
 
-/// The shards' map that a founding leads to, the same on every founder.
-pub(crate) fn first_map(founding: &Founding) -> Option<ShardMap> {
+/// Computes the first shard map from the bootstrap record. Every initial member gets the same result.
+pub(crate) fn first_map(bootstrap_record: &Founding) -> Option<ShardMap> {
     let layout = Layout {
-        shards: Shards::new(founding.cluster.shards).ok()?,
-        replicas: usize::try_from(founding.cluster.replicas).ok()?,
+        shards: Shards::new(bootstrap_record.cluster.shards).ok()?,
+        replicas: usize::try_from(bootstrap_record.cluster.replicas).ok()?,
     };
-    let members: Vec<_> = founding.founders.iter().map(NodeRecord::member).collect();
+    let members: Vec<_> = bootstrap_record.founders.iter().map(NodeRecord::member).collect();
     placement::first_map(&layout, &members).ok()
 }
 
-/// What to do about shards' replicas on `me`, which has those of `here`. `first` is the first map, where it is known.
+/// The actions that bring the replicas on `me` in line with the map. `here` lists its current replicas, and `first` is the
+/// first shard map, if known.
 ///
-/// Who is named by the map and has nothing either is a founder that never came to found, or has seen the map before the
-/// move that led to it: what it was a part of from the beginning it founds, since that may be missing everywhere else too.
+/// An assigned replica can be missing because this initial member never created it, or because the node saw the map without
+/// the move that led to it. An initial voter creates the group, since it may not exist anywhere else either.
 pub(crate) fn wanted(
     control: &Control,
     first: Option<&ShardMap>,
     me: NodeId,
     here: &BTreeSet<GroupId>,
 ) -> Vec<Action> {
-    let about = |(shard, placement): (ShardId, &leasehold_placement::Placement)| {
+    let action_for = |(shard, placement): (ShardId, &leasehold_placement::Placement)| {
         let group = GroupId::of_shard(shard);
         let moving = control.moves().get(&shard);
-        let comes = moving.is_some_and(|moving| moving.to == Some(me));
-        let leaves = moving.is_some_and(|moving| moving.from == Some(me));
-        let stands = placement.replicas.contains(&me);
-        match (here.contains(&group), stands, comes) {
-            (true, false, false) if !leaves => Some(Action::Remove(group)),
+        let incoming = moving.is_some_and(|moving| moving.to == Some(me));
+        let outgoing = moving.is_some_and(|moving| moving.from == Some(me));
+        let assigned = placement.replicas.contains(&me);
+        match (here.contains(&group), assigned, incoming) {
+            (true, false, false) if !outgoing => Some(Action::Remove(group)),
             (true, _, _) | (false, false, false) => None,
             (false, _, true) => Some(Action::Join(group)),
             (false, true, false) => {
-                Some(founders_of(control, first, shard).map_or(Action::Join(group), |founders| {
+                Some(initial_voters(control, first, shard).map_or(Action::Join(group), |founders| {
                     if founders.contains(&me) { Action::Create(group, founders) } else { Action::Join(group) }
                 }))
             }
         }
     };
-    (0..).map(ShardId).zip(&control.map().shards).filter_map(about).collect()
+    (0..).map(ShardId).zip(&control.map().shards).filter_map(action_for).collect()
 }
 
-fn founders_of(control: &Control, first: Option<&ShardMap>, shard: ShardId) -> Option<BTreeSet<NodeId>> {
+fn initial_voters(control: &Control, first: Option<&ShardMap>, shard: ShardId) -> Option<BTreeSet<NodeId>> {
     let map = if control.epoch().0 == 1 { Some(control.map()) } else { first };
     let placement = map?.shards.get(usize::try_from(shard.0).ok()?)?;
     Some(placement.replicas.iter().copied().collect())
 }
 
-/// Whether the replica of `group` may be removed on a leader's answer of this age: nothing may have come of it since.
+/// Whether the replica is still unassigned, and the leader's confirmation is recent enough to act on.
 pub(crate) fn may_remove(
     control: &Control,
     first: Option<&ShardMap>,
@@ -130,15 +130,15 @@ fn holds_shards(control: &Control, node: NodeId) -> bool {
     control.map().shards.iter().any(|shard| shard.replicas.contains(&node))
 }
 
-/// Where the other nodes are that aren't dead.
+/// The addresses of all other nodes that are not dead.
 pub(crate) fn addresses(control: &Control, me: NodeId) -> BTreeMap<NodeId, Arc<str>> {
     let others = control.nodes().values().filter(|node| node.id != me && node.standing != Standing::Dead);
     others.map(|node| (node.id, Arc::clone(&node.peer_address))).collect()
 }
 
-/// See the module.
+/// The reconciliation loop.
 #[derive(Debug)]
-pub(crate) struct Follower {
+pub(crate) struct Reconciler {
     pub(crate) me: NodeId,
     pub(crate) data: Arc<DataDir>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -146,32 +146,32 @@ pub(crate) struct Follower {
     pub(crate) transport: Transport,
     pub(crate) control: watch::Receiver<Arc<Control>>,
     pub(crate) first: Option<ShardMap>,
-    /// A node whose disk is full wants to lead nothing.
+    /// Whether the disk is full, in which case the node does not seek leadership.
     pub(crate) full: watch::Receiver<bool>,
     /// The feature levels that this program supports.
     pub(crate) levels: FeatureLevels,
-    /// The one that was remembered.
+    /// The feature level last stored in the metadata.
     pub(crate) level: u32,
-    /// Told when this node was decommissioned.
+    /// Set when this node's decommission has finished.
     pub(crate) left: watch::Sender<bool>,
-    /// It was being decommissioned when it was last looked at.
+    /// Whether the node was being decommissioned in the previous pass.
     pub(crate) leaving: bool,
-    /// What was told to the transport: an address that was found otherwise stands until the registered one changes.
-    pub(crate) told: BTreeMap<NodeId, Arc<str>>,
-    /// What was told to the runner.
+    /// The addresses last given to the transport. A rediscovered address stays in use until the registered one changes.
+    pub(crate) known_addresses: BTreeMap<NodeId, Arc<str>>,
+    /// The leadership preferences last given to the runner.
     pub(crate) preferred: BTreeMap<GroupId, bool>,
 }
 
-impl Follower {
+impl Reconciler {
     /// Follows until the control group's replica is gone, or this node was decommissioned.
     ///
     /// # Errors
-    /// [`FollowError`]: the node can't go on.
-    pub(crate) async fn run(mut self) -> Result<(), FollowError> {
+    /// A [`ReconcileError`] is fatal.
+    pub(crate) async fn run(mut self) -> Result<(), ReconcileError> {
         loop {
             let control = Arc::clone(&self.control.borrow_and_update());
             if control.cluster().is_some() {
-                self.keep_level(&control).await?;
+                self.check_level(&control).await?;
                 if self.has_left(&control) {
                     self.left.send_replace(true);
                     return Ok(());
@@ -184,23 +184,23 @@ impl Follower {
                     changed = self.full.changed() => changed.is_ok(),
                 }
             };
-            if let Ok(false) = timeout(LOOK_EVERY, changed).await {
+            if let Ok(false) = timeout(POLL_INTERVAL, changed).await {
                 return Ok(());
             }
         }
     }
 
-    /// Ends a program that doesn't support the level, and remembers it for the next one.
-    async fn keep_level(&mut self, control: &Control) -> Result<(), FollowError> {
+    /// Fails if this binary does not support the cluster's feature level. Otherwise stores the level for the next start.
+    async fn check_level(&mut self, control: &Control) -> Result<(), ReconcileError> {
         let level = control.feature_level();
         if !self.levels.hold(level) {
-            return Err(FollowError::Level(StartError::Level { level, supported: self.levels }));
+            return Err(ReconcileError::Level(StartError::Level { level, supported: self.levels }));
         }
         if level != self.level {
             match blocking(&self.data, move |data| data.set_level(level)).await {
                 Ok(()) => self.level = level,
-                // It is tried again at the next look; the log says it as well.
-                Err(error) => tracing::warn!(%error, "the feature level can't be remembered"),
+                // The next pass retries. The level is also in the Raft log.
+                Err(error) => tracing::warn!(%error, "the feature level could not be stored"),
             }
         }
         Ok(())
@@ -217,44 +217,44 @@ impl Follower {
         self.leaving && !holds_shards(control, self.me)
     }
 
-    async fn follow(&mut self, control: &Control) -> Result<(), FollowError> {
-        self.tell_addresses(control).await;
+    async fn follow(&mut self, control: &Control) -> Result<(), ReconcileError> {
+        self.update_addresses(control).await;
         let here = self.runner.groups().into_iter().collect();
         let (removals, rest): (Vec<_>, Vec<_>) = wanted(control, self.first.as_ref(), self.me, &here)
             .into_iter()
             .partition(|action| matches!(action, Action::Remove(_)));
         for action in rest {
-            self.carry_out(control, action).await?;
+            self.execute(control, action).await?;
         }
-        self.tell_preferred(control);
+        self.update_preferred(control);
         for action in removals {
-            self.carry_out(control, action).await?;
+            self.execute(control, action).await?;
         }
         Ok(())
     }
 
-    async fn tell_addresses(&mut self, control: &Control) {
+    async fn update_addresses(&mut self, control: &Control) {
         let addresses = addresses(control, self.me);
         let known: BTreeSet<NodeId> = self.transport.peers().into_iter().map(|(node, _)| node).collect();
         for (node, address) in &addresses {
-            if self.told.get(node) != Some(address) || !known.contains(node) {
+            if self.known_addresses.get(node) != Some(address) || !known.contains(node) {
                 self.transport.set_peer(*node, address);
             }
         }
         for gone in known.iter().filter(|node| !addresses.contains_key(node)) {
             self.transport.remove_peer(*gone);
         }
-        if self.told != addresses {
+        if self.known_addresses != addresses {
             let peers: Vec<_> = addresses.iter().map(|(node, at)| (*node, Arc::clone(at))).collect();
             match blocking(&self.data, move |data| data.set_peers(&peers)).await {
-                Ok(()) => self.told = addresses,
-                // They are told again at the next look; until then a restart asks at the seeds.
-                Err(error) => tracing::warn!(%error, "the peers' addresses can't be remembered"),
+                Ok(()) => self.known_addresses = addresses,
+                // The next pass retries. Until then, a restart falls back to the seeds.
+                Err(error) => tracing::warn!(%error, "the peers' addresses could not be stored"),
             }
         }
     }
 
-    async fn carry_out(&mut self, control: &Control, action: Action) -> Result<(), FollowError> {
+    async fn execute(&mut self, control: &Control, action: Action) -> Result<(), ReconcileError> {
         tracing::debug!(?action, epoch = control.epoch().0, "replica");
         let outcome = match action {
             Action::Create(group, voters) => self.runner.create_group(group, &voters).await,
@@ -270,11 +270,10 @@ impl Follower {
         }
     }
 
-    /// Removes a replica if the group's leader agrees. Where too much has passed since it was asked, that waits for the next
-    /// look.
-    async fn remove(&mut self, control: &Control, group: GroupId) -> Result<(), FollowError> {
+    /// Removes a replica if the group's leader confirms. If the confirmation is too old, the next pass retries.
+    async fn remove(&mut self, control: &Control, group: GroupId) -> Result<(), ReconcileError> {
         let asked_at = self.clock.boot();
-        if !self.has_no_part(control, group).await {
+        if !self.leader_confirms_removal(control, group).await {
             return Ok(());
         }
         let now = Arc::clone(&self.control.borrow());
@@ -283,18 +282,18 @@ impl Follower {
             tracing::debug!(group = group.0, age = answer_age.0, "a replica stays: the answer is too old");
             return Ok(());
         }
-        self.runner.remove_group(group).await.map_err(FollowError::Remove)?;
+        self.runner.remove_group(group).await.map_err(ReconcileError::Remove)?;
         self.preferred.remove(&group);
         Ok(())
     }
 
-    /// Whether the group's leader says that this node neither votes in it nor learns.
-    async fn has_no_part(&self, control: &Control, group: GroupId) -> bool {
+    /// Whether the group's leader reports that this node is neither a voter nor a learner.
+    async fn leader_confirms_removal(&self, control: &Control, group: GroupId) -> bool {
         let replicas = group.shard().and_then(|shard| usize::try_from(shard.0).ok());
         let replicas = replicas.and_then(|shard| control.map().shards.get(shard));
         for node in replicas.iter().flat_map(|placement| &placement.replicas) {
             let request = StatusRequest { groups: vec![group.0], hash: false }.encode();
-            let answer = self.transport.call(*node, STATUS, GroupId::CONTROL, request, STATUS_MAX).await;
+            let answer = self.transport.call(*node, STATUS, GroupId::CONTROL, request, STATUS_TIMEOUT).await;
             let Some(reply) = answer.ok().and_then(|answer| StatusReply::decode(answer).ok()) else {
                 continue;
             };
@@ -307,7 +306,7 @@ impl Follower {
         false
     }
 
-    fn tell_preferred(&mut self, control: &Control) {
+    fn update_preferred(&mut self, control: &Control) {
         let full = *self.full.borrow_and_update();
         let drained = control.nodes().get(&self.me).is_some_and(|node| node.standing == Standing::Draining);
         for (shard, placement) in (0..).map(ShardId).zip(&control.map().shards) {

@@ -1,4 +1,4 @@
-//! Which replicas a node founds, starts and gives up.
+//! Which replicas a node creates, joins and removes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,13 +26,13 @@ fn record(id: u64) -> NodeRecord {
     }
 }
 
-fn founding() -> Founding {
+fn bootstrap_record() -> Founding {
     let cluster = Cluster { id: ClusterId(1), secret: [0; 16], shards: 2, replicas: 3 };
     Founding { cluster, name: "main".to_owned(), founders: (1..=3).map(record).collect() }
 }
 
 fn first() -> ShardMap {
-    first_map(&founding()).unwrap()
+    first_map(&bootstrap_record()).unwrap()
 }
 
 fn apply(control: &mut Control, command: Command) {
@@ -43,7 +43,7 @@ fn apply(control: &mut Control, command: Command) {
 /// A cluster of nodes 1 to 3 that all hold both shards, and of node 4 that holds nothing.
 fn control() -> Control {
     let mut control = Control::new();
-    let Founding { cluster, founders, .. } = founding();
+    let Founding { cluster, founders, .. } = bootstrap_record();
     apply(&mut control, Command::Create { cluster, nodes: founders, map: first() });
     apply(&mut control, Command::Register(record(4)));
     control
@@ -72,20 +72,20 @@ fn create(group: u32) -> Action {
 }
 
 #[test]
-fn those_that_the_first_map_names_found_what_they_lack() {
+fn nodes_in_the_first_map_create_their_missing_groups() {
     check(&control(), 2, &[0], &[create(1), create(2)]);
     check(&control(), 2, &[0, 1], &[create(2)]);
     check(&control(), 2, &[0, 1, 2], &[]);
 }
 
 #[test]
-fn who_is_named_nowhere_holds_nothing() {
+fn an_unassigned_node_holds_no_replica() {
     check(&control(), 4, &[0], &[]);
     check(&Control::new(), 1, &[0], &[]);
 }
 
 #[test]
-fn who_a_move_brings_starts_empty_and_who_it_takes_stays_until_it_is_over() {
+fn a_move_target_starts_empty_and_its_source_stays_until_the_end() {
     let mut control = control();
     apply(&mut control, moving(Phase::Learning));
     check(&control, 4, &[0], &[Action::Join(GroupId(1))]);
@@ -111,7 +111,7 @@ fn a_replica_is_not_removed_on_an_answer_from_before_a_suspend_or_once_it_is_wan
 }
 
 #[test]
-fn a_founder_that_never_came_to_it_founds_under_a_later_map_too() {
+fn a_late_initial_member_creates_its_groups_under_a_newer_map() {
     let mut control = control();
     moved(&mut control);
     check(&control, 1, &[0], &[create(1), create(2)]);
@@ -120,7 +120,7 @@ fn a_founder_that_never_came_to_it_founds_under_a_later_map_too() {
 }
 
 #[test]
-fn who_knows_no_founding_starts_empty_under_a_later_map() {
+fn without_the_bootstrap_record_a_replica_starts_empty_under_a_newer_map() {
     let mut control = control();
     moved(&mut control);
     let here = BTreeSet::new();
@@ -129,7 +129,7 @@ fn who_knows_no_founding_starts_empty_under_a_later_map() {
 }
 
 #[test]
-fn peers_are_all_others_that_live() {
+fn peers_are_all_other_nodes_that_are_not_dead() {
     let mut control = control();
     let (node, standing) = (NodeId(3), Standing::Dead);
     apply(&mut control, Command::SetStanding { node, standing, by: "x".into() });

@@ -1,6 +1,6 @@
-//! TLS between nodes: each shows a node's certificate of the cluster, and takes nothing else.
+//! Mutual TLS between nodes. Both sides must present a node certificate of the cluster.
 //!
-//! Invariant: a connection ends with the certificate of either side. It is made anew, with what both have by then.
+//! Invariant: a connection is closed when either certificate expires. The nodes reconnect with their current certificates.
 
 use std::future::Future as _;
 use std::io;
@@ -10,13 +10,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use leasehold_consensus::transport::{Plain, Secure, SecureStream, Wrapped};
-use leasehold_identity::{Callee, Credentials, Door, server_valid_for};
+use leasehold_identity::{Callee, Credentials, ListenerKind, server_valid_for};
 use leasehold_model::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, split};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
-/// What peers' connections are wrapped in.
+/// The security layer for peer connections: TLS if there are credentials, otherwise plaintext.
 pub(crate) fn secure(credentials: Option<Credentials>) -> Arc<dyn Secure> {
     match credentials {
         Some(credentials) => Arc::new(Tls(credentials)),
@@ -24,7 +24,7 @@ pub(crate) fn secure(credentials: Option<Credentials>) -> Arc<dyn Secure> {
     }
 }
 
-/// Which node of its cluster a certificate's holder is, it doesn't say: a hello does, and every node is trusted to say so.
+/// A certificate proves membership, but not a node id. Each node is trusted to state its id in the transport's handshake.
 #[derive(Clone, Debug)]
 struct Tls(Credentials);
 
@@ -40,20 +40,21 @@ impl Secure for Tls {
     fn accept(&self, stream: TcpStream) -> Wrapped<'_> {
         Box::pin(async move {
             let peer = stream.peer_addr().ok();
-            let accepted = self.0.accept_from(Door::Peers, peer, stream).await.map_err(io::Error::other)?;
+            let accepted =
+                self.0.accept_from(ListenerKind::Peers, peer, stream).await.map_err(io::Error::other)?;
             Ok(halves(accepted.stream, accepted.valid_for))
         })
     }
 }
 
-/// Of a peer that showed nothing, which no handshake lets through, nothing is read.
+/// Splits the stream. Without a peer certificate, which the handshake rules out, the reader expires at once.
 fn halves(stream: impl AsyncRead + AsyncWrite + Send + 'static, valid_for: Option<Duration>) -> SecureStream {
     let (reader, writer) = split(stream);
     let reader = Expiring { reader, end: Box::pin(sleep(valid_for.unwrap_or_default())) };
     SecureStream { reader: Box::new(reader), writer: Box::new(writer), proven: None }
 }
 
-/// What a peer sends while its certificate holds. Both sides of a connection read all the time, and end it when they can't.
+/// A reader that fails when the peer's certificate expires. Both sides read continuously, so this closes the connection.
 struct Expiring<R> {
     reader: R,
     end: Pin<Box<Sleep>>,
@@ -66,7 +67,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for Expiring<R> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.end.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Err(io::Error::other("the peer's certificate has ended")));
+            return Poll::Ready(Err(io::Error::other("the peer's certificate has expired")));
         }
         Pin::new(&mut self.reader).poll_read(context, buffer)
     }

@@ -1,7 +1,7 @@
-//! Connections of two nodes, one of which has a certificate that ends soon.
+//! Peer connections with a certificate that is about to expire.
 
 use leasehold_identity::Pem;
-use leasehold_identity::issue::{Issued, Term, ca, issue};
+use leasehold_identity::issue::{Issued, Validity, ca, issue};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -13,16 +13,16 @@ const DAY_SECONDS: u64 = 86_400;
 /// Long enough for a handshake on a busy machine.
 const SOON_SECONDS: u64 = 8;
 /// Longer than anything here may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn now() -> u64 {
     SystemClock.wall().0 / 1_000_000_000
 }
 
-/// A node whose certificate of one day was issued then.
+/// A node with a one-day certificate issued at the given time.
 fn node(ca: &Issued, issued: u64) -> Tls {
     let name = "leasehold://test/node/n".parse().unwrap();
-    let own = issue(ca, &name, &["localhost".to_owned()], Term { now: issued, days: 1 }).unwrap();
+    let own = issue(ca, &name, &["localhost".to_owned()], Validity { now: issued, days: 1 }).unwrap();
     let pem = Pem { ca: ca.certificate.clone(), certificate: own.certificate, key: own.key };
     Tls(Credentials::new(&pem).unwrap())
 }
@@ -36,19 +36,19 @@ async fn connected(caller: &Tls, callee: &Tls) -> [SecureStream; 2] {
     [calling.unwrap(), called.unwrap()]
 }
 
-/// Checks that who faces the short certificate reads no further, and the other one does.
+/// Checks that reads fail only on the side whose peer has the expiring certificate.
 async fn check(mut ends: SecureStream, mut stays: SecureStream) {
     let ended =
-        timeout(PATIENCE, ends.reader.read_u8()).await.expect("it ends").expect_err("nothing was sent");
-    assert_eq!(ended.to_string(), "the peer's certificate has ended");
+        timeout(TIMEOUT, ends.reader.read_u8()).await.expect("it ends").expect_err("nothing was sent");
+    assert_eq!(ended.to_string(), "the peer's certificate has expired");
     assert!(timeout(Duration::from_millis(20), stays.reader.read_u8()).await.is_err());
 }
 
 #[tokio::test]
 async fn a_connection_ends_with_the_certificate_of_either_side() {
-    let ca = ca("test", Term { now: now(), days: 10 }).unwrap();
-    let (lasting, ending) = (node(&ca, now()), node(&ca, now() - DAY_SECONDS + SOON_SECONDS));
-    let [calling, called] = connected(&ending, &lasting).await;
-    let [other_calling, other_called] = connected(&lasting, &ending).await;
+    let ca = ca("test", Validity { now: now(), days: 10 }).unwrap();
+    let (lasting, reporter) = (node(&ca, now()), node(&ca, now() - DAY_SECONDS + SOON_SECONDS));
+    let [calling, called] = connected(&reporter, &lasting).await;
+    let [other_calling, other_called] = connected(&lasting, &reporter).await;
     tokio::join!(check(called, calling), check(other_calling, other_called));
 }

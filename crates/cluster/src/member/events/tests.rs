@@ -1,4 +1,4 @@
-//! What is told of leaders and connections that come and go.
+//! Events for leader and connection changes.
 
 use super::*;
 
@@ -13,14 +13,14 @@ fn shard(number: u32) -> GroupId {
     GroupId::of_shard(ShardId(number))
 }
 
-fn led(number: u32, before: NodeId, now: NodeId, millis: u64) -> Option<Happening> {
+fn led(number: u32, before: NodeId, now: NodeId, millis: u64) -> Option<ClusterEvent> {
     let (shard, leaderless) = (Some(ShardId(number)), Nanos::from_millis(millis));
-    Some(Happening::Led(LeaderChange { shard, before, now, leaderless }))
+    Some(ClusterEvent::Led(LeaderChange { shard, before, now, leaderless }))
 }
 
 #[test]
-fn the_first_leader_is_no_change_and_neither_is_the_same_again() {
-    let mut seen = Seen::default();
+fn a_first_or_repeated_leader_is_not_a_change() {
+    let mut seen = Tracker::default();
     assert_eq!(seen.leader(shard(3), Some(A), at(0)), None);
     assert_eq!(seen.leader(shard(3), None, at(1)), None);
     assert_eq!(seen.leader(shard(3), Some(A), at(2)), None);
@@ -28,7 +28,7 @@ fn the_first_leader_is_no_change_and_neither_is_the_same_again() {
 
 #[test]
 fn time_without_a_leader_counts_from_when_it_was_lost() {
-    let mut seen = Seen::default();
+    let mut seen = Tracker::default();
     seen.leader(shard(3), Some(A), at(0));
     seen.leader(shard(3), None, at(100));
     seen.leader(shard(3), None, at(150));
@@ -37,8 +37,8 @@ fn time_without_a_leader_counts_from_when_it_was_lost() {
 }
 
 #[test]
-fn a_connection_that_broke_before_counts_from_then() {
-    let mut seen = Seen::default();
+fn leaderless_time_starts_at_an_earlier_disconnect() {
+    let mut seen = Tracker::default();
     seen.peer(A, true, at(0));
     seen.leader(shard(0), Some(A), at(10));
     seen.peer(A, false, at(100));
@@ -48,19 +48,19 @@ fn a_connection_that_broke_before_counts_from_then() {
 
 #[test]
 fn the_control_group_is_no_shard() {
-    let mut seen = Seen::default();
+    let mut seen = Tracker::default();
     seen.leader(GroupId::CONTROL, Some(A), at(0));
     let told = seen.leader(GroupId::CONTROL, Some(B), at(1));
-    assert!(matches!(told, Some(Happening::Led(LeaderChange { shard: None, before: A, now: B, .. }))));
+    assert!(matches!(told, Some(ClusterEvent::Led(LeaderChange { shard: None, before: A, now: B, .. }))));
 }
 
 #[test]
-fn a_connection_is_told_when_it_comes_and_when_it_goes() {
-    let mut seen = Seen::default();
+fn connects_and_disconnects_produce_events() {
+    let mut seen = Tracker::default();
     assert_eq!(seen.peer(A, false, at(0)), None, "it never was there");
-    assert_eq!(seen.peer(A, true, at(1)), Some(Happening::Reached(A)));
+    assert_eq!(seen.peer(A, true, at(1)), Some(ClusterEvent::Reached(A)));
     assert_eq!(seen.peer(A, true, at(2)), None);
-    assert_eq!(seen.peer(A, false, at(3)), Some(Happening::Lost(A)));
+    assert_eq!(seen.peer(A, false, at(3)), Some(ClusterEvent::Lost(A)));
     assert_eq!(seen.peer(A, false, at(4)), None);
-    assert_eq!(seen.peer(A, true, at(5)), Some(Happening::Reached(A)));
+    assert_eq!(seen.peer(A, true, at(5)), Some(ClusterEvent::Reached(A)));
 }

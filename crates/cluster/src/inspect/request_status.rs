@@ -1,7 +1,7 @@
-//! What became of a request: what each shard's leader remembers under its id, put together. Nothing is charged or recorded.
+//! Looks up a request's outcome by id in the reply caches of all shard leaders. Nothing is charged or recorded.
 //!
-//! Invariant: a shard that a leader answered for and that remembers nothing had no part in the request, or the retry window
-//! is over. It is a look from outside: nothing waits for it, and who doesn't answer in time is counted.
+//! Invariant: if a leader replies without an entry, its shard was not involved or the retry window has passed. No check
+//! waits for this. Shards whose leader does not reply in time are counted as unanswered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,62 +18,61 @@ use crate::machine::ShardMachine;
 use crate::peers::calls;
 use crate::peers::survey::Survey;
 
-/// Who doesn't answer within this is left out.
-const WITHIN: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is remembered of a request.
+/// The cached outcome of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recalled {
-    /// What each shard answered that had a part in it, by shard.
+pub struct RequestOutcome {
+    /// The reply of each shard that was involved.
     pub parts: BTreeMap<ShardId, RecalledPart>,
-    /// Shards that no leader answered for: they may have had a part.
+    /// The number of shards whose leader did not reply. They may have been involved.
     pub unanswered: u64,
 }
 
-/// Asks everybody.
-pub(crate) async fn gather(context: &Context, id: RequestId) -> Recalled {
+/// Queries all reachable nodes.
+pub(crate) async fn gather(context: &Context, id: RequestId) -> RequestOutcome {
     let request = RecallRequest(id);
-    let survey = Survey { kind: calls::RECALL, payload: request.encode(), within: WITHIN };
-    let own = std::future::ready(of_this_node(&context.runner, request));
+    let survey = Survey { kind: calls::RECALL, payload: request.encode(), within: TIMEOUT };
+    let own = std::future::ready(local_reply(&context.runner, request));
     let replies = survey
-        .ask_with_own((context.node, &context.transport), context.within_reach(), own, RecallReply::decode)
+        .ask_with_own((context.node, &context.transport), context.reachable_nodes(), own, RecallReply::decode)
         .await;
-    put_together(replies, context.control().map().shards.len())
+    merge(replies, context.control().map().shards.len())
 }
 
-/// Answers another node.
+/// Handles a `RECALL` call.
 pub(crate) fn answer(context: &Context, call: Incoming) -> Result<Bytes, Refusal> {
     let request = RecallRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
-    Ok(of_this_node(&context.runner, request).encode())
+    Ok(local_reply(&context.runner, request).encode())
 }
 
-fn of_this_node(runner: &Runner, RecallRequest(id): RecallRequest) -> RecallReply {
+fn local_reply(runner: &Runner, RecallRequest(id): RecallRequest) -> RecallReply {
     let mut reply = RecallReply::default();
     for group in runner.groups() {
-        // A leader that serves has applied all that was committed before it.
+        // A serving leader has applied all entries of earlier terms.
         let Some(shard) = group.shard().filter(|_| runner.is_leader(group)) else { continue };
-        let look = |machine: &ShardMachine| {
+        let lookup = |machine: &ShardMachine| {
             let shard = &machine.shard;
             shard.recall(id).and_then(|remembered| part(remembered, shard.last()))
         };
-        let Some(part) = runner.with_machine(group, look) else { continue };
+        let Some(part) = runner.with_machine(group, lookup) else { continue };
         reply.shards.push(shard);
         reply.parts.extend(part.map(|part| (shard, part)));
     }
     reply
 }
 
-/// Of what isn't a request for units there is nothing to tell.
+/// Only acquires are reported.
 fn part(remembered: &Remembered, now: Stamp) -> Option<RecalledPart> {
     let Reply::Acquired(acquired) = &remembered.reply else { return None };
     let counters = u32::try_from(acquired.decisions.len()).unwrap_or(u32::MAX);
     Some(RecalledPart { admitted: acquired.admitted, counters, ago: now.since(remembered.at) })
 }
 
-/// Of two that tell of one shard, one has just stopped leading it: what either remembers was committed.
-fn put_together(replies: BTreeMap<NodeId, RecallReply>, shards: usize) -> Recalled {
+/// Two nodes can report the same shard during a leader change. Both report committed state.
+fn merge(replies: BTreeMap<NodeId, RecallReply>, shards: usize) -> RequestOutcome {
     let mut answered: BTreeSet<ShardId> = BTreeSet::new();
-    let mut recalled = Recalled::default();
+    let mut recalled = RequestOutcome::default();
     for reply in replies.into_values() {
         answered.extend(reply.shards);
         recalled.parts.extend(reply.parts);
@@ -89,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shard_that_nobody_answers_for_is_counted_and_two_tellers_tell_of_one_part() {
+    fn unanswered_shards_are_counted_and_duplicate_reports_are_merged() {
         let part = |admitted| RecalledPart { admitted, counters: 1, ago: Nanos(5) };
         let reply = |shards: &[u32], parts: &[(u32, bool)]| RecallReply {
             shards: shards.iter().copied().map(ShardId).collect(),
@@ -100,6 +99,6 @@ mod tests {
             (NodeId(2), reply(&[1, 2], &[(1, true), (2, false)])),
         ]);
         let parts = BTreeMap::from([(ShardId(1), part(true)), (ShardId(2), part(false))]);
-        assert_eq!(put_together(replies, 4), Recalled { parts, unanswered: 1 });
+        assert_eq!(merge(replies, 4), RequestOutcome { parts, unanswered: 1 });
     }
 }

@@ -1,4 +1,4 @@
-//! From the responses at every address of the seeds to the nodes behind them. Pure.
+//! Identifies the distinct nodes behind the seeds, from the responses at all their addresses. Pure.
 //!
 //! Invariant: a node counts once, however many addresses and names it has, and any sign of an existing cluster comes first.
 
@@ -7,16 +7,16 @@ use std::net::SocketAddr;
 
 use leasehold_wire::peer::{FORM_NODES_MAX, FormReply, FormRequest};
 
-use super::agree::{self, Heard, Step};
+use super::agree::{self, SeedResponse, Step};
 
 /// By seed, the response at each of its addresses.
-pub(super) type Responses = BTreeMap<String, Vec<(SocketAddr, Heard)>>;
+pub(super) type Responses = BTreeMap<String, Vec<(SocketAddr, SeedResponse)>>;
 
 /// What one round has found.
 #[derive(Debug, Default)]
 pub(super) struct Discovered {
     /// The node with the lowest id behind each seed under the seed's name, and the others under their addresses.
-    heard: BTreeMap<String, Heard>,
+    by_seed: BTreeMap<String, SeedResponse>,
     /// The nodes without a cluster, by nonce.
     pub(super) nodes: BTreeMap<u128, SocketAddr>,
     /// Addresses at which a further node may be down.
@@ -32,18 +32,18 @@ impl Discovered {
         found
     }
 
-    fn add(&mut self, seed: String, responses: &[(SocketAddr, Heard)]) {
+    fn add(&mut self, seed: String, responses: &[(SocketAddr, SeedResponse)]) {
         let (mut forming, mut silent) = (Vec::new(), Vec::new());
-        let mut first = Heard::Nothing("its name has no address".to_owned());
-        for (address, heard) in responses {
-            match heard {
-                Heard::Said(FormReply::Forming(node)) => forming.push((*address, node, heard)),
-                Heard::Said(FormReply::Formed(_) | FormReply::Founding(_)) => {
-                    self.heard.insert(address.to_string(), heard.clone());
+        let mut first = SeedResponse::Failed("its name has no address".to_owned());
+        for (address, response) in responses {
+            match response {
+                SeedResponse::Reply(FormReply::Forming(node)) => forming.push((*address, node, response)),
+                SeedResponse::Reply(FormReply::Formed(_) | FormReply::Founding(_)) => {
+                    self.by_seed.insert(address.to_string(), response.clone());
                 }
-                Heard::Nothing(_) => {
+                SeedResponse::Failed(_) => {
                     silent.push(*address);
-                    first = heard.clone();
+                    first = response.clone();
                 }
             }
         }
@@ -54,24 +54,26 @@ impl Discovered {
             self.silent.extend(silent.into_iter().filter(is_served));
         }
         forming.sort_by_key(|(_, node, _)| (self.nodes.contains_key(&node.nonce), node.record.id));
-        for (place, (address, node, heard)) in forming.into_iter().enumerate() {
+        for (index, (address, node, response)) in forming.into_iter().enumerate() {
             let is_new = self.nodes.insert(node.nonce, address).is_none();
-            if place == 0 {
-                first = heard.clone();
+            if index == 0 {
+                first = response.clone();
             } else if is_new {
-                self.heard.insert(address.to_string(), heard.clone());
+                self.by_seed.insert(address.to_string(), response.clone());
             }
         }
-        self.heard.entry(seed).or_insert(first);
+        self.by_seed.entry(seed).or_insert(first);
     }
 
     /// What `me` does next, if a new cluster needs `expected` nodes.
     pub(super) fn next(&self, me: &FormRequest, expected: usize) -> Step {
-        let step = agree::next(me, &self.heard);
-        let all_forming =
-            self.heard.values().all(|heard| matches!(heard, Heard::Said(FormReply::Forming(_))));
+        let step = agree::next(me, &self.by_seed);
+        let all_forming = self
+            .by_seed
+            .values()
+            .all(|response| matches!(response, SeedResponse::Reply(FormReply::Forming(_))));
         // Otherwise the step gives the better reason.
-        let is_complete = all_forming && self.nodes.len() >= self.heard.len();
+        let is_complete = all_forming && self.nodes.len() >= self.by_seed.len();
         self.shortfall(expected).filter(|_| is_complete).map_or(step, Step::Wait)
     }
 

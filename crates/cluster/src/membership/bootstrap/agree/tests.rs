@@ -1,4 +1,4 @@
-//! One node's judgement, case by case; what many of them come to is in `model`.
+//! One node's bootstrap decisions. `model` tests several nodes together.
 
 mod model;
 
@@ -9,7 +9,7 @@ use leasehold_model::NodeId;
 use leasehold_placement::Standing;
 use leasehold_wire::peer::{FormReply, FormRequest, Founding};
 
-use super::{Heard, Step, next};
+use super::{SeedResponse, Step, next};
 
 /// The node behind `place`, with the id `id`.
 pub(in crate::membership::form) fn request(place: usize, id: u64, founders: usize) -> FormRequest {
@@ -39,54 +39,56 @@ pub(super) fn seed(place: usize) -> String {
     format!("h{place}:1")
 }
 
-pub(super) fn founding(id: u128, founders: Vec<NodeRecord>) -> Founding {
+pub(super) fn bootstrap_record(id: u128, founders: Vec<NodeRecord>) -> Founding {
     let cluster = Cluster { id: ClusterId(id), secret: [1; 16], shards: 8, replicas: 3 };
     Founding { cluster, name: "main".to_owned(), founders }
 }
 
-/// Three founders; what the one at `place` hears when all are there, changed by `change`.
-fn judged(place: usize, change: impl FnOnce(&mut BTreeMap<String, Heard>)) -> Step {
-    let mut heard: BTreeMap<String, Heard> = (0..3)
-        .map(|other| (seed(other), Heard::Said(FormReply::Forming(request(other, other as u64 + 1, 3)))))
+/// The responses that seed `place` gets from all three seeds, modified by `change`.
+fn judged(place: usize, change: impl FnOnce(&mut BTreeMap<String, SeedResponse>)) -> Step {
+    let mut heard: BTreeMap<String, SeedResponse> = (0..3)
+        .map(|other| {
+            (seed(other), SeedResponse::Reply(FormReply::Forming(request(other, other as u64 + 1, 3))))
+        })
         .collect();
     change(&mut heard);
     next(&request(place, place as u64 + 1, 3), &heard)
 }
 
-fn check_waits(place: usize, change: impl FnOnce(&mut BTreeMap<String, Heard>), expected: &str) {
+fn check_waits(place: usize, change: impl FnOnce(&mut BTreeMap<String, SeedResponse>), expected: &str) {
     assert_eq!(judged(place, change), Step::Wait(expected.to_owned()));
 }
 
-/// As heard from the third founder, with a difference.
-fn third(change: impl FnOnce(&mut FormRequest)) -> impl FnOnce(&mut BTreeMap<String, Heard>) {
+/// The case in which the third seed's response differs.
+fn third(change: impl FnOnce(&mut FormRequest)) -> impl FnOnce(&mut BTreeMap<String, SeedResponse>) {
     let mut other = request(2, 3, 3);
     change(&mut other);
     move |heard| {
-        heard.insert(seed(2), Heard::Said(FormReply::Forming(other)));
+        heard.insert(seed(2), SeedResponse::Reply(FormReply::Forming(other)));
     }
 }
 
-fn says(place: usize, reply: FormReply) -> impl FnOnce(&mut BTreeMap<String, Heard>) {
+fn says(place: usize, reply: FormReply) -> impl FnOnce(&mut BTreeMap<String, SeedResponse>) {
     move |heard| {
-        heard.insert(seed(place), Heard::Said(reply));
+        heard.insert(seed(place), SeedResponse::Reply(reply));
     }
 }
 
 #[test]
-fn the_smallest_seed_founds_when_all_agree() {
+fn the_smallest_seed_bootstraps_when_all_agree() {
     let records = (0..3).map(|place| request(place, place as u64 + 1, 3).record).collect();
-    assert_eq!(judged(0, |_| {}), Step::Found(records));
+    assert_eq!(judged(0, |_| {}), Step::Bootstrap(records));
 }
 
 #[test]
-fn the_others_leave_it_to_the_smallest() {
-    check_waits(1, |_| {}, "waiting for h0:1 to found the cluster");
+fn other_seeds_wait_for_the_smallest() {
+    check_waits(1, |_| {}, "waiting for h0:1 to bootstrap the cluster");
 }
 
 #[test]
 fn who_is_missing_is_said() {
-    let missing = |heard: &mut BTreeMap<String, Heard>| {
-        heard.insert(seed(1), Heard::Nothing("unreachable".to_owned()));
+    let missing = |heard: &mut BTreeMap<String, SeedResponse>| {
+        heard.insert(seed(1), SeedResponse::Failed("unreachable".to_owned()));
         heard.remove(&seed(2));
     };
     check_waits(0, missing, "waiting for seed nodes: h1:1 (unreachable), h2:1 (not contacted yet)");
@@ -113,14 +115,14 @@ fn another_shape_is_said() {
 }
 
 #[test]
-fn one_node_behind_two_seeds_never_founds() {
+fn one_node_behind_two_seeds_blocks_bootstrap() {
     let change = says(2, FormReply::Forming(request(1, 2, 3)));
     let expected = "waiting: h1:1 and h2:1 are the same node; name each seed once in `cluster.seeds`";
     check_waits(0, change, expected);
 }
 
 #[test]
-fn a_copied_data_directory_is_said() {
+fn a_copied_data_directory_is_reported() {
     let change = third(|other| other.record.id = NodeId(2));
     let expected = "waiting: h1:1 and h2:1 have the same node id 2: one data directory was copied from the other; \
                     empty one of them";
@@ -128,13 +130,13 @@ fn a_copied_data_directory_is_said() {
 }
 
 #[test]
-fn two_nodes_of_one_name_never_found() {
+fn duplicate_names_block_bootstrap() {
     let change = third(|other| other.record.name = "n1".into());
     check_waits(0, change, "waiting: h1:1 and h2:1 are both named \"n1\"; give each node a name of its own");
 }
 
 #[test]
-fn two_nodes_at_one_address_never_found() {
+fn duplicate_addresses_block_bootstrap() {
     let change = third(|other| other.record.peer_address = "h1:1".into());
     let expected = "waiting: h1:1 and h2:1 both advertise h1:1; \
                     let each advertise its own address";
@@ -142,29 +144,31 @@ fn two_nodes_at_one_address_never_found() {
 }
 
 #[test]
-fn who_is_no_seed_waits_for_them() {
+fn a_non_seed_waits_for_the_seeds() {
     let me = FormRequest { nonce: 9, ..request(3, 9, 3) };
     let heard = (0..3)
-        .map(|place| (seed(place), Heard::Said(FormReply::Forming(request(place, place as u64 + 1, 3)))))
+        .map(|place| {
+            (seed(place), SeedResponse::Reply(FormReply::Forming(request(place, place as u64 + 1, 3))))
+        })
         .collect();
     let expected = "waiting for the seeds to form the cluster; this node isn't one of them and joins it then";
     assert_eq!(next(&me, &heard), Step::Wait(expected.to_owned()));
 }
 
 #[test]
-fn a_cluster_that_is_there_is_joined_although_founders_are_missing() {
-    let change = |heard: &mut BTreeMap<String, Heard>| {
+fn an_existing_cluster_is_joined_despite_missing_seeds() {
+    let change = |heard: &mut BTreeMap<String, SeedResponse>| {
         heard.clear();
-        heard.insert(seed(1), Heard::Said(FormReply::Formed(ClusterId(5))));
+        heard.insert(seed(1), SeedResponse::Reply(FormReply::Formed(ClusterId(5))));
     };
     assert_eq!(judged(0, change), Step::Join { seed: seed(1), cluster: ClusterId(5) });
 }
 
 #[test]
-fn seeds_of_two_clusters_are_said() {
-    let change = |heard: &mut BTreeMap<String, Heard>| {
-        heard.insert(seed(1), Heard::Said(FormReply::Formed(ClusterId(5))));
-        heard.insert(seed(2), Heard::Said(FormReply::Formed(ClusterId(6))));
+fn seeds_in_two_clusters_are_reported() {
+    let change = |heard: &mut BTreeMap<String, SeedResponse>| {
+        heard.insert(seed(1), SeedResponse::Reply(FormReply::Formed(ClusterId(5))));
+        heard.insert(seed(2), SeedResponse::Reply(FormReply::Formed(ClusterId(6))));
     };
     let expected = "waiting: the seeds belong to different clusters: \
                     h1:1 (00000000000000000000000000000005), h2:1 (00000000000000000000000000000006); \
@@ -173,17 +177,17 @@ fn seeds_of_two_clusters_are_said() {
 }
 
 #[test]
-fn a_founding_that_counts_on_the_node_goes_before_all() {
-    let founding = founding(5, vec![request(0, 1, 3).record]);
-    let change = |heard: &mut BTreeMap<String, Heard>| {
-        heard.insert(seed(1), Heard::Said(FormReply::Formed(ClusterId(6))));
-        heard.insert(seed(2), Heard::Said(FormReply::Founding(founding.clone())));
+fn a_bootstrap_record_naming_the_node_takes_precedence() {
+    let bootstrap_record = bootstrap_record(5, vec![request(0, 1, 3).record]);
+    let change = |heard: &mut BTreeMap<String, SeedResponse>| {
+        heard.insert(seed(1), SeedResponse::Reply(FormReply::Formed(ClusterId(6))));
+        heard.insert(seed(2), SeedResponse::Reply(FormReply::Founding(bootstrap_record.clone())));
     };
-    assert_eq!(judged(0, change), Step::Agree(founding.clone()));
+    assert_eq!(judged(0, change), Step::Accept(bootstrap_record.clone()));
 }
 
 #[test]
-fn a_founding_of_others_is_a_cluster_to_join() {
-    let change = says(2, FormReply::Founding(founding(5, vec![request(0, 77, 3).record])));
+fn a_node_missing_from_the_bootstrap_record_joins() {
+    let change = says(2, FormReply::Founding(bootstrap_record(5, vec![request(0, 77, 3).record])));
     assert_eq!(judged(0, change), Step::Join { seed: seed(2), cluster: ClusterId(5) });
 }

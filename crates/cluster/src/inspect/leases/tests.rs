@@ -1,10 +1,10 @@
-//! What is put together of the answers.
+//! Merging the leaders' lease reports.
 
 use leasehold_model::Key;
 
 use super::*;
 
-/// A lease with so many units out; its key tells them apart.
+/// A lease with the given outstanding tokens and a distinguishing key.
 fn lease(key: u64, out: u64) -> LentLease {
     // An empty message: every field of it is 0.
     let nothing = LeasesReply::decode(&[0x12, 0][..]).expect("a lease").leases[0].1;
@@ -24,20 +24,23 @@ fn reply(shards: &[(u32, u64)], leases: &[(u32, LentLease)]) -> LeasesReply {
 }
 
 #[test]
-fn a_shard_that_two_nodes_tell_of_counts_once() {
+fn a_shard_reported_by_two_nodes_counts_once() {
     let replies = BTreeMap::from([
         (NodeId(1), reply(&[(0, 7)], &[(0, lease(1, 7))])),
         (NodeId(2), reply(&[(0, 9), (1, 4)], &[(0, lease(2, 9)), (1, lease(3, 4))])),
     ]);
-    let lent = put_together(replies, 3, 10);
-    assert_eq!(lent.leases, [(ShardId(0), lease(1, 7)), (ShardId(1), lease(3, 4))]);
-    assert_eq!((lent.numbers.out, lent.numbers.leases, lent.unanswered, lent.more), (11, 2, 1, false));
+    let report = merge(replies, 3, 10);
+    assert_eq!(report.leases, [(ShardId(0), lease(1, 7)), (ShardId(1), lease(3, 4))]);
+    assert_eq!(
+        (report.numbers.out, report.numbers.leases, report.unanswered, report.more),
+        (11, 2, 1, false)
+    );
 }
 
 #[test]
-fn those_with_the_most_out_are_kept_and_the_rest_is_said_to_be_there() {
+fn truncation_keeps_the_largest_leases_and_is_flagged() {
     let leases = [(0, lease(1, 3)), (0, lease(2, 8)), (0, lease(3, 5))];
-    let lent = put_together(BTreeMap::from([(NodeId(1), reply(&[(0, 16)], &leases))]), 1, 2);
-    let out: Vec<_> = lent.leases.iter().map(|(_, lease)| lease.out()).collect();
-    assert_eq!((out, lent.more), (vec![8, 5], true));
+    let report = merge(BTreeMap::from([(NodeId(1), reply(&[(0, 16)], &leases))]), 1, 2);
+    let out: Vec<_> = report.leases.iter().map(|(_, lease)| lease.out()).collect();
+    assert_eq!((out, report.more), (vec![8, 5], true));
 }

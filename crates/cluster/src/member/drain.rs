@@ -1,0 +1,85 @@
+//! Carries out a drain of this node: it gives up all leaderships until it is activated or restarted.
+//!
+//! Invariant: a drain ends only by an operator's command or at the node's next start.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use leasehold_consensus::types::GroupId;
+use leasehold_control::Command;
+use leasehold_placement::Standing;
+use tokio::time::{Instant, sleep};
+
+use super::services::HAND_OVER_TIMEOUT;
+use super::{Inner, Services};
+
+/// How often a starting node checks whether it has caught up with the control group.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a drained node tries to hand over what it still leads.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the control group may take to end a drain.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Runs until the node stops.
+pub(super) async fn watch(inner: Arc<Inner>) {
+    let Some(services) = inner.services.get() else { return };
+    end_earlier_drain(&inner, services).await;
+    let mut control = inner.control.subscribe();
+    loop {
+        let standing = control.borrow_and_update().nodes().get(&inner.data.node()).map(|node| node.standing);
+        let drained = standing == Some(Standing::Draining);
+        if inner.drained.swap(drained, Ordering::SeqCst) != drained {
+            let state =
+                if drained { "drained: it isn't ready and leads nothing" } else { "no longer drained" };
+            tracing::info!("this node is {state}");
+        }
+        if drained && leads_any(services) {
+            services.coordinator.step_down(HAND_OVER_TIMEOUT).await;
+        }
+        tokio::select! {
+            changed = control.changed() => if changed.is_err() { return },
+            // A follower may have become able to take over.
+            () = sleep(RETRY_INTERVAL), if drained => {}
+        }
+    }
+}
+
+fn leads_any(services: &Services) -> bool {
+    services.runner.groups().into_iter().any(|group| services.runner.is_leader(group))
+}
+
+/// A drain prepares for a stop, so a restart ends it.
+async fn end_earlier_drain(inner: &Inner, services: &Services) {
+    caught_up(inner, services).await;
+    let node = inner.data.node();
+    loop {
+        let standing = inner.control.borrow().nodes().get(&node).map(|known| known.standing);
+        if standing != Some(Standing::Draining) {
+            return;
+        }
+        let by = "the node: it was restarted".into();
+        let activate = Command::SetStanding { node, standing: Standing::Active, by };
+        if let Err(error) = services.router.command(activate, Instant::now() + COMMAND_TIMEOUT).await {
+            tracing::debug!(%error, "could not end the drain from before the restart");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until this node has applied what the control group had committed at first contact. A drain in those entries
+/// predates this start.
+async fn caught_up(inner: &Inner, services: &Services) {
+    loop {
+        let status = services.runner.status(GroupId::CONTROL).await;
+        let applied = status.as_ref().and_then(|status| status.applied);
+        let committed = match &status {
+            Some(status) if status.serving => status.committed,
+            Some(_) | None => inner.readiness.committed(),
+        };
+        if committed.is_some() && applied >= committed {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,398 @@
+//! Bootstraps a new cluster, or finds an existing one to join.
+//!
+//! Each initial member queries all seeds, including itself. When all have replied with matching settings, the node behind
+//! the smallest seed generates the cluster's id and secret. It stores them, with the list of initial members, as the
+//! *bootstrap record* ([`Founding`]), and offers that to the others. Any node that has the record also returns it to an
+//! initial member that queries it. A node that has stored the record belongs to the cluster, and starts its control replica
+//! with the initial members as voters. Raft elects a leader once a majority has done so.
+//!
+//! Invariant: two bootstrap records never both reach a majority of the initial members, as long as a majority keep their
+//! disks. A node stores one record only, and does so before acting on it. Two records therefore need two successive nodes
+//! behind one seed, the second with an empty directory. The second bootstraps only after *every* seed has replied that it
+//! has no record, and those replies postdate the loss of the first node's disk. A record of the first node that was still
+//! in flight has lost that node for good. Its remaining members are shared with the second record, and each stores only one
+//! of the two.
+//!
+//! A seed's name may resolve to several nodes, and differently on each node. The node with the lowest id then bootstraps,
+//! after reserving all the nodes that it found. Two nodes whose views overlap therefore never both bootstrap.
+//!
+//! A node that crashes before storing the record has promised nothing, and queries the seeds again. One that crashes
+//! afterwards resumes as a member, and the others get the record from any node that has it. An initial member that loses
+//! its disk gets a new id, and joins as a new node.
+
+pub(crate) mod agree;
+mod discover;
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use leasehold_consensus::meta::MetaError;
+use leasehold_consensus::transport::{Access, CallError, Incoming, Refusal, Transport};
+use leasehold_control::{Cluster, ClusterId, NodeRecord};
+use leasehold_model::NodeId;
+use leasehold_wire::peer::{FormReply, FormRequest, FoundReply, Founding, JoinReply, JoinRequest};
+use parking_lot::RwLock;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use crate::data::{DataDir, blocking};
+use crate::peers::calls::{BOOTSTRAP, DISCOVER, JOIN, RESERVE};
+use crate::peers::resolve;
+use agree::{SeedResponse, Step};
+use discover::Discovered;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Allows time for the leader to probe an existing node with the same name.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
+/// The backoff between rounds of seed queries. It is reset whenever the result changes.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Long enough to reserve the other nodes and offer them the bootstrap record.
+const RESERVED_FOR: Duration = Duration::from_secs(10);
+/// Without an expected size, fewer nodes than this behind one name wait [`MORE_NODES_WAIT`] for others to appear.
+const USUAL_NODES_MIN: usize = 3;
+const MORE_NODES_WAIT: Duration = Duration::from_secs(15);
+
+/// This node's bootstrap state, from which it answers discovery requests.
+#[derive(Debug)]
+pub(crate) struct BootstrapState {
+    data: Arc<DataDir>,
+    /// This node's own discovery request.
+    request: FormRequest,
+    state: RwLock<State>,
+    /// Notified when a bootstrap record is accepted.
+    accepted: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    bootstrap_record: Option<Founding>,
+    cluster: Option<ClusterId>,
+    /// Which node has reserved this one, and when.
+    reserved: Option<(NodeId, Instant)>,
+}
+
+/// How a node became a member.
+#[derive(Debug)]
+pub(crate) enum JoinOutcome {
+    /// It is named in this bootstrap record.
+    InitialMember(Founding),
+    /// It joined an existing cluster.
+    Joined {
+        cluster: ClusterId,
+        /// The other members and their addresses.
+        peers: Vec<(NodeId, String)>,
+    },
+}
+
+impl BootstrapState {
+    /// Loads the state from the data directory.
+    ///
+    /// # Errors
+    /// The metadata cannot be read.
+    pub(crate) fn read(data: Arc<DataDir>, request: FormRequest) -> Result<Self, MetaError> {
+        let state =
+            State { bootstrap_record: data.bootstrap_record()?, cluster: data.cluster()?, reserved: None };
+        Ok(Self { data, request, state: RwLock::new(state), accepted: Notify::new() })
+    }
+
+    /// The bootstrap record that this node has accepted.
+    pub(crate) fn bootstrap_record(&self) -> Option<Founding> {
+        self.state.read().bootstrap_record.clone()
+    }
+
+    /// The bootstrap record of this node's cluster. Ignores a record that was accepted while the node joined another
+    /// cluster.
+    pub(crate) fn own_bootstrap_record(&self) -> Option<Founding> {
+        let state = self.state.read();
+        state
+            .bootstrap_record
+            .clone()
+            .filter(|bootstrap_record| Some(bootstrap_record.cluster.id) == state.cluster)
+    }
+
+    /// Its cluster, once it is a member.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.state.read().cluster
+    }
+
+    /// This node's discovery request, which includes its registration record.
+    pub(crate) const fn request(&self) -> &FormRequest {
+        &self.request
+    }
+
+    /// Becomes a member, durably.
+    ///
+    /// # Errors
+    /// The directory belongs to another cluster, or I/O fails.
+    pub(crate) async fn set_cluster(&self, cluster: ClusterId) -> Result<(), MetaError> {
+        let name = self.request.cluster.clone();
+        blocking(&self.data, move |data| data.set_cluster(cluster, &name)).await?;
+        self.state.write().cluster = Some(cluster);
+        Ok(())
+    }
+
+    async fn agree(&self, bootstrap_record: Founding) -> Result<Founding, MetaError> {
+        let stored = blocking(&self.data, move |data| data.agree(bootstrap_record)).await?;
+        self.state.write().bootstrap_record = Some(stored.clone());
+        self.accepted.notify_waiters();
+        Ok(stored)
+    }
+
+    /// Answers a discovery request.
+    fn answer(&self, sender: &FormRequest) -> FormReply {
+        let state = self.state.read();
+        agree::answer(&self.request, state.bootstrap_record.as_ref(), state.cluster, sender)
+    }
+
+    /// False if this node has a cluster, or is reserved for another node.
+    fn reserve(&self, by: NodeId, now: Instant) -> bool {
+        let mut state = self.state.write();
+        let is_free = state.bootstrap_record.is_none()
+            && state.cluster.is_none()
+            && state.reserved.is_none_or(|(holder, at)| holder == by || now >= at + RESERVED_FOR);
+        if is_free {
+            state.reserved = Some((by, now));
+        }
+        is_free
+    }
+
+    async fn offered(&self, bootstrap_record: Founding) -> Result<FoundReply, MetaError> {
+        let offered = bootstrap_record.cluster.id;
+        if let Some(cluster) = self.cluster().filter(|cluster| *cluster != offered) {
+            return Ok(FoundReply::Other(cluster));
+        }
+        if !agree::names(&bootstrap_record, &self.request) {
+            return Ok(FoundReply::NotMe);
+        }
+        let stored = self.agree(bootstrap_record).await?.cluster.id;
+        Ok(if stored == offered { FoundReply::Stored } else { FoundReply::Other(stored) })
+    }
+}
+
+/// Registers the bootstrap handlers. They serve until `identity` is dropped.
+pub(crate) fn serve(
+    transport: &Transport,
+    identity: &Arc<BootstrapState>,
+    fatal: Arc<dyn Fn(&MetaError) + Send + Sync>,
+) {
+    let weak: Weak<BootstrapState> = Arc::downgrade(identity);
+    transport.register(RESERVE, Access::Anyone, move |call: Incoming| {
+        let identity = weak.upgrade();
+        async move {
+            let by = FormRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?.record.id;
+            identity
+                .is_some_and(|identity| identity.reserve(by, Instant::now()))
+                .then(Bytes::new)
+                .ok_or(Refusal::Busy)
+        }
+    });
+    let weak: Weak<BootstrapState> = Arc::downgrade(identity);
+    transport.register(DISCOVER, Access::Anyone, move |call: Incoming| {
+        let identity = weak.upgrade();
+        async move {
+            let sender = FormRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
+            Ok(identity.ok_or(Refusal::NotServed)?.answer(&sender).encode())
+        }
+    });
+    let weak: Weak<BootstrapState> = Arc::downgrade(identity);
+    transport.register(BOOTSTRAP, Access::Anyone, move |call: Incoming| {
+        let (identity, fatal) = (weak.upgrade(), Arc::clone(&fatal));
+        async move {
+            let bootstrap_record = Founding::decode(call.payload).map_err(|_| Refusal::Malformed)?;
+            match identity.ok_or(Refusal::NotServed)?.offered(bootstrap_record).await {
+                Ok(reply) => Ok(reply.encode()),
+                Err(error) => {
+                    fatal(&error);
+                    Err(Refusal::Failed)
+                }
+            }
+        }
+    });
+}
+
+/// Queries the seeds until this node belongs to a cluster. Calls `waiting` whenever the reason for waiting changes. A new
+/// cluster needs `expected` nodes.
+///
+/// # Errors
+/// The metadata cannot be written, which is fatal.
+pub(crate) async fn run(
+    identity: &Arc<BootstrapState>,
+    transport: &Transport,
+    expected: usize,
+    waiting: impl Fn(&str),
+) -> Result<JoinOutcome, MetaError> {
+    let mut pause = PAUSE_MIN;
+    let mut last_message = String::new();
+    let (mut nodes, mut stable_since) = (Vec::new(), Instant::now());
+    loop {
+        let accepted = identity.accepted.notified();
+        if let Some(bootstrap_record) = identity.bootstrap_record() {
+            return Ok(JoinOutcome::InitialMember(bootstrap_record));
+        }
+        let discovered = ask_all(identity, transport).await;
+        if !discovered.nodes.keys().eq(&nodes) {
+            (nodes, stable_since) = (discovered.nodes.keys().copied().collect(), Instant::now());
+        }
+        let text = match discovered.next(&identity.request, expected) {
+            Step::Accept(bootstrap_record) => {
+                return Ok(JoinOutcome::InitialMember(identity.agree(bootstrap_record).await?));
+            }
+            Step::Bootstrap(founders) => {
+                match prepare(&identity.request, transport, &discovered, expected, stable_since.elapsed())
+                    .await
+                {
+                    Ok(()) => {
+                        return bootstrap(identity, transport, founders)
+                            .await
+                            .map(JoinOutcome::InitialMember);
+                    }
+                    Err(text) => text,
+                }
+            }
+            Step::Join { seed, cluster } => match join(identity, transport, &seed, cluster).await {
+                Ok(peers) => return Ok(JoinOutcome::Joined { cluster, peers }),
+                Err(text) => text,
+            },
+            Step::Wait(text) => text,
+        };
+        if text == last_message {
+            pause = pause.saturating_mul(2).min(PAUSE_MAX);
+        } else {
+            waiting(&text);
+            (last_message, pause) = (text, PAUSE_MIN);
+        }
+        // Start the next round after the pause, or as soon as a record is accepted.
+        let _ = timeout(pause, accepted).await;
+    }
+}
+
+async fn ask_all(identity: &Arc<BootstrapState>, transport: &Transport) -> Discovered {
+    let payload = identity.request.clone().encode();
+    let mut calls = JoinSet::new();
+    for seed in identity.request.seeds.iter().cloned() {
+        let (transport, payload) = (transport.clone(), payload.clone());
+        calls.spawn(async move {
+            let mut calls = JoinSet::new();
+            for address in resolve::addresses(&seed).await {
+                let (transport, payload) = (transport.clone(), payload.clone());
+                calls.spawn(async move { (address, ask(&transport, &address.to_string(), payload).await) });
+            }
+            (seed, calls.join_all().await)
+        });
+    }
+    Discovered::from(calls.join_all().await.into_iter().collect())
+}
+
+/// Reserves the nodes that this one would bootstrap a cluster with. The error says what it waits for.
+async fn prepare(
+    me: &FormRequest,
+    transport: &Transport,
+    found: &Discovered,
+    expected: usize,
+    stable_for: Duration,
+) -> Result<(), String> {
+    if me.seeds.iter().all(|seed| seed.parse::<SocketAddr>().is_ok()) {
+        // Every node finds the same nodes, so only one gets here.
+        return Ok(());
+    }
+    let size_is_unknown = expected == 1 && !me.seeds.iter().all(|seed| discover::names_only(seed, me));
+    if size_is_unknown && found.nodes.len() < USUAL_NODES_MIN && stable_for < MORE_NODES_WAIT {
+        return Err(format!(
+            "waiting {} s for more nodes behind the seed's name; set `cluster.bootstrap_expect` if there are several",
+            MORE_NODES_WAIT.as_secs()
+        ));
+    }
+    // All nodes reserve in the same order, so one of two competitors gets all the nodes that they share.
+    for address in found.nodes.values() {
+        match transport.call_address(&address.to_string(), RESERVE, me.clone().encode(), PROBE_TIMEOUT).await
+        {
+            // An older release has no reservations.
+            Ok(_) | Err(CallError::Refused(Refusal::NotServed)) => {}
+            Err(_) => {
+                return Err(format!("waiting for {address}: another node may be bootstrapping the cluster"));
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn ask(transport: &Transport, seed: &str, payload: Bytes) -> SeedResponse {
+    match transport.call_address(seed, DISCOVER, payload, PROBE_TIMEOUT).await {
+        Ok((_, answer)) => FormReply::decode(answer).map_or_else(
+            |_| SeedResponse::Failed("sent an invalid response".to_owned()),
+            SeedResponse::Reply,
+        ),
+        Err(error) => SeedResponse::Failed(describe(error).to_owned()),
+    }
+}
+
+fn describe(error: CallError) -> &'static str {
+    match error {
+        CallError::UnknownPeer | CallError::Unreachable | CallError::Lost => "unreachable",
+        CallError::Deadline => "doesn't answer",
+        CallError::Overloaded | CallError::Refused(Refusal::Busy) => "is overloaded",
+        CallError::Refused(Refusal::NotServed) => "is starting or stopping",
+        CallError::TooLarge
+        | CallError::Refused(Refusal::NotAllowed | Refusal::Malformed | Refusal::Failed) => {
+            "rejected the request"
+        }
+    }
+}
+
+/// Creates the bootstrap record, and stores it before offering it to the others.
+async fn bootstrap(
+    identity: &Arc<BootstrapState>,
+    transport: &Transport,
+    founders: Vec<NodeRecord>,
+) -> Result<Founding, MetaError> {
+    let request = &identity.request;
+    let failed = |error| MetaError::Io(std::io::Error::other(error));
+    let (mut id, mut secret) = ([0; 16], [0; 16]);
+    getrandom::fill(&mut id).map_err(failed)?;
+    getrandom::fill(&mut secret).map_err(failed)?;
+    let cluster = Cluster {
+        id: ClusterId(u128::from_be_bytes(id).max(1)),
+        secret,
+        shards: request.shards,
+        replicas: request.replicas,
+    };
+    let bootstrap_record =
+        identity.agree(Founding { cluster, name: request.cluster.clone(), founders }).await?;
+    tracing::info!(cluster = %bootstrap_record.cluster.id, founders = bootstrap_record.founders.len(), "cluster bootstrapped");
+    for founder in bootstrap_record.founders.iter().filter(|founder| founder.id != request.record.id) {
+        let (transport, address) = (transport.clone(), Arc::clone(&founder.peer_address));
+        let offer = bootstrap_record.clone().encode();
+        // A node that misses the offer gets the record with its next query.
+        leasehold_task::spawn(async move {
+            transport.call_address(&address, BOOTSTRAP, offer, PROBE_TIMEOUT).await
+        });
+    }
+    Ok(bootstrap_record)
+}
+
+/// Sends a join request. Returns the peers, or the reason for waiting.
+async fn join(
+    identity: &BootstrapState,
+    transport: &Transport,
+    seed: &str,
+    cluster: ClusterId,
+) -> Result<Vec<(NodeId, String)>, String> {
+    let request =
+        JoinRequest { name: identity.request.cluster.clone(), record: identity.request.record.clone() };
+    let answer = transport.call_address(seed, JOIN, request.encode(), JOIN_TIMEOUT).await;
+    let waits = |why: &str| format!("waiting to join through {seed}: {why}");
+    let (_, answer) = answer.map_err(|error| waits(describe(error)))?;
+    match JoinReply::decode(answer).map_err(|_| waits("sent an invalid response"))? {
+        JoinReply::Welcome { cluster: welcome, peers } if welcome == cluster => Ok(peers),
+        JoinReply::Welcome { .. } => Err(waits("it belongs to another cluster meanwhile")),
+        JoinReply::Later(why) => Err(waits(&why)),
+        JoinReply::Refused(why) => Err(format!("waiting to join, refused by {seed}: {why}")),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,197 @@
+//! Chooses the next bootstrap step from the seeds' responses. Pure.
+//!
+//! Invariant: a node bootstraps only if every seed has replied since the node started, all have the same settings, none has
+//! a bootstrap record, and its own seed is the smallest. At most one record therefore reaches a majority of the initial
+//! members while a majority keep their disks (see [`super`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use leasehold_control::{ClusterId, NodeRecord};
+use leasehold_wire::peer::{FormReply, FormRequest, Founding};
+
+/// The result of querying one seed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum SeedResponse {
+    /// The call failed or the reply was invalid, for this reason.
+    Failed(String),
+    Reply(FormReply),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Accept this bootstrap record, which names this node.
+    Accept(Founding),
+    /// Join an existing cluster through this seed.
+    Join { seed: String, cluster: ClusterId },
+    /// Bootstrap a cluster with these initial members.
+    Bootstrap(Vec<NodeRecord>),
+    /// Retry later. The message says what the node is waiting for.
+    Wait(String),
+}
+
+/// The next step for `me`. Seeds without a response have not been queried yet.
+pub(crate) fn next(me: &FormRequest, responses: &BTreeMap<String, SeedResponse>) -> Step {
+    if let Some(bootstrap_record) = record_naming(me, responses) {
+        return Step::Accept(bootstrap_record);
+    }
+    let formed = formed(responses);
+    match formed.as_slice() {
+        [] => forming(me, responses),
+        [(seed, cluster), others @ ..] if others.iter().all(|(_, other)| other == cluster) => {
+            Step::Join { seed: seed.clone(), cluster: *cluster }
+        }
+        several => Step::Wait(conflicting_clusters(several)),
+    }
+}
+
+/// Finds a bootstrap record that names this node.
+fn record_naming(me: &FormRequest, responses: &BTreeMap<String, SeedResponse>) -> Option<Founding> {
+    responses.values().find_map(|response| match response {
+        SeedResponse::Reply(FormReply::Founding(bootstrap_record)) if names(bootstrap_record, me) => {
+            Some(bootstrap_record.clone())
+        }
+        SeedResponse::Reply(FormReply::Founding(_) | FormReply::Formed(_) | FormReply::Forming(_))
+        | SeedResponse::Failed(_) => None,
+    })
+}
+
+/// Whether the record has the cluster name of `me`, and lists it as an initial member.
+pub(crate) fn names(bootstrap_record: &Founding, me: &FormRequest) -> bool {
+    bootstrap_record.name == me.cluster
+        && bootstrap_record.founders.iter().any(|founder| founder.id == me.record.id)
+}
+
+/// Answers a discovery request. The bootstrap record is sent only to the nodes that it names.
+pub(crate) fn answer(
+    own: &FormRequest,
+    bootstrap_record: Option<&Founding>,
+    cluster: Option<ClusterId>,
+    sender: &FormRequest,
+) -> FormReply {
+    match (bootstrap_record, cluster) {
+        (Some(bootstrap_record), _) if names(bootstrap_record, sender) => {
+            FormReply::Founding(bootstrap_record.clone())
+        }
+        (_, Some(cluster)) => FormReply::Formed(cluster),
+        (Some(bootstrap_record), None) => FormReply::Formed(bootstrap_record.cluster.id),
+        (None, None) => FormReply::Forming(own.clone()),
+    }
+}
+
+fn formed(responses: &BTreeMap<String, SeedResponse>) -> Vec<(String, ClusterId)> {
+    let cluster = |response: &SeedResponse| match response {
+        SeedResponse::Reply(FormReply::Formed(cluster)) => Some(*cluster),
+        SeedResponse::Reply(FormReply::Founding(bootstrap_record)) => Some(bootstrap_record.cluster.id),
+        SeedResponse::Reply(FormReply::Forming(_)) | SeedResponse::Failed(_) => None,
+    };
+    responses.iter().filter_map(|(seed, response)| Some((seed.clone(), cluster(response)?))).collect()
+}
+
+fn conflicting_clusters(formed: &[(String, ClusterId)]) -> String {
+    let each: Vec<String> = formed.iter().map(|(seed, cluster)| format!("{seed} ({cluster})")).collect();
+    format!("waiting: the seeds belong to different clusters: {}; correct `cluster.seeds`", each.join(", "))
+}
+
+/// No seed has a cluster, so either bootstrap one or report what is missing.
+fn forming(me: &FormRequest, responses: &BTreeMap<String, SeedResponse>) -> Step {
+    let mut others: BTreeMap<&str, &FormRequest> = BTreeMap::new();
+    let mut missing: Vec<String> = Vec::new();
+    for seed in me.seeds.iter().chain(responses.keys()).collect::<BTreeSet<_>>() {
+        match responses.get(seed) {
+            None => missing.push(format!("{seed} (not contacted yet)")),
+            Some(SeedResponse::Failed(why)) => missing.push(format!("{seed} ({why})")),
+            Some(SeedResponse::Reply(FormReply::Forming(other))) => match disagreement(me, other) {
+                Some(differences) => missing.push(format!("{seed} (says {differences})")),
+                None => {
+                    others.insert(seed, other);
+                }
+            },
+            // Handled by `next`.
+            Some(SeedResponse::Reply(FormReply::Formed(_) | FormReply::Founding(_))) => {}
+        }
+    }
+    if !missing.is_empty() {
+        return Step::Wait(format!("waiting for seed nodes: {}", missing.join(", ")));
+    }
+    if let Some(conflict) = conflict(&others) {
+        return Step::Wait(format!("waiting: {conflict}"));
+    }
+    let own = others.iter().find(|(_, other)| other.nonce == me.nonce).map(|(seed, _)| *seed);
+    match (own, me.seeds.first()) {
+        (Some(own), Some(first)) if own == first => {
+            Step::Bootstrap(others.values().map(|other| other.record.clone()).collect())
+        }
+        (Some(_), Some(first)) => Step::Wait(format!("waiting for {first} to bootstrap the cluster")),
+        _ => Step::Wait(
+            "waiting for the seeds to form the cluster; this node isn't one of them and joins it then"
+                .to_owned(),
+        ),
+    }
+}
+
+/// Describes the settings in which `other` differs from `me`.
+fn disagreement(me: &FormRequest, other: &FormRequest) -> Option<String> {
+    let mut differences = Vec::new();
+    if other.cluster != me.cluster {
+        differences.push(format!("cluster name {:?}", other.cluster));
+    }
+    if other.seeds != me.seeds {
+        differences.push(format!("seeds {}", list(&other.seeds)));
+    }
+    if other.shards != me.shards {
+        differences.push(format!("{} shards", other.shards));
+    }
+    if other.replicas != me.replicas {
+        differences.push(format!("{} replicas", other.replicas));
+    }
+    (!differences.is_empty()).then(|| differences.join(" and "))
+}
+
+fn list(seeds: &BTreeSet<String>) -> String {
+    let mut text = String::new();
+    for (index, seed) in seeds.iter().enumerate() {
+        let _ = write!(text, "{}{seed}", if index == 0 { "" } else { "," });
+    }
+    text
+}
+
+/// Finds two seeds that are the same node, or that share an id, a name or an address.
+fn conflict(others: &BTreeMap<&str, &FormRequest>) -> Option<String> {
+    let others: Vec<(&&str, &&FormRequest)> = others.iter().collect();
+    let pairs = others
+        .iter()
+        .enumerate()
+        .flat_map(|(index, one)| others.iter().skip(index + 1).map(move |other| (*one, *other)));
+    for ((seed, one), (other_seed, other)) in pairs {
+        if one.nonce == other.nonce {
+            return Some(format!(
+                "{seed} and {other_seed} are the same node; name each seed once in `cluster.seeds`"
+            ));
+        }
+        if one.record.id == other.record.id {
+            return Some(format!(
+                "{seed} and {other_seed} have the same node id {}: one data directory was copied from \
+                 the other; empty one of them",
+                one.record.id
+            ));
+        }
+        if one.record.name == other.record.name {
+            return Some(format!(
+                "{seed} and {other_seed} are both named {:?}; give each node a name of its own",
+                one.record.name
+            ));
+        }
+        if one.record.peer_address == other.record.peer_address {
+            return Some(format!(
+                "{seed} and {other_seed} both advertise {}; \
+                 let each advertise its own address",
+                one.record.peer_address
+            ));
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -1,0 +1,27 @@
+//! When an accepted bootstrap record applies.
+
+use leasehold_model::WallTime;
+
+use super::agree::tests::request;
+use super::*;
+
+fn bootstrap_record(id: u128) -> Founding {
+    let cluster = leasehold_control::Cluster { id: ClusterId(id), secret: [3; 16], shards: 4, replicas: 3 };
+    Founding { cluster, name: "main".to_owned(), founders: Vec::new() }
+}
+
+#[tokio::test]
+async fn a_bootstrap_record_applies_only_to_its_own_cluster() {
+    for (belongs, counts) in [(1, true), (2, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let data = Arc::new(
+            DataDir::open(dir.path(), "main", leasehold_control::FeatureLevels::THIS, WallTime(1)).unwrap(),
+        );
+        let identity = BootstrapState::read(data, request(0, 1, 3)).unwrap();
+        identity.agree(bootstrap_record(1)).await.unwrap();
+        assert_eq!(identity.own_bootstrap_record(), None, "it belongs to nobody yet");
+        identity.set_cluster(ClusterId(belongs)).await.unwrap();
+        assert_eq!(identity.own_bootstrap_record(), counts.then(|| bootstrap_record(1)));
+        assert_eq!(identity.bootstrap_record(), Some(bootstrap_record(1)));
+    }
+}
