@@ -1,4 +1,4 @@
-//! What one request asks of which counters, and what came of it. Pure: rules in, demands out, decisions in, answer out.
+//! A request's plan: its demands on counters, and their outcomes, from which the answer is built. It does no I/O.
 
 mod build;
 mod fallback;
@@ -50,11 +50,11 @@ pub(crate) struct Plan {
     since: Stamp,
 }
 
-/// What was answered of every demand, and by whom.
+/// An acquire's decisions, with their sources.
 #[derive(Debug)]
 pub(crate) struct Told {
     pub(crate) acquired: Acquired,
-    /// Empty: the owner, all of it.
+    /// Empty if the owner made all of them.
     pub(crate) sources: Vec<Source>,
 }
 
@@ -64,8 +64,8 @@ impl Told {
         self.acquired.decisions.iter().enumerate().map(move |(index, decision)| (*decision, source(index)))
     }
 
-    /// Replaces what would be taken by what was seen of counters that nothing is taken from. A refusal stays one: it is a
-    /// shadow's.
+    /// Replaces each allowing decision with a peek's, because its charge will not happen. Denials, which come from shadow
+    /// rules here, are kept.
     pub(crate) fn see(&mut self, seen: &Self) {
         if self.sources.len() < seen.sources.len() {
             self.sources.resize(seen.sources.len(), Source::Owner);
@@ -80,11 +80,11 @@ impl Told {
     }
 }
 
-/// The place of one demand in the answer.
+/// The position of one demand's outcome in the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Slot {
     descriptor: usize,
-    /// Among the descriptor's rules.
+    /// The index among the descriptor's matched rules.
     place: usize,
     peek: bool,
 }
@@ -104,7 +104,7 @@ impl Plan {
         &self.terms
     }
 
-    /// What is still to be asked.
+    /// The demands that have not been sent yet.
     pub(crate) fn demands(&self) -> &[Demand] {
         &self.demands
     }
@@ -118,7 +118,7 @@ impl Plan {
         self.limits.iter().any(|spec| matches!(spec.limit.operation(), Operation::Report | Operation::Refund))
     }
 
-    /// Whether it is refused whatever the counters still to be asked say.
+    /// Whether the request is refused regardless of the pending demands.
     pub(crate) fn is_refused(&self) -> bool {
         let is_pending = |position| self.slots.iter().any(|slot| slot.position() == position);
         self.refused || self.answers().any(|(position, answer)| answer.violated() && !is_pending(position))
@@ -173,37 +173,36 @@ impl Plan {
         Acquire { id: None, demands: self.demands.to_vec(), remember_denial: true }
     }
 
-    /// The demands without what they would take.
+    /// The demands as peeks.
     pub(crate) fn as_peeks(&self) -> Acquire {
         let peek = |demand: &Demand| Demand { ask: Ask::PEEK, ..*demand };
         Acquire { id: None, demands: self.demands.iter().map(peek).collect(), remember_denial: true }
     }
 
-    /// The demands of a check of one unit, whose answer a peek foretells.
+    /// The demands as checks of cost 1, which is what a peek predicts.
     pub(crate) fn as_checks(&self) -> Acquire {
         let check = |demand: &Demand| Demand { ask: Ask::exactly(1), ..*demand };
         Acquire { id: None, demands: self.demands.iter().map(check).collect(), remember_denial: true }
     }
 
-    /// Of `checks`, lets go those that [`Self::let_go_of_new`] would of a check.
+    /// Like [`Self::let_go_of_new`], but changes `checks` instead of the plan.
     pub(crate) fn let_go_of_new_among(&self, checks: &mut Acquire, looks: &[Decision]) {
         for (index, (demand, look)) in checks.demands.iter_mut().zip(looks).enumerate() {
             demand.shadow |= self.is_new(index, look) && self.may_go_uncharged(index);
         }
     }
 
-    /// Notes that these demands, by place, would find no room for the counter they need.
+    /// Marks the demands with these indices as unavailable, because they would hit the key limit.
     pub(crate) fn no_room_for(&mut self, places: &[usize]) {
         for &place in places {
             self.answer_mut(place).set_at_key_bound();
         }
     }
 
-    /// Lets what needs a counter that isn't there go uncharged, where the rule allows that. `looks` are the counters as
-    /// they are, a demand each.
+    /// Makes each demand optional that needs a new counter and fails open. Takes one peek result per demand.
     ///
-    /// To the counters it is a shadow: charged if there is room, and no hindrance to the rest if there isn't. The request
-    /// stays the same under its id, so that a retry is told what the first try was.
+    /// Such a demand is sent as a shadow: it is charged if there is room, and does not block the others if there is none.
+    /// The request keeps its identity under its id, so a retry gets the first reply.
     pub(crate) fn let_go_of_new(&mut self, looks: &[Decision]) {
         for (index, look) in looks.iter().enumerate() {
             if self.needs_room(index, look) && self.may_go_uncharged(index) {
@@ -212,7 +211,7 @@ impl Plan {
         }
     }
 
-    /// Leaves unasked what needs a counter that isn't there and refuses for that; its outcome stays `Unavailable`.
+    /// Drops the demands that need a new counter and fail closed. Their outcome stays `Unavailable`.
     pub(crate) fn give_up_new(&mut self, looks: &[Decision]) {
         let given_up: Vec<_> =
             looks.iter().enumerate().map(|(index, look)| self.needs_room(index, look)).collect();
@@ -229,8 +228,7 @@ impl Plan {
         self.is_new(index, look) && !self.slots[index].peek
     }
 
-    /// A counter that isn't there looks like a fresh one. One that is fresh and there refuses nothing either. A shadow's
-    /// hinders nobody.
+    /// Whether an enforced demand may need a new counter. A peek cannot tell a missing counter from an unused one.
     pub(crate) fn is_new(&self, index: usize, look: &Decision) -> bool {
         look.reset_after == Nanos::ZERO && !self.demands[index].shadow
     }
@@ -239,16 +237,16 @@ impl Plan {
         self.answer(index).rule.on_unavailable == OnUnavailable::Allow
     }
 
-    /// Notes what the counters said of every demand, in order.
+    /// Records one decision per demand, in order.
     ///
-    /// What they said may be remembered from before rules changed their `shadow`. Then the flags of that time are shown,
-    /// so that a retry is answered as it was charged.
+    /// A cached reply may predate a change of a rule's `shadow` flag. The answer then shows the earlier flag, so that a
+    /// retry is answered as it was charged.
     pub(crate) fn decided(&mut self, told: &Told) {
         debug_assert_eq!(told.acquired.decisions.len(), self.slots.len());
         self.record(told.acquired.admitted, told.decisions());
     }
 
-    /// As [`Self::decided`], of demands that were taken.
+    /// As [`Self::decided`], for demands that were charged and not only previewed.
     pub(crate) fn taken(&mut self, told: &Told) {
         self.decided(told);
         self.mark_uncharged(told.acquired.admitted);
@@ -277,7 +275,7 @@ impl Plan {
         }
     }
 
-    /// An enforced demand that got nothing of an admitted request had no room for its counter.
+    /// In an admitted request, an enforced demand without a grant has hit the key limit.
     fn mark_uncharged(&mut self, admitted: bool) {
         for index in 0..self.slots.len() {
             let is_check = admitted && !self.slots[index].peek;
@@ -327,7 +325,7 @@ impl Plan {
         for (_, answer) in self.answers() {
             let unavailable = answer.outcome == Outcome::Unavailable;
             degraded |= answer.degraded();
-            // A limit that is known to be exceeded says more than one that can't be asked.
+            // Over the limit takes precedence over unavailable.
             if answer.violated() && verdict != Verdict::OverLimit && !(has_quota && answer.rule.quota_mode())
             {
                 verdict = if unavailable { Verdict::Unavailable } else { Verdict::OverLimit };

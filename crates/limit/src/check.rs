@@ -1,4 +1,4 @@
-//! A request as every front door hands it over, and the answer every front door renders.
+//! The request and answer types that all APIs share.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use leasehold_model::{Nanos, RequestId, RulesVersion};
 use crate::rules::{OnUnavailable, Rule};
 use crate::{Decision, Limit, RetryAfter};
 
-/// When to come back after something that nobody could decide: about the time in which a new owner takes over.
+/// The retry delay for an undecided request: about the time that a failover takes.
 pub const RETRY_UNDECIDED: Nanos = Nanos::from_secs(1);
 
 /// One attribute of a request: a name and raw bytes, both case-sensitive.
@@ -25,9 +25,9 @@ pub struct Attribute<'a> {
 pub struct Descriptor<'a> {
     /// In the caller's order. Of two with one name, either can meet a condition, and the first names the counter.
     pub attributes: Vec<Attribute<'a>>,
-    /// Units; 0 peeks.
+    /// Tokens to charge. 0 peeks.
     pub cost: u64,
-    /// Numbers sent along with the request (Envoy's override): they replace every rule for this descriptor.
+    /// A limit sent with the request (Envoy's override). It replaces every rule for this descriptor.
     pub limit_override: Option<Limit>,
 }
 
@@ -68,47 +68,47 @@ impl Verdict {
 /// The answer to a [`Request`].
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// The whole.
+    /// The overall result.
     pub verdict: Verdict,
     /// One for each descriptor, in request order.
     pub descriptors: Vec<DescriptorAnswer>,
-    /// Some limit could not be asked, and what is set aside or declared for that case stands in.
+    /// An owner was unavailable, so a fallback reserve or a failure mode decided.
     pub degraded: bool,
     /// The rules that decided.
     pub rules_version: RulesVersion,
 }
 
-/// What the limits said of one descriptor.
+/// The results for one descriptor.
 #[derive(Clone, Debug, Default)]
 pub struct DescriptorAnswer {
     /// Every rule that matched, in rule order; empty when none did.
     pub matched: Vec<RuleAnswer>,
 }
 
-/// What one limit said.
+/// The result of one rule.
 #[derive(Clone, Debug)]
 pub struct RuleAnswer {
     /// The rule that matched.
     pub rule: Arc<Rule>,
-    /// Its numbers for these values: the rule's own or an override's.
+    /// The effective limit: the rule's own, or an override's.
     pub limit: Arc<Limit>,
-    /// What came of it.
+    /// The outcome.
     pub outcome: Outcome,
-    /// Who decided it. Says nothing where the outcome is no decision.
+    /// The decision's source. Meaningless unless the outcome is a decision.
     pub source: Source,
 }
 
-/// Who decided what a limit says.
+/// Where a decision was made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Source {
     /// The owner of the counter.
     #[default]
     Owner,
-    /// An edge, with tokens that the owner lent it.
+    /// A lease holder, from leased tokens.
     Lease,
-    /// An edge that remembers a denial of the owner, which still holds.
+    /// A lease holder, from a cached denial that is still valid.
     DenyCache,
-    /// An edge that could not ask, by the share that is set aside for that.
+    /// A process that could not reach the owner, from its fallback reserve or a `best_effort` counter.
     Fallback,
 }
 
@@ -125,14 +125,14 @@ impl Source {
     }
 }
 
-/// What came of asking one limit.
+/// The outcome of checking one limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The counter answered.
     Decided(Decision),
-    /// It could not be asked; the rule's `on_unavailable` stands in.
+    /// The owner was unavailable, so the rule's `on_unavailable` applies.
     Unavailable,
-    /// An attribute that tells counters apart is absent, and the rule refuses such requests.
+    /// An attribute in `per` is absent, and the rule refuses such requests.
     Unidentified,
 }
 
@@ -147,13 +147,13 @@ impl RuleAnswer {
         }
     }
 
-    /// Whether this limit stands in the way: it refused and isn't a shadow rule.
+    /// Whether this limit blocks the request: it refused, and is not a shadow rule.
     #[must_use]
     pub fn violated(&self) -> bool {
         !self.rule.shadow && self.refused()
     }
 
-    /// Whether something stands in for the owner, who could not be asked.
+    /// Whether it was answered without the owner, by a fallback or a failure mode.
     #[must_use]
     pub fn degraded(&self) -> bool {
         match self.outcome {
@@ -184,7 +184,7 @@ impl RuleAnswer {
         }
     }
 
-    /// When this limit would admit, if it stands in the way; `None` if it doesn't.
+    /// When this limit would admit the request. `None` unless it is violated.
     #[must_use]
     pub fn retry_after(&self) -> Option<RetryAfter> {
         if !self.violated() {
@@ -204,8 +204,7 @@ impl RuleAnswer {
         self.decision().map_or(0, |decision| decision.remaining)
     }
 
-    /// Sorts limits by how much they shape what a caller may do next, the one that does most first: violated ones before
-    /// others and of those the one that takes longest, then the one with the fewest units left.
+    /// A sort key that puts the most restrictive limit first: violated ones by longest wait, then by fewest tokens left.
     #[must_use]
     pub fn rank(&self) -> impl Ord + Copy + use<> {
         (Reverse(self.retry_after()), self.remaining())
@@ -213,9 +212,9 @@ impl RuleAnswer {
 }
 
 impl DescriptorAnswer {
-    /// The limit that a caller should mind: the first in [`rank`](RuleAnswer::rank), then in rule order.
+    /// The most restrictive limit: the first by [`rank`](RuleAnswer::rank), then by rule order.
     ///
-    /// Shadow rules don't count, and neither do limits that could not be asked and let pass.
+    /// Ignores shadow rules and limits that failed open.
     #[must_use]
     pub fn binding(&self) -> Option<&RuleAnswer> {
         binding(self.matched.iter())
@@ -239,12 +238,12 @@ impl Answer {
         }
     }
 
-    /// Every limit that spoke, over all descriptors.
+    /// Every matched limit, over all descriptors.
     pub fn matched(&self) -> impl Iterator<Item = &RuleAnswer> {
         self.descriptors.iter().flat_map(|descriptor| &descriptor.matched)
     }
 
-    /// Every limit that stands in the way.
+    /// Every limit that blocks the request.
     pub fn violated(&self) -> impl Iterator<Item = &RuleAnswer> {
         self.matched().filter(|answer| answer.violated())
     }
@@ -258,11 +257,11 @@ impl Answer {
             return None;
         }
         let longest = self.matched().filter_map(RuleAnswer::retry_after).max();
-        // A refusal always says when to come back, even if no limit of it does.
+        // A denial always has a retry time, even if none of its limits gives one.
         Some(longest.unwrap_or(RetryAfter::In(RETRY_UNDECIDED)))
     }
 
-    /// The limit that a caller should mind, of all descriptors: see [`DescriptorAnswer::binding`].
+    /// The most restrictive limit of all descriptors: see [`DescriptorAnswer::binding`].
     #[must_use]
     pub fn binding(&self) -> Option<&RuleAnswer> {
         binding(self.matched())
