@@ -155,6 +155,9 @@ fn domain_text(domain: &DomainDiff) -> String {
                 text.push_str(&format!("  ~ {rule}\n"));
                 for field in fields {
                     text.push_str(&format!("      {}: {} -> {}\n", field.name, field.from, field.to));
+                    if field.name == "shard_with" {
+                        text.push_str("      it starts with new counters\n");
+                    }
                 }
             }
         }

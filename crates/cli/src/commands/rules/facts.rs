@@ -36,6 +36,7 @@ pub(in crate::commands) fn facts(rule: &Rule, values: Values) -> Vec<Fact> {
         ("scope", scope(rule.scope).to_owned()),
         ("shadow", rule.shadow.to_string()),
         ("post_paid", rule.post_paid().to_string()),
+        ("shard_with", or_none(rule.shard_with().unwrap_or_default().to_owned())),
         ("quota_mode", rule.quota_mode().to_string()),
         (
             "replaces",

@@ -84,3 +84,9 @@ fn a_domain_on_only_one_side_is_reported() {
     assert!(text.contains("the server has no such domain; 2 added, 0 removed"), "{text}");
     assert!(text.contains("domain web: only the server has it"), "{text}");
 }
+
+#[test]
+fn a_rule_that_changes_its_shards_is_said_to_start_again() {
+    let new = OLD.replace("limit: 1/s }", "limit: 1/s, shard_with: all }\n  - { name: all, limit: 9/day }");
+    assert!(to_text(&compared(&new), true).contains("-> all\n      it starts with new counters\n"));
+}
