@@ -240,7 +240,8 @@ impl<L> Entry<L> {
         }
         // Topping up after every such request would use up `LEASES_MAX` on tiny leases.
         self.wants_prefetch = decision.allowed && self.shortfall(shared, now) > self.leases.held(now);
-        self.demand.add(cost, now);
+        // One refused large cost must not make the next check lease much of the limit.
+        self.demand.add(if decision.allowed { cost } else { 1 }, now);
         self.used_at = now;
         let (remaining, reset_at) = (decision.remaining, after(now, decision.reset_after));
         self.owner_state = OwnerState { remaining, reset_at, ..self.owner_state };
