@@ -16,6 +16,8 @@ use crate::replication::codec::codec;
 
 /// A limit stays covered this long after its last use on the shard.
 const COVERED_FOR: Nanos = Nanos::from_secs(10);
+/// It is not covered for this long after a takeover, so that the several elections of one outage charge it once.
+const PAUSE: Nanos = Nanos::from_secs(15);
 /// Each costs at most 0.1 % of the limit. At the bound its checks commit first, until the oldest charge has expired.
 const TAKEOVERS_MAX: usize = 10;
 /// Distinct limits of one shard. Checks under further ones commit first.
@@ -28,12 +30,13 @@ pub(crate) struct LongLimits(BTreeMap<Arc<LimitSpec>, Coverage>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Coverage {
     until: Stamp,
+    paused_until: Stamp,
     /// Ascending.
     takeovers: Vec<Stamp>,
 }
 
 codec!(LongLimits { 0 });
-codec!(Coverage { until, takeovers });
+codec!(Coverage { until, paused_until, takeovers });
 
 impl LongLimits {
     pub(crate) fn covers(&self, spec: &LimitSpec, at: Stamp) -> bool {
@@ -54,16 +57,16 @@ impl LongLimits {
         let Some(spec) = unversioned(spec) else { return };
         if self.0.len() < LIMITS_MAX || self.0.contains_key(&spec) {
             let coverage = self.0.entry(Arc::new(spec)).or_default();
-            if coverage.takeovers.len() < TAKEOVERS_MAX {
+            if coverage.takeovers.len() < TAKEOVERS_MAX && at >= coverage.paused_until {
                 coverage.until = at.after(COVERED_FOR);
             }
         }
     }
 
-    /// Records a takeover at `at` for the limits that were covered after the `last_entry`.
-    pub(crate) fn take_over(&mut self, last_entry: Stamp, at: Stamp) {
+    /// Records a takeover that happens `now` and is dated `at`, for the limits that were covered after the `last_entry`.
+    pub(crate) fn take_over(&mut self, last_entry: Stamp, at: Stamp, now: Stamp) {
         for coverage in self.0.values_mut().filter(|coverage| last_entry < coverage.until) {
-            coverage.until = Stamp::ZERO;
+            (coverage.until, coverage.paused_until) = (Stamp::ZERO, now.after(PAUSE));
             coverage.takeovers.push(at);
         }
     }

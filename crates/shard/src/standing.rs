@@ -116,7 +116,7 @@ impl Shard {
     pub fn apply_entry_with(&mut self, entry: &Entry, exchange: &Exchange) -> Vec<Reply> {
         self.set_topology(exchange);
         if let Some(lease) = self.standing.lease.take().filter(|lease| Some(lease.holder) != entry.holder) {
-            self.take_over(lease.until.min(entry.at));
+            self.take_over(lease.until.min(entry.at), entry.at);
         }
         let limits = self.with_refill_rate(&entry.usage.limits);
         for charge in &entry.usage.charges {
@@ -167,14 +167,14 @@ impl Shard {
         }
     }
 
-    fn take_over(&mut self, at: Stamp) {
+    fn take_over(&mut self, at: Stamp, now: Stamp) {
         let (last_entry, at) = (self.last(), self.time.advance(at));
         if planted::is(Bug::NoTakeoverCharge) {
             return;
         }
         self.standing.takeovers.push(at);
         let with_allowance = self.limits.select(|spec| self.covers(spec, last_entry));
-        self.replication.long_limits.take_over(last_entry, at);
+        self.replication.long_limits.take_over(last_entry, at, now);
         self.table.update(&with_allowance, |key, id, state| {
             let limit = &self.limits.get(id).spec.limit;
             // A leased counter is never decided from memory, and a fresh one counts as absent.

@@ -94,6 +94,16 @@ fn crashes_cost_at_most_a_hundredth_of_a_window() {
 }
 
 #[test]
+fn the_elections_of_one_outage_charge_once() {
+    let mut group = Group::covering(&quota(3_000));
+    for _ in 0..3 {
+        group.fail_over();
+        group.cover(&quota(3_000));
+    }
+    assert_eq!(group.remaining(&quota(3_000), 1), 2_997);
+}
+
+#[test]
 fn a_long_limit_that_is_no_longer_used_is_not_charged() {
     let mut group = Group::covering(&quota(3_000));
     group.now = group.now.after(Nanos::from_secs(11));
