@@ -190,7 +190,8 @@ fn finish(
     let options = RuleOptions {
         best_effort: draft.failure_mode.best_effort,
         post_paid: draft.post_paid,
-        single_owner: draft.single_owner, shard_with: draft.shard_with.map(|field| field.rule.into()),
+        single_owner: draft.single_owner,
+        shard_with: draft.shard_with.map(|field| field.rule.into()),
         predicates: draft.when.predicates,
         exemptions: draft.when.exemptions,
         normalizers: normalizers.clone(),

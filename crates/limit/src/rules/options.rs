@@ -20,7 +20,8 @@ pub(super) const SYNTAX_LEVEL: u32 = 4;
 pub struct RuleOptions {
     pub(super) best_effort: bool,
     pub(super) post_paid: bool,
-    pub(super) single_owner: bool, pub(super) shard_with: Option<Box<str>>,
+    pub(super) single_owner: bool,
+    pub(super) shard_with: Option<Box<str>>,
     pub(super) predicates: Vec<Predicate>,
     pub(super) exemptions: Vec<Exemption>,
     pub(super) normalizers: Normalizers,
@@ -68,10 +69,12 @@ impl Rule {
     }
 
     /// The rule whose shards its counters are on.
-#[must_use]
-pub fn shard_with(&self) -> Option<&str> { self.options.shard_with.as_deref() }
+    #[must_use]
+    pub fn shard_with(&self) -> Option<&str> {
+        self.options.shard_with.as_deref()
+    }
 
-/// Whether it says `lease: never`, which lockouts, post-paid usage and ratelimit files only imply.
+    /// Whether it says `lease: never`, which lockouts, post-paid usage and ratelimit files only imply.
     #[must_use]
     pub fn is_exact(&self) -> bool {
         self.options.single_owner

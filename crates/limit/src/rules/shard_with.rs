@@ -55,7 +55,10 @@ pub(super) fn keys(
                 refuse("has shard_with itself", "name a rule without it")
             }
             Some(other) if other.scope != rule.scope || !attributes(other).eq(attributes(rule)) => {
-                refuse("has another per or scope", "give both the same, in the same order, or leave shard_with out");
+                refuse(
+                    "has another per or scope",
+                    "give both the same, in the same order, or leave shard_with out",
+                );
             }
             Some(_) | None => {}
         }
