@@ -18,6 +18,7 @@ use crate::proxies::client::{Client, Outcome};
 use crate::proxies::proxy::{Config, Proxy};
 use crate::proxies::replay::trace::Trace;
 
+const ADMIN: &str = "admin: { address: { socket_address: { address: 127.0.0.1, port_value: 9901 } } }\n";
 const USER: &str = "{ request_headers: { header_name: x-user, descriptor_key: user } }";
 const PATH: &str = "{ request_headers: { header_name: ':path', descriptor_key: path } }";
 
@@ -81,7 +82,7 @@ async fn play(
     start: Instant,
 ) -> Vec<Outcome> {
     let config = |server: &SocketAddr| {
-        Config::envoy_as_is(include_str!("../../ratelimit/envoy.yaml").into())
+        Config::envoy_as_is([ADMIN, include_str!("../../ratelimit/envoy.yaml")].concat())
             .replace("domain: edge", &format!("domain: {}", domain.name))
             .replace("10s", timeout)
             .replace("failure_mode_deny: true", "")

@@ -45,7 +45,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
         tree_files(&args.paths)?
     } else {
         if let Some(file) = first_skipped(&args.paths) {
-            output::note(&format!("note: {} is not checked; add --recursive to include it", file.display()));
+            output::note(format!("note: {} is not checked; add --recursive to include it", file.display()));
         }
         rule_files(&args.paths)?
     };

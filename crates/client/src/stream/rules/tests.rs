@@ -50,7 +50,7 @@ fn a_set_in_parts_is_whole_when_its_last_part_is_there() {
 fn parts_of_different_versions_are_rejected() {
     let mut parts = Parts::default();
     parts.add(RuleSet { more: true, ..set(4, &[ONE]) }).unwrap();
-    let mixed = PartsError::Mixed { began: RulesVersion(4), goes_on: RulesVersion(5) };
+    let mixed = PartsError::Mixed { first: RulesVersion(4), next: RulesVersion(5) };
     assert_eq!(parts.add(set(5, &[TWO])), Err(mixed));
 }
 
