@@ -12,7 +12,7 @@ use leasehold_wire::peer::{FormReply, FormRequest, Founding};
 use super::{SeedResponse, Step, next};
 
 /// The node behind `place`, with the id `id`.
-pub(in crate::membership::form) fn request(place: usize, id: u64, founders: usize) -> FormRequest {
+pub(in crate::membership::bootstrap) fn request(place: usize, id: u64, founders: usize) -> FormRequest {
     let record = NodeRecord {
         id: NodeId(id),
         name: format!("n{place}").into(),
