@@ -169,7 +169,7 @@ fn clock_skew_and_low_disk_space_are_warnings() {
     let text = to_text(&warned, &reasons);
     assert!(text.starts_with("healthy, 2 warnings: example"), "{text}");
     assert!(
-        text.contains("warn  clocks   b is 2s behind\n") && text.contains("warn  disk     less is free"),
+        text.contains("warn  clocks   b is 2s behind\n") && text.contains("warn  disk     free space"),
         "{text}"
     );
 }
