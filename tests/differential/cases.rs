@@ -1,5 +1,7 @@
 //! Rules that users write, with their right answers, in three regions unless a test says otherwise.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use futures_util::future::join_all;
 use leasehold_decide::Usage;
 use leasehold_limit::check::Source;
@@ -350,5 +352,20 @@ fn three_reported_failures_start_the_lockout() {
         assert_eq!(world.remaining("a").await, [0]);
         world.cluster.clock.skip(Nanos::from_secs(900));
         assert_eq!(world.remaining("a").await, [3]);
+    });
+}
+
+#[test]
+fn usage_from_other_regions_joins_the_entries_of_write_behind() {
+    simulate(async {
+        let world = World::new(3, 1, &rules(&["limit: 100/min"]));
+        let check = async |user: usize| {
+            pause(2 * user as u64).await;
+            assert!(world.send(user % 3, &Call::check(&user.to_string(), 1)).await.is_allowed());
+        };
+        join_all((0..1_500).map(check)).await;
+        // In 3 s, write-behind alone takes 450 on 15 shards.
+        let entries = world.cluster.entries.load(Relaxed);
+        assert!(entries < 700, "{entries}");
     });
 }

@@ -34,6 +34,8 @@ pub(crate) struct Cluster {
     pub(crate) control: Arc<Control>,
     pub(crate) clock: Arc<Clock>,
     pub(crate) meters: Arc<Meters>,
+    /// Log entries of all shards.
+    pub(crate) entries: AtomicU64,
     pub(crate) notices: Vec<broadcast::Sender<Notice>>,
     /// Pairs of sender and receiver.
     pub(crate) cut: Mutex<BTreeSet<(usize, usize)>>,
@@ -97,6 +99,7 @@ impl Cluster {
             )
         };
         let cluster = Arc::new(Self {
+            entries: AtomicU64::new(0),
             regions,
             control: Arc::new(create(regions, nodes, level)),
             clock: Arc::new(Clock { origin: Instant::now(), skipped_ns: AtomicU64::new(0) }),
@@ -206,6 +209,7 @@ impl Cluster {
                     let bytes = replication::encode_entry(&entry, led.lock().leader.exchange());
                     sleep(COMMIT).await;
                     let Led { shard, leader, term, .. } = &mut *led.lock();
+                    self.entries.fetch_add(1, Relaxed);
                     let exchange = replication::decode_exchange(&bytes).expect("an exchange");
                     let replies =
                         shard.apply_entry_with(&entry::decode_log_entry(bytes).expect("an entry"), &exchange);

@@ -20,6 +20,9 @@ const SEND_INTERVAL: Nanos = Nanos::from_millis(20);
 /// A frame without events waits this long for an entry to join, unless a strict counter waits for it.
 const ACK_DELAY: Nanos = Nanos::from_millis(200);
 
+/// Charges to counters that are far from their limit wait this long, for the entry that commits this leader's own usage.
+const IMPORT_DELAY: Nanos = Nanos::from_millis(100);
+
 /// Unacknowledged events are sent again after this long.
 const RESEND_AFTER: Nanos = Nanos::from_millis(700);
 
@@ -80,14 +83,17 @@ impl Streams {
         if replication.is_from_peer(&frame) {
             let (sender, link) = (&mut self.senders[frame.from], &replication.links[frame.from]);
             (sender.owes_reply, sender.is_probing) = (sender.owes_reply || frame.wants_reply, false);
+            let may_wait = replication.active.is_empty() && link.backlog.is_empty();
             if frame.first.saturating_add(frame.events.len() as u64) <= link.received {
                 if frame.received <= link.acknowledged
                     && frame.versions.as_ref().is_none_or(|versions| *versions == link.versions)
                 {
                     return;
-                } else if replication.active.is_empty() && link.backlog.is_empty() {
+                } else if may_wait {
                     due = at.after(ACK_DELAY);
                 }
+            } else if may_wait && can_wait(shard, &frame, at) {
+                due = at.after(IMPORT_DELAY);
             }
         }
         if self.inbox.len() < INBOX_MAX {
@@ -298,4 +304,17 @@ impl Streams {
             sender.waiting.map(|(_, since)| since.after(RESEND_AFTER))
         }
     }
+}
+
+/// Whether a small frame only charges eventual counters, and leaves each more than half full.
+fn can_wait(shard: &Shard, frame: &Frame, at: Stamp) -> bool {
+    let mut charged = BTreeMap::<Key, u64>::new();
+    frame.events.len() < FRAME_EVENTS_MAX / 4
+        && frame.events.iter().all(|event| {
+            let Change::Charge { charge } = event.change else { return false };
+            let units = charged.entry(event.key).or_default();
+            *units = units.saturating_add(charge.units);
+            let left = shard.counter_at(event.key, &event.spec, at).map_or(0, |(counter, _)| counter.left);
+            !event.spec.limit.is_strict() && left.saturating_sub(*units) > event.spec.limit.cap() / 2
+        })
 }
