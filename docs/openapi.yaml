@@ -78,6 +78,71 @@ paths:
         "200": { $ref: "#/components/responses/Recorded" }
         "503": { $ref: "#/components/responses/Unavailable" }
         default: { $ref: "#/components/responses/Problem" }
+  /v1/reserve:
+    post:
+      operationId: reserve
+      summary: Charge an estimate, and take concurrency slots
+      parameters:
+        - { $ref: "#/components/parameters/Timeout" }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/Reserve" }
+            example: { domain: api, attributes: { ip: 203.0.113.7 }, cost: 2 }
+      responses:
+        "200": { $ref: "#/components/responses/Allowed" }
+        "429": { $ref: "#/components/responses/Refused" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        default: { $ref: "#/components/responses/Problem" }
+  /v1/settle:
+    post:
+      operationId: settle
+      summary: Replace the estimate by the true cost, and release the slots
+      parameters:
+        - { $ref: "#/components/parameters/Timeout" }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/Settle" }
+            example: { reservation: r-ANhcGkoMjxGUFpkbniCjJagqrS-, cost: 1 }
+      responses:
+        "200": { $ref: "#/components/responses/Settled" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        default: { $ref: "#/components/responses/Problem" }
+  /v1/renew:
+    post:
+      operationId: renew
+      summary: Restart the expiry of a reservation's slots
+      parameters:
+        - { $ref: "#/components/parameters/Timeout" }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/Renew" }
+            example: { reservation: r-ANhcGkoMjxGUFpkbniCjJagqrS- }
+      responses:
+        "200": { $ref: "#/components/responses/Renewed" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        default: { $ref: "#/components/responses/Problem" }
+  /v1/usage:
+    post:
+      operationId: usage
+      summary: Read what a customer has used
+      parameters:
+        - { $ref: "#/components/parameters/Timeout" }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/Check" }
+            example: { domain: api, attributes: { ip: 203.0.113.7 } }
+      responses:
+        "200": { $ref: "#/components/responses/Used" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        default: { $ref: "#/components/responses/Problem" }
   /v1/reset:
     post:
       operationId: reset
@@ -209,6 +274,21 @@ components:
               degraded: { type: boolean }
               rules_version: { type: integer }
               unknown_domain: { type: boolean }
+    Settled:
+      description: False if it was settled before or has expired.
+      content:
+        application/json:
+          schema: { type: object, required: [settled], properties: { settled: { type: boolean } } }
+    Renewed:
+      description: False if a slot is lost.
+      content:
+        application/json:
+          schema: { type: object, required: [renewed], properties: { renewed: { type: boolean } } }
+    Used:
+      description: Every rule that counts by the attributes.
+      content:
+        application/json:
+          schema: { type: object, required: [usage], properties: { usage: { type: array, items: { $ref: "#/components/schemas/RuleUsage" } } } }
     Authorized:
       description: Allowed. The body is empty.
       headers:
@@ -279,6 +359,7 @@ components:
         attributes: { $ref: "#/components/schemas/Attributes" }
         cost: { type: integer, minimum: 0 }
         descriptors: { $ref: "#/components/schemas/Descriptors" }
+        limits: { $ref: "#/components/schemas/Limits" }
         request_id: { type: string, maxLength: 128 }
         rule: { type: string }
     Check:
@@ -290,7 +371,45 @@ components:
         attributes: { $ref: "#/components/schemas/Attributes" }
         cost: { type: integer, minimum: 0, description: 1 if absent. 0 is a peek. }
         descriptors: { $ref: "#/components/schemas/Descriptors" }
+        limits: { $ref: "#/components/schemas/Limits" }
         request_id: { type: string, maxLength: 128, description: Makes retries idempotent. }
+    Limits:
+      description: By rule with caller_limit. A rate, unlimited, blocked, or a number of slots.
+      type: object
+      additionalProperties:
+        anyOf:
+          - { $ref: "#/components/schemas/Value" }
+          - { type: object, required: [limit], properties: { limit: { type: string }, burst: { type: integer } } }
+    Reserve:
+      description: The fields of a check, whose cost is the estimate.
+      type: object
+      required: [domain]
+      properties:
+        domain: { type: string }
+        attributes: { $ref: "#/components/schemas/Attributes" }
+        cost: { type: integer, minimum: 0 }
+        descriptors: { $ref: "#/components/schemas/Descriptors" }
+        limits: { $ref: "#/components/schemas/Limits" }
+        request_id: { type: string, maxLength: 128 }
+        slots_only: { type: boolean, description: Reserve only concurrency slots and check the other rules. }
+    Settle:
+      type: object
+      required: [reservation]
+      properties:
+        reservation: { type: string }
+        cost: { type: integer, minimum: 0, description: The estimate if absent. }
+        costs: { type: object, additionalProperties: { type: integer, minimum: 0 }, description: By rule. }
+    Renew: { type: object, required: [reservation], properties: { reservation: { type: string } } }
+    RuleUsage:
+      type: object
+      required: [rule, limit, used, remaining, reset_after_ms, locked_for_ms]
+      properties:
+        rule: { type: string }
+        limit: { type: string }
+        used: { type: integer }
+        remaining: { type: integer }
+        reset_after_ms: { type: integer }
+        locked_for_ms: { type: integer }
     CheckOrBatch:
       anyOf:
         - { $ref: "#/components/schemas/Check" }
@@ -322,6 +441,8 @@ components:
         verdict: { type: string, enum: [allowed, over_limit, unavailable] }
         allowed: { type: boolean }
         unknown_domain: { type: boolean, description: True if the domain has no rules. }
+        reservation: { type: string, description: From /v1/reserve. }
+        expires_in_ms: { type: integer, description: The lifetime of its slots. }
         would_allow: { type: boolean, description: Peeks only. }
         wait_ms: { type: integer, description: Shapers only. Wait this long before proceeding. }
         matched: { type: array, items: { $ref: "#/components/schemas/MatchedRule" } }
@@ -343,7 +464,7 @@ components:
         rule: { type: string }
         descriptor: { type: integer, description: The index in a request with several descriptors. }
         limit: { type: string }
-        algorithm: { type: string, enum: [token_bucket, leaky_bucket, shaper, fixed_window, sliding_log, sliding_counter] }
+        algorithm: { type: string, enum: [token_bucket, leaky_bucket, shaper, fixed_window, sliding_log, sliding_counter, concurrency] }
         "n": { type: integer, description: Tokens per period. }
         period_ns: { type: integer, format: int64 }
         burst: { type: integer }

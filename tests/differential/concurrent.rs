@@ -13,7 +13,7 @@ use crate::world::{Call, World, pause, rules};
 use crate::{Rng, simulate, sweep};
 
 /// Cuts random links, and replaces leaders if `crashes`. It ends with everything healed.
-async fn disturb(world: &World, mut rng: Rng, crashes: bool) {
+pub(crate) async fn disturb(world: &World, mut rng: Rng, crashes: bool) {
     let regions = world.cluster.regions;
     for _ in 0..4 {
         let (alone, is_one_way) = (rng.index(regions + 1), rng.one_in(3));
@@ -31,7 +31,7 @@ async fn disturb(world: &World, mut rng: Rng, crashes: bool) {
     world.cluster.cut.lock().clear();
 }
 
-fn fork(rng: &mut Rng) -> Rng {
+pub(crate) fn fork(rng: &mut Rng) -> Rng {
     Rng(Rand64::new(rng.below(u64::MAX).into()))
 }
 

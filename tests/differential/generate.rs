@@ -23,6 +23,8 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("shadow", &["true", "false"]),
     ("post_paid", &["true"]),
     ("block_for", &["10m", "2h"]),
+    ("reservation_ttl", &["20m"]),
+    ("caller_limit", &["true"]),
 ];
 
 const DOMAIN_OPTIONS: &[&str] = &[
@@ -46,8 +48,14 @@ pub(crate) struct Shape {
 impl Shape {
     pub(crate) fn new(rng: &mut Rng) -> Self {
         let rules =
-            (0..rng.pick(&[1, 1, 2, 3])).map(|_| (rng.below(10), GRID_SECONDS * rng.pick(&[1, 6]))).collect();
+            (0..rng.pick(&[1, 1, 2, 3])).map(|_| (rng.below(11), GRID_SECONDS * rng.pick(&[1, 6]))).collect();
         Self { is_ratelimit: rng.one_in(10), is_regional: rng.one_in(10), rules }
+    }
+
+    /// Other numbers for the first rule, from a caller or an override.
+    pub(crate) fn limit(&self, rng: &mut Rng) -> String {
+        let (algorithm, seconds) = self.rules[0];
+        numbers(algorithm, seconds, rng).split([' ', ',']).nth(1).expect("a value").to_owned()
     }
 
     /// A valid rule file.
@@ -103,6 +111,7 @@ fn numbers(algorithm: u64, seconds: u64, rng: &mut Rng) -> String {
         5 => format!("limit: {n}/month, algorithm: fixed_window, billing_day: 2"),
         6 | 7 => format!("limit: {n}/{seconds}s, algorithm: sliding_log"),
         8 => format!("limit: {n}/day, algorithm: sliding_counter"),
+        9 => format!("concurrency: {}", n % 3 + 1),
         _ => format!("limit: 1000/s, burst: {n}"),
     }
 }

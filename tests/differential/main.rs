@@ -6,6 +6,7 @@ mod cluster;
 mod concurrent;
 mod generate;
 mod process;
+mod quotas;
 mod spaced;
 mod world;
 

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use crate::cluster::{Clock, Cluster, Node, SHARDS};
 
 pub(crate) struct Rules {
+    pub(crate) rng: Mutex<oorandom::Rand64>,
     pub(crate) book: Arc<Mutex<Arc<RuleBook>>>,
     pub(crate) region: Option<Region>,
     pub(crate) clock: Arc<Clock>,
@@ -40,6 +41,10 @@ pub(crate) struct Standalone {
 
 impl Host for Rules {
     type Meters = ();
+
+    fn nonce(&self) -> u64 {
+        self.rng.lock().rand_u64()
+    }
 
     fn active(&self) -> Option<Arc<Active<()>>> {
         Some(Arc::new(Active {

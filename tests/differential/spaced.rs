@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_control::FeatureLevels;
-use leasehold_decide::Usage;
+use leasehold_decide::{CallerLimit, Decider, Reservation, Settlement, Usage};
 use leasehold_limit::RetryAfter;
 use leasehold_limit::check::Answer;
 use leasehold_model::Nanos;
@@ -21,7 +21,7 @@ const RETRY_TOLERANCE: Nanos = Nanos::from_secs(1);
 
 #[test]
 fn spaced_operations_get_the_answers_of_a_standalone_node() {
-    sweep(200, async |rng| history(rng, FeatureLevels::THIS.max).await);
+    sweep(240, async |rng| history(rng, FeatureLevels::THIS.max).await);
 }
 
 #[test]
@@ -34,13 +34,74 @@ async fn history(mut rng: Rng, level: u32) -> Result<(), String> {
     let (shape, regions) = (Shape::new(&mut rng), rng.pick(&[1, 2, 3, 3, 5]));
     let mut story = vec![format!("{regions} regions"), shape.file(&mut rng)];
     let world = World::at_level(level, regions, rng.below(u64::MAX), &story[1]);
-    let mut retried = None;
+    let (mut retried, mut reservations) = (None, Vec::<(Reservation, Reservation)>::new());
+    let has_quotas = level >= FeatureLevels::QUOTAS;
     for step in 0..STEPS {
         let (next, processes) = (Instant::now() + STEP, world.processes.len());
         let place = if shape.is_regional { rng.pick(&[0, processes / 2]) } else { rng.index(processes) };
-        let (process, call) =
+        let (process, mut call) =
             (&world.processes[place], retried.take().unwrap_or_else(|| draw(&mut rng, step)));
-        match rng.below(20) {
+        let takes_limit = world.domain().rules[0].caller_limit() && !rng.one_in(4);
+        call.limits =
+            takes_limit.then(|| CallerLimit::new("r0", shape.limit(&mut rng), None)).into_iter().collect();
+        story.extend(call.limits.iter().map(|limit| format!("with {limit:?}")));
+        match rng.below(if has_quotas { 32 } else { 20 }) {
+            20 => {
+                let limit = shape.limit(&mut rng);
+                story.push(format!("override {limit}"));
+                world.set_override("a", &limit);
+            }
+            21 => {
+                let (got, expected) = (call.used(process).await, call.used(&world.oracle).await);
+                if got != expected {
+                    return Err(format!(
+                        "{}\n{place}: usage of {call:?}: {got:?}, expected {expected:?}",
+                        story.join("\n")
+                    ));
+                }
+            }
+            22..=26 => {
+                let call = Call { cost: call.cost.max(1), id: call.id.map(|_| STEPS + step), ..call };
+                let (got, expected) = (
+                    call.reserve(process).await.expect("an answer"),
+                    call.reserve(&world.oracle).await.expect("an answer"),
+                );
+                story.push(format!(
+                    "{place}: reserve {:?} {:?} cost {}: {}",
+                    call.user,
+                    call.path,
+                    call.cost,
+                    describe(&got.answer)
+                ));
+                if !agree(&got.answer, &expected.answer) {
+                    return Err(format!("{}\nexpected {}", story.join("\n"), describe(&expected.answer)));
+                }
+                reservations.extend(
+                    got.reservation
+                        .map(|id| id.to_string().parse().expect("an id"))
+                        .zip(expected.reservation),
+                );
+            }
+            kind @ 27.. if !reservations.is_empty() => {
+                let index = rng.index(reservations.len()).max(rng.index(reservations.len()));
+                let ((id, oracle_id), cost) =
+                    (&reservations[index], Settlement::new(Some(call.cost / 2), &[]));
+                let (got, expected) = match kind {
+                    27 => (process.renew(id, None).await, world.oracle.renew(oracle_id, None).await),
+                    _ => (
+                        process.settle(id, cost, None).await,
+                        world.oracle.settle(oracle_id, cost, None).await,
+                    ),
+                };
+                story.push(format!(
+                    "{place}: reservation {index}, {:?}: {got:?}",
+                    (kind > 27).then_some(cost)
+                ));
+                if got != expected || got.is_err() {
+                    return Err(format!("{}\nexpected {expected:?}", story.join("\n")));
+                }
+            }
+
             0 => {
                 story.push(shape.file(&mut rng));
                 world.set_rules(&story[story.len() - 1]);

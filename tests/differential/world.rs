@@ -6,11 +6,12 @@ use std::time::Duration;
 use leasehold_client::{AuthoritySettings, LeaseAuthority};
 use leasehold_control::FeatureLevels;
 use leasehold_decide::{
-    Authority as _, CheckError, CheckOptions, Decider, Engine, Region, ResetTarget, Usage,
+    Authority as _, CallerLimit, CheckError, CheckOptions, Decider, Engine, Region, Reserved, ResetTarget,
+    Usage,
 };
 use leasehold_lease::EdgeId;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
-use leasehold_limit::rules::{RuleBook, parse};
+use leasehold_limit::rules::{Domain, RuleBook, StoredOverride, StoredOverrides, parse};
 use leasehold_limit::{KeySecret, Limit, rule_key};
 use leasehold_model::{RulesVersion, ShardId};
 use leasehold_shard::{Bounds, Shard};
@@ -39,6 +40,7 @@ pub(crate) struct Call {
     pub(crate) id: Option<u64>,
     pub(crate) usage: Option<(Usage, Option<&'static str>)>,
     pub(crate) limit: Option<Limit>,
+    pub(crate) limits: Vec<CallerLimit<'static>>,
     pub(crate) timeout: Option<Duration>,
 }
 
@@ -50,7 +52,12 @@ impl World {
 
     pub(crate) fn at_level(level: u32, regions: usize, seed: u64, text: &str) -> Self {
         let ((cluster, routers), book) = (Cluster::start(regions, level), Arc::default());
-        let rules = |region| Rules { book: Arc::clone(&book), region, clock: Arc::clone(&cluster.clock) };
+        let rules = |region| Rules {
+            rng: Mutex::new(oorandom::Rand64::new(cluster.new_id())),
+            book: Arc::clone(&book),
+            region,
+            clock: Arc::clone(&cluster.clock),
+        };
         let mut processes = Vec::new();
         for is_sidecar in [true, false] {
             for (node, router) in routers.iter().enumerate() {
@@ -87,6 +94,21 @@ impl World {
             .expect("one domain");
         *book = Arc::new(RuleBook { since: self.cluster.clock.stamp(), ..next });
         self.processes.iter().for_each(|process| process.authority().rules_changed());
+    }
+
+    pub(crate) fn domain(&self) -> Domain {
+        self.book.lock().domains["api"].clone()
+    }
+
+    /// Overrides the first rule for a user, as a node does.
+    pub(crate) fn set_override(&self, user: &str, limit: &str) {
+        let domain = self.domain();
+        let mut stored = StoredOverrides::of(&domain.source);
+        stored.set(
+            &domain,
+            StoredOverride::new("r0".into(), [("user".into(), user.into())].into(), limit.into()),
+        );
+        self.set_rules(&stored.append_to(&domain.source).expect("few overrides"));
     }
 
     pub(crate) async fn send(&self, process: usize, call: &Call) -> Answer {
@@ -131,18 +153,35 @@ impl Call {
         Self { usage: Some((usage, None)), ..self }
     }
 
-    pub(crate) async fn send(&self, to: &impl Decider) -> Result<Answer, CheckError> {
+    fn request(&self, to: &impl Decider) -> Request<'_> {
         let descriptors = vec![Descriptor {
             attributes: self.attributes(),
             cost: self.cost,
             limit_override: self.limit.clone(),
         }];
-        let request = Request {
+        Request {
             domain: "api",
             descriptors,
             request_id: self.id.map(|id| to.request_id("api", &id.to_string())),
-        };
-        let options = CheckOptions::within(self.timeout).may_reset(true);
+        }
+    }
+
+    fn options(&self) -> CheckOptions<'_> {
+        CheckOptions::within(self.timeout).may_reset(true).with_limits(&self.limits)
+    }
+
+    pub(crate) async fn reserve(&self, to: &impl Decider) -> Result<Reserved, CheckError> {
+        to.reserve(&self.request(to), self.options()).await
+    }
+
+    /// What each rule has used and has left, and whether it is locked.
+    pub(crate) async fn used(&self, to: &impl Decider) -> Vec<(u64, u64, bool)> {
+        let usage = to.usage(&self.request(to), self.options()).await.expect("the usage");
+        usage.iter().map(|rule| (rule.used, rule.remaining, rule.locked_for.0 > 0)).collect()
+    }
+
+    pub(crate) async fn send(&self, to: &impl Decider) -> Result<Answer, CheckError> {
+        let (request, options) = (self.request(to), self.options());
         to.check_with(&request, self.usage.map_or(options, |(usage, rule)| options.recording(usage, rule)))
             .await
     }

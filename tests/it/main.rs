@@ -23,6 +23,7 @@ mod manual;
 mod operators;
 mod page;
 mod proxies;
+mod quotas;
 mod random;
 mod ratelimit;
 mod regions;

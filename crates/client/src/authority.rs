@@ -472,7 +472,9 @@ fn credited(Proposal { batch, .. }: &Proposal) -> Vec<Key> {
         Some(Command::Reset(reset)) => reset.keys.clone(),
         Some(Command::Refund(refund)) => refund.items.iter().map(|item| item.key).collect(),
         Some(Command::Acquire(acquire)) => {
-            let is_refund = |demand: &&Demand| demand.operation(&batch.limits) == Operation::Refund;
+            let is_refund = |demand: &&Demand| {
+                matches!(demand.operation(&batch.limits), Operation::Refund | Operation::Settle { .. })
+            };
             acquire.demands.iter().filter(is_refund).map(|demand| demand.key).collect()
         }
         Some(Command::Lease(_)) | None => Vec::new(),

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use leasehold_decide::{
-    Active, CheckError, CheckOptions, Decider, Engine, Host, Readiness, ResetTarget, Usage, bounds, top_keys,
+    Active, CheckError, CheckOptions, Decider, Engine, Host, Readiness, Reservation, Reserved, ResetTarget,
+    RuleUsage, Settlement, Usage, bounds, top_keys,
 };
 use leasehold_identity::Credentials;
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
@@ -187,6 +188,42 @@ impl<U: Upstream> Client<U> {
         self.inner.engine.check_with(&request(domain, borrowed(attributes), cost)?, options).await
     }
 
+    /// Charges an estimate, and takes a slot of each concurrency rule. See [`SlotGuard`](crate::SlotGuard).
+    ///
+    /// # Errors
+    /// The request is malformed, or the client is overloaded.
+    pub async fn reserve<V: AsRef<[u8]> + Sync>(
+        &self,
+        domain: &str,
+        attributes: &[(&str, V)],
+        estimate: u64,
+    ) -> Result<Reserved, CheckError> {
+        self.inner
+            .engine
+            .reserve(&request(domain, borrowed(attributes), estimate)?, CheckOptions::default())
+            .await
+    }
+
+    /// Replaces the estimate by `cost`, and releases the slots. Returns `false` if it was settled before or has expired.
+    ///
+    /// # Errors
+    /// An owner is unreachable. It is safe to retry.
+    pub async fn settle(&self, reservation: &Reservation, cost: u64) -> Result<bool, CheckError> {
+        self.inner.engine.settle(reservation, Settlement::new(Some(cost), &[]), None).await
+    }
+
+    /// What the customer with these attributes has used of each rule.
+    ///
+    /// # Errors
+    /// The request is malformed, or an owner is unreachable.
+    pub async fn usage<V: AsRef<[u8]> + Sync>(
+        &self,
+        domain: &str,
+        attributes: &[(&str, V)],
+    ) -> Result<Vec<RuleUsage>, CheckError> {
+        self.inner.engine.usage(&request(domain, borrowed(attributes), 0)?, CheckOptions::default()).await
+    }
+
     pub(crate) async fn check_attributes(
         &self,
         domain: &str,
@@ -245,6 +282,39 @@ impl<U: Upstream> Decider for Client<U> {
         options: CheckOptions<'a>,
     ) -> Result<Answer, CheckError> {
         self.inner.engine.check_with(request, options).await
+    }
+
+    fn reserve<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> impl Future<Output = Result<Reserved, CheckError>> + Send + 'a {
+        self.inner.engine.reserve(request, options)
+    }
+
+    fn settle<'a>(
+        &'a self,
+        reservation: &'a Reservation,
+        settlement: Settlement<'a>,
+        budget: Option<Duration>,
+    ) -> impl Future<Output = Result<bool, CheckError>> + Send + 'a {
+        self.inner.engine.settle(reservation, settlement, budget)
+    }
+
+    fn renew<'a>(
+        &'a self,
+        reservation: &'a Reservation,
+        budget: Option<Duration>,
+    ) -> impl Future<Output = Result<bool, CheckError>> + Send + 'a {
+        self.inner.engine.renew(reservation, budget)
+    }
+
+    fn usage<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> impl Future<Output = Result<Vec<RuleUsage>, CheckError>> + Send + 'a {
+        self.inner.engine.usage(request, options)
     }
 
     fn knows_domain(&self, domain: &str) -> bool {

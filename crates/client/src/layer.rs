@@ -9,6 +9,9 @@
 //! | invalid attributes | 400 | `INVALID_ARGUMENT` |
 //!
 //! Rejections have headers but no body. Under a shaper, the layer delays the request before it calls the service.
+//!
+//! Concurrency slots are held until the service has returned its response or was cancelled. To hold them while a body streams,
+//! take the [`SlotGuard`] from the request's extensions and move it into the stream.
 
 use std::fmt;
 use std::future::Future;
@@ -20,10 +23,12 @@ use std::time::Duration;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use leasehold_decide::headers::{self, RateLimitFields, XRateLimit};
-use leasehold_decide::{CheckError, Decider};
+use leasehold_decide::{CallerLimit, CheckError, CheckOptions, Decider, Reserved};
 use leasehold_limit::check::{Answer, Attribute, RuleAnswer, Verdict};
 use tower_layer::Layer;
 use tower_service::Service;
+
+use crate::SlotGuard;
 
 const GRPC: &str = "application/grpc";
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -38,13 +43,14 @@ const UNAVAILABLE: u8 = 14;
 pub struct Attributes {
     named: Vec<(&'static str, Vec<u8>)>,
     cost: u64,
+    limits: Vec<CallerLimit<'static>>,
 }
 
 impl Attributes {
     /// No attributes, and a cost of one token.
     #[must_use]
     pub const fn new() -> Self {
-        Self { named: Vec::new(), cost: 1 }
+        Self { named: Vec::new(), cost: 1, limits: Vec::new() }
     }
 
     /// Adds an attribute, under the name that rules use for it.
@@ -61,6 +67,13 @@ impl Attributes {
             Some(value) => self.with(name, value),
             None => self,
         }
+    }
+
+    /// Sets the numbers of a rule with `caller_limit: true`.
+    #[must_use]
+    pub fn with_limit(mut self, limit: CallerLimit<'static>) -> Self {
+        self.limits.push(limit);
+        self
     }
 
     /// Sets the cost in tokens.
@@ -131,7 +144,7 @@ where
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, request: Request<B>) -> Self::Future {
+    fn call(&mut self, mut request: Request<B>) -> Self::Future {
         // Only the original was polled for readiness, so call it and keep the clone.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
@@ -140,11 +153,15 @@ where
         };
         let (decider, domain) = (self.limits.decider.clone(), Arc::clone(&self.limits.domain));
         Box::pin(async move {
-            let answer = match decide(&decider, &domain, &attributes).await {
-                Ok(answer) if answer.verdict == Verdict::Allowed => answer,
-                Ok(answer) => return Ok(refusal(&request, &answer)),
+            let Reserved { answer, reservation, .. } = match decide(&decider, &domain, &attributes).await {
+                Ok(reserved) if reserved.answer.is_allowed() => reserved,
+                Ok(reserved) => return Ok(refusal(&request, &reserved.answer)),
                 Err(error) => return Ok(failure(&request, &error)),
             };
+            let slots = reservation.map(|reservation| SlotGuard::new(decider, reservation));
+            if let Some(slots) = &slots {
+                request.extensions_mut().insert(slots.clone());
+            }
             if let Some(wait) = wait(&answer) {
                 tokio::time::sleep(wait).await;
             }
@@ -155,10 +172,19 @@ where
     }
 }
 
-async fn decide(decider: &impl Decider, domain: &str, attributes: &Attributes) -> Result<Answer, CheckError> {
-    let Attributes { named, cost } = attributes;
+async fn decide(
+    decider: &impl Decider,
+    domain: &str,
+    attributes: &Attributes,
+) -> Result<Reserved, CheckError> {
+    let Attributes { named, cost, limits } = attributes;
     let attributes: Vec<_> = named.iter().map(|(name, value)| Attribute { name, value }).collect();
-    decider.check(&crate::client::request(domain, attributes, *cost)?, None).await
+    decider
+        .reserve(
+            &crate::client::request(domain, attributes, *cost)?,
+            CheckOptions::default().with_limits(limits).slots_only(true),
+        )
+        .await
 }
 
 /// How long an admitted request waits for its turn: the longest of all shapers.

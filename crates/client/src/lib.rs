@@ -13,7 +13,9 @@ mod handle;
 mod holder;
 mod key_samples;
 pub mod layer;
+pub mod overrides;
 mod reserves;
+mod slot_guard;
 pub mod stream;
 mod upstream;
 mod wait;
@@ -26,8 +28,8 @@ pub use handle::{Handle, LocalDecision};
 pub use key_samples::KeySamples;
 pub use leasehold_decide::top_keys::AskedKey;
 pub use leasehold_decide::{
-    Authority, CheckError, CheckOptions, Decider, Hits, Proposal, ProposeError, Proposed, Readiness, Region,
-    ResetTarget, Terms, Usage,
+    Authority, CallerLimit, CheckError, CheckOptions, Decider, Hits, Proposal, ProposeError, Proposed,
+    Readiness, Region, Reservation, Reserved, ResetTarget, RuleUsage, Settlement, Terms, Usage,
 };
 pub use leasehold_identity::{Credentials, Pem, PemError};
 pub use leasehold_lease::recall::Notice;
@@ -42,6 +44,7 @@ pub use leasehold_limit::rules::{self, OnUnavailable, Rule, RuleBook, RuleError}
 pub use leasehold_limit::{Algorithm, Ask, Decision, Limit, LimitError, RetryAfter, Window};
 pub use leasehold_model::{BootTime, Key, Nanos, NodeId, RequestId, RulesVersion, ShardId, Stamp, TenantId};
 pub use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refusal, Reply, Settled};
+pub use slot_guard::SlotGuard;
 pub use stream::{KnownRules, NodeStream};
 pub use upstream::{Answers, Away, Grant, NoGrant, Upstream, UpstreamAnswer, UpstreamAsk};
 

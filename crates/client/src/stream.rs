@@ -187,6 +187,13 @@ impl NodeStream {
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
         let Some(operation) = operation else { return Ok(Reply::Refused(Refusal::Malformed)) };
+        // An older node would end the stream over an operation that it does not know.
+        if let Operation::Exact { limits, .. } = &operation
+            && limits.iter().any(|(spec, _)| spec.limit.operation().is_quota_operation())
+            && self.peer().is_some_and(|peer| peer.feature_level < leasehold_wire::lease::COPIES_LEVEL)
+        {
+            return Ok(Reply::Refused(Refusal::Malformed));
+        }
         let (caller, answer) = oneshot::channel();
         let traced = operation.with_trace(leasehold_observe::trace::current());
         let times = (Instant::now(), deadline);

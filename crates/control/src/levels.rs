@@ -46,6 +46,8 @@ impl FeatureLevels {
     pub const REPLICATED_USAGE: u32 = 10;
     /// The first level at which long limits, lockout rules and post-paid checks are answered from memory.
     pub const LONG_WRITE_BEHIND: u32 = 10;
+    /// The first level with reservations, usage queries and overrides that are set through the API.
+    pub const QUOTAS: u32 = 10;
 
     /// Whether `level` is in this range.
     #[must_use]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_limit::check::{Answer, Attribute, Request};
 use leasehold_model::{Nanos, RequestId};
 
-use crate::{CheckOptions, bounds};
+use crate::{CheckOptions, Reservation, Reserved, RuleUsage, Settlement, bounds};
 
 /// Decides requests.
 pub trait Decider: Send + Sync + 'static {
@@ -28,8 +28,56 @@ pub trait Decider: Send + Sync + 'static {
             if !options.only_checks() {
                 return Err(bounds::invalid("cost", "this server takes no reports or refunds; send a check"));
             }
+            if !options.limits.is_empty() {
+                return Err(no_quotas());
+            }
             self.check(request, options.budget).await
         }
+    }
+
+    /// As [`Self::check_with`], but the cost is an estimate until it is settled, and concurrency rules give a slot.
+    fn reserve<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> impl Future<Output = Result<Reserved, CheckError>> + Send + 'a {
+        async move {
+            if !options.slots_only {
+                return Err(no_quotas());
+            }
+            Ok(Reserved { answer: self.check_with(request, options).await?, reservation: None })
+        }
+    }
+
+    /// Replaces the estimate by the true cost, and releases the slots. Returns `false` if it was settled before or has expired.
+    fn settle<'a>(
+        &'a self,
+        reservation: &'a Reservation,
+        settlement: Settlement<'a>,
+        budget: Option<Duration>,
+    ) -> impl Future<Output = Result<bool, CheckError>> + Send + 'a {
+        let _ = (reservation, settlement, budget);
+        async { Err(no_quotas()) }
+    }
+
+    /// Restarts the expiry of a reservation's slots. Returns `false` if one is lost.
+    fn renew<'a>(
+        &'a self,
+        reservation: &'a Reservation,
+        budget: Option<Duration>,
+    ) -> impl Future<Output = Result<bool, CheckError>> + Send + 'a {
+        let _ = (reservation, budget);
+        async { Err(no_quotas()) }
+    }
+
+    /// Reads every counter that is kept for the request's attributes. Conditions on other attributes are ignored.
+    fn usage<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> impl Future<Output = Result<Vec<RuleUsage>, CheckError>> + Send + 'a {
+        let _ = (request, options);
+        async { Err(no_quotas()) }
     }
 
     /// Whether rules are loaded for the domain. Every request in an unknown domain is allowed.
@@ -49,6 +97,10 @@ pub trait Decider: Send + Sync + 'static {
 
     /// Whether the process is ready for traffic.
     fn readiness(&self) -> Readiness;
+}
+
+fn no_quotas() -> CheckError {
+    CheckError::Forbidden("this server takes only plain checks".into())
 }
 
 /// The counters to reset.

@@ -5,6 +5,7 @@
 
 mod check;
 mod outage;
+mod quotas;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -25,8 +26,8 @@ use crate::plan::{Plan, Planner, Told};
 use crate::region::{self, counter};
 use crate::shaping::Holds;
 use crate::{
-    Authority, CheckError, CheckOptions, Decider, Host, Proposal, Proposed, Readiness, Region, ResetTarget,
-    Usage, bounds,
+    Active, Authority, CheckError, CheckOptions, Decider, Host, Proposal, Proposed, Readiness, Region,
+    Reservation, Reserved, ResetTarget, RuleUsage, Settlement, Usage, bounds,
 };
 
 /// Retries of a request whose counters were evicted between the peek and the charge. Only unused counters are evicted, so a
@@ -80,27 +81,45 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
         self.check_with(request, CheckOptions::within(budget))
     }
 
-    async fn check_with<'a>(
+    fn check_with<'a>(
         &'a self,
         request: &'a Request<'a>,
         options: CheckOptions<'a>,
-    ) -> Result<Answer, CheckError> {
-        let span = leasehold_observe::child!(
-            "decide",
-            leasehold.domain = tracing::field::Empty,
-            leasehold.verdict = tracing::field::Empty,
-            leasehold.degraded = tracing::field::Empty,
-            leasehold.limits = tracing::field::Empty,
-        );
-        let decided = match span.in_scope(|| self.begin(request, options)) {
-            Ok(Begun::Decided(answer)) => Ok(answer),
-            Ok(Begun::Waiting(rest)) => rest.instrument(span.clone()).await,
-            Err(error) => Err(error),
-        };
-        if !span.is_none() {
-            self.record_span(&span, request, &decided);
-        }
-        decided
+    ) -> impl Future<Output = Result<Answer, CheckError>> + Send + 'a {
+        self.check_under(None, request, options)
+    }
+
+    fn reserve<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> impl Future<Output = Result<Reserved, CheckError>> + Send + 'a {
+        self.open_reservation(request, options)
+    }
+
+    fn settle<'a>(
+        &'a self,
+        reservation: &'a Reservation,
+        settlement: Settlement<'a>,
+        budget: Option<Duration>,
+    ) -> impl Future<Output = Result<bool, CheckError>> + Send + 'a {
+        self.close_reservation(reservation, settlement, budget)
+    }
+
+    fn renew<'a>(
+        &'a self,
+        reservation: &'a Reservation,
+        budget: Option<Duration>,
+    ) -> impl Future<Output = Result<bool, CheckError>> + Send + 'a {
+        self.renew_slots(reservation, budget)
+    }
+
+    fn usage<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> impl Future<Output = Result<Vec<RuleUsage>, CheckError>> + Send + 'a {
+        self.read_usage(request, options)
     }
 
     fn knows_domain(&self, domain: &str) -> bool {
@@ -154,6 +173,31 @@ impl<A: Authority, H: Host> Decider for Engine<A, H> {
 }
 
 impl<A: Authority, H: Host> Engine<A, H> {
+    /// Decides a request under `rules`, or else the active ones.
+    async fn check_under<'a>(
+        &'a self,
+        rules: Option<Arc<Active<H::Meters>>>,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> Result<Answer, CheckError> {
+        let span = leasehold_observe::child!(
+            "decide",
+            leasehold.domain = tracing::field::Empty,
+            leasehold.verdict = tracing::field::Empty,
+            leasehold.degraded = tracing::field::Empty,
+            leasehold.limits = tracing::field::Empty,
+        );
+        let decided = match span.in_scope(|| self.begin(rules, request, options)) {
+            Ok(Begun::Decided(answer)) => Ok(answer),
+            Ok(Begun::Waiting(rest)) => rest.instrument(span.clone()).await,
+            Err(error) => Err(error),
+        };
+        if !span.is_none() {
+            self.record_span(&span, request, &decided);
+        }
+        decided
+    }
+
     /// Settles `plan`. If the domain is at its key limit, retries with a `rebuilt` plan that omits the new counters.
     async fn settle_within_bounds(
         &self,
@@ -165,11 +209,15 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let id = planner.request.request_id.map(|id| scoped(id, planner.options.usage));
         let mut rounds = 0;
         loop {
-            let settled = self.settle(plan, id, deadline).await?;
+            let settled = self.decide_plan(plan, id, deadline).await?;
             if settled != Settled::KeysFull {
                 return Ok(settled);
             }
             self.host.full(planner.request.domain);
+            if plan.has_holds() {
+                plan.refuse_at_key_bound();
+                return Ok(Settled::Done);
+            }
             rounds += 1;
             if rounds > ROUNDS_MAX {
                 return Err(overloaded("the domain holds as many counters as it may"));
@@ -211,7 +259,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
     }
 
     /// Sends the plan's demands to the authority and records the decisions. Undecided demands get their failure mode later.
-    async fn settle(
+    async fn decide_plan(
         &self,
         plan: &mut Plan,
         id: Option<RequestId>,
@@ -250,6 +298,11 @@ impl<A: Authority, H: Host> Engine<A, H> {
         let records_usage = plan.records_usage();
         let proposal = plan.take_proposal(id);
         match deadline.call(|| self.authority.propose(proposal, deadline.0)).await? {
+            CallResult::Answered(Proposed { reply: Reply::Refused(Refusal::Malformed), .. })
+                if plan.has_holds() =>
+            {
+                Err(quotas::needs_upgrade())
+            }
             // An older node cannot say more than that it does not understand the command. No retry changes that.
             CallResult::Answered(Proposed { reply: Reply::Refused(Refusal::Malformed), .. })
                 if records_usage =>
@@ -351,7 +404,14 @@ const fn is_at_key_limit(result: &CallResult<Proposed>) -> bool {
 
 fn settle_by(plan: &mut Plan, Proposed { reply, sources }: Proposed) -> Result<Settled, CheckError> {
     match reply {
-        Reply::Acquired(acquired) => plan.taken(&Told { acquired, sources }),
+        Reply::Acquired(mut acquired) => {
+            // A hold refuses only while an earlier reservation under the same request id is open.
+            if acquired.decisions.iter().skip(plan.shown()).any(|hold| !hold.allowed) {
+                return Err(CheckError::RequestIdReused);
+            }
+            acquired.decisions.truncate(plan.shown());
+            plan.taken(&Told { acquired, sources });
+        }
         Reply::Refused(Refusal::RequestIdReused) => return Err(CheckError::RequestIdReused),
         Reply::Refused(Refusal::KeysFull(_)) => return Ok(Settled::KeysFull),
         // Failing open would let a caller bypass limits by filling the reply cache with ids.

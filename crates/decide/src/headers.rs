@@ -180,7 +180,11 @@ fn insert_draft(answer: &Answer, headers: &mut HeaderMap) {
         let policy = Policy::of(&item.matched.limit);
         push_name(&mut text, &item.matched.rule.name);
         push_parameter(&mut text, ";q=", policy.quota);
-        push_parameter(&mut text, ";w=", policy.window.secs_ceil().max(1));
+        if item.matched.rule.is_concurrency() {
+            text.push_str(";qu=\"concurrent-requests\"");
+        } else {
+            push_parameter(&mut text, ";w=", policy.window.secs_ceil().max(1));
+        }
     }
     insert_text(headers, RATE_LIMIT_POLICY, &text);
     text.clear();

@@ -1,5 +1,6 @@
 //! The [`Host`] trait: the process that supplies an engine with rules and records its metrics.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -38,6 +39,11 @@ pub trait Host: Send + Sync + 'static {
     #[expect(clippy::disallowed_methods, reason = "read once, so a later step changes nothing")]
     fn wall(&self) -> WallTime {
         WallTime(nanos(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()).0)
+    }
+
+    /// A random number that tells one reservation from all others.
+    fn nonce(&self) -> u64 {
+        RandomState::new().hash_one(())
     }
 
     /// Records the metrics of one decided request. Not called for peeks.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::CallerLimit;
+
 /// How [`Decider::check_with`](crate::Decider::check_with) treats a request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CheckOptions<'a> {
@@ -12,6 +14,10 @@ pub struct CheckOptions<'a> {
     pub(crate) rule: Option<&'a str>,
     pub(crate) may_reset: bool,
     hits: &'a [Hits],
+    pub(crate) limits: &'a [CallerLimit<'a>],
+    pub(crate) slots_only: bool,
+    /// Present for a reservation, and different for each.
+    pub(crate) nonce: Option<u64>,
 }
 
 /// What the cost of one descriptor of an Envoy request stands for.
@@ -77,6 +83,18 @@ impl<'a> CheckOptions<'a> {
     #[must_use]
     pub const fn may_reset(self, may_reset: bool) -> Self {
         Self { may_reset, ..self }
+    }
+
+    /// Uses the caller's numbers for rules with `caller_limit: true`. Never take them from an end user.
+    #[must_use]
+    pub const fn with_limits(self, limits: &'a [CallerLimit<'a>]) -> Self {
+        Self { limits, ..self }
+    }
+
+    /// Whether a reservation covers only concurrency rules. The others are then checked, and may be decided from leases.
+    #[must_use]
+    pub const fn slots_only(self, slots_only: bool) -> Self {
+        Self { slots_only, ..self }
     }
 
     pub(crate) fn hits(&self, descriptor: usize) -> Option<Hits> {

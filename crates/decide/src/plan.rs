@@ -1,14 +1,17 @@
 //! A request's plan: its demands on counters, and their outcomes, from which the answer is built. It does no I/O.
 
 mod build;
+mod caller_limits;
 mod fallback;
+mod holds;
 
 use std::mem;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use leasehold_limit::check::{Answer, DescriptorAnswer, Outcome, RuleAnswer, Source, Verdict};
 use leasehold_limit::rules::{OnUnavailable, Rule};
-use leasehold_limit::{Ask, Decision, Operation};
+use leasehold_limit::{Ask, Decision, Operation, RetryAfter};
 use leasehold_model::{Nanos, RequestId, RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, LimitSpec};
 use smallvec::SmallVec;
@@ -16,6 +19,10 @@ use smallvec::SmallVec;
 use crate::best_effort::LocalDemand;
 use crate::{LocalReply, Proposal, Terms};
 pub(crate) use build::Planner;
+pub(crate) use caller_limits::CallerLimits;
+
+/// The longest retry time under a concurrency rule. Slots are usually released long before they expire.
+const CONCURRENCY_RETRY: Nanos = Nanos::from_secs(1);
 
 /// Most requests match one or two rules, and their plans allocate only what the answer keeps.
 type Few<T> = SmallVec<[T; 2]>;
@@ -87,6 +94,8 @@ struct Slot {
     /// The index among the descriptor's matched rules.
     place: usize,
     peek: bool,
+    /// Present if the demand is reserved.
+    hold: Option<NonZeroU64>,
 }
 
 impl Slot {
@@ -159,6 +168,7 @@ impl Plan {
 
     /// The demands as a proposal, moved out of the plan.
     pub(crate) fn take_proposal(&mut self, id: Option<RequestId>) -> Proposal {
+        self.add_holds();
         let acquire = Acquire { id, demands: take_exact(&mut self.demands), remember_denial: true };
         let batch = Batch {
             limits: take_exact(&mut self.limits),
@@ -266,6 +276,11 @@ impl Plan {
                 decision.retry_after = decision.retry_after.map(leasehold_shard::pending_retry);
             }
             let answer = self.answer_mut(index);
+            if answer.rule.is_concurrency()
+                && let Some(RetryAfter::In(wait)) = &mut decision.retry_after
+            {
+                *wait = CONCURRENCY_RETRY.min(*wait);
+            }
             answer.outcome = Outcome::Decided(decision);
             answer.source = source;
             refused |= answer.violated();

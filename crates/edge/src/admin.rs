@@ -27,7 +27,7 @@ fn node_only() -> AdminError {
 impl Admin for Core {
     fn rules_get(&self, domain: &str) -> Option<(String, RulesVersion)> {
         let book = self.book()?;
-        let source = &book.domains.get(domain)?.source;
+        let source = book.domains.get(domain)?.written_source();
         Some((source.to_string(), book.version))
     }
 

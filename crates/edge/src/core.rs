@@ -8,7 +8,8 @@ use arc_swap::ArcSwapOption;
 use leasehold_client::{Clock, LeaseAuthority, NodeStream, SystemClock, Upstream};
 use leasehold_decide::top_keys::asked_keys;
 use leasehold_decide::{
-    CheckError, CheckOptions, Decider, Engine, Host, Readiness, Region, ResetTarget, TopKeys,
+    CheckError, CheckOptions, Decider, Engine, Host, Readiness, Region, Reservation, Reserved, ResetTarget,
+    RuleUsage, Settlement, TopKeys,
 };
 use leasehold_identity::Credentials;
 use leasehold_limit::check::{Answer, Request};
@@ -297,6 +298,43 @@ impl Decider for Core {
     ) -> Result<Answer, CheckError> {
         self.authorize_domain(request.domain)?;
         self.engine.check_with(request, options).await
+    }
+
+    async fn reserve<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> Result<Reserved, CheckError> {
+        self.authorize_domain(request.domain)?;
+        self.engine.reserve(request, options).await
+    }
+
+    async fn settle<'a>(
+        &'a self,
+        reservation: &'a Reservation,
+        settlement: Settlement<'a>,
+        budget: Option<Duration>,
+    ) -> Result<bool, CheckError> {
+        self.authorize_domain(reservation.domain())?;
+        self.engine.settle(reservation, settlement, budget).await
+    }
+
+    async fn renew<'a>(
+        &'a self,
+        reservation: &'a Reservation,
+        budget: Option<Duration>,
+    ) -> Result<bool, CheckError> {
+        self.authorize_domain(reservation.domain())?;
+        self.engine.renew(reservation, budget).await
+    }
+
+    async fn usage<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> Result<Vec<RuleUsage>, CheckError> {
+        self.authorize_domain(request.domain)?;
+        self.engine.usage(request, options).await
     }
 
     fn knows_domain(&self, domain: &str) -> bool {

@@ -17,6 +17,7 @@ use leasehold_decide::Readiness;
 use leasehold_limit::rules::RuleError;
 use leasehold_model::{Nanos, RequestId, RulesVersion, ShardId};
 use leasehold_wire::lease::Verdicts;
+use leasehold_wire::proto::leasehold::v1::{ListedOverride, RemoveOverrideRequest, SetOverrideRequest};
 use tokio::sync::watch;
 use tokio_stream::Stream;
 
@@ -48,6 +49,35 @@ pub trait Admin: Send + Sync + 'static {
         expected: Option<RulesVersion>,
         actor: &'a str,
     ) -> impl Future<Output = Result<RulesVersion, AdminError>> + Send + 'a;
+
+    /// Adds or replaces an override. [`AdminError::Invalid`] names a field of the request.
+    fn set_override<'a>(
+        &'a self,
+        request: SetOverrideRequest,
+        actor: &'a str,
+    ) -> impl Future<Output = Result<RulesVersion, AdminError>> + Send + 'a {
+        let _ = (request, actor);
+        future::ready(Err(AdminError::no_overrides()))
+    }
+
+    /// Removes an override.
+    fn remove_override<'a>(
+        &'a self,
+        request: RemoveOverrideRequest,
+        actor: &'a str,
+    ) -> impl Future<Output = Result<RulesVersion, AdminError>> + Send + 'a {
+        let _ = (request, actor);
+        future::ready(Err(AdminError::no_overrides()))
+    }
+
+    /// The overrides of a domain that were set through the API.
+    fn overrides<'a>(
+        &'a self,
+        domain: &'a str,
+    ) -> impl Future<Output = Result<Vec<ListedOverride>, AdminError>> + Send + 'a {
+        let _ = domain;
+        future::ready(Err(AdminError::no_overrides()))
+    }
 
     /// Validates rules without applying them, and returns the domain's name.
     ///
@@ -221,6 +251,21 @@ pub enum AdminError {
     /// The responsible node did not respond. The operation may have taken effect, so check before retrying.
     #[error("{0}")]
     Unavailable(String),
+}
+
+impl AdminError {
+    fn no_overrides() -> Self {
+        Self::ReadOnly("only nodes keep overrides; send this request to a node".into())
+    }
+
+    /// The error about a request's field, if it is not about a file.
+    pub(crate) fn invalid_field(&self) -> Option<crate::CheckError> {
+        let Self::Invalid(errors) = self else { return None };
+        errors
+            .first()
+            .filter(|error| error.file.is_empty())
+            .map(|error| crate::bounds::invalid(&error.field, &error.message))
+    }
 }
 
 /// The active rules and the result of the last reload.

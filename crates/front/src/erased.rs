@@ -14,11 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use leasehold_decide::CheckOptions;
+use leasehold_decide::{CheckOptions, Reservation, Reserved, RuleUsage, Settlement};
 use leasehold_limit::check::{Answer, Request};
 use leasehold_limit::rules::RuleError;
 use leasehold_model::{RequestId, RulesVersion, ShardId};
 use leasehold_wire::lease::Verdicts;
+use leasehold_wire::proto::leasehold::v1::{ListedOverride, RemoveOverrideRequest, SetOverrideRequest};
 use tokio::sync::watch;
 
 use crate::cluster::{AuditEntry, ClusterStatus, NodeState, Retired};
@@ -103,6 +104,14 @@ erase! {
     {
         async fn check<'a>(request: &'a Request<'a>, budget: Option<Duration>) -> Result<Answer, CheckError>;
         async fn check_with<'a>(request: &'a Request<'a>, options: CheckOptions<'a>) -> Result<Answer, CheckError>;
+        async fn reserve<'a>(request: &'a Request<'a>, options: CheckOptions<'a>)
+            -> Result<Reserved, CheckError>;
+        async fn settle<'a>(reservation: &'a Reservation, settlement: Settlement<'a>, budget: Option<Duration>)
+            -> Result<bool, CheckError>;
+        async fn renew<'a>(reservation: &'a Reservation, budget: Option<Duration>)
+            -> Result<bool, CheckError>;
+        async fn usage<'a>(request: &'a Request<'a>, options: CheckOptions<'a>)
+            -> Result<Vec<RuleUsage>, CheckError>;
         async fn reset<'a>(target: ResetTarget<'a>) -> Result<u32, CheckError>;
     }
 }
@@ -124,6 +133,12 @@ erase! {
             -> Result<RulesVersion, AdminError>;
         async fn rules_remove<'a>(domain: &'a str, expected: Option<RulesVersion>, by: &'a str)
             -> Result<RulesVersion, AdminError>;
+        async fn set_override<'a>(request: SetOverrideRequest, actor: &'a str)
+            -> Result<RulesVersion, AdminError>;
+        async fn remove_override<'a>(request: RemoveOverrideRequest, actor: &'a str)
+            -> Result<RulesVersion, AdminError>;
+        async fn overrides<'a>(domain: &'a str)
+            -> Result<Vec<ListedOverride>, AdminError>;
         async fn status() -> Status;
         async fn leases<'a>(domain: Option<&'a str>, most: u32) -> Result<LeasesStatus, AdminError>;
         async fn top_keys<'a>(query: TopKeysQuery<'a>) -> Result<TopKeysStatus, AdminError>;

@@ -45,15 +45,22 @@ use crate::rls::RlsService;
 use crate::{Admin, CheckError, Decider};
 
 /// The services that health and reflection list on the client listener.
-pub(crate) const CLIENT_SERVICES: [&str; 2] =
-    [v1::limiter_server::SERVICE_NAME, rate_limit_service_server::SERVICE_NAME];
+pub(crate) const CLIENT_SERVICES: [&str; 3] = [
+    v1::limiter_server::SERVICE_NAME,
+    v1::quotas_server::SERVICE_NAME,
+    rate_limit_service_server::SERVICE_NAME,
+];
 /// [`CLIENT_SERVICES`] plus the lease service.
-pub(crate) const LEASING_SERVICES: [&str; 3] =
-    [v1::limiter_server::SERVICE_NAME, rate_limit_service_server::SERVICE_NAME, LEASE_SERVICE];
+pub(crate) const LEASING_SERVICES: [&str; 4] = [
+    v1::limiter_server::SERVICE_NAME,
+    v1::quotas_server::SERVICE_NAME,
+    rate_limit_service_server::SERVICE_NAME,
+    LEASE_SERVICE,
+];
 /// Its streams live as long as a sidecar, and have their own limits.
 pub(crate) const LEASE_SERVICE: &str = v1::lease_service_server::SERVICE_NAME;
 /// The services that health and reflection list on the admin listener.
-const ADMIN_SERVICES: [&str; 1] = [v1::admin_server::SERVICE_NAME];
+const ADMIN_SERVICES: [&str; 2] = [v1::admin_server::SERVICE_NAME, v1::overrides_server::SERVICE_NAME];
 
 /// The gRPC routes of the client listener. `reset` allows callers to reset counters.
 pub fn client_routes<D: Decider>(decider: &Arc<D>, reset: bool) -> Router {
@@ -72,6 +79,7 @@ pub(crate) fn add_leases(router: Router, leases: impl LeaseService) -> Router {
 /// `services` are the ones that health and reflection name.
 pub(crate) fn routes<D: Decider>(decider: &Arc<D>, reset: bool, services: &'static [&'static str]) -> Router {
     let router = add(Router::new(), limiter_server(Arc::clone(decider), reset));
+    let router = add(router, limiter::quotas::quotas_server(Arc::clone(decider), reset));
     let router = router.merge(RlsService::new(Arc::clone(decider), reset).into_routes());
     let router = add(router, health_server(Arc::clone(decider), services));
     add(router, reflection::reflection_server(services))
@@ -80,6 +88,7 @@ pub(crate) fn routes<D: Decider>(decider: &Arc<D>, reset: bool, services: &'stat
 /// The gRPC routes of the admin listener.
 pub fn admin_routes<A: Decider + Admin>(admin: &Arc<A>) -> Router {
     let router = add(Router::new(), admin_server(Arc::clone(admin)));
+    let router = add(router, admin::overrides::overrides_server(Arc::clone(admin)));
     let router = add(router, health_server(Arc::clone(admin), &ADMIN_SERVICES));
     add(router, reflection::reflection_server(&ADMIN_SERVICES))
 }

@@ -36,6 +36,23 @@ pub enum Operation {
     TransferOut(Nanos),
     /// Copies usage from another counter: always recorded as of this timestamp, and not sent to other regions.
     Import(Stamp),
+    /// As [`Self::Check`], on the *hold* of a reservation: a one-token sliding log that says when it was made.
+    Hold,
+    /// Closes a reservation. The demand's minimum is the reserved cost, and its maximum the counter's usage just after the
+    /// reservation. Always allowed; grants one token if the reservation was open.
+    Settle {
+        /// Tells the hold's key from the counter's.
+        hold: u64,
+        /// The true cost.
+        cost: u64,
+    },
+    /// Restarts the expiry of a concurrency slot. Always allowed; grants one token if the slot was still held.
+    Renew {
+        /// Tells the hold's key from the counter's.
+        hold: u64,
+    },
+    /// Only reads. Always allowed; `remaining` is the usage, and `next_unit_after` what is left of a lockout.
+    Inspect,
 }
 
 impl Operation {
@@ -43,5 +60,18 @@ impl Operation {
     #[must_use]
     pub const fn is_unconditional(self) -> bool {
         matches!(self, Self::Report | Self::Count | Self::Refund | Self::TransferOut(_) | Self::Import(_))
+            || self.hold().is_some()
+    }
+
+    /// The hold that it settles or renews.
+    #[must_use]
+    pub const fn hold(self) -> Option<u64> {
+        if let Self::Settle { hold, .. } | Self::Renew { hold } = self { Some(hold) } else { None }
+    }
+
+    /// Whether it exists only from feature level 10.
+    #[must_use]
+    pub const fn is_quota_operation(self) -> bool {
+        matches!(self, Self::Hold | Self::Inspect) || self.hold().is_some()
     }
 }

@@ -20,6 +20,7 @@ use leasehold_front::{Admin, AdminError, RulesStatus, SnapshotStream, Status};
 use leasehold_limit::rules::RuleError;
 use leasehold_model::{RequestId, RulesVersion, ShardId};
 use leasehold_wire::lease::Verdicts;
+use leasehold_wire::proto::leasehold::v1::{ListedOverride, RemoveOverrideRequest, SetOverrideRequest};
 use tokio::sync::watch;
 
 use crate::authority::NodeAuthority;
@@ -38,7 +39,7 @@ impl<A: NodeAuthority> Core<A> {
 impl<A: NodeAuthority> Admin for Core<A> {
     fn rules_get(&self, domain: &str) -> Option<(String, RulesVersion)> {
         let active = self.rules.active()?;
-        let source = &active.book.domains.get(domain)?.source;
+        let source = active.book.domains.get(domain)?.written_source();
         Some((source.to_string(), active.book.version))
     }
 
@@ -58,6 +59,26 @@ impl<A: NodeAuthority> Admin for Core<A> {
         by: &'a str,
     ) -> Result<RulesVersion, AdminError> {
         self.rule_store.remove(domain, expected, by).await
+    }
+
+    async fn set_override<'a>(
+        &'a self,
+        request: SetOverrideRequest,
+        actor: &'a str,
+    ) -> Result<RulesVersion, AdminError> {
+        self.rule_store.set_override(request, actor).await
+    }
+
+    async fn remove_override<'a>(
+        &'a self,
+        request: RemoveOverrideRequest,
+        actor: &'a str,
+    ) -> Result<RulesVersion, AdminError> {
+        self.rule_store.remove_override(request, actor).await
+    }
+
+    async fn overrides<'a>(&'a self, domain: &'a str) -> Result<Vec<ListedOverride>, AdminError> {
+        self.rule_store.overrides(domain).await
     }
 
     fn rules_validate(&self, text: &str) -> Result<String, Vec<RuleError>> {

@@ -6,7 +6,10 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_decide::{CheckError, CheckOptions, Decider, Engine, Host, Readiness, ResetTarget, TopKeys};
+use leasehold_decide::{
+    CheckError, CheckOptions, Decider, Engine, Host, Readiness, Reservation, Reserved, ResetTarget,
+    RuleUsage, Settlement, TopKeys,
+};
 use leasehold_limit::check::{Answer, Request};
 use leasehold_limit::rules::RuleBook;
 use leasehold_model::{BootTime, Nanos, RequestId};
@@ -149,6 +152,39 @@ impl<A: NodeAuthority> Decider for Core<A> {
         options: CheckOptions<'a>,
     ) -> impl Future<Output = Result<Answer, CheckError>> + Send + 'a {
         self.engine.check_with(request, options)
+    }
+
+    fn reserve<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> impl Future<Output = Result<Reserved, CheckError>> + Send + 'a {
+        self.engine.reserve(request, options)
+    }
+
+    fn settle<'a>(
+        &'a self,
+        reservation: &'a Reservation,
+        settlement: Settlement<'a>,
+        budget: Option<Duration>,
+    ) -> impl Future<Output = Result<bool, CheckError>> + Send + 'a {
+        self.engine.settle(reservation, settlement, budget)
+    }
+
+    fn renew<'a>(
+        &'a self,
+        reservation: &'a Reservation,
+        budget: Option<Duration>,
+    ) -> impl Future<Output = Result<bool, CheckError>> + Send + 'a {
+        self.engine.renew(reservation, budget)
+    }
+
+    fn usage<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        options: CheckOptions<'a>,
+    ) -> impl Future<Output = Result<Vec<RuleUsage>, CheckError>> + Send + 'a {
+        self.engine.usage(request, options)
     }
 
     fn knows_domain(&self, domain: &str) -> bool {

@@ -263,6 +263,8 @@ impl Node {
         let background = TaskTracker::new();
         spawn_tracked(&background, relay);
         spawn_tracked(&background, announce);
+        let expiry = stop.clone().run_until_cancelled_owned(core.rule_store.clone().expire_overrides());
+        spawn_tracked(&background, async { expiry.await.unwrap_or_default() });
         let meters = core.metrics.certificates();
         let watch = leasehold_service::security::Watch::new(security.clone(), meters, boot::epoch());
         spawn_tracked(&background, watch.run(stop.clone()));

@@ -9,6 +9,7 @@ mod cluster;
 mod control_watcher;
 mod files;
 mod follower;
+mod overrides;
 mod rule_store;
 mod source;
 mod tree;
@@ -126,15 +127,15 @@ impl RulesInForce {
         parse(SENT_TEXT, text, &self.secret())
     }
 
-    /// Checks that a domain has rules.
+    /// A domain's active rules.
     ///
     /// # Errors
     /// The domain is unknown. The message lists the known ones.
-    fn require_domain(&self, domain: &str) -> Result<(), AdminError> {
+    fn require_domain(&self, domain: &str) -> Result<Domain, AdminError> {
         let active = self.active();
         let domains = || active.iter().flat_map(|active| active.book.domains.keys());
-        if domains().any(|name| **name == *domain) {
-            return Ok(());
+        if let Some(found) = active.as_ref().and_then(|active| active.book.domains.get(domain)) {
+            return Ok(found.clone());
         }
         let names: Vec<_> = domains().map(|name| &**name).collect();
         let there = if names.is_empty() { "none".to_owned() } else { names.join(", ") };

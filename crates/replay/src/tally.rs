@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use leasehold_limit::check::{Answer, Attribute, Descriptor, Request};
 use leasehold_limit::rules::Rule;
-use leasehold_limit::rules::rate::describe;
 use leasehold_model::{Key, Nanos, Stamp};
 
 use super::fields::Fields;
@@ -148,7 +147,7 @@ impl<'a> Tally<'a> {
             attributes_of(rule).filter(|name| !fields.has_seen(name) && capturer(rule, name).is_none());
         RuleResult {
             rule: rule.name.to_string(),
-            limit: describe(&rule.limit),
+            limit: rule.describe(&rule.limit),
             shadow: rule.shadow,
             matched,
             limited: refusals.count,

@@ -109,7 +109,10 @@ impl<H: Host> Router<H> {
         acquire: &Acquire,
         deadline: Time,
     ) -> Result<Reply, Unanswered> {
-        let (shards, _) = self.layout()?;
+        let (shards, level) = self.layout()?;
+        if lacks_quotas(limits, level) {
+            return Ok(Reply::Refused(Refusal::Malformed));
+        }
         let parts = split_acquire(limits, acquire, shards);
         match parts.as_slice() {
             [] => self.preview_shard(ShardId(0), limits, acquire, deadline).await,
@@ -233,8 +236,15 @@ impl<H: Host> Router<H> {
     }
 }
 
+fn lacks_quotas(limits: &[LimitSpec], level: u32) -> bool {
+    level < FeatureLevels::QUOTAS && limits.iter().any(|spec| spec.limit.operation().is_quota_operation())
+}
+
 /// Removes what older replicas would ignore. Returns `false` if the limits would then count differently.
 fn fit_to_level(limits: &mut [LimitSpec], level: u32) -> bool {
+    if lacks_quotas(limits, level) {
+        return false;
+    }
     if level < FeatureLevels::SHARE_FORMATS
         && limits.iter().any(|spec| spec.limit.region_share().is_some() || spec.limit.region_copy().is_some())
     {
@@ -258,10 +268,14 @@ fn fit_to_level(limits: &mut [LimitSpec], level: u32) -> bool {
     fits
 }
 
-/// Whether the batch is one request that only reports or refunds usage.
+/// Whether the batch is one request that only reports, refunds or settles usage.
 fn is_report(batch: &Batch) -> bool {
-    let reports =
-        |demand: &Demand| matches!(demand.operation(&batch.limits), Operation::Report | Operation::Refund);
+    let reports = |demand: &Demand| {
+        matches!(
+            demand.operation(&batch.limits),
+            Operation::Report | Operation::Refund | Operation::Settle { .. }
+        )
+    };
     matches!(&batch.commands[..], [Command::Acquire(Acquire { demands, .. })] if !demands.is_empty() && demands.iter().all(reports))
 }
 

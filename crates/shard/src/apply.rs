@@ -28,6 +28,8 @@ pub(crate) struct Open {
     pub(crate) evaluation: Evaluation,
     /// The id, fingerprint and tenant under which to cache its reply.
     remember: Option<(RequestId, u64, TenantId)>,
+    /// Whether it settles or renews a reservation, which the evaluation only looks up.
+    has_holds: bool,
 }
 
 impl Shard {
@@ -89,7 +91,9 @@ impl Shard {
                         || (!may_pass_on_retry(limits, acquire, &evaluation.acquired)
                             && self.keeps_denial(limits, acquire, tenant))
                 });
-                Ok(Open { evaluation, remember })
+                let has_holds =
+                    acquire.demands.iter().any(|demand| demand.operation(limits).hold().is_some());
+                Ok(Open { evaluation, remember, has_holds })
             }
             Err(refusal) => refused(refusal),
         }
@@ -114,6 +118,9 @@ impl Shard {
         }
         for (key, asked) in lockouts {
             self.record_refusal(key, &limits[asked], at);
+        }
+        for demand in acquire.demands.iter().filter(|_| open.has_holds) {
+            demand.spec(limits).and_then(|spec| self.apply_to_reservation(demand, spec, at));
         }
         let reply = Reply::Acquired(acquired);
         if let Some((id, fingerprint, tenant)) = open.remember {
@@ -295,7 +302,10 @@ pub(crate) fn unless_full(reply: Reply) -> Option<Reply> {
 
 impl Open {
     pub(crate) fn changes_nothing(&self) -> bool {
-        self.evaluation.touched.is_empty() && self.evaluation.lockouts.is_empty() && self.remember.is_none()
+        self.evaluation.touched.is_empty()
+            && self.evaluation.lockouts.is_empty()
+            && self.remember.is_none()
+            && !self.has_holds
     }
 
     pub(crate) fn into_reply(self) -> Reply {

@@ -156,7 +156,13 @@ impl Shard {
         if under.limit.counts_like(&spec.limit) {
             return Touched { state: Some(state), ..stored };
         }
-        spec.limit.carry_over_beside(&under.limit, &mut state, effective_at(under, spec, at), out);
+        // A caller's rate applies from the counter's last change. Refused requests would otherwise keep the old refill.
+        let is_callers_rate = spec.version == under.version
+            && self.replication.is_enabled()
+            && matches!(state, State::Bucket(_) | State::Queue(_))
+            && out.units() == 0;
+        let since = if is_callers_rate { Stamp::ZERO } else { effective_at(under, spec, at) };
+        spec.limit.carry_over_beside(&under.limit, &mut state, since, out);
         Touched { state: Some(state), carried: carried_at(at), ..stored }
     }
 
@@ -193,6 +199,11 @@ impl<'a> Evaluator<'a> {
     fn demand(&mut self, demand: &Demand) -> Result<Decision, Refusal> {
         let limit_index = usize::try_from(demand.limit).map_err(|_| Refusal::Malformed)?;
         let spec = self.limits.get(limit_index).ok_or(Refusal::Malformed)?;
+        let operation = spec.limit.operation();
+        if operation.hold().is_some() {
+            let is_open = self.shard.reserved_at(demand.key, spec, self.at).is_some();
+            return Ok(Decision { granted: is_open.into(), ..Decision::UNSEEN });
+        }
         let i = match self.touched.iter().position(|touched| touched.key == demand.key) {
             Some(i) => {
                 self.revisit(i, limit_index, spec);
@@ -206,11 +217,13 @@ impl<'a> Evaluator<'a> {
                 self.touched.len() - 1
             }
         };
-        let operation = spec.limit.operation();
         let Some(block_for) = spec.limit.block_for().filter(|_| operation != Operation::Refund) else {
             return Ok(self.perform(i, demand, operation));
         };
         if let Some(left) = self.shard.locked_for(demand.key, block_for, self.at) {
+            if operation == Operation::Inspect {
+                return Ok(Decision { next_unit_after: left, ..self.perform(i, demand, operation) });
+            }
             // An uncharged demand still gets the retry time of its own cost.
             let is_denied = operation == Operation::Check && !self.decide(i, demand.ask).allowed;
             let ask = if is_denied || operation.is_unconditional() { demand.ask } else { Ask::PEEK };

@@ -41,7 +41,9 @@ pub use hash::{Checksum, checksum};
 pub use intern::Under;
 pub use lent::{LeaseNumbers, LentLease, LentLeases};
 pub use refill::RefillLease;
-pub use replication::{Encoded, Exchange, Frame, Replication, Streams, Topology, is_pending, pending_retry};
+pub use replication::{
+    Encoded, Exchange, Frame, Replication, Streams, Topology, hold_key, is_pending, pending_retry,
+};
 pub use replies::Remembered;
 pub use snapshot::{Head, Loader, RestoreError, Snapshot, SnapshotCounter, View};
 pub use standing::{Charge, Entry, STANDING_LEASE, Standing, StandingLease, Usage};

@@ -14,6 +14,7 @@ mod export;
 mod guard;
 mod import;
 mod link;
+mod reservation;
 mod streams;
 mod strict;
 
@@ -29,6 +30,7 @@ use self::event::Event;
 pub use self::event::{Exchange, Frame};
 use self::guard::Guard;
 use self::link::Link;
+pub use self::reservation::hold_key;
 pub use self::streams::Streams;
 use self::strict::PENDING_RETRY;
 pub use self::strict::{is_pending, pending_retry};

@@ -210,9 +210,10 @@ fn refunds<'a>(
             refund.items.iter().zip(units).map(|(item, &units)| (item.key, units, None)).collect()
         }
         (Command::Acquire(acquire), Reply::Acquired(_)) => {
-            let refunds =
-                acquire.demands.iter().filter(|demand| demand.operation(limits) == Operation::Refund);
-            refunds.map(|demand| (demand.key, demand.ask.max, demand.spec(limits))).collect()
+            let refunds = acquire.demands.iter().filter(|demand| {
+                matches!(demand.operation(limits), Operation::Refund | Operation::Settle { .. })
+            });
+            refunds.map(|demand| (demand.key, demand.ask.min, demand.spec(limits))).collect()
         }
         _ => Vec::new(),
     }

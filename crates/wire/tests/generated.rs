@@ -40,6 +40,7 @@ fn generate(root: &Path, out: &Path) -> Result<(), Box<dyn Error>> {
     Config::new()
         .service_generator(Box::new(Services))
         .bytes(["."])
+        .btree_map(["SettleRequest.costs", "attributes"])
         .extern_path(".leasehold.v1.Attribute", "crate::attribute::Attribute")
         .include_file("proto.rs")
         .out_dir(out)

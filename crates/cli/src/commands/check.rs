@@ -124,7 +124,10 @@ pub(super) fn reset(args: &ResetArgs, format: Format) -> Result<Outcome, Failure
     Ok(Outcome::Done)
 }
 
-fn into_message<T>(remote: &Remote, answer: Result<tonic::Response<T>, tonic::Status>) -> Result<T, Failure> {
+pub(super) fn into_message<T>(
+    remote: &Remote,
+    answer: Result<tonic::Response<T>, tonic::Status>,
+) -> Result<T, Failure> {
     answer.map(tonic::Response::into_inner).map_err(|status| remote.refused(&status))
 }
 

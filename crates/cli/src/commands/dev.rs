@@ -12,7 +12,6 @@ use std::path::PathBuf;
 
 use anyhow::anyhow;
 use leasehold_limit::rules::RuleBook;
-use leasehold_limit::rules::rate::describe;
 use leasehold_node::{Config, DevOptions, Node};
 use leasehold_service::config::fields::parse_listen;
 
@@ -122,8 +121,8 @@ fn rules_table(book: &RuleBook) -> String {
         vec![
             rule.domain.to_string(),
             rule.name.to_string(),
-            describe(&rule.limit),
-            rule.limit.algorithm().name().to_owned(),
+            rule.describe(&rule.limit),
+            rule.algorithm_name(&rule.limit).to_owned(),
             if per.is_empty() { "-".to_owned() } else { per.join(", ") },
         ]
     });

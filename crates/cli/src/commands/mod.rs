@@ -14,6 +14,7 @@ mod events;
 mod keys;
 mod leases;
 mod node;
+mod overrides;
 mod ratelimit;
 mod round_trips;
 mod rules;
@@ -21,6 +22,7 @@ mod serving;
 mod simulate;
 mod snapshot;
 mod top;
+mod usage;
 
 use std::sync::OnceLock;
 
@@ -77,6 +79,11 @@ enum Command {
     Peek(check::PeekArgs),
     /// Reset the counters that match these attributes.
     Reset(check::ResetArgs),
+    /// Show what a customer has used of each rule.
+    Usage(usage::Args),
+    /// Set, list and remove single customers' limits.
+    #[command(subcommand)]
+    Overrides(overrides::Command),
     /// Check, explain and change rules.
     #[command(subcommand)]
     Rules(rules::Command),
@@ -151,6 +158,8 @@ pub(crate) fn run(cli: Cli) -> Result<Outcome, Failure> {
         Command::Check(args) => check::check(&args, format),
         Command::Peek(args) => check::peek(&args, format),
         Command::Reset(args) => check::reset(&args, format),
+        Command::Usage(args) => usage::run(&args, format),
+        Command::Overrides(command) => overrides::run(command, format),
         Command::Rules(command) => rules::run(&command, format),
         Command::Status(args) => cluster::status(&args, format),
         Command::Health(args) => cluster::health::run(&args, format),

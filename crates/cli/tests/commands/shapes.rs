@@ -147,12 +147,15 @@ fn what_a_cluster_answers_has_its_documented_shape() {
         "json",
     ];
     check_shape(DOCUMENT, "leasehold bench", &json_of(&run(&bench)));
-    for command in ["check", "peek", "reset"] {
+    for command in ["check", "peek", "reset", "usage"] {
         check(&format!("leasehold {command}"), ask, &["api", "user=bob"]);
     }
     for command in ["status", "health", "members", "rules status", "leases ls", "keys top", "events"] {
         check(&format!("leasehold {command}"), ask, &[]);
     }
+    check("leasehold overrides set", ask, &["api", "two", "user=bob", "--limit", "9/hour", "--ttl", "30d"]);
+    check("leasehold overrides list", ask, &["api"]);
+    check("leasehold overrides remove", ask, &["api", "two", "user=bob"]);
     check("leasehold shards", ask, &["--hashes"]);
     check("leasehold keys top", ask, &["--show-values"]);
     check("leasehold rules get", ask, &["api"]);

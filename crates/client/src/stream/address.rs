@@ -66,7 +66,7 @@ impl FromStr for Address {
 
 /// Why a connection attempt failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ConnectFailure {
+pub(crate) enum ConnectFailure {
     #[error(transparent)]
     Transport(#[from] tonic::transport::Error),
     #[error("an https:// address requires certificates")]
@@ -88,6 +88,11 @@ impl Address {
         &self,
         credentials: Option<&Credentials>,
     ) -> Result<LeaseServiceClient<Channel>, ConnectFailure> {
+        Ok(LeaseServiceClient::new(self.channel(credentials).await?)
+            .max_decoding_message_size(RESPONSE_BYTES_MAX))
+    }
+
+    pub(crate) async fn channel(&self, credentials: Option<&Credentials>) -> Result<Channel, ConnectFailure> {
         let endpoint = Endpoint::from_shared(self.to_string())?
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
@@ -99,14 +104,13 @@ impl Address {
             .http2_max_header_list_size(HEADER_BYTES_MAX)
             .http2_max_concurrent_reset_streams(RESET_STREAMS_MAX)
             .http2_max_local_error_reset_streams(LOCAL_ERROR_RESETS_MAX);
-        let channel = match (self, credentials) {
+        Ok(match (self, credentials) {
             (Self::Tls(_), None) => return Err(ConnectFailure::NoCredentials),
             (Self::Tls(_), Some(credentials)) => {
                 endpoint.connect_with_connector(Connector::new(credentials.clone(), Callee::Node)).await?
             }
             (Self::Tcp(_) | Self::Unix(_), _) => endpoint.connect().await?,
-        };
-        Ok(LeaseServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX))
+        })
     }
 }
 

@@ -109,3 +109,21 @@ async fn a_request_waits_for_its_turn_before_it_is_served() {
     assert_eq!(call(&client, &[("user", "a")]).await.status(), 200);
     assert!(started.elapsed() >= Duration::from_millis(100));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slot_is_held_until_its_request_is_cancelled() {
+    let world = World::new("  - { name: one, per: [user], concurrency: 1 }", Faults::default());
+    let client = world.client(1);
+    let layer = RateLimitLayer::new(client.clone(), "api", |_: &Request<()>| {
+        Some(Attributes::new().with("user", "a"))
+    });
+    let endless = service_fn(|_: Request<()>| std::future::pending::<Result<Response<String>, Infallible>>());
+    let running = tokio::spawn(ServiceBuilder::new().layer(layer).service(endless).oneshot(Request::new(())));
+    tokio::time::sleep(Duration::from_secs(100)).await;
+    assert_eq!(call(&client, &[("user", "a")]).await.status(), 429);
+    running.abort();
+    for _ in 0..2 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(call(&client, &[("user", "a")]).await.status(), 200);
+    }
+}

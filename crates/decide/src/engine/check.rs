@@ -4,6 +4,7 @@
 //! boxed future, so callers' futures stay small.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_limit::check::{Answer, Outcome, Request, Verdict};
@@ -26,9 +27,9 @@ pub(super) enum Begun<'a> {
 
 /// The times of one check.
 #[derive(Clone, Copy)]
-struct Timing {
+pub(super) struct Timing {
     started: Instant,
-    deadline: Deadline,
+    pub(super) deadline: Deadline,
     /// How long the answer may be held for a shaper's turn. `None`: the caller waits by itself.
     hold_timeout: Option<Duration>,
     /// The longest wait that a shaper may give.
@@ -38,12 +39,14 @@ struct Timing {
 impl<A: Authority, H: Host> Engine<A, H> {
     pub(super) fn begin<'a>(
         &'a self,
+        rules: Option<Arc<Active<H::Meters>>>,
         request: &'a Request<'a>,
         options: CheckOptions<'a>,
     ) -> Result<Begun<'a>, CheckError> {
         let timing = self.timing(&options);
         let last_known = || options.proxy_timeout.and_then(|_| self.host.last_known());
-        let active = self.host.active().or_else(last_known).ok_or_else(|| self.without_rules())?;
+        let active =
+            rules.or_else(|| self.host.active()).or_else(last_known).ok_or_else(|| self.without_rules())?;
         if options.rule.is_some() {
             domain_with(&active.book, request.domain, options.rule)?;
         }
@@ -72,7 +75,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         })
     }
 
-    fn timing(&self, options: &CheckOptions<'_>) -> Timing {
+    pub(super) fn timing(&self, options: &CheckOptions<'_>) -> Timing {
         let started = Instant::now();
         let timeout = match self.authority.patience() {
             // This authority never waits, so only a deadline that has already passed matters.
@@ -84,7 +87,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         Timing { started, deadline: Deadline::within(started, timeout), hold_timeout, wait_max }
     }
 
-    fn planner<'a>(
+    pub(super) fn planner<'a>(
         &self,
         active: &'a Active<H::Meters>,
         request: &'a Request<'a>,
@@ -102,7 +105,12 @@ impl<A: Authority, H: Host> Engine<A, H> {
         }
         // An answer that nobody waits for must not be charged.
         let is_late = timing.deadline.0.is_some_and(|deadline| deadline <= timing.started);
-        if is_late || request.request_id.is_some() || plan.only_peeks() || plan.is_refused() {
+        if is_late
+            || request.request_id.is_some()
+            || plan.only_peeks()
+            || plan.has_holds()
+            || plan.is_refused()
+        {
             return false;
         }
         let reply = self.authority.try_local(plan.demands(), plan.limits(), plan.terms());

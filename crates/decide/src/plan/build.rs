@@ -1,14 +1,15 @@
 //! From a request to its plan: which rules match, and what each does to its counter.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use leasehold_limit::check::{Descriptor, DescriptorAnswer, Outcome, Request, RuleAnswer, Source};
-use leasehold_limit::rules::{Matched, Rule, RuleBook, drop_replaced};
+use leasehold_limit::rules::{Lease, Matched, Rule, RuleBook, drop_replaced};
 use leasehold_limit::{Algorithm, Ask, CommitMode, Limit, Operation, RuleKeys};
 use leasehold_model::{Key, Nanos};
 use leasehold_shard::{Demand, LimitSpec};
 
-use super::{Few, Plan, Slot};
+use super::{CallerLimits, Few, Plan, Slot};
 use crate::best_effort::LocalDemand;
 use crate::region::{Route, counter, id_goes_home, locate};
 use crate::{CheckError, CheckOptions, Hits, Region, Terms, Usage, bounds};
@@ -54,6 +55,10 @@ impl Planner<'_> {
         let descriptors = &self.request.descriptors;
         let mut matches: Few<_> = descriptors.iter().map(|descriptor| self.matching(descriptor)).collect();
         drop_replaced(&mut matches);
+        if !self.options.limits.is_empty() {
+            let limits = CallerLimits::new(self.book.domains.get(self.request.domain), self.options.limits)?;
+            matches.iter_mut().for_each(|matches| limits.apply(matches));
+        }
         let home = self.request.request_id.is_some() && id_goes_home(self.region, matches.iter().flatten());
         let route = if home { Route::Home } else { route };
         let mut plan = Plan { version: self.book.version, since: self.book.since, ..Plan::default() };
@@ -61,7 +66,20 @@ impl Planner<'_> {
         for (descriptor, (matches, sent)) in matches.into_iter().zip(descriptors).enumerate() {
             let mut answers = Vec::with_capacity(matches.len());
             for matched in matches {
-                let slot = Slot { descriptor, place: answers.len(), peek: sent.cost == 0 };
+                let is_concurrency = matched.rule.is_concurrency();
+                let nonce = self
+                    .options
+                    .nonce
+                    .filter(|_| sent.cost > 0 && (is_concurrency || !self.options.slots_only));
+                let hold = nonce.map(|nonce| NonZeroU64::MIN | (nonce ^ ((descriptor as u64) << 1)));
+                // Only a reservation can release a slot, so nothing else takes one.
+                let slot = Slot {
+                    descriptor,
+                    place: answers.len(),
+                    peek: sent.cost == 0 || (is_concurrency && hold.is_none()),
+                    hold,
+                };
+                let route = if is_concurrency && slot.peek && !home { Route::Local } else { route };
                 let outcome = match (matched.fixed(sent.cost), matched.key) {
                     (Some(decision), _) => Outcome::Decided(decision),
                     (None, None) => Outcome::Unidentified,
@@ -74,7 +92,8 @@ impl Planner<'_> {
                 answers.push(RuleAnswer { rule, limit, outcome, source: Source::Owner });
             }
             plan.descriptors.push(DescriptorAnswer { matched: answers });
-            bounds::at_most("descriptors", plan.demands.len(), self.demands_max, "counters")?;
+            let holds = plan.slots.iter().filter(|slot| slot.hold.is_some()).count();
+            bounds::at_most("descriptors", plan.demands.len() + holds, self.demands_max, "counters")?;
         }
         Ok(plan)
     }
@@ -85,6 +104,9 @@ impl Planner<'_> {
             None => self.book.matching(domain, &descriptor.attributes).unwrap_or_default(),
             Some(limit) => overridden(self.book, domain, descriptor, limit),
         };
+        if !self.options.only_checks() {
+            matches.retain(|matched| !matched.rule.is_concurrency());
+        }
         if let Some(name) = self.options.rule {
             matches.retain(|matched| *matched.rule.name == *name);
         }
@@ -102,19 +124,27 @@ impl Planner<'_> {
         let (key, limit) = locate(self.region, matched, counter, route)
             .unwrap_or_else(|| (counter, Limit::clone(matched.owner())));
         let (rule, shadow) = (&matched.rule, matched.rule.shadow);
-        let is_own_hit = |slot: &Slot| self.options.hits(slot.descriptor) == Some(Hits::OfRequest);
+        let is_own_hit = |slot: &Slot| {
+            rule.is_concurrency() || self.options.hits(slot.descriptor) == Some(Hits::OfRequest)
+        };
         // envoyproxy/ratelimit counts every descriptor.
         if is_own_hit(&slot) && rule.ratelimit().is_none() {
             let mut planned = plan.demands.iter().zip(&plan.slots);
-            if let Some((_, first)) = planned.find(|(demand, first)| demand.key == key && is_own_hit(first)) {
+            if let Some((_, first)) = planned
+                .find(|(demand, first)| demand.key == key && is_own_hit(first) && (slot.peek || !first.peek))
+            {
                 plan.repeats.push((slot, *first));
                 return Ok(());
             }
         }
-        let cost = self.request.descriptors[slot.descriptor].cost;
+        let cost = if rule.is_concurrency() {
+            (!slot.peek).into()
+        } else {
+            self.request.descriptors[slot.descriptor].cost
+        };
         let operation = self.operation(matched, self.options.hits(slot.descriptor), cost)?;
         let cost = if operation == Operation::Overdraw { cost.min(overdraft_max(&limit)) } else { cost };
-        let limit = plan.limit(matched, limit.with_operation(operation));
+        let limit = plan.limit(matched, limit.with_operation(operation), slot);
         plan.demands.push(Demand { key, limit, ask: Ask::exactly(cost), shadow });
         plan.slots.push(slot);
         if rule.best_effort() {
@@ -153,14 +183,19 @@ impl Planner<'_> {
 
 impl Plan {
     /// The batch index of the limit that the owner enforces. A batch carries equal limits once.
-    fn limit(&mut self, matched: &Matched, limit: Limit) -> u32 {
+    fn limit(&mut self, matched: &Matched, limit: Limit, slot: Slot) -> u32 {
         let is_exact = matched.rule.is_exact() || limit.has_slow_lockout();
         let commit_mode = if is_exact { CommitMode::WriteThrough } else { CommitMode::WriteBehind };
         let limit = limit.with_commit_mode(commit_mode);
-        let terms = Terms { edges: limit.own_slots(matched.rule.edges), ..Terms::of(matched) };
+        // A hold and its charge must be in one command.
+        let lease = if slot.hold.is_some() { Lease::Never } else { matched.rule.lease };
+        let terms = Terms { lease, edges: limit.own_slots(matched.rule.edges), ..Terms::of(matched) };
         self.is_strict |= limit.is_strict();
         let spec = LimitSpec { tenant: matched.rule.tenant, version: self.version, since: self.since, limit };
+        self.limit_index(spec, terms)
+    }
 
+    pub(super) fn limit_index(&mut self, spec: LimitSpec, terms: Terms) -> u32 {
         let known = self.limits.iter().zip(&self.terms).position(|known| known == (&spec, &terms));
         let index = known.unwrap_or_else(|| {
             self.terms.push(terms);

@@ -4,6 +4,7 @@
 //! rules and operations that the cluster refuses are `FAILED_PRECONDITION`. A failed write is `INTERNAL`.
 
 mod cluster;
+pub(super) mod overrides;
 mod usage;
 
 use std::pin::Pin;

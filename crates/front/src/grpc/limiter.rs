@@ -1,5 +1,7 @@
 //! The gRPC service `leasehold.v1.Limiter`: check, batch, peek, reset, report and refund.
 
+pub(super) mod quotas;
+
 use std::sync::Arc;
 use std::time::Duration;
 

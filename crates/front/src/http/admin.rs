@@ -8,6 +8,7 @@ mod endpoints;
 mod events;
 mod limits;
 mod live;
+mod overrides;
 mod panels;
 mod requests;
 mod stream;
@@ -56,6 +57,7 @@ pub fn admin_routes<D: Decider + Admin>(admin: Arc<D>) -> Router {
             get(rules_of::<D>).put(put_rules::<D>).delete(remove_rules::<D>).fallback(no_such_method),
         )
         .merge(usage::routes())
+        .merge(overrides::routes())
         .merge(requests::routes())
         .merge(cluster::routes())
         .merge(events::routes(&streams))

@@ -29,9 +29,10 @@ use axum::body::Body;
 use axum::response::Response;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
+use leasehold_decide::Reservation;
 use leasehold_decide::headers::{self, status};
 use leasehold_limit::check::{Answer, Outcome, RuleAnswer, Verdict};
-use leasehold_limit::rules::{OnUnavailable, rate::describe};
+use leasehold_limit::rules::OnUnavailable;
 use leasehold_limit::{Algorithm, Limit, RetryAfter, Window};
 use leasehold_model::Nanos;
 use serde::ser::{Serialize, Serializer};
@@ -97,6 +98,7 @@ pub(super) struct DecisionBody<'a> {
     pub(super) answer: &'a Answer,
     pub(super) is_peek: bool,
     pub(super) unknown_domain: bool,
+    pub(super) reservation: Option<&'a Reservation>,
     /// Items of a batch carry their status also when allowed.
     pub(super) in_batch: bool,
     /// The value of the `status` member.
@@ -106,7 +108,14 @@ pub(super) struct DecisionBody<'a> {
 impl<'a> DecisionBody<'a> {
     /// The body for a single check, outside a batch.
     pub(super) const fn new(answer: &'a Answer, is_peek: bool) -> Self {
-        Self { answer, is_peek, unknown_domain: false, in_batch: false, status: status(answer.verdict) }
+        Self {
+            answer,
+            is_peek,
+            unknown_domain: false,
+            reservation: None,
+            in_batch: false,
+            status: status(answer.verdict),
+        }
     }
 
     fn problem(&self, map: &mut Object<'_>) {
@@ -151,6 +160,12 @@ impl<'a> DecisionBody<'a> {
         }
         map.member("verdict", answer.verdict.name());
         map.member("allowed", &allowed);
+        if let Some(reservation) = self.reservation {
+            map.member("reservation", &Text(reservation));
+            if let Some(ttl) = reservation.slot_ttl() {
+                map.member("expires_in_ms", &ttl.millis_ceil());
+            }
+        }
         if self.is_peek {
             map.member("would_allow", &allowed);
         }
@@ -219,6 +234,8 @@ impl Rule<'_> {
         if let Some(descriptor) = self.descriptor {
             map.member("descriptor", &descriptor);
         }
+        map.member("limit", &rule.describe(limit));
+        map.member("algorithm", rule.algorithm_name(limit));
         limit_members(map, limit);
         map.member("allowed", &!self.matched.refused());
         match outcome {
@@ -240,8 +257,6 @@ impl Rule<'_> {
 }
 
 fn limit_members(map: &mut Object<'_>, limit: &Limit) {
-    map.member("limit", &describe(limit));
-    map.member("algorithm", limit.algorithm().name());
     map.member("n", &limit.n());
     map.member("period_ns", &limit.period().0);
     match limit.algorithm() {

@@ -94,6 +94,15 @@ impl<'a> Json<'a> {
         Ok(items)
     }
 
+    /// Requires an object of at most `max` members with any names, and returns those that are not `null`.
+    pub(super) fn members(self, at: &Path<'_>, max: usize) -> Result<Vec<(Cow<'a, str>, Self)>, CheckError> {
+        let kind = self.kind();
+        let Self::Object(mut members) = self else { return Err(at.wrong("an object", kind)) };
+        bounds::at_most(at.to_string(), members.len(), max, "members")?;
+        members.retain(|(_, value)| !matches!(value, Self::Null));
+        Ok(members)
+    }
+
     /// Splits a list of two items. Any other value is returned as the error.
     pub(super) fn pair(self) -> Result<[Self; 2], Self> {
         let Self::List(items) = self else { return Err(self) };

@@ -23,6 +23,7 @@ mod object;
 mod origin;
 mod page;
 mod problem;
+mod quotas;
 mod ratelimit;
 mod request;
 mod routes;

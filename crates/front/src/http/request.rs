@@ -14,10 +14,13 @@
 //! Invalid input is an error that names the field. Nothing is guessed, truncated or ignored.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use leasehold_decide::{CallerLimit, CheckOptions};
 use leasehold_limit::check::{Attribute, Descriptor, Request};
+use leasehold_limit::rules::RULES_MAX;
 
 use super::json::{Json, Path};
 use crate::{CheckError, Decider, bounds};
@@ -27,6 +30,7 @@ pub(super) struct Check<'a> {
     domain: Cow<'a, str>,
     parts: Vec<Part<'a>>,
     request_id: Option<Cow<'a, str>>,
+    limits: Vec<CallerLimit<'a>>,
 }
 
 /// One descriptor of a check.
@@ -81,9 +85,12 @@ pub(super) fn parse(body: &[u8], mode: Mode) -> Result<Body<'_>, CheckError> {
 }
 
 impl<'a> Check<'a> {
-    fn parse(json: Json<'a>, mode: Mode) -> Result<Self, CheckError> {
+    pub(super) fn parse(json: Json<'a>, mode: Mode) -> Result<Self, CheckError> {
         Self::of(
-            json.fields(&Path::Root, ["domain", "attributes", "cost", "descriptors", "request_id"])?,
+            json.fields(
+                &Path::Root,
+                ["domain", "attributes", "cost", "descriptors", "request_id", "limits"],
+            )?,
             mode,
         )
     }
@@ -93,15 +100,27 @@ impl<'a> Check<'a> {
     /// # Errors
     /// [`CheckError::Invalid`] names the field and the fix.
     pub(super) fn parse_usage(body: &'a [u8]) -> Result<(Self, Option<Cow<'a, str>>), CheckError> {
-        let known = ["domain", "attributes", "cost", "descriptors", "request_id", "rule"];
+        let known = ["domain", "attributes", "cost", "descriptors", "request_id", "limits", "rule"];
         let [check @ .., rule] = Json::parse(body)?.fields(&Path::Root, known)?;
         let rule = rule.map(|rule| rule.text(&Path::Root.field("rule"))).transpose()?;
         Ok((Self::of(check, Mode::Check)?, rule))
     }
 
-    fn of(fields: [Option<Json<'a>>; 5], mode: Mode) -> Result<Self, CheckError> {
+    /// Reads a body of `/v1/reserve`, and whether it asks for slots only.
+    pub(super) fn parse_reservation(body: &'a [u8]) -> Result<(Self, bool), CheckError> {
+        let known = ["domain", "attributes", "cost", "descriptors", "request_id", "limits", "slots_only"];
+        let [check @ .., slots_only] = Json::parse(body)?.fields(&Path::Root, known)?;
+        let slots_only = match slots_only {
+            None => false,
+            Some(Json::Bool(flag)) => flag,
+            Some(other) => return Err(Path::Root.field("slots_only").wrong("true or false", other.kind())),
+        };
+        Ok((Self::of(check, Mode::Check)?, slots_only))
+    }
+
+    fn of(fields: [Option<Json<'a>>; 6], mode: Mode) -> Result<Self, CheckError> {
         let root = Path::Root;
-        let [domain, attributes, cost, descriptors, request_id] = fields;
+        let [domain, attributes, cost, descriptors, request_id, limits] = fields;
         let domain = domain_of(domain)?;
         let parts = match descriptors {
             None => vec![Part::parse(&root, attributes, cost, mode)?],
@@ -115,7 +134,11 @@ impl<'a> Check<'a> {
         if let Some(id) = &request_id {
             bounds::request_id(id)?;
         }
-        Ok(Self { domain, parts, request_id })
+        Ok(Self { domain, parts, request_id, limits: limits.map(limits_of).transpose()?.unwrap_or_default() })
+    }
+
+    pub(super) fn options(&self, budget: Option<Duration>) -> CheckOptions<'_> {
+        CheckOptions::within(budget).with_limits(&self.limits)
     }
 
     /// Sets the request id from the `Idempotency-Key` header.
@@ -220,7 +243,24 @@ impl<'a> Reset<'a> {
     }
 }
 
-fn domain_of(json: Option<Json<'_>>) -> Result<Cow<'_, str>, CheckError> {
+/// Reads `{"rule": "5/min", "other": {"limit": "10/s", "burst": 50}}`.
+fn limits_of(json: Json<'_>) -> Result<Vec<CallerLimit<'_>>, CheckError> {
+    let (all, mut limits) = (Path::Root.field("limits"), Vec::new());
+    for (rule, value) in json.members(&all, RULES_MAX)? {
+        let at = all.field(&rule);
+        let [limit, burst] = if matches!(value, Json::Object(_)) {
+            value.fields(&at, ["limit", "burst"])?
+        } else {
+            [Some(value), None]
+        };
+        let limit = limit.ok_or_else(|| at.field("limit").missing("a rate such as 500/min"))?.scalar(&at)?;
+        let burst = burst.map(|burst| burst.unsigned(&at.field("burst"))).transpose()?;
+        limits.push(CallerLimit::new(rule, limit, burst));
+    }
+    Ok(limits)
+}
+
+pub(super) fn domain_of(json: Option<Json<'_>>) -> Result<Cow<'_, str>, CheckError> {
     let at = Path::Root.field("domain");
     let domain = json.ok_or_else(|| at.missing("the domain of the rules to apply"))?.text(&at)?;
     bounds::domain(&domain)?;

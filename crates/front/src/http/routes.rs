@@ -24,7 +24,7 @@ use super::json::echo;
 use super::object::{Object, write_value};
 use super::problem::Problem;
 use super::request::{self, Body, Check, Mode, Reset};
-use super::{body, ratelimit, refuse_cross_site, usage};
+use super::{body, quotas, ratelimit, refuse_cross_site, usage};
 use crate::access::caller::may_use_domain;
 use crate::{CheckError, Decider, Readiness, ResetTarget, bounds, is_unknown_domain};
 
@@ -60,6 +60,10 @@ pub fn client_routes<D: Decider>(decider: Arc<D>, config: HttpConfig) -> Router 
         .route("/v1/reset", on(MethodFilter::POST, reset::<D>).fallback(post_only))
         .route("/v1/report", on(MethodFilter::POST, usage::report::<D>).fallback(post_only))
         .route("/v1/refund", on(MethodFilter::POST, usage::refund::<D>).fallback(post_only))
+        .route("/v1/reserve", on(MethodFilter::POST, quotas::reserve::<D>).fallback(post_only))
+        .route("/v1/settle", on(MethodFilter::POST, quotas::settle::<D>).fallback(post_only))
+        .route("/v1/renew", on(MethodFilter::POST, quotas::renew::<D>).fallback(post_only))
+        .route("/v1/usage", on(MethodFilter::POST, quotas::usage::<D>).fallback(post_only))
         .route("/healthcheck", get(ratelimit::healthcheck::<D>).fallback(get_only))
         // It accepts any content type, so a browser can call it cross-site without a preflight.
         .route("/json", any(ratelimit::should_rate_limit::<D>).layer(from_fn(refuse_cross_site)))
@@ -185,7 +189,7 @@ impl Decided {
     ) -> Result<Self, CheckError> {
         let request = check.request(&*api.decider)?;
         may_use_domain(extensions, request.domain)?;
-        let answer = api.decider.check(&request, budget).await?;
+        let answer = api.decider.check_with(&request, check.options(budget)).await?;
         let unknown_domain = is_unknown_domain(&*api.decider, request.domain, &answer);
         Ok(Self { answer, is_peek: check.is_peek(), unknown_domain })
     }
@@ -261,6 +265,10 @@ POST /v1/peek       what a check would answer, without taking anything
 POST /v1/reset      reset counters
 POST /v1/report     record usage that has happened
 POST /v1/refund     credit usage back
+POST /v1/reserve    charge an estimate, and take concurrency slots
+POST /v1/settle     replace the estimate by the true cost, and release the slots
+POST /v1/renew      keep the slots
+POST /v1/usage      what a customer has used
 POST /json          ShouldRateLimit as JSON, as in envoyproxy/ratelimit
 ANY  /v1/authorize  for nginx auth_request, Traefik ForwardAuth, Caddy forward_auth
 GET  /livez, /readyz, /healthcheck

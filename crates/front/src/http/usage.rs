@@ -4,7 +4,7 @@
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use leasehold_decide::{CheckOptions, Usage};
+use leasehold_decide::Usage;
 
 use super::request::Check;
 use super::routes::{JsonApi, Shared, json_object, with_request_id};
@@ -34,7 +34,7 @@ async fn record<D: Decider>(api: &JsonApi<D>, usage: Usage, request: Request) ->
         let request = check.request(&*api.decider)?;
         may_use_domain(&parts.extensions, request.domain)?;
         let may_reset = api.config.reset && may_reset(&parts.extensions);
-        let options = CheckOptions::within(budget).recording(usage, rule.as_deref()).may_reset(may_reset);
+        let options = check.options(budget).recording(usage, rule.as_deref()).may_reset(may_reset);
         let answer = api.decider.check_with(&request, options).await?;
         Ok(json_object(|map| {
             answer::matched(map, &answer);

@@ -139,8 +139,12 @@ async fn health_and_reflection_list_the_listeners_services() {
     };
     let mut names: Vec<_> = list.service.iter().map(|service| service.name.as_str()).collect();
     names.sort_unstable();
-    let own =
-        ["envoy.service.ratelimit.v3.RateLimitService", "grpc.health.v1.Health", "leasehold.v1.Limiter"];
+    let own = [
+        "envoy.service.ratelimit.v3.RateLimitService",
+        "grpc.health.v1.Health",
+        "leasehold.v1.Limiter",
+        "leasehold.v1.Quotas",
+    ];
     assert_eq!(names, own);
 }
 

@@ -47,7 +47,10 @@ impl Limit {
         match (self.kind(), state) {
             (Kind::Log(log), State::Log(own)) if at.since(charged_at) < log.period => {
                 let rest = log.in_use(own, at, 0).0.min(units - returned);
-                log.credit(own, at, rest, 0);
+                // A merge moves tokens to the next entry.
+                let next = own.entries().partition_point(|&(entry, _)| entry <= charged_at);
+                let merged = own.take(next, rest);
+                log.credit(own, at, rest - merged, 0);
                 returned + rest
             }
             _ => returned,

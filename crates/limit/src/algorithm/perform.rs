@@ -22,7 +22,18 @@ impl Limit {
     ) -> Decision {
         let cost = ask.max;
         let needed = match operation {
-            Operation::Check | Operation::Bind | Operation::BindRefused => {
+            Operation::Inspect => {
+                let peek = allowed(0, None, self.decide_beside(state, at, Ask::PEEK, out));
+                let (used, _) = with!(self, &*state, |algorithm, own| algorithm.in_use(own, at, out.units()));
+                return Decision {
+                    remaining: used.saturating_sub(out.units()),
+                    next_unit_after: Nanos::ZERO,
+                    ..peek
+                };
+            }
+            // These depend on the hold, which only a shard has.
+            Operation::Settle { .. } | Operation::Renew { .. } => return Decision::UNSEEN,
+            Operation::Check | Operation::Hold | Operation::Bind | Operation::BindRefused => {
                 return self.check_within(Nanos::MAX, state, at, ask, out);
             }
             Operation::CheckWithin(wait_max) => return self.check_within(wait_max, state, at, ask, out),

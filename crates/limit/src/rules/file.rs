@@ -131,8 +131,8 @@ fn read_native(
     let mut targets: Vec<Target> =
         keys.into_iter().zip(drafts).map(|(keys, draft)| Target::new(keys, draft)).collect();
     let normalizers = context.normalizers;
-    let read = |node| overrides::read(node, &mut targets, &names, &normalizers, report);
-    let exact = Arc::new(root.get("overrides").map(read).unwrap_or_default());
+    let exact =
+        Arc::new(overrides::read(root.get("overrides"), source, &mut targets, &names, &normalizers, report));
     let (name, tenant): (Arc<str>, _) = (domain.into(), secret.tenant());
     let rules: Vec<_> = targets
         .into_iter()
@@ -191,6 +191,8 @@ fn finish(
         best_effort: draft.failure_mode.best_effort,
         post_paid: draft.post_paid,
         single_owner: draft.single_owner,
+        spec: Some(draft.spec),
+        quota: draft.quota,
         shard_with: draft.shard_with.map(|field| field.rule.into()),
         predicates: draft.when.predicates,
         exemptions: draft.when.exemptions,

@@ -52,6 +52,20 @@ impl Rule {
         }
     }
 
+    /// The counter that this rule keeps for the customer with these attributes. Conditions on other attributes are ignored.
+    #[must_use]
+    pub fn of_customer(rule: &Arc<Self>, attributes: &[Attribute<'_>]) -> Option<Matched> {
+        if rule.ratelimit().is_some() {
+            return Self::matched(rule, attributes);
+        }
+        let conditions = rule.conditions().filter(|(name, _)| named(attributes, name).next().is_some());
+        let view = View { conditions, keys: &rule.keys, common: Common::of(rule) };
+        rule.options.normalizers.with(attributes, |values| {
+            rule.per.iter().find_map(|dimension| view.value(values, &dimension.attribute))?;
+            view.test(rule, values).ok()
+        })
+    }
+
     pub(super) fn test<'r>(rule: &'r Arc<Self>, values: Values<'_>) -> Result<Matched, Mismatch<'r>> {
         let view = View { conditions: rule.conditions(), keys: &rule.keys, common: Common::of(rule) };
         view.test(rule, values).map_err(|miss| match miss {

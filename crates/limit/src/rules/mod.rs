@@ -22,6 +22,7 @@ mod overrides;
 mod packed;
 mod path;
 mod pattern;
+mod quota_fields;
 pub mod rate;
 mod ratelimit;
 mod route;
@@ -45,6 +46,7 @@ pub use self::file::{DOMAIN_RULES_MAX, OVERRIDES_MAX, RULES_MAX, parse, parse_on
 pub use self::matching::Mismatch;
 pub use self::numbers::is_unlimited;
 pub use self::options::{DomainOptions, RuleOptions};
+pub use self::overrides::{StoredOverride, StoredOverrides};
 pub use self::pattern::{Pattern, Predicate};
 pub use self::ratelimit::{Metadata, RATELIMIT_DOMAIN_BYTES_MAX, RatelimitRule, drop_replaced};
 use self::rule::PER_MAX;

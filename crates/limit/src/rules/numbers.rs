@@ -7,6 +7,7 @@ use leasehold_model::Nanos;
 
 use super::error::{Report, quoted};
 use super::fields::{Fields, choice, count, fold, text};
+use super::quota_fields::refuse_beside_concurrency;
 use super::rate::{self, Period, Rate};
 use super::yaml::Node;
 use crate::{Algorithm, Limit, LimitError, Window, Zone};
@@ -95,6 +96,8 @@ pub(super) struct Spec {
     zone: Option<Zone>,
     block_for: Option<Nanos>,
     billing_day: Option<u64>,
+    /// Present for a concurrency rule, which is a sliding log with this period.
+    slot_ttl: Option<Nanos>,
 }
 
 impl Spec {
@@ -113,7 +116,26 @@ impl Spec {
         // Stop at an invalid field, to avoid follow-up errors.
         let (burst, queue, zone) = (all_or_none(burst)?, all_or_none(queue)?, all_or_none(zone)?);
         let (block_for, billing_day) = timing?;
-        Some(Self { kind: kind?, rate: rate??, burst, queue, zone, block_for, billing_day })
+        Some(Self { kind: kind?, rate: rate??, burst, queue, zone, block_for, billing_day, slot_ttl: None })
+    }
+
+    /// Reads the number of a rule with `concurrency`.
+    pub(super) fn read_concurrency(rule: &Fields<'_>, ttl: Nanos, report: &mut Report<'_>) -> Option<Self> {
+        let (kind, rate) = (Kind::SlidingLog, read_slots(rule, "concurrency", ttl, report)?);
+        Some(Self {
+            kind,
+            rate,
+            burst: None,
+            queue: None,
+            zone: None,
+            block_for: None,
+            billing_day: None,
+            slot_ttl: Some(ttl),
+        })
+    }
+
+    pub(super) const fn is_concurrency(&self) -> bool {
+        self.slot_ttl.is_some()
     }
 
     pub(super) fn is_shaper(&self) -> bool {
@@ -123,6 +145,15 @@ impl Spec {
     /// A copy with the fields that an override sets.
     pub(super) fn with(&self, set: &Fields<'_>, report: &mut Report<'_>) -> Option<Self> {
         let mut spec = self.clone();
+        if let Some(ttl) = self.slot_ttl {
+            let field = if set.get("concurrency").is_some() { "concurrency" } else { "limit" };
+            let others = ["limit", "burst", "queue", "block_for", "billing_day"];
+            refuse_beside_concurrency(set, others.into_iter().filter(|other| *other != field), report);
+            return Some(Self { rate: read_slots(set, field, ttl, report)?, ..spec });
+        }
+        if let Some(node) = set.get("concurrency") {
+            report.add(node.at, &set.path("concurrency"), "the rule limits a rate", "write limit");
+        }
         let rate = set.get("limit").map(|_| read_rate(set, report));
         let burst = set.get("burst").map(|node| read_count(node, set, "burst", report));
         let queue = set.get("queue").map(|node| read_count(node, set, "queue", report));
@@ -320,19 +351,35 @@ fn read_count(node: &Node, from: &Fields<'_>, field: &str, report: &mut Report<'
 
 /// Reads `block_for` and `billing_day`.
 fn read_timing(from: &Fields<'_>, report: &mut Report<'_>) -> Option<(Option<Nanos>, Option<u64>)> {
-    let block_for = from.level_4("block_for", report).map(|node| {
-        let path = from.path("block_for");
-        let given = text(node, &path, "a duration such as 15m", report)?;
-        let length = rate::spelling::duration(given);
-        if length.is_none() {
-            let fix = "write a number above 0 with its unit, such as 90s, 15m or 1h30m";
-            report.add(node.at, &path, format!("{} is not a duration", quoted(given)), fix);
-        }
-        length
-    });
+    let block_for =
+        from.level_4("block_for", report).map(|node| read_duration(node, &from.path("block_for"), report));
     let billing_day =
         from.level_4("billing_day", report).map(|node| read_count(node, from, "billing_day", report));
     Some((all_or_none(block_for)?, all_or_none(billing_day)?))
+}
+
+pub(super) fn read_duration(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Nanos> {
+    let given = text(node, path, "a duration such as 15m", report)?;
+    let length = rate::spelling::duration(given);
+    if length.is_none() {
+        let fix = "write a number above 0 with its unit, such as 90s, 15m or 1h30m";
+        report.add(node.at, path, format!("{} is not a duration", quoted(given)), fix);
+    }
+    length
+}
+
+fn read_slots(from: &Fields<'_>, field: &str, ttl: Nanos, report: &mut Report<'_>) -> Option<Amount> {
+    let (node, path) = (from.get(field)?, from.path(field));
+    if let Some(limit) = read_keyword(node, &path, report) {
+        return Some(Amount::Keyword(limit));
+    }
+    let n = count(node, &path, report)?;
+    if !(1..=SLIDING_LOG_MAX).contains(&n) {
+        let fix = format!("write 1 to {SLIDING_LOG_MAX}, unlimited or blocked");
+        report.add(node.at, &path, format!("{n} is not a number of requests in flight"), fix);
+        return None;
+    }
+    Some(Amount::Rate(Rate { n, per: Period::Length(ttl) }))
 }
 
 fn read_kind(node: &Node, path: &str, report: &mut Report<'_>) -> Option<Kind> {

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use super::conditions::Exemption;
 use super::index::Index;
 use super::normalize::Normalizers;
+use super::numbers::Spec;
 use super::overrides::OverrideTable;
+use super::quota_fields::QuotaFields;
 use super::ratelimit::{RatelimitRule, Tree};
 use super::{Domain, OnUnavailable, Predicate, Rule, RuleError, Scope};
 use crate::{Algorithm, Consistency, Limit};
@@ -21,6 +23,9 @@ pub struct RuleOptions {
     pub(super) best_effort: bool,
     pub(super) post_paid: bool,
     pub(super) single_owner: bool,
+    /// The limit as written. Absent unless the rule is from a native file.
+    pub(super) spec: Option<Spec>,
+    pub(super) quota: QuotaFields,
     pub(super) shard_with: Option<Box<str>>,
     pub(super) predicates: Vec<Predicate>,
     pub(super) exemptions: Vec<Exemption>,
@@ -80,6 +85,7 @@ impl Rule {
         self.options.single_owner
             || (self.lease == super::Lease::Never
                 && !self.post_paid()
+                && (self.is_concurrency() || !self.caller_limit())
                 && self.limit.block_for().is_none()
                 && self.ratelimit().is_none())
     }

@@ -1,5 +1,6 @@
 //! Overrides: other limits for particular values of a rule's attributes.
 
+mod stored;
 mod table;
 
 use std::collections::BTreeMap;
@@ -7,6 +8,7 @@ use std::sync::Arc;
 
 use leasehold_model::Key;
 
+pub use self::stored::{StoredOverride, StoredOverrides};
 use self::table::{ByNetwork, Numbers};
 pub(super) use self::table::{Exact, OverrideTable};
 use super::error::{Report, did_you_mean, quoted};
@@ -39,17 +41,22 @@ struct Collected {
     numbers: BTreeMap<(Limit, u32, u16), Arc<Numbers>>,
 }
 
-/// Reads the overrides and puts each with its rule. `names` are all rules of the file, sorted, the wrong ones too.
+/// Reads the overrides under `node` and those stored with `source`, and puts each with its rule.
+/// `names` are all rules of the file, sorted, the wrong ones too.
 pub(super) fn read(
-    node: &Node,
+    node: Option<&Node>,
+    source: &str,
     targets: &mut [Target],
     names: &[&str],
     normalizers: &Normalizers,
     report: &mut Report<'_>,
 ) -> Exact {
     let example = "- { limit: login, values: [acme], set: { limit: 100/min } }";
-    let items = list(node, "overrides", OVERRIDES_MAX, example, report).unwrap_or_default();
-    if items.len() > LEVEL_3_OVERRIDES_MAX {
+    let items =
+        node.and_then(|node| list(node, "overrides", OVERRIDES_MAX, example, report)).unwrap_or_default();
+    if let Some(node) = node
+        && items.len() > LEVEL_3_OVERRIDES_MAX
+    {
         report.needs_level_4(node.at, "overrides", "a list of this length");
     }
     let mut targets: BTreeMap<_, _> =
@@ -67,7 +74,10 @@ pub(super) fn read(
             && let Some(limit) = limit
         {
             total += values.len() / target.draft.per.len();
-            target.add(&values, limit, &mut collected, normalizers, &fields, report);
+            if !target.add(&values, limit, &mut collected, normalizers) {
+                let message = format!("a second override of {} for these values", target.draft.name);
+                report.add(fields.place("values"), &fields.path("values"), message, "keep one of them");
+            }
         }
         if total > OVERRIDES_MAX {
             let fix = "send the plan as an attribute, and write a rule for each plan";
@@ -75,6 +85,14 @@ pub(super) fn read(
         }
         if total > OVERRIDES_MAX || report.is_full() {
             break;
+        }
+    }
+    for stored in StoredOverrides::of(source).iter() {
+        if let Some(target) = targets.get_mut(&*stored.rule)
+            && let Some(values) = stored.values(&target.draft.per, normalizers)
+            && let Ok(limit) = target.draft.spec.limit_with(&stored.limit, stored.burst)
+        {
+            target.add(&values, limit, &mut collected, normalizers);
         }
     }
     collected.exact
@@ -85,15 +103,15 @@ impl Target {
         Self { draft, keys, overrides: BTreeMap::new(), networks: ByNetwork::default() }
     }
 
+    /// Returns `false` if it replaces an earlier override.
     fn add(
         &mut self,
         values: &[Box<[u8]>],
         limit: Limit,
         Collected { exact, numbers }: &mut Collected,
         normalizers: &Normalizers,
-        fields: &Fields<'_>,
-        report: &mut Report<'_>,
-    ) {
+    ) -> bool {
+        let mut is_new = true;
         let fallback = self.draft.fallback;
         let numbers = numbers.entry((limit, fallback.local_share_ppm, fallback.edges)).or_insert_with_key(
             |(limit, ..)| {
@@ -107,10 +125,7 @@ impl Target {
                 limit: numbers.limit.clone(),
                 escrow: numbers.escrow.clone(),
             };
-            if self.overrides.insert(key, written).is_some() {
-                let message = format!("a second override of {} for these values", self.draft.name);
-                report.add(fields.place("values"), &fields.path("values"), message, "keep one of them");
-            }
+            is_new &= self.overrides.insert(key, written).is_none();
             let pairs = self.draft.per.iter().zip(values);
             let normal: Vec<_> =
                 pairs.map(|(per, value)| normalizers.steps(&per.attribute).apply(value)).collect();
@@ -120,8 +135,9 @@ impl Target {
             if normal_key == key || !exact.contains_key(&normal_key) {
                 exact.insert(normal_key, Arc::clone(numbers));
             }
-            self.networks.insert(&self.keys, &normal, numbers);
+            self.networks.insert(&self.keys, &normal, numbers, !is_new);
         }
+        is_new
     }
 }
 
@@ -130,7 +146,12 @@ fn read_set(fields: &Fields<'_>, rule: Option<&Draft>, report: &mut Report<'_>) 
     if let Some(limit) = read_keyword(node, &path, report) {
         return Some(limit);
     }
-    let set = Fields::read(node, &path, &["limit", "burst", "queue", "block_for", "billing_day"], report)?;
+    let set = Fields::read(
+        node,
+        &path,
+        &["limit", "burst", "queue", "block_for", "billing_day", "concurrency"],
+        report,
+    )?;
     if set.is_empty() {
         report.add(set.at, &path, "nothing is set", "write limit, burst or queue");
     }

@@ -12,6 +12,7 @@ use super::escrow::FallbackSettings;
 use super::fields::{BOOL, Fields, choice, is_attribute_name, list, name, text};
 use super::normalize::Normalizers;
 use super::numbers::Spec;
+use super::quota_fields::QuotaFields;
 use super::shard_with::ShardWith;
 use super::yaml::{Node, Value};
 use super::{Absent, Dimension, Lease, OnUnavailable, Predicate, Scope};
@@ -20,7 +21,7 @@ use crate::Limit;
 /// The most attributes in `per`.
 pub(super) const PER_MAX: usize = 8;
 
-pub(super) const FIELDS: [&str; 21] = [
+pub(super) const FIELDS: [&str; 24] = [
     "name",
     "when",
     "per",
@@ -42,6 +43,9 @@ pub(super) const FIELDS: [&str; 21] = [
     "block_for",
     "billing_day",
     "shard_with",
+    "concurrency",
+    "reservation_ttl",
+    "caller_limit",
 ];
 
 const ABSENT: [(&str, Absent); 3] =
@@ -88,6 +92,7 @@ pub(super) struct Draft {
     pub(super) single_owner: bool,
     pub(super) shadow: bool,
     pub(super) shard_with: Option<ShardWith>,
+    pub(super) quota: QuotaFields,
 }
 
 /// The attributes that a file declares; `None` when it declares none and every name is good.
@@ -129,7 +134,7 @@ impl Draft {
         let when = Conditions::read(&rule, context, report);
         let predicates = when.as_ref().map_or(&[][..], |when| &when.predicates);
         let per = read_per(&rule, &context.declared, predicates, report);
-        let spec = Spec::read(&rule, report);
+        let (quota, spec) = QuotaFields::read(&rule, report);
         let limit = spec.as_ref().and_then(|spec| spec.limit(&rule, report));
         let lease = pick(&rule, "lease", &LEASE, report);
         let scope = pick(&rule, "scope", &SCOPE, report);
@@ -154,10 +159,38 @@ impl Draft {
             single_owner: lease == Some(Lease::Never),
             shadow: shadow?,
             shard_with,
+            quota,
         };
-        if let Some(field) =
-            rule.get("block_for").map(|_| "block_for").or(draft.post_paid.then_some("post_paid"))
-        {
+        if draft.spec.is_concurrency() {
+            // A local counter would never learn of a release.
+            if std::mem::take(&mut draft.failure_mode.best_effort)
+                && let Some(node) = rule.get("on_unavailable")
+            {
+                report.add(
+                    node.at,
+                    &rule.path("on_unavailable"),
+                    "a concurrency rule has no best_effort",
+                    "use allow or deny",
+                );
+            }
+            // A cut-off region could renew its slots while the others see them expire.
+            draft.single_owner |= draft.failure_mode.declared != OnUnavailable::Allow && !draft.shadow;
+        }
+        if quota.caller_limit && super::is_unlimited(&draft.limit) {
+            report.add(
+                rule.place("caller_limit"),
+                &rule.path("caller_limit"),
+                "an unlimited rule never applies",
+                "give it a default limit; callers can send unlimited",
+            );
+        }
+        let owner_only = [
+            ("block_for", rule.get("block_for").is_some()),
+            ("post_paid", draft.post_paid),
+            ("concurrency", draft.spec.is_concurrency()),
+            ("caller_limit", quota.caller_limit),
+        ];
+        if let Some((field, _)) = owner_only.into_iter().find(|&(_, is_set)| is_set) {
             draft.check_owner_only(field, &rule, report);
             draft.lease = Lease::Never;
         }
@@ -167,7 +200,7 @@ impl Draft {
     /// Checks `field` of `from`, which only the counter's owner can enforce: sidecars may then hold no tokens.
     pub(super) fn check_owner_only(&self, field: &str, from: &Fields<'_>, report: &mut Report<'_>) {
         let conflicts = [
-            (self.spec.is_shaper(), "algorithm: shaper", "use another algorithm"),
+            (self.spec.is_shaper() && field != "caller_limit", "algorithm: shaper", "use another algorithm"),
             (self.post_paid && field != "post_paid", "post_paid", "write two rules"),
             (self.lease == Lease::Auto && from.get("lease").is_some(), "lease: auto", "leave lease out"),
             (self.fallback.max_overshoot_ppm > 0, "max_overshoot", "leave max_overshoot out"),
@@ -185,7 +218,7 @@ impl Draft {
 }
 
 /// An optional field with a default.
-fn pick<T: Copy + Default>(
+pub(super) fn pick<T: Copy + Default>(
     rule: &Fields<'_>,
     field: &str,
     choices: &[(&str, T)],

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use leasehold_control::{Control, RulesChange};
 use leasehold_decide::Region;
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{RuleBook, RuleError, unsupported_at};
+use leasehold_limit::rules::{RuleBook, RuleError, StoredOverrides, unsupported_at};
 use leasehold_model::RulesVersion;
 use tokio::sync::watch;
 
@@ -27,6 +27,8 @@ pub(crate) struct ClusterRules {
     cache: Option<RuleCache>,
     /// Set if the files are the source of truth.
     pub(crate) follower: OnceLock<Arc<Follower>>,
+    /// Keeps this node's changes from conflicting with each other.
+    pub(super) rewriting: tokio::sync::Mutex<()>,
 }
 
 /// The rules that a cluster is bootstrapped with: each domain and its text, sorted by domain.
@@ -50,6 +52,7 @@ impl ClusterRules {
             followed: watch::Sender::new(None),
             cache: None,
             follower: OnceLock::new(),
+            rewriting: tokio::sync::Mutex::default(),
         }
     }
 
@@ -121,7 +124,12 @@ impl InitialRules {
         let texts = files.iter().map(|file| (file.path.display().to_string(), &*file.text));
         let book = domains(texts, secret).and_then(|domains| RuleBook::new(RulesVersion(0), domains));
         let domains = book?.domains;
-        Ok(Self(domains.into_values().map(|domain| (domain.name, domain.source)).collect()))
+        Ok(Self(
+            domains
+                .into_values()
+                .map(|domain| (Arc::clone(&domain.name), domain.written_source().into()))
+                .collect(),
+        ))
     }
 
     /// Domains and their texts.
@@ -159,7 +167,9 @@ impl InitialRules {
 
     fn contains_rules_of(&self, control: &Control) -> bool {
         let held = |domain: &Arc<str>| self.0.iter().find(|(name, _)| name == domain).map(|(_, text)| text);
-        control.rules().iter().all(|(domain, rules)| held(domain) == Some(&rules.text))
+        control.rules().iter().all(|(domain, rules)| {
+            held(domain).is_some_and(|text| **text == *StoredOverrides::split(&rules.text).0)
+        })
     }
 
     /// Whether the cluster has exactly these.

@@ -3,6 +3,7 @@
 //! Invariants: the version increases by one at each accepted change, and at no other time. The watcher, SIGHUP and the admin
 //! API all hold the `change` lock, so no change is lost and the node's own write is not mistaken for an edit.
 
+mod overrides;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use super::source::{ReadError, RuleFile, Source};
 use super::{Active, RulesInForce, atomic_file};
 use crate::authority::ShardClock;
 use crate::metrics::Metrics;
+use overrides::OverrideFile;
 use versions::Versions;
 
 /// See the module.
@@ -27,6 +29,7 @@ pub(crate) struct FileRules {
     in_force: Arc<RulesInForce>,
     source: Source,
     versions: Versions,
+    overrides: Mutex<OverrideFile>,
     /// Locked for the duration of each change.
     change: Mutex<FileState>,
 }
@@ -83,15 +86,22 @@ impl FileRules {
             data.map_or(Ok(Versions::InMemory(None)), Versions::stored_in).map_err(LoadError::Read)?;
         let files = source.read().map_err(LoadError::Read)?;
         let in_force = RulesInForce::unknown(source.to_string(), secret, metrics, fallback_domain);
+        let overrides = OverrideFile::open(data).map_err(LoadError::Read)?;
         let (mut first, domain_files) =
-            build(&in_force, &files, versions.first()).map_err(LoadError::Mistakes)?;
+            build(&in_force, &overrides, &files, versions.first()).map_err(LoadError::Mistakes)?;
         versions.reserve(versions.first()).map_err(LoadError::Mistakes)?;
         Arc::make_mut(&mut first.book).since = versions.now();
         if source != Source::Pushed {
             in_force.activate_initial(first);
         }
         let state = FileState { last_read: Some(files.clone()), accepted: files, domain_files };
-        Ok(Self { in_force: Arc::new(in_force), source, versions, change: Mutex::new(state) })
+        Ok(Self {
+            in_force: Arc::new(in_force),
+            source,
+            versions,
+            overrides: Mutex::new(overrides),
+            change: Mutex::new(state),
+        })
     }
 
     /// Uses the shard's clock to timestamp the activation of later rule sets.
@@ -142,11 +152,34 @@ impl FileRules {
         let path = self.source.path_for(&domain.name, &state.domain_files)?;
         let active = self.in_force.active();
         let existing = active.as_ref().and_then(|active| active.book.domains.get(&domain.name));
-        if existing.is_some_and(|existing| *existing.source == *text) {
+        if existing.is_some_and(|existing| *existing.written_source() == *text) {
             return Ok(current);
         }
         let shared = self.shared_file(&state, &path, &domain.name, text)?;
         self.write(&mut state, &path, shared.as_deref().unwrap_or(text))
+    }
+
+    /// Stores and activates the overrides that `edit` appends to a domain's text. Blocks on the disk.
+    pub(super) fn edit_overrides(
+        &self,
+        domain: &str,
+        edit: impl FnOnce(Option<&str>) -> Result<String, AdminError>,
+    ) -> Result<RulesVersion, AdminError> {
+        let state = self.change.lock();
+        let old = self.in_force.require_domain(domain)?.source;
+        let (new, mut overrides) = (edit(Some(&old))?, self.overrides.lock().clone());
+        if new == *old {
+            return Ok(self.in_force.version());
+        }
+        overrides.set(domain, &new);
+        let (next, _) = self.build_with(&overrides, &state.accepted).map_err(AdminError::Invalid)?;
+        overrides.save()?;
+        *self.overrides.lock() = overrides;
+        // Files that were refused are still not in force.
+        let mistakes = self.in_force.history.lock().mistakes.clone();
+        let version = self.accept(next);
+        self.in_force.history.lock().mistakes = mistakes;
+        Ok(version)
     }
 
     /// The file with one domain's document replaced, if the file holds other domains too.
@@ -163,12 +196,12 @@ impl FileRules {
         else {
             return Ok(None);
         };
-        if file.text == *existing.source {
+        if file.text == *existing.written_source() {
             return Ok(None);
         }
         let mut parts = documents(&file.text);
         let unedited = state.last_read.iter().flatten().any(|last_read| last_read == file);
-        let Some(part) = parts.iter_mut().find(|part| unedited && **part == &*existing.source) else {
+        let Some(part) = parts.iter_mut().find(|part| unedited && **part == existing.written_source()) else {
             return Err(AdminError::ReadOnly(format!(
                 "{domain:?} is merged from several documents, or {} has changes that are not in force: edit the files",
                 path.display()
@@ -263,8 +296,12 @@ impl FileRules {
     }
 
     fn build(&self, files: &[RuleFile]) -> Result<Built, Vec<RuleError>> {
+        self.build_with(&self.overrides.lock(), files)
+    }
+
+    fn build_with(&self, overrides: &OverrideFile, files: &[RuleFile]) -> Result<Built, Vec<RuleError>> {
         let version = RulesVersion(self.in_force.version().0.saturating_add(1)).max(self.versions.first());
-        let built = build(&self.in_force, files, version)?;
+        let built = build(&self.in_force, overrides, files, version)?;
         self.versions.reserve(version)?;
         Ok(built)
     }
@@ -283,11 +320,14 @@ type Built = (Active, BTreeMap<Arc<str>, PathBuf>);
 
 fn build(
     in_force: &RulesInForce,
+    overrides: &OverrideFile,
     files: &[RuleFile],
     version: RulesVersion,
 ) -> Result<Built, Vec<RuleError>> {
     let texts = files.iter().map(|file| (file.path.display().to_string(), &*file.text));
-    let (active, names) = in_force.build(version, Stamp::ZERO, None, texts)?;
+    let (mut active, names) = in_force.build(version, Stamp::ZERO, None, texts)?;
+    overrides.apply(&mut active)?;
+    active.meters = in_force.metrics.meters(&active.book);
     let paths: BTreeMap<_, _> =
         files.iter().map(|file| (file.path.display().to_string(), &file.path)).collect();
     let domain_files = names.into_iter().map(|(domain, file)| (domain, paths[&file].clone()));

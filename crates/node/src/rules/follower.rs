@@ -10,7 +10,7 @@ use std::time::Duration;
 use leasehold_cluster::{Cluster, MemberQuery, Phase};
 use leasehold_control::{Command, Control, Refusal, Reply, RulesChange};
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{RuleError, join_documents};
+use leasehold_limit::rules::{RuleError, StoredOverrides, join_documents};
 use leasehold_wire::peer::{FiguresRequest, RuleFilesDigest};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -122,6 +122,8 @@ impl Follower {
         }
         let mut expected = control.rules_version();
         for (domain, text) in changes(control, rules) {
+            let stored = StoredOverrides::of(control.rules().get(&domain).map_or("", |held| &held.text));
+            let text = text.map(|text| stored.append_to(&text)).transpose()?.map(Arc::from);
             let change = RulesChange { domain, text, expected: Some(expected), by: "the rule files".into() };
             let reply = cluster.command(Command::Rules(change), Instant::now() + COMMIT_TIMEOUT).await;
             match reply.map_err(|error| error.to_string())? {
@@ -144,7 +146,9 @@ fn digest(rules: &InitialRules) -> RuleFilesDigest {
 fn changes(control: &Control, rules: &InitialRules) -> Vec<(Arc<str>, Option<Arc<str>>)> {
     let (held, wanted) = (control.rules(), rules.texts());
     let removed = held.keys().filter(|domain| wanted.iter().all(|(name, _)| name != *domain));
-    let changed = wanted.iter().filter(|(name, text)| held.get(name).is_none_or(|held| held.text != *text));
+    let changed = wanted.iter().filter(|(name, text)| {
+        held.get(name).is_none_or(|held| *StoredOverrides::split(&held.text).0 != **text)
+    });
     removed
         .cloned()
         .map(|name| (name, None))

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_cluster::{Cluster, Phase};
-use leasehold_control::{Command, Refusal, Reply, RulesChange};
+use leasehold_control::{Command, Control, Refusal, Reply, RulesChange};
 use leasehold_front::AdminError;
-use leasehold_limit::rules::Domain;
+use leasehold_limit::rules::{Domain, StoredOverrides};
 use leasehold_model::RulesVersion;
 use tokio::time::{Instant, timeout};
 
@@ -19,6 +19,9 @@ pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a response waits for this node to activate committed rules; other nodes take about as long. After it, the change
 /// is reported as successful anyway.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a change gives way to concurrent ones before it fails.
+const REWRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where a node's rules are stored.
 #[derive(Clone, Debug)]
@@ -53,12 +56,17 @@ impl RuleStore {
                 let (in_force, text) = (Arc::clone(rules.in_force()), text.to_owned());
                 // The largest file takes far longer to parse than a check may wait for this thread.
                 let parsed = blocking(move || in_force.parse(&text).map_err(AdminError::Invalid)).await?;
-                if let Some(mistake) = parsed.unsupported_at(feature_level(cluster)?) {
+                if let Some(mistake) = parsed.unsupported_at(control_of(cluster)?.feature_level()) {
                     return Err(AdminError::Invalid(vec![mistake.clone()]));
                 }
                 let Domain { name, source, .. } = parsed;
-                let change = RulesChange { domain: name, text: Some(source), expected, by: by.into() };
-                change_cluster(rules, cluster, change).await
+                refuse_if_following(rules)?;
+                let keep_overrides = move |old: Option<&str>| {
+                    StoredOverrides::of(old.unwrap_or_default())
+                        .append_to(&source)
+                        .map_err(AdminError::Refused)
+                };
+                rewrite(rules, cluster, &name, expected, by, Arc::new(keep_overrides)).await
             }
         }
     }
@@ -89,6 +97,7 @@ impl RuleStore {
             }
             Self::Cluster { rules, cluster } => {
                 rules.in_force().require_domain(domain)?;
+                refuse_if_following(rules)?;
                 let change = RulesChange { domain: domain.into(), text: None, expected, by: by.into() };
                 change_cluster(rules, cluster, change).await
             }
@@ -103,7 +112,7 @@ async fn change_files(
     blocking(move || change(&files)).await
 }
 
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, AdminError> + Send + 'static,
 ) -> Result<T, AdminError> {
     let changed = leasehold_task::spawn_blocking(work).await;
@@ -111,12 +120,55 @@ async fn blocking<T: Send + 'static>(
     changed.unwrap_or_else(interrupted)
 }
 
-/// The level only rises, so a stale reading can refuse a text but never admit one too early.
-fn feature_level(cluster: &Cluster) -> Result<u32, AdminError> {
+/// This node's replica of the control group, which may be behind.
+pub(super) fn control_of(cluster: &Cluster) -> Result<Arc<Control>, AdminError> {
     match &*cluster.phase().borrow() {
-        Phase::Member(control) => Ok(control.feature_level()),
+        Phase::Member(control) => Ok(Arc::clone(control)),
         Phase::Waiting(why) => Err(AdminError::Unavailable(format!("{why}; nothing was changed"))),
     }
+}
+
+fn refuse_if_following(rules: &ClusterRules) -> Result<(), AdminError> {
+    let why = "this node runs with --follow-rules; edit the rule files of a majority of the nodes";
+    rules.follower.get().map_or(Ok(()), |_| Err(AdminError::ReadOnly(why.to_owned())))
+}
+
+/// Computes a domain's next text from its current one.
+type Rewrite = dyn Fn(Option<&str>) -> Result<String, AdminError> + Send + Sync;
+
+/// Changes a domain's text by compare-and-swap. Without `expected`, it starts again after a concurrent change.
+pub(super) async fn rewrite(
+    rules: &ClusterRules,
+    cluster: &Cluster,
+    domain: &str,
+    expected: Option<RulesVersion>,
+    by: &str,
+    edit: Arc<Rewrite>,
+) -> Result<RulesVersion, AdminError> {
+    let deadline = Instant::now() + REWRITE_TIMEOUT;
+    let _turn = timeout(REWRITE_TIMEOUT, rules.rewriting.lock()).await;
+    if let Some(expected) = expected {
+        follow(rules, expected).await;
+    }
+    while Instant::now() < deadline {
+        let control = control_of(cluster)?;
+        let (current, old) =
+            (control.rules_version(), control.rules().get(domain).map(|rules| Arc::clone(&rules.text)));
+        if let Some(expected) = expected.filter(|&expected| expected > current) {
+            return Err(AdminError::Conflict { expected, current });
+        }
+        let (edit, input) = (Arc::clone(&edit), old.clone());
+        let edited = blocking(move || edit(input.as_deref())).await;
+        // A failed edit proposes no change, which confirms that it saw the current text.
+        let text = edited.as_deref().ok().map(Arc::from).or(old);
+        let change =
+            RulesChange { domain: domain.into(), text, expected: expected.or(Some(current)), by: by.into() };
+        match change_cluster(rules, cluster, change).await {
+            Err(AdminError::Conflict { current, .. }) if expected.is_none() => follow(rules, current).await,
+            result => return edited.and(result),
+        }
+    }
+    Err(AdminError::Unavailable("too many changes of rules or overrides at once; retry".into()))
 }
 
 async fn change_cluster(
@@ -124,10 +176,6 @@ async fn change_cluster(
     cluster: &Cluster,
     change: RulesChange,
 ) -> Result<RulesVersion, AdminError> {
-    if rules.follower.get().is_some() {
-        let why = "this node runs with --follow-rules; edit the rule files of a majority of the nodes";
-        return Err(AdminError::ReadOnly(why.to_owned()));
-    }
     let expected = change.expected;
     let accepted = cluster.command(Command::Rules(change), Instant::now() + COMMIT_TIMEOUT).await;
     match accepted.map_err(commands::unanswered)? {

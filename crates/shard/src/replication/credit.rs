@@ -27,9 +27,11 @@ pub(super) struct Cleared {
     pub(super) units: u128,
     /// When those units would have stopped counting anyway.
     pub(super) until: Stamp,
+    /// The latest reset. Reservations from before it have nothing left to credit.
+    pub(super) at: Stamp,
 }
 
-codec!(Cleared { units, until });
+codec!(Cleared { units, until, at });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PendingCredit {
@@ -95,6 +97,7 @@ impl Shard {
     /// Credits another region's refund or reset, and keeps the rest for the charges that are still on their way.
     pub(super) fn import_credit(&mut self, event: &Event, units: u64, at: Stamp) {
         let credited = self.credit(event.key, &event.spec, units, at);
+        self.log_credit(event.key, &event.spec, units, at);
         let rest = if units == u64::MAX { 0 } else { units - credited };
         self.defer_credit(event.key, PendingCredit::remote(rest, event.at, &event.spec), credited, at);
     }
@@ -112,8 +115,8 @@ impl Shard {
     pub(super) fn note_reset(&mut self, key: Key, mut cleared: Cleared, at: Stamp) -> u64 {
         let known = self.cleared(key, at);
         cleared.units = cleared.units.max(known);
-        cleared.until =
-            self.replication.resets.get(&key).map_or(cleared.until, |old| old.until.max(cleared.until));
+        let old = self.replication.resets.get(&key).copied().unwrap_or(Cleared { at, ..cleared });
+        (cleared.until, cleared.at) = (old.until.max(cleared.until), old.at.max(at));
         self.replication.resets.insert(key, cleared);
         u64::try_from(cleared.units - known).unwrap_or(u64::MAX)
     }

@@ -135,15 +135,16 @@ impl Shard {
 
     /// Call it before the counter is reset.
     pub(crate) fn export_reset(&mut self, key: Key, at: Stamp) {
-        if !self.replication.replicates(key) {
+        if !self.replication.is_enabled() {
             return;
         }
         self.end_leases_of(key, at);
-        if let Some(spec) = self.stored_spec(key) {
+        if let Some(spec) = self.spec_of(key) {
             let units = self.charged(key, &spec, at);
             let cleared = Cleared {
                 units: self.cleared(key, at).saturating_add(units.into()),
                 until: spec.limit.charge_expiry(units, at),
+                at,
             };
             self.note_reset(key, cleared, at);
             self.observe(
@@ -164,7 +165,11 @@ impl Shard {
     }
 
     fn stored_spec(&self, key: Key) -> Option<Arc<LimitSpec>> {
-        let counter = self.replication.replicates(key).then(|| self.table.get(key))??;
+        self.replication.replicates(key).then(|| self.spec_of(key))?
+    }
+
+    pub(super) fn spec_of(&self, key: Key) -> Option<Arc<LimitSpec>> {
+        let counter = self.table.get(key)?;
         Some(Arc::new(self.limits.get(counter.limit).spec.clone()))
     }
 

@@ -6,7 +6,7 @@ use leasehold_limit::{CommitMode, Consistency, Limit, Operation, RegionCopy, Reg
 use leasehold_model::{Nanos, Stamp};
 
 use super::LimitProtoError;
-use crate::proto::leasehold::v1::{self, CounterOperation, LimitOptions};
+use crate::proto::leasehold::v1::{self, CounterOperation, LimitOptions, QuotaOperation};
 
 /// Numbered from 1 in the second byte of `regions`.
 const CONSISTENCIES: [Consistency; 3] =
@@ -14,17 +14,21 @@ const CONSISTENCIES: [Consistency; 3] =
 
 pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
     let (operation, wait_max) = match limit.operation() {
-        Operation::Check => (CounterOperation::Unspecified, 0),
-        Operation::CheckWithin(wait_max) => (CounterOperation::CheckWithin, wait_max.0),
-        Operation::Overdraw => (CounterOperation::Overdraw, 0),
-        Operation::Report => (CounterOperation::Report, 0),
-        Operation::Count => (CounterOperation::Count, 0),
-        Operation::Refund => (CounterOperation::Refund, 0),
-        Operation::Bind => (CounterOperation::Bind, 0),
-        Operation::BindRefused => (CounterOperation::BindRefused, 0),
-        Operation::TransferIn { .. } => (CounterOperation::TransferIn, 0),
-        Operation::TransferOut(refilled) => (CounterOperation::TransferOut, refilled.0),
-        Operation::Import(charged_at) => (CounterOperation::TransferIn, charged_at.0.max(1)),
+        Operation::Check => (CounterOperation::Unspecified.into(), 0),
+        Operation::CheckWithin(wait_max) => (CounterOperation::CheckWithin.into(), wait_max.0),
+        Operation::Overdraw => (CounterOperation::Overdraw.into(), 0),
+        Operation::Report => (CounterOperation::Report.into(), 0),
+        Operation::Count => (CounterOperation::Count.into(), 0),
+        Operation::Refund => (CounterOperation::Refund.into(), 0),
+        Operation::Bind => (CounterOperation::Bind.into(), 0),
+        Operation::BindRefused => (CounterOperation::BindRefused.into(), 0),
+        Operation::TransferIn { .. } => (CounterOperation::TransferIn.into(), 0),
+        Operation::TransferOut(refilled) => (CounterOperation::TransferOut.into(), refilled.0),
+        Operation::Import(charged_at) => (CounterOperation::TransferIn.into(), charged_at.0.max(1)),
+        Operation::Hold => (QuotaOperation::Hold.into(), 0),
+        Operation::Settle { hold, .. } => (QuotaOperation::Settle.into(), hold),
+        Operation::Renew { hold } => (QuotaOperation::Renew.into(), hold),
+        Operation::Inspect => (QuotaOperation::Inspect.into(), 0),
         other => unreachable!("{other:?} was added without a wire format"),
     };
     let commit_mode = match limit.commit_mode() {
@@ -34,14 +38,19 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
     };
     let (region, regions) = region_to_proto(limit);
     let options = LimitOptions {
-        operation: operation.into(),
+        operation,
         wait_max,
         block_for: limit.block_for().map_or(0, |length| length.0),
         billing_day: limit.billing_day().map_or(0, u32::from),
         commit_mode: commit_mode.into(),
         regions,
         region,
-        keep: if let Operation::TransferIn { keep } = limit.operation() { keep } else { 0 },
+        keep: if let Operation::TransferIn { keep } | Operation::Settle { cost: keep, .. } = limit.operation()
+        {
+            keep
+        } else {
+            0
+        },
     };
     (options != LimitOptions::default()).then_some(options)
 }
@@ -49,20 +58,7 @@ pub(crate) fn to_proto(limit: &Limit) -> Option<LimitOptions> {
 /// `limit` with the options that accompanied it.
 pub(crate) fn apply(limit: Limit, options: Option<LimitOptions>) -> Result<Limit, LimitProtoError> {
     let Some(options) = options else { return Ok(limit) };
-    let known = CounterOperation::try_from(options.operation);
-    let operation = match known.map_err(|_| LimitProtoError::Operation(options.operation))? {
-        CounterOperation::Unspecified => Operation::Check,
-        CounterOperation::CheckWithin => Operation::CheckWithin(Nanos(options.wait_max)),
-        CounterOperation::Overdraw => Operation::Overdraw,
-        CounterOperation::Report => Operation::Report,
-        CounterOperation::Count => Operation::Count,
-        CounterOperation::Refund => Operation::Refund,
-        CounterOperation::Bind => Operation::Bind,
-        CounterOperation::BindRefused => Operation::BindRefused,
-        CounterOperation::TransferIn if options.wait_max > 0 => Operation::Import(Stamp(options.wait_max)),
-        CounterOperation::TransferIn => Operation::TransferIn { keep: options.keep },
-        CounterOperation::TransferOut => Operation::TransferOut(Nanos(options.wait_max)),
-    };
+    let operation = operation(&options).ok_or(LimitProtoError::Operation(options.operation))?;
     // A mode of a later version reads as unspecified, which is always safe.
     let commit_mode = match options.commit_mode() {
         v1::CommitMode::Unspecified => CommitMode::Unspecified,
@@ -86,6 +82,31 @@ pub(crate) fn apply(limit: Limit, options: Option<LimitOptions>) -> Result<Limit
             .and_then(|day| limit.with_billing_day(day))
             .ok_or(LimitProtoError::BillingDay(day)),
     }
+}
+
+fn operation(options: &LimitOptions) -> Option<Operation> {
+    let Ok(known) = CounterOperation::try_from(options.operation) else {
+        return match QuotaOperation::try_from(options.operation).ok()? {
+            QuotaOperation::Unspecified => None,
+            QuotaOperation::Hold => Some(Operation::Hold),
+            QuotaOperation::Settle => Some(Operation::Settle { hold: options.wait_max, cost: options.keep }),
+            QuotaOperation::Renew => Some(Operation::Renew { hold: options.wait_max }),
+            QuotaOperation::Inspect => Some(Operation::Inspect),
+        };
+    };
+    Some(match known {
+        CounterOperation::Unspecified => Operation::Check,
+        CounterOperation::CheckWithin => Operation::CheckWithin(Nanos(options.wait_max)),
+        CounterOperation::Overdraw => Operation::Overdraw,
+        CounterOperation::Report => Operation::Report,
+        CounterOperation::Count => Operation::Count,
+        CounterOperation::Refund => Operation::Refund,
+        CounterOperation::Bind => Operation::Bind,
+        CounterOperation::BindRefused => Operation::BindRefused,
+        CounterOperation::TransferIn if options.wait_max > 0 => Operation::Import(Stamp(options.wait_max)),
+        CounterOperation::TransferIn => Operation::TransferIn { keep: options.keep },
+        CounterOperation::TransferOut => Operation::TransferOut(Nanos(options.wait_max)),
+    })
 }
 
 fn with_region(limit: Limit, region: u32, regions: u32) -> Option<Limit> {

@@ -158,8 +158,8 @@ fn to_text(request: &Request, verdicts: &[Verdict<'_>], fresh: bool) -> String {
         match result {
             Ok((matched, decision)) => {
                 let shadow = if rule.shadow { " (shadow: recorded, not enforced)" } else { "" };
-                let numbers = describe(&matched.limit);
-                let algorithm = matched.limit.algorithm().name();
+                let numbers = matched.rule.describe(&matched.limit);
+                let algorithm = matched.rule.algorithm_name(&matched.limit);
                 let origin = if Arc::ptr_eq(&matched.limit, &rule.limit) { "" } else { ", from an override" };
                 let _ = write!(
                     text,
@@ -238,8 +238,8 @@ fn to_json(request: &Request, verdicts: &[Verdict<'_>], live: Option<&pb::CheckR
             "rule": &*rule.name,
             "applies": true,
             "shadow": rule.shadow,
-            "limit": describe(&matched.limit),
-            "algorithm": matched.limit.algorithm().name(),
+            "limit": matched.rule.describe(&matched.limit),
+            "algorithm": matched.rule.algorithm_name(&matched.limit),
             "set_aside": describe_reserve(matched),
             "consistency": rule.consistency(&matched.limit).map_or("regional", Consistency::name),
             "key": matched.key.map(|key| key.to_string()),

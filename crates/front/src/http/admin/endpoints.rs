@@ -18,7 +18,7 @@ use super::super::routes::json;
 type Endpoint = (&'static str, &'static str, &'static str);
 
 /// Every admin route except gRPC and the status page's assets.
-pub(super) const ENDPOINTS: [Endpoint; 25] = [
+pub(super) const ENDPOINTS: [Endpoint; 28] = [
     ("GET", "/", "the status page in a browser, otherwise this list"),
     ("GET", "/metrics", "OpenMetrics"),
     ("GET", "/v1/admin", "this list, in JSON"),
@@ -32,6 +32,9 @@ pub(super) const ENDPOINTS: [Endpoint; 25] = [
     ("PUT", "/v1/rules/DOMAIN", "replaces them; If-Match: \"VERSION\" guards against a lost update"),
     ("DELETE", "/v1/rules/DOMAIN", "removes them, so the domain is no longer limited"),
     ("POST", "/v1/rules:validate", "validates a rule file without applying it"),
+    ("POST", "/v1/overrides/set", "sets one customer's limit"),
+    ("POST", "/v1/overrides/remove", "removes it"),
+    ("POST", "/v1/overrides/list", "lists those of a domain"),
     ("POST", "/v1/peek", "which rules match a request and their decisions; charges nothing"),
     ("GET", "/v1/traffic", "recent decisions per rule: ?limit=20&this_node=true"),
     ("GET", "/v1/leases", "tokens leased to sidecars: ?domain=DOMAIN&limit=50"),

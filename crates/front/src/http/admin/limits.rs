@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leasehold_limit::KeySecret;
-use leasehold_limit::rules::{self, rate::describe};
+use leasehold_limit::rules::{self};
 use tokio::sync::Mutex;
 
 use crate::Admin;
@@ -41,5 +41,8 @@ fn parse(source: String) -> Parsed {
     // No counter key is used, so any secret will do.
     let domains = rules::parse_all(rules::SENT_TEXT, &source, &KeySecret::new([0; 16])).unwrap_or_default();
     let rules = domains.iter().flat_map(|domain| &domain.rules);
-    Parsed { by_rule: rules.map(|rule| (Arc::clone(&rule.name), describe(&rule.limit))).collect(), source }
+    Parsed {
+        by_rule: rules.map(|rule| (Arc::clone(&rule.name), rule.describe(&rule.limit))).collect(),
+        source,
+    }
 }

@@ -54,7 +54,13 @@ struct Entry {
 
 impl ByNetwork {
     /// Adds an override of normalized `values`, if any of them is an address.
-    pub(super) fn insert(&mut self, keys: &RuleKeys, values: &[Option<&[u8]>], numbers: &Arc<Numbers>) {
+    pub(super) fn insert(
+        &mut self,
+        keys: &RuleKeys,
+        values: &[Option<&[u8]>],
+        numbers: &Arc<Numbers>,
+        goes_first: bool,
+    ) {
         let addresses =
             values.iter().enumerate().filter_map(|(at, value)| Some((at, network((*value)?)?.trunc())));
         let (positions, addresses): (Vec<_>, Vec<_>) = addresses.unzip();
@@ -62,11 +68,11 @@ impl ByNetwork {
         let slot = (other_values(keys, values, &positions), *first);
         let networks = self.0.entry(positions).or_default();
         networks.lengths.insert(Reverse(first.prefix_len()));
-        networks
-            .entries
-            .entry(slot)
-            .or_default()
-            .push(Entry { further: further.to_vec(), numbers: Arc::clone(numbers) });
+        let entries = networks.entries.entry(slot).or_default();
+        entries.insert(
+            if goes_first { 0 } else { entries.len() },
+            Entry { further: further.to_vec(), numbers: Arc::clone(numbers) },
+        );
         if first.addr().is_ipv6() {
             networks.v6.insert(slot);
         }

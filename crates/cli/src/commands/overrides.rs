@@ -1,0 +1,132 @@
+//! `leasehold overrides`: limits for single customers that outlast changes of the rules.
+
+use leasehold_limit::rules::rate;
+use leasehold_wire::proto::leasehold::v1 as pb;
+use pb::overrides_client::OverridesClient;
+use serde_json::json;
+
+use super::check::{into_message, parse_attribute};
+use crate::failure::{Failure, Outcome};
+use crate::output::{self, Format, text};
+use crate::remote::{AdminServer, block_on};
+
+/// Subcommands of `leasehold overrides`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Give one customer another limit. Their usage is kept.
+    Set {
+        #[command(flatten)]
+        target: Target,
+        /// A rate such as 500/min, unlimited, blocked, or a number of requests in flight.
+        #[arg(long)]
+        limit: String,
+        /// A bucket's capacity.
+        #[arg(long)]
+        burst: Option<u64>,
+        /// Remove it after this long, such as 2h or 30d.
+        #[arg(long = "ttl", value_name = "TIME", value_parser = parse_ttl_ms)]
+        ttl_ms: Option<u64>,
+    },
+    /// List the overrides that were set in a domain.
+    List {
+        /// The domain.
+        domain: String,
+        #[command(flatten)]
+        server: AdminServer,
+    },
+    /// Put a customer back under the rule's own limit.
+    Remove(Target),
+}
+
+/// The counter of an override.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Target {
+    /// The domain.
+    domain: String,
+    /// The rule's name.
+    rule: String,
+    /// The attributes in the rule's per.
+    #[arg(required = true, value_name = "NAME=VALUE", value_parser = parse_attribute)]
+    attributes: Vec<(String, String)>,
+    #[command(flatten)]
+    server: AdminServer,
+}
+
+fn parse_ttl_ms(text: &str) -> Result<u64, String> {
+    rate::parse_duration(text)
+        .map(|ttl| ttl.millis_ceil())
+        .map_err(|_| "write a number above 0 with its unit, such as 2h or 30d".to_owned())
+}
+
+pub(super) fn run(command: Command, format: Format) -> Result<Outcome, Failure> {
+    block_on(async {
+        let (Command::Set { target: Target { server, .. }, .. }
+        | Command::Remove(Target { server, .. })
+        | Command::List { server, .. }) = &command;
+        let remote = server.connect().await?;
+        let mut client = OverridesClient::new(remote.channel.clone());
+        let (done, response) = match command {
+            Command::Set { target: Target { domain, rule, attributes, .. }, limit, burst, ttl_ms } => {
+                let request = pb::SetOverrideRequest {
+                    domain,
+                    rule,
+                    attributes: attributes.into_iter().collect(),
+                    limit,
+                    burst,
+                    ttl_ms,
+                };
+                ("set", client.set_override(remote.request(request)).await)
+            }
+            Command::Remove(Target { domain, rule, attributes, .. }) => {
+                let request =
+                    pb::RemoveOverrideRequest { domain, rule, attributes: attributes.into_iter().collect() };
+                ("removed", client.remove_override(remote.request(request)).await)
+            }
+            Command::List { domain, .. } => {
+                let response =
+                    client.list_overrides(remote.request(pb::ListOverridesRequest { domain })).await;
+                list(&into_message(&remote, response)?.overrides, format);
+                return Ok(Outcome::Done);
+            }
+        };
+        let version = into_message(&remote, response)?.rules_version;
+        match format {
+            Format::Json => output::json(&json!({ "rules_version": version })),
+            Format::Table | Format::Svg => {
+                output::line(format!("the override is {done}: rules version {version}"))
+            }
+        }
+        Ok(Outcome::Done)
+    })
+}
+
+fn list(overrides: &[pb::ListedOverride], format: Format) {
+    if format == Format::Json {
+        let all = overrides.iter().map(|one| {
+            json!({
+                "rule": one.rule, "attributes": one.attributes, "limit": one.limit, "burst": one.burst,
+                "expires_at_ms": one.expires_at_ms, "active": one.active,
+            })
+        });
+        output::json(&json!({ "overrides": all.collect::<Vec<_>>() }));
+    } else if overrides.is_empty() {
+        output::line("no overrides are set");
+    } else {
+        let columns = [text("RULE"), text("ATTRIBUTES"), text("LIMIT"), text("EXPIRES IN"), text("ACTIVE")];
+        output::raw(&output::table(&columns, overrides.iter().map(row)));
+    }
+}
+
+fn row(one: &pb::ListedOverride) -> Vec<String> {
+    let attributes: Vec<_> = one.attributes.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let left = |at_ms: u64| {
+        output::duration(at_ms.saturating_mul(1_000_000).saturating_sub(leasehold_node::clock::wall().0))
+    };
+    vec![
+        one.rule.clone(),
+        output::visible(&attributes.join(" ")),
+        one.burst.map_or_else(|| one.limit.clone(), |burst| format!("{} burst {burst}", one.limit)),
+        one.expires_at_ms.map_or_else(|| "-".to_owned(), left),
+        if one.active { "yes" } else { "no" }.to_owned(),
+    ]
+}

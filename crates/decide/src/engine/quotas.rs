@@ -1,0 +1,249 @@
+//! Opens, settles and renews reservations, and reads usage.
+//!
+//! Invariant: a reservation is settled in the region that made it, so one shard orders all attempts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_limit::check::Request;
+use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Rule, Scope};
+use leasehold_limit::{Ask, Consistency, Decision, Limit, Operation, RegionCopy};
+use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
+use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply};
+
+use super::{Engine, domain_with, overloaded};
+use crate::deadline::CallResult;
+use crate::plan::CallerLimits;
+use crate::region::{Route, counter, locate};
+use crate::reservation::{Kind, Part};
+use crate::{
+    Authority, CheckError, CheckOptions, Host, Proposal, Region, Reservation, Reserved, RuleUsage,
+    Settlement, Terms, bounds,
+};
+
+/// Under this version, a counter keeps the limit that it was last charged under.
+const KEEP_STORED_LIMIT: RulesVersion = RulesVersion(0);
+
+/// No lease and no fallback takes part.
+const OWNER_ONLY: Terms = Terms {
+    lease: Lease::Never,
+    scope: Scope::Global,
+    on_unavailable: OnUnavailable::Deny,
+    local: None,
+    overshoot: None,
+    edges: 0,
+};
+
+impl<A: Authority, H: Host> Engine<A, H> {
+    pub(super) async fn open_reservation(
+        &self,
+        request: &Request<'_>,
+        mut options: CheckOptions<'_>,
+    ) -> Result<Reserved, CheckError> {
+        if !options.only_checks()
+            || (!options.slots_only && request.descriptors.iter().all(|sent| sent.cost == 0))
+        {
+            return Err(bounds::invalid("cost", "a reservation needs an estimate; send at least 1"));
+        }
+        let active = self.host.active().ok_or_else(|| self.without_rules())?;
+        options.nonce =
+            Some(request.request_id.map_or_else(
+                || self.host.nonce(),
+                |id| Key::from_u128(id.session).low ^ id.seq.rotate_left(32),
+            ));
+        let answer = self.check_under(Some(Arc::clone(&active)), request, options).await?;
+        if !answer.is_allowed()
+            || (options.slots_only && !answer.matched().any(|one| one.rule.is_concurrency()))
+        {
+            return Ok(Reserved { answer, reservation: None });
+        }
+        let parts = self.planner(&active, request, &options, self.timing(&options)).plan()?.reserved(&answer);
+        let secret = active.book.domains.get(request.domain).map(|domain| &domain.secret);
+        let reservation = (!options.slots_only || !parts.is_empty())
+            .then(|| Reservation::new(request.domain, parts, secret));
+        Ok(Reserved { answer, reservation })
+    }
+
+    pub(super) async fn close_reservation(
+        &self,
+        reservation: &Reservation,
+        Settlement { cost, by_rule }: Settlement<'_>,
+        budget: Option<Duration>,
+    ) -> Result<bool, CheckError> {
+        let active = self.host.active().ok_or_else(|| self.without_rules())?;
+        let is_known = |name: &str| {
+            reservation.parts.is_empty()
+                || reservation.parts.iter().any(|part| *part.rule == *name)
+                || domain_with(&active.book, reservation.domain(), Some(name)).is_ok()
+        };
+        if let Some((name, _)) = by_rule.iter().find(|(name, _)| !is_known(name)) {
+            return Err(bounds::invalid(format!("costs.{name:.64}"), "the domain has no rule of this name"));
+        }
+        let named =
+            |part: &Part| by_rule.iter().find(|(name, _)| **name == *part.rule).map(|&(_, cost)| cost);
+        // The parts of one descriptor have the same hold.
+        let holds = reservation
+            .parts
+            .iter()
+            .filter(|part| part.kind == Kind::Tokens && named(part).is_none())
+            .map(|part| part.hold);
+        if cost.is_some_and(|cost| cost > 0) && holds.clone().min() != holds.max() {
+            return Err(bounds::invalid(
+                "cost",
+                "the reservation has several descriptors; send costs, by rule",
+            ));
+        }
+        let settle = |part: &Part| {
+            let cost = match part.kind {
+                Kind::Tokens => named(part).or(cost).unwrap_or(part.reserved),
+                Kind::Slot => 0,
+                Kind::Uncharged => part.reserved,
+            };
+            Some(Operation::Settle { hold: part.hold, cost })
+        };
+        let were_open = self.apply_to_parts(reservation, settle, budget).await?;
+        Ok(were_open.is_empty() || were_open.contains(&true))
+    }
+
+    pub(super) async fn renew_slots(
+        &self,
+        reservation: &Reservation,
+        budget: Option<Duration>,
+    ) -> Result<bool, CheckError> {
+        let renew = |part: &Part| (part.kind == Kind::Slot).then_some(Operation::Renew { hold: part.hold });
+        Ok(!self.apply_to_parts(reservation, renew, budget).await?.contains(&false))
+    }
+
+    /// Returns, for each part with an operation, whether it was still open.
+    async fn apply_to_parts(
+        &self,
+        reservation: &Reservation,
+        operation: impl Fn(&Part) -> Option<Operation>,
+        budget: Option<Duration>,
+    ) -> Result<Vec<bool>, CheckError> {
+        let active = self.host.active().ok_or_else(|| self.without_rules())?;
+        let Some(domain) = active.book.domains.get(reservation.domain()) else {
+            return Ok(vec![false; reservation.parts.len()]);
+        };
+        if !reservation.parts.is_empty() && !reservation.is_signed_by(&domain.secret) {
+            return Err(bounds::invalid(
+                "reservation",
+                "it was altered, or comes from another cluster; send the id that reserve returned",
+            ));
+        }
+        let demands = reservation.parts.iter().filter_map(|part| {
+            let (key, limit) =
+                current_copy(active.region.as_ref(), part).unwrap_or_else(|| (part.key, part.limit.clone()));
+            let spec = LimitSpec {
+                tenant: domain.secret.tenant(),
+                version: KEEP_STORED_LIMIT,
+                since: Stamp::ZERO,
+                limit: limit.with_operation(operation(part)?),
+            };
+            Some((key, spec, Ask { min: part.reserved, max: part.usage }))
+        });
+        let demands: Vec<_> = demands.collect();
+        Ok(self.call_owners(&demands, budget).await?.iter().map(|decision| decision.granted > 0).collect())
+    }
+
+    pub(super) async fn read_usage(
+        &self,
+        request: &Request<'_>,
+        options: CheckOptions<'_>,
+    ) -> Result<Vec<RuleUsage>, CheckError> {
+        let active = self.host.active().ok_or_else(|| self.without_rules())?;
+        let (book, region) = (&active.book, active.region.as_ref());
+        let domain = domain_with(book, request.domain, None)?;
+        let (sent, mut matches) = (CallerLimits::new(Some(domain), options.limits)?, Vec::new());
+        for descriptor in &request.descriptors {
+            matches.extend(
+                domain.rules.iter().filter_map(|rule| Rule::of_customer(rule, &descriptor.attributes)),
+            );
+        }
+        sent.apply(&mut matches);
+        matches.retain(|matched| matched.key.is_some());
+        bounds::at_most("attributes", matches.len(), self.demands_max, "counters")?;
+        let demands = matches.iter().filter_map(|matched| {
+            let (rule, key) = (&matched.rule, counter(region, &matched.rule, matched.key?));
+            let (key, limit) = locate(region, matched, key, Route::ByRule)
+                .unwrap_or_else(|| (key, Limit::clone(matched.owner())));
+            let is_charged_otherwise =
+                matched.fixed(0).is_some() || (rule.caller_limit() && sent.get(&rule.name).is_none());
+            let version = if is_charged_otherwise { KEEP_STORED_LIMIT } else { book.version };
+            Some((
+                key,
+                LimitSpec {
+                    tenant: rule.tenant,
+                    version,
+                    since: book.since,
+                    limit: limit.with_operation(Operation::Inspect),
+                },
+                Ask::PEEK,
+            ))
+        });
+        let demands: Vec<_> = demands.collect();
+        let decisions = self.call_owners(&demands, options.budget).await?;
+        Ok(matches
+            .into_iter()
+            .zip(decisions)
+            .map(|(matched, decision)| rule_usage(matched, decision))
+            .collect())
+    }
+
+    /// The owners' decisions. No failure mode applies, so an unreachable owner is an error.
+    async fn call_owners(
+        &self,
+        demands: &[(Key, LimitSpec, Ask)],
+        budget: Option<Duration>,
+    ) -> Result<Vec<Decision>, CheckError> {
+        let Some((.., first)) = demands.first() else { return Ok(Vec::new()) };
+        let (demands, limits): (Vec<_>, Vec<_>) = (0..)
+            .zip(demands)
+            .map(|(limit, &(key, ref spec, ask))| (Demand { key, limit, ask, shadow: false }, spec.clone()))
+            .unzip();
+        let (acquire, terms) =
+            (Acquire { id: None, remember_denial: true, demands }, vec![OWNER_ONLY; limits.len()]);
+        let deadline = self.timing(&CheckOptions::within(budget)).deadline;
+        let result = if first.is_peek() {
+            deadline.call(|| self.authority.preview(&limits, &terms, &acquire, deadline.0)).await?
+        } else {
+            let batch = Batch { limits, commands: vec![Command::Acquire(acquire)], ..Batch::default() };
+            deadline.call(|| self.authority.propose(Proposal { batch, terms }, deadline.0)).await?
+        };
+        let CallResult::Answered(proposed) = result else {
+            return Err(overloaded("the counter's owner is unavailable; it is safe to retry"));
+        };
+        match proposed.reply {
+            Reply::Acquired(acquired) => Ok(acquired.decisions),
+            Reply::Refused(Refusal::Malformed) | Reply::Refunded(_) | Reply::Reset(_) | Reply::Leased(_) => {
+                Err(needs_upgrade())
+            }
+            Reply::Refused(refusal) => Err(overloaded(refusal)),
+        }
+    }
+}
+
+pub(super) fn needs_upgrade() -> CheckError {
+    CheckError::Forbidden("reservations and usage need feature level 10; upgrade all nodes and run `leasehold feature-level raise`".into())
+}
+
+/// The regional copy that settles a part. It has another key if regions have been added or retired since.
+fn current_copy(region: Option<&Region>, part: &Part) -> Option<(Key, Limit)> {
+    let map = region?.share_map().filter(|map| part.is_global && map.is_replicated())?;
+    let (index, consistency) = part
+        .limit
+        .region_copy()
+        .map_or((0, Consistency::SingleOwner), |copy| (copy.region(), copy.consistency()));
+    let index =
+        if consistency == Consistency::SingleOwner { map.home(part.key) } else { index % map.regions() };
+    Some((
+        map.key(part.key, index),
+        part.limit.clone().with_region_copy(RegionCopy::new(index, map.regions(), consistency)?),
+    ))
+}
+
+fn rule_usage(matched: Matched, inspected: Decision) -> RuleUsage {
+    let Decision { remaining: used, reset_after, next_unit_after: locked_for, .. } = inspected;
+    let remaining = if locked_for > Nanos::ZERO { 0 } else { matched.owner().cap().saturating_sub(used) };
+    RuleUsage { rule: matched.rule, limit: matched.limit, used, remaining, reset_after, locked_for }
+}

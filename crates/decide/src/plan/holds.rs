@@ -1,0 +1,90 @@
+//! The part of a plan that makes it a reservation: a hold beside each reserved counter, which stays until the settlement.
+
+use std::sync::Arc;
+
+use leasehold_limit::Ask;
+use leasehold_limit::check::{Answer, Source};
+use leasehold_limit::rules::{Lease, OnUnavailable, Rule, Scope};
+use leasehold_shard::{Demand, hold_key};
+
+use super::Plan;
+use crate::Terms;
+use crate::reservation::{Kind, Part};
+
+impl Plan {
+    pub(crate) fn has_holds(&self) -> bool {
+        self.slots.iter().any(|slot| slot.hold.is_some())
+    }
+
+    /// Appends the demands that create the holds. The answer does not show them.
+    pub(super) fn add_holds(&mut self) {
+        for index in 0..self.slots.len() {
+            let Some(hold) = self.slots[index].hold else { continue };
+            let (demand, rule) = (self.demands[index], &self.answer(index).rule);
+            let spec =
+                demand.spec(&self.limits).expect("a planned demand has a limit").hold(rule.reservation_ttl());
+            let terms = Terms {
+                lease: Lease::Never,
+                scope: rule.scope,
+                on_unavailable: rule.on_unavailable,
+                local: None,
+                overshoot: None,
+                edges: 0,
+            };
+            let limit = self.limit_index(spec, terms);
+            self.demands.push(Demand {
+                key: hold_key(demand.key, hold.get()),
+                limit,
+                ask: Ask::exactly(1),
+                ..demand
+            });
+        }
+    }
+
+    /// The number of demands that the answer shows.
+    pub(crate) fn shown(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Refuses a reservation at the key bound. Failing open would let unsettled reservations switch their limits off.
+    pub(crate) fn refuse_at_key_bound(&mut self) {
+        for index in 0..self.slots.len() {
+            let answer = self.answer_mut(index);
+            answer.set_at_key_bound();
+            answer.rule = Arc::new(Rule { on_unavailable: OnUnavailable::Deny, ..Rule::clone(&answer.rule) });
+        }
+        self.local.clear();
+    }
+
+    /// What an equal plan has reserved, given its answer.
+    pub(crate) fn reserved(&self, answer: &Answer) -> Vec<Part> {
+        let parts = self.demands.iter().zip(&self.slots).filter_map(|(demand, slot)| {
+            let (hold, limit) = (slot.hold?.get(), demand.spec(&self.limits)?.limit.stored());
+            let matched = &answer.descriptors[slot.descriptor].matched[slot.place];
+            // Without the owner's reply, the hold tells whether an enforced rule was charged.
+            let decision = matched.decision().filter(|_| matched.source == Source::Owner);
+            let kind = if decision.map_or(matched.rule.shadow, |decision| decision.granted == 0) {
+                Kind::Uncharged
+            } else if matched.rule.is_concurrency() {
+                Kind::Slot
+            } else {
+                Kind::Tokens
+            };
+            let usage = decision
+                .map_or(0, |decision| limit.cap().saturating_sub(decision.remaining))
+                .max(demand.ask.max);
+            let (rule, is_global) = (Arc::clone(&matched.rule.name), matched.rule.scope == Scope::Global);
+            Some(Part {
+                rule,
+                kind,
+                key: demand.key,
+                hold,
+                reserved: demand.ask.max,
+                usage,
+                is_global,
+                limit,
+            })
+        });
+        parts.collect()
+    }
+}

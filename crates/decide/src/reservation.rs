@@ -1,0 +1,259 @@
+//! A reservation's id, which lists its counters so that any process can settle it, whatever has become of the rules.
+//!
+//! The text is base64url of a format number, the fields in order, and a MAC under the domain's secret. Numbers are LEB128,
+//! and a string is its length and its bytes. Only shards know whether a reservation is still open.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use leasehold_limit::{
+    Algorithm, CalendarUnit, CommitMode, Consistency, DomainSecret, Limit, RegionCopy, Window, Zone,
+};
+use leasehold_model::{Key, Nanos};
+
+use crate::{CheckError, bounds};
+
+/// No UTF-8 text starts with this byte, so no request id has the hash of a MAC.
+const FORMAT: u8 = 0xf8;
+
+const UNITS: [CalendarUnit; 6] = [
+    CalendarUnit::Minute,
+    CalendarUnit::Hour,
+    CalendarUnit::Day,
+    CalendarUnit::Week,
+    CalendarUnit::Month,
+    CalendarUnit::Year,
+];
+const CONSISTENCIES: [Consistency; 3] =
+    [Consistency::Eventual, Consistency::Strict, Consistency::SingleOwner];
+const COMMIT_MODES: [CommitMode; 2] = [CommitMode::Unspecified, CommitMode::WriteThrough];
+const KINDS: [Kind; 3] = [Kind::Tokens, Kind::Slot, Kind::Uncharged];
+
+/// The id of a reservation. Pass it to another process as text.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Reservation {
+    domain: String,
+    pub(crate) parts: Vec<Part>,
+    mac: u128,
+}
+
+/// What was reserved of one counter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Part {
+    pub(crate) rule: Arc<str>,
+    pub(crate) kind: Kind,
+    pub(crate) key: Key,
+    /// See [`leasehold_shard::hold_key`].
+    pub(crate) hold: u64,
+    pub(crate) reserved: u64,
+    /// The counter's usage just afterwards.
+    pub(crate) usage: u64,
+    pub(crate) is_global: bool,
+    pub(crate) limit: Limit,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Tokens,
+    Slot,
+    /// A shadow rule refused, so there is only a hold to remove.
+    Uncharged,
+}
+
+impl Reservation {
+    /// A domain without rules has no secret, and its reservations have no parts.
+    pub(crate) fn new(domain: &str, parts: Vec<Part>, secret: Option<&DomainSecret>) -> Self {
+        let unsigned = Self { domain: domain.to_owned(), parts, mac: 0 };
+        Self { mac: secret.map_or(0, |secret| secret.session(&unsigned.payload())), ..unsigned }
+    }
+
+    /// The domain that it was made in.
+    #[must_use]
+    pub fn domain(&self) -> &str {
+        &self.domain
+    }
+
+    /// How long its slots last after it was made or renewed. `None` if it has none.
+    #[must_use]
+    pub fn slot_ttl(&self) -> Option<Nanos> {
+        self.parts.iter().filter(|part| part.kind == Kind::Slot).map(|part| part.limit.period()).min()
+    }
+
+    pub(crate) fn is_signed_by(&self, secret: &DomainSecret) -> bool {
+        secret.session(&self.payload()) == self.mac
+    }
+
+    fn payload(&self) -> Vec<u8> {
+        let mut to = Writer(vec![FORMAT]);
+        to.text(&self.domain);
+        for Part { rule, kind, key, hold, reserved, usage, is_global, limit } in &self.parts {
+            to.text(rule);
+            to.numbers([
+                index(&KINDS, kind),
+                key.high,
+                key.low,
+                *hold,
+                *reserved,
+                *usage,
+                (*is_global).into(),
+            ]);
+            to.limit(limit);
+        }
+        to.0
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (payload, mac) = bytes.strip_prefix(&[FORMAT])?.split_last_chunk()?;
+        let mut from = Reader(payload);
+        let (domain, mut parts) = (from.text()?.to_owned(), Vec::new());
+        while !from.0.is_empty() {
+            parts.push(Part {
+                rule: from.text()?.into(),
+                kind: from.one_of(&KINDS)?,
+                key: Key { high: from.number()?, low: from.number()? },
+                hold: from.number()?,
+                reserved: from.number()?,
+                usage: from.number()?,
+                is_global: from.one_of(&[false, true])?,
+                limit: from.limit()?,
+            });
+        }
+        Some(Self { domain, parts, mac: u128::from_le_bytes(*mac) })
+    }
+}
+
+impl fmt::Debug for Reservation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reservation").field("domain", &self.domain).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Display for Reservation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The prefix keeps it from looking like a command-line flag.
+        write!(f, "r{}", URL_SAFE_NO_PAD.encode([&self.payload()[..], &self.mac.to_le_bytes()].concat()))
+    }
+}
+
+impl FromStr for Reservation {
+    type Err = CheckError;
+
+    fn from_str(text: &str) -> Result<Self, CheckError> {
+        text.strip_prefix('r').and_then(|text| Self::decode(&URL_SAFE_NO_PAD.decode(text).ok()?)).ok_or_else(
+            || {
+                bounds::invalid(
+                    "reservation",
+                    "it is not a reservation id; send the one that reserve returned",
+                )
+            },
+        )
+    }
+}
+
+fn index<T: PartialEq>(all: &[T], one: &T) -> u64 {
+    all.iter().position(|known| known == one).expect("the table lists every value") as u64
+}
+
+struct Writer(Vec<u8>);
+
+impl Writer {
+    fn numbers<const N: usize>(&mut self, numbers: [u64; N]) {
+        for mut number in numbers {
+            while number >= 0x80 {
+                self.0.push(number.to_le_bytes()[0] | 0x80);
+                number >>= 7;
+            }
+            self.0.push(number.to_le_bytes()[0]);
+        }
+    }
+
+    fn text(&mut self, text: &str) {
+        self.numbers([text.len() as u64]);
+        self.0.extend(text.as_bytes());
+    }
+
+    fn limit(&mut self, limit: &Limit) {
+        match limit.algorithm() {
+            Algorithm::TokenBucket { burst } => self.numbers([0, *burst]),
+            Algorithm::LeakyBucket { burst } => self.numbers([1, *burst]),
+            Algorithm::Shaper { queue } => self.numbers([2, *queue]),
+            Algorithm::SlidingLog => self.numbers([3]),
+            Algorithm::SlidingCounter => self.numbers([4]),
+            Algorithm::FixedWindow(Window::Epoch) => self.numbers([5]),
+            Algorithm::FixedWindow(Window::Calendar { unit, zone }) => {
+                self.numbers([6, index(&UNITS, unit)]);
+                self.text(zone.name());
+            }
+        }
+        self.numbers([
+            limit.n(),
+            limit.period().0,
+            index(&COMMIT_MODES, &limit.commit_mode()),
+            limit.billing_day().unwrap_or(0).into(),
+        ]);
+        match limit.region_copy() {
+            None => self.numbers([0]),
+            Some(copy) => self.numbers([
+                copy.regions().into(),
+                copy.region().into(),
+                index(&CONSISTENCIES, &copy.consistency()),
+            ]),
+        }
+    }
+}
+
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn number<T: TryFrom<u64>>(&mut self) -> Option<T> {
+        let bytes = self.0.split_off(..=self.0.iter().position(|byte| byte & 0x80 == 0)?)?;
+        bytes
+            .iter()
+            .try_rfold(0_u64, |number, byte| Some(number.checked_mul(0x80)? | u64::from(byte & 0x7f)))?
+            .try_into()
+            .ok()
+    }
+
+    fn one_of<T: Copy>(&mut self, all: &[T]) -> Option<T> {
+        all.get(self.number::<usize>()?).copied()
+    }
+
+    fn text(&mut self) -> Option<&'a str> {
+        let length: usize = self.number()?;
+        str::from_utf8(self.0.split_off(..length)?).ok()
+    }
+
+    fn limit(&mut self) -> Option<Limit> {
+        let algorithm = match self.number::<u8>()? {
+            0 => Algorithm::TokenBucket { burst: self.number()? },
+            1 => Algorithm::LeakyBucket { burst: self.number()? },
+            2 => Algorithm::Shaper { queue: self.number()? },
+            3 => Algorithm::SlidingLog,
+            4 => Algorithm::SlidingCounter,
+            5 => Algorithm::FixedWindow(Window::Epoch),
+            6 => Algorithm::FixedWindow(Window::Calendar {
+                unit: self.one_of(&UNITS)?,
+                zone: Zone::new(self.text()?).ok()?,
+            }),
+            _ => return None,
+        };
+        let limit = Limit::new(algorithm, self.number()?, Nanos(self.number()?))
+            .ok()?
+            .with_commit_mode(self.one_of(&COMMIT_MODES)?);
+        let limit = match self.number::<u8>()? {
+            0 => limit,
+            day => limit.with_billing_day(day)?,
+        };
+        Some(match self.number::<u8>()? {
+            0 => limit,
+            regions => limit.with_region_copy(RegionCopy::new(
+                self.number()?,
+                regions,
+                self.one_of(&CONSISTENCIES)?,
+            )?),
+        })
+    }
+}

@@ -1,0 +1,172 @@
+//! The gRPC service `leasehold.v1.Quotas`.
+
+use std::sync::Arc;
+
+use http::HeaderMap;
+use leasehold_decide::{CallerLimit, CheckOptions, Reservation, Reserved, Settlement, Usage};
+use leasehold_limit::check::{self, Answer, Descriptor};
+use leasehold_limit::rules::RULES_MAX;
+use leasehold_wire::check::attributes;
+use leasehold_wire::duration::to_proto;
+use leasehold_wire::proto::leasehold::v1;
+use leasehold_wire::proto::leasehold::v1::quotas_server::{Quotas, QuotasServer};
+use tonic::{Request, Response, Status};
+
+use super::{LimiterService, budget, check_status, may_reset, may_use_domain, refusal, wants_status_errors};
+use crate::{CheckError, Decider, bounds};
+
+/// The server over the same decider as `leasehold.v1.Limiter`.
+pub(in crate::grpc) struct QuotasService<D>(LimiterService<D>);
+
+pub(in crate::grpc) fn quotas_server<D: Decider>(
+    decider: Arc<D>,
+    reset: bool,
+) -> QuotasServer<QuotasService<D>> {
+    QuotasServer::new(QuotasService(LimiterService::new(decider, reset)))
+        .max_decoding_message_size(bounds::MESSAGE_BYTES_MAX)
+}
+
+/// A validated `QuotaRequest`.
+struct Call<'a> {
+    request: check::Request<'a>,
+    limits: Vec<CallerLimit<'a>>,
+    headers: &'a HeaderMap,
+}
+
+impl Call<'_> {
+    fn options(&self) -> CheckOptions<'_> {
+        CheckOptions::within(budget(self.headers)).with_limits(&self.limits)
+    }
+}
+
+#[tonic::async_trait]
+impl<D: Decider> Quotas for QuotasService<D> {
+    async fn check(&self, request: Request<v1::QuotaRequest>) -> Result<Response<v1::CheckResponse>, Status> {
+        let call = self.call(&request)?;
+        let answer = self.0.decider.check_with(&call.request, call.options()).await.map_err(status)?;
+        self.decision(&call, &answer).map(Response::new)
+    }
+
+    async fn report(
+        &self,
+        request: Request<v1::QuotaRequest>,
+    ) -> Result<Response<v1::UsageResponse>, Status> {
+        self.record(Usage::Report, &request).await
+    }
+
+    async fn refund(
+        &self,
+        request: Request<v1::QuotaRequest>,
+    ) -> Result<Response<v1::UsageResponse>, Status> {
+        self.record(Usage::Refund, &request).await
+    }
+
+    async fn reserve(
+        &self,
+        request: Request<v1::QuotaRequest>,
+    ) -> Result<Response<v1::ReserveResponse>, Status> {
+        let call = self.call(&request)?;
+        let options = call.options().slots_only(request.get_ref().slots_only);
+        let Reserved { answer, reservation, .. } =
+            self.0.decider.reserve(&call.request, options).await.map_err(status)?;
+        Ok(Response::new(v1::ReserveResponse {
+            decision: Some(self.decision(&call, &answer)?),
+            expires_in: reservation.as_ref().and_then(Reservation::slot_ttl).map(to_proto),
+            reservation: reservation.map(|id| id.to_string()).unwrap_or_default(),
+        }))
+    }
+
+    async fn settle(
+        &self,
+        request: Request<v1::SettleRequest>,
+    ) -> Result<Response<v1::SettleResponse>, Status> {
+        let v1::SettleRequest { reservation, cost, costs } = request.get_ref();
+        bounds::at_most("costs", costs.len(), RULES_MAX, "rules").map_err(status)?;
+        let by_rule: Vec<_> = costs.iter().map(|(rule, cost)| (&**rule, *cost)).collect();
+        let (reservation, budget) = (authorized(&request, reservation)?, budget(request.metadata().as_ref()));
+        let settled = self
+            .0
+            .decider
+            .settle(&reservation, Settlement::new(*cost, &by_rule), budget)
+            .await
+            .map_err(status)?;
+        Ok(Response::new(v1::SettleResponse { settled }))
+    }
+
+    async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::RenewResponse>, Status> {
+        let reservation = authorized(&request, &request.get_ref().reservation)?;
+        let renewed =
+            self.0.decider.renew(&reservation, budget(request.metadata().as_ref())).await.map_err(status)?;
+        Ok(Response::new(v1::RenewResponse { renewed }))
+    }
+
+    async fn get_usage(
+        &self,
+        request: Request<v1::QuotaRequest>,
+    ) -> Result<Response<v1::GetUsageResponse>, Status> {
+        let call = self.call(&request)?;
+        let usage = self.0.decider.usage(&call.request, call.options()).await.map_err(status)?;
+        let usage = usage.iter().map(|usage| v1::RuleUsage {
+            rule: usage.rule.name.to_string(),
+            limit: usage.rule.describe(&usage.limit),
+            used: usage.used,
+            remaining: usage.remaining,
+            reset_after: Some(to_proto(usage.reset_after)),
+            locked_for: Some(to_proto(usage.locked_for)),
+        });
+        Ok(Response::new(v1::GetUsageResponse { usage: usage.collect() }))
+    }
+}
+
+impl<D: Decider> QuotasService<D> {
+    fn call<'a>(&self, request: &'a Request<v1::QuotaRequest>) -> Result<Call<'a>, Status> {
+        let message = request.get_ref();
+        bounds::at_most("limits", message.limits.len(), RULES_MAX, "limits").map_err(status)?;
+        let descriptor = Descriptor {
+            attributes: attributes(&message.attributes),
+            cost: message.cost.unwrap_or(1),
+            limit_override: None,
+        };
+        Ok(Call {
+            request: self
+                .0
+                .request(&message.domain, request.extensions(), descriptor, &message.request_id)
+                .map_err(status)?,
+            limits: message
+                .limits
+                .iter()
+                .map(|sent| CallerLimit::new(&sent.rule, &sent.limit, sent.burst))
+                .collect(),
+            headers: request.metadata().as_ref(),
+        })
+    }
+
+    fn decision(&self, call: &Call<'_>, answer: &Answer) -> Result<v1::CheckResponse, Status> {
+        refusal(answer)
+            .filter(|_| wants_status_errors(call.headers))
+            .map_or_else(|| Ok(self.0.response(&call.request, answer)), Err)
+    }
+
+    async fn record(
+        &self,
+        usage: Usage,
+        request: &Request<v1::QuotaRequest>,
+    ) -> Result<Response<v1::UsageResponse>, Status> {
+        let (call, rule) =
+            (self.call(request)?, Some(&*request.get_ref().rule).filter(|rule| !rule.is_empty()));
+        let options =
+            call.options().recording(usage, rule).may_reset(self.0.reset && may_reset(request.extensions()));
+        let answer = self.0.decider.check_with(&call.request, options).await.map_err(status)?;
+        Ok(Response::new(self.0.response(&call.request, &answer).into()))
+    }
+}
+
+fn authorized<T>(request: &Request<T>, id: &str) -> Result<Reservation, Status> {
+    let reservation: Reservation = id.parse().map_err(status)?;
+    may_use_domain(request.extensions(), reservation.domain()).map_err(status)?;
+    Ok(reservation)
+}
+
+fn status(error: CheckError) -> Status {
+    check_status(&error)
+}

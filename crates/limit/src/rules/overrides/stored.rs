@@ -1,0 +1,243 @@
+//! Overrides that are set through the API. They are appended to their domain's text as comment lines, and so reach
+//! replicas, sidecars, caches and backups as the rules do.
+//!
+//! After the [`MARKER`], each line is `# RULE LIMIT BURST EXPIRY NAME=VALUE...`. Text is percent-encoded, and an absent number
+//! is `-`. Invariant: they never make a domain invalid. One that does not fit its rule is kept and has no effect.
+
+use std::collections::BTreeMap;
+
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+
+use crate::rules::error::{did_you_mean, quoted};
+use crate::rules::normalize::Normalizers;
+use crate::rules::{Dimension, Domain, FILE_BYTES_MAX, Rule};
+
+const MARKER: &str = "\n#leasehold:overrides:1\n";
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'=');
+
+/// One override.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredOverride {
+    /// The rule's name.
+    pub rule: String,
+    /// A value for each attribute in the rule's `per`.
+    pub attributes: BTreeMap<String, String>,
+    /// As in a rule file.
+    pub limit: String,
+    /// A bucket's capacity.
+    pub burst: Option<u64>,
+    /// The Unix time at which a node removes it.
+    pub expires_at_ms: Option<u64>,
+}
+
+/// The overrides of one domain, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredOverrides(Vec<StoredOverride>);
+
+impl StoredOverride {
+    /// Without a burst or an expiry.
+    #[must_use]
+    pub const fn new(rule: String, attributes: BTreeMap<String, String>, limit: String) -> Self {
+        Self { rule, attributes, limit, burst: None, expires_at_ms: None }
+    }
+
+    /// Checks that it has an effect in `domain`.
+    ///
+    /// # Errors
+    /// The field that is wrong, and a message with the fix.
+    pub fn check(&self, domain: &Domain) -> Result<(), (&'static str, String)> {
+        let Some(rule) = self.rule_in(domain) else {
+            let hint = did_you_mean(&self.rule, domain.rules.iter().map(|rule| &*rule.name));
+            return Err((
+                "rule",
+                format!("there is no rule {}; {hint}name one of the domain", quoted(&self.rule)),
+            ));
+        };
+        rule.limit_with(&self.limit, None).map_err(|message| ("limit", message))?;
+        rule.limit_with(&self.limit, self.burst).map_err(|message| ("burst", message))?;
+        if rule.per.is_empty() {
+            return Err((
+                "rule",
+                "it has no per, so all callers share one counter; change the rule itself".into(),
+            ));
+        }
+        self.values(&rule.per, &rule.options.normalizers).map(drop).ok_or_else(|| {
+            let names: Vec<_> = rule.per.iter().map(|dimension| &*dimension.attribute).collect();
+            ("attributes", format!("send exactly those that the rule counts by: {}", names.join(", ")))
+        })
+    }
+
+    /// Whether it is due for removal at this Unix time.
+    #[must_use]
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_at_ms.is_some_and(|expiry| expiry <= now_ms)
+    }
+
+    fn rule_in<'d>(&self, domain: &'d Domain) -> Option<&'d Rule> {
+        domain.rules.iter().find(|rule| *rule.name == *self.rule).map(|rule| &**rule)
+    }
+
+    /// Its normalized values in the order of `per`, if it has exactly those attributes.
+    pub(super) fn values(&self, per: &[Dimension], normalizers: &Normalizers) -> Option<Vec<Box<[u8]>>> {
+        let value = |Dimension { attribute, .. }: &Dimension| {
+            Some(normalizers.steps(attribute).apply(self.attributes.get(&**attribute)?.as_bytes()).into())
+        };
+        (!per.is_empty() && per.len() == self.attributes.len()).then(|| per.iter().map(value).collect())?
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let decode = |word: &str| Some(percent_decode_str(word).decode_utf8().ok()?.into_owned());
+        let mut words = line.strip_prefix("# ")?.split(' ');
+        let (rule, limit) = (decode(words.next()?)?, decode(words.next()?)?);
+        let (burst, expires_at_ms) = (words.next()?.parse().ok(), words.next()?.parse().ok());
+        let pairs =
+            words.map(|pair| pair.split_once('=').and_then(|(name, value)| decode(name).zip(decode(value))));
+        Some(Self { rule, attributes: pairs.collect::<Option<_>>()?, limit, burst, expires_at_ms })
+    }
+
+    fn line(&self) -> String {
+        let encode = |text: &str| utf8_percent_encode(text, ESCAPED).to_string();
+        let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
+        let mut words =
+            vec![encode(&self.rule), encode(&self.limit), number(self.burst), number(self.expires_at_ms)];
+        words.extend(
+            self.attributes.iter().map(|(name, value)| format!("{}={}", encode(name), encode(value))),
+        );
+        format!("# {}\n", words.join(" "))
+    }
+}
+
+impl StoredOverrides {
+    /// The most of one domain. Every change sends and parses them all.
+    pub const MAX: usize = 10_000;
+
+    /// Splits a domain's text into the rules as their author wrote them, and what is appended to those.
+    #[must_use]
+    pub fn split(source: &str) -> (&str, &str) {
+        let is_tail = |&start: &usize| source[start + 1..].lines().all(|line| line.starts_with('#'));
+        source.split_at(source.rfind(MARKER).filter(is_tail).unwrap_or(source.len()))
+    }
+
+    /// Those that are appended to a domain's text.
+    #[must_use]
+    pub fn of(source: &str) -> Self {
+        Self(Self::split(source).1.lines().filter_map(StoredOverride::parse).collect())
+    }
+
+    /// A domain's text with these overrides in place of any that it has.
+    ///
+    /// # Errors
+    /// There are too many, or the text would be too long.
+    pub fn append_to(&self, source: &str) -> Result<String, String> {
+        let mut text = Self::split(source).0.to_owned();
+        text.push_str(if self.0.is_empty() { "" } else { MARKER });
+        text.extend(self.iter().map(StoredOverride::line));
+        if self.0.len() > Self::MAX || text.len() > FILE_BYTES_MAX {
+            return Err(format!(
+                "a domain holds at most {} overrides, and {FILE_BYTES_MAX} bytes with its rules; remove some, or use caller_limit",
+                Self::MAX
+            ));
+        }
+        Ok(text)
+    }
+
+    /// Each override.
+    pub fn iter(&self) -> impl Iterator<Item = &StoredOverride> {
+        self.0.iter()
+    }
+
+    /// Adds an override, in place of any other for its counter.
+    pub fn set(&mut self, domain: &Domain, new: StoredOverride) {
+        if !self.0.contains(&new) {
+            self.remove(domain, &new);
+            self.0.push(new);
+        }
+    }
+
+    /// Removes the override for the counter that `target` names, and returns whether there was one.
+    pub fn remove(&mut self, domain: &Domain, target: &StoredOverride) -> bool {
+        let rule = target.rule_in(domain);
+        let values = |one: &StoredOverride| one.values(&rule?.per, &rule?.options.normalizers);
+        let (wanted, before) = (values(target), self.0.len());
+        let is_same = |one: &StoredOverride| {
+            one.attributes == target.attributes || (wanted.is_some() && values(one) == wanted)
+        };
+        self.0.retain(|one| one.rule != target.rule || !is_same(one));
+        self.0.len() < before
+    }
+
+    /// Removes those that have expired at this Unix time.
+    pub fn expire(&mut self, now_ms: u64) {
+        self.0.retain(|one| !one.has_expired(now_ms));
+    }
+}
+
+impl Domain {
+    /// [`Self::source`] without the overrides that were set through the API.
+    #[must_use]
+    pub fn written_source(&self) -> &str {
+        StoredOverrides::split(&self.source).0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::KeySecret;
+    use crate::check::Attribute;
+    use crate::rules::parse;
+
+    const RULES: &str =
+        "{ domain: api, normalize: { user: lowercase }, limits: [{ name: r, per: [user], limit: 1/s }],
+        overrides: [{ limit: r, values: [a, 10.0.0.0/8], set: { limit: 2/s } }] }";
+
+    fn domain(text: &str) -> Domain {
+        parse("rules", text, &KeySecret::new([0; 16])).unwrap()
+    }
+
+    fn nine(user: &str) -> StoredOverride {
+        StoredOverride::new("r".into(), [("user".into(), user.into())].into(), "9 per second".into())
+    }
+
+    #[test]
+    fn any_value_survives_the_text_and_takes_precedence_over_the_file() {
+        for (set, sent) in
+            [("A", "a"), ("10.0.0.0/8", "10.1.2.3"), ("", ""), ("é =%\n---\n#", "é =%\n---\n#")]
+        {
+            let stored = StoredOverrides(vec![nine(set)]);
+            let domain = domain(&stored.append_to(RULES).unwrap());
+            assert_eq!((domain.written_source(), StoredOverrides::of(&domain.source)), (RULES, stored));
+            let matched =
+                Rule::matched(&domain.rules[0], &[Attribute { name: "user", value: sent.as_bytes() }]);
+            assert_eq!(matched.unwrap().limit.n(), 9, "{set}");
+        }
+    }
+
+    #[test]
+    fn two_spellings_of_a_value_are_one_override() {
+        let mut stored = StoredOverrides(vec![nine("A")]);
+        stored.set(&domain(RULES), nine("a"));
+        assert_eq!(stored.0, [nine("a")]);
+    }
+
+    #[test]
+    fn an_override_that_no_longer_fits_has_no_effect() {
+        let text = StoredOverrides(vec![nine("a")])
+            .append_to("{ domain: api, limits: [{ name: r, per: [ip], limit: 1/s }] }");
+        let domain = domain(&text.unwrap());
+        assert!(domain.rules[0].overrides.is_empty());
+        assert_eq!(nine("a").check(&domain).unwrap_err().0, "attributes");
+    }
+
+    #[test]
+    fn one_more_than_the_bound_is_refused() {
+        assert!(StoredOverrides(vec![nine("a"); StoredOverrides::MAX]).append_to(RULES).is_ok());
+        assert!(
+            StoredOverrides(vec![nine("a"); StoredOverrides::MAX + 1])
+                .append_to(RULES)
+                .unwrap_err()
+                .contains("10000")
+        );
+    }
+}

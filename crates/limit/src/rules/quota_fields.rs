@@ -1,0 +1,138 @@
+//! The rule fields `concurrency`, `reservation_ttl` and `caller_limit`, and limits whose numbers arrive at run time.
+
+use leasehold_model::Nanos;
+
+use super::error::{Place, Report};
+use super::fields::{BOOL, Fields};
+use super::numbers::{Spec, read_duration};
+use super::rule::pick;
+use super::yaml::{Entry, Node, Value};
+use super::{Rule, rate};
+use crate::{Algorithm, Limit};
+
+const SLOT_TTL_DEFAULT: Nanos = Nanos::from_secs(30);
+const TTL_DEFAULT: Nanos = Nanos::from_secs(3_600);
+/// A shorter time would leave none to renew a slot from another region.
+const TTL_MIN: Nanos = Nanos::from_secs(1);
+const TTL_MAX: Nanos = Nanos::from_secs(31 * 86_400);
+
+/// Fields that only a rate can have.
+const RATE_FIELDS: [&str; 8] =
+    ["limit", "burst", "queue", "algorithm", "zone", "post_paid", "block_for", "billing_day"];
+
+/// See the module.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct QuotaFields {
+    ttl: Option<Nanos>,
+    pub(super) caller_limit: bool,
+}
+
+impl QuotaFields {
+    /// Also reads the rule's numbers, which depend on these fields.
+    pub(super) fn read(rule: &Fields<'_>, report: &mut Report<'_>) -> (Self, Option<Spec>) {
+        for field in ["concurrency", "reservation_ttl", "caller_limit"] {
+            if let Some(node) = rule.get(field) {
+                report.needs_level_10(node.at, &rule.path(field), "this field");
+            }
+        }
+        let path = rule.path("reservation_ttl");
+        let ttl = rule.get("reservation_ttl").and_then(|node| read_duration(node, &path, report));
+        if let Some(ttl) = ttl.filter(|ttl| !(TTL_MIN..=TTL_MAX).contains(ttl)) {
+            report.add(
+                rule.place("reservation_ttl"),
+                &path,
+                format!("{ttl} is out of range"),
+                "write 1s to 31d",
+            );
+        }
+        let fields =
+            Self { ttl, caller_limit: pick(rule, "caller_limit", &BOOL, report).unwrap_or_default() };
+        if rule.get("concurrency").is_none() {
+            return (fields, Spec::read(rule, report));
+        }
+        refuse_beside_concurrency(rule, RATE_FIELDS.into_iter(), report);
+        (fields, Spec::read_concurrency(rule, ttl.unwrap_or(SLOT_TTL_DEFAULT), report))
+    }
+}
+
+pub(super) fn refuse_beside_concurrency(
+    from: &Fields<'_>,
+    fields: impl Iterator<Item = &'static str>,
+    report: &mut Report<'_>,
+) {
+    for field in fields.filter(|field| from.get(field).is_some()) {
+        let message = format!("a concurrency rule has no {field}");
+        report.add(
+            from.place(field),
+            &from.path(field),
+            message,
+            "leave it out, or write a second rule for the rate",
+        );
+    }
+}
+
+impl Spec {
+    /// The limit that an override with these fields would have in a file.
+    pub(super) fn limit_with(&self, limit: &str, burst: Option<u64>) -> Result<Limit, String> {
+        let at = Place::START;
+        let given = [("limit", Some(limit.to_owned())), ("burst", burst.map(|burst| burst.to_string()))];
+        let entries = given.into_iter().filter_map(|(key, text)| {
+            Some(Entry { key: key.into(), at, node: Node::new(at, Value::Scalar(text?)) })
+        });
+        let (node, mut report) = (Node::new(at, Value::Map(entries.collect())), Report::new(""));
+        let set = Fields::read(&node, "", &["limit", "burst"], &mut report);
+        let limit = set.and_then(|set| self.with(&set, &mut report)?.limit(&set, &mut report));
+        limit.filter(|_| report.is_empty()).ok_or_else(|| {
+            let parts = report.into_errors().into_iter().flat_map(|error| [error.message, error.fix]);
+            parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
+        })
+    }
+}
+
+impl Rule {
+    /// Whether it limits requests in flight. Its limit is then a sliding log, whose period is the lifetime of a slot.
+    #[must_use]
+    pub fn is_concurrency(&self) -> bool {
+        self.options.spec.as_ref().is_some_and(Spec::is_concurrency)
+    }
+
+    /// How long a reservation stays open, or a slot is held, unless it is settled or renewed.
+    #[must_use]
+    pub fn reservation_ttl(&self) -> Nanos {
+        self.options.quota.ttl.unwrap_or(if self.is_concurrency() { SLOT_TTL_DEFAULT } else { TTL_DEFAULT })
+    }
+
+    /// Whether callers may pass its numbers.
+    #[must_use]
+    pub const fn caller_limit(&self) -> bool {
+        self.options.quota.caller_limit
+    }
+
+    /// This rule's limit with other numbers. `limit` is spelled as in a rule file.
+    ///
+    /// # Errors
+    /// What is wrong, and the fix.
+    pub fn limit_with(&self, limit: &str, burst: Option<u64>) -> Result<Limit, String> {
+        self.options
+            .spec
+            .as_ref()
+            .ok_or("only native rules take other numbers; edit the file")?
+            .limit_with(limit, burst)
+    }
+
+    /// One of this rule's limits in words, such as `5/min` or `3 in flight`.
+    #[must_use]
+    pub fn describe(&self, limit: &Limit) -> String {
+        if self.is_concurrency() && *limit.algorithm() == Algorithm::SlidingLog {
+            format!("{} in flight", limit.n())
+        } else {
+            rate::describe(limit)
+        }
+    }
+
+    /// The algorithm of one of this rule's limits, as users see it.
+    #[must_use]
+    pub fn algorithm_name(&self, limit: &Limit) -> &'static str {
+        if self.is_concurrency() { "concurrency" } else { limit.algorithm().name() }
+    }
+}

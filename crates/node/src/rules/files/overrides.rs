@@ -1,0 +1,65 @@
+//! The overrides of a standalone node. They are kept apart from its rule files, which others may replace.
+//!
+//! The data directory's file `overrides` has one paragraph for each domain: its name, with the overrides appended as to its rules.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use leasehold_front::AdminError;
+use leasehold_limit::rules::{RuleError, SENT_TEXT, StoredOverrides, parse_one};
+
+use crate::rules::source::ReadError;
+use crate::rules::{Active, atomic_file};
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub(super) struct OverrideFile {
+    /// `None`: they last as long as the process.
+    path: Option<PathBuf>,
+    /// The text to append, by domain.
+    appended: BTreeMap<String, String>,
+}
+
+impl OverrideFile {
+    pub(super) fn open(data: Option<&Path>) -> Result<Self, ReadError> {
+        let path = data.map(|data| data.join("overrides"));
+        let text = match path.as_ref().map(|path| (path, std::fs::read_to_string(path))) {
+            Some((_, Ok(text))) => text,
+            Some((path, Err(source))) if source.kind() != ErrorKind::NotFound => {
+                return Err(ReadError { path: path.clone(), source });
+            }
+            Some(_) | None => String::new(),
+        };
+        let paragraphs = text
+            .split_inclusive("\n\n")
+            .map(|lines| StoredOverrides::split(lines.strip_suffix('\n').unwrap_or(lines)));
+        Ok(Self {
+            path,
+            appended: paragraphs.map(|(domain, appended)| (domain.to_owned(), appended.to_owned())).collect(),
+        })
+    }
+
+    /// Takes a domain's overrides from its text.
+    pub(super) fn set(&mut self, domain: &str, source: &str) {
+        self.appended.insert(domain.to_owned(), StoredOverrides::split(source).1.to_owned());
+    }
+
+    pub(super) fn save(&self) -> Result<(), AdminError> {
+        let kept = self.appended.iter().filter(|(_, appended)| !appended.is_empty());
+        let text: String = kept.flat_map(|(domain, appended)| [domain, appended, "\n"]).collect();
+        self.path.as_ref().map_or(Ok(()), |path| atomic_file::write(path, &text))
+    }
+
+    /// Adds the overrides to rules that were read from files.
+    pub(super) fn apply(&self, rules: &mut Active) -> Result<(), Vec<RuleError>> {
+        for (name, domain) in &mut Arc::make_mut(&mut rules.book).domains {
+            if let Some(appended) = self.appended.get(&**name) {
+                *domain =
+                    parse_one(SENT_TEXT, &[domain.written_source(), appended].concat(), &domain.secret)?;
+            }
+        }
+        Ok(())
+    }
+}

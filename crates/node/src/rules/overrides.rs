@@ -1,0 +1,158 @@
+//! Sets, lists, removes and expires the overrides that are stored with a domain's rules.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_control::FeatureLevels;
+use leasehold_front::AdminError;
+use leasehold_limit::rules::{Domain, RuleError, StoredOverride, StoredOverrides};
+use leasehold_model::RulesVersion;
+use leasehold_wire::proto::leasehold::v1::{ListedOverride, RemoveOverrideRequest, SetOverrideRequest};
+use tokio::time::{sleep, timeout};
+
+use super::RuleStore;
+use super::rule_store::{blocking, control_of, rewrite};
+use crate::clock;
+
+/// The pause after a failed attempt to remove expired overrides.
+const EXPIRY_RETRY: Duration = Duration::from_secs(1);
+/// The longest wait for an expiry, since the wall clock may be stepped meanwhile.
+const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(60);
+
+impl RuleStore {
+    pub(crate) async fn set_override(
+        &self,
+        request: SetOverrideRequest,
+        by: &str,
+    ) -> Result<RulesVersion, AdminError> {
+        let SetOverrideRequest { domain, rule, attributes, limit, burst, ttl_ms } = request;
+        if ttl_ms == Some(0) {
+            return Err(invalid((
+                "ttl_ms",
+                "it is 0; leave it out for an override that never expires".into(),
+            )));
+        }
+        let mut new = StoredOverride::new(rule, attributes, limit);
+        (new.burst, new.expires_at_ms) = (burst, ttl_ms.map(|ttl_ms| now_ms().saturating_add(ttl_ms)));
+        let set = move |domain: &Domain, stored: &mut StoredOverrides| {
+            new.check(domain).map_err(invalid)?;
+            stored.set(domain, new.clone());
+            Ok(())
+        };
+        self.edit_overrides(&domain, by, Arc::new(set)).await
+    }
+
+    pub(crate) async fn remove_override(
+        &self,
+        request: RemoveOverrideRequest,
+        by: &str,
+    ) -> Result<RulesVersion, AdminError> {
+        let target = StoredOverride::new(request.rule, request.attributes, String::new());
+        let remove = move |domain: &Domain, stored: &mut StoredOverrides| {
+            let missing =
+                || AdminError::NotFound("no override was set for this rule and these attributes".into());
+            stored.remove(domain, &target).then_some(()).ok_or_else(missing)
+        };
+        self.edit_overrides(&request.domain, by, Arc::new(remove)).await
+    }
+
+    pub(crate) async fn overrides(&self, domain: &str) -> Result<Vec<ListedOverride>, AdminError> {
+        let domain = self.in_force().require_domain(domain)?;
+        blocking(move || {
+            let listed = |one: &StoredOverride| {
+                let StoredOverride { rule, attributes, limit, burst, expires_at_ms, .. } = one.clone();
+                ListedOverride {
+                    rule,
+                    attributes,
+                    limit,
+                    burst,
+                    expires_at_ms,
+                    active: one.check(&domain).is_ok(),
+                }
+            };
+            Ok(StoredOverrides::of(&domain.source).iter().map(listed).collect())
+        })
+        .await
+    }
+
+    /// Removes overrides as they expire. Every node tries, and one of them succeeds.
+    pub(crate) async fn expire_overrides(self) {
+        let mut changes = self.in_force().changes();
+        loop {
+            changes.mark_unchanged();
+            let store = self.clone();
+            let next = blocking(move || Ok(store.next_expiry())).await.ok().flatten();
+            let wait = next
+                .as_ref()
+                .map_or(EXPIRY_WAIT_MAX, |(at_ms, _)| Duration::from_millis(at_ms.saturating_sub(now_ms())));
+            if let Some((_, domain)) = next.filter(|_| wait.is_zero()) {
+                // Every edit drops what has expired.
+                if let Err(error) = self.edit_overrides(&domain, "an expiry", Arc::new(|_, _| Ok(()))).await {
+                    tracing::debug!(%error, %domain, "expired overrides are still in force");
+                    sleep(EXPIRY_RETRY).await;
+                }
+                drop(timeout(EXPIRY_RETRY, changes.changed()).await);
+            } else {
+                drop(timeout(wait.min(EXPIRY_WAIT_MAX), changes.changed()).await);
+            }
+        }
+    }
+
+    fn next_expiry(&self) -> Option<(u64, Arc<str>)> {
+        let first = |domain: &Domain| {
+            StoredOverrides::of(&domain.source).iter().filter_map(|one| one.expires_at_ms).min()
+        };
+        self.in_force()
+            .active()?
+            .book
+            .domains
+            .values()
+            .filter_map(|domain| Some((first(domain)?, Arc::clone(&domain.name))))
+            .min()
+    }
+
+    async fn edit_overrides(
+        &self,
+        domain: &str,
+        by: &str,
+        edit: Arc<Edit>,
+    ) -> Result<RulesVersion, AdminError> {
+        let (in_force, name) = (Arc::clone(self.in_force()), domain.to_owned());
+        let edit = move |source: Option<&str>| {
+            let domain = in_force.require_domain(&name)?;
+            let source =
+                source.ok_or_else(|| AdminError::NotFound(format!("the domain {name:?} was removed")))?;
+            let mut stored = StoredOverrides::of(source);
+            stored.expire(now_ms());
+            edit(&domain, &mut stored)?;
+            stored.append_to(source).map_err(AdminError::Refused)
+        };
+        match self {
+            Self::Files(files) => {
+                let (files, domain) = (Arc::clone(files), domain.to_owned());
+                blocking(move || files.edit_overrides(&domain, edit)).await
+            }
+            Self::Cluster { cluster, .. } if control_of(cluster)?.feature_level() < FeatureLevels::QUOTAS => Err(AdminError::Refused(
+                "overrides need feature level 10; upgrade all nodes and sidecars, then run `leasehold feature-level raise`".into(),
+            )),
+            Self::Cluster { rules, cluster } => rewrite(rules, cluster, domain, None, &format!("{by} (overrides)"), Arc::new(edit)).await,
+        }
+    }
+}
+
+type Edit = dyn Fn(&Domain, &mut StoredOverrides) -> Result<(), AdminError> + Send + Sync;
+
+fn now_ms() -> u64 {
+    clock::wall().0 / 1_000_000
+}
+
+fn invalid((field, message): (&str, String)) -> AdminError {
+    AdminError::Invalid(vec![RuleError {
+        file: String::new(),
+        line: 0,
+        column: 0,
+        field: field.into(),
+        message,
+        fix: String::new(),
+    }])
+}

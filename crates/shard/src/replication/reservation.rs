@@ -1,0 +1,154 @@
+//! Settles and renews reservations, and sends the resulting charges and credits to the peers.
+//!
+//! A reservation is an ordinary charge plus a *hold*: a one-token sliding log beside the counter, charged by the same command.
+//! Holds are therefore stored, replicated, bounded, rolled back and expired like any counter.
+//!
+//! Invariant: a settlement removes its hold, so it applies once. It credits only what the counter still has of its own charge.
+
+use std::mem::discriminant;
+use std::sync::Arc;
+
+use leasehold_limit::{Algorithm, CommitMode, Consistency, Limit, Operation, RegionCopy, State};
+use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
+
+use super::event::{Change, Charge};
+use crate::{Demand, LimitSpec, Shard};
+
+/// Derives the key of the log of a bucket's recent credits.
+const CREDITS_SALT: u64 = u64::from_be_bytes(*b"credited");
+/// Entries of that log. Beyond, the oldest are dated later, which can only reduce a credit.
+const CREDITS_MAX: u64 = 128;
+
+/// The key of a hold on `counter`. It is on the same shard.
+#[must_use]
+pub const fn hold_key(counter: Key, hold: u64) -> Key {
+    Key { high: counter.high ^ hold, low: counter.low }
+}
+
+impl LimitSpec {
+    /// The limit of a hold that lasts `ttl`, on a counter under this limit.
+    #[must_use]
+    pub fn hold(&self, ttl: Nanos) -> Self {
+        let log = self.side_log(1, ttl);
+        Self { limit: log.limit.with_operation(Operation::Hold), ..log }
+    }
+
+    /// A sliding log that is stored wherever a counter under this limit is.
+    fn side_log(&self, n: u64, period: Nanos) -> Self {
+        let log = Limit::new(Algorithm::SlidingLog, n, period.max(Nanos(1))).expect("the period is not zero");
+        let copy = self
+            .limit
+            .region_copy()
+            .and_then(|copy| RegionCopy::new(copy.region(), copy.regions(), Consistency::Eventual));
+        let limit =
+            copy.into_iter().fold(log.with_commit_mode(CommitMode::WriteThrough), Limit::with_region_copy);
+        Self { tenant: self.tenant, version: RulesVersion(0), since: Stamp::ZERO, limit }
+    }
+}
+
+impl Shard {
+    /// When the reservation that `spec` settles or renews was charged to `key`. `None` if that is no longer possible.
+    pub(crate) fn reserved_at(&self, key: Key, spec: &LimitSpec, at: Stamp) -> Option<Stamp> {
+        let operation = spec.limit.operation();
+        let hold = self.table.get(hold_key(key, operation.hold()?))?;
+        let State::Log(log) = hold.state.get() else { return None };
+        let &(charged_at, _) = log.entries().back()?;
+        let is_open = at.since(charged_at) < self.limits.get(hold.limit).spec.limit.period();
+        let is_renewal = matches!(operation, Operation::Renew { .. });
+        (is_open && (!is_renewal || self.still_counts(key, spec, charged_at, at))).then_some(charged_at)
+    }
+
+    /// Applies a demand that settles or renews. Any other is ignored.
+    pub(crate) fn apply_to_reservation(
+        &mut self,
+        demand: &Demand,
+        spec: &LimitSpec,
+        at: Stamp,
+    ) -> Option<()> {
+        let (key, operation) = (demand.key, spec.limit.operation());
+        let (hold, charged_at) = (hold_key(key, operation.hold()?), self.reserved_at(key, spec, at)?);
+        let (spec, hold_spec) = (Arc::new(spec.clone()), self.spec_of(hold)?);
+        // Two regions may both have applied a retried reservation.
+        let units = self.credit(hold, &hold_spec, u64::MAX, at);
+        self.export(hold, &hold_spec, at, Change::Credit { units });
+        if let Operation::Settle { cost, .. } = operation {
+            if !self.ledger.holds(hold) {
+                self.drop_counter(hold);
+            }
+            if cost > demand.ask.min {
+                self.record(key, &spec, cost - demand.ask.min, at);
+            } else if cost < demand.ask.min && self.still_counts(key, &spec, charged_at, at) {
+                self.release(demand, &spec, demand.ask.min - cost, charged_at, at);
+            }
+        } else {
+            self.release(demand, &spec, 1, charged_at, at);
+            self.record(key, &spec, 1, at);
+            self.record(hold, &hold_spec, 1, at);
+        }
+        Some(())
+    }
+
+    /// Whether the counter may still have a charge that was made under `spec`.
+    fn still_counts(&self, key: Key, spec: &LimitSpec, charged_at: Stamp, at: Stamp) -> bool {
+        let Some(counter) = self.table.get(key) else { return false };
+        let (then, now) = (&spec.limit, &self.limits.get(counter.limit).spec.limit);
+        let has_windows = matches!(now.algorithm(), Algorithm::FixedWindow(_) | Algorithm::SlidingCounter);
+        let expiry = |limit: &Limit| limit.charge_expiry(u64::MAX, charged_at);
+        discriminant(&then.fresh()) == discriminant(counter.state.get())
+            && (!has_windows || expiry(then) == expiry(now))
+            && at < expiry(then).min(expiry(now))
+            && self.replication.resets.get(&key).is_none_or(|reset| reset.at < charged_at)
+    }
+
+    fn record(&mut self, key: Key, spec: &Arc<LimitSpec>, units: u64, at: Stamp) {
+        self.change_counter(key, spec, at, |limit, state, out| {
+            limit.record_past(state, at, units, at, out.units())
+        });
+        self.export(key, spec, at, Change::Charge { charge: Charge::new(units, 0, at) });
+    }
+
+    fn release(
+        &mut self,
+        &Demand { key, ask, .. }: &Demand,
+        spec: &Arc<LimitSpec>,
+        unused: u64,
+        charged_at: Stamp,
+        at: Stamp,
+    ) {
+        let refill = |spec: &LimitSpec| spec.limit.refill_in(at.since(charged_at));
+        let Some(refilled) = refill(spec).max(self.spec_of(key).as_deref().and_then(refill)) else {
+            let units = self.change_counter(key, spec, at, |limit, state, out| {
+                limit.roll_back(state, at, unused, charged_at, out)
+            });
+            return self.export(key, spec, at, Change::Rollback { units, charged_at });
+        };
+        // Without the unused tokens, a bucket would be that much lower now, unless its usage has been below them meanwhile.
+        let lowest = ask
+            .max
+            .saturating_sub(self.credited_since(key, charged_at))
+            .max(ask.min)
+            .saturating_sub(refilled);
+        let units = self.credit(key, spec, unused.min(lowest), at);
+        self.log_credit(key, spec, units, at);
+        self.export(key, spec, at, Change::Credit { units });
+    }
+
+    /// Remembers a settlement's credit to a bucket, for as long as the bucket takes to refill.
+    pub(super) fn log_credit(&mut self, key: Key, spec: &LimitSpec, units: u64, at: Stamp) {
+        if units > 0 && spec.limit.operation().hold().is_some() {
+            let log = spec.side_log(CREDITS_MAX, spec.limit.charge_expiry(0, at).since(at));
+            self.change_counter(hold_key(key, CREDITS_SALT), &log, at, |limit, state, _| {
+                limit.record_past(state, at, units, at, 0)
+            });
+        }
+    }
+
+    fn credited_since(&self, key: Key, since: Stamp) -> u64 {
+        let counter = self.table.get(hold_key(key, CREDITS_SALT));
+        let Some(State::Log(log)) = counter.as_ref().map(|counter| counter.state.get()) else { return 0 };
+        log.entries()
+            .iter()
+            .filter(|&&(at, _)| at >= since)
+            .fold(0, |sum, &(_, units)| sum.saturating_add(units))
+    }
+}

@@ -1,0 +1,215 @@
+//! Reservations, concurrency, customers' own limits and usage, with their right answers in one and three regions.
+
+use std::cell::{Cell, RefCell};
+
+use futures_util::future::{join, join_all};
+use leasehold_decide::{CallerLimit, Decider, Reservation, Settlement, Usage};
+use tokio::time::Instant;
+
+use crate::concurrent::{disturb, fork};
+use crate::world::{Call, World, pause, rules};
+use crate::{Rng, simulate, sweep};
+
+const ALGORITHMS: [&str; 4] = ["token_bucket", "fixed_window", "sliding_log", "sliding_counter"];
+
+fn everywhere(fields: &[&str], test: impl AsyncFn(&World)) {
+    for (seed, (regions, mode)) in (0..).zip([(1, "allow"), (3, "allow"), (3, "deny")]) {
+        simulate(async {
+            test(&World::new(regions, seed, &format!("on_unavailable: {mode}\n{}", rules(fields)))).await
+        });
+    }
+}
+
+async fn reserve(world: &World, cost: u64) -> Option<Reservation> {
+    Call::check("a", cost).reserve(&world.processes[0]).await.expect("an answer").reservation
+}
+
+/// At another process than the one that reserved.
+async fn settle(world: &World, id: &Reservation, cost: u64) -> bool {
+    world.processes[1].settle(id, Settlement::new(Some(cost), &[]), None).await.expect("an answer")
+}
+
+async fn used(world: &World) -> u64 {
+    pause(1_000).await;
+    Call::check("a", 0).used(&world.processes[2]).await[0].0
+}
+
+#[test]
+fn the_true_cost_replaces_the_estimate_once() {
+    for algorithm in ALGORITHMS {
+        everywhere(&[&format!("limit: 900/day, algorithm: {algorithm}")], async |world| {
+            let (first, second) = (reserve(world, 700).await.unwrap(), reserve(world, 200).await.unwrap());
+            assert_eq!(reserve(world, 1).await, None);
+            let attempts = world
+                .processes
+                .iter()
+                .map(|process| process.settle(&first, Settlement::new(Some(100), &[]), None));
+            assert_eq!(
+                join_all(attempts).await.into_iter().filter(|settled| *settled == Ok(true)).count(),
+                1
+            );
+            assert_eq!(world.remaining("a").await, [600], "{algorithm}");
+            assert!(settle(world, &second, 1_000).await && !settle(world, &second, 0).await);
+            assert_eq!(used(world).await, 1_100, "{algorithm}");
+        });
+    }
+}
+
+#[test]
+fn a_settlement_credits_nothing_after_its_window_or_a_reset() {
+    for (algorithm, is_reset) in
+        ALGORITHMS.into_iter().flat_map(|algorithm| [(algorithm, false), (algorithm, true)])
+    {
+        everywhere(&[&format!("limit: 9/10min, algorithm: {algorithm}")], async |world| {
+            let id = reserve(world, 7).await.unwrap();
+            assert_eq!(used(world).await, 7);
+            if is_reset {
+                Call::check("a", 0).reset(&world.processes[2]).await;
+            } else {
+                world.cluster.clock.skip(leasehold_model::Nanos::from_secs(1_200));
+            }
+            pause(2_000).await;
+            assert!(reserve(world, 9).await.is_some() && settle(world, &id, 0).await);
+            assert_eq!(world.remaining("a").await, [0], "{algorithm}, reset: {is_reset}");
+        });
+    }
+}
+
+#[test]
+fn a_bucket_credits_what_it_has_not_refilled() {
+    // The 3 tokens wait behind 7 others, unless those are cancelled.
+    for (earlier_cost, expected) in [(7, 5), (0, 2)] {
+        everywhere(&["limit: 10/10min"], async |world| {
+            let (earlier, id) = (reserve(world, 7).await.unwrap(), reserve(world, 3).await.unwrap());
+            assert!(settle(world, &earlier, earlier_cost).await);
+            pause(240_000).await;
+            assert!(reserve(world, 2).await.is_some() && settle(world, &id, 0).await);
+            assert_eq!(used(world).await, expected);
+        });
+    }
+}
+
+#[test]
+fn a_retry_at_another_process_is_the_same_reservation() {
+    everywhere(&["limit: 900/day"], async |world| {
+        let call = Call { id: Some(1), ..Call::check("a", 200) };
+        let first = call.reserve(&world.processes[0]).await.unwrap().reservation.unwrap();
+        pause(1_000).await;
+        let second = call.reserve(&world.processes[1]).await.unwrap().reservation.unwrap();
+        assert!(settle(world, &second, 50).await);
+        assert_eq!(used(world).await, 50);
+        assert!(!settle(world, &first, 0).await);
+    });
+}
+
+#[test]
+fn slots_are_released_renewed_and_expire() {
+    everywhere(&["concurrency: 2", "limit: 100/day"], async |world| {
+        assert!(
+            reserve(world, 101).await.is_none() && world.send(0, &Call::check("a", 1)).await.is_allowed()
+        );
+        let (kept, released) = (reserve(world, 5).await.unwrap(), reserve(world, 5).await.unwrap());
+        world.send(0, &Call::check("a", 1).recording(Usage::Refund)).await;
+        assert!(reserve(world, 1).await.is_none() && settle(world, &released, 9).await);
+        let abandoned = reserve(world, 1).await.unwrap();
+        for _ in 0..3 {
+            pause(20_000).await;
+            assert_eq!(world.processes[2].renew(&kept, None).await, Ok(true));
+        }
+        assert_eq!(world.processes[2].renew(&abandoned, None).await, Ok(false));
+        settle(world, &abandoned, 1).await;
+        assert_eq!(used(world).await, 1);
+        assert!(settle(world, &kept, 5).await);
+        assert_eq!(used(world).await, 0);
+    });
+}
+
+#[test]
+fn deny_never_gives_more_slots_than_the_limit_through_faults() {
+    sweep(20, async |mut rng| {
+        let rules = rules(&["concurrency: 3, reservation_ttl: 3s, on_unavailable: deny", "limit: 1000/s"]);
+        let world = World::new(rng.pick(&[1, 2, 3, 5]), rng.below(u64::MAX), &rules);
+        // For each worker with a slot, when it sent its last successful call.
+        let (confirmed, most) = (RefCell::new([None::<Instant>; 8]), Cell::new(0));
+        let confirm = |worker: usize, sent| {
+            confirmed.borrow_mut()[worker] = sent;
+            most.set(most.get().max(
+                confirmed.borrow().iter().flatten().filter(|sent| sent.elapsed().as_secs() < 3).count(),
+            ));
+        };
+        let work = async |(worker, mut rng): (usize, Rng)| {
+            for _ in 0..15 {
+                pause(rng.below(500)).await;
+                let (process, sent) = (&world.processes[rng.index(world.processes.len())], Instant::now());
+                let Some(id) =
+                    Call::check("a", 1).reserve(process).await.ok().and_then(|reserved| reserved.reservation)
+                else {
+                    continue;
+                };
+                confirm(worker, Some(sent));
+                for _ in 0..rng.below(5) {
+                    pause(1_000).await;
+                    let sent = Instant::now();
+                    if process.renew(&id, None).await == Ok(true) {
+                        confirm(worker, Some(sent));
+                    }
+                }
+                confirm(worker, None);
+                join_all(
+                    [process, &world.processes[0]]
+                        .map(|process| process.settle(&id, Settlement::default(), None)),
+                )
+                .await;
+            }
+        };
+        let workers: Vec<_> = (0..8).map(|worker| work((worker, fork(&mut rng)))).collect();
+        join(join_all(workers), disturb(&world, rng, true)).await;
+        (most.get() == 3).then_some(()).ok_or_else(|| format!("{} were in flight at most", most.get()))
+    });
+}
+
+#[test]
+fn a_change_of_plan_keeps_usage_and_an_override_wins() {
+    for algorithm in ALGORITHMS {
+        everywhere(&[&format!("limit: 5/day, algorithm: {algorithm}, caller_limit: true")], async |world| {
+            let left = async |limit: &'static str, cost| {
+                let call =
+                    Call { limits: vec![CallerLimit::new("r0", limit, None)], ..Call::check("a", cost) };
+                world.send(0, &call).await.matched().next().map(|rule| rule.remaining())
+            };
+            assert_eq!(
+                [
+                    left("100/day", 30).await,
+                    left("20/day", 1).await,
+                    left("200/day", 1).await,
+                    left("unlimited", 1).await
+                ],
+                [Some(70), Some(0), Some(169), None]
+            );
+            assert_eq!(used(world).await, 31);
+            world.set_override("a", "50/day");
+            assert_eq!(left("unlimited", 1).await, Some(18));
+        });
+    }
+}
+
+#[test]
+fn an_empty_bucket_refills_at_the_callers_new_rate() {
+    everywhere(&["limit: 5/day, caller_limit: true"], async |world| {
+        assert!(world.send(0, &Call::check("a", 5)).await.is_allowed());
+        pause(2_000).await;
+        let upgraded = Call { limits: vec![CallerLimit::new("r0", "5/s", None)], ..Call::check("a", 1) };
+        assert!(world.send(0, &upgraded).await.is_allowed());
+    });
+}
+
+#[test]
+fn usage_shows_a_lockout_under_a_rule_for_one_path() {
+    everywhere(&["limit: 3/hour, block_for: 15m, when: { path: /login }", "limit: 9/day"], async |world| {
+        for _ in 0..4 {
+            world.send(0, &Call { path: Some("/login"), ..Call::check("a", 1) }).await;
+        }
+        pause(7_000).await;
+        assert_eq!(Call::check("a", 0).used(&world.processes[1]).await, [(3, 0, true), (3, 6, false)]);
+    });
+}
