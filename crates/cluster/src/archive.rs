@@ -16,5 +16,5 @@ pub use gather::{ArchiveStream, SaveError};
 pub use restore::{ElapsedTime, RestoreError, RestoreInto, Restored, restore};
 pub use summary::{ArchiveSummary, PartSummary, read};
 
-// The former name.
+// The former name of [`ElapsedTime`].
 pub use ElapsedTime as Counted;

@@ -60,7 +60,7 @@ pub struct ClusterConfig {
     pub rules: Vec<(Arc<str>, Arc<str>)>,
     /// A node that is unreachable for this long is replaced.
     pub replace_after: Duration,
-    /// What each shard may hold.
+    /// The limits on the size of each shard's state.
     pub bounds: Bounds,
     /// The approximate number of log entries between two snapshots of a group.
     pub snapshot_every: u64,

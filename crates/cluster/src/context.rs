@@ -1,4 +1,4 @@
-//! What a member's background work shares: its replicas, its connections and its view of the cluster.
+//! The state that a node's background tasks share: its replicas, its connections and its view of the cluster.
 
 use std::fmt;
 use std::future::Future;

@@ -91,7 +91,7 @@ impl ShardMachine {
     }
 }
 
-/// Answers with the `Vec` of its [`Reply`](leasehold_shard::Reply)s.
+/// Applying an entry returns a `Vec` of [`Reply`](leasehold_shard::Reply)s.
 impl Machine for ShardMachine {
     fn apply(&mut self, entry: &[u8], arrival: Arrival) -> Result<Answer, MachineError> {
         let exchange = replication::decode_exchange(entry).map_err(entry_error)?;
@@ -137,7 +137,8 @@ struct ShardView(leasehold_shard::View);
 
 impl View for ShardView {
     fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        // A thread that was woken for a check would otherwise wait for this one's whole time slice.
+        // Yield, because a thread that was woken for a check would otherwise wait for this one's whole time
+        // slice.
         snapshot::write_shard_paced(&self.0, out, std::thread::yield_now)
     }
 
@@ -174,7 +175,8 @@ impl ControlMachine {
     }
 }
 
-/// Answers a command with a [`Reply`](leasehold_control::Reply), and a change of refills with whether it was current.
+/// Applying a command returns a [`Reply`](leasehold_control::Reply). Applying a change of refill leases
+/// returns whether its version was current.
 impl Machine for ControlMachine {
     fn apply(&mut self, entry: &[u8], arrival: Arrival) -> Result<Answer, MachineError> {
         let (at, entry) = control::decode_log_entry(entry).map_err(entry_error)?;

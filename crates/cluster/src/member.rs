@@ -73,7 +73,7 @@ pub enum Phase {
 pub struct CounterStats {
     /// Counters, those of followers included.
     pub keys: u64,
-    /// Counters dropped so far because they equalled fresh ones.
+    /// Counters evicted so far because they equalled unused ones.
     pub evicted: u64,
 }
 

@@ -1,9 +1,10 @@
 //! Migrates counters when a cluster begins to divide its global limits among regions, and when a region is added or
 //! removed. A shard's *home* is the region that hosts it.
 //!
-//! Both give shares and regional counters new keys. Usage is copied to those before the control group switches, and what
-//! the old counters gained meanwhile is added afterwards. Invariant: nothing here lowers a counter, so a step that fails
-//! or is repeated can only over-count. If the node stops between the switch and the second copy, usage during the first is forgotten.
+//! Both events change the keys of per-region counters. Usage is copied to the new keys before the control
+//! group *switches* to the new map or feature level, and what the old counters gained meanwhile is added
+//! afterwards. Invariant: nothing here lowers a counter, so a step that fails or is repeated can only
+//! over-count. If the node stops between the switch and the second copy, usage during the first is forgotten.
 
 mod copy;
 mod retire;
@@ -34,7 +35,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(15);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long after the switch nodes may still charge the old counters.
 const SWITCH_TIME: Duration = Duration::from_secs(2);
-/// How often new homes are proposed while replica moves keep changing the map, and the pause in between.
+/// How many times new homes are proposed while replica moves keep changing the map, and the pause in between.
 const SWITCH_ATTEMPTS: usize = 50;
 const SWITCH_PAUSE: Duration = Duration::from_millis(100);
 
@@ -64,7 +65,8 @@ pub(crate) struct Rehomer {
     pub(crate) backups: Arc<Backups>,
     pub(crate) router: Router,
     pub(crate) bounds: Bounds,
-    /// Held while the level is raised. Two second copies would charge the same usage twice.
+    /// Held while the feature level is raised. Concurrent migrations would each add the same usage after the
+    /// switch.
     pub(crate) raising: Arc<Mutex<()>>,
 }
 

@@ -4,9 +4,9 @@ pub mod await_recall;
 mod catch_up;
 mod deliver;
 mod frames;
+mod group_clocks;
 mod host;
 mod leaders;
-mod lines;
 mod local_groups;
 mod majority;
 mod notices;
@@ -34,35 +34,36 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::clock::Clock;
-use crate::router::lines::Lines;
+use crate::router::group_clocks::GroupClocks;
 use crate::router::local_groups::LocalGroups;
 use crate::router::timer::TokioTimer;
+pub(crate) use catch_up::CLOCK_READ_TIMEOUT;
 use catch_up::CatchUp;
-pub(crate) use catch_up::READING_MAX;
 use host::NodeHost;
 pub(crate) use leaders::Leaders;
 use notices::Notifier;
 
-/// Who leads a group, according to other nodes.
+/// Returns a group's leader according to gossip.
 pub type Hint = Arc<dyn Fn(GroupId) -> Option<NodeId> + Send + Sync>;
 
-/// What a router needs of its node.
+/// The parts of a node that its router uses.
 pub struct RouterParts {
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
-    /// Its groups, made by [`machines`](crate::machines).
+    /// The node's Raft replicas, with state machines from [`machines`](crate::machines).
     pub runner: Runner,
-    /// Its connections to the others.
+    /// The connections to other nodes.
     pub transport: Transport,
-    /// What it stamps by.
+    /// The time source for the timestamps of log entries.
     pub clock: Arc<dyn Clock>,
     /// The control state as this node has applied it.
     pub control: watch::Receiver<Arc<Control>>,
-    /// Only decides which node is tried next.
+    /// Leader hints, which only decide which node is tried next.
     pub hint: Hint,
 }
 
-/// See the module. Clones are handles to the same one, which stops with the last.
+/// Sends requests to the leaders of their groups. Clones share one router, which stops when the last is
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct Router {
     core: leasehold_router::Router<NodeHost>,
@@ -77,7 +78,7 @@ impl fmt::Debug for RouterParts {
 }
 
 impl Router {
-    /// A router for this node's own requests; [`Self::serve`] has it answer other nodes too.
+    /// Starts a router for this node's own requests. Call [`Self::serve`] to answer other nodes too.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -85,7 +86,7 @@ impl Router {
     pub fn new(parts: RouterParts) -> Self {
         let RouterParts { node, runner, transport, clock, control, hint } = parts;
         let catch_up = CatchUp::new(node, clock, transport.clone());
-        let local = LocalGroups { node, runner, lines: Lines::new(catch_up.clock.clone()), catch_up };
+        let local = LocalGroups { node, runner, clocks: GroupClocks::new(catch_up.clock.clone()), catch_up };
         let (meters, stop) = (Arc::<Meters>::default(), CancellationToken::new());
         let notifier = Notifier::new(node, transport.clone(), control.clone());
         let (to_transfer, started) = mpsc::unbounded_channel();
@@ -107,11 +108,13 @@ impl Router {
         leasehold_task::spawn(self.stop.clone().run_until_cancelled_owned(refill));
     }
 
-    /// Applies a batch to the shards of its counters; one reply a command, in order. Commands of several shards are
-    /// carried out one after the other. A batch that needs a higher feature level is refused as malformed.
+    /// Applies a batch to the shards of its counters, and returns one reply per command, in order. Commands
+    /// of several shards are carried out one after the other. A batch that needs a higher feature level is
+    /// refused as malformed.
     ///
     /// # Errors
-    /// [`Unanswered`] says whether anything may have been done. A retry under the same request ids is safe.
+    /// [`Unanswered`] says whether the batch may have been applied. A retry under the same request ids is
+    /// safe.
     pub async fn propose(&self, batch: Batch, deadline: Instant) -> Result<Vec<Reply>, Unanswered> {
         self.core.propose(batch, self.host().timer.time(deadline)).await
     }
@@ -126,7 +129,7 @@ impl Router {
         self.core.check_locally(spec, demand, id)
     }
 
-    /// What an acquire would be answered now. Takes and records nothing.
+    /// Evaluates an acquire without charging or recording anything.
     ///
     /// # Errors
     /// The leader of a shard didn't answer.
@@ -139,10 +142,11 @@ impl Router {
         self.core.preview(limits, acquire, self.host().timer.time(deadline)).await
     }
 
-    /// Has the control group carry out a command. After an unknown outcome it is proposed again: every command may be.
+    /// Submits a command to the control group. An unknown outcome is retried, which is safe for every
+    /// command.
     ///
     /// # Errors
-    /// [`Unanswered`] says whether it may have been carried out.
+    /// [`Unanswered`] says whether the command may have been applied.
     pub async fn command(
         &self,
         command: control::Command,
@@ -157,13 +161,13 @@ impl Router {
         }
     }
 
-    /// Moves time on in the shards that this node leads and that hold anything: what has become fresh is dropped. To be
-    /// called about once a second.
+    /// Advances the clocks of the non-empty shards that this node leads, so that they evict expired state.
+    /// Call it about once a second.
     pub fn tick(&self) {
         self.leaders().tick();
     }
 
-    /// What was counted since the start.
+    /// The router's metrics since startup.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.leaders().meters.read()
@@ -174,34 +178,34 @@ impl Router {
         self.leaders().meters.far_checks()
     }
 
-    /// How long entries of shards led here took from their proposal until they were applied.
+    /// The latency from proposal to apply, for the shards that this node leads.
     #[must_use]
     pub fn commit_times(&self) -> DurationsSnapshot {
         self.leaders().commits.read()
     }
 
-    /// Ends what is in progress, as unknown where it is.
+    /// Stops the router. Requests in progress fail, with an unknown outcome if they may have been applied.
     pub fn stop(&self) {
         self.core.stop();
         self.stop.cancel();
     }
 
-    /// The shards and the control group, as far as this node leads them.
+    /// The groups that this node leads.
     pub(crate) fn leaders(&self) -> &Arc<Leaders> {
         &self.host().leaders
     }
 
-    /// How keys map to shards; none until the cluster is made.
+    /// How keys map to shards. `None` before bootstrap.
     pub(crate) fn shards(&self) -> Option<Shards> {
         Some(self.leaders().control.borrow().layout()?.shards)
     }
 
-    /// Whether this node serves the shard now.
+    /// Whether this node is the shard's serving leader.
     pub(crate) fn leads(&self, shard: ShardId) -> bool {
         self.leaders().local.serves(GroupId::of_shard(shard))
     }
 
-    /// Whether the counter's shard is at home in this node's region, or has no home.
+    /// Whether the counter's shard has this node's region as its home region, or has none.
     pub(crate) fn is_home(&self, key: Key) -> bool {
         let control = self.leaders().control.borrow();
         let shard = control.layout().and_then(|layout| usize::try_from(layout.shards.of(key).0).ok());
@@ -236,8 +240,8 @@ impl Router {
         self.core.host()
     }
 
-    /// Rules that were to replace a certain version conflict with themselves when they were proposed twice: if what is in
-    /// force is what was proposed, that was it.
+    /// A conditional rule change that was retried can conflict with its own first attempt. It counts as
+    /// successful if the active rules equal the proposed ones.
     async fn resolve_conflict(
         &self,
         command: &control::Command,

@@ -94,7 +94,7 @@ async fn begin(backups: &Backups, group: GroupId) -> Result<u64, AttemptError> {
     if backups.exports.is_full() {
         return Err(AttemptError::Overloaded);
     }
-    // An archive holds no standing lease, so everything that was admitted must be in the state.
+    // An archive holds no standing lease, so usage that was admitted from memory must be committed first.
     backups.context.leaders.close(group).await;
     let runner = backups.context.runner.clone();
     let taken = spawn_blocking(move || runner.snapshot(group)).await;

@@ -35,7 +35,7 @@ pub struct Report {
     pub epoch: Epoch,
     /// The rules' version.
     pub rules: RulesVersion,
-    /// The feature level that it runs at.
+    /// The feature level that the cluster runs at.
     pub feature_level: u32,
     /// The levels that all members support, ignoring dead ones. `None` if they have no level in common.
     pub levels: Option<FeatureLevels>,

@@ -40,7 +40,7 @@ pub(crate) async fn gather(context: &Context, id: RequestId) -> RequestOutcome {
     merge(replies, context.control().map().shards.len())
 }
 
-/// Handles a `RECALL` call.
+/// Handles a `RECALL` call, which is a reply cache lookup and unrelated to recalling leases.
 pub(crate) fn answer(context: &Context, call: Incoming) -> Result<Bytes, Refusal> {
     let request = RecallRequest::decode(call.payload).map_err(|_| Refusal::Malformed)?;
     Ok(local_reply(&context.runner, request).encode())

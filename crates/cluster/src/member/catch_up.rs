@@ -32,7 +32,8 @@ pub(super) async fn watch(inner: Arc<Inner>) {
     let mut tick = each_second();
     loop {
         tick.tick().await;
-        // A region serves without the control group, so its nodes must know the rules and the map after a restart.
+        // A region serves without the control group, so its nodes must know the rules and the shard map after
+        // a restart.
         if inner.control.borrow().share_map().is_some_and(|map| map.regions() > 1) {
             services.runner.checkpoint(GroupId::CONTROL).await;
         }
@@ -68,7 +69,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// The error says what the node is waiting for. One that `may_serve_alone` needs no control leader.
+    /// The error says what the node is waiting for. A node that `may_serve_alone` needs no control leader.
     fn check(
         &mut self,
         control: &Control,
@@ -122,8 +123,8 @@ impl Progress {
         })
     }
 
-    /// The dead nodes whose replacement this node waits for: its predecessors, and all others unless an outage may stall
-    /// the rebuild. None if there are too few nodes to take the replicas.
+    /// The dead nodes whose replacement this node waits for: those with its name, and all others unless an
+    /// outage may stall the rebuild. None if there are too few nodes to take the replicas.
     fn awaited_dead<'a>(
         &self,
         control: &'a Control,

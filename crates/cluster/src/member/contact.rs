@@ -242,7 +242,8 @@ fn report_waiting(inner: &Inner, foreign_seeds: &[String]) {
     }
 }
 
-/// Whether limits are divided among regions, and this node is connected to a quorum of every shard of its own.
+/// Whether limits are divided among regions, and this node is connected to a quorum of every shard of its
+/// region.
 pub(super) fn reaches_region(inner: &Inner) -> bool {
     let (me, control, peers) =
         (inner.data.node(), Arc::clone(&inner.control.borrow()), inner.transport.peers());

@@ -10,13 +10,13 @@ use super::{Cluster, Phase};
 /// A node's current state. Leadership is as this node sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
-    /// Whether it knows its cluster's state.
+    /// Whether the node knows its cluster's state.
     pub member: bool,
     /// Replicas of shards that it holds.
     pub replicas: u64,
     /// The number of shards that it serves as leader.
     pub leads: u64,
-    /// Shards of which it holds a replica and knows no leader.
+    /// Shards that have a replica on this node, but no known leader.
     pub leaderless: u64,
     /// Whether it leads the control group.
     pub leads_control: bool,
@@ -37,13 +37,14 @@ impl Cluster {
         self.0.services.get().map_or(0, |services| services.router.far_checks())
     }
 
-    /// What this node has replicated to other regions, and how many events its shards have yet to deliver.
+    /// The metrics of replication between regions, and the number of usage events that this node's leaders
+    /// have yet to deliver.
     #[must_use]
     pub fn replication(&self) -> (leasehold_router::ReplicationCounts, usize) {
         self.0.services.get().map(|services| services.router.leaders().replication()).unwrap_or_default()
     }
 
-    /// How fast the shares of this node's region refill where it leads.
+    /// The rate at which this node's leaders refill their region's shares.
     #[must_use]
     pub fn refill_rate(&self) -> RefillRate {
         self.0.services.get().map_or(RefillRate::NORMAL, |services| services.router.leaders().refill_rate())

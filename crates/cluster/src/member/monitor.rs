@@ -16,7 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::{Cluster, Inner};
 use crate::peers::calls::CLOCK;
 use crate::peers::survey::{PeerReply, Survey, others};
-use crate::router::READING_MAX;
+use crate::router::CLOCK_READ_TIMEOUT;
 use crate::warnings::{ClockOffset, Clocks, Disk};
 
 const DISK_EVERY: Duration = Duration::from_secs(10);
@@ -61,7 +61,7 @@ pub(super) async fn clocks(inner: Arc<Inner>) {
 async fn measure_offsets(inner: &Inner) -> Clocks {
     let names = others(&inner.control.borrow(), inner.data.node());
     let (wall, began) = (inner.clock.wall(), Instant::now());
-    let survey = Survey { kind: CLOCK, payload: Bytes::new(), within: READING_MAX };
+    let survey = Survey { kind: CLOCK, payload: Bytes::new(), within: CLOCK_READ_TIMEOUT };
     let replies = survey.ask(&inner.transport, names.keys().copied()).await;
     let majority = inner.services.get().map(|services| &services.router.catch_up().clock);
     // After a restart the members are unknown until the control group has been replayed.

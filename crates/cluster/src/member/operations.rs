@@ -116,7 +116,8 @@ impl Cluster {
         Box::pin(async move {
             let mut report = self.0.services()?.coordinator.report(hashes).await;
             if !self.0.readiness.rules_settled(report.rules, self.0.clock.boot()) {
-                // Gossip lags behind a change, so another version says nothing about the node yet.
+                // Gossip lags behind a change, so a different rules version does not yet mean that the node
+                // is behind.
                 for member in &mut report.members {
                     member.rules = member.rules.filter(|version| *version == report.rules);
                 }

@@ -46,7 +46,7 @@ pub(super) enum LeaderContact {
 }
 
 impl Readiness {
-    /// `region_serves`: whether the node's region decides from its shares without the others.
+    /// `region_serves`: whether the node's region can decide checks without the other regions.
     ///
     /// # Errors
     /// The reason why this node is not ready.

@@ -22,7 +22,7 @@ const CORRUPT_LASTS: Duration = Duration::from_secs(60);
 pub(super) const ALARM_LASTS: Duration = Duration::from_secs(2);
 /// A follower lags if it lacks what was committed this long ago.
 const LAGGING_AFTER: Duration = Duration::from_secs(5);
-/// It is stuck if it is behind and has stored nothing for this long.
+/// A follower is stuck if it is behind and has stored nothing for this long.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// Compares the groups that this node leads in turn, until the node stops.

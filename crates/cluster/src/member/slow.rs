@@ -1,4 +1,5 @@
-//! A node that stalls, or syncs, much longer than its peers hands over what it leads.
+//! Detects that this node's scheduling stalls or disk syncs take much longer than its peers', and transfers
+//! its leaderships.
 //!
 //! Invariant: a node is slow only in comparison with a majority of its region, so nothing moves when all are slow.
 
@@ -84,7 +85,7 @@ async fn delays_of_peers(inner: &Inner) -> Vec<Option<Nanos>> {
     replies.into_iter().map(|reply| reply.answer?.try_get_u64_le().ok().map(Nanos)).collect()
 }
 
-/// Reports the returned value to peers.
+/// Registers the `DELAY` handler, which reports the value of the returned atomic to peers.
 fn serve(inner: &Inner) -> Arc<AtomicU64> {
     let delay_ns = Arc::new(AtomicU64::new(0));
     let reported = Arc::clone(&delay_ns);
@@ -94,7 +95,8 @@ fn serve(inner: &Inner) -> Arc<AtomicU64> {
     delay_ns
 }
 
-/// Adds up stalls until the result is dropped. It has a thread of its own, so a node that is merely busy does not count.
+/// Starts measuring stalls, until the result is dropped. The probe has its own thread, so a busy runtime does
+/// not count as a stall.
 fn start_probe() -> Arc<AtomicU64> {
     let stalls_ns = Arc::new(AtomicU64::new(0));
     let weak = Arc::downgrade(&stalls_ns);

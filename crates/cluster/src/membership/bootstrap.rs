@@ -114,7 +114,7 @@ impl BootstrapState {
             .filter(|bootstrap_record| Some(bootstrap_record.cluster.id) == state.cluster)
     }
 
-    /// Its cluster, once it is a member.
+    /// This node's cluster, once it is a member.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         self.state.read().cluster
     }

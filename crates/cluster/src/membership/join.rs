@@ -56,9 +56,9 @@ pub(crate) struct JoinHandler {
 /// The decision on a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// Register it.
+    /// Register the node.
     Register,
-    /// It was declared dead and has returned with its data.
+    /// The node was declared dead and has returned with its data.
     Reinstate,
     /// Another node has its name, and must be probed first.
     NameInUse(NodeRecord),

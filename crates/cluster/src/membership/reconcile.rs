@@ -37,9 +37,9 @@ const ANSWER_AGE_MAX: Nanos = Nanos::from_millis(1_500);
 pub(crate) enum Action {
     /// Create the group with these voters.
     Create(GroupId, BTreeSet<NodeId>),
-    /// Start it empty.
+    /// Start an empty replica, which waits for the group's leader.
     Join(GroupId),
-    /// Remove it, if the group's leader agrees.
+    /// Remove the replica, if the group's leader agrees.
     Remove(GroupId),
 }
 
@@ -163,7 +163,7 @@ pub(crate) struct Reconciler {
 }
 
 impl Reconciler {
-    /// Follows until the control group's replica is gone, or this node was decommissioned.
+    /// Reconciles until the control group's replica is gone, or this node was decommissioned.
     ///
     /// # Errors
     /// A [`ReconcileError`] is fatal.

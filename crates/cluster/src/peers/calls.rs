@@ -27,7 +27,7 @@ pub(crate) const STATUS: Kind = Kind::app(7);
 pub(crate) const CHANGE: Kind = Kind::app(8);
 /// Notices for the lease holders at the receiver.
 pub(crate) const NOTICES: Kind = Kind::app(24);
-/// The control leader confirms who has each region's refill.
+/// Renews the sender's refill lease at the control leader.
 pub(crate) const REFILL: Kind = Kind::app(25);
 /// Usage from another region, for a shard that the receiver leads.
 pub(crate) const REPLICATE: Kind = Kind::app(26);

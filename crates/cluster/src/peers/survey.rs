@@ -1,4 +1,4 @@
-//! Sends one call to many nodes concurrently.
+//! A *survey* sends one call to many nodes concurrently, and collects the replies.
 //!
 //! Invariant: a survey ends within its timeout, and nodes that are late have no answer. No check waits for a survey.
 

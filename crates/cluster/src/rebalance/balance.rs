@@ -32,7 +32,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Concurrent transfers before shutdown. They share disk syncs and the shutdown deadline.
 const TRANSFERS_MAX: usize = 16;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a new preferred leader is proposed while the map keeps changing, before giving up.
+/// How many times a new preferred leader is proposed while the map keeps changing, before giving up.
 const MAP_TRIES_MAX: usize = 8;
 
 /// The timers that decide when a transfer is due.

@@ -1,4 +1,6 @@
-//! Reads every shard's counters, and charges their usage to the new ones.
+//! The copy step of a counter migration between regions: reads every shard's counters, and charges their
+//! usage to the counters that replace them. It runs once before the control group switches to the new keys,
+//! and once after.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +19,9 @@ use super::targets::{Change, Counter, Target, Targets};
 use super::{RehomeError, Rehomer};
 use crate::archive::gather;
 
-/// Counters in one request, and requests at a time.
+/// Counters per request.
 const CHUNK: usize = 128;
+/// Requests in flight.
 const CONCURRENCY: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// A read fails if the shard's leader changes, which is likely just after its home has changed.
@@ -146,7 +149,7 @@ impl Rehomer {
             for (charged_at, units) in target.newest(missing, peeked.at) {
                 let operation = match copied {
                     _ if change.is_replicated() => Operation::Import(charged_at),
-                    // A report can go into debt, but also starts transfers, which need the new map.
+                    // A usage report can go into debt, but also starts transfers, which need the new map.
                     Some(_) => Operation::Report,
                     None => Operation::TransferIn { keep: 0 },
                 };

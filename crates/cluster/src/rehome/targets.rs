@@ -1,4 +1,5 @@
-//! Which new counters inherit from an old one. Pure.
+//! Maps old counters (*sources*) to the new ones that inherit their usage (*targets*) when regions change.
+//! Pure.
 //!
 //! A shard does not know the rule of a counter. A counter without a region share is therefore copied both as a global and
 //! as a regional counter, if its domain has such rules. The surplus copies are never used, and expire.
@@ -16,7 +17,7 @@ use leasehold_shard::LimitSpec;
 /// The copy of a sliding log starts with at most this many entries.
 const CHARGES_MAX: usize = 8;
 
-/// A change of homes or of the share map.
+/// A change of the shards' home regions, or of how global limits are spread over regions.
 #[derive(Debug)]
 pub(super) struct Change {
     pub(super) shards: Shards,
@@ -34,7 +35,7 @@ pub(super) struct Change {
 pub(super) struct Counter {
     pub(super) spec: LimitSpec,
     pub(super) state: State,
-    /// Units in `state` that are not inherited yet.
+    /// Leased tokens that `state` counts as used, but that are not inherited yet.
     pub(super) leased: u64,
 }
 
@@ -48,7 +49,7 @@ pub(super) struct Target {
 pub(super) type Targets = BTreeMap<Key, Target>;
 
 impl Change {
-    /// From the state of `control` to the homes of `next`, at a feature level.
+    /// The change from the state of `control` to the home regions of `next`, at feature level `level`.
     pub(super) fn new(control: &Control, next: &ShardMap, level: u32) -> Option<Self> {
         let secret = KeySecret::new(control.cluster()?.secret);
         let domains =
@@ -100,7 +101,7 @@ impl Change {
             Some(old) if old.is_replicated() || is_located(spec) => old.holds(key),
             Some(_) | None => !is_located(spec),
         };
-        // Each request brings its own consistency along.
+        // The consistency mode need not be exact here, because each request carries its own.
         let consistency = spec.limit.region_copy().map_or(Consistency::Eventual, RegionCopy::consistency);
         (0..self.regions()).filter(move |_| is_source && self.shares.is_replicated()).filter_map(
             move |region| {
@@ -144,13 +145,13 @@ impl Change {
 }
 
 impl Target {
-    /// The units that it inherits at `at`.
+    /// The used tokens that the new counter inherits at `at`.
     pub(super) fn usage(&self, at: Stamp) -> u64 {
         let used = sum(&self.charges(at));
         self.spec.limit.region_share().map_or(used, |share| share.part_of(used))
     }
 
-    /// What it has left once it has inherited everything.
+    /// The tokens that the new counter has left after inheriting all usage.
     pub(super) fn remaining(&self, at: Stamp) -> u64 {
         let (limit, mut state) = (&self.spec.limit, self.spec.limit.fresh());
         for (charged_at, units) in self.newest(self.usage(at), at) {
@@ -159,7 +160,8 @@ impl Target {
         limit.decide(&state, at, Ask::PEEK).remaining
     }
 
-    /// The newest `units` of what it inherits, in at most [`CHARGES_MAX`] charges. Merged ones get the later timestamp.
+    /// The newest `units` tokens of the inherited usage, in at most [`CHARGES_MAX`] charges. Merged ones get
+    /// the later timestamp.
     pub(super) fn newest(&self, mut units: u64, at: Stamp) -> Vec<(Stamp, u64)> {
         let charges = self.charges(at);
         let merged = charges.rchunks(charges.len().div_ceil(CHARGES_MAX).max(1)).filter_map(|chunk| {
@@ -170,7 +172,8 @@ impl Target {
         merged.collect()
     }
 
-    /// Shares add up. Any other sources are copies of one counter, of which the fullest with the newest rules counts.
+    /// The inherited charges. Sources that are regional shares are summed. Any others are copies of one
+    /// counter, so only the most used one with the newest rules counts.
     fn charges(&self, at: Stamp) -> Vec<(Stamp, u64)> {
         let (mut of_shares, mut whole) = ((RulesVersion::default(), 0_u64), Vec::new());
         for Counter { spec: LimitSpec { limit, version, .. }, state, leased } in

@@ -1,4 +1,5 @@
-//! [`leasehold_router::await_recall`] on tokio's clock, for a node that runs without a cluster.
+//! Lets a denied request wait for recalled tokens on a standalone node: [`leasehold_router::await_recall`] on
+//! tokio's clock.
 
 use leasehold_router::await_recall;
 use leasehold_shard::{Acquire, Batch, Reply};

@@ -1,4 +1,5 @@
-//! Where a group's clock resumes when its new leader has not seen it run: after an outage, or in a new group.
+//! Catches a group's clock up with wall time, if its new leader has received no entry since it started. That
+//! happens after an outage, and in a new group.
 //!
 //! Invariant: the clock catches up before the term's first timestamp, or not at all. A later jump would refill what was just
 //! spent and end leases that sidecars still hold.
@@ -20,14 +21,15 @@ use super::majority::MajorityClock;
 use crate::clock::Clock;
 use crate::peers::calls::CLOCK;
 
-/// A leader waits this long for a missing replica to settle a disagreement. Then it takes the earlier time.
+/// How long a leader waits for a missing replica's wall time when the others disagree. It then uses the
+/// earlier time.
 const WAIT_MAX: Nanos = Nanos::from_secs(3);
 /// Pause between two requests for one peer's time while a leader waits.
 const POLL_EVERY: Nanos = Nanos::from_millis(50);
-/// A reading that takes longer says little about the clock.
-pub(crate) const READING_MAX: Duration = Duration::from_secs(1);
+/// The timeout for reading a peer's clock. A slower reading is too imprecise.
+pub(crate) const CLOCK_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// Reads the voters' wall clocks for a new leader.
 #[derive(Debug)]
 pub(crate) struct CatchUp {
     pub(crate) clock: Arc<MajorityClock>,
@@ -39,7 +41,7 @@ pub(crate) struct CatchUp {
 }
 
 impl CatchUp {
-    /// From now on, peers can read this node's `own` clock.
+    /// Also registers the handler through which peers read this node's `own` clock.
     pub(crate) fn new(node: NodeId, own: Arc<dyn Clock>, transport: Transport) -> Self {
         let clock = Arc::new(MajorityClock::new(node, Arc::clone(&own)));
         transport.register(CLOCK, Access::Members, move |_: Incoming| {
@@ -49,12 +51,14 @@ impl CatchUp {
         Self { clock, node, transport, enabled: AtomicBool::new(true), waiting_since, polled_at }
     }
 
-    /// Stored clocks resume where they stopped. For a node's first start, where a restore has set them on purpose.
+    /// Makes group clocks resume from their stored values. For a node's first start, where a restore has set
+    /// them on purpose.
     pub(crate) fn disable(&self) {
         self.enabled.store(false, Relaxed);
     }
 
-    /// `ground`, moved up to the time of a majority of `voters`. `None` while their clocks are being read.
+    /// Advances `ground`, the clock's starting point, to the wall time that a majority of `voters` have
+    /// reached. `None` while their clocks are being read.
     pub(crate) fn resume(&self, group: GroupId, voters: &BTreeSet<NodeId>, ground: Ground) -> Option<Ground> {
         let (reached, now) = (self.clock.reached_by(voters), self.clock.boot());
         if !reached.is_some_and(|reached| reached.conclusive) {
@@ -86,7 +90,8 @@ impl CatchUp {
             polled_at.insert(peer, now);
             let (transport, clock) = (self.transport.clone(), Arc::clone(&self.clock));
             leasehold_task::spawn(async move {
-                let reply = transport.call(peer, CLOCK, GroupId::CONTROL, Bytes::new(), READING_MAX).await;
+                let reply =
+                    transport.call(peer, CLOCK, GroupId::CONTROL, Bytes::new(), CLOCK_READ_TIMEOUT).await;
                 if let Ok(Ok(ClockReply { wall })) = reply.map(ClockReply::decode) {
                     clock.note(peer, wall);
                 }

@@ -82,10 +82,10 @@ async fn deliver_here(host: &NodeHost, Message { group, request, timeout, traces
 }
 
 async fn send(host: &NodeHost, Message { to, group, request, timeout, traces, .. }: Message) -> Response {
-    let is_far = group != Group::Control && is_far(host, to);
+    let is_cross_region = group != Group::Control && is_cross_region(host, to);
     let (kind, payload, read): (_, _, fn(Bytes) -> Response) = match request {
         Request::Commands(batch) => {
-            if is_far {
+            if is_cross_region {
                 host.leaders.meters.count_far_checks(&batch);
             }
             (calls::ASK, encode_traced(&batch, &traces), |bytes| read(bytes, Response::Replies))
@@ -100,7 +100,7 @@ async fn send(host: &NodeHost, Message { to, group, request, timeout, traces, ..
         }),
     };
     let response = host.transport.call(to, kind, group_id(group), payload, timeout).await;
-    if is_far && !response.as_ref().is_err_and(|error| error.unsent()) {
+    if is_cross_region && !response.as_ref().is_err_and(|error| error.unsent()) {
         host.leaders.meters.count(Count::Far);
     }
     response.map_or_else(failed, read)
@@ -136,7 +136,7 @@ fn failed(error: CallError) -> Response {
 }
 
 /// Whether a node is in another region than this one.
-fn is_far(host: &NodeHost, node: NodeId) -> bool {
+fn is_cross_region(host: &NodeHost, node: NodeId) -> bool {
     let control = host.leaders.control.borrow();
     let region = |node| control.nodes().get(&node).map(|record| &record.region);
     region(node) != region(host.node())

@@ -1,4 +1,5 @@
-//! The task that takes replication frames from this node's leaders to the leaders of their peers.
+//! The task that replicates usage between regions. It carries *frames* (batches of usage events) from each
+//! shard that this node leads to its *peers*, the shards with the same counters in other regions.
 //!
 //! Invariant: delivery is best effort. A leader repeats what its peer does not acknowledge.
 
@@ -18,7 +19,7 @@ use tokio::sync::mpsc;
 use super::host::NodeHost;
 use crate::peers::calls;
 
-/// Frames that wait for this task, and that it has in flight. Further ones are dropped.
+/// The most frames that are queued for this task, and the most in flight. A full queue drops new ones.
 pub(super) const FRAMES_MAX: usize = 4 << 10;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);

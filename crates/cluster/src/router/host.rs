@@ -1,4 +1,5 @@
-//! A node as the router's [`Host`].
+//! Implements [`Host`], through which the pure router gets this node's time, randomness, tasks and leader
+//! hints.
 
 use std::fmt;
 use std::sync::Arc;
@@ -69,8 +70,9 @@ impl Host for NodeHost {
             .retry_window
     }
 
-    /// The node that gossip names, the one that the map prefers, and whoever else may lead. A node without control state
-    /// still knows its connections.
+    /// Unless this node leads, the candidates are the leader in gossip, the preferred leader in the shard
+    /// map, and the other replicas. For the control group they include connected peers, because there may be
+    /// no control state yet.
     fn leaders(&self, group: Group) -> Candidates {
         let (local, id) = (&self.leaders.local, group_id(group));
         if local.serves(id) || (group != Group::Control && local.runner.is_changing_leader(id)) {

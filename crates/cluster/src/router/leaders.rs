@@ -37,7 +37,7 @@ const CLOSE_POLL: Duration = Duration::from_millis(2);
 
 type Ticket = oneshot::Sender<Result<Vec<Reply>, AttemptError>>;
 
-/// See the module.
+/// Runs the requests that reach this node as a group's leader.
 #[derive(Debug)]
 pub(crate) struct Leaders {
     pub(super) local: LocalGroups,
@@ -47,19 +47,20 @@ pub(crate) struct Leaders {
     transfers: mpsc::UnboundedSender<Started>,
     frames: mpsc::Sender<Outgoing>,
     pub(super) meters: Arc<Meters>,
-    /// From an entry's proposal until it was applied.
+    /// The latency from an entry's proposal until it is applied.
     pub(super) commits: Durations,
-    /// Those that this node has ever led.
-    shards: RwLock<BTreeMap<ShardId, Arc<Led>>>,
+    /// Every shard that this node has led since startup.
+    shards: RwLock<BTreeMap<ShardId, Arc<LedShard>>>,
     stop: CancellationToken,
 }
 
 #[derive(Debug)]
-struct Led {
+struct LedShard {
     group: GroupId,
     leader: Mutex<Leader<Ticket>>,
     work: Notify,
-    /// The task found that this node does not serve, and may have left work undone. Changed under the lock of `leader`.
+    /// The commit task found that this node does not serve the shard, and may have left work undone. Changed
+    /// under the lock of `leader`.
     is_suspended: AtomicBool,
 }
 
@@ -180,7 +181,8 @@ impl Leaders {
         self.serve(&*self.led(shard)?, |leader, replica| leader.receive(replica, frame))
     }
 
-    /// What was replicated so far, and the events that shards led here have yet to deliver.
+    /// The metrics of replication between regions, and the number of usage events that this node's leaders
+    /// have yet to deliver.
     pub(crate) fn replication(&self) -> (ReplicationCounts, usize) {
         let served = self
             .local
@@ -229,7 +231,8 @@ impl Leaders {
         }
     }
 
-    /// Has another voter lead a group, after committing what this node has answered from memory.
+    /// Transfers a group's leadership to another voter, after committing what this node has answered from
+    /// memory.
     pub(crate) async fn transfer(
         &self,
         group: GroupId,
@@ -270,8 +273,8 @@ impl Leaders {
         self.shards.read().get(&shard).is_some_and(|led| led.leader.lock().has_work())
     }
 
-    /// `None` if this node has never served the shard.
-    fn led(self: &Arc<Self>, shard: ShardId) -> Option<Arc<Led>> {
+    /// The shard's leader state, created on first use. `None` if this node has never served the shard.
+    fn led(self: &Arc<Self>, shard: ShardId) -> Option<Arc<LedShard>> {
         if let Some(led) = self.shards.read().get(&shard) {
             return Some(Arc::clone(led));
         }
@@ -280,8 +283,12 @@ impl Leaders {
         let mut shards = self.shards.write();
         let led = shards.entry(shard).or_insert_with(|| {
             let leader = Mutex::new(Leader::new(bounds, rand::random(), Arc::clone(&self.meters)));
-            let led =
-                Arc::new(Led { group, leader, work: Notify::new(), is_suspended: AtomicBool::new(false) });
+            let led = Arc::new(LedShard {
+                group,
+                leader,
+                work: Notify::new(),
+                is_suspended: AtomicBool::new(false),
+            });
             leasehold_task::spawn(Arc::clone(self).commit_until_stopped(Arc::clone(&led)));
             led
         });
@@ -289,7 +296,11 @@ impl Leaders {
     }
 
     /// Runs `work` if this node serves the shard.
-    fn serve<R>(&self, led: &Led, work: impl FnOnce(&mut Leader<Ticket>, Replica<'_>) -> R) -> Option<R> {
+    fn serve<R>(
+        &self,
+        led: &LedShard,
+        work: impl FnOnce(&mut Leader<Ticket>, Replica<'_>) -> R,
+    ) -> Option<R> {
         let mut leader = led.leader.lock();
         let (term, at) = self.local.serving(led.group).filter(|_| !self.stop.is_cancelled())?;
         let (level, spans_regions) = {
@@ -311,17 +322,17 @@ impl Leaders {
         result
     }
 
-    /// Unlocks a leader, and passes on what it has produced.
-    fn release(&self, led: &Led, mut leader: MutexGuard<'_, Leader<Ticket>>) {
+    /// Unlocks a leader, and sends its pending frames, transfers, notices and replies.
+    fn release(&self, led: &LedShard, mut leader: MutexGuard<'_, Leader<Ticket>>) {
         let (finished, notices, transfers) =
             (leader.take_finished(), leader.take_notices(), leader.take_transfers());
         for (region, frame) in leader.take_frames() {
-            // A frame without room is sent again.
+            // If the queue is full, the leader resends the frame later.
             let _ = led.group.shard().map(|shard| self.frames.try_send((shard, region, frame)));
         }
         drop(leader);
         for started in transfers.into_iter().filter_map(|transfer| Some((led.group.shard()?, transfer))) {
-            // The router has stopped otherwise.
+            // This fails only if the router has stopped.
             let _ = self.transfers.send(started);
         }
         self.notifier.publish(&notices);
@@ -331,7 +342,7 @@ impl Leaders {
         }
     }
 
-    async fn commit_until_stopped(self: Arc<Self>, led: Arc<Led>) {
+    async fn commit_until_stopped(self: Arc<Self>, led: Arc<LedShard>) {
         self.stop.run_until_cancelled(self.commit_all(&led)).await;
         let mut leader = led.leader.lock();
         leader.failed(AttemptError::Unknown);
@@ -339,7 +350,7 @@ impl Leaders {
         self.release(&led, leader);
     }
 
-    async fn commit_all(&self, led: &Led) {
+    async fn commit_all(&self, led: &LedShard) {
         let (mut control, mut topology) = (self.control.clone(), None);
         control.mark_changed();
         loop {
@@ -376,7 +387,7 @@ impl Leaders {
         }
     }
 
-    async fn commit(&self, led: &Led, entry: &Entry) {
+    async fn commit(&self, led: &LedShard, entry: &Entry) {
         let proposed = Instant::now();
         let exchange = led.leader.lock().exchange().clone();
         let outcome = self

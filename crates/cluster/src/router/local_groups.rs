@@ -1,6 +1,6 @@
-//! What this node does as the leader of a group: whether it serves, what the time is there, what is put into the log.
+//! The router's access to this node's Raft replicas: leadership checks, timestamps and proposals.
 //!
-//! Invariant: a stamp is only taken by a replica that serves, since only that one knows where the group's line stands.
+//! Invariant: only a serving leader issues timestamps, because only it knows the group's current time.
 
 use std::any::Any;
 use std::pin::pin;
@@ -16,30 +16,31 @@ use tokio::time::{Instant, sleep};
 
 use crate::machine::{ControlMachine, ShardMachine};
 use crate::router::catch_up::CatchUp;
-use crate::router::lines::Lines;
+use crate::router::group_clocks::GroupClocks;
 
-/// An entry that isn't applied after so long is given up: its asks are asked again, maybe of another leader. Beyond what a
-/// slow disk takes.
+/// The timeout of a proposal, longer than a slow disk takes. The entry's requests are then retried, possibly
+/// at another leader.
 pub(crate) const APPLIED_MAX: Duration = Duration::from_secs(2);
-/// How often a proposal under way looks whether its replica still serves. One that doesn't may never be told.
-const SERVES_EVERY: Duration = Duration::from_millis(50);
+/// How often a pending proposal checks that this node still serves the group. A deposed leader may never
+/// learn the outcome.
+const LEADERSHIP_POLL: Duration = Duration::from_millis(50);
 
-/// The groups of this node, as far as it leads them.
+/// This node's Raft replicas, and the clocks of the groups that it leads.
 #[derive(Debug)]
 pub(crate) struct LocalGroups {
     pub(crate) node: NodeId,
     pub(crate) runner: Runner,
-    pub(crate) lines: Lines,
+    pub(crate) clocks: GroupClocks,
     pub(crate) catch_up: CatchUp,
 }
 
 impl LocalGroups {
-    /// Whether this node answers for the group now.
+    /// Whether this node leads the group and holds its Raft lease.
     pub(crate) fn serves(&self, group: GroupId) -> bool {
         self.runner.is_leader(group)
     }
 
-    /// The other node that leads, as far as this one knows.
+    /// The group's last known leader, unless that is this node.
     pub(crate) fn hint(&self, group: GroupId) -> Option<NodeId> {
         self.runner.leader(group).filter(|leader| *leader != self.node)
     }
@@ -49,18 +50,18 @@ impl LocalGroups {
         self.runner.term_led(group).is_some()
     }
 
-    /// The term and the timestamp of what is proposed or read now. None when this node doesn't serve the group, or is still
-    /// reading the other replicas' clocks.
+    /// The current term and timestamp, for a proposal or a read. `None` when this node doesn't serve the
+    /// group, or is still reading the other replicas' clocks.
     pub(crate) fn serving(&self, group: GroupId) -> Option<(u64, Stamp)> {
         let term = self.runner.term_led(group)?;
-        let stamp = match self.lines.known(group, term) {
+        let stamp = match self.clocks.known(group, term) {
             Some(stamp) => stamp,
             None => {
                 let ground = self.ground(group)?;
-                self.lines.stamp(group, term, || ground)
+                self.clocks.stamp(group, term, || ground)
             }
         };
-        // After the timestamp: the process may have been suspended in between.
+        // Check the Raft lease after taking the timestamp: the process may have been suspended in between.
         self.serves(group).then_some((term, stamp?))
     }
 
@@ -77,8 +78,8 @@ impl LocalGroups {
         if live { Some(ground) } else { self.catch_up.resume(group, &self.runner.voters(group), ground) }
     }
 
-    /// Proposes an entry, whose answer is an `A`, and gives it up early when the replica loses its lease: it may be committed
-    /// nevertheless.
+    /// Proposes an entry, and returns the state machine's reply of type `A`. If the replica loses its Raft
+    /// lease first, the outcome is unknown: the entry may still commit.
     pub(crate) async fn propose<A: Any>(
         &self,
         group: GroupId,
@@ -95,7 +96,7 @@ impl LocalGroups {
                     let answer = outcome.map_err(attempt_error)?.downcast();
                     return Ok(*answer.expect("the group's machine answers so"));
                 }
-                () = sleep(SERVES_EVERY) => {
+                () = sleep(LEADERSHIP_POLL) => {
                     if !self.serves(group) && !self.runner.is_changing_leader(group) {
                         return Err(AttemptError::Unknown);
                     }

@@ -12,15 +12,16 @@ use parking_lot::Mutex;
 
 use crate::clock::Clock;
 
-/// Clocks this close agree: far more than NTP and a round trip leave open.
+/// Clocks within this of each other agree. It is far above the error from NTP and a round trip.
 pub(crate) const AGREEMENT: Nanos = Nanos::from_millis(250);
 
-/// This node's clock, whose wall time yields to the majority's when they disagree.
+/// This node's clock. It reports the majority's wall time if its own disagrees.
 #[derive(Debug)]
 pub(crate) struct MajorityClock {
     node: NodeId,
     own: Arc<dyn Clock>,
-    /// Each peer's latest reading, and when it arrived. The boot clock carries it forward.
+    /// Each peer's latest reading, and when it arrived. Readings are extrapolated by the boot time since
+    /// then.
     peers: Mutex<BTreeMap<NodeId, (WallTime, BootTime)>>,
 }
 
@@ -28,9 +29,9 @@ pub(crate) struct MajorityClock {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reached {
     pub(crate) wall: WallTime,
-    /// How far the slowest clock that agrees with it is behind.
+    /// How far the slowest clock that agrees with `wall` is behind it.
     pub(crate) spread: Nanos,
-    /// Missing readings could not raise it by more than [`AGREEMENT`].
+    /// Whether missing readings could not raise `wall` by more than [`AGREEMENT`].
     pub(crate) conclusive: bool,
 }
 
@@ -72,14 +73,14 @@ impl Clock for MajorityClock {
         let (own, readings) = (self.own.wall(), self.readings(|_| true));
         let clocks = readings.len();
         match reached(readings, clocks) {
-            // Of two clocks neither outvotes the other.
+            // With only two clocks, neither can outvote the other.
             Some(Reached { wall, .. }) if clocks > 2 && wall.0.abs_diff(own.0) > AGREEMENT.0 => wall,
             Some(_) | None => own,
         }
     }
 }
 
-/// From the `readings` that are known of `clocks` in all.
+/// The time that a majority of `clocks` clocks have reached, given `readings` of some of them.
 fn reached(mut readings: Vec<WallTime>, clocks: usize) -> Option<Reached> {
     readings.sort_unstable_by_key(|wall| std::cmp::Reverse(wall.0));
     let wall = *readings.get(clocks / 2)?;

@@ -16,16 +16,16 @@ use tokio::time::{Instant, sleep_until};
 use crate::peers::calls;
 use crate::peers::survey::{Survey, others};
 
-/// Notices that wait for this node's subscribers. Beyond, the oldest are lost.
+/// The most notices queued for this node's subscribers. At the bound, the oldest are dropped.
 const QUEUED_MAX: usize = 4 << 10;
-/// Messages that are being sent. Beyond, notices reach this node only.
+/// The most broadcasts in progress. At the bound, notices reach only this node.
 const SENDING_MAX: usize = 4 << 10;
-/// How often a message is sent to a node that does not confirm it.
+/// How many times a message is sent to a node that does not acknowledge it.
 const ATTEMPTS_MAX: usize = 3;
 /// The time between those attempts: longer than a round trip between regions.
-const ATTEMPT: Duration = Duration::from_millis(400);
+const RETRY_INTERVAL: Duration = Duration::from_millis(400);
 
-/// The notices of one node.
+/// Broadcasts notices to local subscribers and to other nodes.
 #[derive(Debug)]
 pub(crate) struct Notifier {
     node: NodeId,
@@ -63,12 +63,13 @@ impl Notifier {
     /// An owner does not know which node a holder is connected to, so all of them get every notice.
     fn send_to_peers(&self, notices: &[Notice]) {
         let Ok(permit) = Arc::clone(&self.sending).try_acquire_owned() else { return };
-        let survey = Survey { kind: calls::NOTICES, payload: encode_notices(notices), within: ATTEMPT };
+        let survey =
+            Survey { kind: calls::NOTICES, payload: encode_notices(notices), within: RETRY_INTERVAL };
         let mut nodes: Vec<_> = others(&self.control.borrow(), self.node).into_keys().collect();
         let transport = self.transport.clone();
         leasehold_task::spawn(async move {
             for _ in 0..ATTEMPTS_MAX {
-                let next = Instant::now() + ATTEMPT;
+                let next = Instant::now() + RETRY_INTERVAL;
                 let responses = survey.ask(&transport, nodes).await;
                 nodes = responses.iter().filter(|peer| peer.answer.is_none()).map(|peer| peer.node).collect();
                 if nodes.is_empty() {

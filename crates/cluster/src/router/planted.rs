@@ -1,4 +1,5 @@
-//! Known bugs of the request path, put back for harnesses. Without the feature `planted` none of this is reached.
+//! Deliberate bugs in the request path, which show that the test harnesses catch them. They run only with the
+//! feature `planted`.
 
 use leasehold_consensus::types::GroupId;
 use leasehold_model::planted::{self, Bug};
@@ -10,7 +11,8 @@ use crate::clock::{Clock, SystemClock};
 use crate::machine::ShardMachine;
 use crate::router::local_groups::LocalGroups;
 
-/// What a replica that doesn't serve answers from its own state, if that is the bug: always, or when gossip names this node.
+/// Answers from a follower's own state: always under `FollowerGrants`, and under `GossipPicksOwner` if gossip
+/// names this node as leader.
 pub(super) fn answer_as_follower(
     local: &LocalGroups,
     hint: &Hint,

@@ -1,4 +1,8 @@
-//! Runs [`leasehold_control::refill`]: renews this node's confirmation and, on the control leader, reassigns refills.
+//! Runs the refill leases of [`leasehold_control::refill`], which let regions refill their shares of global
+//! limits.
+//!
+//! A node renews its lease by asking the control leader to *confirm* that its state is current. That leader
+//! also reassigns the refill of a lost region.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -21,15 +25,16 @@ use crate::clock::Clock as _;
 use crate::peers::calls;
 
 const INTERVAL: Duration = Duration::from_nanos(RENEW_INTERVAL.0);
-/// The pause after a request that was not confirmed. A node that has just started refills at the floor until one is.
+/// The pause after a request that was not confirmed. A node that has just started refills at the minimum rate
+/// until one is.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// What a node keeps in memory.
+/// A node's in-memory state for refill leases.
 #[derive(Debug, Default)]
 pub(super) struct Refill {
-    /// When the newest request was sent that the control leader has confirmed.
+    /// The send time of the newest request that the control leader has confirmed.
     confirmed: Mutex<Option<BootTime>>,
-    /// With the term that it serves.
+    /// The control leader's refill planner, and the Raft term that it belongs to.
     planner: Mutex<Option<(u64, Planner)>>,
 }
 
@@ -41,7 +46,7 @@ pub(super) struct Confirmed<'a> {
 }
 
 impl Confirmed<'_> {
-    /// The lease for an entry of `shard`, whose clock has just read `at`.
+    /// The refill lease for an entry of `shard`, whose clock has just read `at`.
     pub(super) fn lease(&self, shard: ShardId, at: Stamp) -> Option<RefillLease> {
         let age = self.requested.map_or(Nanos::MAX, |requested| self.leaders.now().since(requested));
         let grant = self.control.refill_grant(shard, age)?;
@@ -66,13 +71,14 @@ pub(super) fn start(transport: &Transport, leaders: &Arc<Leaders>) -> impl Futur
 }
 
 impl Leaders {
-    /// What this node knows now. The confirmation is read first, so that the state is not older than it.
+    /// The local control state and its latest confirmation. The confirmation is read first, so that the state
+    /// is not older than it.
     pub(super) fn confirmed(&self) -> Confirmed<'_> {
         let requested = *self.refill.confirmed.lock();
         Confirmed { leaders: self, requested, control: Arc::clone(&self.control.borrow()) }
     }
 
-    /// How fast the shares of this node's region refill where it leads.
+    /// The rate at which this node's leaders refill their region's shares.
     pub(crate) fn refill_rate(&self) -> RefillRate {
         let confirmed = self.confirmed();
         let region = confirmed.control.nodes().get(&self.local.node).map(|node| &node.region);

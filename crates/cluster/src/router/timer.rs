@@ -1,11 +1,11 @@
-//! The router's time on tokio's clock.
+//! Implements the router's [`Timer`] with tokio's clock.
 
 use std::time::Duration;
 
 use leasehold_router::{Time, Timer};
 use tokio::time::{Instant, sleep_until};
 
-/// Counts from its creation.
+/// Measures time from its creation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TokioTimer(Instant);
 

@@ -1,4 +1,5 @@
-//! The task that carries out the transfers which this node's leaders start, and tells them of refunds in other regions.
+//! The task that sends *transfers*: a leader's requests to move usage to another region's share of a limit.
+//! It also tells this node's leaders of refunds in other regions.
 
 use leasehold_lease::recall::Notice;
 use leasehold_model::ShardId;

@@ -12,7 +12,7 @@ use super::agree::{self, SeedResponse, Step};
 /// By seed, the response at each of its addresses.
 pub(super) type Responses = BTreeMap<String, Vec<(SocketAddr, SeedResponse)>>;
 
-/// What one round has found.
+/// The result of querying all seeds once.
 #[derive(Debug, Default)]
 pub(super) struct Discovered {
     /// The node with the lowest id behind each seed under the seed's name, and the others under their addresses.
@@ -72,7 +72,7 @@ impl Discovered {
             .by_seed
             .values()
             .all(|response| matches!(response, SeedResponse::Reply(FormReply::Forming(_))));
-        // Otherwise the step gives the better reason.
+        // If discovery is incomplete, the step already has a more specific reason to wait.
         let is_complete = all_forming && self.nodes.len() >= self.by_seed.len();
         self.shortfall(expected).filter(|_| is_complete).map_or(step, Step::Wait)
     }

@@ -51,7 +51,7 @@ fn voters(view: &View<'_>, group: &GroupView) -> Option<Change> {
             && group.is_caught_up(**node)
     };
     let to = wanted.iter().find(ready).copied();
-    // The planner itself leaves last: each handover is a pause.
+    // The planner's own node is removed last, because each leadership transfer pauses the group.
     let leaving = voters.iter().copied().filter(|node| !wanted.contains(node));
     let from = leaving.min_by_key(|node| (view.is_alive(*node), view.connected(*node), *node == view.me));
     let replicas = voter_count(view);
@@ -63,7 +63,8 @@ fn voters(view: &View<'_>, group: &GroupView) -> Option<Change> {
     }
 }
 
-/// Where regions lease their refill, the control group must outlive any one of them, even if shards have a single replica.
+/// With refill leases, the control group must survive the loss of any one region, even if shards have a
+/// single replica.
 fn voter_count(view: &View<'_>) -> usize {
     view.replicas().max(
         if view.control.feature_level() >= leasehold_control::FeatureLevels::REFILL_LEASES

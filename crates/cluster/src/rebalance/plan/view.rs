@@ -25,9 +25,9 @@ pub(crate) struct View<'a> {
     pub(crate) control: &'a Control,
     /// The node that plans: it leads the control group.
     pub(crate) me: NodeId,
-    /// By group, where a leader answered.
+    /// The state of each group whose leader replied.
     pub(crate) groups: &'a BTreeMap<GroupId, GroupView>,
-    /// By registered node.
+    /// The liveness of each registered node.
     pub(crate) liveness: &'a BTreeMap<NodeId, Liveness>,
     /// The bootstrap record, used until the cluster has been created.
     pub(crate) bootstrap_record: Option<&'a Founding>,
