@@ -1,4 +1,4 @@
-//! A holder's share of a fallback reserve, which it spends while the owner is unreachable.
+//! An *allowance* is a holder's share of a fallback reserve, which it spends while the owner is unreachable.
 //!
 //! Invariant: shares are rounded down, so those of all fallback slots sum to at most the reserve (or `max_overshoot`).
 //! A share starts empty and refills at its own rate, so a slot's previous holder does not matter. It never affects the
@@ -27,7 +27,7 @@ fn local(limit: &Limit, share: Share) -> Option<Limit> {
         Algorithm::Shaper { .. } => return None,
         Algorithm::FixedWindow(Window::Calendar { unit, .. }) => longest(*unit),
         Algorithm::FixedWindow(Window::Epoch) | Algorithm::SlidingLog => scaled.period(),
-        // Its estimate weighs two windows.
+        // A sliding counter's estimate spans two windows.
         Algorithm::SlidingCounter => Nanos(scaled.period().0.checked_mul(2)?),
     };
     let period = spans.0.checked_add(part_of(spans).0)?;
@@ -37,7 +37,7 @@ fn local(limit: &Limit, share: Share) -> Option<Limit> {
 /// The longest that a window of a calendar unit lasts anywhere.
 fn longest(unit: CalendarUnit) -> Nanos {
     const DAY_SECS: u64 = 86_400;
-    // No zone ever moved its clocks by more than a day.
+    // No time zone ever moved its clocks by more than a day.
     Nanos::from_secs(match unit {
         CalendarUnit::Minute => 2 * 60,
         CalendarUnit::Hour => 2 * 3_600,
@@ -104,8 +104,8 @@ impl Allowances {
         self.slot.filter(|slot| now < slot.until).map(|slot| slot.number)
     }
 
-    /// Charges `cost` tokens to this holder's share. `None` if it has no slot below `edges`, the share rounds to zero,
-    /// or the key table is full.
+    /// Charges `cost` tokens to this holder's share. `None` if it has no slot below the rule's number of
+    /// shares (`edges`), the share rounds to zero, or the key table is full.
     pub fn acquire(
         &mut self,
         key: Key,

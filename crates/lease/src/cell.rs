@@ -297,7 +297,7 @@ impl<'a> KeyCell<'a> {
         self.cell.reset_at.store(reset_at.0, Ordering::Release);
     }
 
-    /// Units refused since the last call.
+    /// Tokens denied since the last call.
     pub(crate) fn take_refused(self) -> u64 {
         u64::from(self.cell.refused.swap(0, Ordering::Relaxed))
     }

@@ -38,7 +38,7 @@ pub struct Ledger {
     totals: Totals,
     /// Leases plus holder entries, over all keys.
     entries: usize,
-    /// Of those, leases.
+    /// How many of those entries are leases.
     leases: usize,
     /// This and `excess_max` are metrics only.
     violations: u64,

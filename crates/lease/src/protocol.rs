@@ -31,7 +31,7 @@ impl EdgeId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub u64);
 
-/// Demand in thousandths of a unit a second.
+/// Demand in thousandths of a token per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MilliRate(pub u64);
 
@@ -78,7 +78,7 @@ impl SlotAsk {
 pub struct Usage {
     /// The lease.
     pub lease: LeaseId,
-    /// Units spent since it was granted.
+    /// Tokens spent since the grant.
     pub spent_total: u64,
     /// Tokens returned since the grant. The holder removes them from its balance before it reports them.
     pub returned_total: u64,
@@ -97,9 +97,9 @@ pub struct Leased {
     pub lifetime: Nanos,
     /// When tokens are scarce, how long the holder should deny locally until its fair share has accrued.
     pub gate: Option<Nanos>,
-    /// When the counter has a unit again; `None` when all that was needed was there.
+    /// When the counter has a token again. `None` if `need` was met in full.
     pub retry_after: Option<RetryAfter>,
-    /// Whole units that the counter has left after this.
+    /// Whole tokens that the counter has left after this request.
     pub remaining: u64,
     /// Time until the counter equals a fresh one, if nothing more is taken.
     pub reset_after: Nanos,

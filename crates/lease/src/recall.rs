@@ -49,10 +49,10 @@ pub enum Notice {
     },
 }
 
-/// How quickly a limit refills, which decides what exactness may cost.
+/// How quickly a limit refills. The slower it is, the more latency an exact decision is worth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
-    /// Below 20 units a second. Once the counter runs low, its owner can decide every admission itself.
+    /// Below 20 tokens a second. Once the counter runs low, its owner can decide every admission itself.
     Slow,
     /// Below 200 a second. Under overload, holders need fair shares to keep their calls to the owner few.
     Medium,
@@ -67,7 +67,7 @@ pub struct Counter<'a> {
     pub key: Key,
     /// Its limit.
     pub limit: &'a Limit,
-    /// Units that are neither used nor leased.
+    /// Tokens that are neither used nor leased.
     pub left: u64,
     /// The ledger that holds its leases.
     pub ledger: &'a Ledger,
@@ -98,11 +98,11 @@ struct History {
 /// Why a request was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
-    /// It would not fit even if every lease came back.
+    /// The request would not fit even if every lease came back.
     UsedUp,
-    /// It may fit after the recall.
+    /// The request may fit after the recall.
     Recalling,
-    /// It may fit, but the counter is overloaded or a holder does not respond.
+    /// The request may fit, but the counter is overloaded or a holder does not respond.
     LeasedOut,
 }
 
@@ -112,9 +112,9 @@ impl Recalls {
         self.spans_regions = spans_regions;
     }
 
-    /// Reviews the response to a lease request that needed `need` units at once.
+    /// Reviews the response to a lease request that needed `need` tokens immediately.
     pub fn review_lease(&mut self, counter: Counter<'_>, need: u64, leased: &mut Leased) {
-        // The units are those of many requests, so each single one is of use.
+        // `need` sums many requests, so even one returned token can admit one of them.
         let cause = (leased.sync < need).then(|| self.cause(counter, 1));
         if let Some(cause) = cause {
             leased.retry_after = leased.retry_after.map(|retry| cause.retry_after(retry));
@@ -126,7 +126,7 @@ impl Recalls {
         }
     }
 
-    /// Reviews the denial of an exact check for `need` units.
+    /// Reviews the denial of an exact check for `need` tokens.
     pub fn review_denial(&mut self, counter: Counter<'_>, need: u64, decision: &mut Decision) {
         let Some(retry @ RetryAfter::In(_)) = decision.retry_after else { return };
         let reviewed = self.cause(counter, need).retry_after(retry);
@@ -143,13 +143,13 @@ impl Recalls {
         self.deferred.len() < TRACKED_MAX && self.deferred.insert(id, at).is_none()
     }
 
-    /// A counter was reset.
+    /// Records that a counter was reset, so that holders drop their cached denials.
     pub fn reset(&mut self, key: Key) {
         self.counters.remove(&key);
         self.notices.push(Notice::Credit { key_high: key.high });
     }
 
-    /// An empty counter was refunded, or its retry time has changed otherwise.
+    /// Records that an empty counter was refunded, or its retry time has changed otherwise.
     pub fn refunded(&mut self, key: Key, at: Stamp) {
         let history = self.history(key);
         if !within(history.credited_at, NOTICE_INTERVAL, at) {

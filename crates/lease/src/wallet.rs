@@ -385,7 +385,7 @@ impl<L: Clone> Wallet<L> {
         self.replies.settle(session, below);
     }
 
-    /// Does whatever is due at `now`.
+    /// Runs the timers that are due at `now`.
     pub fn handle_timeout(&mut self, now: BootTime) {
         while let Some(&(due, key)) = self.timers.first() {
             if due > now {
@@ -426,7 +426,7 @@ impl<L: Clone> Wallet<L> {
         None
     }
 
-    /// The next thing to act on.
+    /// The next event for the caller to act on.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.shared.events.pop_front()
     }
@@ -471,7 +471,7 @@ impl<L: Clone> Wallet<L> {
         self.keys.values().flat_map(|entry| entry.children.holders())
     }
 
-    /// Keys held.
+    /// The number of keys in the wallet.
     #[must_use]
     pub fn keys(&self) -> usize {
         self.keys.len()

@@ -302,7 +302,7 @@ impl KeyEntry {
         self.leases.iter().position(|other| other.id == lease && other.edge == edge)
     }
 
-    /// Whether every unit of every lease is accounted for.
+    /// Whether every leased token is accounted for.
     pub(super) fn conserves(&self) -> bool {
         let whole = |(lease, due): (&Lease, &Due)| {
             due.units > 0

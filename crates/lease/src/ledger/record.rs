@@ -59,7 +59,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Whether every unit is accounted for.
+    /// Whether every leased token is accounted for.
     #[must_use]
     pub const fn conserved(&self) -> bool {
         self.granted == self.spent + self.returned + self.lapsed + self.live
@@ -75,9 +75,9 @@ pub struct LedgerRecord {
     pub totals: Totals,
     /// By key, then soonest end first.
     pub leases: Vec<LeaseRecord>,
-    /// By key, in the order in which they came.
+    /// Sorted by key, then in arrival order.
     pub holders: Vec<HolderRecord>,
-    /// By edge.
+    /// The fallback slots, sorted by holder.
     pub slots: Vec<SlotRecord>,
 }
 
@@ -120,7 +120,7 @@ pub enum LedgerError {
         /// Its position.
         index: usize,
     },
-    /// Units are missing or there are too many.
+    /// The token totals do not add up.
     #[error("the totals don't account for every leased token")]
     Totals,
 }

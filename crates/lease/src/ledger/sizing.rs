@@ -30,7 +30,7 @@ const MILLI: u128 = 1_000;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Supply {
-    /// Whole units left.
+    /// Whole tokens remaining.
     pub(super) left: u64,
     /// Tokens outstanding in leases.
     pub(super) out: u64,
@@ -38,7 +38,7 @@ pub(super) struct Supply {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
-    /// Units that requests wait for.
+    /// Tokens that requests are waiting for.
     pub(super) need: u64,
     /// `need` plus the tokens to lease.
     pub(super) want: u64,
@@ -50,7 +50,7 @@ pub(super) struct Demand {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Share {
-    /// Consumed at once.
+    /// Tokens charged immediately, for waiting requests.
     pub(super) sync: u64,
     /// Tokens leased.
     pub(super) granted: u64,
@@ -105,7 +105,8 @@ pub(super) fn gate(limit: &Limit, fair: MilliRate, next_unit_after: Nanos) -> Na
 
 /// A holder's part of `left` under scarcity: at least one token, if any remain.
 fn fair_part(limit: &Limit, left: u64, fair: MilliRate) -> u64 {
-    // A limit of less than a thousandth of a unit a second has no rate to share; whoever asks first gets what is left.
+    // A rate below 0.001 tokens per second rounds to zero and cannot be shared, so the first request gets
+    // what is left.
     let (times, whole) = (SHARE_TIMES * u128::from(fair.0), rate(limit));
     let part = if times >= whole { u128::from(left) } else { u128::from(left) * times / whole };
     u64::try_from(part).unwrap_or(left).max(1).min(left)
@@ -117,7 +118,7 @@ fn out_max(limit: &Limit) -> u64 {
     u64::try_from(most).unwrap_or(u64::MAX)
 }
 
-/// The limit's rate in thousandths of a unit a second.
+/// The limit's rate in thousandths of a token per second.
 pub(super) fn rate(limit: &Limit) -> u128 {
     u128::from(limit.n()) * MILLI * NANOS_PER_SECOND / u128::from(limit.period().0)
 }

@@ -1,5 +1,5 @@
-//! Assigns fallback slots. A holder with a slot below a rule's `edges` may spend a share of its reserve during an
-//! outage.
+//! Assigns fallback slots. A rule's reserve is divided into `edges` shares, and a holder whose slot index is
+//! below that may spend one during an outage.
 //!
 //! Invariant: a slot is never reassigned while its previous holder may still use it. A holder uses it for
 //! [`SLOT_LIFETIME`] after any answered request. The owner reserves it for twice that, and renews it only when less

@@ -13,7 +13,7 @@ pub enum Answer {
     Taken {
         /// Where its tokens came from.
         paid: Paid,
-        /// Units left, here and at the owner, as far as is known.
+        /// The estimated tokens left, in this wallet and at the owner.
         remaining: u64,
         /// Time until the counter equals a fresh one, as far as is known.
         reset_after: Nanos,
@@ -32,12 +32,12 @@ pub enum Answer {
     Undecided,
 }
 
-/// Where a request's units came from.
+/// Where a request's tokens came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Paid {
     /// Charged by the owner for requests that waited.
     Owner,
-    /// Out of a lease.
+    /// Spent from a lease.
     Lease,
 }
 

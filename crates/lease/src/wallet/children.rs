@@ -95,7 +95,7 @@ impl Children {
         }
     }
 
-    /// Notes units moved out of a parent lease, for a child that may spend them for `lifetime` from now.
+    /// Records tokens moved out of a parent lease, for a child that may spend them for `lifetime` from now.
     pub(super) fn add(
         &mut self,
         id: LeaseId,

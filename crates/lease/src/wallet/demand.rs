@@ -10,7 +10,7 @@ use crate::MilliRate;
 
 /// Demand older than this counts for little.
 pub(super) const TIME_CONSTANT: Nanos = Nanos::from_millis(250);
-/// After so many time constants the old rate is forgotten: e⁻¹⁶ of it is nothing.
+/// After this many time constants the old rate is dropped, because its weight of e⁻¹⁶ is negligible.
 const FORGOTTEN_AFTER: u64 = 16;
 /// Fixed point: one is 2¹⁶.
 const ONE: u128 = 1 << 16;
@@ -57,12 +57,12 @@ impl Demand {
     }
 }
 
-/// What a single arrival of `units` adds to a rate.
+/// How much one request for `units` tokens raises the estimated rate.
 pub(super) fn bump(units: u64) -> MilliRate {
     saturated(u128::from(units) * MILLIS_PER_UNIT_NANO / u128::from(TIME_CONSTANT.0))
 }
 
-/// Units that come at `rate` in this time, rounded down.
+/// The tokens requested at `rate` during `over`, rounded down.
 pub(super) fn units(rate: MilliRate, over: Nanos) -> u64 {
     let units = u128::from(rate.0) * u128::from(over.0) / MILLIS_PER_UNIT_NANO;
     u64::try_from(units).unwrap_or(u64::MAX)

@@ -83,7 +83,7 @@ pub(super) struct Entry<L> {
     pub(super) round_trip: Option<Nanos>,
     /// When the cached denial expires.
     pub(super) denied_until: BootTime,
-    /// When the counter has a unit again, which may be long after the cached denial expires.
+    /// When the counter has a token again, which may be long after the cached denial expires.
     pub(super) retry_at: BootTime,
     /// The limit refills slowly, so its tokens are always scarce.
     pub(super) slow: bool,
@@ -99,7 +99,7 @@ pub(super) struct Entry<L> {
     pub(super) prefetch_after: BootTime,
     /// `false` once a response shows that the owner does not lease this key.
     pub(super) is_leasable: bool,
-    /// The owner had less than was wanted.
+    /// The owner had fewer tokens than were requested.
     pub(super) is_supply_short: bool,
     pub(super) reported_at: BootTime,
     pub(super) used_at: BootTime,
@@ -150,7 +150,7 @@ impl<L> Entry<L> {
         now < self.denied_until
     }
 
-    /// The time that a cached denial reports.
+    /// The retry time that a cached denial reports.
     pub(super) fn admits_at(&self) -> BootTime {
         self.denied_until.max(self.retry_at)
     }
@@ -204,7 +204,7 @@ impl<L> Entry<L> {
         self.count(new_demand, now);
     }
 
-    /// Takes units out of leases, for one request.
+    /// Spends leased tokens for one request.
     pub(super) fn spend(&mut self, units: u64, now: BootTime) -> bool {
         self.withdraw(now);
         if units == 0 {
@@ -213,7 +213,7 @@ impl<L> Entry<L> {
         self.leases.spend(units, now)
     }
 
-    /// Does whatever is due.
+    /// Runs the key's due work, and returns its next step.
     pub(super) fn review(&mut self, shared: &mut Shared, now: BootTime) -> Next {
         self.refresh(shared, now);
         self.end_waits(shared, now);
@@ -237,7 +237,7 @@ impl<L> Entry<L> {
         }
     }
 
-    /// The end of a wait without a response. A provisional denial stands, so that it cannot fail open.
+    /// The event for a waiter that got no response. A provisional denial stands, so that it cannot fail open.
     pub(super) fn unanswered(&self, waiter: &Waiter, now: BootTime) -> Event {
         match waiter.requester {
             Requester::Request(ticket) if waiter.recall.is_some() => {
@@ -372,7 +372,8 @@ impl<L> Entry<L> {
         self.leases.cell().set_low(low(held.saturating_sub(inside), inside));
         let beside = self.owner_state.remaining.saturating_add(held.saturating_sub(inside));
         self.leases.cell().set_estimate(beside, self.owner_state.reset_at);
-        // The cell has room for one time only. It gets the one to report, and a timer clears it at `denied_until`.
+        // The cell stores only one time. It gets the retry time to report, and a timer clears it at
+        // `denied_until`.
         self.leases.cell().deny(if held == 0 && self.is_denied(now) {
             self.admits_at()
         } else {

@@ -24,7 +24,7 @@ impl InFlight {
         Self { id, ask, sent: now, tries: 0, resend_at: sizing::resend_at(now, 0, round_trip) }
     }
 
-    /// Only then does the response give an unambiguous round-trip time.
+    /// Only a request that was never retried gives an unambiguous round-trip time.
     pub(super) const fn was_sent_once(&self) -> bool {
         self.tries == 0
     }

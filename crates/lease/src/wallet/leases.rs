@@ -28,7 +28,7 @@ pub(super) struct Lease {
     /// The totals that the owner has acknowledged.
     acknowledged: (u64, u64),
     generations: Vec<Generation>,
-    /// The owner wants it back.
+    /// The owner has recalled this lease.
     recalled: bool,
 }
 
@@ -51,14 +51,14 @@ impl Lease {
     }
 }
 
-/// All leases of one key, and the cell that one of them is in.
+/// All leases of one key, and the key's cell.
 #[cfg_attr(test, derive(Clone))]
 #[derive(Debug)]
 pub(super) struct Leases {
     held: CellHandle,
     /// A short list, sorted by deadline.
     all: Vec<Lease>,
-    /// The lease in the cell and how many of its units went in.
+    /// The lease in the cell, and how many of its tokens were loaded.
     in_cell: Option<(LeaseId, u64)>,
     /// Spends from the cell that are already in the demand estimate.
     counted: u64,
@@ -159,12 +159,12 @@ impl Leases {
         }
     }
 
-    /// Units that could still be spent at `then`, if none is spent until then.
+    /// Tokens that could still be spent at `then`, if none is spent until then.
     pub(super) fn held_at(&self, now: BootTime, then: BootTime) -> u64 {
         self.held(BootTime(now.0.max(then.0)))
     }
 
-    /// Spends all of `units` or nothing, in order of expiry. Withdraw first.
+    /// Spends all of `units` or nothing, in order of expiry. Call [`Self::withdraw`] first.
     pub(super) fn spend(&mut self, units: u64, now: BootTime) -> bool {
         if self.held(now) < units {
             return false;
@@ -203,7 +203,7 @@ impl Leases {
         self.all.iter().any(|lease| lease.recalled && lease.held() > 0)
     }
 
-    /// Returns what recalled leases hold. Withdraw first.
+    /// Returns the unspent tokens of recalled leases to the owner. Call [`Self::withdraw`] first.
     pub(super) fn return_recalled(&mut self) -> u64 {
         self.return_where(|lease| lease.recalled)
     }
@@ -223,7 +223,7 @@ impl Leases {
         self.unspend(units, from).is_some()
     }
 
-    /// As [`Self::put_back`], but the units count as sub-leased until it is known whether they are spent.
+    /// As [`Self::put_back`], but the tokens count as sub-leased until it is known whether they are spent.
     pub(super) fn pin(&mut self, units: u64, from: Generation) -> Option<LeaseId> {
         let lease = self.unspend(units, from)?;
         lease.lent += units;
@@ -282,7 +282,7 @@ impl Leases {
             || self.all.iter().any(|lease| lease.acknowledged != (lease.spent, lease.returned))
     }
 
-    /// Builds usage reports for the owner, and marks them as sent. Withdraw first.
+    /// Builds usage reports for the owner, and marks them as sent. Call [`Self::withdraw`] first.
     pub(super) fn report_usage(&mut self) -> Vec<Usage> {
         debug_assert!(self.in_cell.is_none(), "the cell is withdrawn before a report");
         let changed = self.all.iter_mut().filter(|lease| lease.acknowledged != (lease.spent, lease.returned));
@@ -346,7 +346,7 @@ impl Leases {
         self.all.iter_mut().find(|lease| lease.id == id)
     }
 
-    /// All but the cell.
+    /// Every field except the cell.
     #[cfg(test)]
     pub(super) fn parts(&self) -> (&[Lease], Option<(LeaseId, u64)>, u64) {
         (&self.all, self.in_cell, self.counted)

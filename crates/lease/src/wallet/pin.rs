@@ -1,4 +1,4 @@
-//! Tokens that a request has taken from a lease while it waits for its other limits.
+//! *Pinned* tokens are those that a request has taken from a lease while it waits for its other limits.
 //!
 //! Invariant: they are not reported as spent until the request is admitted, so a refusal can always put them back.
 
@@ -8,7 +8,8 @@ use super::Wallet;
 use crate::{Generation, LeaseId};
 
 impl<L: Clone> Wallet<L> {
-    /// Pins units that were just taken from a cell, and returns their lease. `None`: they were reported already.
+    /// Pins tokens that were just taken from a cell, and returns their lease. `None`: they were reported
+    /// already.
     pub fn pin(&mut self, key: Key, units: u64, from: Generation, now: BootTime) -> Option<LeaseId> {
         let entry = self.keys.get_mut(&key)?;
         entry.refresh(&mut self.shared, now);
@@ -18,7 +19,7 @@ impl<L: Clone> Wallet<L> {
         lease
     }
 
-    /// Spends pinned units, or puts them back.
+    /// Spends pinned tokens, or puts them back.
     pub fn unpin(&mut self, key: Key, units: u64, lease: LeaseId, is_spent: bool, now: BootTime) {
         let Some(entry) = self.keys.get_mut(&key) else { return };
         entry.refresh(&mut self.shared, now);

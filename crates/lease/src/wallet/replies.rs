@@ -35,7 +35,7 @@ impl Replies {
         }
     }
 
-    /// Drops a session's answers below a sequence.
+    /// Drops a session's cached responses below a sequence number.
     pub(super) fn settle(&mut self, session: u128, below: u64) {
         let settled: Vec<_> = self.by_id.range((session, 0)..(session, below)).map(|(&id, _)| id).collect();
         for id in settled {

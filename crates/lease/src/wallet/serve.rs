@@ -143,7 +143,8 @@ impl<L> Entry<L> {
                     let answer = self.answer(&waiter, leased, &mut sync, blocked, now);
                     let gives_up = waiter.asked && !waiter.exact && !shared.charges_in_part;
                     let answer = answer.or_else(|| gives_up.then(|| self.denied(leased, now)));
-                    // Each attempt of a larger request could waste a part of it.
+                    // Only single-token requests retry, because each attempt of a larger one could waste a
+                    // partial charge.
                     let retries = waiter.need <= 1
                         && leased.retry_after == Some(PROVISIONAL)
                         && matches!(answer, Some(Answer::Denied { .. }))

@@ -62,14 +62,14 @@ const REPORT_MIN: Nanos = Nanos::from_millis(50);
 const RESEND_MAX: Nanos = Nanos::from_secs(2);
 
 impl Settings {
-    /// How far to look ahead: at least two round trips, at most [`HORIZON_MAX`]. A broker holds for twice as long, since its
-    /// children take what it holds in pieces as large as its own horizon.
+    /// The period of demand to lease ahead: at least two round trips, at most [`HORIZON_MAX`]. A broker
+    /// doubles it, because each child takes a whole horizon's tokens at once.
     fn horizon(&self, round_trip: Nanos, broker: bool) -> Nanos {
         let own = self.horizon.0.max(round_trip.0.saturating_mul(2));
         Nanos(own.saturating_mul(if broker { 2 } else { 1 }).min(HORIZON_MAX.0))
     }
 
-    /// What to hold right after an answer: the demand of the horizon and of a round trip.
+    /// The target balance right after a response: the demand over the horizon plus one round trip.
     pub(super) fn target(&self, rate: MilliRate, round_trip: Nanos, broker: bool) -> u64 {
         let horizon = self.horizon(round_trip, broker);
         demand::units(rate, Nanos(horizon.0.saturating_add(round_trip.0)))

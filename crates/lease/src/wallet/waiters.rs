@@ -25,7 +25,7 @@ pub(super) enum Requester {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiter {
     pub(super) requester: Requester,
-    /// Units needed at once.
+    /// Tokens needed immediately.
     pub(super) need: u64,
     /// Further tokens that a child wants as a sub-lease.
     pub(super) extra: u64,
