@@ -1,7 +1,7 @@
 //! A caller without request ids, whose checks leaders may answer from memory.
 //!
-//! It stays with one counter for a while. Now and then it asks for nearly the whole capacity, which shows usage that a
-//! crash has lost.
+//! It checks one counter for a while, and sometimes requests nearly the whole capacity. That request
+//! over-admits if a crash has lost usage.
 
 use crate::clocks::MILLI;
 use crate::ctx::{Ctx, Event, Message};

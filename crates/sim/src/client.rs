@@ -28,7 +28,7 @@ struct Pending {
     is_repeat: bool,
 }
 
-/// See the module.
+/// A client and its pending requests.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) id: usize,

@@ -1,11 +1,11 @@
-//! A machine's three clocks, as functions of true time. Boot time counts suspend, monotonic time does not, and wall time can
-//! step.
+//! A machine's three clocks, as functions of *true time*, the simulator's own clock. Boot time counts
+//! suspend, monotonic time does not, and wall time can step.
 //!
 //! Invariant: boot time and monotonic time never run backwards.
 
 use leasehold_model::{BootTime, WallTime};
 
-/// Nanoseconds of true time since the world began.
+/// Nanoseconds of true time since the simulation began.
 pub(crate) type Time = u64;
 
 /// One millisecond.
@@ -15,7 +15,7 @@ pub(crate) const SECOND: Time = 1_000_000_000;
 /// The correct wall time at the start of a simulation.
 const EPOCH: u64 = 1_800_000_000 * SECOND;
 
-/// See the module.
+/// The clocks of one machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Clocks {
     /// When the rate last changed, and what boot-time showed then.
@@ -31,14 +31,15 @@ pub(crate) struct Clocks {
 }
 
 impl Clocks {
-    /// Clocks that run at a rate; boot-time began `boot` ago, and wall time is off by `wall_off` nanoseconds.
+    /// Clocks that drift by `rate_ppm`. The machine booted `boot` ago, and wall time is off by `wall_off`
+    /// nanoseconds.
     #[must_use]
     pub(crate) fn new(boot: u64, rate_ppm: i64, wall_off: i64) -> Self {
         let wall_ahead = i128::from(EPOCH) - i128::from(boot) + i128::from(wall_off);
         Self { since: 0, boot, rate_ppm, wall_ahead, slept: 0, asleep_since: None }
     }
 
-    /// Boot-time at a moment.
+    /// Boot time at the true time `now`.
     #[must_use]
     pub(crate) fn boot(&self, now: Time) -> BootTime {
         let elapsed = i128::from(now.saturating_sub(self.since));
@@ -46,13 +47,13 @@ impl Clocks {
         BootTime(self.boot.saturating_add(u64::try_from(shown).unwrap_or(0)))
     }
 
-    /// What a process's timers count by: boot-time without suspends.
+    /// The clock of a process's timers: boot time without suspends.
     #[must_use]
     pub(crate) fn monotonic(&self, now: Time) -> u64 {
         self.asleep_since.unwrap_or(self.boot(now).0) - self.slept
     }
 
-    /// Wall time at a moment.
+    /// Wall time at the true time `now`.
     #[must_use]
     pub(crate) fn wall(&self, now: Time) -> WallTime {
         let wall = i128::from(self.boot(now).0) + self.wall_ahead;
@@ -64,7 +65,7 @@ impl Clocks {
         self.wall_ahead += i128::from(by);
     }
 
-    /// From here on the clocks run at another rate.
+    /// Changes the drift from `now` on.
     pub(crate) fn drift(&mut self, now: Time, rate_ppm: i64) {
         self.boot = self.boot(now).0;
         self.since = now;

@@ -25,7 +25,7 @@ use crate::traffic::Traffic;
 /// A message on the simulated network.
 #[derive(Clone, Debug)]
 pub(crate) enum Message {
-    /// Between replicas.
+    /// A Raft message between replicas.
     Log { group: usize, raft_message: RaftMessage },
     /// A router's request to a group's presumed leader.
     Route {
@@ -36,30 +36,30 @@ pub(crate) enum Message {
         /// How long the sender waits.
         timeout: Duration,
     },
-    /// The answer.
+    /// The response to `Route`.
     Routed {
         /// Echoed from the request.
         call: (MessageId, u64),
         response: Response,
     },
-    /// A client's request: units of several counters, all or none.
+    /// A client's request, which charges all of its counters or none.
     Check {
         /// Without an id, no response is sent.
         id: Option<RequestId>,
         /// The cost per counter.
         costs: Rc<[(Key, u64)]>,
     },
-    /// The answer.
+    /// The response to `Check`.
     Checked { id: RequestId, verdict: Verdict },
     /// A sidecar's lease request.
     Ask {
         id: RequestId,
         ask: Rc<LeaseAsk>,
         spec: Rc<LimitSpec>,
-        /// The requests that it will not retry.
+        /// The requests that the sidecar will not retry.
         settled: Settled,
     },
-    /// The answer.
+    /// The response to `Ask`.
     Leased {
         id: RequestId,
         /// `None`: the request was refused.
@@ -67,32 +67,32 @@ pub(crate) enum Message {
     },
     /// From a leader to every node, and from a node to a holder.
     Notice(Notice),
-    /// A node asks the control leader to confirm who has each region's refill.
+    /// A node renews its refill lease at the control leader.
     Confirm {
-        /// What the node has applied.
+        /// The version of the refill state that the node has applied.
         version: u64,
         /// The sender's incarnation and boot time.
         sent: (u64, BootTime),
     },
-    /// The answer.
+    /// The response to `Confirm`.
     Confirmed {
-        /// What the leader has applied.
+        /// The version that the leader has applied.
         version: u64,
         /// Echoed from the request.
         sent: (u64, BootTime),
     },
     /// A sidecar requests the rules.
     WantRules,
-    /// The response.
+    /// The response to `WantRules`.
     Rules(Rules),
 }
 
-/// A client's answer.
+/// The outcome of a client's check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Charged to all.
+    /// Admitted, and charged to all its counters.
     Allowed,
-    /// Charged to none.
+    /// Denied, and charged to no counter.
     OverLimit,
     /// The outcome is unknown, and may include a charge.
     Unknown,
@@ -115,9 +115,9 @@ pub(crate) struct Rules {
 pub(crate) enum Event {
     /// A message arrives.
     Deliver { from: Endpoint, to: Endpoint, message: Message },
-    /// Time passes for a node's replicas.
+    /// A node's periodic timer fires.
     Tick { node: usize, incarnation: u64 },
-    /// A sync is done.
+    /// A disk sync completes.
     Synced { node: usize, incarnation: u64 },
     /// A router's timer fires.
     Router { node: usize, incarnation: u64 },
@@ -130,7 +130,7 @@ pub(crate) enum Event {
     /// A request arrives at a sidecar.
     Arrive {
         edge: usize,
-        /// For which counter.
+        /// The counter's index in the plan.
         key: usize,
     },
     /// A sidecar asks for the rules.
@@ -139,16 +139,16 @@ pub(crate) enum Event {
     NewRequest { client: usize },
     /// The caller without request ids sends a check.
     Anonymous {
-        /// The counter that it is busy with.
+        /// The counter that the caller is currently checking.
         key: usize,
     },
-    /// The next request for the probe counter.
+    /// The next request for the probe counter, which measures throughput after recovery.
     Probe,
     /// The caller that stays within its limit sends a request.
     Legal {
-        /// To which sidecar.
+        /// The sidecar that gets the request.
         edge: usize,
-        /// Requests that it has yet to send, with this one.
+        /// The caller's remaining requests, including this one.
         left: u64,
     },
     /// A client's attempt times out.
@@ -186,7 +186,7 @@ pub(crate) enum Recovery {
 struct Queued {
     at: Time,
     nth: u64,
-    /// Boxed: the heap moves what it holds at every level.
+    /// Boxed, because the binary heap moves its elements on every push and pop.
     event: Box<Event>,
 }
 
@@ -210,7 +210,7 @@ impl Ord for Queued {
     }
 }
 
-/// See the module.
+/// The state that every event handler receives.
 #[derive(Debug)]
 pub(crate) struct Ctx {
     /// True time.
@@ -220,7 +220,7 @@ pub(crate) struct Ctx {
     pub(crate) rng: Rng,
     pub(crate) net: Net,
     pub(crate) checker: Checker,
-    /// What was sent and decided.
+    /// Counts of messages and decisions.
     pub(crate) traffic: Traffic,
     queue: BinaryHeap<Reverse<Queued>>,
     nth: u64,
@@ -277,7 +277,7 @@ impl Ctx {
         self.hash = (self.hash ^ word).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23);
     }
 
-    /// The hash of all that happened.
+    /// The hash of the run so far, which shows whether two runs were identical.
     #[must_use]
     pub(crate) const fn hash(&self) -> u64 {
         self.hash

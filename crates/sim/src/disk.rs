@@ -9,10 +9,10 @@ use std::rc::Rc;
 use crate::log::{Durable, Entry, RaftMessage, Snap};
 use crate::rng::Rng;
 
-/// One write of a group.
+/// One write by a Raft replica.
 #[derive(Clone, Debug)]
 pub(crate) enum Write {
-    /// The term, and whom it votes for.
+    /// The replica's term and vote.
     Vote {
         /// The newest term known.
         term: u64,
@@ -23,9 +23,9 @@ pub(crate) enum Write {
     Append(Vec<Rc<Entry>>),
     /// A snapshot, which purges the entries up to an index.
     Snapshot {
-        /// What to start from.
+        /// The state machine's snapshot.
         snap: Rc<Snap>,
-        /// Entries up to here aren't needed any more.
+        /// The index of the last purged entry.
         purged: u64,
     },
 }
@@ -40,14 +40,14 @@ struct Pending {
     then: AfterSync,
 }
 
-/// See the module.
+/// One node's disk, shared by its replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
     groups: BTreeMap<usize, Durable>,
     pending: VecDeque<Pending>,
     /// The number of pending writes that the running sync covers.
     syncing: Option<usize>,
-    /// No room for entries; votes have a reserve.
+    /// Whether appends are refused for lack of space. Votes can still be written.
     pub(crate) full: bool,
     /// Extra latency of each sync, in nanoseconds.
     pub(crate) slow: u64,
@@ -86,7 +86,7 @@ impl Disk {
             .collect()
     }
 
-    /// Power fails. Says whether a write was torn.
+    /// Simulates a power failure. Returns whether a write was torn.
     pub(crate) fn crash(&mut self, torn: bool, rng: &mut Rng) -> bool {
         self.syncing = None;
         let keep = rng.index(self.pending.len() + 1);

@@ -17,7 +17,7 @@ use crate::node::spec;
 /// The sidecar moves to another node after this long without a response.
 const NODE_TIMEOUT: Time = 3 * SECOND / 2;
 
-/// See the module.
+/// A sidecar process and its machine.
 #[derive(Debug)]
 pub(crate) struct Edge {
     pub(crate) id: usize,
@@ -38,7 +38,7 @@ pub(crate) struct Edge {
 }
 
 impl Edge {
-    /// A sidecar that runs once it is started.
+    /// The sidecar is down until [`Self::start`].
     #[must_use]
     pub(crate) fn new(id: usize, clocks: Clocks) -> Self {
         let holder = Holder::new(0, Settings::default(), None);
@@ -57,7 +57,7 @@ impl Edge {
         }
     }
 
-    /// Starts anew, with nothing.
+    /// Starts a new incarnation, without leases.
     pub(crate) fn start(&mut self, ctx: &mut Ctx) {
         self.incarnation += 1;
         self.up = true;
@@ -68,19 +68,19 @@ impl Edge {
         ctx.trace(|| format!("edge {} starts, life {}", self.id, self.incarnation));
     }
 
-    /// Is killed.
+    /// Kills the process.
     pub(crate) fn die(&mut self, ctx: &mut Ctx) {
         self.up = false;
         ctx.trace(|| format!("edge {} is killed", self.id));
     }
 
-    /// Its boot-time.
+    /// Reads the machine's boot clock.
     #[must_use]
     pub(crate) fn boot(&self, now: Time) -> BootTime {
         self.clocks.boot(now)
     }
 
-    /// Whether it holds units that it could spend at one moment and not at the other.
+    /// Whether a lease with unspent tokens expires between `now` and `then`.
     #[must_use]
     pub(crate) fn holds_past(&self, keys: &[Key], now: BootTime, then: BootTime) -> bool {
         self.holder.ending(keys, now, then)
@@ -93,7 +93,7 @@ impl Edge {
         if near.is_empty() { ctx.rng.index(ctx.plan.nodes) } else { *ctx.rng.pick(&near) }
     }
 
-    /// A request comes.
+    /// Handles an application's check.
     pub(crate) fn arrive(&mut self, key: usize, cost: u64, ctx: &mut Ctx) {
         let (key, now) =
             (ctx.plan.counter(key, Some(ctx.net.region(Endpoint::Edge(self.id)))), self.boot(ctx.now));
@@ -103,7 +103,7 @@ impl Edge {
         self.drive(Output::default(), ctx);
     }
 
-    /// An answer comes.
+    /// Handles the response to a lease request.
     pub(crate) fn leased(&mut self, from: usize, id: RequestId, leased: Option<&Leased>, ctx: &mut Ctx) {
         if from == self.node {
             (self.waiting_since, self.is_waiting, self.is_searching) = (ctx.now, false, false);
@@ -147,7 +147,7 @@ impl Edge {
         ctx.send(Endpoint::Edge(self.id), Endpoint::Node(self.node), Message::WantRules);
     }
 
-    /// The rules come.
+    /// Handles the rules that a node has sent.
     pub(crate) fn adopt(&mut self, rules: Rules, ctx: &mut Ctx) {
         if rules.version <= self.rules.version {
             return;

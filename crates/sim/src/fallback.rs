@@ -1,8 +1,8 @@
-//! Fallback shares over a day of virtual time: the product's shard hands out slots to sidecars that are cut off, killed
-//! and restarted, and each spends its share whenever it can.
+//! Simulates a fallback reserve over a day of virtual time. The production shard assigns fallback slots to
+//! sidecars that are cut off, killed and restarted, and each spends its share whenever it can.
 //!
-//! Invariant: all that is admitted under one slot fits one share, whoever held the slot. Slots last for hours, so the
-//! other worlds never see one expire.
+//! Invariant: all that is admitted under one slot fits one share, whoever held the slot. Slots last for
+//! hours, so the other simulations never see one expire.
 
 use std::collections::BTreeMap;
 
@@ -25,12 +25,12 @@ const LIMIT: u64 = 400;
 const RESERVED_PPM: u32 = 200_000;
 const SHARE: u64 = 20;
 
-/// What came of a run.
+/// The results of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Measured {
-    /// Units that sidecars admitted from their shares.
+    /// Tokens that sidecars admitted from their shares.
     pub admitted: u64,
-    /// Those beyond a share.
+    /// Tokens admitted beyond a share.
     pub overshoot: u64,
     /// How often a slot was used by another sidecar than before.
     pub handovers: u64,
@@ -40,10 +40,10 @@ struct Sidecar {
     id: EdgeId,
     allowances: Allowances,
     started_ns: u64,
-    /// How much its clock loses. A slow clock keeps a slot for longer.
+    /// How much slower than true time the sidecar's clock runs. A slow clock keeps a slot for longer.
     slow_ppm: u64,
     cut_off_until_ns: u64,
-    /// Slots on their way here: when each arrives, when it was requested, and its number.
+    /// Slot grants in flight to this sidecar: arrival time, request time and slot index.
     replies: Vec<(u64, BootTime, u16)>,
 }
 
@@ -57,7 +57,7 @@ struct World {
     measured: Measured,
 }
 
-/// Runs the day of a seed.
+/// Simulates one day from a seed.
 ///
 /// # Panics
 /// If the shard refuses a request for a slot.
@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    /// Takes all that the sidecar's share has.
+    /// Spends all tokens available in the sidecar's share.
     fn spend(&mut self, sidecar: &mut Sidecar, now: BootTime) {
         let share = Share::each(RESERVED_PPM, EDGES.into());
         let mut take = || sidecar.allowances.acquire(KEY, &self.limit, share, EDGES.into(), 1, now);

@@ -1,4 +1,4 @@
-//! Fault injection: starts random faults of the plan's kinds, each for a random time.
+//! Fault injection: starts random faults of the kinds that the seed enables, each for a random time.
 //!
 //! Invariant: no fault starts or continues after `heal_at`. Synced data is never lost on more than a minority of disks; a
 //! whole cluster can crash, but restarts with its disks.
@@ -107,7 +107,8 @@ impl World {
         }
     }
 
-    /// The region of `node` is killed, or cut off with its sidecars, for long enough to lose its refill.
+    /// The region of `node` is killed, or cut off with its sidecars, for long enough that its refill lease
+    /// expires.
     fn lose_region(&mut self, node: usize, is_killed: bool, until: Time) {
         let region = self.ctx.net.region(Endpoint::Node(node));
         self.ctx.trace(|| format!("region {region} is lost"));

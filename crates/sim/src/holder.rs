@@ -24,7 +24,7 @@ const BUDGET: Nanos = Nanos::from_secs(4);
 /// How long a child's lease request waits. The child then retries.
 const CHILD_BUDGET: Nanos = Nanos::from_secs(1);
 
-/// See the module.
+/// A wallet, and the bookkeeping for the invariant checker.
 #[derive(Debug)]
 pub(crate) struct Holder {
     wallet: Wallet<Rc<LimitSpec>>,
@@ -41,16 +41,16 @@ pub(crate) struct Holder {
     pub(crate) wake_at: Option<Time>,
 }
 
-/// What became of a request.
+/// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CheckResult {
-    /// It passed.
+    /// The check was admitted.
     Passed,
-    /// It was refused.
+    /// The check was denied.
     Refused(RetryAfter),
     /// No owner answered in time.
     Undecided,
-    /// It waits.
+    /// The check is queued for the owner's response.
     Waits,
     /// The wallet is full. The request would go to the owner directly, which the simulated clients cover.
     Elsewhere,
@@ -83,7 +83,7 @@ impl Holder {
         }
     }
 
-    /// The requests that it will not retry.
+    /// The requests that the wallet will not retry.
     #[must_use]
     pub(crate) fn settled(&self) -> Settled {
         let (session, below) = self.wallet.settled();
@@ -98,7 +98,7 @@ impl Holder {
         keys.iter().any(|&key| self.wallet.holdings(key).filter(rest).any(ends))
     }
 
-    /// A request for units of a key.
+    /// Handles a check of one key.
     pub(crate) fn request(
         &mut self,
         spec: &Rc<LimitSpec>,
@@ -147,7 +147,7 @@ impl Holder {
         }
     }
 
-    /// The owner's answer, or a broker's.
+    /// Handles a lease response from the owner or a broker.
     pub(crate) fn leased(
         &mut self,
         id: RequestId,
@@ -166,7 +166,8 @@ impl Holder {
         let lost = self.wallet.totals().sync_lost - lost;
         let from_owner = if heeded { leased.sync - lost.min(leased.sync) } else { 0 };
         if self.broker_of.is_some() {
-            // What the owner consumed for children is known from its log; the rest came out of what is held here.
+            // The checker reads the owner's charges for children from the log. The rest came from this
+            // broker's leases.
             ctx.checker.spent_by_broker(key, consumed.saturating_sub(from_owner), ctx.now);
         } else {
             let spent = self.report(key, &before, ctx);
@@ -234,7 +235,7 @@ impl Holder {
         self.wallet.handle_all_lost(now);
     }
 
-    /// Does what is due.
+    /// Runs the wallet's due timers.
     pub(crate) fn timeout(&mut self, now: BootTime) {
         self.wallet.handle_timeout(now);
     }
@@ -252,13 +253,13 @@ impl Holder {
         }
     }
 
-    /// When to call again.
+    /// When to call [`Self::timeout`] next.
     #[must_use]
     pub(crate) fn next_deadline(&self) -> Option<BootTime> {
         self.wallet.next_deadline()
     }
 
-    /// Keys held, and the most that may be.
+    /// The number of keys in the wallet, and its limit on keys.
     #[must_use]
     pub(crate) fn keys(&self) -> (usize, usize) {
         (self.wallet.keys(), Settings::default().keys_max)

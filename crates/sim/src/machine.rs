@@ -11,12 +11,12 @@ use leasehold_shard::{Anchor, Bounds, Ground, Shard, SteeredClock};
 use crate::clocks::{Clocks, Time};
 use crate::log::{Body, Content, Entry, Snap};
 
-/// The replicated machine of one group.
+/// The replicated state of one group.
 #[derive(Debug)]
 pub(crate) enum State {
-    /// A shard's.
+    /// A shard's state.
     Shard(Box<Shard>),
-    /// The control group's.
+    /// The control group's state.
     Control(Box<Control>),
 }
 
@@ -27,11 +27,11 @@ pub(crate) enum Replies {
     None,
     /// One per command.
     Shard(Vec<leasehold_shard::Reply>),
-    /// To the command.
+    /// The reply to a control command.
     Control(leasehold_control::Reply),
 }
 
-/// See the module.
+/// A replica's state, and its shard clock.
 #[derive(Debug)]
 pub(crate) struct Machine {
     pub(crate) state: State,
@@ -44,7 +44,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// An empty one.
+    /// An empty state machine.
     #[must_use]
     pub(crate) fn new(group: usize, bounds: Bounds) -> Self {
         let state = match group {
@@ -54,7 +54,7 @@ impl Machine {
         Self { state, bounds, anchor: None, receipts: BTreeMap::new(), line: None, restored_at: 0 }
     }
 
-    /// An entry came at `boot`.
+    /// Records that an entry arrived at the boot time `boot`.
     pub(crate) fn received(&mut self, entry: &Entry, boot: BootTime) {
         let known = self.receipts.get(&entry.index).is_some_and(|(term, _)| *term == entry.term);
         if !known {
@@ -62,7 +62,7 @@ impl Machine {
         }
     }
 
-    /// Applies one.
+    /// Applies a committed entry.
     pub(crate) fn apply(&mut self, entry: &Entry, boot: BootTime) -> Replies {
         let receipt = self.receipts.remove(&entry.index).filter(|(term, _)| *term == entry.term);
         let replies = match (&mut self.state, &entry.body) {
@@ -95,7 +95,7 @@ impl Machine {
         }
     }
 
-    /// The timestamp of what is proposed or read now, by a leader in `term`.
+    /// The current timestamp for a leader in `term`.
     pub(crate) fn stamp(&mut self, term: u64, clocks: &Clocks, now: Time) -> Stamp {
         let ground = self.ground();
         let line = match &mut self.line {
@@ -113,7 +113,7 @@ impl Machine {
         Ground { anchor: self.anchor, empty }
     }
 
-    /// Its state, to start from.
+    /// Takes a snapshot at this log position.
     #[must_use]
     pub(crate) fn snapshot(&self, index: u64, term: u64) -> Snap {
         let content = match &self.state {
@@ -145,7 +145,7 @@ impl Machine {
         self.note(boot);
     }
 
-    /// The shard, if it is one.
+    /// `None` for the control group.
     #[must_use]
     pub(crate) fn shard(&self) -> Option<&Shard> {
         match &self.state {
@@ -154,7 +154,7 @@ impl Machine {
         }
     }
 
-    /// The control state, if it is that.
+    /// `None` for a shard.
     #[must_use]
     pub(crate) fn control(&self) -> Option<&Control> {
         match &self.state {

@@ -1,7 +1,7 @@
-//! `leasehold-sim`: runs worlds from seeds, and prints the findings.
+//! `leasehold-sim`: runs simulations (*worlds*) from seeds, and prints the violated invariants (*findings*).
 //!
-//! What it prints for a seed is the same on every machine. It ends with an error when something was found, when a sweep
-//! missed a state that it must have visited, or when a planted bug wasn't caught.
+//! The output for a seed is the same on every machine. The program fails on a finding, when a sweep over many
+//! seeds misses a required coverage state, or when a planted bug is not caught.
 
 #![expect(clippy::print_stdout, reason = "a command prints its answer")]
 
@@ -298,7 +298,7 @@ fn planted(seeds: u64, from: u64, only: &[String], first: bool, seconds: u64) ->
                 overshooting(from..from + seeds).take(if first { 1 } else { usize::MAX }).collect();
             let tried = failed.first().filter(|_| first).map_or(seeds, |seed| seed - from + 1);
             let by_model = shares::explore(MODEL_DEPTH).counterexample.is_some();
-            // The model has two regions, which lease no refill, and no sidecars with fallback shares.
+            // The model has two regions, without refill leases, and no sidecars with fallback shares.
             let beyond_model = [
                 ShareBug::RefillLeaseOverrun,
                 ShareBug::ReassignedEarly,

@@ -28,7 +28,7 @@ impl std::fmt::Display for Endpoint {
     }
 }
 
-/// See the module.
+/// The state of all links.
 #[derive(Debug, Default)]
 pub(crate) struct Net {
     regions: usize,
@@ -54,7 +54,7 @@ impl Net {
         Self { regions, far, ..Self::default() }
     }
 
-    /// When copies of a message sent now arrive; none: it gets lost.
+    /// The arrival time of each copy of a message sent now. There are none if it is lost.
     pub(crate) fn arrivals(
         &mut self,
         from: Endpoint,

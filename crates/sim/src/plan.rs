@@ -14,7 +14,7 @@ use leasehold_shard::Bounds;
 use crate::clocks::{MILLI, SECOND, Time};
 use crate::rng::Rng;
 
-/// A kind of fault that a world has or doesn't have.
+/// A kind of fault, which the seed enables or disables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum FaultKind {
     /// Messages get lost.
@@ -41,11 +41,11 @@ pub(crate) enum FaultKind {
     EdgeDeaths,
     /// Machines are suspended: boot-time goes on, nothing else does.
     Suspends,
-    /// Wall clocks are set.
+    /// Wall clocks jump.
     WallSteps,
     /// Clocks run up to one part in a thousand too fast or too slow.
     Drift,
-    /// A sidecar's clocks run slower than is allowed for.
+    /// A sidecar's clocks run slower than the lease protocol assumes.
     BrokenClocks,
     /// Rules change.
     Rules,
@@ -84,9 +84,9 @@ pub(crate) struct KeyPlan {
     pub(crate) key: Key,
     /// Its limit in each rule set.
     pub(crate) limits: Vec<Limit>,
-    /// Requests a second for it at each sidecar, in thousandths.
+    /// The request rate at each sidecar, in thousandths per second.
     pub(crate) milli_rate: u64,
-    /// The only sidecar that it is requested at, if not all.
+    /// The only sidecar that gets its requests. `None`: all do.
     pub(crate) edge: Option<usize>,
     /// Whether each region counts a share of it.
     pub(crate) is_shared: bool,
@@ -99,7 +99,7 @@ impl KeyPlan {
     }
 }
 
-/// See the module.
+/// The parameters of one simulation.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
@@ -110,13 +110,13 @@ pub(crate) struct Plan {
     pub(crate) far: Time,
     pub(crate) shards: Shards,
     pub(crate) edges: usize,
-    /// Clients that ask nodes.
+    /// The number of clients, which send checks directly to nodes.
     pub(crate) clients: usize,
     /// The last one is the probe counter, which only clients use. Its throughput shows whether any refill is lost.
     pub(crate) keys: Vec<KeyPlan>,
     /// Positions in `keys`, by the half of the key that all its shares have in common.
     indices: BTreeMap<u64, usize>,
-    /// Where shares are, if every region holds shards.
+    /// The location of regional shares, if every region holds shards.
     pub(crate) shares: Option<ShareMap>,
     /// The number of rule sets.
     pub(crate) rule_sets: usize,
@@ -124,15 +124,15 @@ pub(crate) struct Plan {
     pub(crate) fault_kinds: BTreeSet<FaultKind>,
     /// A snapshot is taken every so many entries.
     pub(crate) snapshot_every: u64,
-    /// What a shard may hold.
+    /// The limits on the size of a shard's state.
     pub(crate) bounds: Bounds,
-    /// From here on there are no faults.
+    /// When all faults end.
     pub(crate) heal_at: Time,
-    /// From here on everything must be served.
+    /// When recovery must be complete, so that every request is served.
     pub(crate) recovered_at: Time,
-    /// From here on there are no new requests.
+    /// When new requests stop.
     pub(crate) quiet_at: Time,
-    /// The end.
+    /// When the simulation ends.
     pub(crate) end_at: Time,
 }
 
@@ -142,11 +142,11 @@ pub(crate) const WRITE_BEHIND_KEYS: usize = 16;
 const REGIONAL_EVERY: u64 = 8;
 /// The tenant of the planned keys.
 pub(crate) const TENANT: TenantId = TenantId(1);
-/// The tenant whose keys a flood makes up.
+/// The tenant of a flood's keys.
 pub(crate) const FLOODED: TenantId = TenantId(2);
 
 impl Plan {
-    /// The world of a seed, `seconds` long.
+    /// Derives the plan for a simulation of `seconds` from a seed.
     #[must_use]
     pub(crate) fn new(seed: u64, seconds: u64) -> Self {
         let plan = Self::small(seed, seconds);
@@ -194,7 +194,7 @@ impl Plan {
         }
     }
 
-    /// Whether it has a kind of fault.
+    /// Whether a kind of fault is enabled.
     #[must_use]
     pub(crate) fn has(&self, fault_kind: FaultKind) -> bool {
         self.fault_kinds.contains(&fault_kind)
@@ -206,7 +206,7 @@ impl Plan {
         self.keys.len() - 2
     }
 
-    /// That counter.
+    /// The counter at [`Self::legal_index`].
     #[must_use]
     pub(crate) fn legal(&self) -> &KeyPlan {
         &self.keys[self.legal_index()]

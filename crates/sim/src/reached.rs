@@ -1,8 +1,8 @@
-//! Coverage: rare states that a sweep must reach, or it fails.
+//! Coverage: rare states that a sweep over many seeds must reach, or it fails.
 
 use std::fmt;
 
-/// A state worth visiting.
+/// A rare state that the simulations must cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     /// The owner was killed after an entry was committed and before anybody was answered; the retry was answered from the
@@ -26,7 +26,7 @@ pub enum State {
     SnapshotInstalled,
     /// A multi-shard request was denied by a later shard, and rolled back.
     ReturnedAcrossShards,
-    /// A tenant had as many counters as it may.
+    /// A tenant reached its limit on counters.
     TenantFull,
     /// A sub-lease was spent after its broker had died.
     OutlivedBroker,
@@ -39,7 +39,7 @@ pub enum State {
 }
 
 impl State {
-    /// All of them.
+    /// Every coverage state.
     pub const ALL: [Self; 15] = [
         Self::KilledBeforeReply,
         Self::KilledBeforeReplyThenSnapshot,
@@ -87,7 +87,7 @@ impl fmt::Display for State {
     }
 }
 
-/// How often each was visited.
+/// How often each state was reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reached([u64; State::ALL.len()]);
 

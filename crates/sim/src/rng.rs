@@ -2,7 +2,7 @@
 
 use oorandom::Rand64;
 
-/// See the module.
+/// A seeded, deterministic generator.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(Rand64);
 

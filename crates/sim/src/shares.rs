@@ -1,5 +1,5 @@
-//! Regional shares on the product's leaders and shards: an [exhaustive model](explore) of two regions, and
-//! [runs in virtual time](Scenario) with traffic and faults.
+//! Tests limits that are divided into regional shares, on the production leader and shard: an [exhaustive
+//! model](explore) of two regions, and [runs in virtual time](Scenario) with traffic and faults.
 //!
 //! Admissions are judged by the definition of the whole limit, in code that the limiter does not share.
 
@@ -14,11 +14,11 @@ pub use scenario::{Arrival, Measured, Outage, Scenario};
 
 use leasehold_limit::{Algorithm, Limit};
 
-/// Units that were admitted.
+/// One admission of tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Admitted {
     pub(crate) at_ns: u64,
-    /// On the clock of the region that admitted them, which says what window they are in.
+    /// The time on the admitting region's clock, which determines the window.
     pub(crate) local_ns: u64,
     pub(crate) units: u64,
 }
@@ -26,14 +26,14 @@ pub(crate) struct Admitted {
 /// An exact limiter for one key.
 #[derive(Debug, Default)]
 struct Exact {
-    /// A bucket's usage in 1/period units, and when it had that.
+    /// A bucket's usage, as tokens × period.
     used: u128,
     at_ns: u64,
     windows: std::collections::BTreeMap<u64, u64>,
 }
 
 impl Exact {
-    /// Charges the units if they fit. Calls come in the order of `at_ns`.
+    /// Charges the tokens if they fit. Calls come in the order of `at_ns`.
     fn admits(&mut self, limit: &Limit, Admitted { at_ns, local_ns, units }: Admitted) -> bool {
         let period = limit.period().0;
         let Algorithm::TokenBucket { burst } = *limit.algorithm() else {
@@ -51,13 +51,13 @@ impl Exact {
     }
 }
 
-/// The admitted units that an exact limiter would have refused.
+/// The admitted tokens that an exact limiter would have refused.
 pub(crate) fn overshoot(limit: &Limit, admitted: &mut [Admitted]) -> u64 {
     admitted.sort_unstable();
     let mut exact = Exact::default();
     admitted.iter().filter(|&&one| !exact.admits(limit, one)).map(|one| one.units).sum()
 }
 
-/// The levels of a cluster that still divides its limits.
+/// The feature levels of a cluster that still divides its limits into shares.
 pub(crate) const LEVELS: leasehold_control::FeatureLevels =
     leasehold_control::FeatureLevels { min: 1, max: leasehold_control::FeatureLevels::REPLICATED_USAGE - 1 };

@@ -16,7 +16,7 @@ use leasehold_shard::{
     Acquire, Batch, Bounds, Command, Demand, Entry, LeaseCommand, LimitSpec, Reply, Shard,
 };
 
-/// The limit is this many units in a second, of which [`AHEAD`] may be uncommitted.
+/// The limit is this many tokens per second, of which [`AHEAD`] may be uncommitted.
 const CAPACITY: u64 = 20;
 const AHEAD: u64 = 2;
 const SECOND: u64 = 1_000_000_000;
@@ -29,11 +29,11 @@ const OTHER_KEY: Key = Key { high: 2, low: 0 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// A check of as many units as may be uncommitted.
+    /// A check of as many tokens as may be uncommitted.
     Check,
     /// The same at the deposed leader.
     CheckDeposed,
-    /// Takes all that is left.
+    /// Takes all remaining tokens.
     Drain,
     /// Leases half of the capacity, and spends it at once.
     Lease,
@@ -58,12 +58,12 @@ const STEPS: [Step; 9] = [
     Step::CrashCommitted,
 ];
 
-/// What a search found.
+/// The result of an exhaustive search.
 #[derive(Debug, Default)]
 pub struct Explored {
     /// Sequences that were run.
     pub sequences: u64,
-    /// The first that admitted too much.
+    /// The first sequence that over-admitted.
     pub counterexample: Option<String>,
 }
 
@@ -116,7 +116,7 @@ struct World<'a> {
     current: Node,
     deposed: Option<Node>,
     in_flight: Option<Arc<Entry>>,
-    /// When, and how many units of [`KEY`].
+    /// The time and token count of each admission of [`KEY`].
     admitted: Vec<(u64, u64)>,
 }
 

@@ -1,4 +1,5 @@
-//! Runs many independent worlds in parallel, and sorts their findings by seed.
+//! Runs many independent simulations (*worlds*) in parallel, and sorts their invariant violations
+//! (*findings*) by seed.
 //!
 //! Invariant: the number of threads does not change the result. A panic in a world is a finding.
 
@@ -8,20 +9,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::reached::{Reached, State};
 use crate::{Outcome, run};
 
-/// What many worlds found.
+/// The combined results of a sweep.
 #[derive(Debug, Default)]
 pub struct Swept {
     /// Worlds that were run.
     pub worlds: u64,
-    /// Those with findings, by seed.
+    /// The worlds with findings, sorted by seed.
     pub failed: Vec<Outcome>,
     /// In how many worlds each state was visited.
     pub reached: Reached,
     /// Events processed.
     pub events: u64,
-    /// Units admitted.
+    /// Tokens admitted.
     pub units: u64,
-    /// All worlds' hashes as one.
+    /// The combined hash of all worlds.
     pub hash: u64,
 }
 

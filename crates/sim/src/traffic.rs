@@ -5,7 +5,7 @@ use leasehold_router::Request;
 use crate::ctx::Message;
 use crate::log::RaftMessage;
 
-/// Requests only: each has one reply.
+/// Counts of decisions and messages. Replies are left out, because each request has one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Checks that sidecars answered.

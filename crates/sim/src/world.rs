@@ -27,7 +27,7 @@ use crate::traffic::Traffic;
 /// Per node. It is many times a busy world's rate, so exceeding it means an endless loop.
 const EVENTS_PER_SECOND_MAX: u64 = 16_000;
 
-/// See the module.
+/// All actors of one simulation.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) ctx: Ctx,
@@ -48,13 +48,13 @@ pub struct Outcome {
     pub seed: u64,
     /// The violated invariants.
     pub findings: Vec<Finding>,
-    /// States visited.
+    /// The coverage states that were reached.
     pub reached: Reached,
-    /// A hash of all that happened.
+    /// A hash of the run, which shows whether two runs were identical.
     pub hash: u64,
     /// The number of events.
     pub events: u64,
-    /// Units admitted.
+    /// Tokens admitted.
     pub units: u64,
     /// The largest overshoot, in thousandths of a limit.
     pub overshoot_per_mille: u64,
@@ -63,7 +63,7 @@ pub struct Outcome {
 }
 
 impl World {
-    /// The world of a plan.
+    /// Builds the actors of a plan. With `story`, a trace is recorded.
     #[must_use]
     pub(crate) fn new(plan: Plan, story: bool) -> Self {
         let plan = Rc::new(plan);
@@ -76,7 +76,7 @@ impl World {
         Self { ctx, nodes, edges, clients, groups, asleep: BTreeMap::new(), map }
     }
 
-    /// Runs it to its end.
+    /// Runs the simulation to its end.
     #[must_use]
     pub(crate) fn run(mut self) -> (Outcome, Traffic) {
         (self.outcome_of(Self::run_events), self.ctx.traffic)
@@ -133,7 +133,7 @@ impl World {
             }
         }
         let plan = Rc::clone(&self.ctx.plan);
-        // A fleet measures what its sidecars cause.
+        // A `Plan::fleet` run counts the messages that sidecars cause, so it has no other callers.
         let has_callers = plan.keys.iter().all(|planned| planned.edge.is_none());
         for client in (0..self.clients.len()).filter(|_| has_callers) {
             let first = SECOND + self.ctx.rng.below(SECOND);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Findings;
 use crate::clocks::Time;
 
-/// See the module.
+/// Tracks acknowledged entries.
 #[derive(Debug, Default)]
 pub(crate) struct AckedSurvives {
     /// The term of each acknowledged entry, by group and index.
@@ -13,12 +13,12 @@ pub(crate) struct AckedSurvives {
 }
 
 impl AckedSurvives {
-    /// An entry's replies were sent.
+    /// Records that an entry's replies were sent.
     pub(crate) fn acked(&mut self, group: usize, index: u64, term: u64) {
         self.acked.entry((group, index)).or_insert(term);
     }
 
-    /// A replica applied an entry.
+    /// Checks an applied entry against the one acknowledged at its index.
     pub(crate) fn applied(&self, group: usize, index: u64, term: u64, now: Time, findings: &mut Findings) {
         if let Some(acked) = self.acked.get(&(group, index)).filter(|acked| **acked != term) {
             findings.add("acked_survives", now, || {

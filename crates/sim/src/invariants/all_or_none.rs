@@ -12,18 +12,18 @@ use super::lease_once::LeaseOnce;
 use crate::clocks::Time;
 use crate::ctx::Verdict;
 
-/// See the module.
+/// Tracks the verdicts of requests for the final check.
 #[derive(Debug, Default)]
 pub(crate) struct AllOrNone {
     replied: BTreeMap<RequestId, (Verdict, BTreeSet<usize>)>,
     /// Requests whose rollback may have been lost.
     excused: BTreeSet<RequestId>,
-    /// Until when a group is lost with its region.
+    /// When each group's region outage ends.
     lost_until: BTreeMap<usize, Time>,
 }
 
 impl AllOrNone {
-    /// A client got its verdict for a request that spans these groups.
+    /// Records a client's verdict for a request that spans these groups.
     pub(crate) fn replied(
         &mut self,
         id: RequestId,
@@ -41,7 +41,7 @@ impl AllOrNone {
         }
     }
 
-    /// A group is lost with its region.
+    /// Records that a group is down with its region until `until`.
     pub(crate) fn lost(&mut self, group: usize, until: Time) {
         self.lost_until.entry(group).and_modify(|known| *known = until.max(*known)).or_insert(until);
     }

@@ -1,9 +1,10 @@
 //! P1, no overshoot: no key admits more than its limit over any interval, despite leases, retries, failovers and rule
 //! changes.
 //!
-//! A reference bucket per counter is charged in true time: when the entry was proposed for tokens charged by the owner, and
-//! when they were spent for leased tokens. It refills as fast as a shard's clock may run, and overflows exactly if some
-//! interval admitted too much. Windows and logs are summed by their definitions.
+//! A reference bucket per counter is charged in true (simulator) time: when the entry was proposed for tokens
+//! charged by the owner, and when they were spent for leased tokens. It refills as fast as a shard's clock
+//! may run, and overflows exactly if some interval admitted too much. Windows and logs are summed by their
+//! definitions.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ pub(super) const GRACE: Time = 6 * SECOND;
 pub(crate) struct Consumed {
     /// When, in true time.
     pub(crate) at: Time,
-    /// How many.
+    /// The number of tokens.
     pub(crate) units: u64,
     /// When it was charged, on the shard's clock.
     pub(crate) shard_time: Stamp,
@@ -37,11 +38,11 @@ struct Switch {
     shard_time: Stamp,
     limit: Limit,
     outstanding: u64,
-    /// When the counter was touched last before.
+    /// The time of the counter's previous update.
     touched: Time,
 }
 
-/// Something that happened to a counter. Of what happened at one moment, what was recorded first came first.
+/// An event of one counter. Events at the same time keep the order in which they were recorded.
 #[derive(Debug)]
 struct Record {
     at: Time,
@@ -72,17 +73,17 @@ struct Metered {
     records: Vec<Record>,
     /// The first record of the current entry, if that charged the counter.
     begun: Option<u64>,
-    /// Units that it charged so far.
+    /// Tokens that the current entry has charged so far.
     own: u64,
     /// The other limits that its commands carried, each with its position and the entry's charges before it.
     carried: Vec<CarriedLimit>,
 }
 
-/// See the module.
+/// Records every use of every counter, for the final check.
 #[derive(Debug)]
 pub(crate) struct BoundedOvershoot {
     keys: Vec<Metered>,
-    /// How much was recorded.
+    /// The number of records so far.
     recorded: u64,
     /// The tolerated overshoot, in quarters of the limit. With a broken sidecar clock it is 3, the most that can be leased.
     quarters: u64,
@@ -113,7 +114,7 @@ impl BoundedOvershoot {
         self.keys[key].record(consumed.at, seq, RecordKind::Consumed(consumed));
     }
 
-    /// Units that a check without an id consumed at `shard_time` were rolled back.
+    /// Records the rollback of tokens that a check without an id used at `shard_time`.
     pub(crate) fn returned(&mut self, key: usize, shard_time: Stamp, units: u64) {
         let records = &mut self.keys[key].records;
         let is_charge = |record: &Record| matches!(record.kind, RecordKind::Consumed(consumed) if (consumed.shard_time, consumed.units, consumed.of) == (shard_time, units, None));

@@ -10,12 +10,12 @@ use crate::plan::TENANT;
 /// The longest log: the entries between two snapshots, plus those kept for lagging followers.
 const ENTRIES_MAX: usize = 2_000;
 
-/// See the module.
+/// Checks table sizes. It needs no state.
 #[derive(Debug, Default)]
 pub(crate) struct BoundedResources;
 
 impl BoundedResources {
-    /// Looks at a replica: its shard, and the entries of its log.
+    /// Checks the size of a replica's shard and log.
     pub(crate) fn check_replica(
         &self,
         shard: &Shard,

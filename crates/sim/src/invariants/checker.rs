@@ -36,22 +36,22 @@ pub(crate) struct Applied<'a> {
     pub(crate) group: usize,
     /// The entry.
     pub(crate) entry: &'a Entry,
-    /// What it was answered.
+    /// The replies to the entry.
     pub(crate) replies: &'a Replies,
-    /// The machine after it.
+    /// The state machine after the entry.
     pub(crate) machine: &'a Machine,
     pub(crate) node: usize,
     pub(crate) incarnation: u64,
 }
 
-/// See the module.
+/// The state of all invariants, and their violations so far.
 #[derive(Debug)]
 pub(crate) struct Checker {
     plan: Rc<Plan>,
     findings: Findings,
-    /// States visited.
+    /// The coverage states that were reached.
     pub(crate) reached: Reached,
-    /// P2.
+    /// Token conservation (P2).
     pub(crate) conservation: Conservation,
     overshoot: BoundedOvershoot,
     once: LeaseOnce,
@@ -64,7 +64,7 @@ pub(crate) struct Checker {
     rules: RulesMonotonic,
     resources: BoundedResources,
     denials: NoFalseDenials,
-    /// P5.
+    /// Recovery after faults (P5).
     pub(crate) heals: Heals,
     /// The highest index that any replica has applied, per group.
     newest: BTreeMap<usize, u64>,
@@ -116,7 +116,7 @@ impl Checker {
         }
     }
 
-    /// What was found.
+    /// The violations found so far.
     #[must_use]
     pub(crate) fn findings(&self) -> &[Finding] {
         self.findings.all()
@@ -133,7 +133,7 @@ impl Checker {
         self.incarnations.insert(node, incarnation);
     }
 
-    /// A replica leads.
+    /// Records that a replica leads a term.
     pub(crate) fn leads(&mut self, group: usize, term: u64, node: usize, now: Time) {
         self.granters.leads(group, term, node, now, &mut self.findings);
     }
@@ -149,7 +149,7 @@ impl Checker {
         self.granters.served(group, term, node, now, &mut self.findings);
     }
 
-    /// An entry's answers go out.
+    /// Records that an entry's replies were sent.
     pub(crate) fn acked(&mut self, group: usize, index: u64, term: u64) {
         self.acked.acked(group, index, term);
     }
@@ -165,7 +165,7 @@ impl Checker {
     ) {
         let record = self.once.record(group, id);
         let grants = match reply {
-            // A claim of an id grants nothing, and neither does a peek at another region's share.
+            // Reserving a request id grants no tokens, and neither does a peek at another region's share.
             Reply::Acquired(acquired) => {
                 acquired.admitted && acquired.decisions.iter().any(|decision| decision.granted > 0)
             }
@@ -187,7 +187,7 @@ impl Checker {
         }
     }
 
-    /// A leader admitted units before committing them.
+    /// Records tokens that a leader admitted before committing them.
     pub(crate) fn admitted_from_memory(&mut self, charge: &Charge, now: Time) {
         self.uncommitted += 1;
         self.units += charge.units;
@@ -239,7 +239,7 @@ impl Checker {
         if shard.standing().refill.is_some_and(|lease| lease.rate > RefillRate::NORMAL) {
             self.reached.note(State::RefillReassigned);
         }
-        // No rule set changes a shared counter, and all its shares are metered as one.
+        // No rule set changes a counter that is divided among regions, and all its shares are metered as one.
         touched.retain(|&key| !self.plan.keys[key].is_shared);
         for key in touched {
             self.touched(key, entry, shard, now);
@@ -262,7 +262,8 @@ impl Checker {
         let window = self.plan.bounds.retry_window;
         match (command, reply) {
             (Command::Acquire(acquire), Reply::Acquired(acquired)) => {
-                // Neither a claim of an id nor the echo of another shard's denial has to be remembered.
+                // The reply cache need not keep the reservation of a request id, or a denial repeated from
+                // another shard.
                 let marker =
                     acquire.demands.last().and_then(|last| limit_of(entry, last.limit)).map(Limit::operation);
                 let is_kept = acquire.remember_denial && marker != Some(Operation::BindRefused);
@@ -358,7 +359,7 @@ impl Checker {
         self.overshoot.charged(key, consumed, limit_of(entry, limit).map(Limit::stored).as_ref());
     }
 
-    /// What an entry left of a counter.
+    /// Records a counter's state after an entry.
     fn touched(&mut self, index: usize, entry: &Entry, shard: &Shard, now: Time) {
         let key = self.plan.keys[index].key;
         let Some((under, state)) = shard.counter(key) else {
@@ -383,7 +384,7 @@ impl Checker {
         }
     }
 
-    /// A sidecar spent units of a lease.
+    /// Records tokens that a sidecar spent from a lease.
     pub(crate) fn spent(&mut self, key: Key, lease: LeaseId, units: u64, now: Time) {
         self.conservation.spent(key, lease, units, now, &mut self.findings);
         let root = self.stops.spent(key, lease, now).unwrap_or(lease);
@@ -410,7 +411,7 @@ impl Checker {
         }
     }
 
-    /// A broker consumed units out of its leases for a child.
+    /// Records tokens that a broker spent from its own leases for a child.
     pub(crate) fn spent_by_broker(&mut self, key: Key, units: u64, now: Time) {
         self.conservation.consumed(key, units);
         // The lease, and so its window, is unknown here, so only buckets are metered.
@@ -452,25 +453,25 @@ impl Checker {
         self.rules.adopted(endpoint, incarnation, version, now, &mut self.findings);
     }
 
-    /// A client has its answer.
+    /// Records the verdict that a client received.
     pub(crate) fn answered(&mut self, id: RequestId, verdict: Verdict, groups: BTreeSet<usize>, now: Time) {
         self.once.replied(id, verdict, now, &mut self.findings);
         self.all.replied(id, verdict, groups, (now, self.plan.bounds.retry_window.0));
     }
 
-    /// A group is lost with its region.
+    /// Records that a group is down with its region until `until`.
     pub(crate) fn lost(&mut self, group: usize, until: Time) {
         self.all.lost(group, until);
     }
 
-    /// What became of a request at a sidecar.
+    /// Records the outcome of a check at a sidecar.
     pub(crate) fn decided(&mut self, key: Key, result: CheckResult, now: Time) {
         if key == self.plan.legal().key {
             self.denials.observe(result, &self.plan, now, &mut self.findings);
         }
     }
 
-    /// A client gives a request up.
+    /// Records that a client stopped retrying a request.
     pub(crate) fn gave_up(&mut self, id: RequestId, groups: BTreeSet<usize>) {
         self.unknown.insert(id, groups);
     }
@@ -490,7 +491,7 @@ impl Checker {
         self.resources.bounded(what, held, most, now, &mut self.findings);
     }
 
-    /// Looks at a replica.
+    /// Checks the invariants on one replica's state.
     pub(crate) fn check_replica(&mut self, machine: &Machine, entries: usize, now: Time) {
         if let Some(shard) = machine.shard() {
             self.conservation.check_replica(shard, now, &mut self.findings);
@@ -498,7 +499,8 @@ impl Checker {
         }
     }
 
-    /// The end: replicas as (group, node, applied, serves), with their machines.
+    /// Runs the final checks. Each replica is (group, node, applied index, whether it serves), with its state
+    /// machine.
     pub(crate) fn finish<'a>(
         &mut self,
         replicas: impl Iterator<Item = (usize, usize, u64, bool, &'a Machine)>,
@@ -546,7 +548,7 @@ fn first_limits(plan: &Plan) -> Vec<Limit> {
     plan.keys.iter().map(|key| key.limits[0].clone()).collect()
 }
 
-/// When a counter is fresh at the earliest: what is used beyond a lowered limit is forgiven.
+/// The earliest time at which a counter can have refilled completely. Usage above a lowered limit is dropped.
 fn fresh_at(limit: &Limit, state: &Counter) -> Stamp {
     match state {
         Counter::Bucket(bucket) => {

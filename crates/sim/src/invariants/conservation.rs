@@ -12,7 +12,7 @@ use leasehold_shard::Shard;
 use super::Findings;
 use crate::clocks::Time;
 
-/// See the module.
+/// Tracks granted and spent tokens.
 #[derive(Debug, Default)]
 pub(crate) struct Conservation {
     /// Per key, the tokens charged for waiting requests, and those delivered to them.
@@ -21,22 +21,22 @@ pub(crate) struct Conservation {
 }
 
 impl Conservation {
-    /// A shard consumed units for requests that wait.
+    /// Records tokens that an owner charged for waiting requests.
     pub(crate) fn consumed(&mut self, key: Key, units: u64) {
         self.consumed.entry(key).or_default().0 += units;
     }
 
-    /// Units that an owner consumed came to a request.
+    /// Records that such tokens reached a request.
     pub(crate) fn delivered(&mut self, key: Key, units: u64) {
         self.consumed.entry(key).or_default().1 += units;
     }
 
-    /// A lease, or a part of one, was granted.
+    /// Records the grant of a lease or sub-lease.
     pub(crate) fn lent(&mut self, key: Key, lease: LeaseId, units: u64) {
         self.leases.entry((key, lease)).or_default().0 += units;
     }
 
-    /// Units of it were spent.
+    /// Records a spend, and checks that the lease covers it.
     pub(crate) fn spent(&mut self, key: Key, lease: LeaseId, units: u64, now: Time, findings: &mut Findings) {
         let (granted, spent) = self.leases.entry((key, lease)).or_default();
         *spent += units;
@@ -47,7 +47,7 @@ impl Conservation {
         }
     }
 
-    /// Looks at a replica.
+    /// Checks the token accounting of a replica's ledger.
     pub(crate) fn check_replica(&self, shard: &Shard, now: Time, findings: &mut Findings) {
         if shard.lease_violations() > 0 || !shard.lease_totals().conserved() {
             findings

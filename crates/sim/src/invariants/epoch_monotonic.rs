@@ -9,7 +9,7 @@ use leasehold_placement::ShardMap;
 use super::Findings;
 use crate::clocks::Time;
 
-/// See the module.
+/// Tracks the epochs and maps that nodes have had.
 #[derive(Debug, Default)]
 pub(crate) struct EpochMonotonic {
     maps: BTreeMap<u64, ShardMap>,

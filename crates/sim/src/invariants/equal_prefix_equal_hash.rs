@@ -1,4 +1,5 @@
-//! P4: replicas that applied the same entries answered the same and are in the same state, restored or not.
+//! P4, determinism: replicas that applied the same entries have the same replies and state, also after
+//! restoring a snapshot.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -7,10 +8,10 @@ use super::Findings;
 use crate::clocks::Time;
 use crate::machine::{Machine, Replies};
 
-/// States are compared after every so many entries: hashing walks everything.
+/// The number of entries between state comparisons, because hashing reads the whole state.
 const EVERY: u64 = 64;
 
-/// See the module.
+/// The hashes that replicas are compared against.
 #[derive(Debug, Default)]
 pub(crate) struct EqualPrefixEqualHash {
     answers: BTreeMap<(usize, u64), u64>,
@@ -18,7 +19,7 @@ pub(crate) struct EqualPrefixEqualHash {
 }
 
 impl EqualPrefixEqualHash {
-    /// A replica applied an entry.
+    /// Compares a replica's result for an entry with that of the other replicas.
     pub(crate) fn applied(
         &mut self,
         (group, index, node): (usize, u64, usize),
@@ -38,7 +39,7 @@ impl EqualPrefixEqualHash {
         }
     }
 
-    /// A replica is in a state.
+    /// Compares a replica's state hash with that of the others at the same index.
     pub(crate) fn state(
         &mut self,
         (group, index, node): (usize, u64, usize),
@@ -56,7 +57,7 @@ impl EqualPrefixEqualHash {
     }
 }
 
-/// Cheap to make, and different for different answers.
+/// A cheap hash of an entry's replies.
 fn digest(replies: &Replies) -> u64 {
     use leasehold_shard::Reply;
     let mut hasher = DefaultHasher::new();

@@ -11,7 +11,7 @@ const ADMITTED_LEAST: u64 = 960;
 /// How far a follower may lag at the end, because wallets are still reporting usage.
 const LAG_MAX: u64 = 8;
 
-/// See the module.
+/// Counts the outcomes of requests after recovery.
 #[derive(Debug, Default)]
 pub(crate) struct Heals {
     admitted: u64,

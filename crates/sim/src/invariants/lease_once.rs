@@ -13,20 +13,20 @@ use super::Findings;
 use crate::clocks::Time;
 use crate::ctx::Verdict;
 
-/// What was done under an id.
+/// How a request id was applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
-    /// At which entry.
+    /// The log index of its entry.
     pub(crate) index: u64,
     /// When, on the shard's clock.
     pub(crate) at: Stamp,
-    /// What was answered.
+    /// The reply that the request got.
     pub(crate) reply: Reply,
     /// The leader and its incarnation.
     pub(crate) by: (usize, u64),
 }
 
-/// See the module.
+/// Tracks the reply to each request id.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseOnce {
     records: BTreeMap<(usize, RequestId), Record>,
@@ -37,7 +37,7 @@ pub(crate) struct LeaseOnce {
 }
 
 impl LeaseOnce {
-    /// What was done under an id.
+    /// Looks up how a group applied a request id.
     #[must_use]
     pub(crate) fn record(&self, group: usize, id: RequestId) -> Option<&Record> {
         self.records.get(&(group, id))
@@ -98,7 +98,7 @@ impl LeaseOnce {
             .is_some_and(|all| all.iter().any(|earlier| grants_alike(earlier, reply)))
     }
 
-    /// A client was answered.
+    /// Checks the verdict that a client received.
     pub(crate) fn replied(&mut self, id: RequestId, verdict: Verdict, now: Time, findings: &mut Findings) {
         if matches!(verdict, Verdict::Unknown | Verdict::Full) {
             return;

@@ -46,15 +46,15 @@ const FINDINGS_MAX: usize = 20;
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// Which invariant.
+    /// The invariant's name.
     pub invariant: &'static str,
-    /// When.
+    /// The true time of the violation.
     pub at: Time,
-    /// What happened.
+    /// A description of the violation.
     pub what: String,
 }
 
-/// What was found in one world.
+/// The violations of one simulation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Findings(Vec<Finding>);
 

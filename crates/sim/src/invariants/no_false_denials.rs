@@ -14,14 +14,14 @@ use crate::plan::Plan;
 /// The longest retry time of a denial that only leased tokens cause.
 const RETRY_MAX: RetryAfter = RetryAfter::In(Nanos::from_millis(100));
 
-/// See the module.
+/// Tracks the *legal* caller, which stays within its limit.
 #[derive(Debug, Default)]
 pub(crate) struct NoFalseDenials {
     answered: u64,
 }
 
 impl NoFalseDenials {
-    /// What became of a request of the legal caller.
+    /// Checks the outcome of one of the legal caller's requests.
     pub(crate) fn observe(&mut self, result: CheckResult, plan: &Plan, now: Time, findings: &mut Findings) {
         self.answered += u64::from(result != CheckResult::Waits);
         if let CheckResult::Refused(retry) = result
@@ -37,7 +37,7 @@ impl NoFalseDenials {
         }
     }
 
-    /// The caller must have used its whole capacity, or nothing was shown.
+    /// The caller must have used its whole capacity, or the run proves nothing.
     pub(crate) fn finish(&self, plan: &Plan, now: Time, findings: &mut Findings) {
         let sent = plan.legal().limits[0].cap();
         if self.answered != sent {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::Findings;
 use crate::clocks::Time;
 
-/// See the module.
+/// Tracks the leaders of each group.
 #[derive(Debug, Default)]
 pub(crate) struct OneGranter {
     leaders: BTreeMap<(usize, u64), usize>,
@@ -14,7 +14,7 @@ pub(crate) struct OneGranter {
 }
 
 impl OneGranter {
-    /// A replica leads.
+    /// Records a leader, and checks that its term has no other.
     pub(crate) fn leads(&mut self, group: usize, term: u64, node: usize, now: Time, findings: &mut Findings) {
         let known = *self.leaders.entry((group, term)).or_insert(node);
         if known != node {
@@ -24,13 +24,13 @@ impl OneGranter {
         }
     }
 
-    /// The newest term that anybody leads a group in.
+    /// The highest term in which the group has had a leader.
     #[must_use]
     pub(crate) fn newest(&self, group: usize) -> u64 {
         self.leaders.range((group, 0)..(group + 1, 0)).next_back().map_or(0, |((_, term), _)| *term)
     }
 
-    /// A leader answered, or stamped an answer, from its own state.
+    /// Checks a leader that answered, or took a timestamp, from its local state.
     pub(crate) fn served(
         &mut self,
         group: usize,
@@ -49,7 +49,7 @@ impl OneGranter {
         }
     }
 
-    /// A grant was sent.
+    /// Checks that a grant that was sent is in the log.
     pub(crate) fn replied(
         &mut self,
         in_log: bool,

@@ -8,7 +8,7 @@ use super::Findings;
 use crate::clocks::Time;
 use crate::net::Endpoint;
 
-/// See the module.
+/// Tracks the rules version of each process and counter.
 #[derive(Debug, Default)]
 pub(crate) struct RulesMonotonic {
     known: BTreeMap<(Endpoint, u64), RulesVersion>,

@@ -18,7 +18,7 @@ struct LeaseState {
     last_spend: Option<Time>,
 }
 
-/// See the module.
+/// Tracks when each lease was spent and when it expired.
 #[derive(Debug, Default)]
 pub(crate) struct StopsFirst {
     leases: BTreeMap<(Key, LeaseId), LeaseState>,

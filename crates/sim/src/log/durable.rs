@@ -1,4 +1,5 @@
-//! What a replica starts from: its vote, its last snapshot and the entries after it.
+//! The durable state from which a Raft replica restarts: its vote, its last snapshot and the entries after
+//! it.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -6,7 +7,7 @@ use std::rc::Rc;
 use super::{Entry, Snap};
 use crate::disk::Write;
 
-/// See the module. Entries follow `base` without a gap.
+/// One replica's durable state. Entries follow `base` without a gap.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Durable {
     pub(super) term: u64,

@@ -16,7 +16,7 @@ use crate::rng::Rng;
 const ELECTION_TIMEOUT: Nanos = Nanos::from_millis(400);
 
 impl Replica {
-    /// Time passes.
+    /// Runs the heartbeat and election timers.
     pub(crate) fn tick(&mut self, now: BootTime, rng: &mut Rng) -> Effects {
         let mut out = Effects::default();
         if let Role::Leader(leading) = &mut self.role {

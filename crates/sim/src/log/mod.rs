@@ -22,7 +22,7 @@ use crate::clocks::Time;
 pub(crate) const LEASE: Nanos = Nanos::from_millis(300);
 pub(crate) const HEARTBEAT: Nanos = Nanos::from_millis(100);
 
-/// One entry.
+/// A Raft log entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) index: u64,
@@ -30,29 +30,29 @@ pub(crate) struct Entry {
     pub(crate) term: u64,
     /// The leader's timestamp.
     pub(crate) stamp: Stamp,
-    /// What is applied.
+    /// The payload for the state machine.
     pub(crate) body: Body,
     /// The true time, node and incarnation of the proposal. Only the checker and latency measurements use it.
     pub(crate) proposed: (Time, usize, u64),
 }
 
-/// What an entry carries.
+/// An entry's payload.
 #[derive(Clone, Debug)]
 pub(crate) enum Body {
     /// The no-op entry that starts a term.
     Begin,
-    /// For a shard.
+    /// A shard's commands.
     Shard(std::sync::Arc<leasehold_shard::Entry>),
-    /// For the control group.
+    /// A command for the control group.
     Control(leasehold_control::Command),
-    /// For the control group, from its leader.
+    /// A change of refill leases, which the control leader proposes.
     Refill(leasehold_control::refill::Change),
 }
 
-/// A machine's state after an entry.
+/// A snapshot of a state machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Snap {
-    /// The entry.
+    /// The index of the last entry that it covers.
     pub(crate) index: u64,
     /// Its term.
     pub(crate) term: u64,
@@ -60,12 +60,12 @@ pub(crate) struct Snap {
     pub(crate) content: Content,
 }
 
-/// A machine's state.
+/// The state in a snapshot.
 #[derive(Clone, Debug)]
 pub(crate) enum Content {
-    /// Of a shard.
+    /// A shard and its standing lease.
     Shard(leasehold_shard::Snapshot, leasehold_shard::Standing),
-    /// Of the control group.
+    /// The control state and its refill leases.
     Control(leasehold_control::Snapshot, leasehold_control::refill::Refills),
 }
 
@@ -83,7 +83,7 @@ pub(crate) enum RaftMessage {
         /// Whether the leader requested this election.
         is_transfer: bool,
     },
-    /// A vote given.
+    /// A granted vote.
     Vote {
         /// For which term.
         term: u64,
@@ -96,39 +96,39 @@ pub(crate) enum RaftMessage {
         term: u64,
         /// Index and term of the entry before.
         before: (u64, u64),
-        /// What follows.
+        /// The entries to append.
         entries: Vec<Rc<Entry>>,
-        /// What is committed.
+        /// The leader's commit index.
         commit: u64,
-        /// When it left, by the leader's clock.
+        /// The send time, on the leader's clock.
         sent: BootTime,
     },
-    /// The answer to that.
+    /// The response to `Append`.
     Appended {
         /// The follower's term.
         term: u64,
         /// Whether the previous entry matched. If not, `matched` is where to retry from.
         success: bool,
-        /// Up to where the follower has the leader's entries on disk.
+        /// The follower's durable match index.
         matched: u64,
         /// Echoed from the request.
         sent: BootTime,
     },
-    /// A snapshot, for one that lags too far behind.
+    /// A snapshot, for a follower that lags too far behind.
     Install {
         /// The leader's term.
         term: u64,
-        /// What to start from.
+        /// The leader's snapshot.
         snap: Rc<Snap>,
-        /// When it left, by the leader's clock.
+        /// The send time, on the leader's clock.
         sent: BootTime,
     },
-    /// Stand for election now: the leader of this term steps down.
+    /// A leadership transfer (Raft's `TimeoutNow`): the receiver starts an election at once.
     HandOver {
-        /// That term.
+        /// The term of the leader that steps down.
         term: u64,
     },
-    /// To oneself: entries up to an index are on disk, if the one there is of that term.
+    /// From a replica's own disk: the log is durable up to `index`, if that entry still has `term`.
     Synced {
         /// The index.
         index: u64,

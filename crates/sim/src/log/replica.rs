@@ -1,4 +1,4 @@
-//! One replica of a group: what it knows, its role, and what it has applied.
+//! One replica in the simulator's model of Raft: its log, its role and its applied index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -28,10 +28,10 @@ pub(super) enum Role {
     Leader(Leading),
 }
 
-/// What a leader keeps of each follower.
+/// A leader's replication state for its followers.
 #[derive(Debug)]
 pub(super) struct Leading {
-    /// The entry that began its term.
+    /// The index of the no-op entry that began the term.
     pub(super) begin: u64,
     pub(super) next: BTreeMap<usize, u64>,
     pub(super) matched: BTreeMap<usize, u64>,
@@ -41,13 +41,13 @@ pub(super) struct Leading {
     pub(super) heartbeat_at: BootTime,
 }
 
-/// See the module.
+/// A Raft replica without I/O. Each step returns its [`Effects`].
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(super) me: usize,
     pub(super) peers: Vec<usize>,
     pub(super) log: Durable,
-    /// Up to where the log is on disk.
+    /// The last durable log index.
     pub(super) synced: u64,
     pub(super) commit: u64,
     pub(super) applied: u64,
@@ -55,7 +55,7 @@ pub(crate) struct Replica {
     pub(super) last_contact: Option<BootTime>,
     pub(super) election_at: BootTime,
     pub(super) started: BootTime,
-    /// No room on disk.
+    /// Whether the disk is full.
     pub(crate) full: bool,
 }
 
@@ -81,19 +81,19 @@ impl Replica {
         replica
     }
 
-    /// The term it is in.
+    /// The current term.
     #[must_use]
     pub(crate) const fn term(&self) -> u64 {
         self.log.term
     }
 
-    /// What it has applied.
+    /// The index of the last applied entry.
     #[must_use]
     pub(crate) const fn applied(&self) -> u64 {
         self.applied
     }
 
-    /// Entries held.
+    /// The number of entries in the log.
     #[must_use]
     pub(crate) fn entries(&self) -> usize {
         self.log.entries.len()
@@ -109,19 +109,19 @@ impl Replica {
         }
     }
 
-    /// Whether it takes itself for the leader.
+    /// Whether the replica is in the leader role. It may have been deposed without knowing.
     #[must_use]
     pub(crate) const fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// Whether it leads and has applied all of the terms before.
+    /// Whether the replica leads and has applied all entries of earlier terms.
     #[must_use]
     pub(crate) fn serves(&self) -> bool {
         matches!(&self.role, Role::Leader(leading) if self.applied >= leading.begin)
     }
 
-    /// Whether it may answer from its own state: a majority elects nobody else now.
+    /// Whether the replica holds the leader lease, and so may answer from its own state.
     #[must_use]
     pub(crate) fn holds_lease(&self, now: BootTime) -> bool {
         let Role::Leader(leading) = &self.role else { return false };

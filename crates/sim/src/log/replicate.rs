@@ -14,7 +14,7 @@ use crate::rng::Rng;
 const ENTRIES_MAX: usize = 64;
 
 impl Replica {
-    /// Proposes an entry; its index, if this replica leads and its disk has room.
+    /// Proposes an entry, and returns its index if this replica leads and its disk has room.
     pub(crate) fn propose(
         &mut self,
         body: Body,

@@ -1,4 +1,4 @@
-//! Clients' checks, each under one or several limits.
+//! Handles clients' checks on a simulated node. A check has one or several limits.
 
 use leasehold_limit::{Ask, CommitMode};
 use leasehold_model::{Key, RequestId};
@@ -10,11 +10,11 @@ use crate::clocks::{MILLI, Time};
 use crate::ctx::{Ctx, Message, Verdict};
 use crate::net::Endpoint;
 
-/// A check is tried for so long.
+/// How long the node retries a check.
 const CHECK_BUDGET: Time = 1_500 * MILLI;
 
 impl Node {
-    /// A client asks. Without an id, leaders may answer from memory.
+    /// Routes a client's check. Without an id, leaders may answer from memory.
     pub(crate) fn check(
         &mut self,
         client: usize,

@@ -1,6 +1,6 @@
 //! The product's router in a simulated node: its host, and an executor for its tasks.
 //!
-//! Invariant: tasks run in the order in which they are woken, so the seed still decides everything.
+//! Invariant: tasks run in the order in which they are woken, so the seed still determines the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -25,12 +25,12 @@ pub(super) type Finished = (Purpose, Result<Vec<Reply>, Unanswered>);
 pub(super) struct Shared {
     pub(super) now: Time,
     pub(super) control: Arc<Control>,
-    /// By group.
+    /// Each group's possible leaders.
     pub(super) leaders: Vec<Leaders>,
     pub(super) finished: Vec<Finished>,
     /// Transfers that have ended, each with its group and the reply.
     pub(super) transferred: Vec<(usize, Transfer, Option<Reply>)>,
-    /// Requests of which a rollback was given up.
+    /// Requests whose rollback was abandoned.
     pub(super) stranded: Vec<RequestId>,
     random: u128,
     spawned: Vec<(Option<RequestId>, Task)>,
@@ -41,7 +41,7 @@ pub(super) struct Shared {
     running: BTreeMap<RequestId, usize>,
 }
 
-/// See the module.
+/// Gives the router virtual time, seeded randomness and tasks.
 pub(super) struct SimHost {
     node: NodeId,
     retry_window: Nanos,

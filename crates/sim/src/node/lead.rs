@@ -1,4 +1,5 @@
-//! A group's replica as its leader serves it. For a shard that is the product's [`Leader`] over the simulated log.
+//! Serves requests for the groups that a simulated node leads. A shard runs the production [`Leader`] over
+//! the simulated log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,11 +17,11 @@ use crate::machine::{Machine, Replies};
 use crate::net::Endpoint;
 use crate::reached::State;
 
-/// One replica and its machine.
+/// One Raft replica and its state machine.
 #[derive(Debug)]
 pub(crate) struct HostedGroup {
     pub(crate) replica: Replica,
-    /// What it applies to.
+    /// The state machine that committed entries are applied to.
     pub(crate) machine: Machine,
     leader: Leader<(Caller, Arc<Batch>)>,
     /// Commands for the control group, one for each entry.
@@ -33,7 +34,7 @@ pub(crate) struct HostedGroup {
 struct InFlight {
     index: u64,
     term: u64,
-    /// Of a control command.
+    /// The sender, if the entry is a control command.
     caller: Option<Caller>,
 }
 
@@ -122,7 +123,7 @@ impl Node {
         let now = self.boot(ctx);
         let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
         if !hosted.replica.holds_lease(now) {
-            // What is in flight may still be committed.
+            // The entry in flight may still be committed.
             let unknown = hosted.in_flight.take().and_then(|in_flight| in_flight.caller);
             let unsent: Vec<_> = hosted.commands.drain(..).collect();
             hosted.leader.failed(AttemptError::Unknown);
@@ -184,7 +185,7 @@ impl Node {
         closed.unwrap_or(true)
     }
 
-    /// An entry was applied here.
+    /// Handles an entry that the local replica has applied.
     pub(super) fn applied(&mut self, group: usize, entry: &Entry, replies: Replies, ctx: &mut Ctx) {
         let level = self.runtime.shared().control.feature_level();
         let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };

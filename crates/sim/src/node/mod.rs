@@ -42,7 +42,7 @@ const SYNC: Time = MILLI;
 /// Entries that followers may lack without needing a snapshot.
 const KEPT_ENTRIES: u64 = 20;
 
-/// See the module.
+/// A node process and its machine.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) id: usize,
@@ -130,7 +130,7 @@ impl Node {
         ctx.at(first, Event::Tick { node: self.id, incarnation: self.incarnation });
     }
 
-    /// Its process is killed, and with it what wasn't on disk.
+    /// Kills the process, which loses all state that is not on disk.
     pub(crate) fn crash(&mut self, torn: bool, ctx: &mut Ctx) {
         self.up = false;
         self.hosted_groups.clear();
@@ -148,7 +148,7 @@ impl Node {
         ctx.trace(|| format!("node {} is killed", self.id));
     }
 
-    /// Its boot-time.
+    /// Reads the machine's boot clock.
     #[must_use]
     pub(crate) fn boot(&self, ctx: &Ctx) -> BootTime {
         self.clocks.boot(ctx.now)
@@ -160,7 +160,7 @@ impl Node {
         spec(key, &self.rules, plan)
     }
 
-    /// Time passes.
+    /// Runs the node's periodic work.
     pub(crate) fn tick(&mut self, ctx: &mut Ctx) {
         ctx.at(ctx.now + TICK, Event::Tick { node: self.id, incarnation: self.incarnation });
         self.ticks += 1;
@@ -179,7 +179,7 @@ impl Node {
         }
     }
 
-    /// A message of a replica comes.
+    /// Handles a Raft message.
     pub(crate) fn log(
         &mut self,
         group: usize,
@@ -205,7 +205,7 @@ impl Node {
         self.apply_effects(group, out, ctx);
     }
 
-    /// A sync is done.
+    /// Handles a completed disk sync.
     pub(crate) fn synced(&mut self, ctx: &mut Ctx) {
         for (group, then) in self.disk.synced() {
             self.send_raft(group, then, ctx);
@@ -312,20 +312,20 @@ impl Node {
         self.poll_broker(Output::default(), ctx);
     }
 
-    /// Lets another replica lead.
+    /// Transfers a group's leadership to `to`.
     pub(crate) fn hand_over(&mut self, group: usize, to: usize, ctx: &mut Ctx) {
         let Some(hosted) = self.hosted_groups.get_mut(&group) else { return };
         let out = hosted.replica.hand_over(to);
         self.apply_effects(group, out, ctx);
     }
 
-    /// Its disk is full, or has room again.
+    /// Sets whether the disk is full.
     pub(crate) fn fill(&mut self, full: bool) {
         self.disk.full = full;
         self.hosted_groups.values_mut().for_each(|hosted| hosted.replica.full = full);
     }
 
-    /// The node's own idea of who leads a group.
+    /// The group's leader, as far as this node knows.
     fn leader(&self, group: usize) -> Option<usize> {
         let own = self.hosted_groups.get(&group).and_then(|hosted| hosted.replica.leader());
         own.or_else(|| self.hints.get(&group).copied())
@@ -342,7 +342,7 @@ pub(crate) fn spec(key: Key, rules: &Rules, plan: &Plan) -> LimitSpec {
     LimitSpec { tenant, version: rules.version, since: rules.since, limit }
 }
 
-/// Which group has a key.
+/// The group that owns a key.
 #[must_use]
 pub(crate) fn group_of(key: Key, plan: &Plan) -> usize {
     usize::try_from(plan.shards.of(key).0).unwrap_or(0) + 1

@@ -1,4 +1,5 @@
-//! Refill leases: every node has the control leader confirm its state, and the leader reassigns a lost region's refill.
+//! Refill leases on a simulated node. A node renews its lease by asking the control leader to *confirm* that
+//! its state is current. That leader also reassigns the refill of a lost region.
 
 use leasehold_control::Control;
 use leasehold_control::refill::{Change, Planner};
@@ -8,19 +9,19 @@ use leasehold_shard::RefillLease;
 use super::{Node, node_id};
 use crate::ctx::{Ctx, Message};
 
-/// What a node keeps in memory.
+/// A node's in-memory state for refill leases.
 #[derive(Debug, Default)]
 pub(super) struct Refill {
-    /// When the newest request was sent that the control leader has confirmed.
+    /// The send time of the newest request that the control leader has confirmed.
     confirmed: Option<BootTime>,
-    /// With the term that it serves.
+    /// The control leader's refill planner, and the Raft term that it belongs to.
     planner: Option<(u64, Planner)>,
-    /// For the control group's next entry.
+    /// The change to propose in the control group's next entry.
     pub(super) due: Option<Change>,
 }
 
 impl Node {
-    /// Asks for a confirmation and, on the control leader, plans.
+    /// Requests a confirmation. On the control leader, also plans the next change.
     pub(super) fn renew_refill(&mut self, ctx: &mut Ctx) {
         let control = self.runtime.shared().control.clone();
         if control.leased_shares().is_none() {

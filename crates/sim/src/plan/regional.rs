@@ -1,4 +1,5 @@
-//! Worlds in which every region holds shards, and counts its share of most limits.
+//! Plans for multi-region simulations, in which every region holds shards and counts its share of most
+//! limits.
 
 use std::collections::BTreeSet;
 
@@ -11,19 +12,20 @@ use super::{KeyPlan, Plan, WRITE_BEHIND_KEYS, indices};
 use crate::clocks::MILLI;
 use crate::rng::Rng;
 
-/// Requests a second of a sidecar's own users at `100/min`, in thousandths. Bursts add half as much again.
+/// The request rates of a sidecar's own users under `100/min`, in thousandths per second. Bursts add half as
+/// much again.
 const USER_MILLI_RATES: [u64; 3] = [900, 100, 100];
-/// The same of the tenant that all sidecars share.
+/// The request rate of the tenant that all sidecars share, in the same unit.
 const TENANT_MILLI_RATE: u64 = 2_000;
 
 impl Plan {
-    /// The same world in two or three regions of three nodes. The counters that no rule set changes are shared, if their
-    /// algorithm allows it.
+    /// Spreads this plan over two or three regions of three nodes. The counters that no rule set changes are
+    /// divided into regional shares, if their algorithm allows it.
     pub(super) fn regional(mut self) -> Self {
         let regions = Rng::new(self.seed).pick(&[2, 3, 3]).to_owned();
         for (index, planned) in self.keys[..WRITE_BEHIND_KEYS].iter_mut().enumerate() {
             if index % 8 == 1 {
-                // Shares of one or two tokens, which keep a surplus.
+                // Shares of one or two tokens, which exercise `limit::Surplus`.
                 let limit = Limit::new(Algorithm::TokenBucket { burst: 4 }, 4, Nanos::from_secs(8));
                 planned.limits.fill(limit.expect("a valid limit"));
                 planned.milli_rate = 200;
@@ -65,7 +67,7 @@ impl Plan {
         }
     }
 
-    /// Shards are at home in the regions by turns, as in a new cluster.
+    /// Assigns home regions to shards round-robin, as in a new cluster.
     fn spread(self, regions: u8, nodes: usize) -> Self {
         let count = if nodes > 3 * usize::from(regions) { nodes } else { regions.into() }.next_power_of_two();
         let by_shard: Vec<u8> = (0..regions).cycle().take(count).collect();
@@ -80,7 +82,8 @@ impl Plan {
         }
     }
 
-    /// The counter that a request from `region` is charged to. With an id it has no region, and goes to the key's home.
+    /// The counter that a request from `region` is charged to. A request with an id passes `None`, and goes
+    /// to the key's home region.
     #[must_use]
     pub(crate) fn counter(&self, index: usize, region: Option<usize>) -> Key {
         let KeyPlan { key, is_shared, .. } = self.keys[index];

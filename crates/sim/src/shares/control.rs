@@ -1,4 +1,5 @@
-//! The control group of a scenario: the product's state and planner, and what each region's node has of them.
+//! The control group of a regional-share scenario: the production state and refill planner, and each region's
+//! copy of that state.
 
 use leasehold_control::refill::Planner;
 use leasehold_control::{Cluster, ClusterId, Command, Control, NodeRecord};
@@ -46,7 +47,7 @@ impl ControlGroup {
         Self { leader, planner: Planner::new(BootTime(now_ns)), nodes }
     }
 
-    /// A region's request reaches the leader. The reply and the log may be lost.
+    /// Delivers a region's request to renew its refill lease. The reply and the log entries may be lost.
     pub(super) fn request(&mut self, region: usize, now_ns: u64, is_answered: bool) {
         let (applied, requested_ns) = &mut self.nodes[region];
         self.planner.requested(NodeId(region as u64), applied.refills().version, BootTime(now_ns));
@@ -68,7 +69,7 @@ impl ControlGroup {
         self.planner = Planner::new(BootTime(now_ns));
     }
 
-    /// The lease for a region's entry with timestamp `at`.
+    /// The refill lease for a region's entry with timestamp `at`.
     pub(super) fn lease(&self, region: usize, now_ns: u64, at: Stamp) -> Option<RefillLease> {
         let (applied, requested_ns) = &self.nodes[region];
         let grant =

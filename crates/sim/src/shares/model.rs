@@ -1,4 +1,5 @@
-//! Every order of a few steps in two regions with two units each. After each sequence both shares are drained.
+//! An exhaustive model of transfers between regional shares. It runs every order of a few steps in two
+//! regions with two tokens each, and then uses up both shares.
 
 use std::collections::VecDeque;
 
@@ -161,7 +162,7 @@ impl World {
         self.regions[region].submit(self.now_ns, spec, command, &Ticket::Caller(0));
     }
 
-    /// Commits what a region has to, and collects what it sends.
+    /// Commits a region's pending entries, and collects its outgoing messages.
     fn settle(&mut self, index: usize) {
         let region = &mut self.regions[index];
         while let Next::Propose(_) = region.poll(self.now_ns) {

@@ -1,4 +1,4 @@
-//! One region: a shard, its leader and its clock.
+//! One region in the simulations of regional shares: a shard, its leader and its clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use leasehold_shard::{
 /// Who waits for a reply.
 #[derive(Clone, Debug)]
 pub(super) enum Ticket {
-    /// A caller, with a number of the world's choice.
+    /// A caller, identified by a number that the simulation chooses.
     Caller(usize),
-    /// The leader of this region.
+    /// The leader of the region with this index, which sent the transfer.
     Region(usize, Box<Transfer>),
 }
 
 pub(super) struct Region {
     pub(super) spec: LimitSpec,
-    /// How far its clock is behind.
+    /// How far the region's clock is behind simulated time.
     lag_ns: u64,
     leader: Leader<Ticket>,
     shard: Shard,
@@ -49,12 +49,12 @@ impl Region {
         }
     }
 
-    /// The world's time of one of its timestamps.
+    /// Converts one of the region's timestamps to simulated time.
     pub(super) const fn world_ns(&self, at: Stamp) -> u64 {
         at.0 + self.lag_ns
     }
 
-    /// Its timestamp at the world's time.
+    /// Converts simulated time to the region's timestamp.
     pub(super) const fn stamp(&self, now_ns: u64) -> Stamp {
         Stamp(now_ns - self.lag_ns)
     }
@@ -84,7 +84,7 @@ impl Region {
         }
     }
 
-    /// Takes over usage from the region `from`.
+    /// Charges the usage that the region `from` transfers to this share.
     pub(super) fn charge(&mut self, now_ns: u64, from: usize, transfer: Transfer) {
         let (spec, command) = (transfer.spec.clone(), acquire(transfer.key, transfer.ask));
         self.submit(now_ns, spec, command, &Ticket::Region(from, Box::new(transfer)));

@@ -1,4 +1,5 @@
-//! Regions 60 to 150 ms apart in virtual time, with callers that cannot wait for another region.
+//! Scenarios of traffic and outages for a limit that is divided into regional shares. Regions are 60 to 150
+//! ms apart in virtual time, and callers cannot wait for another region.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,9 +14,9 @@ use crate::rng::Rng;
 /// One request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Arrival {
-    /// Since the start.
+    /// The time since the scenario's start.
     pub at_ms: u64,
-    /// Where it arrives.
+    /// The region that receives the request.
     pub region: u8,
     /// Whose counter it is charged to.
     pub user: u64,
@@ -26,7 +27,7 @@ pub struct Arrival {
 pub struct Outage {
     /// The region.
     pub region: u8,
-    /// Since the start.
+    /// The period, measured from the scenario's start.
     pub during_ms: Range<u64>,
     /// Whether it is stopped, and not only cut off.
     pub is_stopped: bool,
@@ -48,15 +49,15 @@ pub struct Scenario {
     pub limit: Limit,
     /// How many regions share it.
     pub regions: u8,
-    /// In any order.
+    /// The requests, in any order.
     pub arrivals: Vec<Arrival>,
-    /// They may overlap.
+    /// The outages, which may overlap.
     pub outages: Vec<Outage>,
     /// The seed of lost and late messages, elections and clock offsets. `None`: there are none.
     pub faults: Option<u64>,
 }
 
-/// What came of a scenario.
+/// The results of a scenario.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Measured {
     /// Requests that were admitted.
@@ -65,9 +66,9 @@ pub struct Measured {
     pub exact: u64,
     /// Admitted requests beyond the limit.
     pub overshoot: u64,
-    /// Requests that were refused while tokens were on their way.
+    /// Requests that were denied while a transfer was in progress.
     pub provisional: u64,
-    /// Requests that were told not to come back for a second or more.
+    /// Denials with a retry time of a second or more.
     pub long_denials: u64,
     /// Requests between regions.
     pub transfers: u64,
@@ -149,7 +150,7 @@ impl Scenario {
         Self { limit: limit.expect("a valid limit"), regions, arrivals, outages, faults: Some(seed) }
     }
 
-    /// Plays it to the end.
+    /// Runs the scenario to its end.
     ///
     /// # Panics
     /// If the limit does not divide among the regions.

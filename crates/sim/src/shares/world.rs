@@ -1,4 +1,4 @@
-//! Plays a [`Scenario`]: one event queue for all regions and their control group.
+//! Runs a [`Scenario`] of regional shares, with one event queue for all regions and their control group.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub(super) struct World<'a> {
     rng: Option<Rng>,
     regions: Vec<Region>,
     control: ControlGroup,
-    /// The last arrival.
+    /// The time of the last request.
     end_ns: u64,
     /// When each region is polled next.
     polls: Vec<Option<u64>>,
@@ -92,7 +92,7 @@ impl<'a> World<'a> {
         Measured { overshoot, ..self.measured }
     }
 
-    /// Returns the region that it happened in.
+    /// Handles an event, and returns its region.
     fn handle(&mut self, event: Event) -> usize {
         match event {
             Event::Arrive(index) if self.is_stopped(self.scenario.arrivals[index].region.into()) => {
@@ -154,7 +154,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Those that affect a region now.
+    /// The outages that affect a region now.
     fn outages(&self, region: usize) -> impl Iterator<Item = &Outage> {
         let now_ms = (self.now_ns - START_NS) / MILLI;
         let affects = move |outage: &&Outage| {
@@ -167,7 +167,7 @@ impl<'a> World<'a> {
         self.outages(region).any(|outage| outage.is_stopped)
     }
 
-    /// Schedules what a region has to do next, and what it sends.
+    /// Schedules a region's next poll and its outgoing messages.
     fn settle(&mut self, index: usize) {
         let lease = self.control.lease(index, self.now_ns, self.regions[index].stamp(self.now_ns));
         self.regions[index].set_refill(lease);
