@@ -1,4 +1,5 @@
-//! Checks a history against the invariants. Each is a pure function from the history to its violations.
+//! Checks a run's recorded events (its *history*) against the invariants. Each is a pure function from the
+//! history to its violations.
 //!
 //! An operation took effect at an unknown time between its request and its response, and a violation must hold for every
 //! such time. An operation with an unknown outcome is ignored unless the owners' reply caches resolve it.
@@ -175,7 +176,7 @@ pub(crate) struct Checked {
 }
 
 impl Checked {
-    /// Checks a history, and the figures of its rules.
+    /// Checks a history, and the per-rule statistics derived from it.
     pub(crate) fn of(history: &History, rules: &[RuleFigures]) -> Self {
         let applies = |invariant: &&Invariant| match history.run.mode {
             Mode::Scenario => true,

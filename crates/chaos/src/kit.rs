@@ -1,4 +1,4 @@
-//! Real processes and the means to observe them, shared with the workspace's integration tests.
+//! A toolkit that starts and observes real processes, shared with the workspace's integration tests.
 //!
 //! Every wait has a deadline, and a child process ends with its owner. Nothing here knows how a limit is decided.
 

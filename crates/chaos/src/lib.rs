@@ -1,7 +1,8 @@
 //! The harness behind `leasehold chaos`: starts a real cluster, sends load, injects faults and judges the result.
 //!
-//! A run writes a history. The checks and the report read only that. A program that runs scenarios must have the
-//! `node` and `edge` commands of `leasehold`, because the harness starts it again for each process.
+//! A run records its events in a *history* file. The checks and the report read only that. A program that
+//! runs scenarios must have the `node` and `edge` commands of `leasehold`, because the harness starts it
+//! again for each process.
 
 mod check;
 mod faults;
@@ -33,7 +34,7 @@ pub use scenario::{Scenario, ScenarioError, Settings};
 pub use traffic::player::{Endpoint, Response, Transport};
 pub use workload::{Attributes, RATE_MAX, REQUESTS_MAX, Workload};
 
-/// The name of each invariant, and the guarantee that it defends.
+/// The name of each invariant, and the guarantee that it checks.
 pub fn invariants() -> impl Iterator<Item = (&'static str, &'static str)> {
     check::INVARIANTS.iter().map(|invariant| (invariant.name, invariant.guarantee))
 }

@@ -1,4 +1,5 @@
-//! The figures of each rule: overshoot, false denials, fail-open admissions and failover time.
+//! The *meter* computes each rule's statistics: overshoot, false denials, fail-open admissions and failover
+//! time.
 //!
 //! They come from the history alone, by arithmetic that shares nothing with the limiter's.
 
@@ -17,7 +18,7 @@ use crate::check::undershoot::by_key;
 use crate::history::{BusyPeriods, Call, History, Limit, Name, Outcome};
 use crate::kit::bound::Operation;
 
-/// What one rule did in a run.
+/// One rule's statistics for a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct RuleFigures {
@@ -25,7 +26,7 @@ pub struct RuleFigures {
     pub domain: String,
     /// Its name.
     pub rule: String,
-    /// Its numbers, as a rule file spells them.
+    /// Its limit, as a rule file spells it.
     pub limit: String,
     /// Requests that it applied to.
     pub requests: u64,
@@ -39,7 +40,7 @@ pub struct RuleFigures {
     pub overshoot_granted: u64,
     /// Requests refused in a healthy cluster although they fit. `None` if the rules changed during the run.
     pub false_denials: Option<u64>,
-    /// The same where a fault may be the cause.
+    /// Requests refused although they fit, where a fault may be the cause.
     pub fault_denials: Option<u64>,
     /// Requests admitted by `allow` or `best_effort`, without the counter's owner.
     pub fail_open: u64,
@@ -72,7 +73,7 @@ pub(crate) fn failed_open(call: &Call) -> bool {
     call.outcome == Outcome::Allowed && !is_charged(call)
 }
 
-/// The figures of every rule that had traffic.
+/// The statistics of every rule that had traffic.
 pub(crate) fn by_rule(history: &History) -> Vec<RuleFigures> {
     by_rule_without(history, &BusyPeriods::NONE)
 }

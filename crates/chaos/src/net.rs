@@ -35,7 +35,7 @@ pub(crate) struct LinkFaults {
     /// These packets get three times the delay, so that later ones overtake them.
     pub(crate) reorder_percent: u8,
     pub(crate) delay: Duration,
-    /// The most random delay that is added.
+    /// The maximum random extra delay.
     pub(crate) jitter: Duration,
     /// The bandwidth, if it is limited.
     pub(crate) kbit_per_s: Option<NonZeroU64>,
@@ -52,7 +52,7 @@ pub(crate) enum Net {
         /// How many nodes there are.
         nodes: usize,
     },
-    /// All packets of all namespaces.
+    /// The switch that carries all packets between the namespaces.
     Namespaces(Switch),
 }
 

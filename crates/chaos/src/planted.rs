@@ -44,7 +44,7 @@ fn chosen(names: &[String]) -> anyhow::Result<Vec<(Bug, &'static str)>> {
 pub struct Trial {
     /// The planted bug.
     pub bug: Bug,
-    /// The scenario that is made for it.
+    /// The scenario that should catch the bug.
     pub scenario: &'static str,
     /// How long into the faults the run failed, and its first reason. `None` if the bug was not caught.
     pub caught: Option<(Duration, String)>,

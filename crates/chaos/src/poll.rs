@@ -76,7 +76,7 @@ impl Poller {
             for shard in &status.shards {
                 for replica in &shard.group.replicas {
                     let Some(index) = status.place(replica.node) else { continue };
-                    // The hash is of the state after an entry that may be newer than the other figures.
+                    // The hash is of the state after an entry that may be newer than the other fields.
                     let hash =
                         replica.hash.as_ref().and_then(|hash| Some((hash.applied?, hash.hash.clone())));
                     let Some(applied) = hash.as_ref().map(|(applied, _)| *applied).or(replica.applied) else {

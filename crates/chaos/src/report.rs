@@ -1,4 +1,5 @@
-//! The result of a run, from its history alone: a verdict, figures by rule, and a section of the HTML report.
+//! The result of a run, from its history alone: a verdict, statistics by rule, and a section of the HTML
+//! report.
 
 mod failover;
 mod faults;
@@ -25,10 +26,11 @@ use crate::meter::{self, RuleFigures};
 
 pub use page::html;
 
-/// Findings of one invariant that are listed. The history has all.
+/// The most violations listed per invariant. All can be found from the history.
 const FINDINGS_MAX: usize = 10;
 
-/// Restarting a node keeps a small machine busy for less of a run than this.
+/// The report warns if the machine was busy for this percentage of a run. Restarting a node on a small
+/// machine stays below it.
 const BUSY_PERCENT_WARNED: u64 = 20;
 
 /// How a run ended, from best to worst.
@@ -46,7 +48,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// As JSON spells it.
+    /// The verdict's name in JSON.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -65,13 +67,13 @@ pub struct Report {
     pub scenario: String,
     /// The seed that repeats its random choices.
     pub seed: u64,
-    /// How it ended.
+    /// How the run ended.
     pub verdict: Verdict,
-    /// Why it did not pass.
+    /// Why the run did not pass.
     pub reasons: Vec<String>,
-    /// What it did not test.
+    /// What the run did not test.
     pub warnings: Vec<String>,
-    /// The figures of each rule that had traffic.
+    /// The statistics of each rule that had traffic.
     pub rules: Vec<RuleFigures>,
     /// From the start of the fault phase to the first violation.
     #[serde(skip)]

@@ -1,4 +1,5 @@
-//! One run: faults, recovery and a steady phase under load, or only a measurement of the user's endpoints.
+//! Executes one run under load: a fault phase, recovery, and a *steady* phase in which requests must be
+//! decided again. A run can also only measure the user's endpoints.
 //!
 //! Invariant: a run ends. Every phase and load has a bound, and dropping a run ends its processes.
 
@@ -31,7 +32,7 @@ use crate::traffic::player::{Endpoint, Player};
 use crate::workload::Workload;
 use crate::world::World;
 
-/// A run's history in its folder.
+/// The name of the history file in a run's folder.
 const HISTORY: &str = "history.jsonl";
 
 /// By then every load has begun and every sidecar holds a lease.
@@ -70,7 +71,7 @@ pub struct Runner {
 }
 
 impl Scenario {
-    /// About how long it sends load.
+    /// The approximate time for which the scenario sends load.
     #[must_use]
     pub fn length(&self) -> Duration {
         WARM_UP + self.fault_phase() + self.leases_end() + Duration::from_secs(self.phases.steady_s)
@@ -82,7 +83,7 @@ impl Scenario {
 }
 
 impl Runner {
-    /// With seed 1, keeping nothing.
+    /// A runner with seed 1 that keeps no files.
     #[must_use]
     pub const fn new(progress: Progress) -> Self {
         Self { seed: 1, out: None, version: String::new(), program: None, progress, planted: None }
@@ -97,7 +98,7 @@ impl Runner {
         Box::pin(self.run_scenario(scenario, workload))
     }
 
-    /// Sends `workload` to endpoints for `length`, and starts and breaks nothing.
+    /// Sends `workload` to endpoints for `length`, without starting processes or injecting faults.
     ///
     /// # Errors
     /// When an endpoint rejects the requests or has other rules.
@@ -307,7 +308,7 @@ async fn phases(scenario: &Scenario, seed: u64, world: &mut World, record: &Reco
     Ok(())
 }
 
-/// The phases under the scenario's own loads, then the look-ups that tell what was charged.
+/// Runs the phases under the scenario's own loads, then looks up which requests were charged.
 async fn with_loads(scenario: &Scenario, seed: u64, world: &mut World, record: &Record) -> io::Result<()> {
     let admins = world.poller().nodes.into_iter().map(|(_, admin)| admin).collect();
     let (nodes, edges) = (world.node_listeners(), world.edge_listeners());

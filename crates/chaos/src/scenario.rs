@@ -236,16 +236,16 @@ pub(crate) struct Expectations {
     pub(crate) memory_max_mib: Option<u64>,
     /// Open file descriptors per process. The default is twice what any scenario needs.
     pub(crate) descriptors_max: Option<u64>,
-    /// Per rule, in a healthy cluster.
+    /// The most false denials per rule, in a healthy cluster.
     pub(crate) false_denials_max: Option<u64>,
-    /// Per rule.
+    /// The most fail-open admissions per rule.
     pub(crate) fail_open_max: Option<u64>,
-    /// States without which the run is inconclusive.
+    /// Coverage states without which the run is inconclusive.
     #[serde(default)]
     pub(crate) must_reach: Vec<String>,
 }
 
-/// Something that a machine may not have.
+/// A capability that a scenario needs and a machine may lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Need {
     Namespaces,
@@ -256,7 +256,7 @@ pub(crate) enum Need {
 }
 
 impl Need {
-    /// For messages.
+    /// The capability's name in messages.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Namespaces => "root, for network namespaces (with ip, nsenter, unshare and setpriv)",
@@ -359,7 +359,7 @@ impl Scenario {
         &self.about
     }
 
-    /// What it needs that a machine may not have.
+    /// The capabilities that the scenario needs and a machine may lack.
     #[must_use]
     pub fn requirements(&self) -> Vec<&'static str> {
         self.needs().into_iter().map(Need::name).collect()

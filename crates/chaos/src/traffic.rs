@@ -235,7 +235,7 @@ impl Traffic {
         let charged = match again.outcome {
             Outcome::Allowed if !again.degraded => check.keys.clone(),
             Outcome::OverLimit | Outcome::DeniedByOther => Vec::new(),
-            // It stays unknown.
+            // The outcome stays unknown.
             Outcome::Allowed | Outcome::Unavailable | Outcome::Unknown => return,
         };
         let (at, id) = (self.shared.record.now_ns(), request.id.clone().unwrap_or_default());

@@ -33,7 +33,7 @@ const NAMED_MAX: usize = 10;
 /// Names and values, in order.
 pub type Attributes = Vec<(String, String)>;
 
-/// A domain, a rule, and its own numbers or those of an override.
+/// A domain, a rule, and the rule's own limit or that of an override.
 type LimitId = (Arc<str>, Arc<str>, Arc<leasehold_limit::Limit>);
 
 /// Rules and the requests to send under them.
@@ -44,7 +44,7 @@ pub struct Workload {
     pub(crate) timeout: Duration,
     /// In the order of their times.
     pub(crate) requests: Vec<Request>,
-    /// From the last request until they are repeated.
+    /// The pause after the last request, before all are repeated.
     pub(crate) pause: Duration,
     /// The limits that the requests have.
     limits: BTreeMap<LimitId, Limit>,
@@ -167,7 +167,7 @@ impl Workload {
     }
 }
 
-/// A limit's declared numbers, for the meter.
+/// Describes a limit's configured parameters for the history.
 fn describe(Matched { rule, limit, escrow, .. }: &Matched) -> Limit {
     let (algorithm, burst) = match limit.algorithm() {
         Algorithm::TokenBucket { burst } => (history::Algorithm::TokenBucket, *burst),

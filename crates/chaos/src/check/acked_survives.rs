@@ -13,7 +13,7 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     found
 }
 
-/// The last state that each process reported from the steady phase on.
+/// The last state that each process reported in or after the steady phase, which follows recovery.
 fn last_states(history: &History) -> Vec<&State> {
     let Some(steady) = history.began(PhaseName::Steady) else { return Vec::new() };
     let mut last: BTreeMap<&str, &State> = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! Checks recovery: the keys of a killed owner fail over in time, and in the steady phase requests are decided again without
-//! an operator.
+//! Checks recovery: the keys of a killed owner fail over in time, and in the steady phase, after all faults
+//! have ended, requests are decided again without an operator.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +60,7 @@ struct Tracker {
     idle: u64,
     /// Whether the latest call was degraded, or refused without a known reason.
     unserved: bool,
-    /// Until an owner decided.
+    /// The time until an owner decided a check again.
     after: Option<u64>,
     /// Whether a correct refusal can last long, as until the end of a window.
     refusals_last: bool,

@@ -49,7 +49,8 @@ pub(super) fn findings(history: &History) -> Vec<Finding> {
     findings
 }
 
-/// A request id may get the answer of an earlier time, and of several limits any may be the one that refused.
+/// Whether a denial says that its counter is used up now. A request with an id may get a cached answer, and
+/// with several limits any may have refused.
 fn claims_used_up(history: &History, call: &Call) -> bool {
     call.outcome == Outcome::OverLimit
         && !call.degraded

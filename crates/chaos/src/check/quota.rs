@@ -88,7 +88,7 @@ fn unrefilled(history: &History, key: Name) -> Option<(&Limit, u64)> {
         }
         // An entry expires after one period.
         Algorithm::SlidingLog => (u128::from(history.end()), limit.amount),
-        // A window may end at any time, and a shaper reports turns instead of usage.
+        // A window may end at any time, and a shaper reports queue positions instead of usage.
         Algorithm::FixedWindow | Algorithm::SlidingCounter | Algorithm::Shaper => return None,
     };
     let still = refill < u128::from(limit.period_ns);

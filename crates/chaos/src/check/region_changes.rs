@@ -1,4 +1,5 @@
-//! What the guarantees leave open when regions are added, removed or retired.
+//! Splits a counter's admissions around the addition, removal or retirement of a region, where the guarantees
+//! are weaker.
 //!
 //! Usage during a change reaches the new counters only at its end. Usage from before it must still count, unless a region
 //! was retired, which loses counters.
@@ -15,9 +16,9 @@ pub(crate) const REGION_CHANGE: &str = "region-change";
 /// A counter's admissions, in groups that each have a bound of their own.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Groups {
-    /// Those outside all changes, split where a region was retired.
+    /// The admissions outside all changes, split where a region was retired.
     pub(super) exact: Vec<Vec<Operation>>,
-    /// Those of each change. They are decided by the old counter and then by the new one.
+    /// The admissions during each change. They are decided by the old counter and then by the new one.
     pub(super) changing: Vec<Vec<Operation>>,
 }
 

@@ -87,7 +87,7 @@ fn bound(limit: &Limit, cost_max: u64, clock_ppm: u64) -> (Bound, Option<(u64, D
         // An interval of no length may touch the end of one window and the beginning of the next.
         Algorithm::FixedWindow => amount.saturating_mul(2),
         Algorithm::SlidingLog => amount,
-        // What is left of the last window is rounded down.
+        // The previous window's weighted count is rounded down.
         Algorithm::SlidingCounter => amount.saturating_add(1),
     };
     let bound = Bound {

@@ -18,7 +18,7 @@ use crate::world::World;
 const RULES: &str =
     "domain: flood\nlimits:\n  - { name: each, per: [each], limit: 1/3600s, on_unavailable: deny }\n";
 
-/// Requests in flight.
+/// The number of flood requests in flight.
 const SENDERS: u32 = 4;
 
 /// Starts a task that sends new keys at the fault's rate, until it is aborted or the fault's time is up.

@@ -72,7 +72,7 @@ pub(super) fn replace(world: &mut World, targets: &[Host]) -> String {
     "with an empty directory".to_owned()
 }
 
-/// Restarts each node gracefully, and waits until it is ready before the next.
+/// Restarts each node gracefully, and waits until it is ready before it restarts the next.
 pub(super) async fn rolling_restart(world: &mut World, record: &Record) -> String {
     let mut unclean = Vec::new();
     for node in world.cluster.running() {

@@ -10,7 +10,7 @@ const AFTERMATH_NS: u64 = 1_000_000_000;
 pub(crate) struct BusyPeriods(Vec<Busy>);
 
 impl BusyPeriods {
-    /// Excuses nothing.
+    /// No busy periods, so every missed deadline counts.
     pub(crate) const NONE: Self = Self(Vec::new());
 
     pub(super) fn add(&mut self, new: Busy) {

@@ -126,7 +126,7 @@ pub(crate) struct Thresholds {
     /// The share of an exact limiter's admissions that may be refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) undershoot_max_percent: Option<f64>,
-    /// These three bound the figures of each rule.
+    /// These three bound the statistics of each rule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) false_denials_max: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -198,7 +198,7 @@ pub(crate) struct Limit {
     /// False for `lease: never`.
     #[serde(default = "leased")]
     pub(crate) leased: bool,
-    /// The numbers as a rule file spells them.
+    /// The limit as a rule file spells it, such as `5/min`.
     #[serde(default)]
     pub(crate) text: String,
     /// Whether its fixed windows follow a calendar instead of starting at multiples of the period.
@@ -216,7 +216,7 @@ pub(crate) struct Limit {
 const CALENDAR_GRID_NS: u64 = 900_000_000_000;
 
 impl Limit {
-    /// The rule's name. The numbers of an override are a limit named `RULE#N`.
+    /// The rule's name. An override's limit is named `RULE#N`.
     pub(crate) fn rule(&self) -> &str {
         self.name.split('#').next().unwrap_or_default()
     }
@@ -246,7 +246,7 @@ const fn leased() -> bool {
     true
 }
 
-/// As rule files spell them.
+/// A limit's algorithm, named as in rule files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Algorithm {
@@ -259,7 +259,7 @@ pub(crate) enum Algorithm {
     SlidingCounter,
 }
 
-/// As rule files spell it.
+/// A rule's failure mode, named as in rule files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OnUnavailable {

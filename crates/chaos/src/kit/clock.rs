@@ -43,14 +43,14 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// From now.
+    /// A deadline `within` from now.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "real processes are waited for in real time")]
     pub fn after(within: Duration) -> Self {
         Self { start: Instant::now(), within }
     }
 
-    /// Whether it is over.
+    /// Whether the deadline has passed.
     #[must_use]
     pub fn passed(&self) -> bool {
         self.start.elapsed() >= self.within
@@ -62,7 +62,7 @@ impl Deadline {
         self.start.elapsed()
     }
 
-    /// What is left of it.
+    /// The time until the deadline.
     #[must_use]
     pub fn left(&self) -> Duration {
         self.within.saturating_sub(self.start.elapsed())

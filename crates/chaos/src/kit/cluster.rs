@@ -221,7 +221,7 @@ impl Cluster {
         self.nodes[index].is_paused = true;
     }
 
-    /// Lets a paused node go on.
+    /// Resumes a suspended node.
     pub fn resume(&mut self, index: usize) {
         self.nodes[index].running().signal(Signal::CONT);
         self.nodes[index].is_paused = false;

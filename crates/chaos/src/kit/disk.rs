@@ -52,7 +52,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily, because a node may still have files open.
+        // Unmount lazily, because a node may still have files open.
         let _ = Command::new("umount").arg("-l").arg(&self.0).output();
     }
 }

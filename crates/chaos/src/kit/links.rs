@@ -56,7 +56,7 @@ impl Default for Links {
 }
 
 impl Links {
-    /// No nodes yet.
+    /// Starts without any proxy.
     #[must_use]
     pub fn new() -> Self {
         let (cut, _) = watch::channel(BTreeSet::new());

@@ -24,7 +24,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts it without standard input.
+    /// Starts the process without standard input.
     ///
     /// # Panics
     /// When it can't be started.
@@ -50,7 +50,7 @@ impl Process {
         self.child.id()
     }
 
-    /// All it has printed so far, both streams.
+    /// The process's standard output and standard error so far.
     #[must_use]
     pub fn printed(&self) -> String {
         self.printed.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -96,7 +96,7 @@ impl Process {
         }
     }
 
-    /// Whether it hasn't ended.
+    /// Whether the process is still running.
     #[must_use]
     pub fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))

@@ -1,4 +1,4 @@
-//! The addresses and launch settings of a test process.
+//! A *seat* is the addresses and launch settings of one test process.
 //!
 //! The default is loopback. With network namespaces, each process has an address in its own namespace.
 
@@ -29,7 +29,7 @@ pub struct Seat {
 }
 
 impl Seat {
-    /// On the loopback.
+    /// Allocates ports on this test process's own loopback address.
     ///
     /// # Panics
     /// When the test process has used up its ports.
@@ -46,7 +46,7 @@ impl Seat {
         }
     }
 
-    /// A command that starts a program here.
+    /// A command that starts `program` with these launch settings.
     #[must_use]
     pub fn command(&self, program: &Path) -> Command {
         let mut command = match self.enter.split_first() {

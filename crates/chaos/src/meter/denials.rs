@@ -17,7 +17,7 @@ const LATE_CHARGE_NS: u64 = 5_000_000_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FalseDenials {
     pub(super) healthy: u64,
-    /// A fault was in effect at some time since the counter was last unused.
+    /// The false denials for which a fault was active at some time since the counter was last unused.
     pub(super) around_faults: u64,
 }
 
@@ -49,7 +49,7 @@ pub(super) fn false_denials(
         let in_flight = sent.before(to.saturating_add(1)) - settled.before(from);
         let needed = if limit.post_paid { 1 } else { denial.cost };
         let fits = usage.at(from).saturating_add(in_flight).saturating_add(needed) <= usage.capacity;
-        // Of several limits on one line, any may have refused.
+        // If a request has several limits, any of them may have refused it.
         let is_own = history.keys(denial.keys).len() == 1;
         if fits && is_own && from >= locked_until {
             let in_use = usage.since.min(from)..=to;
@@ -74,14 +74,14 @@ fn charged_by(call: &Call) -> u64 {
 struct Usage<'a> {
     limit: &'a Limit,
     began_unix_ns: Option<u64>,
-    /// What the owner decides by: the limit without its fallback reserve.
+    /// The capacity that the owner enforces: the limit without its fallback reserve.
     capacity: u64,
     amount: u64,
-    /// When it was last unused.
+    /// When the counter was last unused.
     since: u64,
-    /// Of a bucket: tokens × period, and when that was computed.
+    /// For a bucket: its usage in tokens × period, and when that was computed.
     level: (u128, u64),
-    /// Of a window: the times and costs that may still count.
+    /// For a window: the times and costs of the charges that may still count.
     entries: VecDeque<(u64, u64)>,
 }
 

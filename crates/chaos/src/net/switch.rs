@@ -48,7 +48,7 @@ const PREFIX: u8 = 16;
 pub(crate) struct Switch {
     shared: Arc<Shared>,
     readers: JoinSet<()>,
-    /// Each keeps a namespace alive.
+    /// Each of these processes keeps a namespace alive.
     holders: Vec<Process>,
     seed: u64,
 }

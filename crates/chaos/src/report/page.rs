@@ -1,4 +1,4 @@
-//! The HTML report: for each run its verdict, the figures by rule, plots, and the details.
+//! The HTML report: for each run its verdict, the statistics by rule, plots, and the details.
 
 use leasehold_plot::escape;
 
@@ -73,7 +73,7 @@ fn millis(ms: Option<u64>) -> String {
     or_dash(ms.map(|ms| format!("{ms} ms")))
 }
 
-/// Everything of a run below its verdict.
+/// The HTML that follows a run's verdict.
 pub(super) fn details(history: &History, figures: &[RuleFigures], checked: &Checked) -> String {
     let (run, measures) = (&history.run, Measures::of(history));
     let about = format!(

@@ -1,4 +1,4 @@
-//! A run fails for a broken guarantee, and for nothing that the rules or a busy machine explain.
+//! Tests that a run fails for a broken guarantee, and for nothing that the rules or a busy machine explain.
 
 use super::Report;
 use super::Verdict::{self, Failed, Inconclusive, Passed};

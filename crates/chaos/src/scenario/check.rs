@@ -11,17 +11,17 @@ use super::{
 use crate::check::reached::STATES;
 use crate::workload::RATE_MAX;
 
-/// Processes of one run. They share one machine, whose scheduler is not what is tested.
+/// The most processes in one run. They share one machine, whose scheduler is not what is tested.
 const PROCESSES_MAX: usize = 16;
 
-/// The history of a run is checked in memory.
+/// The longest phase, because a run's history is checked in memory.
 const PHASE_S_MAX: u64 = 3_600;
 
-/// Checks in flight, and keys, of one load.
+/// The most checks in flight, and the most keys, of one load.
 const WORKERS_MAX: u64 = 64;
 const KEYS_MAX: u64 = 100_000;
 
-/// Datagrams or requests a second of a flood.
+/// The most datagrams or requests per second of a flood.
 const FLOOD_MAX: f64 = 5_000.0;
 
 /// The field, what is wrong with it, and what to write instead.

@@ -15,9 +15,9 @@ pub(crate) struct FaultSpec {
     pub(crate) kind: FaultKind,
     /// Resolved to processes each time the fault starts.
     pub(crate) target: Option<Target>,
-    /// From the start of the fault phase.
+    /// When the fault first starts, counted from the start of the fault phase.
     pub(crate) at_s: Parameter,
-    /// From one beginning to the next. Absent: once.
+    /// The interval between starts. `None`: the fault is injected once.
     pub(crate) every_s: Option<Parameter>,
     /// How long it lasts.
     pub(crate) for_s: Option<Parameter>,
@@ -43,18 +43,18 @@ pub(crate) struct FaultSpec {
     pub(crate) reorder_percent: Option<Parameter>,
     /// The one-way delay.
     pub(crate) delay_ms: Option<Parameter>,
-    /// The most random delay that is added.
+    /// The maximum random extra delay.
     pub(crate) jitter_ms: Option<Parameter>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum FaultKind {
-    /// `kill -9`; it starts again at the end.
+    /// The process is killed with SIGKILL, and restarted when the fault ends.
     Kill,
-    /// SIGSTOP; SIGCONT at the end.
+    /// The process is suspended with SIGSTOP, and resumed when the fault ends.
     Stop,
-    /// Cut off from all other processes, but not from the tester.
+    /// The process is partitioned from all others, but not from the harness.
     Cut,
     /// Packets between all processes are lost, duplicated, delayed or reordered.
     #[serde(rename = "bad-network", alias = "weather")]
@@ -63,7 +63,7 @@ pub(crate) enum FaultKind {
     ClockStep,
     /// All clocks run fast or slow from the next start on.
     ClockDrift,
-    /// No room is left.
+    /// The node's disk has no free space.
     DiskFull,
     /// Every sync fails, so the node exits. It is restarted at the end.
     SyncFails,
@@ -73,15 +73,15 @@ pub(crate) enum FaultKind {
     PowerLoss,
     /// The node is killed and its log corrupted, so it must refuse to start. At the end it joins as a new node.
     FlipByte,
-    /// Killed, and its newest log segment is cut to half. It starts again at the end.
+    /// The node is killed, and its newest log segment is cut to half. It starts again at the end.
     TruncateLog,
-    /// Its data directory is copied. At the end it is killed and started on that copy.
+    /// The node's data directory is copied. At the end it is killed and started on that copy.
     RestoreVolume,
-    /// Its links to the other processes have limited bandwidth.
+    /// The target's links to the other processes have limited bandwidth.
     SlowLink,
-    /// Stopped for part of every 100 ms, as under a CPU quota.
+    /// The node is stopped for part of every 100 ms, as under a CPU quota.
     Throttle,
-    /// Killed, and started with an empty directory at the end.
+    /// The node is killed, and started with an empty directory at the end.
     Replace,
     /// Each node is restarted gracefully in turn.
     RollingRestart,
@@ -98,7 +98,7 @@ pub(crate) enum FaultKind {
 }
 
 impl FaultKind {
-    /// As scenarios and histories name it.
+    /// The fault's name in scenarios and histories.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Kill => "kill",
@@ -196,7 +196,7 @@ impl FaultKind {
 pub(crate) enum Target {
     /// The owner of the first load's first counter. Under a user's rules: the node that leads the most shards not yet hit.
     Leader,
-    /// A random node other than that.
+    /// A random node other than the `Leader` target.
     Follower,
     /// A random node.
     Node,

@@ -9,14 +9,14 @@ use crate::history::{Algorithm, Limit, OnUnavailable};
 /// All limits of scenarios are in this domain.
 pub(crate) const DOMAIN: &str = "shop";
 
-/// One limit. It counts by the attribute that has its name.
+/// One limit. Its counters are keyed by the attribute of the same name.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LimitSpec {
     pub(crate) name: String,
     pub(crate) amount: u64,
     pub(crate) period_s: u64,
-    /// Absent: the amount.
+    /// Defaults to the amount.
     pub(crate) burst: Option<u64>,
     #[serde(default)]
     pub(crate) algorithm: Algorithm,
@@ -47,7 +47,7 @@ impl LimitSpec {
         matches!(self.algorithm, Algorithm::TokenBucket | Algorithm::LeakyBucket)
     }
 
-    /// With the numbers that `push-rules` gives it.
+    /// This limit with the amount that the `push-rules` fault gives it.
     pub(crate) fn pushed(&self) -> Self {
         Self { amount: self.other_amount.unwrap_or(self.amount), ..self.clone() }
     }
@@ -103,7 +103,7 @@ pub(crate) fn yaml(limits: &[LimitSpec]) -> String {
     text
 }
 
-/// As rule files spell it.
+/// Serializes a value as rule files spell it.
 fn word(value: &impl serde::Serialize) -> String {
     let value = serde_json::to_value(value).expect("an enum of words is JSON");
     value.as_str().expect("it is a word").to_owned()

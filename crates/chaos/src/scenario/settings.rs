@@ -7,7 +7,7 @@ use super::{Expectations, FaultKind, Scenario, ScenarioError, Topology, check};
 /// A region needs this many nodes to be the home of a shard.
 pub(super) const NODES_PER_REGION: usize = 3;
 
-/// Changes to a scenario. `None` keeps what it says.
+/// Changes to a scenario. `None` keeps the scenario's value.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Settings {

@@ -65,7 +65,7 @@ impl Endpoint {
 
 pub(crate) struct Player {
     pub(crate) workload: Arc<Workload>,
-    /// Not empty.
+    /// There is at least one endpoint.
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) record: Record,
     pub(crate) seed: u64,

@@ -42,7 +42,7 @@ struct Stream {
     capacity: u64,
     hot: Attributes,
     overridden: Option<Attributes>,
-    /// Each with the requests that it has left.
+    /// The short-lived keys, each with its number of remaining requests.
     callers: [(Attributes, u64); CALLERS],
 }
 

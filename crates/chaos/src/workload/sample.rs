@@ -1,4 +1,4 @@
-//! Draws attribute values that are likely to meet a rule's conditions. The caller checks whether they do.
+//! Generates attribute values that are likely to meet a rule's conditions. The caller checks whether they do.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -40,13 +40,13 @@ pub struct Member {
     pub name: String,
     /// `active`, `draining`, `leaving` or `dead`.
     pub standing: String,
-    /// Whether the reporting node could reach it.
+    /// Whether the reporting node could reach this one.
     pub answers: bool,
     /// Whether gossip considers it alive.
     pub live: bool,
     /// Whether it votes in the control group.
     pub votes: bool,
-    /// Replicas that the map gives it.
+    /// The number of replicas that the shard map assigns to it.
     pub replicas: u64,
     /// Shards that it leads.
     pub leads: u64,
@@ -82,7 +82,7 @@ pub struct GroupStatus {
     pub moving: Option<Value>,
 }
 
-/// One replica. What isn't known is absent.
+/// One replica. Unknown values are `None`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Replica {
     /// The node's id.

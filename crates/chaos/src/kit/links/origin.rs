@@ -51,8 +51,8 @@ fn look_up(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     (reply[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes() && inode != 0).then_some(inode.into())
 }
 
-/// The inode of the connection's socket, in the text of `/proc/net/tcp`. Connections to different ends share a local port, and
-/// closed ones stay in the table for a minute: both ends have to be the ones that are looked for.
+/// The inode of the connection's socket, in the text of `/proc/net/tcp`. Connections to different ends share
+/// a local port, and closed ones stay in the table for a minute: both addresses must match.
 fn inode_of(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     let ends = format!("{} {} ", written(local)?, written(remote)?);
     let inodes = table.split(&ends).skip(1).map(|rest| rest.split_whitespace().nth(6)?.parse().ok());
