@@ -1,4 +1,5 @@
-//! Multi-group Raft: one group a shard plus the control group, over one log and one connection per pair of nodes.
+//! Multi-group Raft: one group per shard plus the control group, over one log and one connection per pair of
+//! nodes.
 
 mod blocking;
 mod clock;

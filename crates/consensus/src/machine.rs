@@ -31,7 +31,8 @@ pub trait View: Send {
     /// Those of `out`.
     fn write(&self, out: &mut dyn Write) -> io::Result<()>;
 
-    /// The same when nobody waits for the result, so that it may take longer and leave the CPU to requests.
+    /// Like [`Self::write`], when nobody waits for the result. It may take longer, to leave the CPU to
+    /// requests.
     ///
     /// # Errors
     /// Those of `out`.

@@ -34,7 +34,7 @@ const RULES: &[u8] = b"rules/version";
 pub struct Meta {
     db: sled::Db,
     dir: PathBuf,
-    /// One write and its syncs at a time.
+    /// Serializes each write together with its syncs.
     writing: Mutex<()>,
 }
 
@@ -144,7 +144,7 @@ impl Meta {
         self.set_number(&snapshot_key(group), index)
     }
 
-    /// The newest rules version that this node followed.
+    /// The newest rules version that this node has used.
     ///
     /// # Errors
     /// When the store fails or the value is malformed.

@@ -55,7 +55,8 @@ impl Default for Applied {
 }
 
 openraft::declare_raft_types!(
-    /// Leasehold's instance of openraft. A node is known by its id alone: addresses change and live in the registry.
+    /// Leasehold's instance of openraft. A node is known by its id alone: addresses change and live in the
+    /// control group's member list.
     pub RaftTypes:
         D = Proposal,
         R = Applied,

@@ -1,9 +1,9 @@
 //! Gathers the changes of all groups into batches for the writer: one wake-up of its thread, one sync, and one wake-up
 //! back.
 //!
-//! Invariant: changes reach the writer in the order of [`Batcher::push`], even if a caller is cancelled. Callers are
-//! woken by a task of their own runtime. Woken one by one from the writer's thread, they would each send and sync alone
-//! from then on.
+//! Invariant: changes reach the writer in the order of [`Batcher::push`], even if a caller is cancelled.
+//! Callers are woken by a task of their own runtime. If the writer's thread woke them one by one, their later
+//! messages and writes would no longer be batched.
 
 use std::sync::Arc;
 
@@ -51,7 +51,8 @@ impl Batcher {
         Self(Arc::new(Mutex::new(State { writer: Some(writer), next: None, has_task: false })))
     }
 
-    /// Adds a change to the next batch. Wait for the token to be cancelled, and only then for what `done` passes on.
+    /// Adds a change to the next batch. The caller must await the returned cancellation token first, and only
+    /// then the result that `done` delivers.
     pub(super) fn push(
         &self,
         group: GroupId,
@@ -115,7 +116,7 @@ impl Batch {
 impl Task {
     async fn run(mut self) {
         loop {
-            // Groups that are about to append do so now.
+            // Yield, so that groups that are about to append join this batch.
             tokio::task::yield_now().await;
             let Some((all_done, _release)) = self.submit() else { return };
             let _ = all_done.await;

@@ -1,4 +1,5 @@
-//! The writer of a log, without its thread.
+//! The log's synchronous write path: validates changes, appends them to segment files, syncs and compacts. A
+//! thread or task drives it.
 //!
 //! Invariant: a change is checked before a byte of it is written, written and synced before it is seen by readers, and
 //! seen by readers before it is acknowledged. After a failed write or sync nothing is acknowledged any more.
@@ -32,7 +33,7 @@ const BUFFER_BYTES_MAX: usize = 256 << 10;
 const MOVE_BYTES: u64 = 1 << 20;
 /// A step has at most this many records, because each costs a read.
 const MOVE_RECORDS_MAX: usize = 256;
-/// A log of fewer segments than this moves nothing: there is little to gain.
+/// A log with fewer segments than this is not compacted by copying, because there is little to gain.
 const MOVE_ABOVE_SEGMENTS: u64 = 4;
 /// How often to check a full disk for free space.
 const PROBE_EVERY: Duration = Duration::from_millis(250);
@@ -110,7 +111,7 @@ impl Engine {
         Self::open_checked(disk, config, on_fatal, None)
     }
 
-    /// As [`Self::open`], and keeps the high-water mark of `rollback`.
+    /// As [`Self::open`], and records each synced position in `rollback`, which detects lost writes.
     pub(super) fn open_checked(
         disk: Arc<dyn Disk>,
         config: LogConfig,

@@ -1,5 +1,5 @@
-//! The in-memory index: the location of each group's entries, and each segment's live data. An entry is live until it
-//! is purged or truncated.
+//! The in-memory index: the location of each group's entries, and each segment's live data. An entry is live
+//! until it is purged or truncated. A *run* is consecutive entries of one leader, stored in one record.
 //!
 //! Invariant: a group's runs are contiguous from the entry after `purged` to its last entry. Writes and recovery share
 //! this code, so they reach the same state.
@@ -242,7 +242,7 @@ impl GroupLog {
             return;
         }
         let (first, last) = (self.runs[from], self.runs[to - 1]);
-        // In place: a group has tens of thousands of runs, and readers wait for the index.
+        // Update in place: a group has tens of thousands of runs, and readers wait for the index.
         for run in self.runs.range_mut(from..to) {
             live.remove(run);
             *run = Run { low: run.low.max(moved.low), high: run.high.min(moved.high), ..moved };

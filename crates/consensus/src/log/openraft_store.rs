@@ -44,7 +44,7 @@ impl GroupStore {
         Self { log, group, arrivals: ArrivalTimes::default(), demoted: false }
     }
 
-    /// Reports the stored vote as not yet won, so that openraft does not resume leading in its term.
+    /// Reports the stored vote as uncommitted, so that openraft does not resume leading in its term.
     pub(crate) const fn demote(&mut self) {
         self.demoted = true;
     }

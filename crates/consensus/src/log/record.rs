@@ -105,7 +105,7 @@ impl Entries {
         self.first.index + u64::from(self.count) - 1
     }
 
-    /// Those with an index in `low..=high`.
+    /// The entries with an index in `low..=high`.
     pub(super) fn slice(&self, low: u64, high: u64) -> Option<Vec<Entry>> {
         let mut body = self.body.clone();
         let mut found = Vec::new();

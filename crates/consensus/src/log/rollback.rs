@@ -1,7 +1,9 @@
-//! Notices that a log has lost synced writes, and remembers it until the node's replicas are rebuilt.
+//! Detects a *rollback*: a log that has lost synced writes, as when an older copy of its disk is restored.
+//! The detection is stored until the node's replicas are rebuilt.
 //!
-//! Invariant: the high-water mark is written after the sync that it describes, so an intact log never ends before it. The
-//! mark itself is not synced. After a power cut it may be old or torn, which can hide a loss but never invents one.
+//! Invariant: the high-water mark, the log's last synced position, is written after the sync that it
+//! describes, so an intact log never ends before it. The mark itself is not synced. After a power cut it may
+//! be old or torn, which can hide a loss but never invents one.
 
 use std::io;
 use std::sync::Arc;

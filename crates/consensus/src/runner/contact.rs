@@ -1,7 +1,8 @@
 //! The leader lease, derived from the last contact between a leader and its followers.
 //!
-//! Invariant: the lease expires before any voter that upholds it would vote for another candidate, even with lost or
-//! delayed messages. The leader measures from when it sent an append, and the voter from when it accepted it.
+//! Invariant: the lease expires before any voter that upholds it would vote for another candidate, even with
+//! lost or delayed messages. The leader measures from when it sent an append, and the voter from when it
+//! accepted it. A voter *upholds* the lease while it refuses other candidates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,12 +61,12 @@ impl Contact {
         self.last_leader_contact.fetch_max(now.0, Ordering::Relaxed);
     }
 
-    /// Zero if there has been none.
+    /// The time of the last contact with a leader, or zero.
     pub(super) fn last_leader_contact(&self) -> Stamp {
         Stamp(self.last_leader_contact.load(Ordering::Relaxed))
     }
 
-    /// This replica has voted, for itself or another.
+    /// Records that this replica has voted, for itself or another.
     pub(super) fn vote(&self, now: Stamp) {
         self.voted.fetch_max(now.0, Ordering::Relaxed);
     }
@@ -96,7 +97,7 @@ impl Contact {
         self.no_votes_until.since(now)
     }
 
-    /// A follower has accepted what was sent at `sent` in `term`.
+    /// Records that a follower accepted the append that was sent at `sent` in `term`.
     pub(super) fn accept(&self, follower: u64, term: u64, sent: Stamp) {
         let mut accepted = self.accepted.lock();
         let known = accepted.entry(follower).or_insert((term, sent));

@@ -1,7 +1,8 @@
 //! Compares the state hashes of a group's replicas, and rebuilds a replica that differs.
 //!
-//! Invariant: hashes are compared only at the same entry. A replica is discarded only if a majority of the voters agree on
-//! another hash, and its node is first marked as rolled back, so that the empty replica goes through [`super::recovery`].
+//! Invariant: hashes are compared only at the same entry. A replica is discarded only if a majority of the
+//! voters agree on another hash, and its node is first marked as having lost data, so that the empty replica
+//! goes through [`super::recovery`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

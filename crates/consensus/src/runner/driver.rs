@@ -61,7 +61,7 @@ async fn send_heartbeats(groups: &[Arc<Group>]) {
     }
 }
 
-/// Starts a campaign if one is due, and returns when the next is.
+/// Starts a pre-vote if one is due, and returns when the next is.
 fn tick_election(group: &Arc<Group>, now: Stamp) -> Option<Stamp> {
     let mut election = group.election.lock();
     if group.leads() {

@@ -1,8 +1,9 @@
 //! One group's replica on this node.
 //!
-//! Invariant: a replica serves only when it leads, has applied all that was ever acknowledged (an entry of its own term shows it),
-//! holds a lease of a majority, and isn't handing over. It never serves in a term from before its start: its disk may have lost
-//! entries of that term, and it would write others under the same ids.
+//! Invariant: a replica serves requests only if it leads, has applied an entry of its own term (and so all
+//! acknowledged entries), holds the leader lease, and is not transferring leadership. It never serves in a
+//! term from before its start: its disk may have lost entries of that term, and it would write others under
+//! the same ids.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -154,7 +155,7 @@ impl Group {
         self.term_led().is_some_and(|term| self.successor().is_none() && self.has_lease(term, now))
     }
 
-    /// The term in which it leads and has applied all that was acknowledged.
+    /// The term in which this replica leads, once it has applied all acknowledged entries.
     pub(super) fn term_led(&self) -> Option<u64> {
         let leadership = self.leadership.borrow();
         leadership.serving.then_some(leadership.term)
@@ -228,7 +229,7 @@ impl Group {
         if self.successor().is_some() {
             return false;
         }
-        // First, so that whoever sees the successor also sees when the change began.
+        // Stored first, so that whoever sees the successor also sees when the change began.
         self.change_began.store(clock::now().0, Ordering::Release);
         self.successor.compare_exchange(NO_NODE, node.0, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }

@@ -1,4 +1,4 @@
-//! Planned changes of leader.
+//! Leadership transfers (*handovers*) to a chosen successor.
 //!
 //! Invariant: the old leader stops serving before another can be elected. Voters either wait out its lease, or are released
 //! from it by a resignation, which the old leader sends only after it has durably left its term.
@@ -60,7 +60,8 @@ impl Runner {
         })
     }
 
-    /// Waits for the change of leader that this node takes part in, at most for `within`. Returns whether none is left.
+    /// Waits for the change of leader that this node takes part in, at most for `within`. Returns whether no
+    /// change is in progress any more.
     pub async fn await_leader_change(&self, group: GroupId, within: Duration) -> bool {
         let Some(group) = self.0.group(group) else { return false };
         let mut leadership = group.leadership.subscribe();
@@ -100,7 +101,7 @@ struct Resume(Arc<Group>);
 impl Drop for Resume {
     fn drop(&mut self) {
         self.0.end_handover();
-        // Wakes those in `await_leader_change`.
+        // Wakes the callers of `await_leader_change`.
         self.0.leadership.send_modify(|_| {});
     }
 }
@@ -182,7 +183,7 @@ pub(super) async fn on_resignation(group: &Group, from: NodeId, term: u64, succe
     if *append_term > term || !group.recovery.may_elect(group.last_log()) {
         return false;
     }
-    // No pre-vote: the others would answer that they have just heard a leader.
+    // No pre-vote: the others would answer that they have just had contact with a leader.
     let now = clock::now();
     group.contact.vote(now);
     group.election.lock().voted(now);

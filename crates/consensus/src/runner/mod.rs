@@ -82,7 +82,8 @@ pub struct RunnerConfig {
     pub timing: Timing,
     /// The same for the control group, whose voters may be far from each other; with the same heartbeat.
     pub control_timing: Timing,
-    /// A snapshot is taken after about so many entries, or sooner if they take more bytes than the last snapshot and 4 MiB.
+    /// A snapshot is taken after about this many entries, or sooner if they take more bytes than the last
+    /// snapshot and 4 MiB.
     pub snapshot_every: u64,
     /// Entries that are kept although a snapshot has them: a follower that misses no more than these needs no snapshot.
     /// Fewer are kept if they take more than half of the bytes that cause a snapshot.
@@ -134,7 +135,7 @@ pub struct Leadership {
     pub term: u64,
     /// Who leads in it.
     pub leader: Option<NodeId>,
-    /// This replica leads, and has applied all that was acknowledged before its term.
+    /// This replica leads, and has applied all entries that were acknowledged before its term.
     pub serving: bool,
 }
 
@@ -202,7 +203,7 @@ impl Runner {
             stop: CancellationToken::new(),
         });
         inner.finish_removals().await?;
-        // First, so that peers learn what the log holds while snapshots load.
+        // Registered first, so that peers learn what the log holds while snapshots load.
         serve::register_recovery(&transport, &inner);
         for group in inner.stored_groups()? {
             inner.start(group, None).await?;
@@ -261,7 +262,7 @@ impl Runner {
         if entry.len() > PROPOSAL_BYTES_MAX {
             return Err(ProposeError::TooLarge);
         }
-        // Taken first: a handover stops serving, then waits for all permits.
+        // Take the permit first: a handover stops serving, then waits for all permits.
         let permit = group.proposals.try_acquire();
         if !group.serves(clock::now()) {
             return Err(ProposeError::NotLeader { hint: group.hint() });
@@ -286,7 +287,8 @@ impl Runner {
         })
     }
 
-    /// Whether this node serves the group now: it leads, under a lease of a majority, and knows all that was acknowledged.
+    /// Whether this node serves the group now: it leads, holds the leader lease, and has applied all
+    /// acknowledged entries.
     #[must_use]
     pub fn is_leader(&self, group: GroupId) -> bool {
         self.0
@@ -296,7 +298,8 @@ impl Runner {
             .is_some_and(|group| group.term_led().is_some() && group.serves(clock::now()))
     }
 
-    /// The term in which this node leads the group and knows all that was acknowledged, with or without a lease.
+    /// The term in which this node leads the group and has applied all acknowledged entries, with or without
+    /// a lease.
     #[must_use]
     pub fn term_led(&self, group: GroupId) -> Option<u64> {
         self.0.groups.read().get(&group)?.term_led()

@@ -61,8 +61,8 @@ pub(super) struct Network {
 
 /// What a leader's followers have acknowledged.
 ///
-/// openraft assumes that this only grows within a term. When a follower loses entries, the leader therefore steps down, and the
-/// next one finds out anew what everybody has.
+/// openraft assumes that this only grows within a term. When a follower loses entries, the leader therefore
+/// steps down, and the next one probes every follower's log again.
 #[derive(Default)]
 pub(super) struct Followers {
     progress: OnceLock<watch::Receiver<RaftDataMetrics<u64>>>,
@@ -223,7 +223,7 @@ impl Peer {
         Ok(messages::to_vote_reply(raft::decode(answer)?)?)
     }
 
-    /// The receiver's vote, once it has all of the snapshot or doesn't want it.
+    /// Sends a snapshot. Returns the receiver's vote once it has the whole snapshot or declines it.
     async fn send_snapshot(
         &self,
         vote: Vote<u64>,
@@ -252,7 +252,7 @@ impl Peer {
         }
     }
 
-    /// The receiver's vote, if it wants no further piece.
+    /// Sends one chunk. Returns the receiver's vote if it wants no further chunk.
     async fn send_chunk(
         &self,
         chunk: &raft::SnapshotChunk,

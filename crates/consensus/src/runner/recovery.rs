@@ -1,8 +1,10 @@
-//! A starting replica checks its disk against its peers, because the disk may have gone back in time.
+//! A starting replica *surveys* its peers for their votes and log positions, because its disk may have lost
+//! synced writes (a *rollback*).
 //!
-//! Invariant: it acknowledges nothing before it has adopted the highest vote that its peers report, and it helps elect no log,
-//! its own included, that is behind the longest that they report. If a loss is proven, it waits for enough peers however long
-//! that takes. Otherwise it trusts its disk after a grace period, so that any majority can start.
+//! Invariant: the replica acknowledges nothing before it has adopted the highest vote that its peers report.
+//! It supports no candidate, itself included, whose log is behind the longest one reported. If a loss is
+//! proven, it waits for enough peers however long that takes. Otherwise it trusts its disk after a grace
+//! period, so that any majority can start.
 
 mod report;
 
@@ -33,8 +35,8 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 const REPORT_TIMEOUT: Duration = Duration::from_millis(600);
 /// The grace period, in election timeouts. It is longer than a reconnect takes.
 const GRACE_ELECTIONS: u64 = 2;
-/// Without proof of a loss, a longer log is disregarded after so many grace periods without a leader. Its holder may be
-/// unable to lead.
+/// Without proof of a loss, a longer log is disregarded after this many grace periods without a leader. Its
+/// holder may be unable to lead.
 const SURVEYS_MAX: u32 = 8;
 /// A rollback is over when no replica has been recovering for this long. The control group may still add replicas that the
 /// disk has lost altogether.
@@ -43,9 +45,9 @@ const SETTLE: Duration = Duration::from_secs(3);
 /// The progress of a replica's recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// It is collecting its peers' reports, and neither follows nor votes.
+    /// The replica is collecting its peers' reports, and neither follows nor votes.
     Surveying,
-    /// It follows, and votes only for logs that reach this entry.
+    /// The replica follows, and votes only for candidates whose log reaches this entry.
     CatchingUp(Option<LogId<u64>>),
     Done,
 }
@@ -74,7 +76,7 @@ impl Recovery {
         self.stage() != Stage::Surveying
     }
 
-    /// Whether this replica may help elect a log that ends with `last`.
+    /// Whether this replica may help elect a candidate whose log ends with `last`.
     pub(super) fn may_elect(&self, last: Option<LogId<u64>>) -> bool {
         match self.stage() {
             Stage::Surveying => false,
@@ -108,7 +110,7 @@ pub(super) fn answer(runner: &Inner, id: GroupId, from: NodeId) -> Bytes {
         }
         let voter_sets = group.voter_sets();
         if !serving && !voter_sets.is_empty() && !voter_sets.iter().any(|voters| voters.contains(&group.me)) {
-            // It cannot be elected, so nobody should wait for its log.
+            // This replica cannot be elected, so nobody should wait for its log.
             report.last = None;
         }
     }
@@ -215,7 +217,7 @@ async fn restore_vote(group: &Group, reports: &BTreeMap<u64, Report>) {
     adopt_vote(group, vote).await;
 }
 
-/// Waits for the log to reach `target`. False if no leader was heard for `grace`.
+/// Waits for the log to reach `target`. False if there was no contact with a leader for `grace`.
 async fn catch_up(group: &Group, target: Option<LogId<u64>>, grace: Nanos) -> bool {
     let began = clock::now();
     while group.last_log() < target {

@@ -1,7 +1,9 @@
-//! The snapshot files of one group, written and read as streams. Every call blocks.
+//! The snapshot files of one group, written and read as streams. Every call blocks. A *draft* is a snapshot
+//! that is still under a temporary name.
 //!
-//! Invariant: a file that has its final name is whole and durable, and holds the state up to the entry in its name; older
-//! ones go only after that. A file that can't be read back is an error, never "no snapshot": the log before it is gone.
+//! Invariant: a file that has its final name is whole and durable, and holds the state up to the entry in its
+//! name; older ones are removed only after that. A file that can't be read back is an error, never "no
+//! snapshot": the log before it is gone.
 //!
 //! Layout, little-endian: `magic, meta length u32, meta, state length u64, state, CRC32C u32` of all before it.
 
@@ -150,7 +152,7 @@ impl Draft {
         self.len
     }
 
-    /// Their CRC32C.
+    /// The CRC32C of the state written so far.
     pub(super) const fn checksum(&self) -> u32 {
         self.checksum
     }
@@ -187,7 +189,8 @@ impl Write for Draft {
 impl Drop for Draft {
     fn drop(&mut self) {
         if let Some(path) = &self.path {
-            // On a full disk it takes room that the log needs more. What stays is removed at the next start.
+            // On a full disk the log needs the draft's space. If the removal fails, the next start retries
+            // it.
             let _ = remove(path);
         }
     }

@@ -1,4 +1,5 @@
-//! Sends a long call in pieces, so that heartbeats and checks on the same connection do not wait behind it.
+//! Sends a call with a large payload in pieces, so that heartbeats and checks on the same connection do not
+//! wait behind it.
 //!
 //! Invariant: a connection has one unacknowledged piece at a time, sized to occupy the link only briefly. The call is carried
 //! out only when all of it has arrived.
@@ -18,10 +19,11 @@ use super::link::Session;
 use super::{CallError, Kind, PAYLOAD_BYTES_MAX, Refusal};
 use crate::types::GroupId;
 
-/// 13 ms at 5 Mbit/s.
+/// The smallest piece, which takes 13 ms at 5 Mbit/s.
 const PIECE_BYTES_MIN: usize = 8 << 10;
 const PIECE_BYTES_MAX: usize = 1 << 20;
-/// How long a piece should occupy the link. A long link gets more, or it would be idle nearly all the time.
+/// How long a piece should occupy the link. A high-latency link gets more, or it would be idle nearly all the
+/// time.
 const OCCUPY_MIN: Duration = Duration::from_millis(10);
 const OCCUPY_MAX: Duration = Duration::from_millis(100);
 /// The transfer fails if one piece takes longer.
@@ -62,7 +64,7 @@ impl Sender {
         };
         let turn = self.piece_bytes.lock().await;
         let round_trip = match timed(piece(transfer, 0, MORE, &[])).await {
-            // An older release.
+            // The peer runs an older release, which does not accept pieces.
             Err(CallError::Refused(Refusal::NotServed)) => {
                 drop(turn);
                 return session.call(kind, group, payload, within()).await;

@@ -141,7 +141,7 @@ impl Link {
             written = write_frames(frames, writer, keepalive, &inner.written) => written.err().unwrap_or(ConnectionError::Closed),
             () = inner.closing(disconnects) => ConnectionError::Closed,
         };
-        // First, so that whoever gets the event no longer finds the peer connected.
+        // Dropped first, so that whoever gets the event no longer finds the peer connected.
         drop(guard);
         inner.publish(PeerEvent::Down(node));
         error

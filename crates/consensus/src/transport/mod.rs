@@ -89,11 +89,11 @@ impl Kind {
     pub const ELECT: Self = Self(5);
     /// Raft: the leader has left its term, and names its successor.
     pub const RESIGN: Self = Self(6);
-    /// A starting replica asks what the receiver has of the group.
+    /// A starting replica asks for the receiver's vote and log position in the group.
     pub(crate) const RECOVER: Self = Self(7);
     /// The leader asks for the state hash after an entry.
     pub(crate) const HASH: Self = Self(8);
-    /// The receiver's state differs from the majority's.
+    /// Tells the receiver to rebuild its replica, whose state differs from the majority's.
     pub(crate) const REBUILD: Self = Self(9);
     /// A piece of a long call.
     const PIECE: Self = Self(10);
@@ -149,16 +149,16 @@ where
 /// Why the peer refused or failed a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// It has no handler for this kind, or no replica of the group. Nothing was done.
+    /// The peer has no handler for this kind, or no replica of the group. Nothing was done.
     #[error("it doesn't serve this")]
     NotServed,
-    /// It is overloaded. Nothing was done.
+    /// The peer is overloaded. Nothing was done.
     #[error("it is overloaded")]
     Busy,
     /// The caller isn't a member. Nothing was done.
     #[error("only members may send this request")]
     NotAllowed,
-    /// It didn't understand the payload. Nothing was done.
+    /// The peer could not decode the payload. Nothing was done.
     #[error("it didn't understand the call")]
     Malformed,
     /// The handler failed. The call may have been executed.
@@ -232,7 +232,7 @@ impl CallError {
 pub enum PeerEvent {
     /// An outgoing connection completed its handshake.
     Up(NodeId),
-    /// A connection to it or from it broke.
+    /// A connection to or from the peer broke.
     Down(NodeId),
 }
 

@@ -1,4 +1,4 @@
-//! An append that may take longer than openraft waits for one.
+//! A bulk *transfer*: a large append to one follower, which may take longer than openraft's append timeout.
 //!
 //! Invariant: its entries cross the link once. The transfer outlives openraft's timeout, and the retry waits for the same
 //! transfer. openraft sends that follower nothing else meanwhile, so the transfer sends the heartbeats.

@@ -1,4 +1,5 @@
-//! What peers tell a starting replica about its group, and what follows from their reports. Pure.
+//! The reports that peers send to a starting replica, and the tests of whether they prove that it has lost
+//! data. Pure.
 //!
 //! On the wire: a byte of flags, the acknowledged length as a little-endian `u64`, then a `VoteReply`.
 
@@ -15,16 +16,16 @@ use crate::runner::messages;
 const SERVING: u8 = 1;
 const ROLLED_BACK: u8 = 2;
 
-/// What one node has stored of a group.
+/// One node's stored Raft state for a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Report {
     pub(super) vote: Vote<u64>,
     pub(super) last: Option<LogId<u64>>,
     /// From a leader: the length of the log that the caller has acknowledged.
     pub(super) acknowledged: u64,
-    /// It leads under a lease.
+    /// Whether the reporting node leads and holds the leader lease.
     pub(super) serving: bool,
-    /// It has lost writes itself.
+    /// Whether the reporting node has lost writes itself.
     pub(super) rolled_back: bool,
 }
 

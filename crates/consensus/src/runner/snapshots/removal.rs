@@ -1,7 +1,7 @@
 //! Removes a large file without stalling the log.
 //!
-//! A file system frees all blocks of a removed file at once, and syncs of other files wait for that. So a file is shrunk
-//! in steps after it has lost its name.
+//! A file system frees all blocks of a removed file at once, and syncs of other files wait for that. So a
+//! file is shrunk in steps after it is unlinked.
 //!
 //! Invariant: a file is shrunk only if nobody can read it any more. Readers hold a shared lock.
 
@@ -36,7 +36,7 @@ pub(super) fn remove_gradually(path: &Path) -> io::Result<()> {
 
 fn shrink(file: &File) -> io::Result<()> {
     let metadata = file.metadata()?;
-    // Another name can be part of an operator's copy of the directory.
+    // Another hard link can be part of an operator's copy of the directory.
     if metadata.nlink() == 0 {
         for steps in (1..metadata.len().div_ceil(STEP_BYTES)).rev() {
             file.set_len(steps * STEP_BYTES)?;
