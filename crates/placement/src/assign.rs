@@ -121,7 +121,7 @@ fn place(map: &mut ShardMap, shards: &[ShardId], pool: &[&Member], replicas: usi
     }
 }
 
-/// The nodes of the pool that hold the shard now.
+/// The candidate nodes (`pool`) that hold the shard now.
 fn held(map: &ShardMap, shard: ShardId, pool: &[&Member]) -> BTreeSet<usize> {
     let replicas = &map.shards[index(shard)].replicas;
     (0..pool.len()).filter(|&node| replicas.contains(&pool[node].id)).collect()

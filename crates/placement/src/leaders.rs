@@ -1,4 +1,4 @@
-//! Which replica should lead each shard, so that leaders are spread by weight and change hands little.
+//! Which replica should lead each shard, so that leaders are spread by weight and few leaders change.
 
 use std::collections::BTreeSet;
 

@@ -34,7 +34,8 @@ impl Shards {
 
     /// The shard that owns `key`.
     ///
-    /// By the key's low bits: a shard's own table orders keys by their high bits, which so stay uniform within it.
+    /// It is chosen by the key's low bits. A shard's table orders keys by their high bits, which therefore
+    /// stay uniform within the shard.
     #[must_use]
     #[expect(clippy::cast_possible_truncation, reason = "masked to at most ten bits")]
     pub const fn of(self, key: Key) -> ShardId {
@@ -76,9 +77,9 @@ pub struct Placement {
 /// Which nodes hold which shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardMap {
-    /// Counted up at each change.
+    /// The map's version, incremented by each change.
     pub epoch: Epoch,
-    /// By shard.
+    /// The placements, indexed by shard.
     pub shards: Vec<Placement>,
 }
 

@@ -22,24 +22,24 @@ pub struct Member {
 /// Whether a node may hold replicas, and lead any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It may hold replicas and lead.
+    /// The node may hold replicas and lead.
     Active,
-    /// It keeps its replicas but leads none, for maintenance.
+    /// The node keeps its replicas but leads none, for maintenance.
     Draining,
-    /// It is being removed, and serves its replicas until they have moved.
+    /// The node is being removed, and serves its replicas until they have moved.
     Leaving,
-    /// It has been unreachable beyond the grace period, and its replicas are replaced.
+    /// The node has been unreachable beyond the grace period, and its replicas are replaced.
     Dead,
 }
 
 impl Member {
-    /// Whether replicas may be here.
+    /// Whether the node may hold replicas.
     #[must_use]
     pub fn eligible(&self) -> bool {
         matches!(self.standing, Standing::Active | Standing::Draining) && self.weight > 0
     }
 
-    /// Whether it may lead what it holds.
+    /// Whether the node may lead its shards.
     #[must_use]
     pub fn may_lead(&self) -> bool {
         self.standing == Standing::Active && self.weight > 0

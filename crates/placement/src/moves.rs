@@ -16,7 +16,7 @@ pub struct Move {
     pub to: Option<NodeId>,
     /// The node that shall not hold it any more; `None` when a missing replica is only added.
     pub from: Option<NodeId>,
-    /// How far it has come.
+    /// The move's current phase.
     pub phase: Phase,
 }
 
@@ -25,9 +25,9 @@ pub struct Move {
 pub enum Phase {
     /// The new replica has been added as a learner and receives the log.
     Learning,
-    /// It has caught up; the joint change of voters is under way.
+    /// The learner has caught up; the joint change of voters is under way.
     Changing,
-    /// The change is committed; the old replica's data may go.
+    /// The change is committed; the old replica's data may be deleted.
     Retiring,
 }
 
@@ -41,12 +41,12 @@ pub enum Step {
     },
     /// Commit a joint change of voters: `to` in, `from` out.
     ChangeVoters {
-        /// Joins.
+        /// The node that becomes a voter.
         to: Option<NodeId>,
-        /// Leaves.
+        /// The node that stops being a voter.
         from: Option<NodeId>,
     },
-    /// Drop what `from` held of the shard.
+    /// Delete the shard's data on `from`.
     Retire {
         /// No longer a replica.
         from: NodeId,
@@ -56,9 +56,9 @@ pub enum Step {
 /// How many moves may be under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MoveBounds {
-    /// In the whole cluster: each streams a snapshot.
+    /// The most moves in the whole cluster. Each streams a snapshot.
     pub cluster_max: usize,
-    /// Into one node: its disk takes them one after another anyway.
+    /// The most moves into one node, whose disk handles them one after another anyway.
     pub node_max: usize,
 }
 
@@ -68,7 +68,7 @@ impl Default for MoveBounds {
     }
 }
 
-/// What is under way and how far the learners are.
+/// The moves in progress, and which learners have caught up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// By shard; at most one each.
@@ -77,7 +77,7 @@ pub struct Progress {
     pub caught_up: BTreeSet<ShardId>,
 }
 
-/// The steps to take now on the way from `current` to `target`, a shard each, ascending.
+/// The steps to take now on the way from `current` to `target`, one per shard, in shard order.
 ///
 /// Moves under way are finished first; new ones start while the bounds allow, those of shards that lack a replica first.
 /// Empty when the maps hold the same replicas and nothing is under way, or when all there is to do is wait.

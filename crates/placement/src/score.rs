@@ -7,7 +7,8 @@ use siphasher::sip::SipHasher13;
 
 /// The rendezvous hash of the pair. Higher is preferred.
 ///
-/// Weights act through quotas, not through scores: a score only breaks ties among places that are equally fair.
+/// Weights act through quotas, not through scores: a score only breaks ties among placements that are equally
+/// fair.
 pub(crate) fn score(shard: ShardId, node: NodeId) -> u64 {
     let mut hasher = SipHasher13::new();
     (shard.0, node.0).hash(&mut hasher);

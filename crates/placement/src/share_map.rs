@@ -1,4 +1,6 @@
-//! Where the regions' copies of a global counter are, or its shares in a cluster that does not replicate usage yet.
+//! Derives the key and shard of each region's counter for a global limit. That counter is a *copy* of the
+//! whole limit or, in a cluster that does not replicate usage yet, an equal *share* of it. Below, "share"
+//! stands for both unless they are contrasted.
 //!
 //! Invariant: the key of any share leads to the keys of all others, and differs from that of the undivided counter
 //! and from its keys under other maps.
@@ -10,7 +12,8 @@ use leasehold_model::{Key, ShardId};
 
 use crate::{ShardMap, Shards};
 
-/// The bits of a key's low half between those that select its shard and those that select a share's.
+/// The bits of a key's low half that identify its map. They lie between the bits that select the key's shard
+/// and those that select a share's shard.
 const MARK_BITS: u64 = 0xffff_fc00;
 
 /// The home region of every shard, by index. Clones share their memory.
@@ -29,7 +32,7 @@ impl ShareMap {
     /// The most regions that can replicate a counter. A larger cluster keeps shares.
     pub const REPLICATED_REGIONS_MAX: u8 = 64;
 
-    /// From each shard's region. `None` unless the indexes count from 0 without a gap.
+    /// Builds the map from each shard's region index. `None` unless the indexes count from 0 without a gap.
     #[must_use]
     pub fn new(by_shard: &[u8]) -> Option<Self> {
         let shards = Shards::new(u32::try_from(by_shard.len()).ok()?).ok()?;
@@ -51,7 +54,7 @@ impl ShareMap {
         })
     }
 
-    /// Of a cluster whose shards have home regions, which are numbered in the order of their names.
+    /// The map of a cluster whose shards have home regions, which are numbered in the order of their names.
     #[must_use]
     pub fn of(map: &ShardMap) -> Option<Self> {
         let homes: Option<Vec<&Arc<str>>> = map.shards.iter().map(|shard| shard.home.as_ref()).collect();
@@ -61,13 +64,14 @@ impl ShareMap {
         Self::new(&homes.iter().map(index).collect::<Option<Vec<_>>>()?)
     }
 
-    /// The same homes, with a copy of the whole counter in each. Counters that share a shard in one region do so in all.
+    /// The same home regions, with a copy of the whole counter in each. Counters that share a shard in one
+    /// region do so in all.
     #[must_use]
     pub fn replicated(self) -> Self {
         Self { peer_groups: self.by_region.iter().map(Vec::len).min(), ..self }
     }
 
-    /// The same homes, with a share in each.
+    /// The same home regions, with a share in each.
     #[must_use]
     pub fn divided(self) -> Self {
         Self { peer_groups: None, ..self }
@@ -79,14 +83,14 @@ impl ShareMap {
         self.peer_groups.is_some()
     }
 
-    /// The shard of `region` that holds the copies of those on `shard`.
+    /// The shard of `region` that holds the copies of the counters on `shard`.
     #[must_use]
     pub fn peer(&self, shard: ShardId, region: u8) -> Option<ShardId> {
         let own = &self.by_region[usize::from(self.region_of(shard)?)][..self.peer_groups?];
         self.by_region.get(usize::from(region))?.get(own.iter().position(|&other| other == shard)?).copied()
     }
 
-    /// A mask for the low half of a key, and what the keys of this map have under it.
+    /// A mask for the low half of a key, and the value that all keys of this map have in those bits.
     #[must_use]
     pub const fn mark(&self) -> (u64, u64) {
         (MARK_BITS, if self.is_replicated() { self.mark ^ MARK_BITS } else { self.mark })
@@ -132,7 +136,7 @@ impl ShareMap {
         (0..self.regions()).map(move |region| self.key(key, region))
     }
 
-    /// Whether the key of a share is one under this map.
+    /// Whether a share's key was derived from this map.
     #[must_use]
     pub const fn holds(&self, key: Key) -> bool {
         key.low & MARK_BITS == self.mark().1
