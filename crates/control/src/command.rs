@@ -39,14 +39,14 @@ pub enum Command {
         /// The caller, for the audit log.
         by: Arc<str>,
     },
-    /// Every node of a region is dead for good: none can be reinstated or forgotten.
+    /// Declares every node of a region permanently dead: none can be reinstated or forgotten.
     Retire {
         /// The region.
         region: Arc<str>,
         /// The caller, for the audit log.
         by: Arc<str>,
     },
-    /// One domain's rules change.
+    /// Changes one domain's rules.
     Rules(RulesChange),
     /// Starts a replica move, or advances it by one phase.
     Moving {
@@ -100,9 +100,9 @@ impl Command {
 pub struct RulesChange {
     /// The domain.
     pub domain: Arc<str>,
-    /// Its rules; `None` takes the domain away.
+    /// The domain's rules. `None` removes the domain.
     pub text: Option<Arc<str>>,
-    /// Only if this version is in force.
+    /// If set, the change applies only while this rules version is active.
     pub expected: Option<RulesVersion>,
     /// The caller, for the audit log.
     pub by: Arc<str>,

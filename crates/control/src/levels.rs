@@ -38,13 +38,15 @@ impl FeatureLevels {
     pub const REFILL_LEASES: u32 = 8;
     /// The first level at which a leader resigns, so that its successor need not wait for its lease to expire.
     pub const RESIGNATION: u32 = 9;
-    /// Nodes name shard leaders to sidecars, which then open direct streams to them.
+    /// The first level at which nodes name shard leaders to sidecars, which then open direct streams to them.
     pub const DIRECT_STREAMS: u32 = 9;
-    /// Files of envoyproxy/ratelimit may have long domain names, and more than 10,000 limits.
+    /// The first level at which files of envoyproxy/ratelimit may have long domain names, and more than
+    /// 10,000 limits.
     pub const LARGE_DOMAINS: u32 = 10;
     /// The first level at which regions replicate the usage of global limits, in place of shares and refill leases.
     pub const REPLICATED_USAGE: u32 = 10;
-    /// The first level at which long limits, lockout rules and post-paid checks are answered from memory.
+    /// The first level at which limits with long periods, lockout rules and post-paid checks are answered
+    /// from memory.
     pub const LONG_WRITE_BEHIND: u32 = 10;
 
     /// Whether `level` is in this range.

@@ -235,8 +235,8 @@ impl Control {
         Ok(Reply::Map(epoch))
     }
 
-    /// Makes a change. If the same rules then name other counters, they get a new version, so that nodes and sidecars load
-    /// them again.
+    /// Makes a change. If the same rules then map to other counter keys, they get a new version, so that
+    /// nodes and sidecars load them again.
     fn keeping_rules_current(&mut self, change: impl FnOnce(&mut Self)) {
         let (map, shares) = (self.map.clone(), self.share_map());
         change(self);

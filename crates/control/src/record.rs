@@ -57,7 +57,7 @@ pub struct NodeRecord {
     pub zone: Arc<str>,
     /// Its region.
     pub region: Arc<str>,
-    /// Share of the work; 100 is usual.
+    /// Its relative share of replicas, usually 100.
     pub weight: u32,
     /// Its lifecycle state.
     pub standing: Standing,
@@ -75,7 +75,7 @@ impl NodeRecord {
         self.standing == Standing::Dead && *self.peer_address == *Self::RETIRED
     }
 
-    /// As placement sees it.
+    /// Converts the record to the input of shard placement.
     #[must_use]
     pub fn member(&self) -> Member {
         Member {

@@ -1,4 +1,5 @@
-//! Which regions may refill their shares of global buckets, and how fast. A lost region's refill goes to the others.
+//! Refill leases: which regions may refill their shares of global token buckets, and how fast. A region's
+//! *refill* is its part of a limit's rate. That of a lost region is reassigned to the others.
 //!
 //! A node acts on this state for [`LEASE`] from the moment it asked the control leader to confirm it. Without a confirmation
 //! its shards refill at [`RefillRate::FLOOR`].
@@ -21,7 +22,7 @@ use crate::{Control, FeatureLevels};
 pub const LEASE: Nanos = Nanos::from_secs(15);
 /// How often a node asks for a confirmation.
 pub const RENEW_INTERVAL: Nanos = Nanos::from_secs(1);
-/// Of two regions, the one with the control quorum cannot tell the other's loss from its own.
+/// With only two regions, the one with the control quorum cannot tell the other's loss from its own.
 const REGIONS_MIN: u8 = 3;
 
 /// Who has a region's refill.
@@ -29,7 +30,7 @@ const REGIONS_MIN: u8 = 3;
 pub enum Phase {
     /// The region itself.
     Held,
-    /// Nobody. The region is silent, and its leases may not have expired yet.
+    /// Nobody. The region has stopped renewing, and its leases may not have expired yet.
     Expiring,
     /// The other regions.
     Reassigned,
@@ -57,19 +58,20 @@ pub struct Change {
     pub phase: Phase,
 }
 
-/// What a shard's leader may put into its entries.
+/// The refill lease that a shard's leader may put into its log entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// How many regions have a share.
     pub regions: u8,
-    /// For the shares on this shard.
+    /// The refill rate of the shares on this shard.
     pub rate: RefillRate,
-    /// From now.
+    /// The lease's remaining lifetime.
     pub lasts: Nanos,
 }
 
 impl Refills {
-    /// The rate of one of `regions`. A region that is only expiring or returning raises nobody's.
+    /// The refill rate of `region`, out of `regions`. A region in the phase `Expiring` or `Returning` adds
+    /// nothing to the others' rates.
     #[must_use]
     pub fn rate(&self, region: u8, regions: u8) -> RefillRate {
         if self.phases.get(&region).is_some_and(|&phase| phase != Phase::Held) {
@@ -104,8 +106,8 @@ impl Control {
         (map.regions() >= REGIONS_MIN && !map.is_replicated()).then_some(map)
     }
 
-    /// The refill of a shard, for a node that asked `age` ago and was confirmed this state or an earlier one. `None`: refill is
-    /// not leased.
+    /// A shard's refill lease, for a node whose last confirmed request was sent `age` ago. That confirmation
+    /// may be of this state or an earlier one. `None`: the cluster uses no refill leases.
     #[must_use]
     pub fn refill_grant(&self, shard: ShardId, age: Nanos) -> Option<Grant> {
         let map = self.leased_shares()?;
@@ -137,7 +139,8 @@ impl Control {
         names.into_iter().nth(region.into()).cloned()
     }
 
-    /// New homes mean new shares and region indexes. Below the level, older programs must reach the same state.
+    /// New home regions mean new shares and region indexes. Below the feature level of refill leases, older
+    /// binaries must reach the same state.
     pub(crate) fn reset_refills(&mut self) {
         if self.feature_level() >= FeatureLevels::REFILL_LEASES {
             self.refills = Refills { version: self.refills.version.saturating_add(1), ..Refills::default() };

@@ -1,4 +1,4 @@
-//! The state as plain values, for whoever encodes it.
+//! The control state as plain values, for encoding in snapshots and backups.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,7 +78,7 @@ impl Snapshot {
 }
 
 impl Control {
-    /// Everything, as plain values.
+    /// Exports the state as plain values.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         Snapshot {

@@ -1,6 +1,7 @@
-//! The control leader's side: which region's refill changes phase next.
+//! Decides, on the control leader, when a lost region's refill is reassigned to the others and when it is
+//! given back. Nodes show that they are alive by asking the leader to *confirm* their refill leases.
 //!
-//! A planner serves one term. It knows nothing of earlier leaders, so all its waits start anew.
+//! A planner lasts for one Raft term. It knows nothing of earlier leaders, so it restarts all its timers.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +14,15 @@ use crate::Control;
 
 /// A node that has not asked for a confirmation for this long is silent.
 const SILENCE: Nanos = Nanos::from_secs(4);
-/// A leader that has not planned for longer than this has not heard requests either.
+/// A leader that has not planned for longer than this was paused, and has missed requests too.
 const PAUSE_MAX: Nanos = Nanos::from_secs(2);
 /// After this long every earlier lease has expired, even by a clock that runs 6 % slower.
 const LEASES_EXPIRED: Nanos = Nanos(LEASE.0 + LEASE.0 / 15);
 
-/// See the module.
+/// The control leader's record of renewals and phase changes.
 #[derive(Clone, Debug)]
 pub struct Planner {
-    /// Since when it has been answering requests without a pause, and when it last planned.
+    /// Since when the leader has been answering requests without a pause, and when it last planned.
     serving: (BootTime, BootTime),
     /// Each node's last request, with the version that it had applied.
     requests: BTreeMap<NodeId, (BootTime, u64)>,
