@@ -11,15 +11,15 @@ pub enum Reason {
     Short,
     /// Longer than the maximum datagram size.
     Long,
-    /// Another version of the sealing format.
+    /// Another version of the encrypted datagram format.
     Version,
-    /// No key of the ring opens it: forged, damaged, or from another cluster.
+    /// No configured key decrypts it: it is forged, damaged, or from another cluster.
     Forged,
     /// From an earlier incarnation of its sender.
     OldBoot,
     /// A duplicate, or older than the replay window.
     Replayed,
-    /// Sealed under this node's own id: an echo, or two nodes with one id.
+    /// Sent under this node's own id: an echo, or two nodes with one id.
     Echo,
     /// Authentic, but not a valid message.
     Malformed,

@@ -1,7 +1,7 @@
 //! The handle to a node's gossip service.
 //!
-//! Invariant: one supervisor task owns chitchat's task. If that exits or stalls, the supervisor restarts it with a
-//! higher generation, and [`Gossip::healthy`] is false meanwhile.
+//! Invariant: one supervisor task owns the task of chitchat, the gossip library. If that exits or stalls, the
+//! supervisor restarts it with a higher generation, and [`Gossip::healthy`] is false meanwhile.
 
 mod supervisor;
 

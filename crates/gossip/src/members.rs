@@ -60,7 +60,7 @@ pub struct Members {
 /// A difference between two snapshots of the member table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Not known before.
+    /// A node that was not known before.
     Joined(NodeId),
     /// Live before, dead now.
     Died(NodeId),
@@ -81,12 +81,12 @@ impl Member {
 }
 
 impl Members {
-    /// All of them, by id.
+    /// All members, sorted by id.
     pub fn iter(&self) -> impl Iterator<Item = &Member> {
         self.by_id.values()
     }
 
-    /// Those that are live, by id.
+    /// The live members, sorted by id.
     pub fn live(&self) -> impl Iterator<Item = &Member> {
         self.iter().filter(|member| member.is_live())
     }

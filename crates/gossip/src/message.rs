@@ -1,4 +1,5 @@
-//! Validates encoded chitchat messages before chitchat decodes them, and truncates them to fit a datagram.
+//! Validates encoded chitchat messages before chitchat decodes them, and truncates them to fit a datagram. A
+//! *digest* lists the state versions that a node has, and a *delta* carries the newer values.
 //!
 //! A message is `magic 2 | version 1 | type 1`, then for a SYN a digest and a cluster's name, for a SYN-ACK a digest
 //! and a delta, for an ACK a delta. A delta is a run of zstd blocks that hold operations: a node, then its values in

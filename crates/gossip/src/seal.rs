@@ -124,12 +124,12 @@ pub enum SealError {
         /// Its length in bytes.
         len: usize,
     },
-    /// This boot has sealed 2⁶⁴ − 1 messages.
+    /// This incarnation has sealed 2⁶⁴ − 1 messages.
     #[error("every counter of this boot has been used")]
     Spent,
 }
 
-/// Seals what one boot of one node sends.
+/// Encrypts the datagrams of one incarnation of a node.
 #[derive(Debug)]
 pub struct Sealer {
     sender: NodeId,
@@ -181,7 +181,7 @@ pub struct Opened {
     pub sender: NodeId,
     /// The sender's incarnation.
     pub boot: Boot,
-    /// The sender's count of datagrams in that boot, from 1.
+    /// The sender's count of datagrams in that incarnation, from 1.
     pub counter: u64,
     /// The message.
     pub message: Vec<u8>,

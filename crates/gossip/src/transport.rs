@@ -1,4 +1,5 @@
-//! Chitchat's transport over UDP: seals what goes out, opens and checks what comes in before anything decodes it.
+//! The UDP transport for chitchat, the gossip library. It encrypts (*seals*) outgoing datagrams, and decrypts
+//! (*opens*) and validates incoming ones before they are decoded.
 //!
 //! Invariant: the socket, the count of sent datagrams and the replay windows outlive chitchat's task, so that a
 //! restarted one continues where the last one ended. Errors of single datagrams are counted, never returned.

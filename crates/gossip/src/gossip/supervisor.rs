@@ -1,4 +1,5 @@
-//! Keeps chitchat's task running and carries values between it and the members' table.
+//! Keeps the task of chitchat, the gossip library, running, and copies node states between it and the member
+//! table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -349,7 +350,7 @@ impl Report {
                 confirmed.insert(id.clone());
             }
             if let Some(node_report) = node_report.filter(|_| confirmed.contains(id)) {
-                // Ordered by generation: the latest boot of a node comes last.
+                // Ordered by generation: the latest incarnation of a node comes last.
                 latest.insert(node_report.id, node_report);
             }
         }
