@@ -21,7 +21,7 @@ pub struct Reported {
 }
 
 impl Reported {
-    /// On a sidecar: the report of what its counters have gained, if anything.
+    /// On a sidecar: the increase of its decision counts since the last report, if any.
     pub fn next_report(
         &mut self,
         totals: Totals,
@@ -49,7 +49,7 @@ impl Reported {
         Some(Decisions { verdicts, rules })
     }
 
-    /// On a node: adds a report. Beyond the bounds on names, only its verdicts count.
+    /// On a node: adds a report. Beyond the bounds on rule names, only the report's totals are counted.
     pub fn add(&mut self, report: Decisions) {
         self.verdicts = self.verdicts.zip(report.verdicts, u64::saturating_add);
         for (name, counts) in report.rules {
@@ -67,7 +67,7 @@ impl Reported {
         self.verdicts.zip(verdicts_of(own), u64::saturating_add)
     }
 
-    /// On a node: its own tallies plus the reported ones. Other rules are forgotten.
+    /// On a node: its own per-rule counts plus the reported ones. Other rules are forgotten.
     pub fn added_to(&mut self, mut own: Vec<RuleTally>) -> Vec<RuleTally> {
         let received = std::mem::take(&mut self.rules);
         for tally in own.iter_mut().take(RULES_KEPT) {

@@ -22,7 +22,7 @@ pub struct NewEvent {
     text: String,
 }
 
-/// See the module.
+/// The ring buffer and its subscribers.
 #[derive(Debug)]
 pub struct EventLog {
     ring: Mutex<Ring>,

@@ -1,4 +1,5 @@
-//! Detects when failure modes start and stop deciding requests, by polling the count of degraded answers.
+//! Detects when failure modes start and stop deciding requests, by polling the count of *degraded* answers,
+//! which a failure mode decided.
 
 use leasehold_front::events::EventKind;
 use leasehold_model::{BootTime, Nanos};
@@ -8,7 +9,7 @@ use crate::NewEvent;
 /// A fallback period ends after this long without a degraded answer, so sparse traffic still yields one pair of events.
 pub const FALLBACK_OVER_AFTER: Nanos = Nanos::from_secs(5);
 
-/// See the module.
+/// Tracks the current fallback period, if any.
 #[derive(Debug, Default)]
 pub struct FallbackWatch {
     last_count: u64,

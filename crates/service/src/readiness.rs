@@ -5,7 +5,7 @@
 use leasehold_decide::Readiness;
 use parking_lot::RwLock;
 
-/// See the module.
+/// Holds the process's current readiness.
 #[derive(Debug)]
 pub struct ReadinessGate(RwLock<State>);
 

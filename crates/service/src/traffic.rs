@@ -14,7 +14,7 @@ use crate::metrics::RuleTally;
 /// The most rules with a time series, at about a kilobyte each. Further rules have none.
 pub const RULES_KEPT: usize = 2_000;
 
-/// See the module.
+/// The time series of all rules.
 #[derive(Debug, Default)]
 pub struct TrafficLog(Mutex<State>);
 

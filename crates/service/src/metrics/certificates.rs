@@ -11,7 +11,7 @@ use prometheus_client::registry::Registry;
 
 use super::{ReloadLabels, ReloadResult};
 
-/// See the module. The expiry series exist only with certificates. Clones share their counters.
+/// The TLS metric series. The expiry series exist only with certificates. Clones share their counters.
 #[derive(Clone, Debug)]
 pub struct CertificateMeters {
     expiry: Family<Labels, Gauge<u64, AtomicU64>>,
@@ -27,9 +27,9 @@ pub struct CertificateMeters {
     reason = "the derive writes variants as they are spelled, and these are label values"
 )]
 pub enum Certificate {
-    /// The process's.
+    /// The process's own certificate.
     own,
-    /// The CA's; of several, the one that expires first.
+    /// The CA certificate. Of several, the one that expires first.
     ca,
 }
 

@@ -37,7 +37,7 @@ pub struct RuleTally {
     pub allowed: u64,
     /// Requests that it denied, for any reason.
     pub denied: u64,
-    /// How many of both its failure mode decided.
+    /// How many of the allowed and denied requests its failure mode decided.
     pub degraded: u64,
 }
 

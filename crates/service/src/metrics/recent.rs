@@ -10,7 +10,7 @@ const WINDOW: Nanos = Nanos::from_secs(60);
 /// A reading is not stored if it is closer than this to the last one.
 const SPACING_MIN: Nanos = Nanos::from_secs(1);
 
-/// See the module. It samples the counters only when it is read.
+/// Recent readings of both counters. They are sampled only when the ratio is read.
 #[derive(Debug, Default)]
 pub struct RecentRatio(Mutex<VecDeque<Reading>>);
 

@@ -1,6 +1,7 @@
 //! The file that maps the names in existing certificates to roles.
 //!
-//! A variable names it, because nodes, sidecars and the command line all need the same map to verify each other.
+//! An environment variable names it, because nodes, sidecars and the command line all need the same map to
+//! verify each other.
 
 use std::path::PathBuf;
 

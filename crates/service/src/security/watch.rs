@@ -26,7 +26,7 @@ const DAY_SECONDS: u64 = 86_400;
 /// Returns the Unix time in seconds.
 type Epoch = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// See the module.
+/// The task that reloads certificates and API keys.
 pub struct Watch {
     security: Security,
     meters: CertificateMeters,

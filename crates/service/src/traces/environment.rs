@@ -1,7 +1,7 @@
 //! The standard `OTEL_*` variables that say where spans go, and how many.
 //!
-//! Invariant: a variable never stops a start, because platforms set them for every pod. A configured `traces.endpoint`
-//! takes precedence over all but the two that switch tracing off.
+//! Invariant: a variable never prevents startup, because platforms set them for every pod. A configured
+//! `traces.endpoint` takes precedence over all but the two that switch tracing off.
 
 use serde::Deserialize as _;
 use serde::de::value::{Error, F64Deserializer};
