@@ -1,6 +1,7 @@
 //! Maps the fields of a log line to a request: its time, its cost and the attributes that the rules use.
 //!
-//! A field supplies an attribute if `--map` says so, if it has the attribute's name, or if it has a common synonym.
+//! A field supplies an attribute if `--map` says so, if it has the attribute's name, or if it has a common
+//! synonym. A *slot* is one value to fill in: the time, the cost, the date or an attribute.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,7 +108,7 @@ pub struct Record {
     pub at: Stamp,
     /// The tokens that it needs.
     pub cost: u64,
-    /// By attribute.
+    /// The value of each attribute.
     values: Vec<Option<String>>,
 }
 
@@ -122,7 +123,7 @@ pub struct Fields {
     has_time: bool,
     /// Requests whose client was chosen from a list with several public addresses.
     ambiguous_clients: u64,
-    /// By field name: what it supplies.
+    /// The slots that each field name supplies.
     uses: BTreeMap<String, Vec<Use>>,
 }
 
@@ -133,9 +134,9 @@ struct Slot {
     field: Option<String>,
     /// From `--set`.
     default: Option<String>,
-    /// Whether any request had a value.
+    /// Whether any request had a value for this slot.
     seen: bool,
-    /// The requests that had none.
+    /// The number of requests without a value.
     missing: u64,
 }
 

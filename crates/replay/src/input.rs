@@ -35,7 +35,7 @@ pub struct Entry {
 pub struct Logs {
     sources: Vec<Source>,
     fields: Fields,
-    /// By time, file and line, so that equal times keep their order.
+    /// The sort buffer, ordered by time, file and line, so that equal times keep their order.
     buffer: BTreeMap<(Stamp, usize, u64), Record>,
     buffer_max: usize,
     /// The first and the latest time replayed.

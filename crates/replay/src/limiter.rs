@@ -30,7 +30,7 @@ struct Counters(Mutex<(Shard, Stamp)>);
 struct Rules(Arc<Active<()>>);
 
 impl Limiter {
-    /// With fresh counters. `file` names the rules in reports.
+    /// A limiter with unused counters. `file` names the rules in reports.
     pub fn new(file: String, domain: Domain) -> Self {
         let shape = |rule: &Arc<Rule>| rule.per.iter().map(|dimension| dimension.attribute.clone()).collect();
         let shapes = domain.is_ratelimit().then(|| domain.rules.iter().map(shape).collect());

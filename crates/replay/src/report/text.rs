@@ -8,7 +8,7 @@ use leasehold_terminal::{self as terminal, count, number, table, text};
 const BARS: [char; 9] = ['.', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 impl Input {
-    /// What was wrong with the lines.
+    /// Warnings about the log lines.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.address_warnings.clone();
         if let Some(first) = &self.first_unreadable {
