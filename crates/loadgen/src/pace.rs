@@ -31,7 +31,7 @@ pub(super) struct Ticket {
     pub(super) measured: bool,
 }
 
-/// Hands out tickets to one worker's streams.
+/// Tells one worker's streams when to send each request.
 pub(super) struct Pace {
     schedule: Schedule,
     mode: Mode,

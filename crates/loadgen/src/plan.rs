@@ -7,16 +7,16 @@ use anyhow::{Context, Result, ensure};
 
 use super::keys::Distribution;
 
-/// Connections of one run: each costs both sides a socket.
+/// The most connections of one run: each costs both sides a socket.
 const CONNECTIONS_MAX: usize = 10_000;
-/// Requests in flight on one connection; servers commonly allow no more streams.
+/// The most requests in flight on one connection; servers commonly allow no more streams.
 const STREAMS_MAX: usize = 1_000;
 const THREADS_MAX: usize = 64;
 /// The most checks that a server accepts in one message.
 const BATCH_MAX: usize = 1_000;
 /// A key has eight digits.
 const KEYS_MAX: u64 = 100_000_000;
-/// Requests a second of an open loop, well above what one machine can send.
+/// The most requests per second of an open loop, well above what one machine can send.
 const RATE_MAX: u64 = 50_000_000;
 
 /// How requests are carried.

@@ -36,7 +36,7 @@ pub(super) struct CallError {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Times {
-    /// When it was to be sent.
+    /// When the request was due.
     pub(super) due: Instant,
     /// When it was sent.
     pub(super) sent: Instant,
@@ -50,9 +50,9 @@ pub(super) struct Tally {
     pub(super) requests: u64,
     pub(super) counts: Counts,
     pub(super) errors: BTreeMap<String, u64>,
-    /// From when a request was due.
+    /// Latency from when a request was due.
     pub(super) latency: Histogram<u64>,
-    /// From when it was sent.
+    /// Latency from when it was sent.
     pub(super) service: Histogram<u64>,
     /// When the last answer came.
     pub(super) last: Option<Instant>,
