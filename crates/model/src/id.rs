@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// Names one counter: a keyed 128-bit hash over (domain, rule, values). Uniform, so its high bits place it.
+/// Names one counter: a keyed 128-bit hash over (domain, rule, values). It is uniform, so its high bits give
+/// its position in a shard's table.
 ///
 /// Two `u64` halves (high, low) instead of a `u128` keep it 8-byte aligned: table entries stay 40 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

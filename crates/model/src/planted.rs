@@ -19,9 +19,9 @@ compile_error!(
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Bug {
-    /// An edge measures a lease's lifetime from the reply instead of the request.
+    /// A lease holder measures a lease's lifetime from the reply instead of the request.
     TtlFromReply = 1,
-    /// An edge spends from a lease without checking its expiry.
+    /// A lease holder spends from a lease without checking its expiry.
     NoExpiryCheck,
     /// An owner credits a lease's unreported tokens when it expires.
     CreditAtExpiry,
@@ -41,7 +41,7 @@ pub enum Bug {
     EpochNotBumped,
     /// A rule set of an older version replaces a newer one.
     RulesOutOfOrder,
-    /// The sweep evicts counters that still have usage.
+    /// The eviction pass evicts counters that still have usage.
     NonFreshEvicted,
     /// The node that gossip names as a shard's leader decides for the shard.
     GossipPicksOwner,
@@ -52,7 +52,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// All of them.
+    /// Every bug of this family.
     pub const ALL: [Self; 15] = [
         Self::TtlFromReply,
         Self::NoExpiryCheck,

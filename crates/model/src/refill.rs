@@ -1,17 +1,17 @@
 //! How fast a region's share of a global bucket refills.
 
-/// A percentage of the share's usual rate. The percentages of all regions add up to at most 100 each.
+/// A percentage of the share's usual rate. The percentages of all regions average at most 100.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RefillRate(u16);
 
 impl RefillRate {
-    /// While all regions are up.
+    /// The rate while all regions are up.
     pub const NORMAL: Self = Self(100);
-    /// The part that is never reassigned, so that a region may use it without anybody's permission. With one of three
-    /// regions lost, the others have 93 % of the limit.
+    /// The part that is never reassigned, so that a region may use it without a refill lease. With one of
+    /// three regions lost, the others have 93 % of the limit.
     pub const FLOOR: Self = Self(20);
 
-    /// At least [`Self::FLOOR`].
+    /// Converts a percentage, raising it to at least [`Self::FLOOR`].
     #[must_use]
     pub fn from_percent(percent: u32) -> Self {
         Self(u16::try_from(percent).unwrap_or(u16::MAX)).max(Self::FLOOR)

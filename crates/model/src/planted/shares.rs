@@ -1,6 +1,7 @@
-//! Known wrong versions of regional shares and fallback shares, planted in the same way as the other [bugs](super::Bug).
+//! Deliberate bugs in regional shares and fallback shares, planted in the same way as the other
+//! [bugs](super::Bug). In a *transfer*, one region's share is charged so that another's can be credited.
 
-/// A wrong version that can be put back.
+/// A bug that can be enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 #[repr(u8)]
@@ -19,7 +20,7 @@ pub enum Bug {
     ReassignedEarly,
     /// A region that returns gets its refill back while the others may still use it.
     RestoredEarly,
-    /// A small share keeps its surplus while an exact bucket would be full.
+    /// A share of a few tokens keeps its `limit::Surplus` while an undivided bucket would be full.
     SurplusKept,
     /// A fallback share starts full, although the previous holder of its slot may have just spent it.
     FallbackStartsFull,
@@ -28,7 +29,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// All of them.
+    /// Every bug of this family.
     pub const ALL: &[Self] = &[
         Self::CreditInFull,
         Self::CreditRequested,

@@ -1,4 +1,5 @@
-//! Which bug of one family is planted. Without the feature `planted` none is, and the compiler removes every test for one.
+//! The switch that enables one deliberate bug of a *family*, which is one `Bug` enum. Without the feature
+//! `planted` none is enabled, and the compiler removes every check for one.
 
 /// Declares `plant` and `is` for the `Bug` in scope, a `#[repr(u8)]` enum that starts at 1.
 macro_rules! switch {

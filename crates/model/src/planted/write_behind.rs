@@ -1,13 +1,14 @@
-//! Known wrong versions of answering from memory, planted in the same way as the other [bugs](super::Bug).
+//! Deliberate bugs in write-behind, where a leader answers from memory and commits later. They are planted in
+//! the same way as the other [bugs](super::Bug).
 
-/// A wrong version that can be put back.
+/// A bug that can be enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 #[repr(u8)]
 pub enum Bug {
     /// A new leader charges nothing for what its predecessor did not commit.
     NoTakeoverCharge = 1,
-    /// A leader admits any number of units ahead of the commit.
+    /// A leader admits any number of tokens ahead of the commit.
     UncommittedUnbounded,
     /// A new leader charges only the counters that have state.
     AbsentKeysNotCharged,
@@ -18,7 +19,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// All of them.
+    /// Every bug of this family.
     pub const ALL: &[Self] = &[
         Self::NoTakeoverCharge,
         Self::UncommittedUnbounded,
