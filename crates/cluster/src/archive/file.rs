@@ -163,7 +163,7 @@ pub(super) struct Reader<R> {
 
 /// The hash and size of a verified archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Whole {
+pub(super) struct VerifiedFile {
     /// Equal to the output of `sha256sum`.
     pub(super) hash: Hash,
     pub(super) bytes: u64,
@@ -224,7 +224,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Verifies the file's hash and rejects trailing bytes. Call it after the last part.
-    pub(super) fn end(mut self) -> Result<Whole, ArchiveError> {
+    pub(super) fn end(mut self) -> Result<VerifiedFile, ArchiveError> {
         let expected: Hash = self.whole.clone().finalize().into();
         let payload = self.record(Section::End, Tag::End)?;
         if payload != expected {
@@ -232,7 +232,7 @@ impl<R: Read> Reader<R> {
         }
         let mut more = [0; 1];
         match self.from.read(&mut more) {
-            Ok(0) => Ok(Whole { hash: self.whole.finalize().into(), bytes: self.bytes }),
+            Ok(0) => Ok(VerifiedFile { hash: self.whole.finalize().into(), bytes: self.bytes }),
             Ok(_) => Err(damaged(Section::End, "trailing bytes")),
             Err(source) => Err(ArchiveError::Read { section: Section::End, source }),
         }

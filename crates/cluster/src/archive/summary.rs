@@ -11,7 +11,7 @@ use leasehold_shard::{Bounds, Shard};
 use leasehold_wire::archive::{ArchiveHead, ArchivePart};
 use leasehold_wire::{control, snapshot};
 
-use super::file::{ArchiveError, Reader, Section, Whole, damaged};
+use super::file::{ArchiveError, Reader, Section, VerifiedFile, damaged};
 
 /// The summary of a valid archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub fn read(path: &Path) -> Result<ArchiveSummary, ArchiveError> {
     while let Some((part, state)) = reader.next()? {
         parts.push(summarise(&part, &state, head.shards)?);
     }
-    let Whole { hash, bytes } = reader.end()?;
+    let VerifiedFile { hash, bytes } = reader.end()?;
     Ok(ArchiveSummary { head, parts, hash, bytes })
 }
 

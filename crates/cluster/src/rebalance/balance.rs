@@ -37,7 +37,7 @@ const MAP_TRIES_MAX: usize = 8;
 
 /// The timers that decide when a transfer is due.
 #[derive(Debug, Default)]
-struct Memory {
+struct TransferTimers {
     /// When each peer connected.
     connected: BTreeMap<NodeId, Instant>,
     /// When this node became each group's leader.
@@ -48,7 +48,7 @@ struct Memory {
 
 /// Returns shards to their preferred leaders, one at a time. Never returns.
 pub(crate) async fn run(context: Arc<Context>) {
-    let mut memory = Memory::default();
+    let mut memory = TransferTimers::default();
     loop {
         sleep(POLL_INTERVAL).await;
         let now = Instant::now();
@@ -71,7 +71,7 @@ fn keep<K: Ord>(since: &mut BTreeMap<K, Instant>, present: BTreeSet<K>, now: Ins
     }
 }
 
-impl Memory {
+impl TransferTimers {
     /// The shard that should be given to its preferred leader now.
     fn due(&self, control: &Control, now: Instant) -> Option<(GroupId, NodeId)> {
         let long = |since: Option<&Instant>, least: Duration| {
@@ -108,13 +108,13 @@ fn ready(context: &Context, status: &ReplicaStatus) -> Vec<NodeId> {
     let [voters] = status.voters.as_slice() else { return Vec::new() };
     let near = |node: &&NodeId| {
         let matched = status.matched.get(node).copied().flatten();
-        **node != context.node && context.connected(**node) && has_most(matched, status.committed)
+        **node != context.node && context.connected(**node) && is_nearly_caught_up(matched, status.committed)
     };
     voters.iter().filter(near).copied().collect()
 }
 
 /// The group is paused while the new leader catches up, so its lag must be small.
-fn has_most(matched: Option<u64>, committed: Option<u64>) -> bool {
+fn is_nearly_caught_up(matched: Option<u64>, committed: Option<u64>) -> bool {
     const LAG_MAX: u64 = 256;
     matched.unwrap_or_default().saturating_add(LAG_MAX) >= committed.unwrap_or_default()
 }

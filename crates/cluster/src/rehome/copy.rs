@@ -28,7 +28,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const READ_ATTEMPTS: usize = 3;
 
 /// How many counters each shard has of each domain.
-type Held = BTreeMap<(ShardId, TenantId), u64>;
+type CounterCounts = BTreeMap<(ShardId, TenantId), u64>;
 
 impl Rehomer {
     /// Reads all shards and computes the new counters. The first pass excludes leased tokens, which may still be returned.
@@ -38,7 +38,7 @@ impl Rehomer {
         change: &Arc<Change>,
         copied: Option<&Arc<Targets>>,
     ) -> Result<Targets, RehomeError> {
-        let (mut targets, mut held) = (Targets::new(), Held::new());
+        let (mut targets, mut held) = (Targets::new(), CounterCounts::new());
         for shard in change.shards.iter() {
             let bytes = self.state(shard).await?;
             let (change, copied) = (Arc::clone(change), copied.cloned());
@@ -76,7 +76,12 @@ impl Rehomer {
     }
 
     /// A shard drops the copies that it has no room for, and then refuses new keys.
-    fn check_room(&self, change: &Change, targets: &Targets, mut held: Held) -> Result<(), RehomeError> {
+    fn check_room(
+        &self,
+        change: &Change,
+        targets: &Targets,
+        mut held: CounterCounts,
+    ) -> Result<(), RehomeError> {
         for (&key, target) in targets {
             *held.entry((change.shards.of(key), target.spec.tenant)).or_default() += 1;
         }

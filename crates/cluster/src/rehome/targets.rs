@@ -98,8 +98,8 @@ impl Change {
 
     fn copies_of(&self, key: Key, spec: &LimitSpec) -> impl Iterator<Item = (Key, LimitSpec)> {
         let is_source = match &self.old_shares {
-            Some(old) if old.is_replicated() || is_located(spec) => old.holds(key),
-            Some(_) | None => !is_located(spec),
+            Some(old) if old.is_replicated() || is_share_or_copy(spec) => old.holds(key),
+            Some(_) | None => !is_share_or_copy(spec),
         };
         // The consistency mode need not be exact here, because each request carries its own.
         let consistency = spec.limit.region_copy().map_or(Consistency::Eventual, RegionCopy::consistency);
@@ -117,7 +117,7 @@ impl Change {
 
     fn shares_of(&self, key: Key, spec: &LimitSpec) -> impl Iterator<Item = (Key, LimitSpec)> {
         let limit = &spec.limit;
-        let is_source = match (is_located(spec), &self.old_shares) {
+        let is_source = match (is_share_or_copy(spec), &self.old_shares) {
             _ if self.shares.is_replicated() => false,
             (true, old) => old.as_ref().is_some_and(|old| old.holds(key)),
             (false, Some(old)) if limit.divides_among(old.regions()) => false,
@@ -134,7 +134,7 @@ impl Change {
     }
 
     fn regional_of(&self, key: Key, spec: &LimitSpec) -> impl Iterator<Item = (Key, LimitSpec)> {
-        let may_be_regional = !is_located(spec) && self.regional.contains(&spec.tenant);
+        let may_be_regional = !is_share_or_copy(spec) && self.regional.contains(&spec.tenant);
         let regions = self
             .moved
             .iter()
@@ -194,7 +194,7 @@ impl Target {
 }
 
 /// Whether the counter is a region's share or copy of a global one.
-const fn is_located(spec: &LimitSpec) -> bool {
+const fn is_share_or_copy(spec: &LimitSpec) -> bool {
     spec.limit.region_share().is_some() || spec.limit.region_copy().is_some()
 }
 

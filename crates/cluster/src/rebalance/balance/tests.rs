@@ -12,7 +12,7 @@ const SHARD: ShardId = ShardId(0);
 /// A shard that this node has led for a long time, and whose preferred leader is the other node.
 struct Case {
     control: Control,
-    memory: Memory,
+    memory: TransferTimers,
     now: Instant,
 }
 
@@ -25,7 +25,7 @@ impl Case {
         let map = ShardMap { epoch: Epoch(1), shards };
         control.apply(Command::Create { cluster, nodes: Vec::new(), map }, Stamp(1));
         let start = Instant::now();
-        let mut memory = Memory::default();
+        let mut memory = TransferTimers::default();
         memory.connected.insert(OTHER, start);
         memory.led.insert(GroupId::of_shard(SHARD), start);
         Self { control, memory, now: start + Duration::from_secs(60) }
