@@ -58,10 +58,10 @@ pub(super) struct Share {
     pub(super) cut: bool,
 }
 
-/// Sizes a grant. Without `lends`, only the immediate need is met.
-pub(super) fn share(limit: &Limit, supply: Supply, demand: Demand, lends: bool) -> Share {
+/// Sizes a grant. Without `may_lease`, only the immediate need is met.
+pub(super) fn share(limit: &Limit, supply: Supply, demand: Demand, may_lease: bool) -> Share {
     let Demand { need, want, .. } = demand;
-    if !lends {
+    if !may_lease {
         return Share { sync: need.min(supply.left), granted: 0, cut: false };
     }
     let is_supply_short =
