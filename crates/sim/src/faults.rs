@@ -139,7 +139,7 @@ impl World {
             return;
         }
         let torn = self.ctx.plan.has(FaultKind::TornWrites);
-        self.forget_sleep(Endpoint::Node(node));
+        self.cancel_suspend(Endpoint::Node(node));
         self.nodes[node].crash(torn, &mut self.ctx);
         self.ctx.at(until, Event::Recovery(Recovery::Start(node)));
     }

@@ -188,7 +188,7 @@ impl Holder {
         let deadline = BootTime(now.0 + CHILD_BUDGET.0);
         match self.wallet.handle_child_ask(id, ask, spec, deadline, now) {
             Lent::Answered(leased) => {
-                let consumed = self.lent(ask.key, id, leased, ctx);
+                let consumed = self.record_child_response(ask.key, id, leased, ctx);
                 ctx.checker.spent_by_broker(ask.key, consumed, ctx.now);
                 output.answers.push((edge, id, leased));
             }
@@ -210,7 +210,7 @@ impl Holder {
     }
 
     /// Records a response to a child, and returns the tokens charged for its waiting requests. A duplicate counts 0.
-    fn lent(&mut self, key: Key, id: RequestId, leased: Leased, ctx: &mut Ctx) -> u64 {
+    fn record_child_response(&mut self, key: Key, id: RequestId, leased: Leased, ctx: &mut Ctx) -> u64 {
         if self.given.insert(id, leased) == Some(leased) {
             return 0;
         }
@@ -278,7 +278,7 @@ impl Holder {
                 Event::Lent { id, leased } => {
                     let child = self.children.remove(&id);
                     if let (Some((key, edge)), Some(leased)) = (child, leased) {
-                        consumed += self.lent(key, id, leased, ctx);
+                        consumed += self.record_child_response(key, id, leased, ctx);
                         output.answers.push((edge, id, leased));
                     }
                 }

@@ -38,7 +38,7 @@ pub(crate) struct Machine {
     bounds: Bounds,
     anchor: Option<Anchor>,
     receipts: BTreeMap<u64, (u64, BootTime)>,
-    line: Option<(u64, SteeredClock)>,
+    shard_clock: Option<(u64, SteeredClock)>,
     /// The index of the snapshot that it was restored from, or 0.
     pub(crate) restored_at: u64,
 }
@@ -51,7 +51,7 @@ impl Machine {
             0 => State::Control(Box::new(Control::new())),
             _ => State::Shard(Box::new(Shard::new(bounds))),
         };
-        Self { state, bounds, anchor: None, receipts: BTreeMap::new(), line: None, restored_at: 0 }
+        Self { state, bounds, anchor: None, receipts: BTreeMap::new(), shard_clock: None, restored_at: 0 }
     }
 
     /// Records that an entry arrived at the boot time `boot`.
@@ -98,11 +98,11 @@ impl Machine {
     /// The current timestamp for a leader in `term`.
     pub(crate) fn stamp(&mut self, term: u64, clocks: &Clocks, now: Time) -> Stamp {
         let ground = self.ground();
-        let line = match &mut self.line {
-            Some((of, line)) if *of == term => line,
-            line => &mut line.insert((term, ground.line(clocks.boot(now), clocks.wall(now)))).1,
+        let shard_clock = match &mut self.shard_clock {
+            Some((of, shard_clock)) if *of == term => shard_clock,
+            shard_clock => &mut shard_clock.insert((term, ground.line(clocks.boot(now), clocks.wall(now)))).1,
         };
-        line.stamp(clocks.boot(now), || clocks.wall(now))
+        shard_clock.stamp(clocks.boot(now), || clocks.wall(now))
     }
 
     fn ground(&self) -> Ground {
@@ -141,7 +141,7 @@ impl Machine {
             }
         };
         self.receipts.retain(|index, _| *index > snap.index);
-        (self.anchor, self.line, self.restored_at) = (None, None, snap.index);
+        (self.anchor, self.shard_clock, self.restored_at) = (None, None, snap.index);
         self.note(boot);
     }
 

@@ -109,7 +109,7 @@ impl World {
         while let Some(event) = self.ctx.next(end) {
             self.dispatch(event);
             if self.ctx.events() > events_max {
-                self.ctx.checker.found_endless(self.ctx.now);
+                self.ctx.checker.event_limit_exceeded(self.ctx.now);
                 break;
             }
         }
@@ -401,7 +401,7 @@ impl World {
     }
 
     /// A crash ends a suspend.
-    pub(crate) fn forget_sleep(&mut self, endpoint: Endpoint) {
+    pub(crate) fn cancel_suspend(&mut self, endpoint: Endpoint) {
         self.resume(endpoint);
     }
 

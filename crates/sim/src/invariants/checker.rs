@@ -323,7 +323,7 @@ impl Checker {
                 if let Some(id) = leased.lease {
                     let expires = leased.at.after(owner_lifetime(leased.lifetime));
                     self.stops.granted(group, lease.ask.key, id, expires);
-                    self.conservation.lent(lease.ask.key, id, leased.granted);
+                    self.conservation.granted_lease(lease.ask.key, id, leased.granted);
                     self.granted_at.insert((lease.ask.key, id), leased.at);
                 }
             }
@@ -434,7 +434,7 @@ impl Checker {
         node: usize,
     ) {
         let (sub_lease, parent) = lease;
-        self.conservation.lent(key, sub_lease, units);
+        self.conservation.granted_lease(key, sub_lease, units);
         if let Some(parent) = parent {
             self.stops.sub_leased(key, sub_lease, parent);
         }
@@ -482,7 +482,7 @@ impl Checker {
     }
 
     /// The simulation exceeded its limit on events.
-    pub(crate) fn found_endless(&mut self, now: Time) {
+    pub(crate) fn event_limit_exceeded(&mut self, now: Time) {
         self.findings.add("bounded_resources", now, || "events without end".to_owned());
     }
 

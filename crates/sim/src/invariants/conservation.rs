@@ -32,7 +32,7 @@ impl Conservation {
     }
 
     /// Records the grant of a lease or sub-lease.
-    pub(crate) fn lent(&mut self, key: Key, lease: LeaseId, units: u64) {
+    pub(crate) fn granted_lease(&mut self, key: Key, lease: LeaseId, units: u64) {
         self.leases.entry((key, lease)).or_default().0 += units;
     }
 

@@ -31,7 +31,7 @@ pub(super) struct Shared {
     /// Transfers that have ended, each with its group and the reply.
     pub(super) transferred: Vec<(usize, Transfer, Option<Reply>)>,
     /// Requests whose rollback was abandoned.
-    pub(super) stranded: Vec<RequestId>,
+    pub(super) lost_rollbacks: Vec<RequestId>,
     random: u128,
     spawned: Vec<(Option<RequestId>, Task)>,
     sleepers: BTreeMap<Time, Vec<Waker>>,
@@ -120,13 +120,13 @@ impl Runtime {
         *self.shared().running.entry(id).or_default() += 1;
         let (router, meters) = (self.router.clone(), Arc::clone(&self.meters));
         Box::pin(poll_fn(move |cx| {
-            let stranded = meters.read().of(Count::Stranded);
+            let lost_rollbacks = meters.read().of(Count::Stranded);
             router.host().shared().current = request;
             let polled = task.as_mut().poll(cx);
             let shared = &mut *router.host().shared();
             shared.current = None;
-            if meters.read().of(Count::Stranded) > stranded {
-                shared.stranded.push(id);
+            if meters.read().of(Count::Stranded) > lost_rollbacks {
+                shared.lost_rollbacks.push(id);
             }
             if polled.is_ready() {
                 *shared.running.entry(id).or_default() -= 1;

@@ -68,7 +68,7 @@ impl Node {
         if !hosted.replica.holds_lease(now) {
             let is_planted =
                 planted::is(Bug::FollowerGrants) || (planted::is(Bug::GossipPicksOwner) && hinted);
-            return match (&request, is_planted.then(|| granted_alone(hosted, &request)).flatten()) {
+            return match (&request, is_planted.then(|| answer_as_follower(hosted, &request)).flatten()) {
                 (Request::Commands(batch), Some(replies)) => {
                     self.finish(group, (caller, Arc::clone(batch)), Ok(replies), ctx)
                 }
@@ -263,7 +263,7 @@ impl Node {
 }
 
 /// Planted bug: answers from the local state without being the leader.
-fn granted_alone(hosted: &HostedGroup, request: &Request) -> Option<Vec<Reply>> {
+fn answer_as_follower(hosted: &HostedGroup, request: &Request) -> Option<Vec<Reply>> {
     let (Request::Commands(batch), shard) = (request, hosted.machine.shard()?) else { return None };
     let preview = |command: &Command| {
         let Command::Acquire(acquire) = command else { return None };

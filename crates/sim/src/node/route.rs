@@ -115,11 +115,11 @@ impl Node {
                 ctx.at(at, Event::Router { node: self.id, incarnation: self.incarnation });
             }
         }
-        let (finished, stranded) = {
+        let (finished, lost_rollbacks) = {
             let mut shared = self.runtime.shared();
-            (std::mem::take(&mut shared.finished), std::mem::take(&mut shared.stranded))
+            (std::mem::take(&mut shared.finished), std::mem::take(&mut shared.lost_rollbacks))
         };
-        stranded.into_iter().for_each(|id| ctx.checker.lost_rollback(id));
+        lost_rollbacks.into_iter().for_each(|id| ctx.checker.lost_rollback(id));
         let transferred = std::mem::take(&mut self.runtime.shared().transferred);
         for (group, transfer, reply) in transferred {
             self.lead(group, ctx, |leader, replica| leader.transferred(replica, &transfer, reply.as_ref()));

@@ -69,7 +69,7 @@ impl<'a> World<'a> {
         };
         for (index, arrival) in scenario.arrivals.iter().enumerate() {
             world.schedule(arrival.at_ms * MILLI, Event::Arrive(index));
-            if world.happens(3) {
+            if world.fault_occurs(3) {
                 world.schedule((arrival.at_ms + 50) * MILLI, Event::Election(arrival.region.into()));
             }
         }
@@ -125,7 +125,7 @@ impl<'a> World<'a> {
                 region
             }
             Event::Election(region) => {
-                let committed = self.happens(500);
+                let committed = self.fault_occurs(500);
                 self.regions[region].new_term(committed);
                 region
             }
@@ -137,11 +137,11 @@ impl<'a> World<'a> {
     }
 
     fn tick(&mut self, region: usize) {
-        if self.outages(region).next().is_none() && !self.happens(50) {
-            let is_answered = !self.happens(200);
+        if self.outages(region).next().is_none() && !self.fault_occurs(50) {
+            let is_answered = !self.fault_occurs(200);
             self.control.request(region, self.now_ns, is_answered);
         }
-        if self.happens(3) {
+        if self.fault_occurs(3) {
             self.control.elect(self.now_ns);
         }
         self.control.plan(self.now_ns);
@@ -173,7 +173,7 @@ impl<'a> World<'a> {
         self.regions[index].set_refill(lease);
         match self.regions[index].poll(self.now_ns) {
             Next::Propose(_) => {
-                let slow = if self.happens(20) { 200 * MILLI } else { 0 };
+                let slow = if self.fault_occurs(20) { 200 * MILLI } else { 0 };
                 self.schedule(COMMIT_NS + slow, Event::Commit(index));
             }
             Next::At(due) => {
@@ -223,11 +223,11 @@ impl<'a> World<'a> {
     fn delay(&mut self, from: usize, to: usize) -> Option<u64> {
         let is_cut = self.outages(from).chain(self.outages(to)).next().is_some();
         let round_trip_ms = [100, 60, 150][(from + to) % 3];
-        let late_ms = if self.happens(100) { self.rng.as_mut()?.below(3_000) } else { 0 };
-        (!is_cut && !self.happens(10)).then_some((round_trip_ms / 2 + late_ms) * MILLI)
+        let late_ms = if self.fault_occurs(100) { self.rng.as_mut()?.below(3_000) } else { 0 };
+        (!is_cut && !self.fault_occurs(10)).then_some((round_trip_ms / 2 + late_ms) * MILLI)
     }
 
-    fn happens(&mut self, per_mille: u64) -> bool {
+    fn fault_occurs(&mut self, per_mille: u64) -> bool {
         self.rng.as_mut().is_some_and(|rng| rng.per_mille(per_mille))
     }
 
