@@ -71,7 +71,7 @@ pub(crate) struct Call {
     pub(crate) remaining: Option<u64>,
     pub(crate) retry_after_ns: Option<u64>,
     pub(crate) abandoned: bool,
-    /// Admitted from `max_overshoot`, as keys without a lease are in a healthy cluster too. It says nothing
+    /// Admitted from `max_overshoot`, as rarely used keys are in a healthy cluster too. It says nothing
     /// about the owner.
     pub(crate) from_overshoot: bool,
 }

@@ -61,7 +61,7 @@ pub(crate) fn is_charged(call: &Call) -> bool {
 }
 
 /// Whether it is unknown if the call was charged.
-pub(crate) fn is_open(history: &History, call: &Call) -> bool {
+pub(crate) fn is_charge_unknown(history: &History, call: &Call) -> bool {
     let unknown = matches!(call.outcome, Outcome::Unavailable | Outcome::Unknown)
         || call.outcome == Outcome::Allowed && !is_charged(call);
     unknown && call.id.is_none_or(|id| !history.resolved.contains_key(&id))

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::kit::bound::Operation;
 
-use super::charges::{charges, is_open};
+use super::charges::{charges, is_charge_unknown};
 use super::region_changes::retirements;
 use super::spans::spans;
 use crate::history::{Algorithm, History, Limit, Name, OnUnavailable, Source};
@@ -40,7 +40,7 @@ pub(super) fn quotas(history: &History) -> Vec<Quota> {
             operations.iter().filter(|operation| wanted(operation)).map(|operation| operation.cost).sum()
         };
         let on_key = || history.calls.iter().filter(|call| history.keys(call.keys).contains(key));
-        let open: u64 = on_key().filter(|call| is_open(history, call)).map(|call| call.cost).sum();
+        let open: u64 = on_key().filter(|call| is_charge_unknown(history, call)).map(|call| call.cost).sum();
         Some(Quota {
             key: *key,
             at: peek.invoked,
