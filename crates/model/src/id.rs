@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// Names one counter: a keyed 128-bit hash over (domain, rule, values). Uniform, so its high bits place it.
+/// Names one counter: a keyed 128-bit hash over (domain, rule, values). It is uniform, so its high bits give
+/// its position in a shard's table.
 ///
 /// Two `u64` halves (high, low) instead of a `u128` keep it 8-byte aligned: table entries stay 40 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -77,7 +78,7 @@ pub struct ShardId(pub u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
-/// The version of the shard map, incremented by each change and sent with every routed request.
+/// The version of the shard map, incremented by each change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 

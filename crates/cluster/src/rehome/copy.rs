@@ -1,4 +1,6 @@
-//! Reads every shard's counters, and charges their usage to the new ones.
+//! The copy step of a counter migration between regions: reads every shard's counters, and charges their
+//! usage to the counters that replace them. It runs once before the control group switches to the new keys,
+//! and once after.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,15 +19,16 @@ use super::targets::{Change, Counter, Target, Targets};
 use super::{RehomeError, Rehomer};
 use crate::archive::gather;
 
-/// Counters in one request, and requests at a time.
+/// Counters per request.
 const CHUNK: usize = 128;
+/// Requests in flight.
 const CONCURRENCY: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// A read fails if the shard's leader changes, which is likely just after its home has changed.
 const READ_ATTEMPTS: usize = 3;
 
 /// How many counters each shard has of each domain.
-type Held = BTreeMap<(ShardId, TenantId), u64>;
+type CounterCounts = BTreeMap<(ShardId, TenantId), u64>;
 
 impl Rehomer {
     /// Reads all shards and computes the new counters. The first pass excludes leased tokens, which may still be returned.
@@ -35,7 +38,7 @@ impl Rehomer {
         change: &Arc<Change>,
         copied: Option<&Arc<Targets>>,
     ) -> Result<Targets, RehomeError> {
-        let (mut targets, mut held) = (Targets::new(), Held::new());
+        let (mut targets, mut held) = (Targets::new(), CounterCounts::new());
         for shard in change.shards.iter() {
             let bytes = self.state(shard).await?;
             let (change, copied) = (Arc::clone(change), copied.cloned());
@@ -73,7 +76,12 @@ impl Rehomer {
     }
 
     /// A shard drops the copies that it has no room for, and then refuses new keys.
-    fn check_room(&self, change: &Change, targets: &Targets, mut held: Held) -> Result<(), RehomeError> {
+    fn check_room(
+        &self,
+        change: &Change,
+        targets: &Targets,
+        mut held: CounterCounts,
+    ) -> Result<(), RehomeError> {
         for (&key, target) in targets {
             *held.entry((change.shards.of(key), target.spec.tenant)).or_default() += 1;
         }
@@ -146,7 +154,7 @@ impl Rehomer {
             for (charged_at, units) in target.newest(missing, peeked.at) {
                 let operation = match copied {
                     _ if change.is_replicated() => Operation::Import(charged_at),
-                    // A report can go into debt, but also starts transfers, which need the new map.
+                    // A usage report can go into debt, but also starts transfers, which need the new map.
                     Some(_) => Operation::Report,
                     None => Operation::TransferIn { keep: 0 },
                 };

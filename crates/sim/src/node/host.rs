@@ -1,6 +1,6 @@
 //! The product's router in a simulated node: its host, and an executor for its tasks.
 //!
-//! Invariant: tasks run in the order in which they are woken, so the seed still decides everything.
+//! Invariant: tasks run in the order in which they are woken, so the seed still determines the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -25,13 +25,13 @@ pub(super) type Finished = (Purpose, Result<Vec<Reply>, Unanswered>);
 pub(super) struct Shared {
     pub(super) now: Time,
     pub(super) control: Arc<Control>,
-    /// By group.
+    /// Each group's possible leaders.
     pub(super) leaders: Vec<Leaders>,
     pub(super) finished: Vec<Finished>,
     /// Transfers that have ended, each with its group and the reply.
     pub(super) transferred: Vec<(usize, Transfer, Option<Reply>)>,
-    /// Requests of which a rollback was given up.
-    pub(super) stranded: Vec<RequestId>,
+    /// Requests whose rollback was abandoned.
+    pub(super) lost_rollbacks: Vec<RequestId>,
     random: u128,
     spawned: Vec<(Option<RequestId>, Task)>,
     sleepers: BTreeMap<Time, Vec<Waker>>,
@@ -41,7 +41,7 @@ pub(super) struct Shared {
     running: BTreeMap<RequestId, usize>,
 }
 
-/// See the module.
+/// Gives the router virtual time, seeded randomness and tasks.
 pub(super) struct SimHost {
     node: NodeId,
     retry_window: Nanos,
@@ -120,13 +120,13 @@ impl Runtime {
         *self.shared().running.entry(id).or_default() += 1;
         let (router, meters) = (self.router.clone(), Arc::clone(&self.meters));
         Box::pin(poll_fn(move |cx| {
-            let stranded = meters.read().of(Count::Stranded);
+            let lost_rollbacks = meters.read().of(Count::Stranded);
             router.host().shared().current = request;
             let polled = task.as_mut().poll(cx);
             let shared = &mut *router.host().shared();
             shared.current = None;
-            if meters.read().of(Count::Stranded) > stranded {
-                shared.stranded.push(id);
+            if meters.read().of(Count::Stranded) > lost_rollbacks {
+                shared.lost_rollbacks.push(id);
             }
             if polled.is_ready() {
                 *shared.running.entry(id).or_default() -= 1;
