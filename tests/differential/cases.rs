@@ -369,3 +369,53 @@ fn usage_from_other_regions_joins_the_entries_of_write_behind() {
         assert!(entries < 700, "{entries}");
     });
 }
+
+/// Shards with so little traffic have no standing lease, so every part of a request commits.
+#[test]
+fn a_quiet_cluster_with_slow_disks_decides_a_plan_in_20_ms() {
+    let plan = [
+        "limit: 20/s",
+        "limit: 1000/hour, algorithm: sliding_counter",
+        "limit: 100000/month, algorithm: fixed_window",
+    ];
+    simulate(async {
+        let world = &World::new(1, 0, &rules(&plan));
+        world.cluster.commit_ms.store(5, Relaxed);
+        assert_eq!(
+            passed(world, 1_300, (0..20).map(|user| Call::check(&user.to_string(), 1).hurried())).await,
+            20
+        );
+    });
+}
+
+#[test]
+fn parts_that_are_asked_together_are_rolled_back_together() {
+    for seed in 0..20 {
+        simulate(async {
+            let world = World::new(
+                1,
+                seed,
+                &rules(&["limit: 5000/day", MONTHLY, "limit: 2000/day", "limit: 50/hour"]),
+            );
+            for (rule, cost) in [("r1", 995), ("r2", 1_990)] {
+                world
+                    .send(0, &Call { usage: Some((Usage::Report, Some(rule))), ..Call::check("a", cost) })
+                    .await;
+            }
+            let calls: Vec<_> =
+                (0..30).map(|id| Call { id: (seed % 2 == 0).then_some(id), ..Call::check("a", 1) }).collect();
+            let answers = join_all(
+                calls.iter().enumerate().map(|(n, call)| world.send(n % world.processes.len(), call)),
+            )
+            .await;
+            assert_eq!(answers.iter().filter(|answer| answer.is_allowed()).count(), 5, "seed {seed}");
+            pause(7_000).await;
+            let used = Call::check("a", 0).used(&world.processes[0]).await;
+            assert_eq!(
+                used.iter().map(|&(_, left, _)| left).collect::<Vec<_>>(),
+                [4_995, 0, 5, 45],
+                "seed {seed}"
+            );
+        });
+    }
+}

@@ -23,7 +23,7 @@ pub(crate) const SHARDS: u32 = 16;
 
 /// Two seconds into 2027.
 const START: Stamp = Stamp(1_798_761_602_000_000_000);
-const COMMIT: Duration = Duration::from_millis(1);
+
 const ELECTION: Duration = Duration::from_millis(700);
 
 type Ticket = oneshot::Sender<Result<Vec<Reply>, AttemptError>>;
@@ -36,6 +36,8 @@ pub(crate) struct Cluster {
     pub(crate) meters: Arc<Meters>,
     /// Log entries of all shards.
     pub(crate) entries: AtomicU64,
+    /// How long a commit takes.
+    pub(crate) commit_ms: AtomicU64,
     pub(crate) notices: Vec<broadcast::Sender<Notice>>,
     /// Pairs of sender and receiver.
     pub(crate) cut: Mutex<BTreeSet<(usize, usize)>>,
@@ -99,6 +101,7 @@ impl Cluster {
             )
         };
         let cluster = Arc::new(Self {
+            commit_ms: 1.into(),
             entries: AtomicU64::new(0),
             regions,
             control: Arc::new(create(regions, nodes, level)),
@@ -207,14 +210,20 @@ impl Cluster {
             match polled {
                 Some((Next::Propose(entry), proposed_in)) => {
                     let bytes = replication::encode_entry(&entry, led.lock().leader.exchange());
-                    sleep(COMMIT).await;
+                    let commit_ms = self.commit_ms.load(Relaxed);
+                    sleep(Duration::from_millis(commit_ms)).await;
                     let Led { shard, leader, term, .. } = &mut *led.lock();
                     self.entries.fetch_add(1, Relaxed);
                     let exchange = replication::decode_exchange(&bytes).expect("an exchange");
                     let replies =
                         shard.apply_entry_with(&entry::decode_log_entry(bytes).expect("an entry"), &exchange);
                     if *term == proposed_in {
-                        leader.applied(shard, self.control.feature_level(), replies, Nanos::from_millis(1));
+                        leader.applied(
+                            shard,
+                            self.control.feature_level(),
+                            replies,
+                            Nanos::from_millis(commit_ms),
+                        );
                     }
                 }
                 Some((Next::At(due), _)) => drop(

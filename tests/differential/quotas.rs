@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 
 use futures_util::future::{join, join_all};
-use leasehold_decide::{CallerLimit, Decider, Reservation, Settlement, Usage};
+use leasehold_decide::{CallerLimit, CheckError, Decider, Reservation, Settlement, Usage};
 use tokio::time::Instant;
 
 use crate::concurrent::{disturb, fork};
@@ -99,6 +99,7 @@ fn a_retry_at_another_process_is_the_same_reservation() {
         assert!(settle(world, &second, 50).await);
         assert_eq!(used(world).await, 50);
         assert!(!settle(world, &first, 0).await);
+        assert_eq!(call.reserve(&world.processes[2]).await.unwrap_err(), CheckError::RequestIdReused);
     });
 }
 
@@ -211,5 +212,40 @@ fn usage_shows_a_lockout_under_a_rule_for_one_path() {
         }
         pause(7_000).await;
         assert_eq!(Call::check("a", 0).used(&world.processes[1]).await, [(3, 0, true), (3, 6, false)]);
+    });
+}
+
+#[test]
+fn a_refund_under_the_id_of_a_refused_check_credits_nothing() {
+    everywhere(&["limit: 1000/month", "limit: 900/day", "limit: 2000/day"], async |world| {
+        let check = |id, cost| Call { id: Some(id), ..Call::check("a", cost) };
+        for (call, is_admitted) in [(check(1, 500), true), (check(2, 450), false)] {
+            assert_eq!(world.send(0, &call).await.is_allowed(), is_admitted);
+            call.send(&world.oracle).await.unwrap();
+        }
+        for refund in [check(2, 450), check(1, 100)].map(|call| call.recording(Usage::Refund)) {
+            pause(1_000).await;
+            world.send(1, &refund).await;
+            refund.send(&world.oracle).await.unwrap();
+        }
+        for usage in [check(0, 0).used(&world.processes[1]).await, check(0, 0).used(&world.oracle).await] {
+            assert_eq!(usage.iter().map(|&(used, ..)| used).collect::<Vec<_>>(), [400; 3]);
+        }
+    });
+}
+
+#[test]
+fn a_customer_keeps_their_billing_day_under_other_numbers() {
+    simulate(async {
+        let text = rules(&["limit: 100/month, algorithm: fixed_window, billing_day: 17, caller_limit: true"]);
+        let world =
+            World::new(1, 0, &(text + "overrides: [{ limit: r0, values: [a], set: { billing_day: 5 } }]"));
+        let call = Call { limits: vec![CallerLimit::new("r0", "900/month", None)], ..Call::check("a", 1) };
+        let applied = async || {
+            world.send(0, &call).await.binding().map(|rule| rule.rule.describe(&rule.limit)).unwrap()
+        };
+        assert_eq!(applied().await, "900/month from day 5");
+        world.set_override("a", "500/month");
+        assert_eq!(applied().await, "500/month from day 5");
     });
 }

@@ -14,7 +14,7 @@ use leasehold_limit::check::{Answer, RETRY_UNDECIDED, Request, Verdict};
 use leasehold_limit::rules::{Domain, Matched, Rule, RuleBook};
 use leasehold_limit::{Decision, KeySecret};
 use leasehold_model::{Key, Nanos, RequestId};
-use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply, Reset};
+use leasehold_shard::{Acquire, Batch, Command, REFUND_SALT, REPORT_SALT, Refusal, Reply, Reset};
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
@@ -206,7 +206,7 @@ impl<A: Authority, H: Host> Engine<A, H> {
         planner: &Planner<'_>,
         deadline: Deadline,
     ) -> Result<Settled, CheckError> {
-        let id = planner.request.request_id.map(|id| scoped(id, planner.options.usage));
+        let id = planner.request.request_id.map(|id| scoped(id, planner));
         let mut rounds = 0;
         loop {
             let settled = self.decide_plan(plan, id, deadline).await?;
@@ -429,11 +429,14 @@ pub(crate) fn nanos(duration: Duration) -> Nanos {
 }
 
 /// Keeps a check, a report and a refund under one request id apart.
-const fn scoped(id: RequestId, usage: Option<Usage>) -> RequestId {
-    let salt = match usage {
+fn scoped(id: RequestId, planner: &Planner<'_>) -> RequestId {
+    let is_ratelimit = || planner.book.domains.get(planner.request.domain).is_some_and(Domain::is_ratelimit);
+    let salt = match planner.options.usage {
         None => 0,
-        Some(Usage::Report) => u128::from_be_bytes(*b"leasehold-report"),
-        Some(Usage::Refund) => u128::from_be_bytes(*b"leasehold-refund"),
+        Some(Usage::Report) => REPORT_SALT,
+        // A ratelimit file counts refused checks too, so shards must not tie a refund to its check.
+        Some(Usage::Refund) if is_ratelimit() => !REFUND_SALT,
+        Some(Usage::Refund) => REFUND_SALT,
     };
     RequestId { session: id.session ^ salt, ..id }
 }

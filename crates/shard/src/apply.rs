@@ -64,8 +64,13 @@ impl Shard {
                 .replies
                 .recall(id, fingerprint, at, self.bounds.retry_window)
                 .or_else(|| self.imported_reply(limits, acquire, fingerprint, at))
+                .or_else(|| self.void_refund(limits, acquire, at, uncommitted))
         {
-            return Err(reply);
+            return if self.is_closed_reservation(limits, acquire, &reply, at) {
+                refused(Refusal::RequestIdReused)
+            } else {
+                Err(reply)
+            };
         }
         let mut remember = None;
         if let Some(id) = acquire.id
@@ -255,7 +260,7 @@ impl Shard {
     }
 
     /// The counter's tenant, unless the counter is absent or fresh.
-    fn tenant_of(&self, key: Key, at: Stamp) -> Option<TenantId> {
+    pub(crate) fn tenant_of(&self, key: Key, at: Stamp) -> Option<TenantId> {
         let counter = self.table.get(key)?;
         let Under { spec, .. } = self.limits.get(counter.limit);
         let state = self.beside(key, &spec.limit, counter.state, at);

@@ -23,6 +23,7 @@ mod pages;
 mod refill;
 mod replication;
 mod replies;
+mod request_ids;
 mod review;
 mod snapshot;
 mod standing;
@@ -45,6 +46,7 @@ pub use replication::{
     Encoded, Exchange, Frame, Replication, Streams, Topology, hold_key, is_pending, pending_retry,
 };
 pub use replies::Remembered;
+pub use request_ids::{REFUND_SALT, REPORT_SALT, ROUTED_REFUND_SALT};
 pub use snapshot::{Head, Loader, RestoreError, Snapshot, SnapshotCounter, View};
 pub use standing::{Charge, Entry, STANDING_LEASE, Standing, StandingLease, Usage};
 pub use transfers::{Transfer, Transfers};

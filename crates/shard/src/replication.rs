@@ -29,6 +29,7 @@ use self::credit::{Cleared, PendingCredit};
 use self::event::Event;
 pub use self::event::{Exchange, Frame};
 use self::guard::Guard;
+pub(crate) use self::import::imported;
 use self::link::Link;
 pub use self::reservation::hold_key;
 pub use self::streams::Streams;

@@ -7,6 +7,7 @@ use leasehold_limit::rules::rate::describe;
 use leasehold_wire::duration::{self, Duration};
 use leasehold_wire::proto::leasehold::v1 as pb;
 use pb::limiter_client::LimiterClient;
+use pb::quotas_client::QuotasClient;
 use serde_json::{Value, json};
 
 use crate::failure::{Failure, Outcome};
@@ -36,6 +37,9 @@ pub(crate) struct CheckArgs {
     /// An idempotency key: retries with the same id are charged once and get the same answer.
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     request_id: Option<String>,
+    /// The customer's numbers for a rule with `caller_limit`, such as tokens=5000/day.
+    #[arg(long, value_name = "RULE=LIMIT", value_parser = parse_limit)]
+    limit: Vec<pb::CallerLimit>,
 }
 
 /// Arguments of `leasehold peek`.
@@ -43,6 +47,9 @@ pub(crate) struct CheckArgs {
 pub(crate) struct PeekArgs {
     #[command(flatten)]
     descriptor: Descriptor,
+    /// The customer's numbers for a rule with `caller_limit`, such as tokens=5000/day.
+    #[arg(long, value_name = "RULE=LIMIT", value_parser = parse_limit)]
+    limit: Vec<pb::CallerLimit>,
 }
 
 /// Arguments of `leasehold reset`.
@@ -64,7 +71,30 @@ pub(super) fn parse_attribute(text: &str) -> Result<(String, String), String> {
     }
 }
 
+pub(super) fn parse_limit(text: &str) -> Result<pb::CallerLimit, String> {
+    parse_attribute(text).map(|(rule, limit)| pb::CallerLimit { rule, limit, burst: None })
+}
+
 impl Descriptor {
+    /// Only the newer service takes limits.
+    async fn check_with_limits(
+        &self,
+        remote: &Remote,
+        limits: &[pb::CallerLimit],
+        cost: u64,
+        request_id: String,
+    ) -> Result<pb::CheckResponse, Failure> {
+        let request = pb::QuotaRequest {
+            domain: self.domain.clone(),
+            attributes: self.attributes(),
+            cost: Some(cost),
+            request_id,
+            limits: limits.to_vec(),
+            ..pb::QuotaRequest::default()
+        };
+        into_message(remote, QuotasClient::new(remote.channel.clone()).check(remote.request(request)).await)
+    }
+
     fn attributes(&self) -> Vec<pb::Attribute> {
         let attribute = |(name, value): &(String, String)| pb::Attribute {
             name: name.clone(),
@@ -84,6 +114,12 @@ pub(super) fn check(args: &CheckArgs, format: Format) -> Result<Outcome, Failure
     };
     let answer = block_on(async {
         let remote = args.descriptor.server.connect().await?;
+        if !args.limit.is_empty() {
+            return args
+                .descriptor
+                .check_with_limits(&remote, &args.limit, args.cost, request.request_id)
+                .await;
+        }
         let answer = LimiterClient::new(remote.channel.clone()).check(remote.request(request)).await;
         into_message(&remote, answer)
     })?;
@@ -96,6 +132,9 @@ pub(super) fn peek(args: &PeekArgs, format: Format) -> Result<Outcome, Failure> 
         pb::PeekRequest { domain: args.descriptor.domain.clone(), attributes: args.descriptor.attributes() };
     let answer = block_on(async {
         let remote = args.descriptor.server.connect().await?;
+        if !args.limit.is_empty() {
+            return args.descriptor.check_with_limits(&remote, &args.limit, 0, String::new()).await;
+        }
         let answer = LimiterClient::new(remote.channel.clone()).peek(remote.request(request)).await;
         into_message(&remote, answer)
     })?;

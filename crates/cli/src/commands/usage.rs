@@ -5,7 +5,7 @@ use leasehold_wire::proto::leasehold::v1 as pb;
 use pb::quotas_client::QuotasClient;
 use serde_json::json;
 
-use super::check::{into_message, parse_attribute};
+use super::check::{into_message, parse_attribute, parse_limit};
 use crate::failure::{Failure, Outcome};
 use crate::output::{self, Format, count, number, text};
 use crate::remote::{Server, block_on};
@@ -19,8 +19,8 @@ pub(crate) struct Args {
     #[arg(required = true, value_name = "NAME=VALUE", value_parser = parse_attribute)]
     attributes: Vec<(String, String)>,
     /// The customer's numbers for a rule with `caller_limit`, such as tokens=5000/day.
-    #[arg(long, value_name = "RULE=LIMIT", value_parser = parse_attribute)]
-    limit: Vec<(String, String)>,
+    #[arg(long, value_name = "RULE=LIMIT", value_parser = parse_limit)]
+    limit: Vec<pb::CallerLimit>,
     #[command(flatten)]
     server: Server,
 }
@@ -34,12 +34,7 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
             .cloned()
             .map(|(name, value)| pb::Attribute { name, value: value.into() })
             .collect(),
-        limits: args
-            .limit
-            .iter()
-            .cloned()
-            .map(|(rule, limit)| pb::CallerLimit { rule, limit, burst: None })
-            .collect(),
+        limits: args.limit.clone(),
         ..pb::QuotaRequest::default()
     };
     let pb::GetUsageResponse { usage } = block_on(async {
@@ -59,7 +54,9 @@ pub(super) fn run(args: &Args, format: Format) -> Result<Outcome, Failure> {
         });
         output::json(&json!({ "usage": rules.collect::<Vec<_>>() }));
     } else if usage.is_empty() {
-        output::line("no rule limits these attributes; name all that are in a rule's per");
+        output::line(
+            "nothing is counted for these attributes: they are unlimited, or one in a rule's per is missing",
+        );
     } else {
         let shown = |span| {
             Some(time(span).0).filter(|&nanos| nanos > 0).map_or_else(|| "-".to_owned(), output::duration)

@@ -39,12 +39,14 @@ impl<'a> CallerLimits<'a> {
         self.0.iter().find(|(name, _)| *name == rule).map(|(_, limit)| limit)
     }
 
-    /// Applies them where there is no override, and drops the matches that become unlimited.
+    /// Applies them where no override sets the numbers, and drops the matches that become unlimited.
     pub(crate) fn apply(&self, matches: &mut Vec<Matched>) {
         matches.retain_mut(|Matched { rule, limit, key, .. }| {
             let Some((sent, key)) = self.get(&rule.name).zip(*key) else { return true };
             if *limit == rule.limit && !rule.overrides.contains_key(&key) {
                 *limit = Arc::clone(sent);
+            } else if *limit != rule.limit && Limit::clone(limit).with_timing_of(&rule.limit) == *rule.limit {
+                *limit = Arc::new(Limit::clone(sent).with_timing_of(limit));
             }
             !is_unlimited(limit)
         });

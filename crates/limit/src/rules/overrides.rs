@@ -92,6 +92,9 @@ pub(super) fn read(
             && let Some(values) = stored.values(&target.draft.per, normalizers)
             && let Ok(limit) = target.draft.spec.limit_with(&stored.limit, stored.burst)
         {
+            let in_file = collected.exact.get(&target.keys.key(values.iter().map(|value| Some(&**value))));
+            let limit =
+                in_file.into_iter().fold(limit, |limit, numbers| limit.with_timing_of(&numbers.limit));
             target.add(&values, limit, &mut collected, normalizers);
         }
     }

@@ -4,7 +4,7 @@ use leasehold_model::Nanos;
 
 use super::error::{Place, Report};
 use super::fields::{BOOL, Fields};
-use super::numbers::{Spec, read_duration};
+use super::numbers::{Spec, is_blocked, is_unlimited, read_duration};
 use super::rule::pick;
 use super::yaml::{Entry, Node, Value};
 use super::{Rule, rate};
@@ -86,6 +86,18 @@ impl Spec {
             let parts = report.into_errors().into_iter().flat_map(|error| [error.message, error.fix]);
             parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
         })
+    }
+}
+
+impl Limit {
+    /// The same rate with the billing day and lockout of `other`, as far as they apply to it.
+    #[must_use]
+    pub fn with_timing_of(self, other: &Self) -> Self {
+        if [&self, other].into_iter().any(|limit| is_unlimited(limit) || is_blocked(limit)) {
+            return self;
+        }
+        let limit = self.with_block_for(other.block_for().unwrap_or_default());
+        limit.clone().with_billing_day(other.billing_day().unwrap_or(1)).unwrap_or(limit)
     }
 }
 

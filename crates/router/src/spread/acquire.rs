@@ -1,4 +1,4 @@
-//! One acquire over several shards: they are asked in turn, likeliest refusal first, and a refusal rolls back the others.
+//! One acquire over several shards: they are asked in rounds, likeliest refusal first, and a refusal rolls back the others.
 //!
 //! Invariant: a request is admitted only if every shard holds a charge for it. Under a request id, several copies may run
 //! at once and in different orders, so:
@@ -65,7 +65,7 @@ impl<'a, H: Host> Spread<'a, H> {
             {
                 Box::pin(self.put_full_shaper_first()).await;
             }
-            self.in_turn().await
+            self.in_rounds().await
         }
     }
 
@@ -118,28 +118,53 @@ impl<'a, H: Host> Spread<'a, H> {
         Ok(Reply::Acquired(merge_acquired(&self.parts, &outcomes)))
     }
 
-    async fn in_turn(&self) -> Result<Reply, Unanswered> {
-        let known_by = self.router.host().now() + RETURN_MAX;
+    async fn in_rounds(&mut self) -> Result<Reply, Unanswered> {
+        let now = self.router.host().now();
+        let rounds = if self.router.has_operations() {
+            self.router.0.refusers.lock().rounds(&self.parts, now)
+        } else {
+            vec![1; self.parts.len()]
+        };
         let mut passed: Vec<Acquired> = Vec::with_capacity(self.parts.len());
-        for part in &self.parts {
-            let ask = self.ask(part, Operation::Bind, !passed.is_empty());
-            let failure = match ask.reply(self.deadline).await {
-                Ok(Reply::Acquired(denied)) if is_denial(&denied) => {
-                    return Ok(Reply::Acquired(self.refused(passed, denied).await));
+        for length in rounds {
+            let (first, end) = (passed.len(), passed.len() + length);
+            let calls: Vec<_> =
+                self.parts[first..end].iter().map(|part| self.ask(part, Operation::Bind, end > 1)).collect();
+            let replies = join_all(calls.iter().map(|call| call.reply(self.deadline))).await;
+            let (mut denied, mut failures) = (None, Vec::new());
+            // The parts that passed move to the front, followed by the first that was denied.
+            for (index, (call, reply)) in (first..).zip(calls.into_iter().zip(replies)) {
+                match reply {
+                    Ok(Reply::Acquired(acquired)) if !is_denial(&acquired) => {
+                        self.parts[passed.len()..=index].rotate_right(1);
+                        passed.push(acquired);
+                    }
+                    Ok(Reply::Acquired(acquired)) if denied.is_none() => {
+                        self.parts[passed.len()..=index].rotate_right(1);
+                        denied = Some(acquired);
+                    }
+                    Ok(Reply::Acquired(_)) => {}
+                    failure => failures.push((self.parts[index].clone(), call, failure)),
                 }
-                Ok(Reply::Acquired(acquired)) => {
-                    passed.push(acquired);
-                    continue;
-                }
-                failure => failure,
-            };
+            }
             // A router that has stopped sends no rollbacks either.
-            let undone = self.origin == IdOrigin::Node && failure != Err(Unanswered::Stopping);
+            let undone = (self.origin == IdOrigin::Node
+                || (self.origin == IdOrigin::Session && denied.is_some()))
+                && failures.iter().all(|(.., failure)| *failure != Err(Unanswered::Stopping));
+            let mut worst = None;
+            for (part, call, failure) in failures {
+                let is_unknown = failure.as_ref().is_err_and(|error| !error.is_undone());
+                if undone && is_unknown && self.parts.len() > 1 {
+                    self.router.roll_back_unknown(part, call, None, now + RETURN_MAX);
+                }
+                worst = worst.filter(|_| !is_unknown).or(Some(failure));
+            }
+            if let Some(denied) = denied {
+                return Ok(Reply::Acquired(self.refused(passed, denied).await));
+            }
+            let Some(failure) = worst else { continue };
             if undone {
                 self.router.roll_back(self.parts.iter().zip(&passed).collect(), None, self.deadline).await;
-            }
-            if undone && self.parts.len() > 1 && failure.as_ref().is_err_and(|error| !error.is_undone()) {
-                self.router.roll_back_unknown(part.clone(), ask, None, known_by);
             }
             return failure.map_err(|error| error.of_whole(!undone && !passed.is_empty()));
         }

@@ -7,7 +7,7 @@
 
 use leasehold_limit::{Operation, RetryAfter};
 use leasehold_model::{Key, Nanos};
-use leasehold_shard::{Acquired, Demand};
+use leasehold_shard::{Acquired, Demand, LimitSpec};
 
 use super::split::{Part, order};
 use crate::Time;
@@ -16,6 +16,11 @@ use crate::Time;
 const PLACES: usize = 4 << 10;
 /// A counter is expected to refuse for so long after it has room again: whoever was refused is about to take that.
 const LINGERS: Nanos = Nanos::from_secs(10);
+
+/// A limit is ample for a cost of at most one part in this many,
+const AMPLE_DIVISOR: u64 = 1_000;
+/// unless it refills a token in this time.
+const ROLLBACK_TIME: Nanos = Nanos::from_millis(100);
 
 /// Counters that refused lately, and until when they are expected to.
 #[derive(Debug)]
@@ -62,10 +67,49 @@ impl Refusers {
         });
     }
 
+    /// The lengths of the rounds in which the sorted parts are asked. Parts that are unlikely to refuse share a round with
+    /// at most one other, so that a request waits for one commit instead of one for each limit.
+    pub(super) fn rounds(&self, parts: &[Part], now: Time) -> Vec<usize> {
+        let (mut rounds, mut is_open, mut has_tight) = (Vec::new(), false, false);
+        for part in parts {
+            let mut demands = part
+                .acquire
+                .demands
+                .iter()
+                .filter(|demand| demand.operation(&part.limits) != Operation::Hold);
+            let is_plain = |demand: &Demand| {
+                demand.operation(&part.limits) == Operation::Check
+                    && !demand.shadow
+                    && !self.refuses(demand.key, now)
+            };
+            let (shares, is_tight) = (
+                !part.has_shaper() && demands.clone().all(is_plain),
+                !demands.all(|demand| is_ample(part, demand)),
+            );
+            match rounds.last_mut().filter(|_| is_open && shares && !(has_tight && is_tight)) {
+                Some(length) => (*length, has_tight) = (*length + 1, has_tight || is_tight),
+                None => {
+                    rounds.push(1);
+                    (is_open, has_tight) = (shares, is_tight);
+                }
+            }
+        }
+        rounds
+    }
+
     fn refuses(&self, key: Key, now: Time) -> bool {
         let (known, until) = self.0[place(key)];
         known == key && now < until
     }
+}
+
+/// Whether a demand rarely refuses, and a rollback returns nearly all of its charge.
+fn is_ample(part: &Part, demand: &Demand) -> bool {
+    demand.spec(&part.limits).is_some_and(|LimitSpec { limit, .. }| {
+        demand.ask.max.max(1) <= limit.cap() / AMPLE_DIVISOR
+            && limit.block_for().is_none()
+            && limit.refill_in(ROLLBACK_TIME).unwrap_or(0) == 0
+    })
 }
 
 /// The time in which a demand's limit earns one unit.

@@ -7,7 +7,7 @@
 use leasehold_control::Control;
 use leasehold_limit::Operation;
 use leasehold_model::{NodeId, RequestId, ShardId};
-use leasehold_shard::{Acquire, Batch, Command, Refusal, Reply, Settled};
+use leasehold_shard::{Acquire, Batch, Command, ROUTED_REFUND_SALT, Refusal, Reply, Settled};
 
 use super::split::bind;
 use crate::{Host, Router, Time};
@@ -16,8 +16,6 @@ use crate::{Host, Router, Time};
 const CLAIM_TIME_DIVISOR: u32 = 4;
 /// Keeps a claim apart from its request on a shard that has both.
 const CLAIM_SALT: u128 = u128::from_be_bytes(*b"claim-of-request");
-/// Moves a refund out of its session.
-const REFUND_SALT: u128 = u128::from_be_bytes(*b"refund-by-caller");
 
 /// Who chose the id of an acquire, and so who may send it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +48,7 @@ pub(super) fn prepare(batch: &mut Batch, random: impl Fn() -> u128) {
         let Command::Acquire(acquire) = command else { continue };
         if acquire.demands.iter().any(|demand| demand.operation(&batch.limits) == Operation::Refund) {
             let id = acquire.id.unwrap_or_else(|| RequestId { session: random(), seq: 0 });
-            acquire.id = Some(RequestId { session: id.session ^ REFUND_SALT, ..id });
+            acquire.id = Some(RequestId { session: id.session ^ ROUTED_REFUND_SALT, ..id });
         }
         acquire.remember_denial = IdOrigin::of(acquire.id, &batch.settled) == IdOrigin::Caller;
         let id = acquire.id.take();

@@ -236,7 +236,7 @@ pub(super) fn record(
 }
 
 /// The id under which a peer's reply is kept.
-const fn imported(id: RequestId) -> RequestId {
+pub(crate) const fn imported(id: RequestId) -> RequestId {
     RequestId { session: id.session ^ u128::from_be_bytes(*b"reply-of-a-peer."), ..id }
 }
 

@@ -1,4 +1,5 @@
-//! Plays a trace through Envoy under any rule file, in three regions and on a standalone node at once.
+//! Plays a trace through Envoy under any rule file, on a standalone node and then in three regions. These have three nodes
+//! each, or `LEASEHOLD_REGION_NODES` on a small machine.
 //!
 //! Requests have the attributes `user` and `path`. One in 200 is `/login`, and one in 20 is `/chat`, which then reports 50 to
 //! 4,000 tokens to the file's post-paid rules.
@@ -6,7 +7,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use leasehold_limit::KeySecret;
 use leasehold_limit::rules::{Domain, parse};
 use leasehold_tests::regions::Regions;
@@ -25,13 +26,14 @@ const PATH: &str = "{ request_headers: { header_name: ':path', descriptor_key: p
 /// Prints what each rule allowed and refused.
 pub(super) async fn compare(rules: &str, trace: &Trace) {
     let domain = parse("LEASEHOLD_RULES", rules, &KeySecret::new([0; 16])).expect("valid rules");
-    let (mut regions, standalone) = (Regions::prepare(3, 3, None, rules).await, TestNode::start(rules));
+    let standalone = TestNode::start(rules);
+    let alone = play(&domain, &[standalone.clients], "10s", trace).await;
+    let nodes_each = std::env::var("LEASEHOLD_REGION_NODES")
+        .map_or(3, |count| count.parse().expect("LEASEHOLD_REGION_NODES is a number"));
+    let mut regions = Regions::prepare(3, nodes_each, None, rules).await;
     regions.start().await;
     let sidecars: Vec<_> = regions.sidecars.iter().map(|sidecar| sidecar.clients).collect();
-    let (node, start) = ([standalone.clients], Instant::now() + Duration::from_secs(15));
-    let (spread, alone) =
-        join(play(&domain, &sidecars, "0.02s", trace, start), play(&domain, &node, "10s", trace, start))
-            .await;
+    let spread = play(&domain, &sidecars, "0.02s", trace).await;
 
     let pages = join_all(
         regions.sidecars.iter().map(async |sidecar| sidecar.admin_http().get("/metrics").await.text()),
@@ -74,13 +76,7 @@ fn decisions(page: &str, rule: &str, label: &str) -> u64 {
         .sum()
 }
 
-async fn play(
-    domain: &Domain,
-    servers: &[SocketAddr],
-    timeout: &str,
-    trace: &Trace,
-    start: Instant,
-) -> Vec<Outcome> {
+async fn play(domain: &Domain, servers: &[SocketAddr], timeout: &str, trace: &Trace) -> Vec<Outcome> {
     let config = |server: &SocketAddr| {
         Config::envoy_as_is([ADMIN, include_str!("../../ratelimit/envoy.yaml")].concat())
             .replace("domain: edge", &format!("domain: {}", domain.name))
@@ -93,6 +89,7 @@ async fn play(
             )
     };
     let proxy = Proxy::start(servers.iter().map(config).collect()).await.expect("Envoy is installed");
+    let start = Instant::now() + Duration::from_secs(3);
     let requests = trace
         .iter()
         .enumerate()

@@ -1,0 +1,66 @@
+//! What earlier requests under a caller's id mean for a later one.
+//!
+//! A check, its report and its refund may have the same id. Each is cached under its own, which is derived by a salt.
+
+use leasehold_limit::{Ask, Operation};
+use leasehold_model::{RequestId, Stamp};
+
+use crate::replication::imported;
+use crate::{Acquire, Demand, LimitSpec, Reply, Shard, Uncommitted};
+
+/// Derives the id of a report from its caller's.
+pub const REPORT_SALT: u128 = u128::from_be_bytes(*b"leasehold-report");
+/// The same for a refund.
+pub const REFUND_SALT: u128 = u128::from_be_bytes(*b"leasehold-refund");
+/// A cluster salts a refund's id again, to move it out of its session.
+pub const ROUTED_REFUND_SALT: u128 = u128::from_be_bytes(*b"refund-by-caller");
+
+impl Shard {
+    /// The reply to a refund that credits nothing, because the check under its id was refused and no usage was reported.
+    pub(crate) fn void_refund(
+        &self,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        at: Stamp,
+        uncommitted: Option<&Uncommitted>,
+    ) -> Option<Reply> {
+        let is_refund = acquire.demands.first()?.operation(limits) == Operation::Refund;
+        let id = acquire.id.filter(|_| is_refund && self.replication.is_enabled())?;
+        let cached = |salt: u128| {
+            let id = RequestId { session: id.session ^ salt, ..id };
+            [id, imported(id)]
+                .into_iter()
+                .find_map(|id| self.replies.look(id, at, self.bounds.retry_window))
+                .map(|cached| &cached.reply)
+        };
+        [REFUND_SALT, REFUND_SALT ^ ROUTED_REFUND_SALT].into_iter().find(|&salt| {
+            matches!(cached(salt), Some(Reply::Acquired(check)) if !check.admitted)
+                && cached(salt ^ REPORT_SALT).is_none()
+        })?;
+        let peeks: Vec<_> =
+            acquire.demands.iter().map(|&demand| Demand { ask: Ask::PEEK, ..demand }).collect();
+        let mut acquired = self.evaluate(limits, &peeks, at, uncommitted).ok()?.acquired;
+        for (decision, demand) in acquired.decisions.iter_mut().zip(&acquire.demands) {
+            decision.granted = demand.ask.max;
+        }
+        Some(Reply::Acquired(acquired))
+    }
+
+    /// Whether a cached reply admitted a reservation that has been settled or has expired since. Repeating it would admit
+    /// work that nothing counts.
+    pub(crate) fn is_closed_reservation(
+        &self,
+        limits: &[LimitSpec],
+        acquire: &Acquire,
+        reply: &Reply,
+        at: Stamp,
+    ) -> bool {
+        let Reply::Acquired(acquired) = reply else { return false };
+        acquired.admitted
+            && acquire.demands.iter().zip(&acquired.decisions).any(|(demand, decision)| {
+                demand.operation(limits) == Operation::Hold
+                    && decision.granted > 0
+                    && self.tenant_of(demand.key, at).is_none()
+            })
+    }
+}
