@@ -85,16 +85,16 @@ func New(config Config) (*Client, error) {
 // CallOption changes one call.
 type CallOption func(*call)
 
-// Cost sets the tokens of a check, report or refund. The default is 1.
+// Cost sets the tokens of a check, reservation, report or refund, by default 1. For Settle, it is the true cost.
 func Cost(tokens int) CallOption { return func(c *call) { c.Cost = &tokens } }
 
-// RequestID makes retries of a check, report or refund idempotent.
-func RequestID(id string) CallOption { return func(c *call) { c.RequestID = cmp.Or(id, c.RequestID) } }
+// RequestID makes retries of a check, reservation, report or refund idempotent.
+func RequestID(id string) CallOption { return func(c *call) { c.RequestID = id } }
 
 // Rule restricts a report, refund or reset to one rule.
 func Rule(name string) CallOption { return func(c *call) { c.Rule = name } }
 
-// MaxWait makes a check retry a denial for up to this long.
+// MaxWait makes a check or reservation retry a denial for up to this long.
 func MaxWait(d time.Duration) CallOption { return func(c *call) { c.maxWait = d } }
 
 func (c call) with(options []CallOption) call {
@@ -104,17 +104,31 @@ func (c call) with(options []CallOption) call {
 	return c
 }
 
+func (c *Client) newCall(attributes Attributes, options []CallOption) call {
+	return call{}.about(c.config.Domain, attributes).with(options)
+}
+
+// idempotent adds a request id, which keeps a failover from applying the call twice.
+func (c call) idempotent() call {
+	c.RequestID = cmp.Or(c.RequestID, cryptorand.Text())
+	return c
+}
+
 // Check charges a request, and always waits for a shaper's turn. A denial or an outage is a Decision.
 // An error is a *RejectedError or the context's.
 func (c *Client) Check(ctx context.Context, attributes Attributes, options ...CallOption) (Decision, error) {
-	request := call{}.with(options)
+	return c.decide(ctx, c.checkOnce, c.newCall(attributes, options))
+}
+
+// decide repeats a denied check or reservation for up to its MaxWait.
+func (c *Client) decide(ctx context.Context, once func(context.Context, call) (Decision, error), request call) (Decision, error) {
 	id := request.RequestID
 	waitUntil := time.Now().Add(request.maxWait)
 	if deadline, ok := ctx.Deadline(); ok && deadline.Before(waitUntil) {
 		waitUntil = deadline
 	}
 	for attempt := 1; ; attempt++ {
-		decision, err := c.checkOnce(ctx, attributes, request)
+		decision, err := once(ctx, request)
 		remaining := time.Until(waitUntil)
 		if err != nil || decision.RetryAfter == 0 || decision.RetryAfter > remaining {
 			return decision, err
@@ -130,8 +144,8 @@ func (c *Client) Check(ctx context.Context, attributes Attributes, options ...Ca
 }
 
 // Peek tests whether one more request would pass. It charges nothing.
-func (c *Client) Peek(ctx context.Context, attributes Attributes) (Decision, error) {
-	return c.Check(ctx, attributes, Cost(0))
+func (c *Client) Peek(ctx context.Context, attributes Attributes, options ...CallOption) (Decision, error) {
+	return c.Check(ctx, attributes, append(slices.Clip(options), Cost(0))...)
 }
 
 // Report records usage, even beyond the limit.
@@ -146,7 +160,7 @@ func (c *Client) Refund(ctx context.Context, attributes Attributes, options ...C
 
 // Reset resets the matching counters.
 func (c *Client) Reset(ctx context.Context, attributes Attributes, options ...CallOption) error {
-	_, err := c.send(ctx, "reset", attributes, call{}.with(options))
+	_, err := c.send(ctx, "reset", c.newCall(attributes, options))
 	return err
 }
 
@@ -157,32 +171,41 @@ func (c *Client) Close() {
 	}
 }
 
-func (c *Client) checkOnce(ctx context.Context, attributes Attributes, request call) (Decision, error) {
-	r, err := c.send(ctx, "check", attributes, request)
+func (c *Client) checkOnce(ctx context.Context, request call) (Decision, error) {
+	r, err := c.send(ctx, "check", request)
+	return c.conclude(ctx, request, r, err)
+}
+
+// conclude applies the failure mode, or waits for a shaper's turn.
+func (c *Client) conclude(ctx context.Context, request call, r *reply, err error) (Decision, error) {
 	if errors.Is(err, ErrUnavailable) {
 		c.warn("unavailable, so checks "+string(c.config.OnUnavailable), err)
 		return fallback(c.config.OnUnavailable), nil
 	}
-	if err == nil && r.Verdict == "allowed" && r.WaitMs > 0 && (request.Cost == nil || *request.Cost > 0) {
-		err = sleep(ctx, r.WaitMs.duration())
-	}
 	if err != nil {
 		return Decision{}, err
 	}
-	return r.decision(), nil
+	decision := r.decision()
+	if decision.Allowed && r.WaitMs > 0 && (request.Cost == nil || *request.Cost > 0) {
+		hold := c.keep(decision, nil)
+		defer hold.stopRenewing()
+		if err := sleep(ctx, r.WaitMs.duration()); err != nil {
+			go c.cancel(decision.Reservation)
+			return Decision{}, err
+		}
+	}
+	return decision, nil
 }
 
 func (c *Client) record(ctx context.Context, operation string, attributes Attributes, options []CallOption) error {
-	// The id keeps a failover from applying it twice.
-	_, err := c.send(ctx, operation, attributes, call{RequestID: cryptorand.Text()}.with(options))
+	_, err := c.send(ctx, operation, c.newCall(attributes, options).idempotent())
 	return err
 }
 
 // send gives the server Config.Timeout and not the context's deadline. A gRPC caller chooses that, and could force a
 // rule to fail open with a short one.
-func (c *Client) send(ctx context.Context, operation string, attributes Attributes, request call) (*reply, error) {
-	request.Domain = c.config.Domain
-	body, err := request.encode(attributes)
+func (c *Client) send(ctx context.Context, operation string, request call) (*reply, error) {
+	body, err := request.encode()
 	if err != nil {
 		return nil, err
 	}

@@ -1,4 +1,4 @@
-// What all middleware shares: a request's attributes, and refunds by status.
+// What all middleware shares: a request's attributes, and settling its reservation.
 
 package leasehold
 
@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 )
@@ -18,9 +19,11 @@ type Options struct {
 	// Attributes adds to the default attributes, or replaces some.
 	Attributes func(*http.Request) Attributes
 	Cost       func(*http.Request) int
+	// Limits returns the customer's own limits.
+	Limits func(*http.Request) Limits
 	// Skip selects requests that pass without a check, even during an outage.
 	Skip func(*http.Request) bool
-	// CountIf has, by rule name or "*" for the other rules, the response statuses that count. The rest are refunded.
+	// CountIf has, by rule name or "*" for the other rules, the response statuses that count. The rest are free.
 	CountIf map[string]func(status int) bool
 	// MaxWait is how long a denied request is held and retried.
 	MaxWait time.Duration
@@ -44,9 +47,8 @@ type Gate struct {
 // Admission is a Gate's decision. If Leasehold rejected the check, Status is 400 or 500.
 type Admission struct {
 	Decision
-	attributes Attributes
-	cost       int
-	at         time.Time
+	hold      *Hold // nil once it is settled
+	responded bool
 }
 
 // Gate panics on invalid options, as ServeMux.Handle does on an invalid pattern.
@@ -58,7 +60,7 @@ func (c *Client) Gate(options Options) *Gate {
 	return &Gate{c, options, addresses}
 }
 
-// Admit checks a request.
+// Admit checks a request. Defer Finish, or its slots are renewed for ever.
 func (g *Gate) Admit(r *http.Request) *Admission {
 	if g.options.Skip != nil && g.options.Skip(r) {
 		return &Admission{Decision: Decision{Allowed: true, Status: http.StatusOK}}
@@ -67,7 +69,14 @@ func (g *Gate) Admit(r *http.Request) *Admission {
 	if g.options.Cost != nil {
 		cost = g.options.Cost(r)
 	}
-	decision, err := g.client.Check(r.Context(), attributes, Cost(cost), MaxWait(g.options.MaxWait))
+	options := []CallOption{Cost(cost), MaxWait(g.options.MaxWait)}
+	if g.options.Limits != nil {
+		options = append(options, WithLimits(g.options.Limits(r)))
+	}
+	request := g.client.newCall(attributes, options)
+	// Without a request id and a full reservation, a sidecar can answer from its leases.
+	request.SlotsOnly = len(g.options.CountIf) == 0 || cost == 0
+	decision, err := g.client.decide(r.Context(), g.client.reserveOnce, request)
 	var rejected *RejectedError
 	if errors.As(err, &rejected) {
 		g.client.warn("request refused", err)
@@ -78,30 +87,45 @@ func (g *Gate) Admit(r *http.Request) *Admission {
 	} else if err != nil {
 		decision.Status = http.StatusServiceUnavailable
 	}
-	return &Admission{decision, attributes, cost, time.Now()}
+	admission := &Admission{Decision: decision}
+	if decision.Reservation != "" {
+		admission.hold = g.client.keep(decision, nil)
+	}
+	return admission
 }
 
-// Settle refunds the rules that do not count this status. Only the first call has an effect. A request whose context
-// has ended stays charged, because an end user can cause any handler to fail by disconnecting.
-func (g *Gate) Settle(ctx context.Context, a *Admission, status int) {
-	cost := a.cost
-	a.cost = 0
-	if !a.Allowed || cost == 0 || ctx.Err() != nil {
+// Respond applies CountIf to the first status. A request without a slot is settled now, before the end user can send
+// another. One whose context has ended stays charged, because an end user can cause any handler to fail by disconnecting.
+func (g *Gate) Respond(ctx context.Context, a *Admission, status int) {
+	if a.hold == nil || a.responded || ctx.Err() != nil {
 		return
 	}
+	a.responded = true
+	costs := map[string]int{}
 	for _, m := range a.Matched {
 		counts := g.options.CountIf[m.Rule]
 		if counts == nil {
 			counts = g.options.CountIf["*"]
 		}
-		// A refund for a charge that the owner never saw, or that has expired, would credit another request.
-		if counts == nil || counts(status) || !m.Allowed || m.Source == "fallback" || time.Since(a.at) >= m.ResetAfter {
-			continue
-		}
-		if err := g.client.Refund(context.WithoutCancel(ctx), a.attributes, Cost(cost), Rule(m.Rule)); err != nil {
-			g.client.warn("refund failed", err)
+		if counts != nil && !counts(status) {
+			costs[m.Rule] = 0
 		}
 	}
+	a.hold.SettleWith(Costs(costs))
+	if !slices.ContainsFunc(a.Matched, func(m MatchedRule) bool { return m.Algorithm == "concurrency" }) {
+		g.Finish(a)
+	}
+}
+
+// Finish settles the request and releases its slots. Only the first call has an effect.
+func (g *Gate) Finish(a *Admission) {
+	if a.hold == nil {
+		return
+	}
+	if err := g.client.release(a.hold); err != nil {
+		g.client.warn("settling failed", err)
+	}
+	a.hold = nil
 }
 
 var (

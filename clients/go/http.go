@@ -21,6 +21,7 @@ func (c *Client) Handler(next http.Handler, options Options) http.Handler {
 	gate := c.Gate(options)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		admission := gate.Admit(r)
+		defer gate.Finish(admission)
 		maps.Copy(w.Header(), admission.Header)
 		switch {
 		case !admission.Allowed:
@@ -31,43 +32,43 @@ func (c *Client) Handler(next http.Handler, options Options) http.Handler {
 		case len(options.CountIf) == 0:
 			next.ServeHTTP(w, r)
 		default:
-			settle := func(status int) { gate.Settle(r.Context(), admission, status) }
+			respond := func(status int) { gate.Respond(r.Context(), admission, status) }
 			// The first status counts, so this one applies only after a panic.
-			defer settle(http.StatusInternalServerError)
-			next.ServeHTTP(&settlingWriter{w, settle}, r)
-			settle(http.StatusOK)
+			defer respond(http.StatusInternalServerError)
+			next.ServeHTTP(&statusWriter{w, respond}, r)
+			respond(http.StatusOK)
 		}
 	})
 }
 
-// settlingWriter settles a request as soon as its status is known.
-type settlingWriter struct {
+// statusWriter passes on the status as soon as it is known.
+type statusWriter struct {
 	http.ResponseWriter
-	settle func(status int)
+	respond func(status int)
 }
 
-func (w *settlingWriter) WriteHeader(status int) {
+func (w *statusWriter) WriteHeader(status int) {
 	if status >= http.StatusOK {
-		w.settle(status)
+		w.respond(status)
 	}
 	w.ResponseWriter.WriteHeader(status)
 }
 
-func (w *settlingWriter) Write(data []byte) (int, error) {
-	w.settle(http.StatusOK)
+func (w *statusWriter) Write(data []byte) (int, error) {
+	w.respond(http.StatusOK)
 	return w.ResponseWriter.Write(data)
 }
 
-func (w *settlingWriter) Flush() { _ = w.FlushError() }
+func (w *statusWriter) Flush() { _ = w.FlushError() }
 
-func (w *settlingWriter) FlushError() error {
-	w.settle(http.StatusOK)
+func (w *statusWriter) FlushError() error {
+	w.respond(http.StatusOK)
 	return http.NewResponseController(w.ResponseWriter).Flush()
 }
 
-func (w *settlingWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
-	w.settle(http.StatusSwitchingProtocols)
+func (w *statusWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	w.respond(http.StatusSwitchingProtocols)
 	return http.NewResponseController(w.ResponseWriter).Hijack()
 }
 
-func (w *settlingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w *statusWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

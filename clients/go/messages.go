@@ -21,7 +21,7 @@ var forwardedHeaders = []string{"Ratelimit", "X-Ratelimit-", "Retry-After", "X-L
 // Attributes are what rules match and count by. An attribute with an empty value is absent.
 type Attributes map[string]string
 
-// Decision is the answer to a check.
+// Decision is the answer to a check or a reservation.
 type Decision struct {
 	Allowed bool
 	// Status is 200, 429 (over the limit) or 503 (undecided).
@@ -33,12 +33,17 @@ type Decision struct {
 	Matched    []MatchedRule
 	// Header is for the response to the end user.
 	Header http.Header
+	// Reservation is the id to settle. It is empty if nothing was reserved.
+	Reservation string
+	// ExpiresIn is how long the reservation lasts unless it is renewed.
+	ExpiresIn time.Duration
 }
 
 // MatchedRule is one rule's part in a decision.
 type MatchedRule struct {
-	Rule    string
-	Allowed bool
+	Rule      string
+	Algorithm string
+	Allowed   bool
 	// Source is empty if no counter decided. The fields below are then zero.
 	Source    string
 	Remaining uint64
@@ -46,7 +51,7 @@ type MatchedRule struct {
 	ResetAfter time.Duration
 }
 
-// ErrUnavailable means that no address answered a report, refund or reset. It may still have been applied.
+// ErrUnavailable means that no address answered. The call may still have been applied.
 var ErrUnavailable = errors.New("leasehold is unavailable")
 
 // RejectedError means that a call is malformed or not authorised. Retrying does not help, and it never fails open.
@@ -60,15 +65,23 @@ func (e *RejectedError) Error() string {
 }
 
 type call struct {
-	Domain     string         `json:"domain"`
-	Attributes map[string]any `json:"attributes"`
-	Cost       *int           `json:"cost,omitempty"`
-	Rule       string         `json:"rule,omitempty"`
-	RequestID  string         `json:"request_id,omitempty"`
-	maxWait    time.Duration
+	Domain      string         `json:"domain,omitempty"`
+	Attributes  map[string]any `json:"attributes,omitzero"`
+	Cost        *int           `json:"cost,omitempty"`
+	Rule        string         `json:"rule,omitempty"`
+	RequestID   string         `json:"request_id,omitempty"`
+	Limits      map[string]any `json:"limits,omitempty"`
+	SlotsOnly   bool           `json:"slots_only,omitempty"`
+	Reservation string         `json:"reservation,omitempty"`
+	Costs       map[string]int `json:"costs,omitempty"`
+	Limit       any            `json:"limit,omitempty"`
+	Burst       int            `json:"burst,omitempty"`
+	TTLMs       *int64         `json:"ttl_ms,omitempty"`
+	maxWait     time.Duration
 }
 
-func (c call) encode(attributes Attributes) ([]byte, error) {
+func (c call) about(domain string, attributes Attributes) call {
+	c.Domain = domain
 	c.Attributes = make(map[string]any, len(attributes))
 	for name, value := range attributes {
 		if value != "" {
@@ -81,6 +94,10 @@ func (c call) encode(attributes Attributes) ([]byte, error) {
 			c.Attributes[name] = nil
 		}
 	}
+	return c
+}
+
+func (c call) encode() ([]byte, error) {
 	body, err := json.Marshal(c)
 	if len(body) > bodyBytesMax {
 		detail := fmt.Sprintf("attributes: the call has %d bytes; send at most %d", len(body), bodyBytesMax)
@@ -97,11 +114,17 @@ type reply struct {
 	WaitMs        milliseconds `json:"wait_ms"`
 	UnknownDomain bool         `json:"unknown_domain"`
 	Matched       []struct {
-		Rule, Source string
-		Allowed      bool
-		Remaining    uint64
-		ResetAfterMs milliseconds `json:"reset_after_ms"`
+		Rule, Algorithm, Source string
+		Allowed                 bool
+		Remaining               uint64
+		ResetAfterMs            milliseconds `json:"reset_after_ms"`
 	}
+	Reservation      string
+	ExpiresInMs      milliseconds `json:"expires_in_ms"`
+	Settled, Renewed bool
+	Usage            []usageEntry
+	Overrides        []overrideEntry
+
 	status int
 	header http.Header
 }
@@ -118,7 +141,7 @@ func decode(operation string, status int, header http.Header, body []byte) (*rep
 	r := &reply{Detail: "not a Leasehold response; check the address", status: status, header: header}
 	err := json.Unmarshal(body, r)
 	switch {
-	case err == nil && (r.Verdict != "" || operation != "check" && status == http.StatusOK):
+	case err == nil && (r.Verdict != "" || operation != "check" && operation != "reserve" && status == http.StatusOK):
 		return r, nil
 	case status >= 500 || status == http.StatusRequestTimeout:
 		return nil, fmt.Errorf("status %d: %s", status, r.Detail)
@@ -132,14 +155,16 @@ func (r *reply) decision() Decision {
 		return !slices.ContainsFunc(forwardedHeaders, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 	})
 	d := Decision{
-		Allowed:    r.Verdict == "allowed",
-		Status:     r.status,
-		Degraded:   r.Degraded,
-		RetryAfter: r.RetryAfterMs.duration(),
-		Header:     r.header,
+		Allowed:     r.Verdict == "allowed",
+		Status:      r.status,
+		Degraded:    r.Degraded,
+		RetryAfter:  r.RetryAfterMs.duration(),
+		Header:      r.header,
+		Reservation: r.Reservation,
+		ExpiresIn:   r.ExpiresInMs.duration(),
 	}
 	for _, m := range r.Matched {
-		d.Matched = append(d.Matched, MatchedRule{m.Rule, m.Allowed, m.Source, m.Remaining, m.ResetAfterMs.duration()})
+		d.Matched = append(d.Matched, MatchedRule{m.Rule, m.Algorithm, m.Allowed, m.Source, m.Remaining, m.ResetAfterMs.duration()})
 	}
 	return d
 }

@@ -19,8 +19,8 @@ const (
 	// Further calls queue for as long as the address keeps answering. Otherwise a burst would exhaust the server's
 	// connections and look like an outage.
 	connectionsMax = 128
-	// Far above any decision. A longer response fails the attempt.
-	responseBytesMax = 1 << 20
+	// Room for the 10,000 overrides of a domain. A longer response fails the attempt.
+	responseBytesMax = 32 << 20
 )
 
 type endpoint struct {

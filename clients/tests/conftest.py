@@ -3,6 +3,7 @@
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -27,8 +28,15 @@ def app(request: pytest.FixtureRequest, drivers: dict[str, Driver], node: str) -
 
 
 @pytest.fixture(scope="session")
-def node() -> Iterator[str]:
-    with server(rules=RULES) as address:
+def admin() -> Iterator[str]:
+    """The admin listener of `node`."""
+    with reserved_address() as address:
+        yield f"http://{address}"
+
+
+@pytest.fixture(scope="session")
+def node(admin: str) -> Iterator[str]:
+    with server(rules=RULES, admin=admin.removeprefix("http://")) as address:
         yield address
 
 
@@ -67,3 +75,12 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]
     tls = {field: f"{folder}/certs/{name}" for field, name in names.items()}
     with server(rules=RULES, tls=tls, access={"api_keys": f"{folder}/keys"}) as address:
         yield {"addresses": [address], "tls": {"ca": tls["ca"]}, "api_key": key}
+
+
+@pytest.fixture
+def block(tmp_path: Path) -> Iterator[str]:
+    """A file that keeps a driver's work running until it is removed."""
+    file = tmp_path / "block"
+    file.touch()
+    yield str(file)
+    file.unlink(missing_ok=True)

@@ -8,9 +8,10 @@ import socket
 import ssl
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from functools import cache
 from logging.handlers import BufferingHandler
+from os.path import exists
 from threading import Thread
 from typing import Any
 
@@ -20,11 +21,11 @@ import uvicorn
 from django.conf import settings
 from django.core.asgi import get_asgi_application
 from django.core.wsgi import get_wsgi_application
-from django.http import HttpRequest, HttpResponse
+from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
 from django.urls import include, path, re_path
 from waitress.server import create_server
 
-from leasehold import AsyncClient, Client, LeaseholdError, asgi, wsgi
+from leasehold import AsyncClient, Client, Decision, Hold, LeaseholdError, Override, Usage, asgi, wsgi
 from leasehold.flask import rate_limit
 
 Fields = dict[str, Any]
@@ -33,11 +34,29 @@ Fields = dict[str, Any]
 def work(header: Callable[[str], str | None]) -> int:
     if sleep_ms := header("x-sleep-ms"):
         time.sleep(int(sleep_ms) / 1000)
-    return int(header("x-status") or 200)
+    while exists(header("x-block") or ""):
+        time.sleep(0.005)
+    return 200 if header("x-stream") else int(header("x-status") or 200)
+
+
+def stream(header: Callable[[str], str | None]) -> Iterator[bytes]:
+    while exists(header("x-stream") or ""):
+        yield b"."
+        time.sleep(0.005)
+    if header("x-status") == "crash":
+        raise ValueError("crash")
+
+
+async def async_stream(header: Callable[[str], str | None]) -> AsyncIterator[bytes]:
+    chunks = stream(header)
+    while chunk := await asyncio.to_thread(next, chunks, b""):
+        yield chunk
 
 
 def fastapi_app(options: Fields) -> Any:
     def handle(request: fastapi.Request) -> fastapi.Response:
+        if "x-stream" in request.headers:
+            return fastapi.responses.StreamingResponse(async_stream(request.headers.get), work(request.headers.get))
         return fastapi.Response("handled", work(request.headers.get))
 
     app, admin, api, orgs = fastapi.FastAPI(), fastapi.FastAPI(), fastapi.APIRouter(), fastapi.APIRouter()
@@ -55,8 +74,9 @@ def fastapi_app(options: Fields) -> Any:
 
 
 def flask_app(options: Fields) -> Any:
-    def handle(**_: str) -> tuple[str, int]:
-        return "handled", work(flask.request.headers.get)
+    def handle(**_: str) -> tuple[str | Iterator[bytes], int]:
+        header = flask.request.headers.get
+        return stream(header) if header("x-stream") else "handled", work(header)
 
     app, api = flask.Flask(__name__), flask.Blueprint("api", __name__)
     app.url_map.strict_slashes = False
@@ -74,7 +94,10 @@ def wsgi_app(options: Fields) -> Any:
     return wsgi.RateLimitMiddleware(flask_app({}), **options) if options else flask_app({})
 
 
-def view(request: HttpRequest, **_: str) -> HttpResponse:
+def view(request: HttpRequest, **_: str) -> HttpResponseBase:
+    if "x-stream" in request.headers:
+        chunks = async_stream(request.headers.get) if hasattr(request, "scope") else stream(request.headers.get)
+        return StreamingHttpResponse(chunks, status=work(request.headers.get))
     return HttpResponse("handled", status=work(request.headers.get), headers={"content-length": "7"})
 
 
@@ -103,7 +126,7 @@ BUILDERS: dict[str, Callable[[Fields], Any]] = {
 }
 current: Fields = {}
 warnings = BufferingHandler(1000)
-runner = asyncio.Runner()
+loop = asyncio.new_event_loop()
 
 
 @cache
@@ -130,10 +153,17 @@ def serve(target: str, *, unprotected: bool = False, **options: Any) -> int:
     def headers(request: Any) -> Any:
         return (flask.Request(request) if target == "wsgi" else request).headers
 
+    def limits(request: Any) -> Fields:
+        return {"tokens": headers(request).get("x-limit")}
+
+    async def async_limits(request: Any) -> Fields:
+        return limits(request)
+
     options |= {
         "client": current["client"],
         "attributes": lambda request: {"user": headers(request).get("X-User")},
         "cost": lambda request: int(headers(request).get("x-cost", 1)),
+        "limits": async_limits if target == "fastapi" else limits,
         "skip": lambda request: "x-skip" in headers(request),
         "count_if": {rule: statuses.__contains__ for rule, statuses in options.get("count_if", {}).items()},
     }
@@ -156,8 +186,35 @@ async def burst(calls: int, attributes: Fields) -> list[int]:
     return [decision.status for decision in decisions]
 
 
+def hold(
+    block: str = "", true_cost: int | None = None, costs: Fields | None = None, crash: bool = False, **fields: Any
+) -> object:
+    def use(held: Hold) -> bool:
+        while exists(block) and not held.lost:
+            time.sleep(0.005)
+        held.cost, held.costs = true_cost, costs or {}
+        if crash:
+            raise ValueError("crash")
+        return held.lost
+
+    async def use_async() -> bool:
+        async with current["client"].hold(**fields) as held:
+            return await asyncio.to_thread(use, held)
+
+    if isinstance(current["client"], AsyncClient):
+        return use_async()
+    with current["client"].hold(**fields) as held:
+        return use(held)
+
+
+async def reserve_and_cancel(block: str, **fields: Any) -> None:
+    task = asyncio.create_task(current["client"].reserve(**fields))
+    await asyncio.to_thread(work, {"x-block": block}.get)
+    task.cancel()
+
+
 def run(do: str, **fields: Any) -> object:
-    for name in ("timeout", "max_wait"):
+    for name in ("timeout", "max_wait", "ttl"):
         if f"{name}_ms" in fields:
             fields[name] = fields.pop(f"{name}_ms") / 1000
     if do == "connect":
@@ -166,26 +223,47 @@ def run(do: str, **fields: Any) -> object:
     if do == "serve":
         return serve(**fields)
     if do == "burst":
-        return runner.run(burst(**fields))
+        return burst(**fields)
     if do == "warnings":
         return "\n".join(record.getMessage() for record in warnings.buffer)
-    result = getattr(current["client"], do)(**fields)
-    decision = runner.run(result) if inspect.iscoroutine(result) else result
-    if decision is None:
-        return None
+    if do == "hold":
+        return hold(**fields)
+    if "block" in fields:
+        return reserve_and_cancel(**fields)
+    return getattr(current["client"], do)(**fields)
+
+
+def describe(value: Decision | Usage | Override) -> Fields:
+    if isinstance(value, Usage):
+        times = {"reset_ms": value.reset_after * 1000, "locked_ms": value.locked_for * 1000}
+        return {"rule": value.rule, "limit": value.limit, "used": value.used, "remaining": value.remaining, **times}
+    if isinstance(value, Override):
+        return {
+            "rule": value.rule,
+            "attributes": value.attributes,
+            "limit": value.limit,
+            "burst": value.burst or 0,
+            "active": value.active,
+            "expires_ms": value.expires_at.timestamp() * 1000 if value.expires_at else 0,
+        }
     return {
-        "status": decision.status,
-        "degraded": decision.degraded,
-        "retry_ms": (decision.retry_after or 0) * 1000,
-        "remaining": [rule.remaining for rule in decision.matched],
+        "status": value.status,
+        "degraded": value.degraded,
+        "retry_ms": (value.retry_after or 0) * 1000,
+        "remaining": [rule.remaining for rule in value.matched],
+        **({"reservation": value.reservation} if value.reservation else {}),
     }
 
 
 if __name__ == "__main__":
     logging.getLogger("leasehold").addHandler(warnings)
+    Thread(target=loop.run_forever, daemon=True).start()
     for line in sys.stdin:
         try:
-            reply = {"result": run(**json.loads(line))}
+            result = run(**json.loads(line))
+            if inspect.iscoroutine(result):
+                result = asyncio.run_coroutine_threadsafe(result, loop).result()
+            reply = {"result": result}
         except (LeaseholdError, TypeError, ValueError) as error:
             reply = {"error": f"{type(error).__name__}: {error}"}
-        print(json.dumps(reply), flush=True)
+        print(json.dumps(reply, default=describe), flush=True)

@@ -4,13 +4,19 @@ A driver is a program that uses one package. It reads a JSON command per line, a
 
     connect                               creates the client that later commands use
     check, peek, report, refund, reset    call it
+    reserve, settle, renew, usage         call it; reserve is cancelled when the file `block` disappears
+    set_override, list_overrides, remove_override
+    hold                                  works while `block` exists, sets `true_cost` and `costs`, and fails if `crash`;
+                                          returns whether the reservation was lost, which ends the work
     burst                                 makes `calls` checks at once, and returns their statuses
     warnings                              returns what it has logged
     serve                                 starts an application behind the middleware, and returns its port
 
 Every application has the routes POST /api/v1/login, POST /admin/login, GET /items, GET /users/{id} and
 GET /myOrgs/{org}/apiKeys. They sleep for x-sleep-ms, then answer "handled" with x-status, or fail if that is "crash".
-The middleware takes the attribute `user` from x-user and the cost from x-cost, and skips requests with x-skip.
+They wait while the file x-block exists. With x-stream, they stream while that file exists, and "crash" comes afterwards.
+The middleware takes the attribute `user` from x-user, the cost from x-cost and the limit of the rule `tokens` from
+x-limit. It skips requests with x-skip.
 """
 
 import json
@@ -94,7 +100,13 @@ class Subject:
         self.port = self.driver("serve", target=self.target, **options)
 
     def request(self, line: str = "GET /items", **headers: str | int | list[str]) -> Response:
-        """A list is one header line per item, and so none if it is empty."""
+        with self.start(line, **headers) as connection:
+            response = connection.getresponse()
+            return Response(response.status, response.headers, response.read())
+
+    @contextmanager
+    def start(self, line: str = "GET /items", **headers: str | int | list[str]) -> Iterator[HTTPConnection]:
+        """Sends a request, and disconnects afterwards. A list is one header line per item."""
         with closing(HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT_SECONDS)) as connection:
             method, path = line.split()
             connection.putrequest(method, path, skip_host="host" in headers)
@@ -102,11 +114,10 @@ class Subject:
                 for value in values if isinstance(values, list) else [values]:
                     connection.putheader(name.replace("_", "-"), str(value))
             connection.endheaders()
-            response = connection.getresponse()
-            return Response(response.status, response.headers, response.read())
+            yield connection
 
     def expect_remaining(self, remaining: Sequence[int], **attributes: str) -> None:
-        """Node refunds after the response, so this polls."""
+        """Middleware may settle after the response, so this polls."""
         for _ in polling(f"remaining is {remaining}"):
             if self.call("peek", attributes={"user": self.user, **attributes})["remaining"] == remaining:
                 return
@@ -132,9 +143,10 @@ def reserved_address(*, hanging: bool = False) -> Iterator[str]:
 
 
 @contextmanager
-def server(role: str = "node", *, unix: str | None = None, **config: object) -> Iterator[str]:
+def server(role: str = "node", *, unix: str | None = None, admin: str | None = None, **config: object) -> Iterator[str]:
     """Runs a node or sidecar, and kills it afterwards."""
-    with reserved_address() as clients, reserved_address() as admin, NamedTemporaryFile("w") as file:
+    with reserved_address() as clients, reserved_address() as unused, NamedTemporaryFile("w") as file:
+        admin = admin or unused
         defaults = {
             "clients": {"listen": clients} | ({"unix": unix} if unix else {}),
             "admin": {"listen": admin, "plaintext": True},
@@ -160,6 +172,7 @@ class Call(NamedTuple):
     headers: dict[str, str]
     attributes: dict[str, str]
     source_port: int
+    body: dict[str, Any]
 
 
 class Relay(ThreadingHTTPServer):
@@ -171,7 +184,15 @@ class Relay(ThreadingHTTPServer):
         self.address = f"http://127.0.0.1:{self.server_port}"
         self.calls: list[Call] = []
         self.fault = ""
+        self.pause = threading.Lock()
+        """Calls wait while a case holds it."""
         threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
+
+    def wait_for(self, operation: str, count: int = 1) -> Call:
+        for _ in polling(f"{operation} has been called {count} times"):
+            if len(calls := [call for call in self.calls if call.path == f"/v1/{operation}"]) >= count:
+                break
+        return calls[count - 1]
 
 
 class _RelayHandler(BaseHTTPRequestHandler):
@@ -182,13 +203,13 @@ class _RelayHandler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["content-length"]))
         headers = {name.lower(): value for name, value in self.headers.items()}
-        sent = json.loads(body)["attributes"]
+        sent = json.loads(body).get("attributes", {})
         first_values = dict(reversed(sent)) if isinstance(sent, list) else sent
-        self.server.calls.append(Call(self.path, headers, first_values, self.client_address[1]))
+        self.server.calls.append(Call(self.path, headers, first_values, self.client_address[1], json.loads(body)))
         if self.server.fault == "overload":
             self.send_error(503)
             return
-        with closing(HTTPConnection(self.server.node)) as connection:
+        with self.server.pause, closing(HTTPConnection(self.server.node)) as connection:
             connection.request("POST", self.path, body, headers)
             response = connection.getresponse()
             content = response.read()

@@ -17,8 +17,8 @@ limits:
 ---
 domain: statuses
 limits:
-  - { name: failures, per: [user], limit: 3/hour, algorithm: sliding_log, post_paid: true }
-  - { name: all, per: [user], limit: 20/day, post_paid: true }
+  - { name: failures, per: [user], limit: 3/hour, algorithm: sliding_log }
+  - { name: all, per: [user], limit: 20/day }
 ---
 domain: fast
 limits:
@@ -27,6 +27,25 @@ limits:
 domain: shaped
 limits:
   - { name: shaped, per: [user], limit: 1/100ms, algorithm: shaper, queue: 5 }
+---
+domain: quotas
+limits:
+  - { name: tokens, per: [user], limit: 100/hour, algorithm: sliding_log, caller_limit: true, on_unavailable: deny }
+  # Only a release frees this slot within a case.
+  - { name: slots, per: [user], concurrency: 1, reservation_ttl: 1h, caller_limit: true, on_unavailable: deny }
+---
+domain: bucket
+limits:
+  - { name: tokens, per: [user], limit: 10/day, caller_limit: true }
+---
+domain: expiring
+limits:
+  - { name: slots, per: [user], concurrency: 1, reservation_ttl: 1s }
+---
+domain: queued
+limits:
+  - { name: shaped, per: [user], limit: 1/minute, algorithm: shaper, queue: 5 }
+  - { name: slots, per: [user], concurrency: 1, reservation_ttl: 1s }
 ---
 domain: store
 limits:

@@ -1,6 +1,7 @@
 """What all middleware promises."""
 
 import json
+import os
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -194,10 +195,22 @@ def test_a_server_error_is_free(app: Subject) -> None:
         app.expect_remaining([2, 19])
 
 
-def test_an_expired_charge_is_not_refunded(app: Subject, relay: Relay) -> None:
-    app.connect("fast", addresses=[relay.address]).serve(count_if={"*": [401]})
-    assert [app.request(x_sleep_ms=120).status, app.request(x_status=401).status] == [200, 401]
-    assert [call.path for call in relay.calls] == ["/v1/check"] * 2
+def test_a_free_request_credits_only_its_own_charge(app: Subject, block: str) -> None:
+    app.connect("quotas").serve(count_if={"*": [401]})
+    with app.start(x_block=block, x_cost=70) as connection:
+        app.expect_remaining([30, 0])
+        app.call("reset", rule="tokens")
+        app.call("report", cost=90)
+        os.remove(block)
+        assert connection.getresponse().read() == b"handled"
+    app.expect_remaining([10, 1])
+    assert app.request(x_cost=0).status == 200
+
+
+def test_a_limit_can_come_from_the_request(app: Subject) -> None:
+    app.connect("bucket").serve()
+    assert [app.request(x_limit=f"{n}/day").status for n in (1, 1, 2, 2)] == [200, 429, 200, 429]
+    assert app.request().headers["ratelimit"].startswith('"tokens";r=7;')
 
 
 def test_a_request_can_wait_until_allowed(app: Subject) -> None:

@@ -35,7 +35,7 @@ func Unary(client *leasehold.Client, options leasehold.Options) grpc.UnaryServer
 	}
 }
 
-// Stream checks each stream once, when it opens. It panics on invalid options.
+// Stream checks each stream once, when it opens, and holds its slots until it ends. It panics on invalid options.
 func Stream(client *leasehold.Client, options leasehold.Options) grpc.StreamServerInterceptor {
 	gate := client.Gate(options)
 	return func(server any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
@@ -45,6 +45,7 @@ func Stream(client *leasehold.Client, options leasehold.Options) grpc.StreamServ
 
 func intercept(ctx context.Context, gate *leasehold.Gate, method string, handle func() error) error {
 	admission := gate.Admit(asRequest(ctx, method))
+	defer gate.Finish(admission)
 	if err := ctx.Err(); err != nil {
 		return status.FromContextError(err).Err()
 	}
@@ -59,7 +60,7 @@ func intercept(ctx context.Context, gate *leasehold.Gate, method string, handle 
 		return refusal(admission.Decision)
 	}
 	code := codes.Internal // if the handler panics
-	defer func() { gate.Settle(ctx, admission, cmp.Or(httpStatuses[code], http.StatusInternalServerError)) }()
+	defer func() { gate.Respond(ctx, admission, cmp.Or(httpStatuses[code], http.StatusInternalServerError)) }()
 	err := handle()
 	code = status.Code(err)
 	return err

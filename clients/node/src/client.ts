@@ -3,18 +3,26 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { ConnectionOptions } from "node:tls";
+import { Hold } from "./hold.js";
 import {
   type Attributes,
+  type Call,
   type Decision,
+  DeniedError,
   decisionOf,
   decode,
   encode,
   fallback,
+  type Limits,
+  type Override,
+  overridesOf,
   RejectedError,
   type Reply,
   UnavailableError,
+  type Usage,
+  usageOf,
 } from "./messages.js";
-import { checkOptions, list } from "./options.js";
+import { checkOptions, list, TIMER_MS_MAX } from "./options.js";
 import { Endpoint } from "./transport.js";
 
 /** An address that failed is tried last for this long. */
@@ -23,8 +31,6 @@ const AVOID_MS = 5000;
 const WARNING_INTERVAL_MS = 10_000;
 /** Spreads the retries of callers that wait for the same token. */
 const JITTER_MS = 20;
-/** Node fires a longer timer at once. */
-const TIMER_MS_MAX = 2 ** 31 - 1;
 
 export interface ClientOptions {
   /** In order of preference. */
@@ -42,6 +48,7 @@ export interface ClientOptions {
 
 export interface CheckOptions {
   cost?: number;
+  limits?: Limits;
   /** A retry with the same id is charged once. */
   requestId?: string;
   /** Retries a denial for up to this long. */
@@ -49,11 +56,25 @@ export interface CheckOptions {
   signal?: AbortSignal;
 }
 
-export interface UsageOptions {
+export interface ReportOptions {
   cost?: number;
+  limits?: Limits;
   /** Only this rule, instead of all that match. */
   rule?: string;
   requestId?: string;
+}
+
+export interface SettleOptions {
+  /** The true cost, for every rule. Without it, the estimate stands. */
+  cost?: number;
+  /** The true cost for single rules. */
+  costs?: Record<string, number>;
+}
+
+export interface OverrideOptions {
+  burst?: number;
+  /** Without it, the override never expires. */
+  ttlMs?: number;
 }
 
 /** Connects on first use. Share one in a process. */
@@ -88,42 +109,86 @@ export class Client {
   }
 
   /** Charges a request. Always waits for a shaper's turn. */
-  async check(attributes: Attributes, options: CheckOptions = {}): Promise<Decision> {
-    const { cost = 1, requestId, maxWaitMs = 0, signal } = options;
-    checkCost(cost);
-    checkOptions(options, { cost: "number", requestId: "string", maxWaitMs: "number", signal: "object" });
-    const waitUntil = performance.now() + maxWaitMs;
-    for (let attempt = 0; ; attempt++) {
-      // The server repeats a denial for the same id.
-      const id = requestId && attempt > 0 ? `${requestId}#${attempt}` : requestId;
-      const decision = await this.#checkOnce(attributes, cost, id, signal);
-      const remainingMs = waitUntil - performance.now();
-      if (decision.retryAfterMs === undefined || decision.retryAfterMs > remainingMs) return decision;
-      await sleep(Math.min(decision.retryAfterMs + Math.random() * JITTER_MS, remainingMs, TIMER_MS_MAX), null, {
-        signal,
-      });
-    }
+  check(attributes: Attributes, options: CheckOptions = {}): Promise<Decision> {
+    return this.decide("check", { attributes }, options);
   }
 
   /** Tests whether one more request would pass. Charges nothing. */
-  peek(attributes: Attributes): Promise<Decision> {
-    return this.check(attributes, { cost: 0 });
+  peek(attributes: Attributes, options: { limits?: Limits } = {}): Promise<Decision> {
+    return this.check(attributes, { ...options, cost: 0 });
+  }
+
+  /** Like `check`, but `cost` is an estimate, and concurrency rules give a slot. Settle the `reservation`. */
+  reserve(attributes: Attributes, options: CheckOptions = {}): Promise<Decision> {
+    // The id keeps a failover from reserving twice.
+    return this.decide("reserve", { attributes }, options, options.requestId || randomUUID());
+  }
+
+  /** Charges the true cost and releases slots. False if the reservation is not open. */
+  async settle(reservation: string | undefined, options: SettleOptions = {}): Promise<boolean> {
+    checkOptions(options, { cost: "number", costs: "object" });
+    return !!reservation && (await this.#send("settle", { reservation, ...options })).body.settled;
+  }
+
+  /** Restarts the time until the reservation expires. False if it is not open. */
+  async renew(reservation: string | undefined): Promise<boolean> {
+    return !!reservation && (await this.#send("renew", { reservation })).body.renewed;
+  }
+
+  /** Reserves, renews while `work` runs, and settles however it ends. Throws DeniedError if not allowed. */
+  async hold<T>(attributes: Attributes, work: (hold: Hold) => T | Promise<T>, options: CheckOptions = {}): Promise<T> {
+    if (typeof work !== "function") throw new TypeError("work: call hold(attributes, async (hold) => ..., options)");
+    const decision = await this.reserve(attributes, options);
+    if (!decision.allowed) throw new DeniedError(decision);
+    const hold = new Hold(this, decision);
+    try {
+      return await work(hold);
+    } finally {
+      await hold.release();
+    }
   }
 
   /** Records usage, even beyond the limit. */
-  report(attributes: Attributes, options: UsageOptions = {}): Promise<void> {
+  report(attributes: Attributes, options: ReportOptions = {}): Promise<void> {
     return this.#record("report", attributes, options);
   }
 
   /** Returns tokens. */
-  refund(attributes: Attributes, options: UsageOptions = {}): Promise<void> {
+  refund(attributes: Attributes, options: ReportOptions = {}): Promise<void> {
     return this.#record("refund", attributes, options);
   }
 
   /** Resets the counter of every matching rule, or only that of `rule`. */
   async reset(attributes: Attributes, options: { rule?: string } = {}): Promise<void> {
     checkOptions(options, { rule: "string" });
-    await this.#call("reset", attributes, options);
+    await this.#call("reset", { attributes, ...options });
+  }
+
+  /** Lists every rule that counts by these attributes. */
+  async usage(attributes: Attributes, options: { limits?: Limits } = {}): Promise<Usage[]> {
+    checkOptions(options, { limits: "object" });
+    return usageOf(await this.#call("usage", { attributes, ...options }));
+  }
+
+  /** Stores a rate, "unlimited", "blocked" or a number of slots. Needs an admin listener. */
+  async setOverride(
+    rule: string,
+    attributes: Attributes,
+    limit: string | number,
+    options: OverrideOptions = {},
+  ): Promise<void> {
+    checkOptions(options, { burst: "number", ttlMs: "number" });
+    await this.#call("overrides/set", { rule, attributes, limit, burst: options.burst, ttl_ms: options.ttlMs });
+  }
+
+  /** Lists the domain's stored overrides. Needs an admin listener. */
+  async listOverrides(): Promise<Override[]> {
+    return overridesOf(await this.#call("overrides/list", {}));
+  }
+
+  /** Throws RejectedError with `serverStatus` 404 if there is none. Needs an admin listener. */
+  async removeOverride(rule: string, attributes: Attributes): Promise<void> {
+    await this.#call("overrides/remove", { rule, attributes });
   }
 
   /** Closes the idle connections. They never keep the process alive. */
@@ -139,31 +204,82 @@ export class Client {
     (this.#options.logger ?? console).warn(`leasehold: ${kind}: ${describe(detail)}`);
   }
 
-  async #checkOnce(attributes: Attributes, cost: number, id?: string, signal?: AbortSignal): Promise<Decision> {
-    try {
-      const reply = await this.#call("check", attributes, { cost, request_id: id }, signal);
-      const decision = decisionOf(reply);
-      if (decision.allowed && cost > 0 && reply.body.wait_ms)
-        await sleep(Math.min(reply.body.wait_ms, TIMER_MS_MAX), null, { signal });
-      return decision;
-    } catch (error) {
-      if (!(error instanceof UnavailableError)) throw error;
-      this.warn(`unavailable, so checks ${this.#options.onUnavailable}`, error);
-      return fallback(this.#options.onUnavailable === "allow");
+  /** @internal */
+  get failsOpen(): boolean {
+    return this.#options.onUnavailable === "allow";
+  }
+
+  /** @internal */
+  async decide(
+    operation: "check" | "reserve",
+    call: Call,
+    options: CheckOptions,
+    requestId = options.requestId,
+  ): Promise<Decision> {
+    const { cost = 1, limits, maxWaitMs = 0, signal } = options;
+    checkCost(cost);
+    checkOptions(options, {
+      cost: "number",
+      limits: "object",
+      requestId: "string",
+      maxWaitMs: "number",
+      signal: "object",
+    });
+    const waitUntil = performance.now() + maxWaitMs;
+    for (let attempt = 0; ; attempt++) {
+      // The server repeats a denial for the same id.
+      const id = requestId && attempt > 0 ? `${requestId}#${attempt}` : requestId;
+      const decision = await this.#decideOnce(operation, { ...call, cost, limits, request_id: id }, signal);
+      const remainingMs = waitUntil - performance.now();
+      if (decision.retryAfterMs === undefined || decision.retryAfterMs > remainingMs) return decision;
+      await sleep(Math.min(decision.retryAfterMs + Math.random() * JITTER_MS, remainingMs, TIMER_MS_MAX), null, {
+        signal,
+      });
     }
   }
 
-  async #record(operation: string, attributes: Attributes, options: UsageOptions): Promise<void> {
-    // The id keeps a failover from applying it twice.
-    const { cost = 1, rule, requestId = randomUUID() } = options;
-    checkCost(cost);
-    checkOptions(options, { cost: "number", rule: "string", requestId: "string" });
-    await this.#call(operation, attributes, { cost, rule, request_id: requestId });
+  async #decideOnce(operation: string, call: Call, signal?: AbortSignal): Promise<Decision> {
+    signal?.throwIfAborted();
+    try {
+      // Only the response has the id that releases a slot, so it is read even if the caller aborts.
+      const reply = await this.#call(operation, call, operation === "reserve" ? undefined : signal);
+      const decision = decisionOf(reply);
+      const waitMs = decision.allowed && call.cost ? (reply.body.wait_ms ?? 0) : 0;
+      if (waitMs || signal?.aborted) await this.#waitForTurn(decision, waitMs, signal);
+      return decision;
+    } catch (error) {
+      if (!(error instanceof UnavailableError)) throw error;
+      signal?.throwIfAborted();
+      this.warn(`unavailable, so checks ${this.#options.onUnavailable}`, error);
+      return fallback(this.failsOpen);
+    }
   }
 
-  async #call(operation: string, attributes: Attributes, fields: object, signal?: AbortSignal): Promise<Reply> {
-    const { domain } = this.#options;
-    const body = encode(attributes, { domain, ...fields });
+  async #waitForTurn(decision: Decision, waitMs: number, signal?: AbortSignal): Promise<void> {
+    const hold = new Hold(this, decision);
+    try {
+      await sleep(Math.min(waitMs, TIMER_MS_MAX), null, { signal });
+      hold.stopRenewing();
+    } catch (error) {
+      await hold.cancel();
+      throw error;
+    }
+  }
+
+  async #record(operation: string, attributes: Attributes, options: ReportOptions): Promise<void> {
+    // The id keeps a failover from applying it twice.
+    const { cost = 1, limits, rule, requestId = randomUUID() } = options;
+    checkCost(cost);
+    checkOptions(options, { cost: "number", limits: "object", rule: "string", requestId: "string" });
+    await this.#call(operation, { attributes, cost, limits, rule, request_id: requestId });
+  }
+
+  #call(operation: string, call: Call, signal?: AbortSignal): Promise<Reply> {
+    return this.#send(operation, { domain: this.#options.domain, ...call }, signal);
+  }
+
+  async #send(operation: string, call: Call, signal?: AbortSignal): Promise<Reply> {
+    const body = encode(call);
     const now = performance.now();
     let remainingMs = this.#timeoutMs;
     const endpoints = this.#endpoints.toSorted((a, b) => Math.max(a.avoidUntil, now) - Math.max(b.avoidUntil, now));
@@ -176,7 +292,7 @@ export class Client {
         const reply = decode(operation, await endpoint.post(`/v1/${operation}`, body, timeoutMs, signal));
         endpoint.avoidUntil = 0;
         if (failures.length > 0) this.warn("failed over", failures.join("; "));
-        if (reply.body.unknown_domain) this.warn("nothing is limited", `the domain "${domain}" has no rules`);
+        if (reply.body.unknown_domain) this.warn("nothing is limited", `the domain "${call.domain}" has no rules`);
         return reply;
       } catch (error) {
         if (error instanceof RejectedError || signal?.aborted) throw error;
@@ -189,7 +305,7 @@ export class Client {
   }
 }
 
-/** JSON turns NaN and Infinity into null, which would cost 1. */
+/** A cost may come from the end user, so a wrong one is a 400 and not a TypeError. */
 function checkCost(cost: number): void {
   if (!Number.isSafeInteger(cost) || cost < 0) throw new RejectedError(400, "cost: send a whole number from 0");
 }

@@ -9,7 +9,10 @@ const FORWARDED_HEADERS = /^(ratelimit|x-ratelimit-|retry-after|x-leasehold-degr
 /** What rules match and count by. `null` and `undefined` are absent; a list repeats the attribute. */
 export type Attributes = Record<string, string | number | bigint | boolean | null | undefined | readonly string[]>;
 
-/** The answer to a check. */
+/** By the name of a rule with `caller_limit`: a rate such as "10/s", or slots. `null` keeps the rule's default. */
+export type Limits = Record<string, string | number | { limit: string; burst?: number } | null | undefined>;
+
+/** The answer to a check or a reservation. */
 export interface Decision {
   verdict: "allowed" | "over_limit" | "unavailable";
   allowed: boolean;
@@ -22,11 +25,16 @@ export interface Decision {
   matched: MatchedRule[];
   /** Headers for the response to the end user. */
   headers: Record<string, string>;
+  /** The id to settle. Absent if nothing was reserved. */
+  reservation?: string;
+  /** How long the reservation lasts unless it is renewed. */
+  expiresInMs?: number;
 }
 
 /** One rule's part in a decision. Optional fields are absent if no counter decided. */
 export interface MatchedRule {
   rule: string;
+  algorithm?: string;
   allowed: boolean;
   shadow: boolean;
   /** The tokens that a fresh counter has. */
@@ -35,6 +43,41 @@ export interface MatchedRule {
   /** Until the counter equals a fresh one. */
   resetAfterMs?: number;
   source?: string;
+}
+
+/** What a customer has used of one rule. */
+export interface Usage {
+  rule: string;
+  /** For display, such as "10/s" or "3 in flight". */
+  limit: string;
+  used: number;
+  remaining: number;
+  resetAfterMs: number;
+  lockedForMs: number;
+}
+
+/** One customer's stored limit. */
+export interface Override {
+  rule: string;
+  attributes: Record<string, string>;
+  limit: string;
+  burst?: number;
+  expiresAt?: Date;
+  /** False while its rule is missing or no longer fits it. */
+  active: boolean;
+}
+
+/** `hold` did not run its function. Express and Fastify turn this error into a 429 or 503. */
+export class DeniedError extends Error {
+  override name = "DeniedError";
+  readonly status: number;
+  readonly headers: Record<string, string>;
+
+  constructor(readonly decision: Decision) {
+    super(`reservation denied (${decision.status})`);
+    this.status = decision.status;
+    this.headers = decision.headers;
+  }
 }
 
 /** The call is malformed or not authorised. Retrying does not help, and it never fails open. */
@@ -62,6 +105,7 @@ interface Body {
   degraded: boolean;
   matched: {
     rule: string;
+    algorithm?: string;
     allowed: boolean;
     shadow?: boolean;
     n: number;
@@ -73,23 +117,55 @@ interface Body {
   }[];
   retry_after_ms?: number;
   wait_ms?: number;
+  reservation?: string;
+  expires_in_ms?: number;
+  settled: boolean;
+  renewed: boolean;
+  usage: (Omit<Usage, "resetAfterMs" | "lockedForMs"> & { reset_after_ms: number; locked_for_ms: number })[];
+  overrides: (Omit<Override, "expiresAt"> & { expires_at_ms?: number })[];
   unknown_domain?: boolean;
   detail?: string;
 }
 
 export type Reply = Response & { body: Body };
 
-export function encode(attributes: Attributes, fields: object): Buffer {
+export type Call = { attributes?: Attributes; limits?: Limits; [field: string]: unknown };
+
+export function encode({ attributes, ...fields }: Call): Buffer {
+  checkValues(fields);
+  const limits = fields.limits
+    ? Object.fromEntries(Object.entries(fields.limits).filter(([, limit]) => limit !== null))
+    : undefined;
+  const body = Buffer.from(
+    JSON.stringify({ ...fields, attributes: attributes && encodeAttributes(attributes), limits }),
+  );
+  if (body.length > BODY_BYTES_MAX) {
+    throw new RejectedError(413, `attributes: the call has ${body.length} bytes; send at most ${BODY_BYTES_MAX}`);
+  }
+  return body;
+}
+
+/** JSON turns NaN and Infinity into null, and a Map or Promise into {}. Each would select a default. */
+function checkValues(fields: object, prefix = ""): void {
+  for (const [name, value] of Object.entries(fields)) {
+    if (typeof value === "number" && !(Number.isSafeInteger(value) && value >= 0)) {
+      throw new RejectedError(400, `${prefix}${name}: send a whole number from 0`);
+    }
+    if (typeof value !== "object" || value === null) continue;
+    if (Symbol.toStringTag in value) throw new RejectedError(400, `${prefix}${name}: send a plain object`);
+    checkValues(value, `${prefix}${name}.`);
+  }
+}
+
+function encodeAttributes(attributes: Attributes): object {
   const pairs = Object.entries(attributes).flatMap(([name, values]) =>
     [values].flat().map((value) => [name, text(name, value)]),
   );
   // Older servers reject null, so it is sent only if there is nothing else.
   const present = pairs.filter(([, value]) => value !== null);
-  const body = Buffer.from(JSON.stringify({ attributes: present.length > 0 ? present : pairs, ...fields }));
-  if (body.length > BODY_BYTES_MAX) {
-    throw new RejectedError(413, `attributes: the call has ${body.length} bytes; send at most ${BODY_BYTES_MAX}`);
-  }
-  return body;
+  const sent = present.length > 0 ? present : pairs;
+  // Only a list of pairs can repeat a name.
+  return Object.values(attributes).some(Array.isArray) ? sent : Object.fromEntries(sent);
 }
 
 function text(name: string, value: unknown): string | null {
@@ -103,7 +179,8 @@ function text(name: string, value: unknown): string | null {
 export function decode(operation: string, response: Response): Reply {
   const { status } = response;
   const body = parse(response.text);
-  if (body && (body.verdict || (operation !== "check" && status === 200))) return { ...response, body };
+  const decides = operation === "check" || operation === "reserve";
+  if (body && (body.verdict || (!decides && status === 200))) return { ...response, body };
   const detail = body?.detail ?? "not a Leasehold response; check the address";
   throw status >= 500 || status === 408 ? new Error(`status ${status}: ${detail}`) : new RejectedError(status, detail);
 }
@@ -124,8 +201,11 @@ export function decisionOf({ status, headers, body }: Reply): Decision {
     status,
     degraded: body.degraded,
     retryAfterMs: body.retry_after_ms,
+    reservation: body.reservation,
+    expiresInMs: body.expires_in_ms,
     matched: body.matched.map((rule) => ({
       rule: rule.rule,
+      algorithm: rule.algorithm,
       allowed: rule.allowed,
       shadow: rule.shadow ?? false,
       capacity: rule.burst ?? rule.queue ?? rule.n,
@@ -135,6 +215,20 @@ export function decisionOf({ status, headers, body }: Reply): Decision {
     })),
     headers: Object.fromEntries(forwarded.map((name) => [name, String(headers[name])])),
   };
+}
+
+export function usageOf({ body }: Reply): Usage[] {
+  return body.usage.map(({ reset_after_ms, locked_for_ms, ...rest }) => ({
+    ...rest,
+    resetAfterMs: reset_after_ms,
+    lockedForMs: locked_for_ms,
+  }));
+}
+
+export function overridesOf({ body }: Reply): Override[] {
+  return body.overrides.map(({ expires_at_ms, ...rest }) =>
+    expires_at_ms ? { ...rest, expiresAt: new Date(expires_at_ms) } : rest,
+  );
 }
 
 export function fallback(allowed: boolean): Decision {

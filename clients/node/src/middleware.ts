@@ -1,9 +1,11 @@
-// What all middleware shares: a request's attributes, the response to a denial, and refunds by status.
+// What all middleware shares: a request's attributes, the response to a denial, and settling its reservation.
 
+import type { EventEmitter } from "node:events";
 import { type IncomingMessage, type ServerResponse, STATUS_CODES } from "node:http";
 import { AddressResolver } from "./address.js";
 import { Client } from "./client.js";
-import { type Attributes, type Decision, RejectedError } from "./messages.js";
+import { Hold } from "./hold.js";
+import { type Attributes, type Limits, RejectedError } from "./messages.js";
 import { checkOptions, list } from "./options.js";
 
 export interface MiddlewareOptions<Request> {
@@ -11,9 +13,11 @@ export interface MiddlewareOptions<Request> {
   /** Adds to the default attributes, or replaces some. */
   attributes?: (request: Request) => Attributes | Promise<Attributes>;
   cost?: (request: Request) => number | Promise<number>;
+  /** The customer's own limits. */
+  limits?: (request: Request) => Limits | undefined | Promise<Limits | undefined>;
   /** Requests that pass without a check, even during an outage. */
   skip?: (request: Request) => boolean | Promise<boolean>;
-  /** By rule name, or "*" for the other rules: the response statuses that count. The rest are refunded. */
+  /** By rule name, or "*" for the other rules: the response statuses that count. The rest are free. */
   countIf?: Record<string, (status: number) => boolean>;
   /** A denied request is held and retried for up to this long. */
   maxWaitMs?: number;
@@ -46,6 +50,7 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
       client: "object",
       attributes: "function",
       cost: "function",
+      limits: "function",
       skip: "function",
       countIf: "object",
       maxWaitMs: "number",
@@ -67,11 +72,24 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
     if (options.skip && (await options.skip(request))) return { headers: {} };
     const attributes = { ...this.#attributes(request), ...(await options.attributes?.(request)) };
     const cost = (await options.cost?.(request)) ?? 1;
+    const limits = await options.limits?.(request);
+    // Without a request id and a full reservation, a sidecar can answer from its leases.
+    const call = { attributes, slots_only: this.#countIf.size === 0 || cost === 0 };
     const signal = maxWaitMs ? abortOnClose(response) : undefined;
     try {
-      const decision = await client.check(attributes, { cost, maxWaitMs, signal });
+      const decision = await client.decide("reserve", call, { cost, limits, maxWaitMs, signal });
       if (!decision.allowed) return refusal(decision.status, decision.headers);
-      if (cost > 0) this.#refundByStatus(decision, attributes, cost, response);
+      if (decision.reservation) {
+        const hold = new Hold(client, decision);
+        if (request.socket.destroyed || response.writableEnded) {
+          // The events that would release the slot may have passed.
+          await hold.cancel();
+          return refusal(503);
+        }
+        onEnd(request, response, (status) =>
+          this.#settle(hold, status).catch((error) => client.warn("settling failed", error)),
+        );
+      }
       return { headers: decision.headers };
     } catch (error) {
       if (signal?.aborted) return refusal(503);
@@ -97,25 +115,34 @@ export class Gate<Request extends Pick<IncomingMessage, "headers" | "method" | "
     };
   }
 
-  #refundByStatus(decision: Decision, attributes: Attributes, cost: number, response: ServerResponse): void {
-    const { client } = this.options;
-    for (const { rule, allowed, source, resetAfterMs = 0 } of decision.matched) {
-      const counts = this.#countIf.get(rule) ?? this.#countIf.get("*");
-      // A refund for a charge that the owner never saw, or that has expired, would credit another request.
-      if (!counts || !allowed || source === "fallback") continue;
-      const until = performance.now() + resetAfterMs;
-      response.once("finish", async () => {
-        try {
-          // HTTP/2 also finishes a stream that the end user reset, with the default status.
-          if (response.headersSent && !counts(response.statusCode) && performance.now() < until) {
-            await client.refund(attributes, { cost, rule });
-          }
-        } catch (error) {
-          client.warn("refund failed", error);
-        }
-      });
+  /** A request without a status stays charged. */
+  async #settle(hold: Hold, status?: number): Promise<void> {
+    try {
+      for (const { rule } of hold.decision.matched) {
+        const counts = this.#countIf.get(rule) ?? this.#countIf.get("*");
+        if (counts && status && !counts(status)) hold.costs[rule] = 0;
+      }
+    } finally {
+      await hold.release();
     }
   }
+}
+
+/** Calls `ended` once, with the status if one was sent. */
+function onEnd(
+  request: Pick<IncomingMessage, "socket">,
+  response: ServerResponse,
+  ended: (status?: number) => void,
+): void {
+  // A pipelined response that still waits for the socket gets no event when that closes.
+  const closing: EventEmitter = response.socket ? response : request.socket;
+  const end = () => {
+    response.off("finish", end);
+    closing.off("close", end);
+    ended(response.headersSent ? response.statusCode : undefined);
+  };
+  response.on("finish", end);
+  closing.on("close", end);
 }
 
 function abortOnClose(response: ServerResponse): AbortSignal {

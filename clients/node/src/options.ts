@@ -1,5 +1,8 @@
 // Checks options for callers without a type checker, where a misspelled name would silently weaken a limit.
 
+/** Node fires a longer timer at once. */
+export const TIMER_MS_MAX = 2 ** 31 - 1;
+
 /** `types` has the allowed results of `typeof` for each option. */
 export function checkOptions<T extends object>(options: T, types: Record<keyof T, string>): void {
   const names = () => Object.keys(types).join(", ");

@@ -10,8 +10,8 @@ import { urlToHttpOptions } from "node:url";
  * connections and look like an outage.
  */
 const CONNECTIONS_MAX = 128;
-/** Far above any decision. A longer response fails the attempt. */
-const RESPONSE_LENGTH_MAX = 1024 * 1024;
+/** Room for the 10,000 overrides of a domain. A longer response fails the attempt. */
+const RESPONSE_LENGTH_MAX = 32 * 1024 * 1024;
 
 export interface Response {
   status: number;

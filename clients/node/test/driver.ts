@@ -1,20 +1,38 @@
 // Runs the commands of the shared cases. clients/tests/harness.py describes the protocol and the application.
 
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import type { AddressInfo } from "node:net";
 import { createInterface } from "node:readline";
+import { pipeline, Readable } from "node:stream";
 import { setTimeout as sleep } from "node:timers/promises";
 import express from "express";
 import { rateLimit as expressRateLimit, type Options } from "express-rate-limit";
 import fastify, { type RouteHandlerMethod } from "fastify";
-import { type Attributes, Client, type MiddlewareOptions } from "leasehold";
+import { type Attributes, Client, type Hold, type Limits, type MiddlewareOptions } from "leasehold";
 import { rateLimit } from "leasehold/express";
 import { LeaseholdStore } from "leasehold/express-rate-limit";
 import { rateLimit as plugin } from "leasehold/fastify";
 
 interface Command {
-  do: "connect" | "serve" | "warnings" | "burst" | "check" | "peek" | "report" | "refund" | "reset";
+  do:
+    | "connect"
+    | "serve"
+    | "warnings"
+    | "burst"
+    | "check"
+    | "peek"
+    | "report"
+    | "refund"
+    | "reset"
+    | "reserve"
+    | "settle"
+    | "renew"
+    | "hold"
+    | "usage"
+    | "set_override"
+    | "list_overrides"
+    | "remove_override";
   target: string;
   addresses: string[];
   domain: string;
@@ -25,7 +43,16 @@ interface Command {
   attributes: Attributes;
   calls: number;
   cost?: number;
-  rule?: string;
+  rule: string;
+  limits?: Limits;
+  limit: string | number;
+  burst?: number;
+  ttl_ms?: number;
+  reservation?: string;
+  costs?: Record<string, number>;
+  true_cost?: number;
+  block?: string;
+  crash?: boolean;
   request_id?: string;
   max_wait_ms?: number;
   count_if?: Record<string, number[]>;
@@ -60,6 +87,7 @@ function options(command: Command): MiddlewareOptions<Request> {
     client,
     attributes: ({ headers }) => ({ user: headers["x-user"] }),
     cost: ({ headers }) => Number(headers["x-cost"] ?? 1),
+    limits: async ({ headers }) => ({ tokens: headers["x-limit"]?.toString() }),
     skip: ({ headers }) => "x-skip" in headers,
     countIf: Object.fromEntries(counted.map(([rule, statuses]) => [rule, (status) => statuses.includes(status)])),
     maxWaitMs: command.max_wait_ms,
@@ -71,15 +99,46 @@ function options(command: Command): MiddlewareOptions<Request> {
 
 async function work({ headers }: Request): Promise<number> {
   if (headers["x-sleep-ms"]) await sleep(Number(headers["x-sleep-ms"]));
+  if (headers["x-block"]) await whileExists(String(headers["x-block"]));
+  if (headers["x-stream"]) return 200;
   if (headers["x-status"] === "crash") throw new Error("crash");
   return Number(headers["x-status"] ?? 200);
+}
+
+async function whileExists(file = "", signal?: AbortSignal): Promise<void> {
+  while (existsSync(file) && !signal?.aborted) await sleep(5);
+}
+
+async function* stream({ headers }: Request): AsyncGenerator<string> {
+  while (existsSync(String(headers["x-stream"]))) yield await sleep(5, ".");
+  if (headers["x-status"] === "crash") throw new Error("crash");
+}
+
+async function use(hold: Hold, command: Command): Promise<boolean> {
+  await whileExists(command.block, hold.signal);
+  hold.cost = command.true_cost;
+  Object.assign(hold.costs, command.costs);
+  if (command.crash) throw new Error("crash");
+  return hold.signal.aborted;
+}
+
+async function reserveAndCancel({ attributes, block }: Command): Promise<void> {
+  const controller = new AbortController();
+  client.reserve(attributes, { signal: controller.signal }).catch(() => {});
+  await whileExists(block);
+  controller.abort();
 }
 
 async function serveExpress(command: Command): Promise<number> {
   const framework: typeof express = command.target === "express4" ? require("express4") : express;
   const app = framework().set("env", "test");
   const handler: express.RequestHandler = (request, response, next) => {
-    work(request).then((status) => response.status(status).send("handled"), next);
+    work(request)
+      .then((status) => {
+        if (request.headers["x-stream"]) pipeline(stream(request), response, () => {});
+        else response.status(status).send("handled");
+      })
+      .catch(next);
   };
   if (command.store) {
     const store = new LeaseholdStore({ client, attributes: command.attributes });
@@ -104,7 +163,8 @@ async function serveExpress(command: Command): Promise<number> {
 
 async function serveFastify(command: Command): Promise<number> {
   const app = fastify({ routerOptions: { caseSensitive: false, ignoreDuplicateSlashes: true } });
-  const handler: RouteHandlerMethod = async (request, reply) => reply.code(await work(request)).send("handled");
+  const handler: RouteHandlerMethod = async (request, reply) =>
+    reply.code(await work(request)).send(request.headers["x-stream"] ? Readable.from(stream(request)) : "handled");
   if (!command.unprotected) app.register(plugin, options(command));
   app.register(async (group) => group.post("/login", handler), { prefix: "/api/v1" });
   app.register(async (group) => group.get("/apiKeys", handler), { prefix: "/myOrgs/:org" });
@@ -116,7 +176,7 @@ async function serveFastify(command: Command): Promise<number> {
 }
 
 async function run(command: Command): Promise<unknown> {
-  const { attributes, cost, rule, request_id: requestId, max_wait_ms: maxWaitMs } = command;
+  const { attributes, cost, limits, rule, request_id: requestId, max_wait_ms: maxWaitMs } = command;
   switch (command.do) {
     case "connect":
       client?.close();
@@ -130,15 +190,45 @@ async function run(command: Command): Promise<unknown> {
     case "burst":
       return Promise.all(Array.from({ length: command.calls }, async () => (await client.check(attributes)).status));
     case "check":
+    case "reserve":
     case "peek": {
-      const decision = await client[command.do](attributes, { cost, requestId, maxWaitMs });
+      if (command.block) return reserveAndCancel(command);
+      const decision = await client[command.do](attributes, { cost, limits, requestId, maxWaitMs });
       const remaining = decision.matched.map((rule) => rule.remaining);
-      return { status: decision.status, degraded: decision.degraded, retry_ms: decision.retryAfterMs ?? 0, remaining };
+      return {
+        status: decision.status,
+        degraded: decision.degraded,
+        retry_ms: decision.retryAfterMs ?? 0,
+        remaining,
+        reservation: decision.reservation,
+      };
     }
+    case "settle":
+      return client.settle(command.reservation, { cost, costs: command.costs });
+    case "renew":
+      return client.renew(command.reservation);
+    case "hold":
+      return client.hold(attributes, (hold) => use(hold, command), { cost, limits });
+    case "usage":
+      return (await client.usage(attributes, { limits })).map(({ resetAfterMs, lockedForMs, ...rest }) => ({
+        ...rest,
+        reset_ms: resetAfterMs,
+        locked_ms: lockedForMs,
+      }));
+    case "set_override":
+      return client.setOverride(rule, attributes, command.limit, { burst: command.burst, ttlMs: command.ttl_ms });
+    case "list_overrides":
+      return (await client.listOverrides()).map(({ expiresAt, ...rest }) => ({
+        burst: 0,
+        ...rest,
+        expires_ms: expiresAt?.getTime() ?? 0,
+      }));
+    case "remove_override":
+      return client.removeOverride(rule, attributes);
     case "reset":
       return client.reset(attributes, { rule });
     default:
-      return client[command.do](attributes, { cost, rule, requestId });
+      return client[command.do](attributes, { cost, limits, rule, requestId });
   }
 }
 

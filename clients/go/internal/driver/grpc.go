@@ -21,7 +21,7 @@ import (
 )
 
 var statuses = map[codes.Code]int{
-	codes.OK: 200, codes.InvalidArgument: 400, codes.Unauthenticated: 401,
+	codes.OK: 200, codes.Canceled: 499, codes.InvalidArgument: 400, codes.Unauthenticated: 401,
 	codes.ResourceExhausted: 429, codes.Internal: 500, codes.Unavailable: 503,
 }
 
@@ -43,6 +43,9 @@ func (service) Check(ctx context.Context, _ *health.HealthCheckRequest) (*health
 }
 
 func (s service) Watch(request *health.HealthCheckRequest, stream health.Health_WatchServer) error {
+	for _, file := range metadata.ValueFromIncomingContext(stream.Context(), "x-stream") {
+		whileExists(stream.Context(), file, func() { _ = stream.Send(&health.HealthCheckResponse{}) })
+	}
 	response, err := s.Check(stream.Context(), request)
 	if err != nil {
 		return err
@@ -73,6 +76,13 @@ func grpcGateway(c command) http.Handler {
 			outgoing.Set(name, values...)
 		}
 		ctx := metadata.NewOutgoingContext(r.Context(), outgoing)
+		if c.Target == "grpc-stream" && r.Header.Get("x-stream") != "" {
+			stream := must(health.NewHealthClient(connection).Watch(ctx, &health.HealthCheckRequest{}))
+			for stream.RecvMsg(&health.HealthCheckResponse{}) == nil {
+				sendChunk(w)
+			}
+			return
+		}
 		err := connection.Invoke(ctx, method, &health.HealthCheckRequest{}, &health.HealthCheckResponse{}, grpc.Trailer(&trailer))
 		trailer.Delete("grpc-status-details-bin")
 		for name, values := range trailer {

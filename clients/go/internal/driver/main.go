@@ -26,6 +26,12 @@ type command struct {
 	Attributes               leasehold.Attributes
 	Cost                     *int
 	Calls                    int
+	Reservation, Block       string
+	Limits                   map[string]any
+	Limit                    any
+	Burst                    int
+	Costs                    map[string]int
+	Crash                    bool
 	Unprotected              bool
 	TLS                      *struct{ CA, Cert, Key string }
 
@@ -34,6 +40,8 @@ type command struct {
 	APIKey          string                `json:"api_key"`
 	RequestID       string                `json:"request_id"`
 	MaxWaitMs       time.Duration         `json:"max_wait_ms"`
+	TTLMs           time.Duration         `json:"ttl_ms"`
+	TrueCost        *int                  `json:"true_cost"`
 	CountIf         map[string][]int      `json:"count_if"`
 	TrustedProxies  []string              `json:"trusted_proxies"`
 	ForwardedHeader string                `json:"forwarded_header"`
@@ -78,6 +86,7 @@ func answer(c command) (reply map[string]any) {
 func run(ctx context.Context, c command) any {
 	options := []leasehold.CallOption{
 		leasehold.Rule(c.Rule), leasehold.RequestID(c.RequestID), leasehold.MaxWait(c.MaxWaitMs * time.Millisecond),
+		leasehold.WithLimits(limits(c)),
 	}
 	if c.Cost != nil {
 		options = append(options, leasehold.Cost(*c.Cost))
@@ -108,13 +117,15 @@ func run(ctx context.Context, c command) any {
 	case "check":
 		return describe(must(client.Check(ctx, c.Attributes, options...)))
 	case "peek":
-		return describe(must(client.Peek(ctx, c.Attributes)))
+		return describe(must(client.Peek(ctx, c.Attributes, options...)))
 	case "report":
 		check(client.Report(ctx, c.Attributes, options...))
 	case "refund":
 		check(client.Refund(ctx, c.Attributes, options...))
 	case "reset":
 		check(client.Reset(ctx, c.Attributes, options...))
+	default:
+		return runQuotas(ctx, c, options)
 	}
 	return nil
 }
@@ -147,7 +158,11 @@ func describe(d leasehold.Decision) any {
 	for _, m := range d.Matched {
 		remaining = append(remaining, m.Remaining)
 	}
-	return map[string]any{"status": d.Status, "degraded": d.Degraded, "retry_ms": d.RetryAfter.Milliseconds(), "remaining": remaining}
+	fields := map[string]any{"status": d.Status, "degraded": d.Degraded, "retry_ms": d.RetryAfter.Milliseconds(), "remaining": remaining}
+	if d.Reservation != "" {
+		fields["reservation"] = d.Reservation
+	}
+	return fields
 }
 
 func middlewareOptions(c command) leasehold.Options {
@@ -158,6 +173,12 @@ func middlewareOptions(c command) leasehold.Options {
 	return leasehold.Options{
 		Attributes: func(r *http.Request) leasehold.Attributes {
 			return leasehold.Attributes{"user": r.Header.Get("x-user")}
+		},
+		Limits: func(r *http.Request) leasehold.Limits {
+			if rate := r.Header.Get("x-limit"); rate != "" {
+				return leasehold.Limits{"tokens": {Rate: rate}}
+			}
+			return nil
 		},
 		Cost:            func(r *http.Request) int { return must(strconv.Atoi(cmp.Or(r.Header.Get("x-cost"), "1"))) },
 		Skip:            func(r *http.Request) bool { return r.Header.Get("x-skip") != "" },
@@ -172,7 +193,26 @@ func middlewareOptions(c command) leasehold.Options {
 // work panics if x-status is not a number.
 func work(header func(string) string) int {
 	time.Sleep(must(time.ParseDuration("0" + header("x-sleep-ms") + "ms")))
+	whileExists(context.Background(), header("x-block"), func() {})
+	if header("x-stream") != "" {
+		return http.StatusOK
+	}
 	return must(strconv.Atoi(cmp.Or(header("x-status"), "200")))
+}
+
+func whileExists(ctx context.Context, file string, step func()) {
+	for file != "" && ctx.Err() == nil {
+		if _, err := os.Stat(file); err != nil {
+			return
+		}
+		step()
+		time.Sleep(5 * time.Millisecond)
+	}
+}
+
+func sendChunk(w http.ResponseWriter) {
+	fmt.Fprint(w, ".")
+	w.(http.Flusher).Flush()
 }
 
 func application(c command) http.Handler {
@@ -181,6 +221,10 @@ func application(c command) http.Handler {
 	}
 	handle := func(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(work(r.Header.Get))
+		whileExists(r.Context(), r.Header.Get("x-stream"), func() { sendChunk(w) })
+		if r.Header.Get("x-status") == "crash" {
+			panic("crash")
+		}
 		fmt.Fprint(w, "handled")
 	}
 	mux, api := http.NewServeMux(), http.NewServeMux()

@@ -1,160 +1,123 @@
-"""Failover, deadlines and waiting. Each operation is written once, as a generator of I/O steps that both clients run."""
+"""The blocking and the asyncio client, which do the I/O for the steps of _operations."""
 
 import asyncio
-import logging
-import math
-import random
-import ssl
+import threading
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import cached_property
-from typing import Any, Literal, NamedTuple, Self, TypeVar, cast
-from uuid import uuid4
+from typing import Any, Self, cast
 
-from ._messages import Attributes, Decision, Reply, UnavailableError, decode, encode, fallback
-from ._transport import AsyncPool, Endpoint, Pool
+from ._messages import Attributes, Decision, DeniedError, LeaseholdError, Limits, Override, Usage, decode
+from ._operations import BaseClient, Hold, Post, Steps, T, Turn
+from ._transport import AsyncPool, Endpoint, Pool, Response
 
-# An address that failed is tried last for this long.
-AVOID_SECONDS = 5
-# Each kind of warning is logged at most once in this time.
-WARNING_INTERVAL_SECONDS = 10
-# Spreads the retries of callers that wait for the same token.
-JITTER_SECONDS = 0.02
-
-
-class Post(NamedTuple):
-    endpoint: Endpoint
-    path: str
-    body: bytes
-    timeout: float
-
-
-T = TypeVar("T")
-Steps = Generator[Post | float, Any, T]
-"""Yields requests to send, and seconds to sleep."""
-
-
-class BaseClient:
-    def __init__(
-        self,
-        addresses: str | Sequence[str],
-        *,
-        domain: str,
-        on_unavailable: Literal["allow", "deny"],
-        timeout: float = 1.0,
-        api_key: str | None = None,
-        tls: ssl.SSLContext | None = None,
-    ) -> None:
-        """Connects on first use.
-
-        `addresses` are in order of preference. `on_unavailable` decides a check that none of them answers within
-        `timeout` seconds.
-        """
-        if not addresses:
-            raise ValueError("addresses: name at least one, such as http://127.0.0.1:7600")
-        if not domain:
-            raise ValueError("domain: name the domain of your rules")
-        if on_unavailable not in ("allow", "deny"):
-            raise ValueError('on_unavailable: choose "allow" (fail open) or "deny" (fail closed)')
-        if not isinstance(timeout, int | float) or not 0 < timeout < math.inf:
-            raise ValueError("timeout: use a positive number of seconds")
-        if not isinstance(tls, ssl.SSLContext | None):
-            raise TypeError('tls: use an SSLContext, such as ssl.create_default_context(cafile="ca.pem")')
-        api_key = (api_key or "").strip()
-        if not (api_key.isascii() and api_key.isprintable()):
-            raise ValueError("api_key: use the one line that `leasehold certs key` prints")
-        listed = addresses.split(",") if isinstance(addresses, str) else addresses
-        self._endpoints = [Endpoint(address.strip(), tls, api_key) for address in listed]
-        self._domain = domain
-        self._on_unavailable = on_unavailable
-        self._timeout = timeout
-        self._warned_at: dict[str, float] = {}
-
-    def _check(self, attributes: Attributes, cost: int, request_id: str | None, max_wait: float) -> Steps[Decision]:
-        if not isinstance(max_wait, int | float) or math.isnan(max_wait):
-            raise TypeError("max_wait: use a number of seconds, or math.inf")
-        wait_until = time.monotonic() + max_wait
-        attempt = 0
-        while True:
-            # The server repeats a denial for the same id.
-            attempt_id = f"{request_id}#{attempt}" if request_id and attempt else request_id
-            try:
-                reply = yield from self._call("check", attributes, cost=cost, request_id=attempt_id)
-            except UnavailableError as error:
-                self._warn(f"unavailable, so checks {self._on_unavailable}", error)
-                decision = fallback(allow=self._on_unavailable == "allow")
-            else:
-                decision = reply.decision()
-                if decision.allowed and cost and reply.body.get("wait_ms"):
-                    yield reply.body["wait_ms"] / 1000
-            remaining = wait_until - time.monotonic()
-            if decision.retry_after is None or decision.retry_after > remaining:
-                return decision
-            yield min(decision.retry_after + random.uniform(0, JITTER_SECONDS), remaining)
-            attempt += 1
-
-    def _record(
-        self, operation: str, attributes: Attributes, cost: int, rule: str | None, request_id: str | None
-    ) -> Steps[Reply]:
-        # The id keeps a failover from applying it twice.
-        return self._call(operation, attributes, cost=cost, rule=rule, request_id=request_id or uuid4().hex)
-
-    def _call(self, operation: str, attributes: Attributes, **fields: object) -> Steps[Reply]:
-        body = encode(attributes, domain=self._domain, **fields)
-        now, remaining = time.monotonic(), self._timeout
-        endpoints = sorted(self._endpoints, key=lambda endpoint: max(endpoint.avoid_until, now))
-        failures = []
-        for endpoint in endpoints:
-            # An address that hangs must leave time for the next.
-            timeout = remaining if endpoint is endpoints[-1] else remaining / 2
-            started = time.monotonic()
-            try:
-                status, headers, content = yield Post(endpoint, f"/v1/{operation}", body, timeout)
-                reply = decode(operation, status, headers, content)
-            except OSError as error:
-                remaining -= min(timeout, time.monotonic() - started)
-                endpoint.avoid_until = time.monotonic() + AVOID_SECONDS
-                failures.append(f"{endpoint.address}: {str(error) or 'timed out'}")
-                continue
-            endpoint.avoid_until = 0
-            if failures:
-                self._warn("failed over", "; ".join(failures))
-            if reply.body.get("unknown_domain"):
-                self._warn("nothing is limited", f"the domain {self._domain!r} has no rules")
-            return reply
-        raise UnavailableError("; ".join(failures))
-
-    def _warn(self, kind: str, detail: object) -> None:
-        now = time.monotonic()
-        if now - self._warned_at.get(kind, -math.inf) >= WARNING_INTERVAL_SECONDS:
-            self._warned_at[kind] = now
-            logging.getLogger("leasehold").warning("leasehold: %s: %s", kind, detail)
+# An event loop refers to its tasks only weakly.
+_background: set[asyncio.Task[Any]] = set()
 
 
 class Client(BaseClient):
     """A blocking client. Share one between threads."""
 
     def check(
-        self, attributes: Attributes, *, cost: int = 1, request_id: str | None = None, max_wait: float = 0
+        self,
+        attributes: Attributes,
+        *,
+        cost: int = 1,
+        limits: Limits | None = None,
+        request_id: str | None = None,
+        max_wait: float = 0,
     ) -> Decision:
         """Charges a request, retrying a denial for up to `max_wait` seconds. Always waits for a shaper's turn."""
-        return self._run(self._check(attributes, cost, request_id, max_wait))
+        return self._run(self._decide("check", attributes, cost, request_id, max_wait, limits=limits))
 
-    def peek(self, attributes: Attributes) -> Decision:
+    def peek(self, attributes: Attributes, *, limits: Limits | None = None) -> Decision:
         """Tests whether one more request would pass. Charges nothing."""
-        return self.check(attributes, cost=0)
+        return self.check(attributes, cost=0, limits=limits)
+
+    def reserve(
+        self,
+        attributes: Attributes,
+        *,
+        cost: int = 1,
+        limits: Limits | None = None,
+        request_id: str | None = None,
+        max_wait: float = 0,
+    ) -> Decision:
+        """Like `check`, but `cost` is an estimate, and concurrency rules give a slot. Settle the `reservation`."""
+        return self._run(self._reserve(attributes, cost, limits, request_id, max_wait))
+
+    def settle(
+        self, reservation: str | None, *, cost: int | None = None, costs: Mapping[str, int] | None = None
+    ) -> bool:
+        """Charges the true cost, for all rules or by rule, and releases slots. False if the reservation is not open."""
+        return self._run(self._settle(reservation, cost, costs))
+
+    def renew(self, reservation: str | None) -> bool:
+        """Restarts the time until the reservation expires. False if it is not open."""
+        return self._run(self._renew(reservation))
+
+    @contextmanager
+    def hold(
+        self,
+        attributes: Attributes,
+        *,
+        cost: int = 1,
+        limits: Limits | None = None,
+        request_id: str | None = None,
+        max_wait: float = 0,
+    ) -> Iterator[Hold]:
+        """Reserves, renews while the block runs, and settles however it ends. Raises DeniedError if not allowed."""
+        decision = self._run(self._reserve(attributes, cost, limits, request_id, max_wait))
+        if not decision:
+            raise DeniedError(decision)
+        hold = self._keep(decision)
+        try:
+            yield hold
+        finally:
+            self._run(self._release(hold))
 
     def report(
-        self, attributes: Attributes, *, cost: int = 1, rule: str | None = None, request_id: str | None = None
+        self,
+        attributes: Attributes,
+        *,
+        cost: int = 1,
+        limits: Limits | None = None,
+        rule: str | None = None,
+        request_id: str | None = None,
     ) -> None:
         """Records usage, even beyond the limit."""
-        self._run(self._record("report", attributes, cost, rule, request_id))
+        self._run(self._record("report", attributes, request_id, cost=cost, limits=limits, rule=rule))
 
     def refund(
-        self, attributes: Attributes, *, cost: int = 1, rule: str | None = None, request_id: str | None = None
+        self,
+        attributes: Attributes,
+        *,
+        cost: int = 1,
+        limits: Limits | None = None,
+        rule: str | None = None,
+        request_id: str | None = None,
     ) -> None:
         """Returns tokens to every matching rule, or only to `rule`."""
-        self._run(self._record("refund", attributes, cost, rule, request_id))
+        self._run(self._record("refund", attributes, request_id, cost=cost, limits=limits, rule=rule))
+
+    def usage(self, attributes: Attributes, *, limits: Limits | None = None) -> list[Usage]:
+        """Lists every rule that counts by these attributes."""
+        return self._run(self._usage(attributes, limits))
+
+    def set_override(
+        self, rule: str, attributes: Attributes, limit: str | int, *, burst: int | None = None, ttl: float | None = None
+    ) -> None:
+        """Stores a rate, "unlimited", "blocked" or a number of slots, for `ttl` seconds. Needs an admin listener."""
+        self._run(self._set_override(rule, attributes, limit, burst, ttl))
+
+    def list_overrides(self) -> list[Override]:
+        """Lists the domain's stored overrides. Needs an admin listener."""
+        return self._run(self._list_overrides())
+
+    def remove_override(self, rule: str, attributes: Attributes) -> None:
+        """Raises RejectedError with status 404 if there is none. Needs an admin listener."""
+        self._run(self._call("overrides/remove", attributes, rule=rule))
 
     def reset(self, attributes: Attributes, *, rule: str | None = None) -> None:
         """Resets the counter of every matching rule, or only that of `rule`."""
@@ -187,35 +150,138 @@ class Client(BaseClient):
                     result = self._pools[step.endpoint].post(step.path, step.body, step.timeout)
                 except OSError as error:
                     result = error
+            elif isinstance(step, Turn):
+                result = None
+                self._wait(step)
+            elif isinstance(step, Awaitable):
+                raise TypeError("limits: use a function of the request, without async")
             else:
                 result = None
                 time.sleep(step)
+
+    def _wait(self, turn: Turn) -> None:
+        hold = self._keep(turn.decision)
+        try:
+            time.sleep(turn.seconds)
+        except BaseException:
+            self._run(self._cancel(turn.decision))
+            raise
+        finally:
+            hold._stop_renewing()
+
+    def _start_renewing(self, hold: Hold, interval: float) -> Callable[[], object]:
+        stopped = threading.Event()
+
+        def renew() -> None:
+            while not stopped.wait(interval):
+                self._run(self._renew_hold(hold))
+
+        threading.Thread(target=renew, name="leasehold-renewal", daemon=True).start()
+        return stopped.set
 
 
 class AsyncClient(BaseClient):
     """An asyncio client. Share one between tasks."""
 
     async def check(
-        self, attributes: Attributes, *, cost: int = 1, request_id: str | None = None, max_wait: float = 0
+        self,
+        attributes: Attributes,
+        *,
+        cost: int = 1,
+        limits: Limits | None = None,
+        request_id: str | None = None,
+        max_wait: float = 0,
     ) -> Decision:
         """Charges a request, retrying a denial for up to `max_wait` seconds. Always waits for a shaper's turn."""
-        return await self._run(self._check(attributes, cost, request_id, max_wait))
+        return await self._run(self._decide("check", attributes, cost, request_id, max_wait, limits=limits))
 
-    async def peek(self, attributes: Attributes) -> Decision:
+    async def peek(self, attributes: Attributes, *, limits: Limits | None = None) -> Decision:
         """Tests whether one more request would pass. Charges nothing."""
-        return await self.check(attributes, cost=0)
+        return await self.check(attributes, cost=0, limits=limits)
+
+    async def reserve(
+        self,
+        attributes: Attributes,
+        *,
+        cost: int = 1,
+        limits: Limits | None = None,
+        request_id: str | None = None,
+        max_wait: float = 0,
+    ) -> Decision:
+        """Like `check`, but `cost` is an estimate, and concurrency rules give a slot. Settle the `reservation`."""
+        return await self._run(self._reserve(attributes, cost, limits, request_id, max_wait))
+
+    async def settle(
+        self, reservation: str | None, *, cost: int | None = None, costs: Mapping[str, int] | None = None
+    ) -> bool:
+        """Charges the true cost, for all rules or by rule, and releases slots. False if the reservation is not open."""
+        return await self._run(self._settle(reservation, cost, costs))
+
+    async def renew(self, reservation: str | None) -> bool:
+        """Restarts the time until the reservation expires. False if it is not open."""
+        return await self._run(self._renew(reservation))
+
+    @asynccontextmanager
+    async def hold(
+        self,
+        attributes: Attributes,
+        *,
+        cost: int = 1,
+        limits: Limits | None = None,
+        request_id: str | None = None,
+        max_wait: float = 0,
+    ) -> AsyncIterator[Hold]:
+        """Reserves, renews while the block runs, and settles however it ends. Raises DeniedError if not allowed."""
+        decision = await self._run(self._reserve(attributes, cost, limits, request_id, max_wait))
+        if not decision:
+            raise DeniedError(decision)
+        hold = self._keep(decision)
+        try:
+            yield hold
+        finally:
+            await self._run_shielded(self._release(hold))
 
     async def report(
-        self, attributes: Attributes, *, cost: int = 1, rule: str | None = None, request_id: str | None = None
+        self,
+        attributes: Attributes,
+        *,
+        cost: int = 1,
+        limits: Limits | None = None,
+        rule: str | None = None,
+        request_id: str | None = None,
     ) -> None:
         """Records usage, even beyond the limit."""
-        await self._run(self._record("report", attributes, cost, rule, request_id))
+        await self._run(self._record("report", attributes, request_id, cost=cost, limits=limits, rule=rule))
 
     async def refund(
-        self, attributes: Attributes, *, cost: int = 1, rule: str | None = None, request_id: str | None = None
+        self,
+        attributes: Attributes,
+        *,
+        cost: int = 1,
+        limits: Limits | None = None,
+        rule: str | None = None,
+        request_id: str | None = None,
     ) -> None:
         """Returns tokens to every matching rule, or only to `rule`."""
-        await self._run(self._record("refund", attributes, cost, rule, request_id))
+        await self._run(self._record("refund", attributes, request_id, cost=cost, limits=limits, rule=rule))
+
+    async def usage(self, attributes: Attributes, *, limits: Limits | None = None) -> list[Usage]:
+        """Lists every rule that counts by these attributes."""
+        return await self._run(self._usage(attributes, limits))
+
+    async def set_override(
+        self, rule: str, attributes: Attributes, limit: str | int, *, burst: int | None = None, ttl: float | None = None
+    ) -> None:
+        """Stores a rate, "unlimited", "blocked" or a number of slots, for `ttl` seconds. Needs an admin listener."""
+        await self._run(self._set_override(rule, attributes, limit, burst, ttl))
+
+    async def list_overrides(self) -> list[Override]:
+        """Lists the domain's stored overrides. Needs an admin listener."""
+        return await self._run(self._list_overrides())
+
+    async def remove_override(self, rule: str, attributes: Attributes) -> None:
+        """Raises RejectedError with status 404 if there is none. Needs an admin listener."""
+        await self._run(self._call("overrides/remove", attributes, rule=rule))
 
     async def reset(self, attributes: Attributes, *, rule: str | None = None) -> None:
         """Resets the counter of every matching rule, or only that of `rule`."""
@@ -245,9 +311,56 @@ class AsyncClient(BaseClient):
                 return cast(T, done.value)
             if isinstance(step, Post):
                 try:
-                    result = await self._pools[step.endpoint].post(step.path, step.body, step.timeout)
+                    result = await self._post(step)
                 except OSError as error:
                     result = error
+            elif isinstance(step, Awaitable):
+                result = await step
             else:
                 result = None
-                await asyncio.sleep(step)
+                await (self._wait(step) if isinstance(step, Turn) else asyncio.sleep(step))
+
+    async def _run_shielded(self, steps: Steps[None]) -> None:
+        """Completes the steps even if the caller is cancelled."""
+        await asyncio.shield(_spawn(self._run(steps)))
+
+    async def _post(self, step: Post) -> Response:
+        posting = self._pools[step.endpoint].post(step.path, step.body, step.timeout)
+        if step.path != "/v1/reserve":
+            return await posting
+        # Only the response has the id that releases the slot, so it is read even if the caller is cancelled.
+        task = _spawn(posting)
+        try:
+            return await asyncio.shield(task)
+        except asyncio.CancelledError:
+            _spawn(self._abandon(task))
+            raise
+
+    async def _abandon(self, reserving: asyncio.Task[Response]) -> None:
+        with suppress(OSError, LeaseholdError):
+            await self._run(self._cancel(decode("reserve", *await reserving).decision()))
+
+    async def _wait(self, turn: Turn) -> None:
+        hold = self._keep(turn.decision)
+        try:
+            await asyncio.sleep(turn.seconds)
+        except asyncio.CancelledError:
+            await self._run_shielded(self._cancel(turn.decision))
+            raise
+        finally:
+            hold._stop_renewing()
+
+    def _start_renewing(self, hold: Hold, interval: float) -> Callable[[], object]:
+        async def renew() -> None:
+            while True:
+                await asyncio.sleep(interval)
+                await self._run(self._renew_hold(hold))
+
+        return _spawn(renew()).cancel
+
+
+def _spawn(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    task = asyncio.create_task(work)
+    _background.add(task)
+    task.add_done_callback(_background.discard)
+    return task

@@ -3,11 +3,15 @@
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal, NamedTuple
+from datetime import UTC, datetime
+from typing import Any, Literal, NamedTuple, Self
 from uuid import UUID
 
 Attributes = Mapping[str, str | int | bool | bytes | UUID | None]
 """What rules match and count by. An attribute whose value is None is absent."""
+
+Limits = Mapping[str, str | int | Mapping[str, str | int] | None]
+"""By the name of a rule with `caller_limit`: "10/s", {"limit": "10/s", "burst": 50}, slots, or None for its default."""
 
 # The server's bound. It may close the connection on a larger body, which would look like an outage.
 BODY_BYTES_MAX = 64 * 1024
@@ -31,7 +35,18 @@ class RejectedError(LeaseholdError):
 
 
 class UnavailableError(LeaseholdError):
-    """No address answered a report, refund or reset. It may still have been applied."""
+    """No address answered. The call may still have been applied."""
+
+
+class DeniedError(LeaseholdError):
+    """`hold` did not run its block. `decision` says why, and when to retry."""
+
+    def __init__(self, decision: "Decision") -> None:
+        super().__init__(decision)
+        self.decision = decision
+
+    def __str__(self) -> str:
+        return f"reservation denied ({self.decision.status})"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -39,6 +54,7 @@ class MatchedRule:
     """One rule's part in a decision. Optional fields are None if no counter decided."""
 
     rule: str
+    algorithm: str | None
     allowed: bool
     remaining: int | None
     reset_after: float | None
@@ -48,7 +64,7 @@ class MatchedRule:
 
 @dataclass(frozen=True, kw_only=True)
 class Decision:
-    """The answer to a check. It is true if the request is allowed."""
+    """The answer to a check or a reservation. It is true if the request is allowed."""
 
     verdict: Literal["allowed", "over_limit", "unavailable"]
     degraded: bool = False
@@ -58,6 +74,10 @@ class Decision:
     matched: tuple[MatchedRule, ...] = ()
     headers: Mapping[str, str] = field(default_factory=dict)
     """Headers for the response to the end user."""
+    reservation: str | None = None
+    """The id to settle. None if nothing was reserved."""
+    expires_in: float | None = None
+    """Seconds for which the reservation lasts unless it is renewed."""
 
     @property
     def allowed(self) -> bool:
@@ -71,6 +91,55 @@ class Decision:
         return self.allowed
 
 
+@dataclass(frozen=True, kw_only=True)
+class Usage:
+    """What a customer has used of one rule. Times are in seconds."""
+
+    rule: str
+    limit: str
+    """For display, such as "10/s" or "3 in flight"."""
+    used: int
+    remaining: int
+    reset_after: float
+    locked_for: float
+
+    @classmethod
+    def _decode(cls, entry: dict[str, Any]) -> Self:
+        return cls(
+            rule=entry["rule"],
+            limit=entry["limit"],
+            used=entry["used"],
+            remaining=entry["remaining"],
+            reset_after=entry["reset_after_ms"] / 1000,
+            locked_for=entry["locked_for_ms"] / 1000,
+        )
+
+
+@dataclass(frozen=True, kw_only=True)
+class Override:
+    """One customer's stored limit."""
+
+    rule: str
+    attributes: Mapping[str, str]
+    limit: str
+    burst: int | None
+    expires_at: datetime | None
+    active: bool
+    """False while its rule is missing or no longer fits it."""
+
+    @classmethod
+    def _decode(cls, entry: dict[str, Any]) -> Self:
+        expires_at = _seconds(entry.get("expires_at_ms"))
+        return cls(
+            rule=entry["rule"],
+            attributes=entry["attributes"],
+            limit=entry["limit"],
+            burst=entry.get("burst"),
+            expires_at=None if expires_at is None else datetime.fromtimestamp(expires_at, UTC),
+            active=entry["active"],
+        )
+
+
 class Reply(NamedTuple):
     headers: dict[str, str]
     body: dict[str, Any]
@@ -80,9 +149,12 @@ class Reply(NamedTuple):
             verdict=self.body["verdict"],
             degraded=self.body.get("degraded", False),
             retry_after=_seconds(self.body.get("retry_after_ms")),
+            reservation=self.body.get("reservation"),
+            expires_in=_seconds(self.body.get("expires_in_ms")),
             matched=tuple(
                 MatchedRule(
                     rule=rule["rule"],
+                    algorithm=rule.get("algorithm"),
                     allowed=rule["allowed"],
                     remaining=rule.get("remaining"),
                     reset_after=_seconds(rule.get("reset_after_ms")),
@@ -101,11 +173,14 @@ def fallback(*, allow: bool) -> Decision:
     return Decision(verdict="unavailable", degraded=True, retry_after=1, headers=headers | {"retry-after": "1"})
 
 
-def encode(attributes: Attributes, **fields: object) -> bytes:
-    # Older servers reject null, so it is sent only if there is nothing else.
-    present = {name: value for name, value in attributes.items() if value is not None}
-    text = json.dumps({"attributes": present or dict(attributes), **fields}, ensure_ascii=False, default=_text)
-    body = text.encode(errors="replace")
+def encode(fields: Mapping[str, Any]) -> bytes:
+    call = _present(fields)
+    if "attributes" in call:
+        # Older servers reject null, so it is sent only if there is nothing else.
+        call["attributes"] = _present(call["attributes"]) or call["attributes"]
+    if isinstance(call.get("limits"), Mapping):
+        call["limits"] = _present(call["limits"])
+    body = json.dumps(call, ensure_ascii=False, default=_plain).encode(errors="replace")
     if len(body) > BODY_BYTES_MAX:
         raise RejectedError(413, f"attributes: the call has {len(body)} bytes; send at most {BODY_BYTES_MAX}")
     return body
@@ -118,7 +193,7 @@ def decode(operation: str, status: int, headers: dict[str, str], content: bytes)
     except ValueError:
         parsed = None
     body = parsed if isinstance(parsed, dict) else {}
-    if "verdict" in body or (operation != "check" and status == 200 and body):
+    if "verdict" in body or (operation not in ("check", "reserve") and status == 200 and body):
         return Reply(headers, body)
     detail = body.get("detail", "not a Leasehold response; check the address")
     if status >= 500 or status == 408:
@@ -126,12 +201,18 @@ def decode(operation: str, status: int, headers: dict[str, str], content: bytes)
     raise RejectedError(status, detail)
 
 
-def _text(value: object) -> str:
+def _present(values: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, Mapping):
+        return dict(value)
     if isinstance(value, bytes):
         return value.decode(errors="backslashreplace")
     if isinstance(value, UUID):
         return str(value)
-    raise TypeError(f"attributes: cannot send type {type(value).__name__}; use str, int, bool, bytes, UUID or None")
+    raise TypeError(f"attributes, limits or costs: cannot send type {type(value).__name__}; convert it to str or int")
 
 
 def _seconds(milliseconds: int | None) -> float | None:

@@ -1,18 +1,18 @@
-"""What all middleware shares: a request's attributes, the response to a denial, and refunds by status."""
+"""What all middleware shares: a request's attributes, the response to a denial, and settling its reservation."""
 
 import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from inspect import iscoroutinefunction
-from time import monotonic
+from inspect import isawaitable, iscoroutinefunction
 from typing import Generic, NamedTuple, TypedDict, TypeVar
 from urllib.parse import quote
 
 from ._address import AddressResolver
-from ._client import BaseClient, Steps
-from ._messages import Attributes, LeaseholdError, RejectedError
+from ._client import AsyncClient
+from ._messages import Attributes, Limits, RejectedError
+from ._operations import BaseClient, Hold, Steps
 
 R = TypeVar("R")
 
@@ -23,10 +23,12 @@ class Options(TypedDict, Generic[R], total=False):
     attributes: Callable[[R], Attributes]
     """Adds to the default attributes, or replaces some."""
     cost: Callable[[R], int]
+    limits: Callable[[R], Limits | Awaitable[Limits | None] | None]
+    """The customer's own limits. In ASGI middleware, the function may be async."""
     skip: Callable[[R], bool]
     """Requests that pass without a check, even during an outage."""
     count_if: Mapping[str, Callable[[int], bool]]
-    """By rule name, or "*" for the other rules: the response statuses that count. The rest are refunded."""
+    """By rule name, or "*" for the other rules: the response statuses that count. The rest are free."""
     max_wait: float
     """Seconds for which a denied request is held and retried."""
     trusted_proxies: Sequence[str]
@@ -49,9 +51,9 @@ class Admission:
     status: int = 200
     refusal: bytes | None = None
     """The response body, if the request must not reach the application."""
-    attributes: Attributes = field(default_factory=dict)
-    cost: int = 0
-    refundable_until: dict[str, float] = field(default_factory=dict)
+    hold: Hold | None = None
+    """The reservation, until it is settled. Every way out of the request must then reach `Gate.finish`."""
+    response_status: int | None = None
 
 
 class Gate(Generic[R]):
@@ -61,7 +63,9 @@ class Gate(Generic[R]):
         for name, value in options.items():
             if name not in Options.__annotations__:
                 raise TypeError(f"{name}: unknown option; use {', '.join(Options.__annotations__)}")
-            if name in ("attributes", "cost", "skip") and (not callable(value) or iscoroutinefunction(value)):
+            if name == "limits" and expected is AsyncClient and callable(value):
+                continue
+            if name in ("attributes", "cost", "limits", "skip") and (not callable(value) or iscoroutinefunction(value)):
                 raise TypeError(f"{name}: use a function of the request, without async")
         self._count_if = options.get("count_if", {})
         if not isinstance(self._count_if, Mapping) or not all(map(callable, self._count_if.values())):
@@ -82,31 +86,43 @@ class Gate(Generic[R]):
         if "attributes" in options:
             attributes = {**attributes, **options["attributes"](request)}
         cost = options["cost"](request) if "cost" in options else 1
+        limits = options["limits"](request) if "limits" in options else None
+        if isawaitable(limits):
+            limits = yield limits
+        # Without a request id and a full reservation, a sidecar can answer from its leases.
+        slots_only = not (self._count_if and cost)
         try:
-            decision = yield from self._client._check(attributes, cost, None, options.get("max_wait", 0))
+            decision = yield from self._client._decide(
+                "reserve", attributes, cost, None, options.get("max_wait", 0), limits=limits, slots_only=slots_only
+            )
         except RejectedError as error:
             self._client._warn("request refused", error)
             return _refusal(400 if error.status in (400, 413) else 500, {})
         if not decision.allowed:
             return _refusal(decision.status, decision.headers)
-        # A refund for a charge that the owner never saw, or that has expired, would credit another request.
-        refundable_until = {
-            rule.rule: monotonic() + rule.reset_after
-            for rule in decision.matched
-            if cost and rule.allowed and rule.reset_after and rule.source != "fallback"
-        }
-        return Admission(decision.headers, attributes=attributes, cost=cost, refundable_until=refundable_until)
+        return Admission(decision.headers, hold=self._client._keep(decision) if decision.reservation else None)
 
-    def settle(self, admission: Admission, status: int) -> Steps[None]:
-        """Refunds the rules that do not count this status. Only the first call has an effect."""
-        while admission.refundable_until:
-            rule, until = admission.refundable_until.popitem()
-            counts = self._count_if.get(rule) or self._count_if.get("*")
-            if counts and not counts(status) and monotonic() < until:
-                try:
-                    yield from self._client._record("refund", admission.attributes, admission.cost, rule, None)
-                except LeaseholdError as error:
-                    self._client._warn("refund failed", error)
+    def respond(self, admission: Admission, status: int) -> Steps[None]:
+        """Records the first status. A request without a slot is settled now, before the end user can send another."""
+        admission.response_status = admission.response_status or status
+        if admission.hold and all(rule.algorithm != "concurrency" for rule in admission.hold.decision.matched):
+            yield from self.finish(admission)
+
+    def finish(self, admission: Admission) -> Steps[None]:
+        """Settles the request, once. If it has no status, it stays charged."""
+        hold, admission.hold = admission.hold, None
+        if not hold:
+            return
+        try:
+            for rule in hold.decision.matched:
+                counts = self._count_if.get(rule.rule) or self._count_if.get("*")
+                if counts and admission.response_status and not counts(admission.response_status):
+                    hold.costs[rule.rule] = 0
+        finally:
+            try:
+                yield from self._client._release(hold)
+            except RejectedError as error:
+                self._client._warn("settling failed", error)
 
     def _attributes(self, incoming: Incoming) -> Attributes:
         method, path, route = incoming.method.upper(), incoming.path, incoming.route

@@ -16,8 +16,8 @@ import h11
 # Further asyncio calls queue for as long as the address keeps answering. Otherwise a burst would time out on its own
 # connections and look like an outage. Blocking calls are bounded by their threads, and keep this many connections.
 CONNECTIONS_MAX = 128
-# Far above any decision. A longer response fails the attempt.
-RESPONSE_BYTES_MAX = 1024 * 1024
+# Room for the 10,000 overrides of a domain. A longer response fails the attempt.
+RESPONSE_BYTES_MAX = 32 * 1024 * 1024
 READ_BYTES = 16 * 1024
 
 Response = tuple[int, dict[str, str], bytes]
@@ -59,7 +59,7 @@ class Exchange:
         self.request = self._http.send(h11.Request(method="POST", target=path, headers=headers)) + body
         self._status = 0
         self._headers: dict[str, str] = {}
-        self._content = b""
+        self._content = bytearray()
 
     def receive(self, data: bytes) -> Response | None:
         """Returns the response once it is complete."""
@@ -74,7 +74,7 @@ class Exchange:
                 elif isinstance(event, h11.Data):
                     self._content += event.data
                 elif isinstance(event, h11.EndOfMessage):
-                    return self._status, self._headers, self._content
+                    return self._status, self._headers, bytes(self._content)
         except h11.RemoteProtocolError as error:
             raise ConnectionError(f"invalid HTTP response: {error}") from error
         if len(self._content) > RESPONSE_BYTES_MAX:

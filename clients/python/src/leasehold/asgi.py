@@ -7,6 +7,7 @@ from typing import Any, Unpack
 
 from ._client import AsyncClient
 from ._middleware import Gate, Incoming, Options
+from ._operations import Steps
 
 __all__ = ["RateLimitMiddleware", "Request"]
 
@@ -50,17 +51,26 @@ class RateLimitMiddleware:
                 await send({"type": "websocket.close"})
             return
 
+        async def settle(steps: Steps[None]) -> None:
+            if admission.hold:
+                await self._client._run_shielded(steps)
+
         async def send_with_headers(message: Message) -> None:
             if message["type"] in ("http.response.start", "websocket.http.response.start", "websocket.accept"):
-                await self._client._run(self._gate.settle(admission, message.get("status", 101)))
+                await settle(self._gate.respond(admission, message.get("status", 101)))
                 message = {**message, "headers": [*message.get("headers", ()), *headers]}
             await send(message)
+            if message["type"] == "http.response.body" and not message.get("more_body"):
+                # The application may go on with background tasks.
+                await settle(self._gate.finish(admission))
 
         try:
             await self.app(scope, receive, send_with_headers)
         except Exception:
-            await self._client._run(self._gate.settle(admission, 500))
+            await settle(self._gate.respond(admission, 500))
             raise
+        finally:
+            await settle(self._gate.finish(admission))
 
     def _describe(self, scope: Scope) -> tuple[Request, Incoming]:
         lines = [(name.decode("latin-1").lower(), value.decode("latin-1")) for name, value in scope["headers"]]

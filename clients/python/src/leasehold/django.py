@@ -1,15 +1,18 @@
 """Middleware for Django, under WSGI or ASGI. The setting LEASEHOLD holds `client` and the options."""
 
 import re
-from collections.abc import Callable
+import threading
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
 
+from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.http import HttpRequest, HttpResponse, HttpResponseBase
+from django.core.signals import request_finished
+from django.http import HttpRequest, HttpResponse, HttpResponseBase, StreamingHttpResponse
 from django.urls import LocalePrefixPattern
 
 from ._client import Client
-from ._middleware import Gate, Incoming, with_braces
+from ._middleware import Admission, Gate, Incoming, with_braces
 
 __all__ = ["RateLimitMiddleware"]
 
@@ -26,6 +29,9 @@ class RateLimitMiddleware:
         self._get_response = get_response
         self._client: Client = options.pop("client")
         self._gate = Gate[HttpRequest](self._client, Client, options)
+        # A request has its thread to itself, under ASGI too. The signal also covers a response that is never sent.
+        self._thread = threading.local()
+        request_finished.connect(self._request_finished)
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         response = self._get_response(request)
@@ -34,9 +40,13 @@ class RateLimitMiddleware:
             response = self.process_view(request) or response
         admission = request.META.pop(_ADMISSION)
         if admission and not admission.refusal:
-            self._client._run(self._gate.settle(admission, response.status_code))
+            self._client._run(self._gate.respond(admission, response.status_code))
             for name, value in admission.headers.items():
                 response.setdefault(name, value)
+            if admission.hold and isinstance(response, StreamingHttpResponse):
+                self._finish_after_stream(admission, response)
+            else:
+                self._finish(admission)
         return response
 
     def process_view(self, request: HttpRequest, *_: object) -> HttpResponse | None:
@@ -47,7 +57,35 @@ class RateLimitMiddleware:
         admission = request.META[_ADMISSION] = self._client._run(self._gate.admit(request, incoming))
         if admission.refusal:
             return HttpResponse(admission.refusal, status=admission.status, headers=dict(admission.headers))
+        if admission.hold:
+            self._thread.admission = admission
         return None
+
+    def _finish_after_stream(self, admission: Admission, response: StreamingHttpResponse) -> None:
+        """Under ASGI, Django sends no signal if a stream raises."""
+
+        def stream(content: Iterable[bytes]) -> Iterator[bytes]:
+            try:
+                yield from content
+            finally:
+                self._finish(admission)
+
+        async def async_stream(content: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+            try:
+                async for chunk in content:
+                    yield chunk
+            finally:
+                await sync_to_async(self._finish, thread_sensitive=False)(admission)
+
+        content = response.streaming_content
+        response.streaming_content = async_stream(content) if isinstance(content, AsyncIterable) else stream(content)
+
+    def _request_finished(self, **_: object) -> None:
+        if admission := vars(self._thread).pop("admission", None):
+            self._finish(admission)
+
+    def _finish(self, admission: Admission) -> None:
+        self._client._run(self._gate.finish(admission))
 
 
 def _path_and_route(request: HttpRequest) -> tuple[str, str | None]:

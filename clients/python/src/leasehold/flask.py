@@ -1,11 +1,14 @@
 """Rate limits for a Flask application or blueprint."""
 
-from typing import Unpack
+from collections.abc import Iterable
+from typing import Any, Unpack
+from wsgiref.types import StartResponse, WSGIEnvironment
 
 from flask import Blueprint, Flask, Request, Response, after_this_request, request
 
 from ._client import Client
 from ._middleware import Gate, Incoming, Options, with_braces
+from ._wsgi import run_and_settle
 
 __all__ = ["rate_limit"]
 
@@ -13,6 +16,21 @@ __all__ = ["rate_limit"]
 def rate_limit(app: Flask | Blueprint, client: Client, **options: Unpack[Options[Request]]) -> None:
     """Checks each request, after the `before_request` functions that are already registered."""
     gate = Gate[Request](client, Client, options)
+    key = f"leasehold.admissions.{id(gate)}"
+
+    def wrap(application: Any) -> None:
+        """Flask's own hooks miss the end of a file, and of a response that another hook replaces."""
+        inner = application.wsgi_app
+
+        def wsgi_app(environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
+            return run_and_settle(lambda: inner(environ, start_response), client, gate, environ.setdefault(key, []))
+
+        application.wsgi_app = wsgi_app
+
+    if isinstance(app, Blueprint):
+        app.record_once(lambda state: wrap(state.app))
+    else:
+        wrap(app)
 
     @app.before_request
     def check() -> Response | None:
@@ -21,10 +39,11 @@ def rate_limit(app: Flask | Blueprint, client: Client, **options: Unpack[Options
         admission = client._run(gate.admit(request, incoming))
         if admission.refusal:
             return Response(admission.refusal, admission.status, admission.headers)
+        request.environ.setdefault(key, []).append(admission)
 
         @after_this_request
-        def settle(response: Response) -> Response:
-            client._run(gate.settle(admission, response.status_code))
+        def respond(response: Response) -> Response:
+            client._run(gate.respond(admission, response.status_code))
             response.headers.extend(admission.headers)
             return response
 

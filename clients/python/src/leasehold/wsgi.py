@@ -7,6 +7,7 @@ from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
 from ._client import Client
 from ._middleware import Gate, Incoming, Options
+from ._wsgi import run_and_settle
 
 __all__ = ["RateLimitMiddleware"]
 
@@ -33,11 +34,7 @@ class RateLimitMiddleware:
             return [] if incoming.method == "HEAD" else [admission.refusal]
 
         def start(status: str, headers: list[tuple[str, str]], exc_info: Any = None) -> Callable[[bytes], object]:
-            self._client._run(self._gate.settle(admission, int(status[:3])))
+            self._client._run(self._gate.respond(admission, int(status[:3])))
             return start_response(status, [*headers, *admission.headers.items()], exc_info)
 
-        try:
-            return self.app(environ, start)
-        except Exception:
-            self._client._run(self._gate.settle(admission, 500))
-            raise
+        return run_and_settle(lambda: self.app(environ, start), self._client, self._gate, [admission])

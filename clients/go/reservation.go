@@ -1,0 +1,163 @@
+// Reservations, and keeping one open while work runs.
+
+package leasehold
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// A reservation outlives one failed renewal.
+const renewalsPerTTL = 3
+
+// ErrReservationLost is the context.Cause in Client.Hold after the reservation has expired. Another caller may have its slot.
+var ErrReservationLost = errors.New("reservation lost")
+
+// DeniedError means that Client.Hold did not run its function. Decision says why, and when to retry.
+type DeniedError struct{ Decision Decision }
+
+func (e *DeniedError) Error() string {
+	return fmt.Sprintf("reservation denied (%d)", e.Decision.Status)
+}
+
+// Hold is a reservation that is renewed while a function runs, and settled when it ends.
+type Hold struct {
+	Decision     Decision
+	settlement   []CallOption
+	stopRenewing context.CancelFunc
+}
+
+// SettleWith sets the true Cost or Costs. Otherwise the estimate stands.
+func (h *Hold) SettleWith(options ...CallOption) { h.settlement = options }
+
+// Costs gives Settle the true cost for single rules.
+func Costs(byRule map[string]int) CallOption { return func(c *call) { c.Costs = byRule } }
+
+// Reserve is like Check, but the cost is an estimate, and concurrency rules give a slot. Settle Decision.Reservation.
+func (c *Client) Reserve(ctx context.Context, attributes Attributes, options ...CallOption) (Decision, error) {
+	return c.decide(ctx, c.reserveOnce, c.newCall(attributes, options).idempotent())
+}
+
+// Settle charges the true Cost or Costs, and releases slots. It returns false if the reservation is not open.
+func (c *Client) Settle(ctx context.Context, reservation string, options ...CallOption) (bool, error) {
+	if reservation == "" {
+		return false, nil
+	}
+	r, err := c.send(ctx, "settle", call{Reservation: reservation}.with(options))
+	return err == nil && r.Settled, err
+}
+
+// Renew restarts the time until the reservation expires. It returns false if the reservation is not open.
+func (c *Client) Renew(ctx context.Context, reservation string) (bool, error) {
+	if reservation == "" {
+		return false, nil
+	}
+	r, err := c.send(ctx, "renew", call{Reservation: reservation})
+	return err == nil && r.Renewed, err
+}
+
+// Hold reserves, renews while work runs, and settles however it ends. It returns a *DeniedError if not allowed.
+// The context of work is cancelled if the reservation is lost.
+func (c *Client) Hold(ctx context.Context, attributes Attributes, work func(context.Context, *Hold) error, options ...CallOption) (err error) {
+	decision, err := c.Reserve(ctx, attributes, options...)
+	if err != nil {
+		return err
+	}
+	if !decision.Allowed {
+		return &DeniedError{decision}
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	hold := c.keep(decision, cancel)
+	defer func() {
+		if rejected := c.release(hold); rejected != nil {
+			err = errors.Join(err, rejected)
+		}
+	}()
+	return work(ctx, hold)
+}
+
+// reserveOnce reads the response even after ctx has ended, because only that has the id that releases a slot.
+func (c *Client) reserveOnce(ctx context.Context, request call) (Decision, error) {
+	if err := ctx.Err(); err != nil {
+		return Decision{}, err
+	}
+	type result struct {
+		reply *reply
+		err   error
+	}
+	results := make(chan result)
+	go func() {
+		r, err := c.send(context.WithoutCancel(ctx), "reserve", request)
+		select {
+		case results <- result{r, err}:
+		case <-ctx.Done():
+			if err == nil {
+				c.cancel(r.Reservation)
+			}
+		}
+	}()
+	select {
+	case r := <-results:
+		return c.conclude(ctx, request, r.reply, r.err)
+	case <-ctx.Done():
+		return Decision{}, ctx.Err()
+	}
+}
+
+// keep renews the decision's reservation, if it has one, until release. onLost may be nil.
+func (c *Client) keep(decision Decision, onLost func(error)) *Hold {
+	ctx, stop := context.WithCancel(context.Background())
+	if decision.Reservation != "" && decision.ExpiresIn > 0 {
+		go c.renewUntilDone(ctx, decision, onLost)
+	}
+	return &Hold{Decision: decision, stopRenewing: stop}
+}
+
+func (c *Client) renewUntilDone(ctx context.Context, decision Decision, onLost func(error)) {
+	renewedAt := time.Now()
+	for sleep(ctx, decision.ExpiresIn/renewalsPerTTL) == nil {
+		started := time.Now()
+		open, err := c.Renew(ctx, decision.Reservation)
+		switch {
+		case ctx.Err() != nil:
+			return
+		case err != nil:
+			c.warn("renewal failed", err)
+			open = c.config.OnUnavailable == Allow || time.Since(renewedAt) < decision.ExpiresIn
+		default:
+			renewedAt = started
+		}
+		// What a failure mode allowed may never have had a slot.
+		if !open && !decision.Degraded {
+			c.warn("reservation lost", "it was not renewed within the rule's reservation_ttl")
+			if onLost != nil {
+				onLost(ErrReservationLost)
+			}
+		}
+	}
+}
+
+// release only logs an outage, because the work is done.
+func (c *Client) release(h *Hold) error {
+	h.stopRenewing()
+	_, err := c.Settle(context.Background(), h.Decision.Reservation, h.settlement...)
+	if errors.Is(err, ErrUnavailable) {
+		c.warn("settling failed", err)
+		return nil
+	}
+	if err != nil {
+		// An invalid cost must not keep the slot.
+		_, _ = c.Settle(context.Background(), h.Decision.Reservation)
+	}
+	return err
+}
+
+// cancel returns a reservation whose caller has gone.
+func (c *Client) cancel(reservation string) {
+	if _, err := c.Settle(context.Background(), reservation, Cost(0)); err != nil {
+		c.warn("settling failed", err)
+	}
+}

@@ -1,0 +1,82 @@
+// Keeps a reservation open while work runs.
+
+import type { Client } from "./client.js";
+import { type Decision, UnavailableError } from "./messages.js";
+import { TIMER_MS_MAX } from "./options.js";
+
+/** A reservation outlives one failed renewal. */
+const RENEWALS_PER_TTL = 3;
+
+/** A reservation that is renewed while a function runs, and settled when it ends. */
+export class Hold {
+  /** Set it to the true cost. Otherwise the estimate stands. */
+  cost?: number;
+  /** The true cost for single rules. */
+  costs: Record<string, number> = {};
+  readonly decision: Decision;
+  readonly #client: Client;
+  readonly #lost = new AbortController();
+  #renewedAt = performance.now();
+  #timer?: NodeJS.Timeout;
+
+  /** @internal */
+  constructor(client: Client, decision: Decision) {
+    this.#client = client;
+    this.decision = decision;
+    if (decision.reservation && decision.expiresInMs) this.#schedule(decision.expiresInMs);
+  }
+
+  /** Aborts if the reservation has expired, so that another caller may have its slot. */
+  get signal(): AbortSignal {
+    return this.#lost.signal;
+  }
+
+  /** @internal An outage is only logged, because the work is done. */
+  async release(): Promise<void> {
+    this.stopRenewing();
+    const { reservation } = this.decision;
+    try {
+      await this.#client.settle(reservation, { cost: this.cost, costs: this.costs });
+    } catch (error) {
+      if (error instanceof UnavailableError) return this.#client.warn("settling failed", error);
+      // An invalid cost must not keep the slot.
+      await this.#client.settle(reservation).catch(() => false);
+      throw error;
+    }
+  }
+
+  /** @internal Returns a reservation whose caller has gone. */
+  cancel(): Promise<void> {
+    this.cost = 0;
+    return this.release();
+  }
+
+  /** @internal */
+  stopRenewing(): void {
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
+  }
+
+  #schedule(ttlMs: number): void {
+    this.#timer = setTimeout(() => this.#renew(ttlMs), Math.min(ttlMs / RENEWALS_PER_TTL, TIMER_MS_MAX)).unref();
+  }
+
+  async #renew(ttlMs: number): Promise<void> {
+    const started = performance.now();
+    let lost: boolean;
+    try {
+      lost = !(await this.#client.renew(this.decision.reservation));
+      this.#renewedAt = started;
+    } catch (error) {
+      this.#client.warn("renewal failed", error);
+      lost = !this.#client.failsOpen && performance.now() - this.#renewedAt >= ttlMs;
+    }
+    if (!this.#timer) return;
+    this.#schedule(ttlMs);
+    // What a failure mode allowed may never have had a slot.
+    if (lost && !this.decision.degraded) {
+      this.#client.warn("reservation lost", "it was not renewed within the rule's reservation_ttl");
+      this.#lost.abort(new Error("reservation lost"));
+    }
+  }
+}

@@ -1,0 +1,264 @@
+"""Failover, deadlines and waiting. Each operation is written once, as a generator of I/O steps that both clients run."""
+
+import logging
+import math
+import random
+import ssl
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Literal, NamedTuple, TypeVar
+from uuid import uuid4
+
+from ._messages import (
+    Attributes,
+    Decision,
+    LeaseholdError,
+    Limits,
+    Override,
+    RejectedError,
+    Reply,
+    UnavailableError,
+    Usage,
+    decode,
+    encode,
+    fallback,
+)
+from ._transport import Endpoint
+
+# An address that failed is tried last for this long.
+AVOID_SECONDS = 5
+# Each kind of warning is logged at most once in this time.
+WARNING_INTERVAL_SECONDS = 10
+# Spreads the retries of callers that wait for the same token.
+JITTER_SECONDS = 0.02
+# A reservation outlives one failed renewal.
+RENEWALS_PER_TTL = 3
+
+
+class Post(NamedTuple):
+    endpoint: Endpoint
+    path: str
+    body: bytes
+    timeout: float
+
+
+class Turn(NamedTuple):
+    """The wait for a shaper's turn, during which the decision's reservation must not expire."""
+
+    decision: Decision
+    seconds: float
+
+
+T = TypeVar("T")
+Steps = Generator[Post | Turn | Awaitable[object] | float, Any, T]
+"""Yields requests to send, turns and async options to wait for, and seconds to sleep."""
+
+
+class Hold:
+    """A reservation that is renewed while a block runs, and settled when it ends."""
+
+    __slots__ = ("_open", "_renewed_at", "_stop_renewing", "cost", "costs", "decision", "lost")
+
+    def __init__(self, decision: Decision) -> None:
+        self.decision = decision
+        self.cost: int | None = None
+        """Set it to the true cost. Otherwise the estimate stands."""
+        self.costs: dict[str, int] = {}
+        """The true cost for single rules."""
+        self.lost = False
+        """The reservation expired, so another caller may have its slot."""
+        self._open = decision.reservation is not None
+        self._renewed_at = time.monotonic()
+        self._stop_renewing: Callable[[], object] = lambda: None
+
+
+class BaseClient(ABC):
+    def __init__(
+        self,
+        addresses: str | Sequence[str],
+        *,
+        domain: str,
+        on_unavailable: Literal["allow", "deny"],
+        timeout: float = 1.0,
+        api_key: str | None = None,
+        tls: ssl.SSLContext | None = None,
+    ) -> None:
+        """Connects on first use.
+
+        `addresses` are in order of preference. `on_unavailable` decides a check that none of them answers within
+        `timeout` seconds.
+        """
+        if not addresses:
+            raise ValueError("addresses: name at least one, such as http://127.0.0.1:7600")
+        if not domain:
+            raise ValueError("domain: name the domain of your rules")
+        if on_unavailable not in ("allow", "deny"):
+            raise ValueError('on_unavailable: choose "allow" (fail open) or "deny" (fail closed)')
+        if not isinstance(timeout, int | float) or not 0 < timeout < math.inf:
+            raise ValueError("timeout: use a positive number of seconds")
+        if not isinstance(tls, ssl.SSLContext | None):
+            raise TypeError('tls: use an SSLContext, such as ssl.create_default_context(cafile="ca.pem")')
+        api_key = (api_key or "").strip()
+        if not (api_key.isascii() and api_key.isprintable()):
+            raise ValueError("api_key: use the one line that `leasehold certs key` prints")
+        listed = addresses.split(",") if isinstance(addresses, str) else addresses
+        self._endpoints = [Endpoint(address.strip(), tls, api_key) for address in listed]
+        self._domain = domain
+        self._on_unavailable = on_unavailable
+        self._timeout = timeout
+        self._warned_at: dict[str, float] = {}
+
+    def _decide(
+        self,
+        operation: str,
+        attributes: Attributes,
+        cost: int,
+        request_id: str | None,
+        max_wait: float,
+        **fields: object,
+    ) -> Steps[Decision]:
+        if not isinstance(max_wait, int | float) or math.isnan(max_wait):
+            raise TypeError("max_wait: use a number of seconds, or math.inf")
+        wait_until = time.monotonic() + max_wait
+        attempt = 0
+        while True:
+            # The server repeats a denial for the same id.
+            attempt_id = f"{request_id}#{attempt}" if request_id and attempt else request_id
+            try:
+                reply = yield from self._call(operation, attributes, cost=cost, request_id=attempt_id, **fields)
+            except UnavailableError as error:
+                self._warn(f"unavailable, so checks {self._on_unavailable}", error)
+                decision = fallback(allow=self._on_unavailable == "allow")
+            else:
+                decision = reply.decision()
+                if decision.allowed and cost and reply.body.get("wait_ms"):
+                    yield Turn(decision, reply.body["wait_ms"] / 1000)
+            remaining = wait_until - time.monotonic()
+            if decision.retry_after is None or decision.retry_after > remaining:
+                return decision
+            yield min(decision.retry_after + random.uniform(0, JITTER_SECONDS), remaining)
+            attempt += 1
+
+    def _reserve(
+        self, attributes: Attributes, cost: int, limits: Limits | None, request_id: str | None, max_wait: float
+    ) -> Steps[Decision]:
+        # The id keeps a failover from reserving twice.
+        return self._decide("reserve", attributes, cost, request_id or uuid4().hex, max_wait, limits=limits)
+
+    def _settle(
+        self, reservation: str | None, cost: int | None = None, costs: Mapping[str, int] | None = None
+    ) -> Steps[bool]:
+        if not reservation:
+            return False
+        reply = yield from self._send("settle", reservation=reservation, cost=cost, costs=costs or None)
+        return bool(reply.body["settled"])
+
+    def _renew(self, reservation: str | None) -> Steps[bool]:
+        if not reservation:
+            return False
+        reply = yield from self._send("renew", reservation=reservation)
+        return bool(reply.body["renewed"])
+
+    def _keep(self, decision: Decision) -> Hold:
+        """Renews the decision's reservation, if it has one, until `_release`."""
+        hold = Hold(decision)
+        if decision.reservation and decision.expires_in:
+            hold._stop_renewing = self._start_renewing(hold, decision.expires_in / RENEWALS_PER_TTL)
+        return hold
+
+    @abstractmethod
+    def _start_renewing(self, hold: Hold, interval: float) -> Callable[[], object]:
+        """Runs `_renew_hold` in the background, until the returned function is called."""
+
+    def _renew_hold(self, hold: Hold) -> Steps[None]:
+        started = time.monotonic()
+        try:
+            lost = not (yield from self._renew(hold.decision.reservation))
+            hold._renewed_at = started
+        except LeaseholdError as error:
+            self._warn("renewal failed", error)
+            expired = time.monotonic() - hold._renewed_at >= (hold.decision.expires_in or 0)
+            lost = expired and self._on_unavailable == "deny"
+        # What a failure mode allowed may never have had a slot.
+        if lost and hold._open and not hold.decision.degraded:
+            hold.lost = True
+            self._warn("reservation lost", "it was not renewed within the rule's reservation_ttl")
+
+    def _release(self, hold: Hold) -> Steps[None]:
+        """Only the first call has an effect. An outage is only logged, because the work is done."""
+        if not hold._open:
+            return
+        hold._open = False
+        hold._stop_renewing()
+        try:
+            yield from self._settle(hold.decision.reservation, hold.cost, hold.costs)
+        except UnavailableError as error:
+            self._warn("settling failed", error)
+        except (RejectedError, TypeError):
+            # An invalid cost must not keep the slot.
+            with suppress(LeaseholdError):
+                yield from self._settle(hold.decision.reservation)
+            raise
+
+    def _cancel(self, decision: Decision) -> Steps[None]:
+        """Returns a reservation whose caller has gone."""
+        try:
+            yield from self._settle(decision.reservation, 0)
+        except LeaseholdError as error:
+            self._warn("settling failed", error)
+
+    def _record(self, operation: str, attributes: Attributes, request_id: str | None, **fields: object) -> Steps[Reply]:
+        # The id keeps a failover from applying it twice.
+        return self._call(operation, attributes, request_id=request_id or uuid4().hex, **fields)
+
+    def _usage(self, attributes: Attributes, limits: Limits | None) -> Steps[list[Usage]]:
+        reply = yield from self._call("usage", attributes, limits=limits)
+        return [Usage._decode(entry) for entry in reply.body["usage"]]
+
+    def _set_override(
+        self, rule: str, attributes: Attributes, limit: str | int, burst: int | None, ttl: float | None
+    ) -> Steps[Reply]:
+        if ttl is not None and not (isinstance(ttl, int | float) and 0 < ttl < math.inf):
+            raise ValueError("ttl: use a positive number of seconds, or None")
+        ttl_ms = None if ttl is None else math.ceil(ttl * 1000)
+        return self._call("overrides/set", attributes, rule=rule, limit=limit, burst=burst, ttl_ms=ttl_ms)
+
+    def _list_overrides(self) -> Steps[list[Override]]:
+        reply = yield from self._send("overrides/list", domain=self._domain)
+        return [Override._decode(entry) for entry in reply.body["overrides"]]
+
+    def _call(self, operation: str, attributes: Attributes, **fields: object) -> Steps[Reply]:
+        return self._send(operation, domain=self._domain, attributes=attributes, **fields)
+
+    def _send(self, operation: str, **fields: object) -> Steps[Reply]:
+        body = encode(fields)
+        now, remaining = time.monotonic(), self._timeout
+        endpoints = sorted(self._endpoints, key=lambda endpoint: max(endpoint.avoid_until, now))
+        failures = []
+        for endpoint in endpoints:
+            # An address that hangs must leave time for the next.
+            timeout = remaining if endpoint is endpoints[-1] else remaining / 2
+            started = time.monotonic()
+            try:
+                status, headers, content = yield Post(endpoint, f"/v1/{operation}", body, timeout)
+                reply = decode(operation, status, headers, content)
+            except OSError as error:
+                remaining -= min(timeout, time.monotonic() - started)
+                endpoint.avoid_until = time.monotonic() + AVOID_SECONDS
+                failures.append(f"{endpoint.address}: {str(error) or 'timed out'}")
+                continue
+            endpoint.avoid_until = 0
+            if failures:
+                self._warn("failed over", "; ".join(failures))
+            if reply.body.get("unknown_domain"):
+                self._warn("nothing is limited", f"the domain {self._domain!r} has no rules")
+            return reply
+        raise UnavailableError("; ".join(failures))
+
+    def _warn(self, kind: str, detail: object) -> None:
+        now = time.monotonic()
+        if now - self._warned_at.get(kind, -math.inf) >= WARNING_INTERVAL_SECONDS:
+            self._warned_at[kind] = now
+            logging.getLogger("leasehold").warning("leasehold: %s: %s", kind, detail)
