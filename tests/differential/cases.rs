@@ -419,3 +419,19 @@ fn parts_that_are_asked_together_are_rolled_back_together() {
         });
     }
 }
+
+#[test]
+fn a_lowered_limit_applies_to_a_key_that_is_served_from_leases() {
+    for (before, after, most) in
+        [("limit: 100000/day", "limit: 50/day", 0), ("limit: 10000/s", "limit: 10/s", 60)]
+    {
+        in_regions(&[before], async |world| {
+            let calls = || std::iter::repeat_n(Call::check("a", 1), 500);
+            assert_eq!(passed(world, 10, calls()).await, 500);
+            world.set_rules(&world.domain().source.replace(before, after));
+            let start = tokio::time::Instant::now();
+            let passed = passed(world, 10, calls().take_while(|_| start.elapsed().as_secs() < 5)).await;
+            assert!(passed <= most, "{passed} under {after}");
+        });
+    }
+}

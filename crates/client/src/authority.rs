@@ -90,9 +90,9 @@ impl<U: Upstream> LeaseAuthority<U> {
         self.holder.upstream()
     }
 
-    /// Clears cached denials after a rule change. Leases are kept, and returned once they are idle.
+    /// Clears cached denials and returns leases after a rule change.
     pub fn rules_changed(&self) {
-        self.holder.clear_denials();
+        self.holder.rules_changed();
     }
 
     /// Acts on an owner's notice, and returns the recalls to pass on to the children that hold sub-leases.

@@ -259,12 +259,12 @@ impl<U: Upstream> Holder<U> {
         self.shared.notify(notice)
     }
 
-    /// Clears cached denials after a rule change. Leases are kept.
-    pub(crate) fn clear_denials(&self) {
+    /// Clears cached denials and returns all leases. A key does not tell its rule, so only the next check knows its new limit.
+    pub(crate) fn rules_changed(&self) {
         let now = self.now();
         for stripe in 0..STRIPES {
             self.shared.with_stripe(stripe, now, |state| {
-                state.wallet.handle_rules_changed(|_, policy| Some(policy.clone()), now);
+                state.wallet.handle_rules_changed(|_, _| None, now);
             });
         }
     }

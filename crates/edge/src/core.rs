@@ -207,7 +207,7 @@ impl Core {
         let (version, domains) = (book.version, book.domains.len());
         let next = Arc::new(Active { book, meters, region });
         let old = host.active.swap(Some(Arc::clone(&next)));
-        // Cached denials do not apply under the new rules.
+        // Leases and cached denials do not apply under the new rules.
         self.authority.rules_changed();
         if let Some(old) = old.or_else(|| host.last_known()) {
             self.metrics.forget_rules_missing_from(&old.book, &next.book);

@@ -291,15 +291,16 @@ impl<L: Clone> Wallet<L> {
     }
 
     /// Clears cached denials after a rule change, and keeps leases. `replace` gives each key's new limit, or `None` to
-    /// return all of its tokens.
+    /// return all of its tokens and lease none until a check names the limit.
     pub fn handle_rules_changed(&mut self, mut replace: impl FnMut(Key, &L) -> Option<L>, now: BootTime) {
         let keys: Vec<Key> = self.keys.keys().copied().collect();
         for key in keys {
             let entry = self.keys.get_mut(&key).expect("a review removes only its own key");
             entry.forget_denial();
             match replace(key, &entry.limit) {
-                Some(limit) => entry.limit = limit,
+                Some(limit) => (entry.limit, entry.is_outdated) = (limit, false),
                 None => {
+                    entry.is_outdated = true;
                     entry.refresh(&mut self.shared, now);
                     entry.withdraw(now);
                     self.shared.totals.returned += entry.leases.give_back(u64::MAX, now);
@@ -489,6 +490,7 @@ impl<L: Clone> Wallet<L> {
         let slow = pace == Pace::Slow;
         if let Some(entry) = self.keys.get_mut(&key) {
             entry.limit = limit.clone();
+            entry.is_outdated = false;
             entry.slow = slow;
             return true;
         }

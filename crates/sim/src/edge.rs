@@ -154,8 +154,8 @@ impl Edge {
         }
         self.rules = rules;
         ctx.checker.adopted(Endpoint::Edge(self.id), self.incarnation, rules.version, ctx.now);
-        let (now, plan) = (self.boot(ctx.now), Rc::clone(&ctx.plan));
-        self.holder.rules_changed(|key| Rc::new(spec(key, &rules, &plan)), now);
+        let now = self.boot(ctx.now);
+        self.holder.rules_changed(now);
         self.drive(Output::default(), ctx);
     }
 

@@ -226,8 +226,8 @@ impl Holder {
         self.wallet.handle_notice(notice, now)
     }
 
-    pub(crate) fn rules_changed(&mut self, spec_of: impl Fn(Key) -> Rc<LimitSpec>, now: BootTime) {
-        self.wallet.handle_rules_changed(|key, _| Some(spec_of(key)), now);
+    pub(crate) fn rules_changed(&mut self, now: BootTime) {
+        self.wallet.handle_rules_changed(|_, _| None, now);
     }
 
     /// The connection was lost, so every in-flight request must be resent.

@@ -29,8 +29,7 @@ async fn used_units_stay_used_when_rules_change() {
     for _ in 0..60 {
         admitted += u32::from(allowed(&client, "a").await);
     }
-    // Tokens leased under the old limit may still be spent.
-    assert!((20..=40).contains(&admitted), "{admitted}");
+    assert_eq!(admitted, 20);
 }
 
 #[tokio::test(start_paused = true)]

@@ -87,6 +87,8 @@ pub(super) struct Entry<L> {
     pub(super) retry_at: BootTime,
     /// The limit refills slowly, so its tokens are always scarce.
     pub(super) slow: bool,
+    /// The rules have changed since `limit` was set. No tokens are held, so the next check misses and brings the new one.
+    pub(super) is_outdated: bool,
     /// Until when the tokens of any other limit are scarce.
     pub(super) scarce_until: BootTime,
     /// No new lease until then, so that recalled tokens go to the request that waits for them.
@@ -126,6 +128,7 @@ impl<L> Entry<L> {
             denied_until: BootTime(0),
             retry_at: BootTime(0),
             slow: false,
+            is_outdated: false,
             scarce_until: BootTime(0),
             yields_until: BootTime(0),
             share_at: None,
@@ -263,7 +266,7 @@ impl<L> Entry<L> {
         }
         let target = self.target(self.rate(now), shared, now);
         let idle = now.since(self.used_at) >= shared.settings.idle && self.children.rate(now) == MilliRate(0);
-        let keep = if shared.draining || idle {
+        let keep = if shared.draining || idle || self.is_outdated {
             0
         } else if held > shared.settings.excess_mark(target) {
             target
@@ -283,7 +286,7 @@ impl<L> Entry<L> {
         let hold = self.shortfall(shared, now);
         if !self.waiters.is_empty() {
             let (need, lent) = self.waiters.wanted(self.leases.held(now));
-            let room = !shared.draining && self.leases.len() < LEASES_MAX;
+            let room = !shared.draining && !self.is_outdated && self.leases.len() < LEASES_MAX;
             return Some((need, need.saturating_add(if room { hold.max(lent) } else { 0 })));
         }
         if hold > 0 && self.may_prefetch(shared, now) {
@@ -344,6 +347,7 @@ impl<L> Entry<L> {
     /// Whether a new lease may be requested at all.
     fn may_lease(&self, shared: &Shared, now: BootTime) -> bool {
         !shared.draining
+            && !self.is_outdated
             && self.is_leasable
             && self.leases.len() < LEASES_MAX
             && now >= self.earliest_prefetch(shared)

@@ -307,8 +307,7 @@ impl Node {
         self.rules = rules;
         ctx.checker.adopted(Endpoint::Node(self.id), self.incarnation, rules.version, ctx.now);
         let now = self.boot(ctx);
-        let plan = Rc::clone(&ctx.plan);
-        self.broker.rules_changed(|key| Rc::new(spec(key, &rules, &plan)), now);
+        self.broker.rules_changed(now);
         self.poll_broker(Output::default(), ctx);
     }
 
