@@ -249,3 +249,17 @@ fn a_customer_keeps_their_billing_day_under_other_numbers() {
         assert_eq!(applied().await, "500/month from day 5");
     });
 }
+
+#[test]
+fn a_request_that_overtakes_the_release_of_its_slot_is_admitted() {
+    simulate(async {
+        let world = World::new(1, 0, &rules(&["concurrency: 1"]));
+        let (id, next) =
+            (reserve(&world, 1).await.unwrap(), Call { slots_only: true, ..Call::check("a", 1) });
+        let release = async {
+            pause(5).await;
+            settle(&world, &id, 1).await
+        };
+        assert!(join(next.reserve(&world.processes[0]), release).await.0.unwrap().reservation.is_some());
+    });
+}

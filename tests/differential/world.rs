@@ -37,6 +37,7 @@ pub(crate) struct Call {
     pub(crate) user: Option<String>,
     pub(crate) path: Option<&'static str>,
     pub(crate) cost: u64,
+    pub(crate) slots_only: bool,
     pub(crate) id: Option<u64>,
     pub(crate) usage: Option<(Usage, Option<&'static str>)>,
     pub(crate) limit: Option<Limit>,
@@ -167,7 +168,10 @@ impl Call {
     }
 
     fn options(&self) -> CheckOptions<'_> {
-        CheckOptions::within(self.timeout).may_reset(true).with_limits(&self.limits)
+        CheckOptions::within(self.timeout)
+            .may_reset(true)
+            .with_limits(&self.limits)
+            .slots_only(self.slots_only)
     }
 
     pub(crate) async fn reserve(&self, to: &impl Decider) -> Result<Reserved, CheckError> {

@@ -117,7 +117,10 @@ impl Workload {
     fn matching(&self, domain: &str, attributes: &Attributes) -> Vec<Matched> {
         let borrowed: Vec<_> =
             attributes.iter().map(|(name, value)| Attribute { name, value: value.as_bytes() }).collect();
-        self.book.matching(domain, &borrowed).unwrap_or_default()
+        let mut matched = self.book.matching(domain, &borrowed).unwrap_or_default();
+        // Checks take no slots.
+        matched.retain(|one| !one.rule.is_concurrency() || one.fixed(1).is_some() || one.key.is_none());
+        matched
     }
 
     fn counter(&mut self, matched: &Matched) -> Option<String> {

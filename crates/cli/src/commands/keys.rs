@@ -98,8 +98,13 @@ fn as_text(response: &pb::TopKeysResponse, show_values: bool) -> String {
             key.domain.clone(),
             key.rule.clone(),
             if show_values { values(key) } else { key.key.chars().take(DIGITS).collect() },
-            count(key.requests),
-            count(key.error),
+            // A key that was sampled only a few times may have had a single request for each.
+            if key.error < key.requests {
+                count(key.requests)
+            } else {
+                format!("< {}", count(key.requests.saturating_add(key.error)))
+            },
+            if key.error < key.requests { count(key.error) } else { "-".to_owned() },
             count(key.refused),
             share(key),
         ]

@@ -5,11 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_limit::check::Request;
+use leasehold_limit::check::{Request, Verdict};
 use leasehold_limit::rules::{Lease, Matched, OnUnavailable, Rule, Scope};
 use leasehold_limit::{Ask, Consistency, Decision, Limit, Operation, RegionCopy};
 use leasehold_model::{Key, Nanos, RulesVersion, Stamp};
 use leasehold_shard::{Acquire, Batch, Command, Demand, LimitSpec, Refusal, Reply};
+use tokio::time::{Instant, sleep};
 
 use super::{Engine, domain_with, overloaded};
 use crate::deadline::CallResult;
@@ -23,6 +24,10 @@ use crate::{
 
 /// Under this version, a counter keeps the limit that it was last charged under.
 const KEEP_STORED_LIMIT: RulesVersion = RulesVersion(0);
+
+/// Middleware releases a slot after its response, which the end user's next request can overtake. That request is therefore
+/// tried again after this long.
+const RELEASE_WAIT: Duration = Duration::from_millis(25);
 
 /// No lease and no fallback takes part.
 const OWNER_ONLY: Terms = Terms {
@@ -51,7 +56,21 @@ impl<A: Authority, H: Host> Engine<A, H> {
                 || self.host.nonce(),
                 |id| Key::from_u128(id.session).low ^ id.seq.rotate_left(32),
             ));
-        let answer = self.check_under(Some(Arc::clone(&active)), request, options).await?;
+        let started = Instant::now();
+        let mut answer = self.check_under(Some(Arc::clone(&active)), request, options).await?;
+        let lacks_slot =
+            answer.verdict == Verdict::OverLimit && answer.violated().all(|one| one.rule.is_concurrency());
+        let taken = started.elapsed() + RELEASE_WAIT;
+        if lacks_slot
+            && options.slots_only
+            && request.request_id.is_none()
+            && options.budget.is_none_or(|budget| budget > 4 * taken)
+        {
+            sleep(RELEASE_WAIT).await;
+            options.budget = options.budget.map(|budget| budget - taken);
+            let second = self.check_under(Some(Arc::clone(&active)), request, options).await;
+            answer = second.ok().filter(|second| !second.degraded).unwrap_or(answer);
+        }
         if !answer.is_allowed()
             || (options.slots_only && !answer.matched().any(|one| one.rule.is_concurrency()))
         {

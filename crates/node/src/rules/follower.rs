@@ -67,7 +67,7 @@ impl Follower {
                 (Arc::clone(&self), Arc::clone(&control), Arc::clone(&in_force), last.take());
             last = leasehold_task::spawn_blocking(move || this.read(before, &state, &status)).await.ok();
             let Some(Reading { rules: Ok(rules), .. }) = &last else { continue };
-            if rules.equals_rules_of(&control) {
+            if changes(&control, rules).is_empty() {
                 self.has_synced.store(true, Ordering::Relaxed);
                 polls_apart = 0;
             } else if let Err(reason) = self.propose(&cluster, &control, rules).await {
@@ -145,13 +145,15 @@ fn digest(rules: &InitialRules) -> RuleFilesDigest {
 /// Each domain that differs, with its new text. Removals come first, to make room at the bound on domains.
 fn changes(control: &Control, rules: &InitialRules) -> Vec<(Arc<str>, Option<Arc<str>>)> {
     let (held, wanted) = (control.rules(), rules.texts());
-    let removed = held.keys().filter(|domain| wanted.iter().all(|(name, _)| name != *domain));
-    let changed = wanted.iter().filter(|(name, text)| {
-        held.get(name).is_none_or(|held| *StoredOverrides::split(&held.text).0 != **text)
+    let without_file = held.iter().filter(|(domain, _)| wanted.iter().all(|(name, _)| name != *domain));
+    // Stored overrides wait in an empty domain for their file to come back.
+    let removed = without_file.map(|(name, held)| {
+        let has_overrides = !StoredOverrides::split(&held.text).1.is_empty();
+        (Arc::clone(name), has_overrides.then(|| Arc::<str>::from(format!("domain: '{name}'\nlimits: []\n"))))
     });
-    removed
-        .cloned()
-        .map(|name| (name, None))
-        .chain(changed.cloned().map(|(name, text)| (name, Some(text))))
-        .collect()
+    let all = removed.chain(wanted.iter().cloned().map(|(name, text)| (name, Some(text))));
+    all.filter(|(name, text)| {
+        held.get(name).map(|held| StoredOverrides::split(&held.text).0) != text.as_deref()
+    })
+    .collect()
 }

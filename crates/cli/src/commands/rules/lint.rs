@@ -125,13 +125,24 @@ fn report(files: usize, domains: &[Named], mistakes: &[RuleError]) -> String {
 /// Notes on rules that are valid but surprising: a fallback share that rounds down to zero.
 fn notes(domain: &Domain) -> impl Iterator<Item = String> {
     let without = |rule: &&Arc<Rule>| rule.on_unavailable == OnUnavailable::Local && rule.escrow.is_none();
+    let slots = domain.rules.iter().filter(|rule| rule.is_concurrency()).map(|rule| {
+        let outage = if rule.on_unavailable == OnUnavailable::Allow {
+            "; it does not limit during an outage"
+        } else {
+            ""
+        };
+        format!(
+            "{}: only middleware and reservations take slots, not a proxy or a plain check{outage}",
+            rule.name
+        )
+    });
     domain.rules.iter().filter(without).map(|rule| {
         format!(
             "{}: on_unavailable: local acts as deny here, because the share of each of {} sidecars is less than one token; \
              lower edges, or raise local_share",
             rule.name, rule.edges
         )
-    })
+    }).chain(slots)
 }
 
 /// A domain's warnings, each with its line.

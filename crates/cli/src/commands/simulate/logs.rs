@@ -127,6 +127,12 @@ pub(in crate::commands) fn domains(path: &Path, wanted: Option<&str>) -> Result<
 pub(in crate::commands) fn limiter(path: &Path, wanted: Option<&str>) -> Result<Limiter, Failure> {
     let [domain] =
         <[_; 1]>::try_from(domains(path, wanted)?).map_err(|several| choose_one(path, &several))?;
+    for rule in domain.rules.iter().filter(|rule| rule.is_concurrency()) {
+        output::note(format_args!(
+            "warning: {} is not simulated, because it limits requests in flight",
+            rule.name
+        ));
+    }
     Ok(Limiter::new(path.display().to_string(), domain))
 }
 
