@@ -47,7 +47,8 @@ where
             Some(Reply::Acquired(denied)) if !denied.admitted && !changes_when_refused(&batch.limits) => {
                 return Ok(vec![Reply::Acquired(denied)]);
             }
-            // If this attempt times out it may still be charged, so the provisional denial cannot stand in for it.
+            // If this attempt times out it may still be charged, so the provisional denial cannot
+            // be returned in its place.
             Some(_) => {}
             None => return Ok(replies),
         }

@@ -1,8 +1,9 @@
 //! The calls of one node that wait for a leader: batched per group, retried until their deadline, with one timer for all.
 //!
-//! Invariant: every call is finished once, by its deadline. It is reported as not carried out only if no attempt left
-//! that open. Batching is by back-pressure: what arrives while a group's message is in flight forms the next one.
-//! Commands that need a commit have their own queue, so that no check waits for a disk because it shares their message.
+//! Invariant: every call is finished once, by its deadline. A call is reported as not applied only
+//! if none of its attempts can have been applied. Batching is by back-pressure: what arrives while
+//! a group's message is in flight forms the next one. Commands that need a commit have their own
+//! queue, so that no check waits for a disk because it shares their message.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use leasehold_model::{NodeId, TraceContext};
 use leasehold_shard::{Batch, Command, Reply};
 
 use crate::merge::{COMMANDS_MAX, COMMANDS_WAITING_MAX, Merger, Size};
-use crate::route::{Asked, Route};
+use crate::route::{Attempt, Route};
 use crate::sessions::Session;
 use crate::{
     AttemptError, Count, Group, Leaders, Message, MessageId, Meters, Request, Response, Time, Unanswered,
@@ -50,7 +51,7 @@ pub(crate) type Pending = oneshot::Receiver<Result<Finished, Unanswered>>;
 
 type CallId = u64;
 
-/// See the module.
+/// A node's pending calls, with their queues, timers and messages in flight.
 #[derive(Debug)]
 pub(crate) struct Calls {
     node: NodeId,
@@ -58,7 +59,7 @@ pub(crate) struct Calls {
     meters: Arc<Meters>,
     next_id: u64,
     calls: BTreeMap<CallId, Call>,
-    /// Each call once: at its deadline, or at the end of its pause.
+    /// One timer per call: its deadline, or the end of its retry backoff.
     timers: BTreeSet<(Time, CallId)>,
     groups: BTreeMap<Group, GroupState>,
     /// The queues that have commands.
@@ -124,9 +125,9 @@ struct Flight {
     kind: Kind,
     to: NodeId,
     sent_at: Time,
-    /// Its callers' deadlines made its timeout shorter than the route's.
-    hurried: bool,
-    /// Each with its number of commands.
+    /// Whether the callers' deadlines made the timeout shorter than the route's.
+    cut_short: bool,
+    /// The calls in the message, each with its number of commands.
     calls: Vec<(CallId, usize)>,
     is_batch: bool,
 }
@@ -155,7 +156,7 @@ impl Call {
 }
 
 impl Queue {
-    /// When its queued commands may leave. `None`: after a response.
+    /// When the queued commands may be sent. `None`: not before a response arrives.
     fn leaves_at(&self) -> Option<Time> {
         match self.messages {
             IN_FLIGHT_MAX.. => None,
@@ -166,7 +167,8 @@ impl Queue {
 }
 
 impl Calls {
-    /// `seed` is random: no other process's sessions, and no caller's, may follow from it.
+    /// `seed` must be random: session ids derive from it, and must not collide with those of other
+    /// processes or callers.
     pub(crate) fn new(node: NodeId, seed: u128, meters: Arc<Meters>) -> Self {
         let (calls, timers, groups, backlog, singles, flights) = Default::default();
         let (next_id, polled_by, stopped) = (0, None, false);
@@ -292,11 +294,11 @@ impl Calls {
             | Response::Malformed { .. }
             | Response::TimedOut) => response,
         };
-        let (asked, failed) = judge(&response, &flight, self.node, now);
+        let (attempt, failed) = classify(&response, &flight, self.node, now);
         let is_remote = flight.to != self.node;
         self.queue(flight.group, flight.kind).messages -= usize::from(flight.is_batch);
-        if let Some(asked) = asked.filter(|_| is_remote) {
-            self.group(flight.group).route.note(flight.to, asked, now);
+        if let Some(attempt) = attempt.filter(|_| is_remote) {
+            self.group(flight.group).route.note(flight.to, attempt, now);
         }
         let (mut replies, control) = match response {
             Response::Replies(replies) => (replies.into_iter(), None),
@@ -397,12 +399,10 @@ impl Calls {
             Leaders::Here => Some((node, Duration::MAX)),
             Leaders::Elsewhere { followed, others } => {
                 let others = others.iter().copied().filter(|&other| other != node);
-                route
-                    .pick(*followed, others, now)
-                    .map(|to| (to, route.patience(to) + transfer_time(&request)))
+                route.pick(*followed, others, now).map(|to| (to, route.timeout(to) + transfer_time(&request)))
             }
         };
-        let Some((to, patience)) = picked else {
+        let Some((to, route_timeout)) = picked else {
             for id in ids {
                 let call = self.remove(id).expect("it was queued");
                 self.attempt_failed(id, call, AttemptError::NotLeader, false, now);
@@ -429,10 +429,10 @@ impl Calls {
             self.meters.count_all(Count::Forwarded, commands);
         }
         self.next_id += 1;
-        let (id, timeout) = (MessageId(self.next_id), patience.min(deadline.since(now)));
+        let (id, timeout) = (MessageId(self.next_id), route_timeout.min(deadline.since(now)));
         self.flights.insert(
             id,
-            Flight { group, kind, to, sent_at: now, hurried: timeout < patience, calls, is_batch },
+            Flight { group, kind, to, sent_at: now, cut_short: timeout < route_timeout, calls, is_batch },
         );
         Some(Message { id, to, group, request, timeout, traces })
     }
@@ -489,7 +489,7 @@ impl Calls {
         let mut ids = self.group(call.group).session.open();
         for command in &mut Arc::make_mut(batch).commands {
             if let Command::Acquire(acquire) = command {
-                acquire.id = Some(ids.draw());
+                acquire.id = Some(ids.next_id());
             }
         }
     }
@@ -528,28 +528,28 @@ impl Kind {
 }
 
 /// What a response says about the node that it came from, and why the attempt failed if it did.
-fn judge(
+fn classify(
     response: &Response,
     flight: &Flight,
     me: NodeId,
     now: Time,
-) -> (Option<Asked>, Option<AttemptError>) {
+) -> (Option<Attempt>, Option<AttemptError>) {
     let unless_unsent = |sent| Some(if sent { AttemptError::Unknown } else { AttemptError::NotLeader });
     match *response {
         Response::Replies(_) | Response::Control(_) => {
-            (Some(Asked::Answered { took: Some(now.since(flight.sent_at)) }), None)
+            (Some(Attempt::Answered { took: Some(now.since(flight.sent_at)) }), None)
         }
         Response::Failed(AttemptError::Overloaded, _) => (None, Some(AttemptError::Overloaded)),
         // Only this node knows whether it leads. The route never learns of local attempts, so it would keep such a hint.
         Response::Failed(failed, hint) => {
-            (Some(Asked::Elsewhere { hint: hint.filter(|hint| *hint != me) }), Some(failed))
+            (Some(Attempt::Elsewhere { hint: hint.filter(|hint| *hint != me) }), Some(failed))
         }
-        Response::Unreachable { sent } => (Some(Asked::Unreachable), unless_unsent(sent)),
-        Response::Malformed { sent } => (Some(Asked::Silent), unless_unsent(sent)),
-        Response::TimedOut if flight.hurried => {
-            (Some(Asked::Late { since: flight.sent_at }), unless_unsent(true))
+        Response::Unreachable { sent } => (Some(Attempt::Unreachable), unless_unsent(sent)),
+        Response::Malformed { sent } => (Some(Attempt::Silent), unless_unsent(sent)),
+        Response::TimedOut if flight.cut_short => {
+            (Some(Attempt::Late { since: flight.sent_at }), unless_unsent(true))
         }
-        Response::TimedOut => (Some(Asked::Silent), unless_unsent(true)),
+        Response::TimedOut => (Some(Attempt::Silent), unless_unsent(true)),
     }
 }
 

@@ -1,50 +1,51 @@
-//! What a node's data path counts, for operators.
+//! Metrics of a node's request path.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leasehold_limit::Operation;
 use leasehold_shard::{Batch, Command, Demand};
 
-/// Something that is counted.
+/// A metric that counts events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Count {
     /// Entries with commands or usage that shards led here have committed.
     Entries,
-    /// Commands in them.
+    /// Commands in those entries.
     Commands,
     /// Commands answered without waiting for an entry.
     Unlogged,
-    /// Messages with asks sent to other nodes.
+    /// Messages with commands that were forwarded to other nodes.
     Forwards,
-    /// Commands in them.
+    /// Commands in those messages.
     Forwarded,
-    /// Messages to leaders of shards in other regions, looks included.
+    /// Messages to leaders of shards in other regions, previews included.
     Far,
     /// Attempts after the first.
     Retries,
-    /// Attempts whose outcome nobody knows: they were made again under the same id, or given up.
+    /// Attempts with an unknown outcome, which were retried under the same id or abandoned.
     Unknown,
-    /// Asks refused because too much waited.
+    /// Requests refused because a queue was full.
     Overloaded,
     /// Requests whose limits lie on several shards.
     Spread,
-    /// Of these, returns of what one had taken that was refused or not answered.
+    /// Rollbacks of one shard's charge, after a multi-shard request was refused or got no reply.
     Returns,
-    /// Of these, returns that were given up, and shards of which it never was known what they took: units are stranded.
+    /// Rollbacks that were abandoned, or whose charge was never determined. Their tokens are
+    /// wasted.
     Stranded,
 }
 
 impl Count {
-    /// How many there are.
+    /// The number of variants.
     pub const MANY: usize = Self::Stranded as usize + 1;
 }
 
-/// Since the process started.
+/// The total of each [`Count`] since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts([u64; Count::MANY]);
 
 impl Counts {
-    /// How often.
+    /// The total of one metric.
     #[must_use]
     pub const fn of(&self, count: Count) -> u64 {
         self.0[count as usize]
@@ -63,7 +64,7 @@ pub struct ReplicationCounts {
     pub overshoot: u64,
 }
 
-/// Counts up.
+/// The atomic counters behind [`Counts`] and [`ReplicationCounts`].
 #[derive(Debug, Default)]
 pub struct Meters {
     counts: [AtomicU64; Count::MANY],
@@ -74,17 +75,18 @@ pub struct Meters {
 }
 
 impl Meters {
-    /// One more.
+    /// Adds one to a metric.
     pub fn count(&self, count: Count) {
         self.count_all(count, 1);
     }
 
-    /// So many more.
+    /// Adds `many` to a metric.
     pub fn count_all(&self, count: Count, many: usize) {
         self.counts[count as usize].fetch_add(u64::try_from(many).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// Counts the requests in a batch for another region that a caller waits for. Transfers and background leases are not.
+    /// Counts the requests in a batch for another region that a caller waits for. Transfers and
+    /// background leases are not counted.
     pub fn count_far_checks(&self, batch: &Batch) {
         let is_awaited = |command: &&Command| match command {
             Command::Acquire(acquire) => {

@@ -5,7 +5,7 @@
 pub enum AttemptError {
     /// The node does not lead, or there was no node to try. Nothing was done.
     NotLeader,
-    /// The leader, or the connection to it, has too much to do. Nothing was done.
+    /// The leader, or the connection to it, is overloaded. Nothing was done.
     Overloaded,
     /// The request may be carried out, now or later.
     Unknown,
@@ -21,7 +21,7 @@ pub enum Unanswered {
     /// No leader could be reached by the deadline. Nothing was done.
     #[error("no leader could be reached in time")]
     Unreached,
-    /// Too much waits already. Nothing was done.
+    /// Too many requests are queued. Nothing was done.
     #[error("too many requests are waiting")]
     Overloaded,
     /// The node belongs to no cluster yet. Nothing was done.
@@ -33,7 +33,7 @@ pub enum Unanswered {
 }
 
 impl Unanswered {
-    /// As traces spell it.
+    /// The error's name in traces.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Deadline => "deadline",
@@ -45,14 +45,15 @@ impl Unanswered {
     }
 
     /// Whether nothing was done, for certain.
-    pub(crate) const fn is_undone(self) -> bool {
+    pub(crate) const fn had_no_effect(self) -> bool {
         match self {
             Self::Deadline => false,
             Self::Unreached | Self::Overloaded | Self::Forming | Self::Stopping => true,
         }
     }
 
-    /// Why the whole has no answer when this is the reason of a part: nothing is promised where other parts were done.
+    /// The error of a whole request when one part failed with `self`. If other parts were applied,
+    /// the outcome is unknown.
     pub(crate) const fn of_whole(self, others_done: bool) -> Self {
         if others_done { Self::Deadline } else { self }
     }

@@ -61,7 +61,7 @@ pub enum Leaders {
 
 /// A tracing span. `()` records nothing.
 pub trait Span: Send + Sync {
-    /// What the leader's spans are children of. `None` if the request is not traced.
+    /// The parent context for the leader's spans. `None` if the request is not traced.
     fn context(&self) -> Option<TraceContext>;
 
     /// Records how many attempts a reply took.

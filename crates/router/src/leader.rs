@@ -1,7 +1,8 @@
 //! The leader of one shard: it answers what it can from memory, and puts the rest into one log entry at a time.
 //!
-//! Invariant: a command is answered before a commit only if it changes nothing, or under this leader's own standing lease.
-//! Whenever uncommitted usage may be lost, the leader becomes another holder, so its next entry is a takeover.
+//! Invariant: a command is answered before a commit only if it changes nothing, or under this
+//! leader's own standing lease. Whenever uncommitted usage may be lost, the leader takes a new
+//! holder id, so its next entry is a takeover.
 //!
 //! The acquires of a batch are independent, and may be decided out of order. A batch with a refund or a reset is not.
 
@@ -29,8 +30,9 @@ const FLUSH_CHARGES: usize = 2 << 10;
 const DEMAND_WINDOW: Nanos = Nanos::from_millis(200);
 /// How long [`Leader::close`] keeps the standing lease closed if the handover does not happen.
 const CLOSED_FOR: Nanos = Nanos::from_secs(2);
-/// After an entry of several batches that took [`BUSY`], the next one waits this long, so that the callers just answered
-/// can join it. Otherwise two halves of them would take turns.
+/// After an entry of several batches that took [`BUSY`], the next one waits this long, so that the
+/// callers just answered can join it. Otherwise the callers would split into two groups that commit
+/// alternately.
 const REST: Nanos = Nanos::from_millis(1);
 const BUSY: Nanos = Nanos::from_millis(2);
 
@@ -69,7 +71,8 @@ pub enum Next {
     Idle,
 }
 
-/// See the module. `T` identifies a waiting batch to the host.
+/// A shard leader's unreplicated state. `T` is the ticket by which the host identifies a waiting
+/// batch.
 #[derive(Debug)]
 pub struct Leader<T> {
     bounds: Bounds,
@@ -86,7 +89,7 @@ pub struct Leader<T> {
     streams: Streams,
     /// For the next entry.
     topology: Option<Topology>,
-    /// What the entry in flight carries besides, and the shard's overshoot before it.
+    /// The cross-region part of the entry in flight, and the shard's overshoot before that entry.
     exchange: (Exchange, u64),
     transfers: Transfers,
     /// The refill lease under which `transfers` began.
@@ -224,7 +227,8 @@ impl<T> Leader<T> {
         reply
     }
 
-    /// Wants an entry even without commands, so that the shard drops what has become fresh and empty shares are topped up.
+    /// Requests an entry even without commands, so that the shard evicts fresh counters and empty
+    /// shares are topped up.
     pub const fn tick(&mut self) {
         self.wants_tick = true;
     }
@@ -365,7 +369,8 @@ impl<T> Leader<T> {
         self.finished.extend(waiters.into_iter().map(|waiter| (waiter.ticket, Err(error))));
     }
 
-    /// The replica does not serve at the moment, so what waits is sent elsewhere.
+    /// Fails the waiting batches because the replica no longer serves. Their routers retry
+    /// elsewhere.
     pub fn step_down(&mut self) {
         (self.commands_waiting, self.wants_tick) = (0, false);
         self.finished
@@ -438,7 +443,8 @@ impl<T> Leader<T> {
         self.follow_refill(replica.shard);
     }
 
-    /// What a transfer may credit depends on the refill rate, so no bucket's outlasts a change of it.
+    /// Drops the transfers of buckets when the refill rate changes, because their credits depend on
+    /// that rate.
     fn follow_refill(&mut self, shard: &Shard) {
         if !RefillLease::is_like(self.refill, shard.standing().refill) {
             self.refill = shard.standing().refill;

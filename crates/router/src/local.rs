@@ -18,7 +18,7 @@ impl<H: Host> Router<H> {
     pub fn check_locally(&self, spec: &LimitSpec, demand: Demand, id: Option<RequestId>) -> Option<Reply> {
         let (shards, level) = self.layout().ok()?;
         let (limit, cost) = (&spec.limit, demand.ask.max);
-        // The others may have to be rewritten for older nodes, or divided among regions.
+        // Other requests may have to be rewritten for older nodes, or divided among regions.
         let is_plain = level >= FeatureLevels::SHARE_FORMATS && limit.lends();
         let is_check = level >= FeatureLevels::LONG_WRITE_BEHIND
             && matches!(limit.operation(), Operation::Check | Operation::Overdraw | Operation::Count);

@@ -1,4 +1,4 @@
-//! Many batches become one message or one log entry, within its bounds.
+//! Merges batches into one message or log entry of bounded size.
 //!
 //! Invariant: commands keep their order and their meaning, so replies can be handed back by position.
 
@@ -11,7 +11,8 @@ use leasehold_shard::{Batch, Command, LimitSpec, Settled};
 pub(crate) const COMMANDS_WAITING_MAX: usize = 8 << 10;
 /// Commands of one message or entry, unless one batch alone has more.
 pub(crate) const COMMANDS_MAX: usize = 1 << 10;
-/// Parts of one message or entry (see [`weight`]). At about 60 bytes each, half of what an entry may have.
+/// The largest [`weight`] of a message or entry. At about 60 bytes per item, this is half of an
+/// entry's size limit.
 const WEIGHT_MAX: usize = 32 << 10;
 
 /// How full a message or entry is.
@@ -39,7 +40,7 @@ pub fn fits(batch: &Batch) -> bool {
     batch.commands.len() <= COMMANDS_WAITING_MAX && weight(batch) <= WEIGHT_MAX
 }
 
-/// In parts of similar size: commands, what they name, and limits.
+/// Estimates a batch's size, in items of similar length: commands, their counters, and limits.
 fn weight(batch: &Batch) -> usize {
     let named = |command: &Command| match command {
         Command::Acquire(acquire) => acquire.demands.len(),
@@ -51,7 +52,7 @@ fn weight(batch: &Batch) -> usize {
     batch.commands.iter().map(|command| named(command) + 1).sum::<usize>() + limits + batch.settled.len()
 }
 
-/// Builds one batch with each distinct limit once, and the furthest that each session has settled.
+/// Builds one batch with each distinct limit once, and each session's highest acknowledgement.
 #[derive(Debug, Default)]
 pub(crate) struct Merger<'a> {
     batch: Batch,

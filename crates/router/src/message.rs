@@ -30,9 +30,9 @@ pub struct Message {
     pub id: MessageId,
     /// The presumed leader, which may be this node. A node that does not lead says so, and never forwards.
     pub to: NodeId,
-    /// Whose leader.
+    /// The group whose leader is addressed.
     pub group: Group,
-    /// What it is to do.
+    /// The request for that leader.
     pub request: Request,
     /// After this long the response is [`Response::TimedOut`].
     pub timeout: Duration,
@@ -45,7 +45,7 @@ pub struct Message {
 pub enum Request {
     /// Apply commands to a shard.
     Commands(Arc<Batch>),
-    /// Say what an acquire would be answered.
+    /// Evaluate an acquire without charging it.
     Preview(Arc<(Vec<LimitSpec>, Acquire)>),
     /// Apply a command to the control group.
     Control(Arc<control::Command>),

@@ -5,7 +5,8 @@ use leasehold_model::ShardId;
 use leasehold_placement::ShareMap;
 use leasehold_shard::{Frame, Topology};
 
-/// What a shard's leader is [to be given](crate::Leader::set_topology). `None` below the feature level.
+/// The argument for [`Leader::set_topology`](crate::Leader::set_topology). `None` below the feature
+/// level that replicates usage.
 #[must_use]
 pub fn topology(control: &Control, shard: ShardId) -> Option<Topology> {
     // At this level the version changes exactly when the shards' homes do.

@@ -1,7 +1,7 @@
-//! Whom to ask for a group that this node doesn't lead.
+//! Chooses the node to call, and the timeout, for a group that this node does not lead.
 //!
-//! Invariant: only a wish: whoever is asked and doesn't lead says so. A node that was asked in vain is passed over for a
-//! moment, so that every other candidate gets its turn and a silent one is not asked again and again.
+//! Invariant: the choice is only a guess, and a node that does not lead says so. After a failed
+//! attempt a node is skipped briefly, so that every other candidate is tried.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,67 +10,69 @@ use leasehold_model::NodeId;
 
 use crate::Time;
 
-/// A node that gave no answer is passed over for so long: about the time in which another is elected.
+/// How long a node is skipped after a timeout: about the length of an election.
 const SILENT_FOR: Duration = Duration::from_millis(600);
-/// One that there is no connection with: connections are made again soon.
+/// How long an unreachable node is skipped. Reconnecting is quick.
 const UNREACHABLE_FOR: Duration = Duration::from_millis(50);
-/// One that answered that it doesn't lead.
+/// How long a node is skipped after it replied that it does not lead.
 const FOLLOWS_FOR: Duration = Duration::from_millis(20);
-/// How long an answer may take at first. A silent leader costs no more than this before another node is asked.
-const PATIENCE_MIN: Duration = Duration::from_millis(400);
-/// Times that the patience with a node doubles while no leader answers: one that is only slow isn't given up for ever.
+/// The initial timeout, after which another node is tried.
+const TIMEOUT_MIN: Duration = Duration::from_millis(400);
+/// How often a node's timeout doubles while no leader answers, so that a slow leader eventually
+/// gets enough time.
 const DOUBLINGS_MAX: u32 = 2;
-const PATIENCE_MAX: Duration = PATIENCE_MIN.saturating_mul(1 << DOUBLINGS_MAX);
-/// Who takes so many times as long as usual is silent. Under load leaders are slow, and to give them up would add to it: all
-/// that they were asked would be asked again.
-const USUAL_TIMES: u32 = 4;
+const TIMEOUT_MAX: Duration = TIMEOUT_MIN.saturating_mul(1 << DOUBLINGS_MAX);
+/// The timeout grows to this multiple of the smoothed latency. Timing out on a loaded leader would
+/// add retries to its load.
+const LATENCY_FACTOR: u32 = 4;
 
-/// What came of asking one node.
+/// The outcome of one attempt at one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
-    /// It leads, and answered.
+pub(crate) enum Attempt {
+    /// The node leads, and answered.
     Answered {
-        /// After so long; none when it only said that it has too much to do.
+        /// The latency, if it is to count towards the average.
         took: Option<Duration>,
     },
-    /// It doesn't lead, or can't tell what became of the ask.
+    /// The node does not lead, or does not know the request's outcome.
     Elsewhere {
-        /// Who leads, as far as it knows.
+        /// The leader, if the node knows one.
         hint: Option<NodeId>,
     },
     /// There is no connection, or it broke.
     Unreachable,
-    /// No answer in time.
+    /// No response within the route's timeout.
     Silent,
-    /// No answer to a caller who couldn't wait for long.
+    /// No response by the caller's deadline, which came before the route's timeout.
     Late {
-        /// When it asked.
+        /// When the message was sent.
         since: Time,
     },
 }
 
-/// See the module. One for each group.
+/// The leader hints, recent failures and latency of one group.
 #[derive(Debug, Default)]
 pub(crate) struct Route {
-    /// Who leads by the last answer.
+    /// The leader according to the last response.
     last: Option<NodeId>,
     /// The leader that the local replica names.
     followed: Option<NodeId>,
-    /// That node has named another. A replica on a full disk never learns of later leaders.
+    /// Whether `followed` has redirected to another node. A replica on a full disk never learns of
+    /// later leaders.
     followed_is_stale: bool,
-    /// Passed over until then.
+    /// Nodes to skip, and until when.
     avoided: BTreeMap<NodeId, Time>,
-    /// Silences of each since a leader answered.
-    silences: BTreeMap<NodeId, u32>,
-    /// Since when each has been late with every answer.
+    /// Each node's timeouts since a leader last answered.
+    timeouts: BTreeMap<NodeId, u32>,
+    /// Since when each node has missed every caller's deadline.
     late: BTreeMap<NodeId, Time>,
     /// How long a leader's answers take, smoothed.
-    usual: Duration,
+    latency: Duration,
 }
 
 impl Route {
-    /// The first candidate that isn't passed over now; the one that leads by the last answer comes second,
-    /// unless `first` has itself named another leader.
+    /// The first candidate that is not being skipped, in the order `first`, [`Self::last`],
+    /// `others`. The first two swap if `first` has redirected to another leader.
     pub(crate) fn pick(
         &mut self,
         first: Option<NodeId>,
@@ -86,46 +88,46 @@ impl Route {
         candidates.find(|node| !self.avoided.contains_key(node))
     }
 
-    /// Who leads by the last answer.
+    /// The leader according to the last response.
     pub(crate) const fn last(&self) -> Option<NodeId> {
         self.last
     }
 
     /// How long to wait for that node's answer now.
-    pub(crate) fn patience(&self, node: NodeId) -> Duration {
-        let silences = self.silences.get(&node).copied().unwrap_or(0);
-        let doubled = PATIENCE_MIN * (1 << silences.min(DOUBLINGS_MAX));
-        doubled.max((self.usual * USUAL_TIMES).min(PATIENCE_MAX))
+    pub(crate) fn timeout(&self, node: NodeId) -> Duration {
+        let timeouts = self.timeouts.get(&node).copied().unwrap_or(0);
+        let doubled = TIMEOUT_MIN * (1 << timeouts.min(DOUBLINGS_MAX));
+        doubled.max((self.latency * LATENCY_FACTOR).min(TIMEOUT_MAX))
     }
 
-    /// Notes what came of asking `node`.
-    pub(crate) fn note(&mut self, node: NodeId, asked: Asked, now: Time) {
-        let first_late = match asked {
-            Asked::Late { since } => *self.late.entry(node).or_insert(since),
-            Asked::Answered { .. } | Asked::Elsewhere { .. } | Asked::Unreachable | Asked::Silent => {
+    /// Records the outcome of an attempt at `node`.
+    pub(crate) fn note(&mut self, node: NodeId, attempt: Attempt, now: Time) {
+        let first_late = match attempt {
+            Attempt::Late { since } => *self.late.entry(node).or_insert(since),
+            Attempt::Answered { .. } | Attempt::Elsewhere { .. } | Attempt::Unreachable | Attempt::Silent => {
                 self.late.remove(&node);
                 now
             }
         };
-        let until = match asked {
-            Asked::Late { .. } if now.since(first_late) < self.patience(node) => return,
-            Asked::Answered { took } => {
-                self.usual = took.map_or(self.usual, |took| self.usual - self.usual / 8 + took / 8);
+        let until = match attempt {
+            Attempt::Late { .. } if now.since(first_late) < self.timeout(node) => return,
+            Attempt::Answered { took } => {
+                self.latency = took.map_or(self.latency, |took| self.latency - self.latency / 8 + took / 8);
                 self.last = Some(node);
-                self.silences.clear();
+                self.timeouts.clear();
                 self.avoided.remove(&node);
                 return;
             }
-            Asked::Elsewhere { hint } => {
+            Attempt::Elsewhere { hint } => {
                 self.last = hint.filter(|hint| *hint != node);
                 self.followed_is_stale |= self.followed == Some(node) && self.last.is_some();
                 now + FOLLOWS_FOR
             }
-            Asked::Unreachable => now + UNREACHABLE_FOR,
-            Asked::Silent | Asked::Late { .. } => {
-                // Of asks that were under way together one counts.
+            Attempt::Unreachable => now + UNREACHABLE_FOR,
+            Attempt::Silent | Attempt::Late { .. } => {
+                // Concurrent attempts count as one timeout.
                 if !self.avoided.contains_key(&node) {
-                    *self.silences.entry(node).or_default() += 1;
+                    *self.timeouts.entry(node).or_default() += 1;
                 }
                 now + SILENT_FOR
             }

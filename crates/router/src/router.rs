@@ -15,7 +15,7 @@ use crate::permits::Permits;
 use crate::spread::Refusers;
 use crate::{Group, Host, Message, MessageId, Meters, Request, Response, Time, Unanswered};
 
-/// See the module. Clones are handles to the same one.
+/// Routes commands to the leaders of their groups. Clones share one router.
 pub struct Router<H>(pub(crate) Arc<Shared<H>>);
 
 pub(crate) struct Shared<H> {
@@ -25,7 +25,7 @@ pub(crate) struct Shared<H> {
     pub(crate) refusers: Mutex<Refusers>,
     /// For requests over several shards. Further ones are refused as overloaded.
     pub(crate) spreading: Permits,
-    /// For rollbacks. Beyond, their tokens are wasted.
+    /// For rollbacks. A rollback that gets no permit is dropped, which wastes its tokens.
     pub(crate) rolling_back: Permits,
     /// For finding out what a shard charged that did not answer. Separate, so that one failed shard does not crowd out the
     /// rollbacks of healthy ones.
@@ -39,7 +39,7 @@ pub(crate) struct Shared<H> {
 /// The control group's reply to a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ControlReply {
-    /// To the last attempt.
+    /// The reply to the last attempt.
     pub reply: control::Reply,
     /// Whether an earlier attempt may have been applied too.
     pub repeated: bool,
@@ -75,7 +75,7 @@ impl<H: Host> Router<H> {
         }))
     }
 
-    /// What it runs in.
+    /// The process that the router runs in.
     #[must_use]
     pub fn host(&self) -> &H {
         &self.0.host
@@ -95,7 +95,8 @@ impl<H: Host> Router<H> {
         self.0.calls.lock().respond(id, response, now);
     }
 
-    /// Ends all calls, as unknown where they are, and refuses later ones.
+    /// Fails all calls and refuses later ones. A call that may have been applied gets an unknown
+    /// outcome.
     pub fn stop(&self) {
         self.0.calls.lock().stop();
     }

@@ -1,8 +1,10 @@
-//! Ids for the acquires that came without one, so that they can be asked again, and count of those that may be.
+//! Generates request ids for commands that have none, so that retries are idempotent, and tracks
+//! which ids may still be retried.
 //!
-//! Invariant: a sequence that may still be asked again is open, and [`Session::settled`] never names it or a later one. So
-//! a shard may drop what it remembers below. A copy of a settled ask that was delayed on the way finds nothing and is
-//! charged once more: that strands tokens, it mints none.
+//! Invariant: a sequence number is *open* while it may be retried. [`Session::settled`]
+//! acknowledges only numbers below all open ones, so a shard may drop their cached replies. A
+//! delayed duplicate of an acknowledged request is charged again, which wastes tokens but never
+//! over-admits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ struct Sequences {
     open: BTreeSet<u64>,
 }
 
-/// Some ids that may be asked again as long as this lives.
+/// Request ids that may be retried until this is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenIds {
     session: Arc<Session>,
@@ -37,12 +39,13 @@ impl Session {
         Arc::new(Self { id, sequences: Mutex::default() })
     }
 
-    /// No ids yet; [`OpenIds::draw`] gives them.
+    /// An empty set of ids, which [`OpenIds::next_id`] adds to.
     pub(crate) fn open(self: &Arc<Self>) -> OpenIds {
         OpenIds { session: Arc::clone(self), sequences: Vec::new() }
     }
 
-    /// Below what there is no answer left to wait for; none before the first id.
+    /// The acknowledgement of all sequence numbers below the lowest open one. `None` if there are
+    /// none.
     pub(crate) fn settled(&self) -> Option<Settled> {
         let sequences = self.sequences.lock();
         let below = sequences.open.first().copied().unwrap_or(sequences.next);
@@ -52,7 +55,7 @@ impl Session {
 
 impl OpenIds {
     /// One more id, open as long as `self` lives.
-    pub(crate) fn draw(&mut self) -> RequestId {
+    pub(crate) fn next_id(&mut self) -> RequestId {
         let mut sequences = self.session.sequences.lock();
         let seq = sequences.next;
         sequences.next += 1;
@@ -83,9 +86,9 @@ mod tests {
         let session = Session::new(7);
         assert_eq!(session.settled(), None);
         let (mut first, mut second) = (session.open(), session.open());
-        assert_eq!(first.draw(), RequestId { session: 7, seq: 0 });
+        assert_eq!(first.next_id(), RequestId { session: 7, seq: 0 });
         assert_eq!(session.settled(), None);
-        assert_eq!([second.draw().seq, second.draw().seq], [1, 2]);
+        assert_eq!([second.next_id().seq, second.next_id().seq], [1, 2]);
         drop(first);
         assert_eq!(session.settled(), Some(Settled { session: 7, below: 1 }));
         drop(second);

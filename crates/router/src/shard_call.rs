@@ -1,8 +1,9 @@
-//! A batch for one shard, as something that can be sent again.
+//! A retryable call that sends one batch to one shard.
 //!
-//! Invariant: every attempt uses the same ids, and those drawn here stay open as long as the call lives. So it is applied
-//! once, and a reply tells what became of all earlier attempts. Only a check that [writes behind](Acquire::writes_behind) has
-//! no id: repeating it can waste tokens, but never over-admits.
+//! Invariant: every attempt uses the same ids, and those generated here are not acknowledged until
+//! the call is dropped. So the batch is applied once, and a reply tells what became of all earlier
+//! attempts. Only a check that [writes behind](Acquire::writes_behind) has no id: repeating it can
+//! waste tokens, but never over-admits.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use leasehold_shard::{Acquire, Batch, Command, LimitSpec, Refusal, Reply};
 use crate::sessions::OpenIds;
 use crate::{Group, Host, Request, Router, Span as _, Time, Unanswered, await_recall, fits};
 
-/// See the module.
+/// A batch, its shard, and the request ids generated for it.
 #[derive(Debug)]
 pub(crate) struct ShardCall<H> {
     router: Router<H>,
@@ -34,7 +35,7 @@ impl<H: Host> Router<H> {
                 Command::Acquire(_) | Command::Refund(_) | Command::Reset(_) => continue,
             };
             id.get_or_insert_with(|| {
-                ids.get_or_insert_with(|| self.0.calls.lock().session(Group::Shard(shard)).open()).draw()
+                ids.get_or_insert_with(|| self.0.calls.lock().session(Group::Shard(shard)).open()).next_id()
             });
         }
         keep_to_level(&mut batch, || self.host().control().feature_level());
@@ -67,7 +68,7 @@ impl<H: Host> ShardCall<H> {
             .any(|command| matches!(command, Command::Acquire(Acquire { id: None, .. })))
     }
 
-    /// Sends it until a leader answers; one reply a command.
+    /// Sends the batch until a leader answers. Returns one reply per command.
     ///
     /// # Errors
     /// [`Unanswered`] says whether anything may have been done this time. It says nothing about earlier times.
@@ -104,7 +105,7 @@ impl<H: Host> ShardCall<H> {
     }
 }
 
-/// Leaves out what replicas of an older program would pass over: their state would part from the others'.
+/// Removes fields that older replicas would ignore, because their state would then diverge.
 fn keep_to_level(batch: &mut Batch, level: impl Fn() -> u32) {
     for command in &mut batch.commands {
         if let Command::Lease(lease) = command

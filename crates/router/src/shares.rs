@@ -33,7 +33,7 @@ impl<H: Host> Router<H> {
 pub(crate) struct Divided {
     pub(crate) limits: Vec<LimitSpec>,
     pub(crate) acquire: Acquire,
-    /// For each original demand, how many stand for it.
+    /// The number of demands that each original demand was divided into.
     parts: Vec<usize>,
     costs: Vec<u64>,
 }

@@ -1,7 +1,8 @@
 //! Routes commands to the shards of their counters, and splits those that span several.
 //!
-//! Invariant: an acquire is charged on all of its shards or on none, without a lock over shards ([`acquire`]). Tokens are
-//! wasted if the node stops between two shards or a [`rollback`] cannot be delivered; none are ever gained.
+//! Invariant: an acquire is charged on all of its shards or on none, without a lock over shards
+//! ([`acquire`]). Tokens are wasted if the node stops between two shards or a [`rollback`] cannot
+//! be delivered; this never over-admits.
 
 mod acquire;
 mod refusers;

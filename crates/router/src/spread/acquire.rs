@@ -1,4 +1,5 @@
-//! One acquire over several shards: they are asked in rounds, likeliest refusal first, and a refusal rolls back the others.
+//! One acquire over several shards. Each shard's *part* of it is sent in one of several rounds,
+//! likeliest refusal first, and a refusal rolls back the other parts.
 //!
 //! Invariant: a request is admitted only if every shard holds a charge for it. Under a request id, several copies may run
 //! at once and in different orders, so:
@@ -17,7 +18,7 @@ use leasehold_shard::{Acquire, Acquired, Batch, Command, Demand, Reply};
 
 use super::alone;
 use super::request_id::IdOrigin;
-use super::rollback::{Denial, RETURN_MAX};
+use super::rollback::{Denial, ROLLBACK_TIMEOUT};
 use super::split::{Outcome, Part, bind, merge_acquired, split_acquire};
 use crate::await_recall::changes_when_refused;
 use crate::shard_call::ShardCall;
@@ -29,7 +30,7 @@ pub(super) struct Spread<'a, H> {
     batch: &'a Batch,
     acquire: &'a Acquire,
     origin: IdOrigin,
-    /// Present if the parts carry it.
+    /// The hash of the whole request, if the parts carry it.
     digest: Option<u64>,
     /// In the order in which they are asked.
     parts: Vec<Part>,
@@ -82,9 +83,10 @@ impl<'a, H: Host> Spread<'a, H> {
         }
     }
 
-    /// Shows the counters of a refused request as they stay, where taking the cost off the decision does not.
+    /// Reads the counters of a refused request again if their uncharged state cannot be computed
+    /// from the decision.
     async fn peek_obscured(&self, part: &Part, outcome: &mut Outcome) {
-        let (Outcome::Returned(acquired) | Outcome::Looked(acquired)) = outcome else { return };
+        let (Outcome::Returned(acquired) | Outcome::Previewed(acquired)) = outcome else { return };
         let obscured = part.obscured(acquired);
         let demands =
             obscured.iter().map(|&index| Demand { ask: Ask::PEEK, ..part.acquire.demands[index] }).collect();
@@ -153,9 +155,9 @@ impl<'a, H: Host> Spread<'a, H> {
                 && failures.iter().all(|(.., failure)| *failure != Err(Unanswered::Stopping));
             let mut worst = None;
             for (part, call, failure) in failures {
-                let is_unknown = failure.as_ref().is_err_and(|error| !error.is_undone());
+                let is_unknown = failure.as_ref().is_err_and(|error| !error.had_no_effect());
                 if undone && is_unknown && self.parts.len() > 1 {
-                    self.router.roll_back_unknown(part, call, None, now + RETURN_MAX);
+                    self.router.roll_back_unknown(part, call, None, now + ROLLBACK_TIMEOUT);
                 }
                 worst = worst.filter(|_| !is_unknown).or(Some(failure));
             }
@@ -192,7 +194,7 @@ impl<'a, H: Host> Spread<'a, H> {
             // An earlier attempt may have charged them, in another order.
             let charged = rest.iter().zip(&later).filter_map(|(part, outcome)| match outcome {
                 Outcome::Returned(acquired) => Some((part, acquired)),
-                Outcome::Decided(_) | Outcome::Looked(_) | Outcome::Unseen => None,
+                Outcome::Decided(_) | Outcome::Previewed(_) | Outcome::Unseen => None,
             });
             let charged: Vec<_> = charged.collect();
             self.router.roll_back(charged, denial, self.deadline).await;
@@ -216,7 +218,7 @@ impl<'a, H: Host> Spread<'a, H> {
             let reply = call.reply(self.deadline).await;
             if reply.is_err() && denial.is_some() {
                 // An earlier attempt may have charged it, and the caller has no reason to retry.
-                let known_by = self.router.host().now() + RETURN_MAX;
+                let known_by = self.router.host().now() + ROLLBACK_TIMEOUT;
                 self.router.roll_back_unknown(part.clone(), call, denial, known_by);
             }
             reply
@@ -225,7 +227,7 @@ impl<'a, H: Host> Spread<'a, H> {
         };
         match reply {
             Ok(Reply::Acquired(acquired)) if writes => Outcome::Returned(acquired),
-            Ok(Reply::Acquired(acquired)) => Outcome::Looked(acquired),
+            Ok(Reply::Acquired(acquired)) => Outcome::Previewed(acquired),
             Ok(_) | Err(_) => Outcome::Unseen,
         }
     }

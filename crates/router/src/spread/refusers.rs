@@ -1,9 +1,11 @@
-//! Which part of a request over several shards is asked first: the one that is likeliest to refuse.
+//! Orders the parts of a multi-shard request, so that the shard that is likeliest to refuse is
+//! called first.
 //!
-//! A bucket takes back only what it hasn't refilled since the charge, which at a thousand a second is nothing. Were it charged
-//! before a counter that refuses, one caller beyond its own limit would drain what all share.
+//! A rollback credits a bucket only with what it has not refilled since the charge, which is
+//! nothing at a thousand tokens a second. If a shared bucket were charged first, one caller over
+//! its own limit could drain it.
 //!
-//! Invariant: a hint. It changes in which order shards are asked, never what one may answer.
+//! Invariant: this is only a hint. It changes the order of calls, never what a shard may answer.
 
 use leasehold_limit::{Operation, RetryAfter};
 use leasehold_model::{Key, Nanos};
@@ -12,14 +14,17 @@ use leasehold_shard::{Acquired, Demand, LimitSpec};
 use super::split::{Part, order};
 use crate::Time;
 
-/// Counters that are remembered. Two that fall on one place take turns; keys are keyed hashes, so nobody can aim at one.
+/// Slots in the table of recent refusals. Colliding counters replace each other; keys are keyed
+/// hashes, so a caller cannot force a collision.
 const PLACES: usize = 4 << 10;
-/// A counter is expected to refuse for so long after it has room again: whoever was refused is about to take that.
+/// How long past its retry time a counter is still expected to refuse, because refused callers soon
+/// take the new tokens.
 const LINGERS: Nanos = Nanos::from_secs(10);
 
-/// A limit is ample for a cost of at most one part in this many,
+/// A limit is *ample*, or unlikely to refuse, if its capacity is at least this many times the cost.
 const AMPLE_DIVISOR: u64 = 1_000;
-/// unless it refills a token in this time.
+/// A limit that refills a token within this time is not ample, because a rollback would credit too
+/// little.
 const ROLLBACK_TIME: Nanos = Nanos::from_millis(100);
 
 /// Counters that refused lately, and until when they are expected to.
@@ -46,10 +51,10 @@ impl Refusers {
         }
     }
 
-    /// Among the parts that take: first those that refused lately, and of equals the slower limit, which runs out sooner and
-    /// loses less by a return. Post-paid limits follow, whose debt would refuse others meanwhile, and then shapers,
-    /// which return nothing.
-    /// Refunds come last, because a request that finds no room on another shard is proposed again.
+    /// Sorts the parts that charge: recent refusers first, then slower limits, which run out sooner
+    /// and lose less in a rollback. Post-paid limits follow, whose debt would refuse others
+    /// meanwhile, and then shapers, which return nothing. Refunds come last, because a request that
+    /// finds no room on another shard is proposed again.
     pub(super) fn sort(&self, parts: &mut [Part], now: Time) {
         parts.sort_by_key(|part| {
             let enforced = part.acquire.demands.iter().filter(|demand| !demand.shadow);

@@ -20,7 +20,7 @@ const CLAIM_SALT: u128 = u128::from_be_bytes(*b"claim-of-request");
 /// Who chose the id of an acquire, and so who may send it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IdOrigin {
-    /// It came without one. This node draws one for each shard.
+    /// The request had no id. This node generates one for each shard.
     Node,
     /// A sidecar's session, which resends only while it has no answer.
     Session,
@@ -40,9 +40,10 @@ impl IdOrigin {
 
 /// Decides which replies shards must remember.
 ///
-/// Only a caller's denial is remembered, so the others need no log entry. A refund gets an id that is never settled: a
-/// delayed copy of a settled request is applied again, which for a refund would over-admit. A sidecar's check that
-/// [needs no id](Acquire::writes_behind) loses it.
+/// Only a caller's denial is remembered, so the others need no log entry. A refund gets an id that
+/// is never acknowledged: a delayed duplicate of an acknowledged request is applied again, which
+/// for a refund would over-admit. A sidecar's check that [needs no id](Acquire::writes_behind)
+/// loses it.
 pub(super) fn prepare(batch: &mut Batch, random: impl Fn() -> u128) {
     for command in &mut batch.commands {
         let Command::Acquire(acquire) = command else { continue };

@@ -1,7 +1,8 @@
-//! Returns what the shards of a refused or unanswered request have charged.
+//! Rolls back the charges that a refused or unanswered multi-shard request made on some of its
+//! shards.
 //!
-//! Invariant: only a charge that a shard has confirmed is returned, and only once. A request can therefore waste tokens, but
-//! never gains any.
+//! Invariant: only a charge that a shard has confirmed is rolled back, and only once. This can
+//! waste tokens, but never over-admits.
 
 use std::time::Duration;
 
@@ -15,13 +16,14 @@ use crate::{Count, Host, Router, Time, Unanswered};
 
 /// A rollback is retried for this long, and so is a part whose outcome is unknown; then the tokens are wasted. Longer than
 /// an election, and no longer than replies are remembered.
-pub(super) const RETURN_MAX: Duration = Duration::from_secs(60);
-/// A refusal waits this long for its rollbacks, so that the refused caller finds the tokens back.
-const RETURN_WAIT: Duration = Duration::from_millis(100);
+pub(super) const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
+/// A refusal waits this long for its rollbacks, so that the caller's next request can use the
+/// tokens.
+const ROLLBACK_WAIT: Duration = Duration::from_millis(100);
 /// Pause before an overloaded shard is asked again.
-const RETURN_PAUSE: Duration = Duration::from_millis(100);
+const ROLLBACK_PAUSE: Duration = Duration::from_millis(100);
 /// Derives the id of a rollback from its request's, below feature level 4.
-const RETURN_SALT: u128 = 0x7265_7475_726e_2d6f_662d_7265_7175_6573;
+const ROLLBACK_SALT: u128 = 0x7265_7475_726e_2d6f_662d_7265_7175_6573;
 
 /// The remembered denial of a request with a caller's id. Once it expires, a retry may be admitted and need its charges.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +34,7 @@ pub(super) struct Denial {
 }
 
 impl<H: Host> Router<H> {
-    /// Returns the charges in the background, and waits a moment for that.
+    /// Rolls back the charges in the background, and waits briefly for that.
     pub(super) async fn roll_back(
         &self,
         charges: Vec<(&Part, &Acquired)>,
@@ -42,13 +44,13 @@ impl<H: Host> Router<H> {
         // An answer that has to look at a counter again needs its rollback to have arrived.
         let is_needed = charges.iter().any(|(part, acquired)| !part.obscured(acquired).is_empty());
         let now = self.host().now();
-        let until = deadline.min(now + if is_needed { deadline.since(now) / 2 } else { RETURN_WAIT });
+        let until = deadline.min(now + if is_needed { deadline.since(now) / 2 } else { ROLLBACK_WAIT });
         let mut tasks = Vec::new();
         for (part, acquired) in charges {
             let (router, shard, id, items) =
                 (self.clone(), part.shard, part.acquire.id, taken(part, acquired));
             if !items.is_empty() {
-                tasks.push(self.detach(async move { router.give_back(shard, items, id, denial).await }));
+                tasks.push(self.detach(async move { router.send_rollback(shard, items, id, denial).await }));
             }
         }
         for task in tasks {
@@ -57,7 +59,7 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Retries a part in the background until its outcome is known, and returns what it charged.
+    /// Retries a part in the background until its outcome is known, and rolls back what it charged.
     pub(super) fn roll_back_unknown(
         &self,
         part: Part,
@@ -78,12 +80,12 @@ impl<H: Host> Router<H> {
                 Ok(_) => return,
             };
             if !items.is_empty() {
-                router.give_back(part.shard, items, part.acquire.id, denial).await;
+                router.send_rollback(part.shard, items, part.acquire.id, denial).await;
             }
         }));
     }
 
-    async fn give_back(
+    async fn send_rollback(
         &self,
         shard: ShardId,
         items: Vec<RefundItem>,
@@ -99,10 +101,11 @@ impl<H: Host> Router<H> {
             return meters.count(Count::Stranded);
         };
         let id = match id {
-            // Not of a session that settles: a copy of a rollback must find its reply.
+            // A new session, which is never acknowledged: a duplicate of the rollback must find its
+            // cached reply.
             None => RequestId { session: self.host().random(), seq: 0 },
             Some(id) if self.has_operations() => Refund::rollback_id(id),
-            Some(id) => RequestId { session: id.session ^ RETURN_SALT, ..id },
+            Some(id) => RequestId { session: id.session ^ ROLLBACK_SALT, ..id },
         };
         let call = self.shard_call(shard, super::alone(Vec::new(), Command::Refund(Refund { id, items })));
         if !matches!(self.retry(&call, deadline).await, Ok(Reply::Refunded(_))) {
@@ -113,12 +116,13 @@ impl<H: Host> Router<H> {
     /// Until when a rollback is safe: a quarter of the retry window before its denial expires. `None`: no longer.
     async fn rollback_deadline(&self, denial: Option<Denial>) -> Option<Time> {
         let began = self.host().now();
-        let Some(Denial { shard, at }) = denial else { return Some(began + RETURN_MAX) };
+        let Some(Denial { shard, at }) = denial else { return Some(began + ROLLBACK_TIMEOUT) };
         // An empty preview reads the shard's clock.
-        let reply = self.preview_shard(shard, &[], &Acquire::default(), began + RETURN_MAX).await;
+        let reply = self.preview_shard(shard, &[], &Acquire::default(), began + ROLLBACK_TIMEOUT).await;
         let Ok(Reply::Acquired(now)) = reply else { return None };
         let left = (self.host().retry_window().0 / 4 * 3).checked_sub(now.at.since(at).0)?;
-        Some(began + Duration::from_nanos(left).min(RETURN_MAX)).filter(|&until| self.host().now() < until)
+        Some(began + Duration::from_nanos(left).min(ROLLBACK_TIMEOUT))
+            .filter(|&until| self.host().now() < until)
     }
 
     /// Sends a call until there is a reply, through overload.
@@ -128,7 +132,7 @@ impl<H: Host> Router<H> {
                 Err(Unanswered::Overloaded) | Ok(Reply::Refused(Refusal::RepliesFull(_)))
                     if self.host().now() < deadline =>
                 {
-                    self.host().sleep_until(self.host().now() + RETURN_PAUSE).await;
+                    self.host().sleep_until(self.host().now() + ROLLBACK_PAUSE).await;
                 }
                 answered => return answered,
             }

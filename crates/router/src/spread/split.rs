@@ -1,7 +1,7 @@
-//! A request over several shards becomes one part a shard, and what the shards said becomes one answer. Pure.
+//! Splits a multi-shard request into one *part* per shard, and merges the shards' replies. Pure.
 //!
-//! Invariant: every demand stands in exactly one part, in its order; the merged answer has one decision a demand, in the
-//! order of the demands, and says "admitted" only when every part was.
+//! Invariant: every demand is in exactly one part, in its original order. The merged reply has one
+//! decision per demand, in that order, and is admitted only if every part was.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +12,19 @@ use leasehold_shard::{
     Acquire, Acquired, Batch, Command, Demand, LimitSpec, Refund, RefundItem, Reset, is_pending,
 };
 
-/// What one shard is asked for a request.
+/// The demands of a request that go to one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
     pub(crate) shard: ShardId,
     pub(crate) limits: Vec<LimitSpec>,
     pub(crate) acquire: Acquire,
-    /// Where each of its demands stands in the request.
+    /// The index of each demand in the whole request.
     places: Vec<usize>,
 }
 
 impl Part {
-    /// Whether a rollback would leave it charged: a shaper has promised the turns behind this one.
+    /// Whether the part has a shaper, which cannot be rolled back because later requests are
+    /// already scheduled behind it.
     pub(super) fn has_shaper(&self) -> bool {
         self.limits.iter().any(|spec| matches!(spec.limit.algorithm(), Algorithm::Shaper { .. }))
     }
@@ -57,11 +58,11 @@ pub(super) fn bind(limits: &mut Vec<LimitSpec>, acquire: &mut Acquire, marker: O
 pub(crate) enum Outcome {
     /// The shard decided.
     Decided(Acquired),
-    /// The shard took, and it was given back since another refused.
+    /// The shard's charge, if any, was rolled back because another shard refused.
     Returned(Acquired),
-    /// Another refused before; this is what the shard would have said.
-    Looked(Acquired),
-    /// Another refused before, and this one couldn't be asked what it would have said.
+    /// Another shard refused first, so this part was only previewed.
+    Previewed(Acquired),
+    /// Another shard refused first, and this one gave no decision.
     Unseen,
 }
 
@@ -72,9 +73,9 @@ pub(crate) fn only_shard(batch: &Batch, shards: Shards) -> Option<ShardId> {
     keys.all(|key| shards.of(key) == first).then_some(first)
 }
 
-/// The parts of an acquire in the order in which they are asked: first those that only look, which cost nothing when
-/// they refuse; then those that take, by ascending shard, so that two requests meet in the same order; last those of
-/// shadows alone, which never refuse.
+/// The parts of an acquire, in calling order. Peeks come first, because their refusal needs no
+/// rollback. Charges follow by ascending shard, so that concurrent requests use the same order.
+/// Parts with only shadow demands, which never refuse, come last.
 pub(crate) fn split_acquire(limits: &[LimitSpec], acquire: &Acquire, shards: Shards) -> Vec<Part> {
     let mut by_shard: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
     for (place, demand) in acquire.demands.iter().enumerate() {
@@ -95,8 +96,8 @@ pub(super) fn order(demands: &[Demand]) -> u8 {
     } else if demands.iter().any(takes) && !demands.iter().any(enforced) {
         2
     } else if demands.iter().any(takes) {
-        // Shadows that take beside peeks that may refuse: after what takes, as shadows are, since they would have to be
-        // given back.
+        // Shadow charges beside enforced peeks: the part may refuse, and may need a rollback, like
+        // any other that charges.
         1
     } else {
         0
@@ -115,7 +116,7 @@ fn part(shard: ShardId, limits: &[LimitSpec], acquire: &Acquire, places: Vec<usi
         let demand = acquire.demands[place];
         let limit = *moved.entry(demand.limit).or_insert_with(|| {
             let spec = usize::try_from(demand.limit).ok().and_then(|at| limits.get(at));
-            // What points nowhere goes on pointing nowhere.
+            // An invalid index stays invalid.
             let Some(spec) = spec else { return u32::MAX };
             part.limits.push(spec.clone());
             u32::try_from(part.limits.len() - 1).unwrap_or(u32::MAX)
@@ -125,7 +126,7 @@ fn part(shard: ShardId, limits: &[LimitSpec], acquire: &Acquire, places: Vec<usi
     part
 }
 
-/// One answer of what came of each part, in the parts' order. `at` is the last stamp that anything was decided at.
+/// Merges the parts' outcomes into one reply. Its `at` is the timestamp of the last decided part.
 pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
     let demands = parts.iter().map(|part| part.places.len()).sum();
     let mut merged = Acquired { admitted: true, at: Stamp::ZERO, decisions: vec![Decision::UNSEEN; demands] };
@@ -136,7 +137,7 @@ pub(crate) fn merge_acquired(parts: &[Part], outcomes: &[Outcome]) -> Acquired {
                 merged.at = acquired.at;
                 acquired
             }
-            Outcome::Returned(acquired) | Outcome::Looked(acquired) => {
+            Outcome::Returned(acquired) | Outcome::Previewed(acquired) => {
                 merged.admitted = false;
                 acquired
             }
@@ -186,7 +187,7 @@ fn nothing_granted(decision: Decision, operation: Operation) -> Decision {
     }
 }
 
-/// What an admitted part took, to be given back.
+/// The refund items that roll back an admitted part.
 pub(crate) fn taken(part: &Part, acquired: &Acquired) -> Vec<RefundItem> {
     let granted = part.acquire.demands.iter().zip(&acquired.decisions);
     granted
@@ -209,7 +210,7 @@ pub(crate) fn split_reset(reset: &Reset, shards: Shards) -> BTreeMap<ShardId, Re
     parts
 }
 
-/// The parts of a refund, by ascending shard, and where each item stands in it.
+/// The parts of a refund, by ascending shard, and each item's index in the whole refund.
 pub(crate) fn split_refund(refund: &Refund, shards: Shards) -> BTreeMap<ShardId, (Refund, Vec<usize>)> {
     let mut parts: BTreeMap<ShardId, (Refund, Vec<usize>)> = BTreeMap::new();
     for (place, &item) in refund.items.iter().enumerate() {

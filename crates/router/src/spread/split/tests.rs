@@ -85,7 +85,7 @@ fn what_a_refused_request_had_taken_reads_as_given_back() {
     let outcomes = [
         Outcome::Returned(said(10, vec![granted(3)])),
         Outcome::Decided(said(20, vec![denied()])),
-        Outcome::Looked(said(30, vec![granted(7)])),
+        Outcome::Previewed(said(30, vec![granted(7)])),
         Outcome::Unseen,
     ];
     let free = |remaining| Decision { granted: 0, remaining, ..Decision::UNSEEN };
