@@ -3,7 +3,7 @@
 use leasehold_limit::{Limit, Operation, State};
 use leasehold_model::{Key, Nanos, RequestId, Stamp, TenantId};
 
-use crate::evaluate::{Evaluation, Numbers, Touched};
+use crate::evaluate::{Evaluation, LimitRef, Touched};
 use crate::hash::{fingerprint_acquire, fingerprint_refund};
 use crate::intern::Under;
 use crate::replication::is_pending;
@@ -17,8 +17,9 @@ use crate::{
 /// shrinks at a bounded cost per command.
 const EXPIRE_PER_COMMAND: usize = 16;
 
-/// A part that another shard has refused is remembered only while its tenant uses less than one in this many of its reply
-/// slots. That reply merely keeps a retry's figures the same, and a flood of refusals must not fill a shared limit's shard.
+/// The reply to a request that another shard has refused is cached only while its tenant uses less
+/// than one in this many of its reply slots. It merely gives a retry the same decisions, and a
+/// flood of refusals must not fill a shared limit's shard.
 const REFUSED_ELSEWHERE_DIVISOR: u32 = 8;
 /// The same for an acquire that only claims its id. Claims go to every shard, so one caller could otherwise fill them all.
 const CLAIM_DIVISOR: u32 = 2;
@@ -136,19 +137,19 @@ impl Shard {
     }
 
     pub(crate) fn commit(&mut self, limits: &[LimitSpec], touched: Touched, at: Stamp) {
-        let Touched { key, numbers, state, taken, carried, .. } = touched;
+        let Touched { key, limit_ref, state, taken, carried, .. } = touched;
         self.drop_ended_leases(key, at);
         let Some(state) = state else {
-            let Numbers::Stored(id) = numbers else { return };
+            let LimitRef::Stored(id) = limit_ref else { return };
             let limit = &self.limits.get(id).spec.limit;
             return self.table.change_wide(key, |state| limit.charge(state, at, taken));
         };
-        match numbers {
+        match limit_ref {
             // Its limit is interned already, and stays so.
-            Numbers::Stored(id) => {
+            LimitRef::Stored(id) => {
                 self.table.put(key, id, state);
             }
-            Numbers::Asked(asked) => {
+            LimitRef::InBatch(asked) => {
                 let spec = LimitSpec { limit: limits[asked].limit.stored(), ..limits[asked] };
                 let id = self.limits.take(&Under { spec, carried });
                 if let Some(before) = self.table.put(key, id, state) {
@@ -250,7 +251,13 @@ impl Shard {
     }
 
     /// The state after counting the leases that expired by `at` as spent.
-    pub(crate) fn beside<'a>(&self, key: Key, limit: &Limit, state: Held<'a>, at: Stamp) -> Held<'a> {
+    pub(crate) fn after_lease_expiry<'a>(
+        &self,
+        key: Key,
+        limit: &Limit,
+        state: Held<'a>,
+        at: Stamp,
+    ) -> Held<'a> {
         if !self.ledger.holds(key) {
             return state;
         }
@@ -263,7 +270,7 @@ impl Shard {
     pub(crate) fn tenant_of(&self, key: Key, at: Stamp) -> Option<TenantId> {
         let counter = self.table.get(key)?;
         let Under { spec, .. } = self.limits.get(counter.limit);
-        let state = self.beside(key, &spec.limit, counter.state, at);
+        let state = self.after_lease_expiry(key, &spec.limit, counter.state, at);
         (!self.is_fresh(key, counter.limit, state.get(), at)).then_some(spec.tenant)
     }
 
@@ -286,7 +293,8 @@ impl Shard {
     }
 }
 
-/// Whether a whole request is pending. The denial of a part is remembered, because its other parts are rolled back.
+/// Whether a single-shard request is waiting for other regions. The denial of a multi-shard request
+/// is cached, because its other shards are rolled back.
 pub(crate) fn may_pass_on_retry(
     limits: &[LimitSpec],
     acquire: &Acquire,

@@ -54,11 +54,11 @@ impl LimitSpec {
 /// One command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Take from every counter or from none.
+    /// Charge every counter or none.
     Acquire(Acquire),
-    /// Give back what an earlier acquire took.
+    /// Credit the charges of an earlier acquire.
     Refund(Refund),
-    /// Forget what counters hold.
+    /// Clear the usage of counters.
     Reset(Reset),
     /// Lease tokens of one counter to an edge, and record its reported usage.
     Lease(LeaseCommand),
@@ -78,10 +78,10 @@ impl Command {
     }
 }
 
-/// Takes from every counter or from none.
+/// Charges every counter or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acquire {
-    /// Under one id it is charged once and answered the same.
+    /// Makes the command idempotent: a retry gets the first reply, and is not charged.
     pub id: Option<RequestId>,
     /// Whether to cache a denial under the id too. A caller that retries only after a lost reply does not need this,
     /// and an uncached denial needs no log entry.
@@ -125,12 +125,12 @@ impl Demand {
     }
 }
 
-/// Gives back what an acquire took.
+/// Credits the charges of an earlier acquire.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refund {
-    /// Under one id it is credited once.
+    /// Makes the refund idempotent.
     pub id: RequestId,
-    /// What comes back.
+    /// The charges to credit.
     pub items: Vec<RefundItem>,
 }
 
@@ -143,14 +143,14 @@ impl Refund {
     }
 }
 
-/// Units of one counter that come back.
+/// One charge to credit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RefundItem {
     /// The counter.
     pub key: Key,
-    /// Units taken.
+    /// Tokens charged.
     pub cost: u64,
-    /// When they were taken ([`Acquired::at`]).
+    /// When they were charged ([`Acquired::at`]).
     pub charged_at: Stamp,
 }
 
@@ -177,9 +177,9 @@ pub struct LeaseCommand {
 pub enum Reply {
     /// To [`Command::Acquire`].
     Acquired(Acquired),
-    /// To [`Command::Refund`]: whole units that came back, an item each.
+    /// To [`Command::Refund`]: the whole tokens credited for each item.
     Refunded(Vec<u64>),
-    /// To [`Command::Reset`]: how many of the counters held anything.
+    /// To [`Command::Reset`]: how many of the counters had usage.
     Reset(u32),
     /// It was not carried out, and nothing changed.
     Refused(Refusal),
@@ -210,7 +210,7 @@ pub enum Refusal {
     /// The id was used by a different command.
     #[error("the request id was used for a different request")]
     RequestIdReused,
-    /// A command that no honest peer sends: an index beyond `limits`, or more demands than the bound.
+    /// An invalid command: an index beyond `limits`, or more demands than the bound.
     #[error("malformed command")]
     Malformed,
 }
@@ -221,8 +221,8 @@ pub const DECISIONS_PER_REPLY: usize = 4;
 /// A shard's resource limits. At a limit new items are refused; nothing is evicted to make room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// Counters of one tenant. Each takes some 40 bytes; a sliding log 16 bytes more an entry, and it has at most one for
-    /// each unit of its limit.
+    /// Counters per tenant. Each takes about 40 bytes. A sliding log adds 16 bytes per entry, and
+    /// has at most one entry per token of its limit.
     pub keys_per_tenant_max: u32,
     /// Counters of all tenants.
     pub keys_max: u32,

@@ -1,9 +1,9 @@
 //! An ordered map from uniform 128-bit keys to small entries, in little more memory than the entries.
 //!
-//! It is an order-preserving form of spiral hashing. The key space is a binary tree whose nodes are numbered as in a
-//! heap, and with `n` buckets the nodes `n..2n` are the leaves: each a short sorted vector. Growing splits leaf `n`,
-//! shrinking undoes that, so no single change moves everything. Keys that aren't uniform are found as surely, only
-//! slower.
+//! It is an order-preserving form of spiral hashing. The key space is a binary tree whose nodes are
+//! numbered as in a heap, and with `n` buckets the nodes `n..2n` are the leaves: each a short
+//! sorted vector. Growing splits leaf `n`, shrinking undoes that, so no single change moves
+//! everything. Keys that aren't uniform are still found, but more slowly.
 //!
 //! Keys are skewed so that the leaf that splits next is the fullest. The mix of bucket sizes then stays the same while
 //! the map grows. If all buckets grew in step, they would leave the allocator's pages of each size half empty behind
@@ -37,7 +37,8 @@ const _: () = assert!(size_of::<Entry>() == 40, "the memory goal counts on 40 by
 /// Mean entries a bucket at which one is split: long enough that a bucket's header and slack weigh little, short enough
 /// that an insertion moves at most a few cache lines.
 const MEAN_MAX: usize = 48;
-/// Mean entries a bucket at which two are merged. Far below `MEAN_MAX`, so that it doesn't swing.
+/// The mean bucket length at which two are merged. It is far below `MEAN_MAX`, so that splits and
+/// merges do not alternate.
 const MEAN_MIN: usize = 16;
 /// Neighbours of the guessed place that are tried before falling back to binary search.
 const WALK_MAX: usize = 8;
@@ -47,7 +48,7 @@ const WALK_MAX: usize = 8;
 pub(crate) struct Directory {
     /// By node number.
     buckets: PagedArray<Bucket>,
-    /// How many there are, which is also the number of the first.
+    /// The number of leaves, which is also the node number of the first leaf.
     leaves: usize,
     len: usize,
 }
@@ -65,7 +66,7 @@ impl Directory {
         Self::for_entries(0)
     }
 
-    /// Empty, with as many buckets as that many entries need: none is split on the way there.
+    /// An empty map with enough buckets to take `entries` without a split.
     pub(crate) fn for_entries(entries: usize) -> Self {
         let (leaves, mut buckets) = (entries.div_ceil(MEAN_MAX).max(1), PagedArray::default());
         (leaves..2 * leaves).for_each(|leaf| buckets[leaf] = Bucket::default());

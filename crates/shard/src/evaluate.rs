@@ -31,9 +31,9 @@ pub(crate) struct Evaluation {
 #[derive(Debug)]
 pub(crate) struct Touched {
     pub(crate) key: Key,
-    pub(crate) numbers: Numbers,
-    /// The state after the charge. `None` means a wide stored state without outstanding tokens, which is charged in
-    /// place later.
+    pub(crate) limit_ref: LimitRef,
+    /// The state after the charge. `None` means that the stored state is *wide* (too large to
+    /// pack), has no outstanding tokens, and is charged in place later.
     pub(crate) state: Option<State>,
     /// Units taken by demands whose charge isn't in `state` yet.
     pub(crate) taken: u64,
@@ -47,8 +47,17 @@ pub(crate) struct Touched {
 impl Touched {
     /// A counter in `state`, under the batch's limit at `limit_index`.
     pub(crate) fn new(key: Key, limit_index: usize, state: State, stored: bool) -> Self {
-        let (numbers, state) = (Numbers::Asked(limit_index), Some(state));
-        Self { key, numbers, state, taken: 0, carried: Stamp::ZERO, stored, changed: false, enforced: false }
+        let (limit_ref, state) = (LimitRef::InBatch(limit_index), Some(state));
+        Self {
+            key,
+            limit_ref,
+            state,
+            taken: 0,
+            carried: Stamp::ZERO,
+            stored,
+            changed: false,
+            enforced: false,
+        }
     }
 
     fn note_grant(&mut self, demand: &Demand, decision: &Decision) {
@@ -59,11 +68,11 @@ impl Touched {
 
 /// Where to find the limit that applies to a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Numbers {
+pub(crate) enum LimitRef {
     /// The interned limit that the counter is stored under.
     Stored(u32),
     /// At this index of the batch's limits.
-    Asked(usize),
+    InBatch(usize),
 }
 
 /// One evaluation under way.
@@ -98,7 +107,8 @@ impl Shard {
             fits &= decision.allowed || demand.shadow;
             decisions.push(decision);
         }
-        // A part that another shard has left pending needs its own claim for the retry.
+        // Even if another shard has left the request waiting for other regions, this shard must
+        // claim its tokens for the retry.
         let admitted = fits && self.fits_guards(limits, demands, &mut decisions, at) && is_open;
         if admitted {
             evaluator.charge_all();
@@ -110,7 +120,8 @@ impl Shard {
         Ok(Evaluation { acquired: Acquired { admitted, at, decisions }, touched, lockouts })
     }
 
-    /// Whether strict counters may give what they granted. Those that may not become pending.
+    /// Whether the grants of strict counters are safe without hearing from other regions. Unsafe
+    /// ones are refused as pending.
     fn fits_guards(
         &self,
         limits: &[LimitSpec],
@@ -138,7 +149,7 @@ impl Shard {
         let fresh = |stored| Touched::new(key, limit_index, self.absent(spec, at), stored);
         let Some(counter) = self.table.get(key) else { return fresh(false) };
         let Under { spec: under, carried } = self.limits.get(counter.limit);
-        let held = self.beside(key, &under.limit, counter.state, at);
+        let held = self.after_lease_expiry(key, &under.limit, counter.state, at);
         let out = self.ledger.out(key, at);
         if out.units() == 0 && under.limit.fresh_at(held.get()) <= at {
             return fresh(true);
@@ -150,7 +161,7 @@ impl Shard {
                 Held::Narrow(state) => Some(state),
                 Held::Wide(_) => None,
             };
-            return Touched { state, numbers: Numbers::Stored(counter.limit), ..stored };
+            return Touched { state, limit_ref: LimitRef::Stored(counter.limit), ..stored };
         }
         let mut state = held.into_owned();
         if under.limit.counts_like(&spec.limit) {
@@ -182,10 +193,10 @@ impl Shard {
     }
 
     /// The limit that a loaded counter is decided by.
-    pub(crate) fn limit_of<'a>(&'a self, numbers: Numbers, limits: &'a [LimitSpec]) -> &'a Limit {
-        match numbers {
-            Numbers::Stored(id) => &self.limits.get(id).spec.limit,
-            Numbers::Asked(limit_index) => &limits[limit_index].limit,
+    pub(crate) fn limit_of<'a>(&'a self, limit_ref: LimitRef, limits: &'a [LimitSpec]) -> &'a Limit {
+        match limit_ref {
+            LimitRef::Stored(id) => &self.limits.get(id).spec.limit,
+            LimitRef::InBatch(limit_index) => &limits[limit_index].limit,
         }
     }
 }
@@ -250,7 +261,7 @@ impl<'a> Evaluator<'a> {
         if operation == Operation::Check {
             return self.check(i, demand);
         }
-        let (limit, at) = (&self.spec(self.touched[i].numbers).limit, self.at);
+        let (limit, at) = (&self.spec(self.touched[i].limit_ref).limit, self.at);
         let out = self.shard.ledger.out(demand.key, at);
         let decision = limit.perform(operation, self.owned(i), at, demand.ask, out);
         let touched = &mut self.touched[i];
@@ -275,7 +286,7 @@ impl<'a> Evaluator<'a> {
     /// Prepares a counter for a second demand, which sees the first one's charge and may carry a newer limit.
     fn revisit(&mut self, i: usize, limit_index: usize, spec: &LimitSpec) {
         self.charge(i);
-        let under = self.spec(self.touched[i].numbers);
+        let under = self.spec(self.touched[i].limit_ref);
         if under.same_numbers(spec) || is_older(spec, under) {
             return;
         }
@@ -286,12 +297,12 @@ impl<'a> Evaluator<'a> {
             spec.limit.carry_over_beside(&old, state, at, out);
             self.touched[i].carried = carried_at(at);
         }
-        self.touched[i].numbers = Numbers::Asked(limit_index);
+        self.touched[i].limit_ref = LimitRef::InBatch(limit_index);
     }
 
     fn decide(&self, i: usize, ask: Ask) -> Decision {
         let touched = &self.touched[i];
-        let limit = &self.spec(touched.numbers).limit;
+        let limit = &self.spec(touched.limit_ref).limit;
         match &touched.state {
             Some(state) => {
                 limit.decide_beside(state, self.at, ask, self.shard.ledger.out(touched.key, self.at))
@@ -304,10 +315,10 @@ impl<'a> Evaluator<'a> {
     fn charge(&mut self, i: usize) {
         let taken = std::mem::take(&mut self.touched[i].taken);
         if taken > 0 {
-            let (numbers, at) = (self.touched[i].numbers, self.at);
+            let (limit_ref, at) = (self.touched[i].limit_ref, self.at);
             let out = self.shard.ledger.out(self.touched[i].key, at).units();
             self.owned(i);
-            let limit = &self.spec(numbers).limit;
+            let limit = &self.spec(limit_ref).limit;
             if let Some(state) = &mut self.touched[i].state {
                 limit.charge_beside(state, at, taken, out);
             }
@@ -333,7 +344,7 @@ impl<'a> Evaluator<'a> {
                 if touched.enforced != enforced || !touched.changed || touched.stored {
                     continue;
                 }
-                let tenant = self.spec(touched.numbers).tenant;
+                let tenant = self.spec(touched.limit_ref).tenant;
                 if self.shard.has_room(tenant, &new) {
                     new.push(tenant);
                 } else if enforced {
@@ -385,10 +396,10 @@ impl<'a> Evaluator<'a> {
         self.shard.table.get(key).expect("a touched counter without a state of its own is stored").state
     }
 
-    fn spec(&self, numbers: Numbers) -> &'a LimitSpec {
-        match numbers {
-            Numbers::Stored(id) => &self.shard.limits.get(id).spec,
-            Numbers::Asked(limit_index) => &self.limits[limit_index],
+    fn spec(&self, limit_ref: LimitRef) -> &'a LimitSpec {
+        match limit_ref {
+            LimitRef::Stored(id) => &self.shard.limits.get(id).spec,
+            LimitRef::InBatch(limit_index) => &self.limits[limit_index],
         }
     }
 }
@@ -404,7 +415,7 @@ fn carried_at(at: Stamp) -> Stamp {
     Stamp::ZERO.after(Nanos::from_secs(at.since(Stamp::ZERO).secs_ceil()))
 }
 
-/// `decision` without its grant, over a counter that stays as `untouched` shows it.
+/// `decision` without its grant, and with the counter's state taken from `untouched`.
 fn nothing_granted(decision: Decision, untouched: Decision) -> Decision {
     Decision { allowed: decision.allowed, granted: 0, retry_after: None, wait: None, ..untouched }
 }

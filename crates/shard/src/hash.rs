@@ -98,7 +98,7 @@ pub(crate) fn fingerprint_acquire(limits: &[LimitSpec], acquire: &Acquire) -> u6
     feed.0.finish()
 }
 
-/// What a refund gives back to which counters.
+/// Hashes a refund's items.
 pub(crate) fn fingerprint_refund(refund: &Refund) -> u64 {
     let mut feed = Feed::new();
     feed.u64(1);

@@ -1,7 +1,7 @@
 //! Interns the limits of stored counters by reference count, and counts each tenant's counters.
 //!
-//! Invariant: a limit is here exactly as long as a counter refers to it. Ids are this process's own: what is replicated is
-//! a limit's rank among the live ones.
+//! Invariant: a limit is stored exactly as long as a counter refers to it. Ids are local to the
+//! process; snapshots and the state hash use a limit's rank in sorted order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

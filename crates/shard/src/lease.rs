@@ -7,7 +7,7 @@ use leasehold_lease::Leased;
 use leasehold_lease::ledger::{LeaseRecord, Totals};
 use leasehold_model::{Key, Stamp};
 
-use crate::evaluate::{Numbers, Touched};
+use crate::evaluate::{LimitRef, Touched};
 use crate::hash::fingerprint_lease;
 use crate::replies::Remembered;
 use crate::table::Held;
@@ -28,9 +28,9 @@ impl Shard {
             return Reply::Refused(Refusal::KeysFull(spec.tenant));
         }
         let Some(state) = &mut touched.state else { return Reply::Refused(Refusal::Malformed) };
-        let limit = match touched.numbers {
-            Numbers::Stored(id) => &self.limits.get(id).spec.limit,
-            Numbers::Asked(asked) => &limits[asked].limit,
+        let limit = match touched.limit_ref {
+            LimitRef::Stored(id) => &self.limits.get(id).spec.limit,
+            LimitRef::InBatch(asked) => &limits[asked].limit,
         };
         let (spent_before, since) = (self.ledger.totals().spent, self.ledger.leased_since(ask.key, at));
         let restricted = self.restrict_lease(spec, ask, at);
@@ -61,7 +61,7 @@ impl Shard {
         let Some((touched, asked)) = self.load_lease(limits, command, at) else {
             return Some(Reply::Refused(Refusal::Malformed));
         };
-        let limit = self.limit_of(touched.numbers, limits);
+        let limit = self.limit_of(touched.limit_ref, limits);
         let (spec, ask) = (&limits[asked], &command.ask);
         let restricted = self.restrict_lease(spec, ask, at);
         let leased =
@@ -81,7 +81,8 @@ impl Shard {
         self.ledger.totals()
     }
 
-    /// Leases held now, and edges whose demand on a key is known: what [`crate::Bounds::leases_max`] bounds.
+    /// The number of leases plus per-holder demand records, which [`crate::Bounds::leases_max`]
+    /// bounds.
     #[must_use]
     pub fn leases_held(&self) -> usize {
         self.ledger.held()
@@ -105,7 +106,7 @@ impl Shard {
         match self.table.get(key).filter(|_| self.ledger.holds(key)) {
             Some(counter) => {
                 let id = counter.limit;
-                let state = self.beside(key, &self.limits.get(id).spec.limit, counter.state, at);
+                let state = self.after_lease_expiry(key, &self.limits.get(id).spec.limit, counter.state, at);
                 self.keep(key, id, state.into_owned(), at);
             }
             None => self.drop_ended_leases(key, at),

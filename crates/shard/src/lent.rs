@@ -25,9 +25,9 @@ pub struct LentLease {
     pub edge: EdgeId,
     /// Tokens granted.
     pub granted: u64,
-    /// Of those, units known to be spent.
+    /// Tokens reported as spent.
     pub spent: u64,
-    /// Of those, units that came back.
+    /// Tokens returned.
     pub returned: u64,
     /// The time until it expires.
     pub expires_in: Nanos,
@@ -47,7 +47,7 @@ pub struct LentLeases {
 pub struct LeaseNumbers {
     /// Leases now.
     pub leases: u64,
-    /// Leases now, and edges whose demand on a key is known: what [`crate::Bounds::leases_max`] bounds.
+    /// Leases plus per-holder demand records, which [`crate::Bounds::leases_max`] bounds.
     pub entries: u64,
     /// Outstanding tokens.
     pub out: u64,
@@ -55,9 +55,9 @@ pub struct LeaseNumbers {
     pub grants: u64,
     /// All tokens ever leased.
     pub granted: u64,
-    /// Of those, units known to be spent.
+    /// Leased tokens reported as spent.
     pub spent: u64,
-    /// Of those, units that came back.
+    /// Leased tokens returned.
     pub returned: u64,
     /// Of those, tokens that expired unreported. They were either spent or wasted.
     pub lapsed: u64,

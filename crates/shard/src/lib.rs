@@ -72,11 +72,11 @@ pub struct Shard {
     ledger: Ledger,
     standing: Standing,
     replication: Replication,
-    /// Where the sweep looks next.
+    /// Where the eviction scan continues.
     cursor: Key,
-    /// For operators; influences nothing.
+    /// A statistic, which affects no decision.
     evicted: u64,
-    /// The same.
+    /// Also only a statistic.
     overshoot: u64,
 }
 
@@ -162,10 +162,10 @@ impl Shard {
     /// The cached reply for a request id.
     #[must_use]
     pub fn recall(&self, id: RequestId) -> Option<&Remembered> {
-        self.replies.look(id, self.last(), self.bounds.retry_window)
+        self.replies.unexpired(id, self.last(), self.bounds.retry_window)
     }
 
-    /// Whether it holds anything that the passing of time would change.
+    /// Whether the shard has any time-dependent state.
     #[must_use]
     pub fn holds_anything(&self) -> bool {
         self.keys() > 0

@@ -3,8 +3,9 @@
 //! A lockout is an ordinary counter beside the locked one: a sliding log of one unit per `block_for`. It is therefore
 //! snapshotted, hashed, bounded and swept like any other. Invariant: requests during a lockout do not extend it.
 //!
-//! After a takeover, a key may be refused only for the takeover's precautionary charge. As many refusals are therefore
-//! excused, and counted in a second such log.
+//! After a takeover, a key may be refused only for the takeover's precautionary charge. One refusal
+//! per token of that charge is therefore *excused*: it starts no lockout, and is counted in a
+//! second such log.
 
 use leasehold_limit::{Algorithm, Decision, Limit, RetryAfter, State, UNCOMMITTED_LOSS_MAX};
 use leasehold_model::{Key, Nanos, Stamp};

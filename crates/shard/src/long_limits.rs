@@ -1,4 +1,5 @@
-//! Which long limits the standing lease covers, and what takeovers have charged them.
+//! Tracks which *long limits* (slow buckets, and windows above a minute) the standing lease covers,
+//! and what takeovers have charged them.
 //!
 //! A takeover's charge stays in an hourly or monthly counter for a long time. Such a limit is therefore covered only while
 //! it is in use, and only until it has been charged [`TAKEOVERS_MAX`] times.
@@ -18,12 +19,13 @@ use crate::replication::codec::codec;
 const COVERED_FOR: Nanos = Nanos::from_secs(10);
 /// It is not covered for this long after a takeover, so that the several elections of one outage charge it once.
 const PAUSE: Nanos = Nanos::from_secs(15);
-/// Each costs at most 0.1 % of the limit. At the bound its checks commit first, until the oldest charge has expired.
+/// Takeovers per limit. Each costs at most 0.1 % of the limit. At the bound its checks commit
+/// first, until the oldest charge has expired.
 const TAKEOVERS_MAX: usize = 10;
 /// Distinct limits of one shard. Checks under further ones commit first.
 const LIMITS_MAX: usize = 256;
 
-/// By tenant and numbers, whatever the rule version.
+/// Keyed by tenant and limit parameters, regardless of the rules version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LongLimits(BTreeMap<Arc<LimitSpec>, Coverage>);
 

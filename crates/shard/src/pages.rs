@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// Elements in a page. A clone costs one reference count per page, and the first change to a shared page copies this many.
 const PAGE_LEN: usize = 64;
 
-/// An array without an end. An element can be read once it, or another of its page, has been written.
+/// An unbounded array. An element can be read once it, or another of its page, has been written.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PagedArray<T>(Vec<Option<Arc<[T; PAGE_LEN]>>>);
 

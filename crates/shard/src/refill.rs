@@ -1,4 +1,5 @@
-//! The refill lease: the control group's permission for a shard's regional shares to refill faster than the floor.
+//! The refill lease: the control group's permission for a shard's regional shares to refill faster
+//! than the *floor*, the rate that needs no permission.
 //!
 //! Invariant: every stored share of a bucket has the rate of the current lease, and was brought up to the time at which that
 //! rate began. The rate drops to the floor at the lease's expiry, however much later the next entry is applied.
@@ -27,13 +28,13 @@ impl RefillLease {
         Self { regions, rate: RefillRate::FLOOR, until: Stamp::ZERO }
     }
 
-    /// Whether the rate is other than it says at `at`.
+    /// Whether expiry has changed the rate by `at`.
     #[must_use]
     pub fn has_expired(self, at: Stamp) -> bool {
         self.rate > RefillRate::FLOOR && at > self.until && !planted::is(Bug::RefillLeaseOverrun)
     }
 
-    /// Whether counters refill under both alike, as long as they last.
+    /// Whether both leases give the same refill rate, ignoring their expiry.
     #[must_use]
     pub fn is_like(one: Option<Self>, other: Option<Self>) -> bool {
         one.map(|lease| (lease.regions, lease.rate)) == other.map(|lease| (lease.regions, lease.rate))
@@ -102,7 +103,7 @@ impl Shard {
             return;
         }
         let at = self.time.advance(at);
-        self.settle_shares(at);
+        self.refill_shares(at);
         self.label_refill_rate();
         if old.is_some_and(|old| new.rate > old.rate) {
             self.standing.refill_raised = at;
@@ -110,7 +111,7 @@ impl Shard {
     }
 
     /// Refills every share of a bucket up to `at`.
-    fn settle_shares(&mut self, at: Stamp) {
+    fn refill_shares(&mut self, at: Stamp) {
         let (shares, mut fresh) = (self.limits.select(|spec| spec.limit.is_shared_bucket()), Vec::new());
         self.table.update(&shares, |key, id, state| {
             let limit = &self.limits.get(id).spec.limit;

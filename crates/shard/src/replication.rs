@@ -42,7 +42,7 @@ use crate::{Bounds, Shard};
 /// Guards, credits and backlog entries that one log entry without commands examines for expiry.
 const SWEEP_MAX: usize = 256;
 
-/// A shard's place among its peers.
+/// A shard's region, the number of regions, and which keys the shard replicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Topology {
     epoch: u64,

@@ -61,7 +61,7 @@ impl Replies {
 
     /// The reply to a command seen before, or the refusal of one that uses another's id.
     pub(crate) fn recall(&self, id: RequestId, fingerprint: u64, at: Stamp, window: Nanos) -> Option<Reply> {
-        let remembered = self.look(id, at, window)?;
+        let remembered = self.unexpired(id, at, window)?;
         if remembered.fingerprint != fingerprint {
             return Some(Reply::Refused(Refusal::RequestIdReused));
         }
@@ -69,7 +69,7 @@ impl Replies {
     }
 
     /// The unexpired reply for an id.
-    pub(crate) fn look(&self, id: RequestId, at: Stamp, window: Nanos) -> Option<&Remembered> {
+    pub(crate) fn unexpired(&self, id: RequestId, at: Stamp, window: Nanos) -> Option<&Remembered> {
         self.get(id).filter(|remembered| !expired(remembered, at, window))
     }
 

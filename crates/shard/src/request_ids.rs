@@ -1,4 +1,4 @@
-//! What earlier requests under a caller's id mean for a later one.
+//! Decides a request from the cached replies of earlier ones with the same caller-chosen id.
 //!
 //! A check, its report and its refund may have the same id. Each is cached under its own, which is derived by a salt.
 
@@ -30,7 +30,7 @@ impl Shard {
             let id = RequestId { session: id.session ^ salt, ..id };
             [id, imported(id)]
                 .into_iter()
-                .find_map(|id| self.replies.look(id, at, self.bounds.retry_window))
+                .find_map(|id| self.replies.unexpired(id, at, self.bounds.retry_window))
                 .map(|cached| &cached.reply)
         };
         [REFUND_SALT, REFUND_SALT ^ ROUTED_REFUND_SALT].into_iter().find(|&salt| {

@@ -1,4 +1,5 @@
-//! What the owner does with replies before it sends them: see [`leasehold_lease::recall`].
+//! The owner's *review* of replies before it sends them: it marks denials as provisional if leased
+//! tokens could overturn them, and queues notices for holders. See [`leasehold_lease::recall`].
 //!
 //! Invariant: a review only reads the shard. It is no part of `apply`, so replicas and replays do not depend on it.
 
@@ -8,7 +9,7 @@ use leasehold_lease::recall::{Counter, PROVISIONAL, Recalls};
 use leasehold_limit::{Ask, CommitMode, Decision, Operation};
 use leasehold_model::{Key, Stamp};
 
-use crate::evaluate::Numbers;
+use crate::evaluate::LimitRef;
 use crate::{Acquire, Batch, Command, LimitSpec, Reply, Shard};
 
 /// The timestamp of a deferred denial, which decides nothing.
@@ -28,7 +29,8 @@ impl Shard {
             self.review_reply(recalls, &batch.limits, command, reply, at);
         }
         for (key, (units, spec)) in refunded {
-            // Only an empty counter has cached denials. Both figures are rounded down, hence the extra unit.
+            // Only an empty counter has cached denials. Both amounts are rounded down, hence the
+            // extra unit.
             let spec = self.table.get(key).map(|counter| &self.limits.get(counter.limit).spec).or(spec);
             let left = spec.and_then(|spec| self.counter_at(key, spec, at)).map(|(counter, _)| counter.left);
             if units > 0 && left.is_some_and(|left| left <= units.saturating_add(1)) {
@@ -149,9 +151,9 @@ impl Shard {
     ) -> Option<(Counter<'a>, Decision)> {
         let at = self.time.read(at);
         let loaded = self.load(key, 0, spec, at);
-        let limit = match loaded.numbers {
-            Numbers::Stored(id) => &self.limits.get(id).spec.limit,
-            Numbers::Asked(_) => &spec.limit,
+        let limit = match loaded.limit_ref {
+            LimitRef::Stored(id) => &self.limits.get(id).spec.limit,
+            LimitRef::InBatch(_) => &spec.limit,
         };
         let peek = match &loaded.state {
             Some(state) => limit.decide_beside(state, at, Ask::PEEK, self.ledger.out(key, at)),

@@ -23,7 +23,7 @@ use crate::{Bounds, Replication, Shard, Standing, hash};
 pub struct Head {
     /// The latest timestamp applied.
     pub last: Stamp,
-    /// Where the sweep looks next.
+    /// Where the eviction scan continues.
     pub cursor: Key,
     /// The limits that counters were written under, ascending.
     pub limits: Vec<Under>,
@@ -56,7 +56,7 @@ pub struct Loader {
 pub struct Snapshot {
     /// The latest timestamp applied.
     pub last: Stamp,
-    /// Where the sweep looks next.
+    /// Where the eviction scan continues.
     pub cursor: Key,
     /// The limits that counters were written under, ascending: their order is the same on every replica.
     pub limits: Vec<Under>,
@@ -183,7 +183,7 @@ impl Shard {
         Snapshot { last, cursor, limits, counters, replies, ledger }
     }
 
-    /// The shard that `snapshot` was taken of, within `bounds` from now on. What is held beyond them stays; newcomers are
+    /// Restores a shard with new `bounds`. State that exceeds them is kept, and new items are
     /// refused.
     ///
     /// # Errors

@@ -90,7 +90,7 @@ impl Shard {
         if takeovers.is_empty() || planted::is(Bug::AbsentKeysNotCharged) {
             return state;
         }
-        // Before its rate last rose, a share may have refilled at the floor.
+        // Before its rate last rose, a share may have refilled at the minimum rate.
         let raised = if limit.is_shared_bucket() { self.standing.refill_raised } else { Stamp::ZERO };
         let (before, after) = takeovers.split_at(takeovers.partition_point(|&at| at < raised));
         if !before.is_empty() {
@@ -191,7 +191,7 @@ impl Shard {
         };
         let at = self.time.advance(charge.at);
         let mut touched = self.load(charge.key, index, &limits[index], at);
-        let limit = self.limit_of(touched.numbers, limits);
+        let limit = self.limit_of(touched.limit_ref, limits);
         let was_refused = limits[index].limit.operation() == Operation::Count
             && touched
                 .state

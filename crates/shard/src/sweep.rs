@@ -41,7 +41,7 @@ impl Shard {
                 return;
             };
             let (key, id) = (counter.key, counter.limit);
-            let state = self.beside(key, &self.limits.get(id).spec.limit, counter.state, at);
+            let state = self.after_lease_expiry(key, &self.limits.get(id).spec.limit, counter.state, at);
             let fresh = self.is_fresh(key, id, state.get(), at);
             self.cursor = Key::from_u128(key.to_u128().wrapping_add(1));
             if fresh || (planted::is(Bug::NonFreshEvicted) && !self.ledger.holds(key)) {

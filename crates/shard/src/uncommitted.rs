@@ -66,7 +66,7 @@ impl Acquire {
                 .any(|spec| counts_refusals(&spec.limit))
     }
 
-    /// Its id, if a node or a sidecar drew it.
+    /// The request id, if a node or a sidecar generated it.
     fn session_id(&self) -> Option<RequestId> {
         self.id.filter(|_| !self.remember_denial)
     }

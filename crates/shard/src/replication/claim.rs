@@ -1,10 +1,10 @@
-//! Claims: units of a strict counter that one region asks the others to leave to it.
+//! Claims: tokens of a strict counter that one region asks the others not to spend.
 //!
-//! A claim charges nothing, and is withdrawn when it is no longer used. It serves costs above 1/R of what is left, the last
-//! units of a limit, and leases.
+//! A claim charges nothing, and is withdrawn when it is no longer used. With R regions, it serves
+//! costs above 1/R of what is left, the last units of a limit, and leases.
 //!
-//! Invariant: a region spends only the part of its claim that is stable. How large claims are decides who waits, and has no
-//! part in the bound.
+//! Invariant: a region spends only the part of its claim that is *stable*: known to be applied in
+//! every region. The size of claims decides which region waits, and cannot cause overshoot.
 
 use leasehold_model::{Nanos, Stamp};
 
@@ -41,7 +41,7 @@ pub(super) struct Claim {
     rank: u64,
     /// Zero: the claim's expiry stays as it is.
     pub(super) lasts: Nanos,
-    /// The regions outside the sender's side.
+    /// The regions outside the sender's side of a partition.
     pub(super) excluded: Regions,
 }
 
@@ -107,7 +107,7 @@ impl Reservation {
         self.claiming_since.get_or_insert(at);
     }
 
-    /// The last admission was of many requests, so each single unit is of use.
+    /// Sets the cost of a request to one token, because the last admission combined many requests.
     pub(super) const fn divide_need(&mut self) {
         if !self.is_waiting {
             self.need = 1;

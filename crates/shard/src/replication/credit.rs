@@ -157,7 +157,7 @@ impl Shard {
         self.change_counter(key, spec, at, |limit, state, out| {
             let credited = limit.charged(state, at, out.units()).min(units);
             limit.perform(Operation::Refund, state, at, Ask::exactly(credited), out);
-            // A log can hold more than one cost can say.
+            // A sliding log's usage can exceed the largest cost of one refund.
             if credited == u64::MAX {
                 *state = limit.fresh_beside(at, out);
             }

@@ -1,4 +1,5 @@
-//! What peers send to each other, and what a leader puts into its log about them.
+//! The usage events that a shard exchanges with its *peers*, the shards with the same counters in
+//! other regions, and their form in messages and log entries.
 
 use std::sync::Arc;
 

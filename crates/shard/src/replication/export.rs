@@ -1,4 +1,4 @@
-//! Turns what local commands did into events for the peers.
+//! Turns the effects of local commands into events for the shard's peers in other regions.
 
 use std::sync::Arc;
 

@@ -29,7 +29,8 @@ const ACK_TIMEOUT: Nanos = Nanos::from_secs(2);
 /// A set of regions, one bit each.
 pub(super) type Regions = u64;
 
-/// What a region knows about a strict counter besides its usage. It exists only while that is in doubt.
+/// What a region knows about a strict counter besides its usage. It exists only while there are
+/// unstable events, claims or a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Guard {
     pub(super) spec: Arc<LimitSpec>,
@@ -288,7 +289,7 @@ impl Guard {
         self.claims.len() as u64
     }
 
-    /// The members of the side that have announced another.
+    /// The members of this side that have announced a different side.
     fn dissenters(&self, own: usize) -> Regions {
         let differing = self
             .claims

@@ -1,4 +1,4 @@
-//! Applies the peers' events.
+//! Applies the usage events of the shard's peers in other regions.
 //!
 //! Invariant: each event is applied once and in its sender's order, even if that makes debt or exceeds the key bounds. Its
 //! sender enforced both.
@@ -176,7 +176,7 @@ impl Shard {
         change: impl FnOnce(&Limit, &mut State, Out<'_>) -> R,
     ) -> R {
         let (limits, (mut touched, mut state)) = (slice::from_ref(spec), self.load_owned(key, spec, at));
-        let result = change(self.limit_of(touched.numbers, limits), &mut state, self.ledger.out(key, at));
+        let result = change(self.limit_of(touched.limit_ref, limits), &mut state, self.ledger.out(key, at));
         touched.state = Some(state);
         self.commit(limits, touched, at);
         result
@@ -185,7 +185,7 @@ impl Shard {
     /// A copy of a counter, and its effective limit.
     pub(super) fn read_counter<'a>(&'a self, key: Key, spec: &'a LimitSpec, at: Stamp) -> (&'a Limit, State) {
         let (touched, state) = self.load_owned(key, spec, at);
-        (self.limit_of(touched.numbers, slice::from_ref(spec)), state)
+        (self.limit_of(touched.limit_ref, slice::from_ref(spec)), state)
     }
 
     fn load_owned(&self, key: Key, spec: &LimitSpec, at: Stamp) -> (Touched, State) {

@@ -1,4 +1,5 @@
-//! The streams to and from one peer.
+//! The replicated state of the event streams to and from one peer. The *window* holds the oldest
+//! unacknowledged events.
 //!
 //! Invariant: an event in the window may have been sent, so it never changes. Events behind it are merged per counter, which
 //! bounds the memory of a long partition by the number of counters.

@@ -199,7 +199,8 @@ impl Streams {
             let is_recallable = shard.ledger.holds(event.key) && Pace::of(&event.spec.limit) == Pace::Slow;
             let scarce = match event.change {
                 Change::Credit { units } | Change::Rollback { units, .. } => {
-                    // Only an empty counter has cached denials. Both figures are rounded down, hence the extra unit.
+                    // Only an empty counter has cached denials. Both amounts are rounded down,
+                    // hence the extra unit.
                     let sum = credited.entry(event.key).or_insert(1);
                     *sum = sum.saturating_add(units);
                     if counter().is_some_and(|counter| counter.left <= *sum) {
@@ -306,7 +307,8 @@ impl Streams {
     }
 }
 
-/// Whether a small frame only charges eventual counters, and leaves each more than half full.
+/// Whether a small frame only charges eventually consistent counters, and leaves each more than
+/// half full.
 fn can_wait(shard: &Shard, frame: &Frame, at: Stamp) -> bool {
     let mut charged = BTreeMap::<Key, u64>::new();
     frame.events.len() < FRAME_EVENTS_MAX / 4

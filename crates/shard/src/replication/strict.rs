@@ -1,4 +1,5 @@
-//! Applies the [guards](super::guard) of strict counters to a shard's commands.
+//! Applies [guards](super::guard) to a shard's commands. A guard tests how much of a strict counter
+//! this region may admit without waiting for the others.
 //!
 //! Invariant: a request that fits the counter but not its guard is *pending*. It is refused without a charge or a lockout.
 
@@ -113,7 +114,7 @@ impl Shard {
         self.with_guard(key, spec, at, |guard, context| guard.spend(units, context)).unwrap_or(units)
     }
 
-    /// Shows an event to its counter's guard.
+    /// Records an event in its counter's guard.
     pub(super) fn observe(&mut self, origin: usize, event: &Event) {
         let is_usage =
             !matches!(event.change, Change::Lockout { .. } | Change::Reply { .. } | Change::Revoke { .. });

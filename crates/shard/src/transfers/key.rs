@@ -1,7 +1,8 @@
 //! The transfers of one counter: when to start them, to which regions, and for how much.
 //!
-//! Invariant: all transfers in progress draw on one [`Movable`]. It is replaced by a newer one only while it still covers
-//! them, so no usage is moved twice.
+//! Invariant: all transfers in progress draw on one [`Movable`], the record of how much usage may
+//! move to other regions. It is replaced by a newer one only while it still covers them, so no
+//! usage is moved twice.
 
 use std::cmp::Reverse;
 
@@ -32,14 +33,14 @@ const RETRIES_WITHIN: Nanos = Nanos::from_secs(3);
 /// A counter that has used half of its share.
 #[derive(Clone, Debug)]
 pub(super) struct Tracked {
-    /// Of this region's share.
+    /// The limit of this region's share.
     pub(super) spec: LimitSpec,
     peers: Vec<Peer>,
     /// What a share without a reply yet is taken to have left, for `remaining`.
     assumed_left: u64,
     movable: Option<Movable>,
     charged: Option<Charged>,
-    /// Only a small share has one.
+    /// Tracked only for a small share.
     pub(super) surplus: Option<Surplus>,
     credits: u64,
     used_at: Stamp,

@@ -1,4 +1,5 @@
-//! Makes a share's replies speak of the whole limit, and starts the transfers that they show a need for.
+//! Rewrites a regional share's replies to describe the whole limit, and starts transfers when they
+//! show that the share is low.
 //!
 //! Invariant: a review changes only `remaining` and the waits in a reply, never a grant.
 
@@ -12,13 +13,13 @@ use super::peer::{LONG_WAIT, SHORT_WAIT, SOON};
 use super::{TRACKED_MAX, Transfers};
 use crate::{Acquire, Acquired, Batch, Command, LimitSpec, Reply, Shard};
 
-/// What a share says about itself.
+/// The reply of this region's share alone.
 #[derive(Clone, Copy, Debug)]
 struct Local {
     level: Level,
-    /// What the reply took.
+    /// Tokens granted.
     granted: u64,
-    /// When the units that were needed are there.
+    /// When the share has the needed tokens.
     retry_after: Option<RetryAfter>,
 }
 
@@ -185,7 +186,8 @@ impl Transfers {
         }
         let is_low = need.is_some() || left <= cap / 2;
         if is_low && self.keys.len() < TRACKED_MAX {
-            // A share that was low already has had usage moved to it, or by an earlier leader. The others are like it then.
+            // A share that was already low has received transfers, or was used under an earlier
+            // leader. Assume that the other shares are as low.
             let assumed_left = if left.saturating_add(granted) > cap / 2 { whole } else { left };
             self.keys.entry(key).or_insert_with(|| Tracked::new(spec, share, assumed_left, at));
         }
@@ -218,7 +220,7 @@ impl Shard {
     fn movable(&self, key: Key, spec: &LimitSpec, at: Stamp) -> Option<Movable> {
         let at = self.time.read(at);
         let loaded = self.load(key, 0, spec, at);
-        let limit = self.limit_of(loaded.numbers, std::slice::from_ref(spec));
+        let limit = self.limit_of(loaded.limit_ref, std::slice::from_ref(spec));
         let out = self.ledger.out(key, at).units();
         let movable = match &loaded.state {
             Some(state) => limit.movable(state, at, out),
